@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
-from meshd.config.compiler.cache import ResultCache
+from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.kinds.fields import Labels, Map, StringMatch
 from meshd.config.kinds.kubernetes import Service, ServicePort
@@ -27,8 +27,7 @@ from meshd.config.kinds.networking.virtual_service import (
     HTTPRouteDestination,
     VirtualService,
 )
-from meshd.config.model.cache import IncrementalCache
-from meshd.config.model.mesh import Mesh
+from meshd.config.model.mesh import MeshBuilder
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
 from meshd.protocol.snapshot.decoder import DecodeMemo, decode
@@ -87,17 +86,17 @@ def main() -> None:
     count = int(sys.argv[1]) if len(sys.argv) > 1 else 1000
     before = [document for number in range(count) for document in service(number, 80)]
     after = [*before[:-5], *service(count - 1, 50)]
-    kept, memo, held = IncrementalCache(), ResultCache(), DecodeMemo()
+    builder, flow, held = MeshBuilder(), MeshDataflow(), DecodeMemo()
     scope = ProxyAttributes(labels=(("app", "svc1"),), app_ports=(8080,))
-    mesh = timed(f"index {len(before)} documents", lambda: Mesh.of(before, kept))
-    first = timed("compile and encode", lambda: compile_snapshot(mesh, scope, memo))
-    encoded = encode(first, memo.encoded)
+    mesh = timed(f"index {len(before)} documents", lambda: builder.build(before))
+    first = timed("compile and encode", lambda: compile_snapshot(mesh, scope, flow))
+    encoded = encode(first, flow.encoded)
     timed("decode", lambda: decode(encoded.manifest, encoded.parts.__getitem__, held))
     other = ProxyAttributes(labels=(("app", "svc2"),), app_ports=(8080,))
-    timed("compile and encode for a second proxy", lambda: compile_snapshot(mesh, other, memo))
-    changed = timed("one VirtualService changed: index", lambda: Mesh.of(after, kept))
-    second = timed("one VirtualService changed: compile, encode", lambda: compile_snapshot(changed, scope, memo))
-    again = encode(second, memo.encoded)
+    timed("compile and encode for a second proxy", lambda: compile_snapshot(mesh, other, flow))
+    changed = timed("one VirtualService changed: index", lambda: builder.build(after))
+    second = timed("one VirtualService changed: compile, encode", lambda: compile_snapshot(changed, scope, flow))
+    again = encode(second, flow.encoded)
     timed("one VirtualService changed: decode", lambda: decode(again.manifest, again.parts.__getitem__, held))
     sent = [part for name, part in again.parts.items() if name not in encoded.parts]
     total = sum(map(len, encoded.parts.values()))

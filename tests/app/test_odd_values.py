@@ -12,12 +12,11 @@ from pathlib import Path
 import pytest
 import yaml
 
-from meshd.config.compiler.cache import ResultCache
+from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.documents.source import read_entries
 from meshd.config.kinds.problems import Level
-from meshd.config.model.cache import IncrementalCache
-from meshd.config.model.mesh import Mesh
+from meshd.config.model.mesh import MeshBuilder
 from meshd.errors import ConfigError
 from meshd.net.memory import MemoryNetwork
 from meshd.proxy.compiler import compile_config
@@ -60,7 +59,7 @@ def accepted(value):
 def missed_mistakes(configuration, scope, deps, tried):
     values = [each for each in yaml.safe_load_all(configuration) if each]
     valid = [accepted(each) for each in values]
-    model_cache, result_cache = IncrementalCache(), ResultCache()
+    mesh_builder, flow = MeshBuilder(), MeshDataflow()
     for at, value in enumerate(values):
         for path, odd, spec in variants(value.get("spec", {}), (value["kind"],)):
             if (path, odd, scope.kind) in tried:
@@ -68,8 +67,8 @@ def missed_mistakes(configuration, scope, deps, tried):
             tried.add((path, odd, scope.kind))
             if (document := accepted({**value, "spec": spec})) is None:
                 continue
-            mesh = Mesh.of(filter(None, (*valid[:at], document, *valid[at + 1 :])), model_cache)
-            snapshot = compile_snapshot(mesh, scope, result_cache)
+            mesh = mesh_builder.build(filter(None, (*valid[:at], document, *valid[at + 1 :])))
+            snapshot = compile_snapshot(mesh, scope, flow)
             try:
                 compile_config(snapshot, deps, RequestIds(deps.rng), FilterStateStore().claim())
             except ConfigError as error:

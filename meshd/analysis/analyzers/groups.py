@@ -2,7 +2,7 @@
 
 A *grouping* is a function that returns the keys of one member, such as the hosts of a VirtualService. It reads nothing
 else. Its index is created at the first use, and follows all later changes. A check that reads one group runs again only
-when that group changes (``config/model/dataflow.py``).
+when that group changes (``incremental/dataflow.py``).
 """
 
 from __future__ import annotations
@@ -12,13 +12,11 @@ from functools import cached_property
 from operator import attrgetter
 from typing import Any, Final, Generic, TypeVar
 
-import attrs
-
-from meshd.config.model.dataflow import Dataflow, Index, Step
 from meshd.config.model.discovery.services import Service
-from meshd.config.model.mesh import Mesh
+from meshd.config.model.mesh import MESH_FIELDS, Mesh, TrackedMesh
 from meshd.config.yaml.document import Document
-from meshd.incremental.persistent import changed_keys, difference
+from meshd.incremental.dataflow import Dataflow, Index, Input, TrackedMapping
+from meshd.incremental.persistent import difference
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -26,10 +24,6 @@ Result = TypeVar("Result")
 
 Grouping = Callable[[V], Iterable[Hashable]]
 
-_CONSTANT_FIELDS: Final = frozenset({"config", "domain"})
-"""Nearly every check reads these fields of the mesh, so an analysis starts again when they change."""
-_KEYED_FIELDS: Final = frozenset({"backends", "by_host"})
-"""The mappings of the mesh of which a check usually reads one key."""
 _KEYS: Final = object()
 _SHARED: Final = object()
 
@@ -165,37 +159,6 @@ class LastMembers(Mapping[K, V]):
         return len(self._index.all_keys())
 
 
-class _RecordedField(Mapping[Any, Any]):
-    """A mapping of the mesh. A check depends on the keys that it reads, or on all of them if it iterates."""
-
-    def __init__(self, resources: Resources, name: str) -> None:
-        self._resources, self._name = resources, name
-
-    def __getitem__(self, key: Any) -> Any:
-        return self._resources.read(self._name, (self._name, key))[key]
-
-    def __iter__(self) -> Iterator[Any]:
-        mapping: Mapping[Any, Any] = self._resources.read(self._name, self._name)
-        return iter(mapping)
-
-    def __len__(self) -> int:
-        return len(self._resources.read(self._name, self._name))
-
-
-class _RecordedMesh(Mesh):
-    """The present mesh. It sets none of its fields, so Python calls ``__getattr__`` for each."""
-
-    resources: Resources
-
-    def __init__(self, resources: Resources) -> None:
-        object.__setattr__(self, "resources", resources)
-
-    def __getattr__(self, name: str) -> Any:
-        if name in _KEYED_FIELDS:
-            return _RecordedField(self.resources, name)
-        return self.resources.read(name, None if name in _CONSTANT_FIELDS else name)
-
-
 class Resources:
     """Everything that analyzers read and that can change.
 
@@ -209,11 +172,10 @@ class Resources:
         self._mesh_source, self._changing = mesh, isinstance(mesh, Mesh)
         self.dataflow = Dataflow()
         self.documents = Groups(self.dataflow, documents, _resource_type, document_order if self._changing else None)
-        self._fields: Index[Hashable, None] = Index(self.dataflow)
-        self._derive: Step[tuple[Any, ...]] = Step(self.dataflow, self._put_derived)
-        self._derived: Index[tuple[Any, ...], tuple[Any]] = Index(self.dataflow)
+        self._inputs: dict[str, Input] = {}
+        self._backends: TrackedMapping[Any, Any] = TrackedMapping(self.dataflow)
+        self._by_host: TrackedMapping[Any, Any] = TrackedMapping(self.dataflow)
         self._converted: dict[Callable[[Document], Any], dict[int, Any]] = {}
-        self._requested: tuple[Any, ...] | None = None
 
     @cached_property
     def _mesh(self) -> Mesh:
@@ -222,19 +184,19 @@ class Resources:
     @cached_property
     def mesh(self) -> Mesh:
         """The mesh of all usable documents."""
-        return _RecordedMesh(self) if self._changing else self._mesh
+        mesh = self._mesh
+        if not self._changing:
+            return mesh
+        # Nearly every check reads the settings, so an analysis starts again when they change.
+        constants = {"config": mesh.config, "backends": self._backends, "by_host": self._by_host}
+        self._inputs = {name: Input(self.dataflow, getattr(mesh, name)) for name in MESH_FIELDS}
+        return TrackedMesh(self._inputs | {name: Input(None, value) for name, value in constants.items()})
 
     @cached_property
     def services(self) -> Groups[Service]:
         """The services of the mesh, the oldest first."""
         order = attrgetter("age_key", "host") if self._changing else None
         return Groups(self.dataflow, self._mesh.services, type, order)
-
-    def read(self, name: str, dependency: Hashable) -> Any:
-        """A field of the mesh. The running check depends on the field, on one of its keys, or on nothing (None)."""
-        if dependency is not None:
-            self._fields.get(dependency)
-        return getattr(self._mesh, name)
 
     def converted(self, function: Callable[[Document], Result], document: Document) -> Result:
         """``function(document)``, computed once. The function reads nothing else."""
@@ -248,38 +210,25 @@ class Resources:
 
         The checks run again only if the result differs. So it must contain no documents, whose comparison ignores lines.
         """
-        key = (function, *arguments)
-        found = self._derived.one(key)
-        if found is None:
-            self._requested = key
-            self._derive.compute(key)
-            found = self._derived.one(key)
-        assert found is not None
-        result: Result = found[0]
+        result: Result = self.dataflow.query((function, *arguments)).get()
         return result
-
-    def _put_derived(self, key: tuple[Any, ...]) -> None:
-        is_requested, self._requested = key is self._requested, None
-        if is_requested or key in self._derived.readers:
-            self._derived.put(key, (key[0](*key[1:]),))
 
     def update(self, removed: Collection[Document], added: Collection[Document], mesh: Mesh) -> None:
         """Follow a change. The mesh has the same settings as before."""
-        before, (gone, appeared) = self._mesh, difference(self._mesh.services, mesh.services)
+        self.dataflow.advance()
+        gone, appeared = difference(self._mesh.services, mesh.services)
         self.documents.update(removed, added)
         for results in self._converted.values():
             for each in removed:
                 results.pop(id(each), None)
         self.services.update(gone, appeared)
         self._mesh = mesh
-        for service in (*gone, *appeared):
-            self._fields.invalidate(("by_host", service.host))
-        for key in changed_keys(before.backends, mesh.backends):
-            self._fields.invalidate(("backends", key))
-        for name in attrs.fields_dict(Mesh):
-            old, new = getattr(before, name), getattr(mesh, name)
-            if name in self._fields.readers and old is not new and (name in _KEYED_FIELDS or old != new):
-                self._fields.invalidate(name)
+        self._by_host.follow(mesh.by_host, (each.host for each in (*gone, *appeared)))
+        self._backends.follow(mesh.backends)
+        for name, cell in self._inputs.items():
+            old, cell.value = cell.value, getattr(mesh, name)
+            if cell.readers and old is not cell.value and old != cell.value:
+                cell.invalidate()
 
 
 def _resource_type(document: Document) -> type:

@@ -11,12 +11,11 @@ from datetime import datetime
 from meshd.analysis.analyzers.context import AnalyzerContext, DocumentCheck, findings_of, read_no_file
 from meshd.analysis.analyzers.registry import ANALYZERS, combine_findings
 from meshd.analysis.analyzers.suppression import is_suppressed_by_annotation, suppressions_from_annotations
-from meshd.config.model.cache import IncrementalCache
-from meshd.config.model.dataflow import Index, Step
 from meshd.config.model.findings import Finding
-from meshd.config.model.mesh import Mesh
+from meshd.config.model.mesh import Mesh, MeshBuilder
 from meshd.config.yaml.document import Document
-from meshd.incremental.persistent import ChunkCache, difference
+from meshd.incremental.dataflow import Index, MemberStep, Step
+from meshd.incremental.persistent import ChunkCache
 
 _RUNS = tuple(each.run for each in ANALYZERS if not each.offline)
 _DOCUMENT_CHECKS = tuple(each for each in _RUNS if isinstance(each, DocumentCheck))
@@ -33,7 +32,7 @@ class IncrementalAnalysis:
     def __init__(self, read_file: Callable[[str], str] = read_no_file) -> None:
         self._read_file = read_file
         self._without_substitutes: ChunkCache[Document, Document] = ChunkCache(_without_substitutes)
-        self._model_cache = IncrementalCache()
+        self._mesh_builder: MeshBuilder | None = None
         self._checks: _Checks | None = None
 
     def update(
@@ -49,9 +48,10 @@ class IncrementalAnalysis:
         originals = self._without_substitutes(documents)
         # Analyzers see neither substitutes nor the name of the control plane's cluster.
         if published is not None and not published.home and len(originals) == len(documents):
-            mesh, self._model_cache = published, IncrementalCache()
+            mesh, self._mesh_builder = published, None
         else:
-            mesh = Mesh.of(originals, self._model_cache)
+            self._mesh_builder = self._mesh_builder or MeshBuilder()
+            mesh = self._mesh_builder.build(originals)
         if self._checks is None or self._checks.config != mesh.config:
             self._checks = _Checks(mesh, self._read_file)
         return self._checks.update(originals, mesh, now)
@@ -69,25 +69,19 @@ class _Checks:
         self._read_file = read_file
         self._context = AnalyzerContext((), complete=False, read_file=self._read_recorded_file, first_mesh=mesh)
         self._dataflow = dataflow = self._context.resources.dataflow
-        self._whole, self._each = Step(dataflow, self._check_whole), Step(dataflow, self._check_document)
+        self._whole, self._each = Step(dataflow, self._check_whole), MemberStep(dataflow, self._check_document)
         self._combine: Step[None] = Step(dataflow, self._combine_findings)
         self._found: Index[None, Finding] = Index(dataflow, self._combine)
         self._suppressions: Index[str, frozenset[str]] = Index(dataflow)
         self._files: Index[None, None] = Index(dataflow)
-        self._documents: Sequence[Document] = ()
-        self._by_id: dict[int, Document] = {}
         self._by_kind: dict[tuple[type, str, str], tuple[DocumentCheck, ...]] = {}
         self._findings: tuple[Finding, ...] = ()
         self._whole.stale = dict.fromkeys(range(len(_WHOLE_CHECKS)))
 
     def update(self, documents: Sequence[Document], mesh: Mesh, now: datetime | None) -> tuple[Finding, ...]:
         """The findings for these documents."""
-        removed, added = difference(self._documents, documents)
-        self._documents, self._context.now = documents, now
-        for each in removed:
-            del self._by_id[id(each)]
-        self._by_id.update((id(each), each) for each in added)
-        self._each.stale.update(dict.fromkeys(map(id, (*removed, *added))))
+        self._context.now = now
+        removed, added = self._each.follow(documents)
         self._context.resources.update(removed, added, mesh)
         self._files.invalidate(None)
         self._dataflow.run()
@@ -101,10 +95,7 @@ class _Checks:
         for finding in _WHOLE_CHECKS[number](self._context):
             self._found.put(None, finding)
 
-    def _check_document(self, identity: int) -> None:
-        document = self._by_id.get(identity)
-        if document is None:
-            return
+    def _check_document(self, document: Document) -> None:
         kind = (type(document.resource), document.key.group, document.kind)
         if kind not in self._by_kind:
             self._by_kind[kind] = tuple(each for each in _DOCUMENT_CHECKS if each.applies_to(document))

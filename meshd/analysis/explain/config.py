@@ -17,8 +17,8 @@ from meshd.analysis.analyzers.istio.injection import (
     has_ambient_label,
 )
 from meshd.analysis.explain.decision import ConnectionSecurity, Decision, DecisionStep, RouteTaken
-from meshd.config.compiler.cache import ResultCache
 from meshd.config.compiler.clusters import rules_of
+from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.policies.authn import EffectiveMtlsMode, effective_mtls_mode, peer_authentications_for
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.compiler.view import ProxyView
@@ -194,7 +194,7 @@ class MeshConfiguration:
     banned: Mapping[str, str] = attrs.field(factory=dict)
     """Banned identities, with the reason."""
     places: ResourcePositions = attrs.field(init=False)
-    _cache: ResultCache = attrs.field(factory=ResultCache, init=False)
+    _flow: MeshDataflow = attrs.field(factory=MeshDataflow, init=False)
     _snapshots: dict[ProxyAttributes, Snapshot] = attrs.field(factory=dict, init=False)
     _pods: WorkloadInventory | None = attrs.field(default=None, init=False)
 
@@ -215,7 +215,7 @@ class MeshConfiguration:
     def separate(self) -> MeshConfiguration:
         """A copy that another thread can use at the same time."""
         other = copy(self)
-        other._cache, other._snapshots = ResultCache(), {}
+        other._flow, other._snapshots = MeshDataflow(), {}
         return other
 
     def with_mesh(self, mesh: Mesh) -> MeshConfiguration:
@@ -246,8 +246,8 @@ class MeshConfiguration:
         if found is None:
             if len(self._snapshots) >= MAX_CACHED_SNAPSHOTS:
                 self._snapshots.clear()
-                self._cache = ResultCache()
-            found = compile_snapshot(self.mesh, scope, self._cache)
+                self._flow = MeshDataflow()
+            found = compile_snapshot(self.mesh, scope, self._flow)
             if scope.app_host == CALLED_HOST and not scope.app_ports:
                 # A sidecar with captured traffic makes the same change.
                 found = with_original_destinations(found)
@@ -271,7 +271,7 @@ class MeshConfiguration:
 
     def view(self, scope: ProxyAttributes) -> ProxyView:
         """The indexes that the compiler creates for a proxy."""
-        return ProxyView(self.mesh, scope, self._cache)
+        return ProxyView(self.mesh, scope, self._flow)
 
     def service(self, cluster: Cluster, scope: ProxyAttributes) -> Service | None:
         """The service of a cluster, as a proxy sees it."""

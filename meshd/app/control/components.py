@@ -26,10 +26,9 @@ from meshd.certs.spiffe.bundle import MAX_BUNDLE_SIZE
 from meshd.certs.spiffe.federation import FederatedTrust
 from meshd.certs.tls.clients import client_context
 from meshd.certs.x509.roots import split_pem
-from meshd.config.compiler.cache import ResultCache
+from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_halves
 from meshd.config.extensions import quota
-from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.findings import Finding
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
@@ -64,6 +63,7 @@ from meshd.control.sources.sidecars.workloads import refusal_of
 from meshd.control.sources.tombstone_file import ServiceMemory
 from meshd.control.store.apply import ConfigurationChanger
 from meshd.errors import ConfigError, IdentityError
+from meshd.incremental.lists import ListMapper
 from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Limits, Service, Trust
 from meshd.protocol.messages.calls import MAX_VALUES, ComparedNames, RecordedCalls
@@ -349,15 +349,15 @@ def _api_context(
 
 
 def _publisher(ordered: OrderedCertificates) -> Publisher[Any, ProxyAttributes]:
-    """All proxies share one cache: common parts are compiled, encoded and stored only once."""
-    cache = ResultCache()
-    packer = Packer(cache.encoded)
+    """All proxies share one dataflow: common parts are compiled, encoded and stored only once."""
+    flow = MeshDataflow()
+    packer = Packer(flow.encoded)
 
     def write(proxy_half: SnapshotHalf, shared: SnapshotHalf | None, scope: ProxyAttributes) -> Joined:
-        return join(proxy_half, shared, cache.encoded, scope.reads)
+        return join(proxy_half, shared, flow.encoded, scope.reads)
 
     def compile_both(mesh: Mesh, scope: ProxyAttributes) -> tuple[SnapshotHalf, SnapshotHalf | None]:
-        proxy_half, shared = compile_halves(mesh, scope, cache)
+        proxy_half, shared = compile_halves(mesh, scope, flow)
         # Packs are written only in the present format.
         if shared is not None and scope.packs and scope.reads == FORMAT:
             shared = packer.pack(shared)
@@ -393,7 +393,7 @@ class ComparedNameSearch:
     _found: ComparedNames = attrs.field(default=ComparedNames(), init=False)
     _mesh: Mesh | None = attrs.field(default=None, init=False)
     _at: float = attrs.field(default=0.0, init=False)
-    _cache: IncrementalCache = attrs.field(factory=IncrementalCache, init=False)
+    _lists: ListMapper = attrs.field(factory=ListMapper, init=False)
 
     def __call__(self) -> ComparedNames:
         """The names, at most ``NAME_SEARCH_INTERVAL`` old. Values of secret headers are never recorded."""
@@ -404,7 +404,7 @@ class ComparedNameSearch:
             and (self._mesh is None or now >= self._at + NAME_SEARCH_INTERVAL)
         ):
             self._mesh, self._at = mesh, now
-            names = set(self._cache.each("names", _compared_names, comparing_rules(mesh)))
+            names = set(self._lists.map("names", _compared_names, comparing_rules(mesh)))
             headers = sorted({name for each, _ in names for name in each if not is_secret(name)})
             claims = sorted({name for _, each in names for name in each})
             self._found = ComparedNames(tuple(headers[:MAX_VALUES]), tuple(claims[:MAX_VALUES]))

@@ -34,10 +34,9 @@ from meshd.app.process.runtime import ProcessDependencies, Work
 from meshd.config.documents.merge import MergeResult
 from meshd.config.documents.source import Source
 from meshd.config.documents.version import Change, changes_only_endpoints
-from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.discovery.kubernetes import may_be_gateway_pod
 from meshd.config.model.findings import Finding
-from meshd.config.model.mesh import Mesh
+from meshd.config.model.mesh import MeshBuilder
 from meshd.config.yaml.document import Document
 from meshd.control.api.requests import Refusal
 from meshd.control.registry.proxies import ProxySource
@@ -77,7 +76,7 @@ class ConfigPipeline:
     flags: FlagSettings = attrs.field(factory=FlagSettings)
     published: trio.Event = attrs.field(factory=trio.Event, init=False)
     """Set when there is a configuration."""
-    model_cache: IncrementalCache = attrs.field(factory=IncrementalCache, init=False)
+    mesh_builder: MeshBuilder = attrs.field(factory=MeshBuilder, init=False)
     _merged: MergeResult = attrs.field(factory=MergeResult, init=False)
     """The resources as the sources have published them."""
     _declared: MergeResult = attrs.field(factory=MergeResult, init=False)
@@ -139,7 +138,7 @@ class ConfigPipeline:
         if change:
             documents = self.flags(services.complete(self._declared.documents, remotes.listed()))
         if change is Change.CONTENT:
-            mesh = Mesh.of(documents, self.model_cache, jwks=components.node_agents.tokens.jwks, home=remotes.home)
+            mesh = self.mesh_builder.build(documents, jwks=components.node_agents.tokens.jwks, home=remotes.home)
             # Trusted roots come first, because the published configuration may need them.
             components.domains.adopt(mesh.config.caCertificates)
             components.nodes.follow_pods(documents, remotes.home, remotes.listed)

@@ -377,8 +377,8 @@ class ControlPlane:
         from meshd.app.control.traffic import evaluate
 
         silent = tuple(node.scope for node in self.components.nodes.everywhere if not node.counts_calls)
-        clock, cache = self._deps.wall_clock, self.pipeline.model_cache.copy()
-        return await explainer.evaluate(partial(evaluate, calls, silent, request, clock=clock, cache=cache))
+        clock, builder = self._deps.wall_clock, self.pipeline.mesh_builder.copy()
+        return await explainer.evaluate(partial(evaluate, calls, silent, request, clock=clock, builder=builder))
 
     async def drain(self) -> None:
         """Answer waiting requests, and close connections."""

@@ -16,7 +16,7 @@ from meshd.analysis.traffic.comparison import compare
 from meshd.analysis.traffic.proposals.checks import Simulation, config_pair, valid_documents
 from meshd.analysis.traffic.proposals.registry import Gaps, propose
 from meshd.analysis.traffic.report import comparison_text, comparison_to_json
-from meshd.config.model.cache import IncrementalCache
+from meshd.config.model.mesh import MeshBuilder
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.graph.calls import is_sidecar_of
 from meshd.errors import ConfigError
@@ -36,7 +36,7 @@ def evaluate(
     config: MeshConfiguration,
     *,
     clock: Callable[[], float],
-    cache: IncrementalCache | None = None,
+    builder: MeshBuilder | None = None,
 ) -> bytes:
     """The response to a request. It takes seconds for a large mesh, so it must run in a thread.
 
@@ -46,7 +46,7 @@ def evaluate(
         request: The request.
         config: The present configuration.
         clock: Seconds, for the time limit.
-        cache: A copy of the cache with which the present mesh was created. The changed mesh is similar.
+        builder: A copy of the builder of the present mesh. The changed mesh is similar.
 
     Raises:
         ConfigError: The resources are not valid, or there are no calls.
@@ -57,7 +57,7 @@ def evaluate(
         service.host for service in config.mesh.services if any(is_sidecar_of(each, service) for each in silent)
     )
     end = clock() + TIME_LIMIT
-    simulation = Simulation(lambda: clock() > end, kept=cache)
+    simulation = Simulation(lambda: clock() > end, builder=builder)
     if request.files:
         response = _compare_traffic(calls, request, config, simulation)
     else:
@@ -74,6 +74,6 @@ def _compare_traffic(
     calls: Sequence[RecordedCalls], request: TrafficRequest, config: MeshConfiguration, simulation: Simulation
 ) -> TrafficResponse:
     new = [each for file in request.files for each in valid_documents(file.text, file.name, request.namespace)]
-    found = compare(*config_pair(config, new, simulation.kept), calls, simulation.expired)
+    found = compare(*config_pair(config, new, simulation.builder), calls, simulation.expired)
     text, data = "\n".join(comparison_text(found)), json.dumps(comparison_to_json(found))
     return TrafficResponse(text, data, found.failing, left_out=found.left_out)

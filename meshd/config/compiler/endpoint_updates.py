@@ -14,22 +14,15 @@ from typing import Final
 
 import attrs
 
-from meshd.config.compiler.cache import Fields, IncrementalFunction, ResultCache
-from meshd.config.compiler.excerpts import (
-    FOLLOWED,
-    ROUTES,
-    RULES,
-    SERVICES,
-    MeshChange,
-    depend_on_members,
-    excerpt_of,
-    splice,
-)
+from meshd.config.compiler.dataflow import MeshDataflow
+from meshd.config.compiler.excerpts import FOLLOWED, ROUTES, RULES, SERVICES, MeshChange, depend_on_members, excerpt_of
 from meshd.config.compiler.names import by_cluster
 from meshd.config.compiler.view import ProxyView, SharedView
 from meshd.config.compiler.visibility import replaced_routes
 from meshd.config.model.discovery.clusters import Endpoints
 from meshd.config.model.mesh import Mesh
+from meshd.incremental.dataflow import Fields, Updatable
+from meshd.incremental.lists import splice
 from meshd.incremental.persistent import changed_keys
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
 from meshd.protocol.snapshot.encoder import SnapshotHalf
@@ -100,13 +93,13 @@ class StaticOutbound:
         return tuple(EndpointGroup(name, ()) for name in self.refused)
 
 
-def complete_outbound(mesh: Mesh, frame: StaticOutbound, memo: ResultCache) -> SnapshotHalf:
+def complete_outbound(mesh: Mesh, frame: StaticOutbound, flow: MeshDataflow) -> SnapshotHalf:
     """The whole outbound side."""
     routed = frame.routed
     if routed is None or len(routed) <= MAX_SELECTED_CLUSTERS:
-        groups = memo.call(_endpoints, mesh, (frame.shared_view, routed), memo)
+        groups = flow.call(_endpoints, mesh, (frame.shared_view, routed), flow)
     else:
-        every = memo.call(_endpoints, mesh, (frame.shared_view, None), memo)
+        every = flow.call(_endpoints, mesh, (frame.shared_view, None), flow)
         groups = tuple([each for each in every if each.cluster in routed])
     return frame.half.with_destinations(frame.clusters(mesh.unwell), frame.endpoints(groups))
 
@@ -124,23 +117,23 @@ def _groups(view: ProxyView, hosts: Iterable[str], routed: frozenset[str] | None
             yield from (each for each in view.endpoints(service) if routed is None or each.cluster in routed)
 
 
-def _find_endpoints(mesh: Mesh, callers: _Callers, memo: ResultCache) -> tuple[EndpointGroup, ...]:
+def _find_endpoints(mesh: Mesh, callers: _Callers, flow: MeshDataflow) -> tuple[EndpointGroup, ...]:
     shared_view, routed = callers
-    view = ProxyView(mesh, shared_view.scope, memo, shared_view)
+    view = ProxyView(mesh, shared_view.scope, flow, shared_view)
     if view.sees_all_hosts:
-        depend_on_members(mesh, memo)
+        depend_on_members(mesh, flow)
     hosts = view.services if routed is None else {name.rpartition("|")[2] for name in routed}
     return by_cluster(_groups(view, hosts, routed))
 
 
 def _update_endpoints(
-    groups: tuple[EndpointGroup, ...], before: Fields, mesh: Mesh, callers: _Callers, memo: ResultCache
+    groups: tuple[EndpointGroup, ...], before: Fields, mesh: Mesh, callers: _Callers, flow: MeshDataflow
 ) -> tuple[EndpointGroup, ...] | None:
     shared_view, routed = callers
-    view = ProxyView(mesh, shared_view.scope, memo, shared_view)
+    view = ProxyView(mesh, shared_view.scope, flow, shared_view)
     if _has_same_services(before, view):
         return _move_endpoints(groups, before["backends"], view, routed)
-    change = MeshChange(before, mesh, memo) if view.sees_all_hosts else None
+    change = MeshChange(before, mesh, flow) if view.sees_all_hosts else None
     if change is None or (hosts := change.service_hosts(lambda _: True)) is None:
         return None
     old, new = (_groups(view.with_mesh(each), hosts, routed) for each in change.excerpts(hosts))
@@ -164,7 +157,7 @@ def _move_endpoints(
         return None
     hosts = {host for host, _ in moved}
     if view.sees_all_hosts:
-        view = view.with_mesh(excerpt_of(view.mesh, hosts, view.memo))
+        view = view.with_mesh(excerpt_of(view.mesh, hosts, view.flow))
     new = list(_groups(view, hosts, routed))
     positions = [_position(groups, each.cluster) for each in new]
     return (
@@ -172,4 +165,4 @@ def _move_endpoints(
     )
 
 
-_endpoints: Final = IncrementalFunction(_find_endpoints, FOLLOWED, _update_endpoints)
+_endpoints: Final = Updatable(_find_endpoints, FOLLOWED, _update_endpoints)

@@ -13,7 +13,7 @@ from typing import Final
 import attrs
 
 from meshd.config.compiler import names
-from meshd.config.compiler.cache import Fields, IncrementalFunction, ResultCache
+from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.locality import ProxyLocalitySettings, prioritize_endpoints
 from meshd.config.compiler.policies.authn import mode_at
 from meshd.config.kinds.fields import Map, grouped
@@ -27,6 +27,7 @@ from meshd.config.model.hosts import is_ip
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes, peer_of, spiffe_id
 from meshd.config.model.resource import NamedResource
+from meshd.incremental.dataflow import Fields, Updatable
 from meshd.incremental.persistent import changed_keys
 from meshd.protocol.snapshot.cluster import Endpoint, EndpointGroup, Peer
 
@@ -51,7 +52,10 @@ class NetworkAccess:
     come back."""
 
 
-def with_cluster_and_network(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache) -> tuple[Mesh, ProxyAttributes]:
+_CLUSTER_FIELDS: Final = ("services", "backends", "serving", "by_host", "clusters")
+
+
+def with_cluster_and_network(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) -> tuple[Mesh, ProxyAttributes]:
     """The mesh as the proxy's cluster sees it, and the proxy with the labels of its cluster and network."""
     labels = dict(scope.labels)
     named = labels.get(CLUSTER, "") or mesh.home
@@ -60,14 +64,14 @@ def with_cluster_and_network(mesh: Mesh, scope: ProxyAttributes, memo: ResultCac
     known = {name: value for name, value in ((CLUSTER, named), (NETWORK, network)) if value}
     if known.items() - labels.items():
         scope = attrs.evolve(scope, labels=(labels | known).items())
-    return (memo.varied(mesh, _cluster_fields, cluster) if mesh.clusters else mesh), scope
+    return (flow.view(mesh, _CLUSTER_FIELDS, _cluster_fields, cluster) if mesh.clusters else mesh), scope
 
 
 def _find_cluster_fields(mesh: Mesh, cluster: str) -> Fields:
     """The services that this cluster sees differently from the mesh as a whole."""
     services, backends = view_of_cluster(cluster, mesh.services, mesh.backends, mesh.config.serviceSettings)
     found = Mesh(services=services, backends=backends)
-    return {name: getattr(found, name) for name in ("services", "backends", "serving", "by_host", "clusters")}
+    return {name: getattr(found, name) for name in _CLUSTER_FIELDS}
 
 
 def _update_cluster_fields(fields: Fields, before: Fields, mesh: Mesh, cluster: str) -> Fields:
@@ -81,7 +85,7 @@ def _update_cluster_fields(fields: Fields, before: Fields, mesh: Mesh, cluster: 
     return {**fields, "backends": backends, "serving": fields["serving"].moved(backends)}
 
 
-_cluster_fields: Final = IncrementalFunction(_find_cluster_fields, ("backends",), _update_cluster_fields)
+_cluster_fields: Final = Updatable(_find_cluster_fields, ("backends",), _update_cluster_fields)
 
 
 @attrs.define

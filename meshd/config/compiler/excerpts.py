@@ -10,23 +10,21 @@ the caller compiles the whole mesh.
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Sequence
 from operator import attrgetter
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import attrs
 
-from meshd.config.compiler.cache import Fields, IncrementalFunction, ResultCache
+from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.routes.http import destination_hosts
 from meshd.config.model.discovery.endpoints import index_by_host
 from meshd.config.model.discovery.services import Protocol, Service
 from meshd.config.model.hosts import DOMAIN, MESH, covers, is_wildcard, overlaps, resolve
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.routing.rules import full_hosts, gateways_of
-from meshd.incremental.persistent import changed_keys, difference
-
-T = TypeVar("T")
+from meshd.incremental.dataflow import Fields, Updatable
+from meshd.incremental.persistent import changed_keys
 
 SERVICES, ROUTES, RULES = MEMBERS = ("services", "virtual_services", "destination_rules")
 """The fields of which an excerpt has only some members."""
@@ -106,20 +104,17 @@ def _keys_of(field: str, member: Any) -> set[Hashable]:
 class HostLinks:
     """The services and rules of the present mesh, by their hosts, names, ports, destinations and Gateways."""
 
-    members: dict[str, Sequence[Any]] = attrs.field(factory=lambda: dict.fromkeys(MEMBERS, ()))
+    members: dict[str, tuple[Any, ...]] = attrs.field(factory=lambda: dict.fromkeys(MEMBERS, ()))
     _groups: dict[Hashable, list[Any]] = attrs.field(factory=dict)
-    _last: dict[str, tuple[Sequence[Any], list[Any], list[Any]]] = attrs.field(factory=dict)
-    """For each field an earlier value, and the members that were removed and added since then."""
 
-    def follow(self, mesh: Mesh) -> HostLinks:
+    def follow(self, mesh: Mesh, flow: MeshDataflow) -> HostLinks:
         """Update the index."""
         for field in MEMBERS:
             before, after = self.members[field], getattr(mesh, field)
             if before is after:
                 continue
             self.members[field] = after
-            self._last.pop(field, None)
-            removed, added = self.since(field, before)
+            removed, added = flow.difference(before, after)
             gone = set(map(id, removed))
             for key in {key for member in removed for key in _keys_of(field, member)}:
                 self._groups[key] = [each for each in self._groups[key] if id(each) not in gone]
@@ -129,14 +124,6 @@ class HostLinks:
                 for key in _keys_of(field, member):
                     self._groups.setdefault(key, []).append(member)
         return self
-
-    def since(self, field: str, before: Sequence[Any]) -> tuple[list[Any], list[Any]]:
-        """The removed and the added members. Most groups of proxies have the same earlier value."""
-        if before is self.members[field]:
-            return [], []
-        if field not in self._last or self._last[field][0] is not before:
-            self._last[field] = (before, *difference(before, self.members[field]))
-        return self._last[field][1:]
 
     def get(self, kind: str, key: Hashable) -> Sequence[Any]:
         """The members of a group."""
@@ -150,34 +137,36 @@ class HostLinks:
         return [each for each in among if not keys.isdisjoint(_host_keys(field, _hosts_of(field, each)))]
 
 
-host_links: Final = IncrementalFunction(
-    lambda mesh: HostLinks().follow(mesh), MEMBERS, lambda links, _before, mesh: links.follow(mesh)
+host_links: Final = Updatable(
+    lambda mesh, flow: HostLinks().follow(mesh, flow),
+    MEMBERS,
+    lambda links, _before, mesh, flow: links.follow(mesh, flow),
 )
 """The index stays the same object, so callers do not depend on the mesh through it."""
 
 
-def depend_on_members(mesh: Mesh, memo: ResultCache) -> None:
+def depend_on_members(mesh: Mesh, flow: MeshDataflow) -> None:
     """Call this first in a function that has an update with excerpts.
 
-    The cache then knows at once that a change affects it, and does not compute its inputs for the whole mesh to find out.
+    A change then makes it stale at once, and its subqueries do not run for the whole mesh to find that out.
     """
     for field in MEMBERS:
         getattr(mesh, field)
-    memo.call(host_links, mesh)
+    flow.call(host_links, mesh, flow)
 
 
-def excerpt_of(mesh: Mesh, hosts: Collection[str], memo: ResultCache) -> Mesh:
+def excerpt_of(mesh: Mesh, hosts: Collection[str], flow: MeshDataflow) -> Mesh:
     """The mesh with the services and DestinationRules of some hosts."""
-    return MeshChange({name: getattr(mesh, name) for name in (*MEMBERS, "backends")}, mesh, memo).excerpts(hosts)[1]
+    return MeshChange({name: getattr(mesh, name) for name in (*MEMBERS, "backends")}, mesh, flow).excerpts(hosts)[1]
 
 
 class MeshChange:
     """The difference between the ``FOLLOWED`` fields of an earlier mesh and those of the present one."""
 
-    def __init__(self, before: Fields, mesh: Mesh, memo: ResultCache) -> None:
+    def __init__(self, before: Fields, mesh: Mesh, flow: MeshDataflow) -> None:
         self._before, self._mesh = before, mesh
-        self.links: HostLinks = memo.call(host_links, mesh)
-        self._replaced = {field: self.links.since(field, before[field]) for field in MEMBERS}
+        self.links: HostLinks = flow.call(host_links, mesh, flow)
+        self._replaced = {field: flow.difference(before[field], self.links.members[field]) for field in MEMBERS}
         # A member that was read again without changes is not a change.
         self.changed = {field: set(old) ^ set(new) for field, (old, new) in self._replaced.items()}
         self.moved = {host for host, _ in changed_keys(before["backends"], mesh.backends)}
@@ -266,37 +255,3 @@ class MeshChange:
             earlier = (*(each for each in present if id(each) not in new), *self.links.select(*selection, removed))
             before[field], after[field] = (tuple(sorted(each, key=_ORDER[field])) for each in (earlier, present))
         return Excerpt(self._mesh, before), Excerpt(self._mesh, after)
-
-
-def find_by_name(items: Sequence[T], name: str, name_of: Callable[[T], str]) -> T | None:
-    """The item with a name in a sorted sequence."""
-    at = bisect_left(items, name, key=name_of)
-    return items[at] if at < len(items) and name_of(items[at]) == name else None
-
-
-def changed_items(
-    before: Iterable[T], after: Iterable[T], name_of: Callable[[T], str]
-) -> Iterator[tuple[str, T | None, T | None]]:
-    """The name, the old and the new version of each item that differs."""
-    old, new = ({name_of(each): each for each in some} for some in (before, after))
-    return ((name, old.get(name), new.get(name)) for name in old | new if old.get(name) != new.get(name))
-
-
-def splice(
-    items: tuple[T, ...], before: Iterable[T], after: Iterable[T], name_of: Callable[[T], str]
-) -> tuple[T, ...] | None:
-    """Sorted items after the change from ``before`` to ``after``; None if they do not agree with ``before``.
-
-    A new item may be there already, because services share some items.
-    """
-    found: list[T] | None = None
-    for name, old, new in changed_items(before, after, name_of):
-        present = find_by_name(items, name, name_of)
-        if old is None and present == new:
-            continue
-        if present != old:
-            return None
-        found = list(items) if found is None else found
-        at = bisect_left(found, name, key=name_of)
-        found[at : at + (old is not None)] = () if new is None else (new,)
-    return items if found is None else tuple(found)

@@ -18,8 +18,8 @@ from operator import attrgetter
 import attrs
 
 from meshd.config.compiler import names, servers
-from meshd.config.compiler.cache import ResultCache
 from meshd.config.compiler.clusters import ExtraClusters
+from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.http import ConnectionSettings, with_grpc_web
 from meshd.config.compiler.inbound import MESH_ALPN, InboundPolicies, SnapshotPart
 from meshd.config.compiler.nginx import compile_backends, password_secrets, subrequest_clusters, with_server_settings
@@ -501,7 +501,7 @@ def virtual_hosts(rules: BoundRules, table: TableServers) -> tuple[VirtualHost, 
         if redirected:
             for _, name in server.hosts:
                 hosts.setdefault(name.lower(), _Host(port)).secured = True
-    return tuple(sorted(_merge_hosts(hosts, rules.view.memo), key=lambda host: host.name))
+    return tuple(sorted(_merge_hosts(hosts, rules.view.flow), key=lambda host: host.name))
 
 
 def _needs_empty_host(bound: VisibleVirtualService) -> bool:
@@ -513,7 +513,7 @@ def _needs_empty_host(bound: VisibleVirtualService) -> bool:
     return bound.rule.gateway_api and not (spec.http or spec.tls or spec.tcp)
 
 
-def _merge_hosts(hosts: dict[str, _Host], memo: ResultCache) -> list[VirtualHost]:
+def _merge_hosts(hosts: dict[str, _Host], flow: MeshDataflow) -> list[VirtualHost]:
     """The virtual hosts. Names with the same routes become one, with the most specific as its name (Istio)."""
     together = grouped((hosts[name].key, name) for name in sorted(hosts, key=specificity))
     found = []
@@ -522,7 +522,7 @@ def _merge_hosts(hosts: dict[str, _Host], memo: ResultCache) -> list[VirtualHost
         empty = VirtualHost(
             names.virtual_host(domains[0], host.port), tuple(domains), routes=(), require_tls=host.secured
         )
-        found.append(memo.call(_with_routes, empty, tuple(host.parts.values())))
+        found.append(flow.call(_with_routes, empty, tuple(host.parts.values())))
     return found
 
 

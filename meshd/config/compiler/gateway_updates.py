@@ -13,19 +13,9 @@ from typing import Final
 
 import attrs
 
-from meshd.config.compiler.cache import Fields, IncrementalFunction, ResultCache, members_where
 from meshd.config.compiler.clusters import ExtraClusters
-from meshd.config.compiler.excerpts import (
-    FOLLOWED,
-    GATEWAY_ROUTES,
-    SERVICES,
-    MeshChange,
-    changed_items,
-    depend_on_members,
-    excerpt_of,
-    find_by_name,
-    splice,
-)
+from meshd.config.compiler.dataflow import MeshDataflow, members_where
+from meshd.config.compiler.excerpts import FOLLOWED, GATEWAY_ROUTES, SERVICES, MeshChange, depend_on_members, excerpt_of
 from meshd.config.compiler.gateway import (
     BoundRules,
     CompiledGateway,
@@ -50,6 +40,8 @@ from meshd.config.model.gateway_api.annotations import BACKEND_CERTIFICATE
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.routing.rules import gateways_of
+from meshd.incremental.dataflow import Fields, Updatable
+from meshd.incremental.lists import changed_items, find_by_name, splice
 from meshd.incremental.persistent import difference
 from meshd.protocol.snapshot.route import RouteTable, VirtualHost
 
@@ -71,20 +63,20 @@ class _Proxy:
 def compiled_gateway(view: ProxyView, inbound_policies: InboundPolicies) -> CompiledGateway:
     """The listeners, route tables and clusters of a gateway."""
     proxy = _Proxy(view.scope, view.shared_view, view.targets, inbound_policies)
-    return view.memo.call(_incremental_gateway, view.mesh, proxy, view.memo)
+    return view.flow.call(_incremental_gateway, view.mesh, proxy, view.flow)
 
 
-def _compile(mesh: Mesh, proxy: _Proxy, memo: ResultCache) -> CompiledGateway:
-    depend_on_members(mesh, memo)
-    return compile_gateway(ProxyView(mesh, proxy.scope, memo, proxy.shared_view), proxy.targets, proxy.inbound_policies)
+def _compile(mesh: Mesh, proxy: _Proxy, flow: MeshDataflow) -> CompiledGateway:
+    depend_on_members(mesh, flow)
+    return compile_gateway(ProxyView(mesh, proxy.scope, flow, proxy.shared_view), proxy.targets, proxy.inbound_policies)
 
 
 def _update(
-    gateway: CompiledGateway, before: Fields, mesh: Mesh, proxy: _Proxy, memo: ResultCache
+    gateway: CompiledGateway, before: Fields, mesh: Mesh, proxy: _Proxy, flow: MeshDataflow
 ) -> CompiledGateway | None:
     if gateway.passthrough is not None or _revocations_differ(gateway.listeners, before, mesh, proxy.scope.namespace):
         return None
-    change, view = MeshChange(before, mesh, memo), ProxyView(mesh, proxy.scope, memo, proxy.shared_view)
+    change, view = MeshChange(before, mesh, flow), ProxyView(mesh, proxy.scope, flow, proxy.shared_view)
     services = change.service_hosts(lambda each: each.source is Source.CLIENT)
     listeners = _update_listeners(gateway.listeners, before, view, proxy)
     if services is None or listeners is None:
@@ -99,7 +91,7 @@ def _update(
     return _update_backends(updated, stale, hosts, view)
 
 
-_incremental_gateway: Final = IncrementalFunction(_compile, (*FOLLOWED, "gateways", "nginx", "secrets"), _update)
+_incremental_gateway: Final = Updatable(_compile, (*FOLLOWED, "gateways", "nginx", "secrets"), _update)
 
 
 def _revocations_differ(listeners: GatewayListeners, before: Fields, mesh: Mesh, namespace: str) -> bool:
@@ -120,7 +112,7 @@ def _update_listeners(
     gateways = view.mesh.gateways
     if before["gateways"] is gateways:
         return listeners
-    removed, added = map(set, view.memo.difference(before["gateways"], gateways))
+    removed, added = map(set, view.flow.difference(before["gateways"], gateways))
     # The Gateway API selects proxies by all Gateways with the same name.
     if any(each.gateway_api for each in removed ^ added):
         return None
@@ -178,7 +170,7 @@ def _update_backends(
     gateway: CompiledGateway, stale: set[str], hosts: set[str], view: ProxyView
 ) -> CompiledGateway | None:
     """Compile the clusters of ingress-nginx again that are ``stale``, or that lead to one of these hosts."""
-    aliases = {each.host: each.alias for each in members_where(view.mesh, SERVICES, _ALIAS, view.memo)}
+    aliases = {each.host: each.alias for each in members_where(view.mesh, SERVICES, _ALIAS, view.flow)}
     if not hosts.isdisjoint(aliases.values()):
         hosts = hosts | aliases.keys()
     stale = stale.union([name for name in gateway.uses if name.rpartition("|")[2] in hosts])
@@ -188,7 +180,7 @@ def _update_backends(
     if not needed.isdisjoint(aliases):
         needed.update(aliases, aliases.values())
     old = gateway.backends
-    new = compile_backends(view.with_mesh(excerpt_of(view.mesh, needed, view.memo)), stale & gateway.uses.keys())
+    new = compile_backends(view.with_mesh(excerpt_of(view.mesh, needed, view.flow)), stale & gateway.uses.keys())
     old_clusters = filter(None, (find_by_name(old.clusters, name, _NAME) for name in stale))
     old_groups = filter(None, (find_by_name(old.endpoints, name, _CLUSTER) for name in stale))
     clusters = splice(old.clusters, old_clusters, new.clusters, _NAME)

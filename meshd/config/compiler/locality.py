@@ -16,7 +16,7 @@ from typing import Final
 
 import attrs
 
-from meshd.config.compiler.cache import backends_of
+from meshd.config.compiler.dataflow import backends_of
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.networking.destination_rule import (
     Failover,

@@ -22,19 +22,9 @@ from typing import Final
 import attrs
 
 from meshd.config.compiler import names
-from meshd.config.compiler.cache import Fields, IncrementalFunction, ResultCache, backends_of
+from meshd.config.compiler.dataflow import MeshDataflow, backends_of
 from meshd.config.compiler.endpoints import knows_unready_endpoints
-from meshd.config.compiler.excerpts import (
-    FOLLOWED,
-    ROUTES,
-    RULES,
-    SERVICES,
-    MeshChange,
-    changed_items,
-    depend_on_members,
-    find_by_name,
-    splice,
-)
+from meshd.config.compiler.excerpts import FOLLOWED, ROUTES, RULES, SERVICES, MeshChange, depend_on_members
 from meshd.config.compiler.http import TlsDefaults, with_grpc_web
 from meshd.config.compiler.inbound import PLAIN, PLAIN_HTTP, TLS
 from meshd.config.compiler.names import by_name
@@ -57,6 +47,8 @@ from meshd.config.model.hosts import NameIndex, is_ip
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.routing.delegates import Rule
 from meshd.config.model.routing.scope import Egress, OutboundPolicy, SidecarScope
+from meshd.incremental.dataflow import Fields, Updatable
+from meshd.incremental.lists import changed_items, find_by_name, splice
 from meshd.incremental.persistent import changed_keys
 from meshd.protocol.snapshot.chains import is_any_address
 from meshd.protocol.snapshot.cluster import Cluster, Discovery
@@ -318,7 +310,7 @@ def compile_listeners(view: ProxyView, scope: SidecarScope) -> tuple[list[Listen
     configured = view.config.protocolDetectionTimeout
     timeout = configured or (AMBIENT_DETECTION_TIMEOUT if view.scope.ambient else 0.0)
     listeners = [
-        view.memo.call(_intern_listener, _listener(entry, rest, configured if entry.has_waypoint else timeout))
+        view.flow.call(_intern_listener, _listener(entry, rest, configured if entry.has_waypoint else timeout))
         for entry in builder.entries.values()
     ]
     listeners.append(_virtual_outbound(view, rest, refusals, dynamic=scope.policy.dynamic))
@@ -404,24 +396,24 @@ def _http_proxy(view: ProxyView) -> Listener:
 # The outbound side of a sidecar: all services that it sees, by port and host.
 
 
-def compile_outbound(mesh: Mesh, shared_view: SharedView, tracing: Tracing | None, memo: ResultCache) -> SnapshotHalf:
+def compile_outbound(mesh: Mesh, shared_view: SharedView, tracing: Tracing | None, flow: MeshDataflow) -> SnapshotHalf:
     """The outbound side of all proxies that see the same services in the same way, without ``endpoint_updates.py``.
 
     Args:
         mesh: All documents.
         shared_view: How they see other workloads.
         tracing: How they trace the requests that they send, if they do.
-        memo: The cache for all calls.
+        flow: The results of earlier calls.
     """
     # Each part stays the same object as long as a change does not affect it.
-    listeners = memo.call(_listeners, mesh, shared_view, memo)
+    listeners = flow.call(_listeners, mesh, shared_view, flow)
     if tracing is not None:
-        listeners = tuple(memo.call(with_tracing, each, tracing, ()) for each in listeners)
+        listeners = tuple(flow.call(with_tracing, each, tracing, ()) for each in listeners)
     snapshot = Snapshot(
         listeners=bindable_listeners(listeners),
-        route_tables=memo.call(_tables, mesh, shared_view, memo),
-        clusters=memo.call(_incremental_clusters, mesh, shared_view, memo),
-        secrets=memo.call(_secrets, mesh, shared_view, memo),
+        route_tables=flow.call(_tables, mesh, shared_view, flow),
+        clusters=flow.call(_incremental_clusters, mesh, shared_view, flow),
+        secrets=flow.call(_secrets, mesh, shared_view, flow),
     )
     return SnapshotHalf(snapshot, place=(shared_view, tracing))
 
@@ -431,15 +423,15 @@ _Capture = tuple[tuple[Listener, ...], tuple[RouteTable, ...]]
 _NAME: Final = attrgetter("name")
 
 
-def _whole_view(mesh: Mesh, shared_view: SharedView, memo: ResultCache) -> ProxyView:
-    view = ProxyView(mesh, shared_view.scope, memo, shared_view)
+def _whole_view(mesh: Mesh, shared_view: SharedView, flow: MeshDataflow) -> ProxyView:
+    view = ProxyView(mesh, shared_view.scope, flow, shared_view)
     if view.sees_all_hosts:
-        depend_on_members(mesh, memo)
+        depend_on_members(mesh, flow)
     return view
 
 
-def _compile_capture(mesh: Mesh, shared_view: SharedView, memo: ResultCache) -> _Capture:
-    return _capture_of(_whole_view(mesh, shared_view, memo))
+def _compile_capture(mesh: Mesh, shared_view: SharedView, flow: MeshDataflow) -> _Capture:
+    return _capture_of(_whole_view(mesh, shared_view, flow))
 
 
 def _capture_of(view: ProxyView) -> _Capture:
@@ -450,10 +442,10 @@ def _capture_of(view: ProxyView) -> _Capture:
 
 
 def _update_capture(
-    captured: _Capture, before: Fields, mesh: Mesh, shared_view: SharedView, memo: ResultCache
+    captured: _Capture, before: Fields, mesh: Mesh, shared_view: SharedView, flow: MeshDataflow
 ) -> _Capture | None:
-    view = ProxyView(mesh, shared_view.scope, memo, shared_view)
-    if view.sees_all_hosts and (found := _splice_capture(captured, MeshChange(before, mesh, memo), view)) is not None:
+    view = ProxyView(mesh, shared_view.scope, flow, shared_view)
+    if view.sees_all_hosts and (found := _splice_capture(captured, MeshChange(before, mesh, flow), view)) is not None:
         return found
     # If only routes changed, the listeners stay the same.
     if before[SERVICES] is not mesh.services or before[RULES] is not mesh.destination_rules:
@@ -469,19 +461,19 @@ def _update_capture(
     return None if tables is None else (captured[0], tables)
 
 
-_incremental_capture: Final = IncrementalFunction(_compile_capture, FOLLOWED, _update_capture)
+_incremental_capture: Final = Updatable(_compile_capture, FOLLOWED, _update_capture)
 
 
-def _listeners(mesh: Mesh, shared_view: SharedView, memo: ResultCache) -> tuple[Listener, ...]:
-    return memo.call(_incremental_capture, mesh, shared_view, memo)[0]
+def _listeners(mesh: Mesh, shared_view: SharedView, flow: MeshDataflow) -> tuple[Listener, ...]:
+    return flow.call(_incremental_capture, mesh, shared_view, flow)[0]
 
 
-def _tables(mesh: Mesh, shared_view: SharedView, memo: ResultCache) -> tuple[RouteTable, ...]:
-    return memo.call(_incremental_capture, mesh, shared_view, memo)[1]
+def _tables(mesh: Mesh, shared_view: SharedView, flow: MeshDataflow) -> tuple[RouteTable, ...]:
+    return flow.call(_incremental_capture, mesh, shared_view, flow)[1]
 
 
-def _compile_clusters(mesh: Mesh, shared_view: SharedView, memo: ResultCache) -> tuple[Cluster, ...]:
-    return _clusters_of(_whole_view(mesh, shared_view, memo))
+def _compile_clusters(mesh: Mesh, shared_view: SharedView, flow: MeshDataflow) -> tuple[Cluster, ...]:
+    return _clusters_of(_whole_view(mesh, shared_view, flow))
 
 
 def _clusters_of(view: ProxyView) -> tuple[Cluster, ...]:
@@ -490,10 +482,10 @@ def _clusters_of(view: ProxyView) -> tuple[Cluster, ...]:
 
 
 def _update_clusters(
-    clusters: tuple[Cluster, ...], before: Fields, mesh: Mesh, shared_view: SharedView, memo: ResultCache
+    clusters: tuple[Cluster, ...], before: Fields, mesh: Mesh, shared_view: SharedView, flow: MeshDataflow
 ) -> tuple[Cluster, ...] | None:
-    view = ProxyView(mesh, shared_view.scope, memo, shared_view)
-    change = MeshChange(before, mesh, memo) if view.sees_all_hosts else None
+    view = ProxyView(mesh, shared_view.scope, flow, shared_view)
+    change = MeshChange(before, mesh, flow) if view.sees_all_hosts else None
     if change is None or (hosts := change.service_hosts(lambda each: each.source is Source.CLIENT)) is None:
         return None
     if not hosts:
@@ -502,11 +494,11 @@ def _update_clusters(
     return splice(clusters, old, new, _NAME)
 
 
-_incremental_clusters: Final = IncrementalFunction(_compile_clusters, FOLLOWED, _update_clusters)
+_incremental_clusters: Final = Updatable(_compile_clusters, FOLLOWED, _update_clusters)
 
 
-def _secrets(mesh: Mesh, shared_view: SharedView, memo: ResultCache) -> tuple[SecretRef, ...]:
-    clusters = memo.call(_incremental_clusters, mesh, shared_view, memo)
+def _secrets(mesh: Mesh, shared_view: SharedView, flow: MeshDataflow) -> tuple[SecretRef, ...]:
+    clusters = flow.call(_incremental_clusters, mesh, shared_view, flow)
     return secret_refs(secrets_of(clusters), shared_view.scope.namespace, mesh.secrets)
 
 
@@ -643,4 +635,4 @@ def _routes_of(host: VirtualHost, rule: Rule, view: ProxyView) -> tuple[Route, .
     """The routes of a rule at the port of a virtual host, as ``routes/hosts.py`` has them there."""
     routes = view.routes(rule, int(host.name.rpartition(":")[2]))
     session = view.services[host.service].session if host.service else None
-    return routes if session is None else view.memo.call(with_session_affinity, routes, session)
+    return routes if session is None else view.flow.call(with_session_affinity, routes, session)

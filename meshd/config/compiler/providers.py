@@ -12,7 +12,7 @@ from typing import Final
 import attrs
 
 from meshd.config.compiler import names
-from meshd.config.compiler.cache import ResultCache
+from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.tls import web_tls
 from meshd.config.compiler.view import ProxyView, SharedView
 from meshd.config.extensions.abc import ServiceCluster
@@ -27,7 +27,7 @@ from meshd.protocol.snapshot.tracing import Collector, Form
 
 def service_cluster(view: ProxyView, service: Service, port: int, subset: str = "") -> ServiceCluster:
     """The cluster for a filter or a collector, whose requests have the host of the service."""
-    found = view.memo.call(_target_cluster, view.mesh, view.shared_view, (service, port, subset), view.memo)
+    found = view.flow.call(_target_cluster, view.mesh, view.shared_view, (service, port, subset), view.flow)
     # If the proxy's workload is the service itself, a request to it about its own requests would cause an endless loop.
     own_ports = tuple(
         each.number for each in view.targets if (each.service.host, each.port.number) == (found.host, port)
@@ -36,11 +36,11 @@ def service_cluster(view: ProxyView, service: Service, port: int, subset: str = 
 
 
 def _target_cluster(
-    mesh: Mesh, shared_view: SharedView, destination: tuple[Service, int, str], memo: ResultCache
+    mesh: Mesh, shared_view: SharedView, destination: tuple[Service, int, str], flow: MeshDataflow
 ) -> ServiceCluster:
     """An alias has no endpoints of its own, so the cluster has those of its target."""
     # This is a separate function for the cache, so that changes of other services do not affect the proxy's own part.
-    view = ProxyView(mesh, shared_view.scope, memo, shared_view)
+    view = ProxyView(mesh, shared_view.scope, flow, shared_view)
     service, port, subset = destination
     target = view.services.get(view.aliases.get(service.host, service.host), service)
     name = names.outbound_cluster(port, subset, target.host)

@@ -1,7 +1,7 @@
 """The compiler: it creates the snapshot of a proxy from the mesh and the proxy's scope. Pure.
 
 ``compile_snapshot`` combines the parts. Each part is a module whose functions take only the values that they read,
-because their arguments are their cache key (``cache.py``). The result does not depend on files, lines or the
+because their arguments are the key of their result (``dataflow.py``). The result does not depend on files, lines or the
 order of documents.
 """
 
@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import attrs
 
 from meshd.config.compiler.ambient import knows_pod_addresses, pod_addresses, with_pod_addresses
-from meshd.config.compiler.cache import ResultCache
+from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.endpoint_updates import StaticOutbound, complete_outbound
 from meshd.config.compiler.gateway_updates import compiled_gateway
 from meshd.config.compiler.inbound import InboundPolicies, SnapshotPart, compile_inbound, compile_served_ports
@@ -93,40 +93,40 @@ class _OwnPart:
     """The cluster whose pods the proxy reaches with mutual TLS at their own addresses."""
 
 
-def compile_snapshot(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache | None = None) -> Snapshot:
+def compile_snapshot(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow | None = None) -> Snapshot:
     """The complete configuration of one proxy.
 
     Args:
         mesh: All documents.
         scope: The proxy.
-        memo: Results of earlier compilations, for other proxies or before the
+        flow: Results of earlier compilations, for other proxies or before the
             last change. Pass the same one every time, so that unchanged parts are
             not compiled again.
 
     Returns:
-        The snapshot with its version set. Its bytes: ``encode(snapshot, memo.encoded)``.
+        The snapshot with its version set. Its bytes: ``encode(snapshot, flow.encoded)``.
 
     Raises:
         ConfigError: The proxy names a WorkloadGroup to which it cannot belong.
     """
-    memo = memo or ResultCache()
-    proxy_half, shared = compile_halves(mesh, scope, memo)
+    flow = flow or MeshDataflow()
+    proxy_half, shared = compile_halves(mesh, scope, flow)
     snapshot = proxy_half.snapshot if shared is None else merge_halves(proxy_half.snapshot, shared.snapshot)
-    return attrs.evolve(snapshot, version=join(proxy_half, shared, memo.encoded, FORMAT).version)
+    return attrs.evolve(snapshot, version=join(proxy_half, shared, flow.encoded, FORMAT).version)
 
 
-def compile_halves(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache) -> tuple[SnapshotHalf, SnapshotHalf | None]:
+def compile_halves(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) -> tuple[SnapshotHalf, SnapshotHalf | None]:
     """The same in two parts, for the encoder: the proxy's own part, and the part that it shares with others.
 
     The second part of a gateway has its clusters and endpoints.
     """
-    memo.advance_to(mesh)
-    proxy_part = memo.call(_compile_own_part, memo.seen, scope, memo)
+    flow.advance_to(mesh)
+    proxy_part = flow.call(_compile_own_part, flow.mesh, scope, flow)
     if proxy_part.shared_view is None:
-        return proxy_part.half, memo.call(_gateway_destinations, proxy_part.mesh, scope, memo)
+        return proxy_part.half, flow.call(_gateway_destinations, proxy_part.mesh, scope, flow)
     changes = (proxy_part.patches, proxy_part.checks, proxy_part.refusals)
-    shared = memo.call(_compile_shared, proxy_part.mesh, proxy_part.shared_view, proxy_part.sending, changes, memo)
-    half = proxy_part.half if proxy_part.pod_cluster is None else memo.call(_with_pods, memo.seen, scope, memo)
+    shared = flow.call(_compile_shared, proxy_part.mesh, proxy_part.shared_view, proxy_part.sending, changes, flow)
+    half = proxy_part.half if proxy_part.pod_cluster is None else flow.call(_with_pods, flow.mesh, scope, flow)
     if half.bound_ports.isdisjoint(shared.bound_ports):
         return half, shared
     # The application's own ports and the outbound listeners may conflict, so this must check all sockets together.
@@ -135,32 +135,32 @@ def compile_halves(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache) -> tup
     return SnapshotHalf(attrs.evolve(whole, listeners=_sort_listeners(bindable_listeners(every)))), None
 
 
-def _with_pods(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache) -> SnapshotHalf:
+def _with_pods(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) -> SnapshotHalf:
     """This is separate from ``_compile_own_part``, so that a new pod does not compile the other parts again."""
-    proxy_part = memo.call(_compile_own_part, memo.seen, scope, memo)
+    proxy_part = flow.call(_compile_own_part, flow.mesh, scope, flow)
     assert proxy_part.pod_cluster is not None
-    group = memo.call(pod_addresses, mesh, proxy_part.pod_cluster, scope.trust_domain)
+    group = flow.call(pod_addresses, mesh, proxy_part.pod_cluster, scope.trust_domain)
     return with_pod_addresses(proxy_part.half, group, (scope.trust_domain, *mesh.config.trustDomainAliases))
 
 
-def _gateway_destinations(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache) -> SnapshotHalf:
-    frame = memo.call(_compile_own_part, memo.seen, scope, memo).frame
+def _gateway_destinations(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) -> SnapshotHalf:
+    frame = flow.call(_compile_own_part, flow.mesh, scope, flow).frame
     assert frame is not None
-    return complete_outbound(mesh, frame, memo)
+    return complete_outbound(mesh, frame, flow)
 
 
 def _compile_shared(
-    mesh: Mesh, shared_view: SharedView, tracing: Tracing | None, changes: _Changes, memo: ResultCache
+    mesh: Mesh, shared_view: SharedView, tracing: Tracing | None, changes: _Changes, flow: MeshDataflow
 ) -> SnapshotHalf:
-    frame = memo.call(_compile_static_outbound, mesh, shared_view, tracing, changes, memo)
-    return complete_outbound(ProxyView(mesh, shared_view.scope, memo, shared_view).outbound_mesh, frame, memo)
+    frame = flow.call(_compile_static_outbound, mesh, shared_view, tracing, changes, flow)
+    return complete_outbound(ProxyView(mesh, shared_view.scope, flow, shared_view).outbound_mesh, frame, flow)
 
 
 def _compile_static_outbound(
-    mesh: Mesh, shared_view: SharedView, tracing: Tracing | None, changes: _Changes, memo: ResultCache
+    mesh: Mesh, shared_view: SharedView, tracing: Tracing | None, changes: _Changes, flow: MeshDataflow
 ) -> StaticOutbound:
-    view = ProxyView(mesh, shared_view.scope, memo, shared_view)
-    shared = memo.call(compile_outbound, view.outbound_mesh, shared_view, tracing, memo)
+    view = ProxyView(mesh, shared_view.scope, flow, shared_view)
+    shared = flow.call(compile_outbound, view.outbound_mesh, shared_view, tracing, flow)
     if not any(changes):
         return StaticOutbound(shared, shared_view)
     snapshot, (patches, checks, refusals) = shared.snapshot, changes
@@ -208,8 +208,8 @@ def _sort_listeners(listeners: Iterable[Listener]) -> tuple[Listener, ...]:
     return tuple(sorted(listeners, key=lambda listener: listener.name))
 
 
-def _compile_own_part(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache) -> _OwnPart:
-    view = ProxyView(mesh, with_workload_group_labels(scope, mesh.workload_groups), memo)
+def _compile_own_part(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) -> _OwnPart:
+    view = ProxyView(mesh, with_workload_group_labels(scope, mesh.workload_groups), flow)
     sending, receiving = tracing_by_side(view)
     snapshot, routed = _compile_gateway(view) if view.is_gateway else (_compile_sidecar(view), None)
     patches: tuple[TranslatedPatch, ...] = ()

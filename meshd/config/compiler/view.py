@@ -15,7 +15,6 @@ from typing import Final
 import attrs
 
 from meshd.caches import put_or_reset
-from meshd.config.compiler.cache import CachedLookup, ResultCache, backends_of, members_where
 from meshd.config.compiler.clusters import (
     Client,
     balancers,
@@ -26,6 +25,7 @@ from meshd.config.compiler.clusters import (
     rules_of,
     uses_locality,
 )
+from meshd.config.compiler.dataflow import MeshDataflow, backends_of, members_where
 from meshd.config.compiler.endpoints import (
     UNREADY_ENDPOINTS_SINCE,
     Caller,
@@ -73,7 +73,7 @@ from meshd.config.model.discovery.localities import (
     split_locality,
     with_locality,
 )
-from meshd.config.model.discovery.membership import ProxyServiceIndex, Target
+from meshd.config.model.discovery.membership import Target
 from meshd.config.model.discovery.services import Service, Source
 from meshd.config.model.hosts import MESH, domains
 from meshd.config.model.mesh import Mesh
@@ -113,20 +113,20 @@ class SharedView:
     network_access: NetworkAccess | None = None
 
 
-def selecting_fields(mesh: Mesh, memo: ResultCache) -> SelectingFields:
+def selecting_fields(mesh: Mesh, flow: MeshDataflow) -> SelectingFields:
     """The properties that all rules of a mesh use."""
     return SelectingFields(
-        frozenset(_selector_labels(mesh, memo)), _LOCALITY_LABELS | frozenset(_failover_labels(mesh, memo))
+        frozenset(_selector_labels(mesh, flow)), _LOCALITY_LABELS | frozenset(_failover_labels(mesh, flow))
     )
 
 
-def _is_listened_on(mesh: Mesh, address: str, memo: ResultCache) -> bool:
-    return address in memo.call(_workload_addresses, mesh, memo)
+def _is_listened_on(mesh: Mesh, address: str, flow: MeshDataflow) -> bool:
+    return address in flow.call(_workload_addresses, mesh, flow)
 
 
-def _workload_addresses(mesh: Mesh, memo: ResultCache) -> frozenset[str]:
+def _workload_addresses(mesh: Mesh, flow: MeshDataflow) -> frozenset[str]:
     """The addresses of the workloads that clients connect to directly."""
-    services = members_where(mesh, "services", _lacks_address, memo)
+    services = members_where(mesh, "services", _lacks_address, flow)
     return frozenset(each.host for service in services for _, listed in backends_of(mesh, service) for each in listed)
 
 
@@ -143,34 +143,34 @@ def _depends_on_caller(rule: NamedResource[DestinationRule]) -> bool:
     return rule.resource.workloadSelector is not None or any(each is not None for each in settings)
 
 
-def _caller_rules(mesh: Mesh, memo: ResultCache) -> tuple[NamedResource[DestinationRule], ...]:
-    return members_where(mesh, "destination_rules", _depends_on_caller, memo)
+def _caller_rules(mesh: Mesh, flow: MeshDataflow) -> tuple[NamedResource[DestinationRule], ...]:
+    return members_where(mesh, "destination_rules", _depends_on_caller, flow)
 
 
 def _prefers_near_endpoints(service: Service) -> bool:
     return bool(service.distribution or service.same_node)
 
 
-def _near_services(mesh: Mesh, memo: ResultCache) -> tuple[Service, ...]:
-    return members_where(mesh, "services", _prefers_near_endpoints, memo)
+def _near_services(mesh: Mesh, flow: MeshDataflow) -> tuple[Service, ...]:
+    return members_where(mesh, "services", _prefers_near_endpoints, flow)
 
 
-def _selector_labels(mesh: Mesh, memo: ResultCache) -> Iterator[str]:
-    for rule in _caller_rules(mesh, memo):
+def _selector_labels(mesh: Mesh, flow: MeshDataflow) -> Iterator[str]:
+    for rule in _caller_rules(mesh, flow):
         if rule.resource.workloadSelector is not None:
             yield from rule.resource.workloadSelector.matchLabels
     for sidecar in mesh.sidecars:
         if sidecar.resource.workloadSelector is not None:
             yield from sidecar.resource.workloadSelector.labels
-    for virtual_service in members_where(mesh, "virtual_services", source_labels, memo):
+    for virtual_service in members_where(mesh, "virtual_services", source_labels, flow):
         yield from source_labels(virtual_service)
 
 
-def _failover_labels(mesh: Mesh, memo: ResultCache) -> Iterator[str]:
-    if any(each.same_node or each.distribution is TrafficDistribution.NODE for each in _near_services(mesh, memo)):
+def _failover_labels(mesh: Mesh, flow: MeshDataflow) -> Iterator[str]:
+    if any(each.same_node or each.distribution is TrafficDistribution.NODE for each in _near_services(mesh, flow)):
         yield NODE
     config = mesh.config
-    settings = [each.loadBalancer for each in policies_of((*_caller_rules(mesh, memo), *mesh.backend_tls))]
+    settings = [each.loadBalancer for each in policies_of((*_caller_rules(mesh, flow), *mesh.backend_tls))]
     settings.append(LoadBalancerSettings(None, None, config.localityLbSetting, config.zoneAwareLbSetting))
     for each in settings:
         for setting in () if each is None else (each.localityLbSetting, each.zoneAwareLbSetting):
@@ -196,11 +196,13 @@ def reduced_viewer(viewer: ProxyLocality, used: SelectingFields) -> ProxyLocalit
     return ProxyLocality(viewer.here, Map(pair for pair in viewer.labels.items() if pair[0] in used.preferred))
 
 
-# The services that a proxy's own workload serves, as a function for the cache.
+def targets_of(mesh: Mesh, scope: ProxyAttributes) -> tuple[Target, ...]:
+    """The services of a proxy's workload. As a query, it keeps the moves of other workloads from its readers."""
+    return mesh.serving.targets(scope)
 
-targets_of: Final = CachedLookup("serving", ProxyServiceIndex.targets)
-"""The result for a mesh and a proxy's scope."""
-_place_of: Final = CachedLookup("serving", ProxyServiceIndex.place_of)
+
+def _place_of(mesh: Mesh, namespace: str, address: str) -> tuple[str, str]:
+    return mesh.serving.place_of(namespace, address)
 
 
 # The data for one compilation: one mesh, as one proxy sees it.
@@ -225,7 +227,7 @@ class ProxyView:
 
     mesh: Mesh
     scope: ProxyAttributes
-    memo: ResultCache
+    flow: MeshDataflow
     shared: SharedView | None = None
     """Set if the outbound side is compiled for several proxies at once; ``scope`` is then their common part."""
     external_hosts: list[VirtualHost] | None = attrs.field(default=None, init=False)
@@ -237,7 +239,7 @@ class ProxyView:
 
     def __attrs_post_init__(self) -> None:
         if self.shared is None:
-            self.mesh, self.scope = with_cluster_and_network(self.mesh, self.scope, self.memo)
+            self.mesh, self.scope = with_cluster_and_network(self.mesh, self.scope, self.flow)
             waypoints = None if self.is_gateway else self.mesh.waypoints
             if waypoints is not None and waypoints.is_ambient(self.scope.namespace, dict(self.scope.labels)):
                 self.scope = attrs.evolve(self.scope, ambient=True)
@@ -266,22 +268,22 @@ class ProxyView:
         """The part of the mesh on which the outbound side depends."""
         if self.own_sidecar is None or self.sees_all_hosts:
             return self.mesh
-        return imported_mesh(self.mesh, self.own_sidecar, self.scope.namespace, self.memo)
+        return imported_mesh(self.mesh, self.own_sidecar, self.scope.namespace, self.flow)
 
     def with_mesh(self, mesh: Mesh) -> ProxyView:
         """The same group of proxies in an excerpt of the mesh."""
-        return ProxyView(mesh, self.scope, self.memo, self.shared)
+        return ProxyView(mesh, self.scope, self.flow, self.shared)
 
     @cached_property
     def sidecar(self) -> SidecarScope | None:
         """The view of a sidecar; None for a gateway."""
-        return None if self.is_gateway else self.memo.call(scope_for, self.mesh, self.own_sidecar, self.scope.namespace)
+        return None if self.is_gateway else self.flow.call(scope_for, self.mesh, self.own_sidecar, self.scope.namespace)
 
     @cached_property
     def _visible(self) -> tuple[dict[str, Service], dict[str, str]]:
         if self.is_gateway:
-            return self.memo.call(services_of_gateway, self.mesh, self.scope.namespace)
-        return self.memo.call(services_of_sidecar, self.mesh, self.own_sidecar, self.scope.namespace, self.memo)
+            return self.flow.call(services_of_gateway, self.mesh, self.scope.namespace)
+        return self.flow.call(services_of_sidecar, self.mesh, self.own_sidecar, self.scope.namespace, self.flow)
 
     @cached_property
     def services(self) -> dict[str, Service]:
@@ -296,15 +298,15 @@ class ProxyView:
     @cached_property
     def targets(self) -> tuple[Target, ...]:
         """The services of the proxy's workload."""
-        return self.memo.call(targets_of, self.mesh, self.scope)
+        return self.flow.call(targets_of, self.mesh, self.scope)
 
     @cached_property
     def shared_view(self) -> SharedView:
         """The proxy without its specific properties, equal for all proxies that see the same services in the same way."""
-        used = self.memo.call(selecting_fields, self.mesh, self.memo)
-        if self.scope.address and self.memo.call(_is_listened_on, self.mesh, self.scope.address, self.memo):
+        used = self.flow.call(selecting_fields, self.mesh, self.flow)
+        if self.scope.address and self.flow.call(_is_listened_on, self.mesh, self.scope.address, self.flow):
             used = attrs.evolve(used, address=True)
-        zones = self._zones if self._uses_locality and self.memo.call(_mentions_zones, self.mesh, self.memo) else None
+        zones = self._zones if self._uses_locality and self.flow.call(_mentions_zones, self.mesh, self.flow) else None
         viewer = reduced_viewer(self.viewer, used) if self._uses_locality else None
         return SharedView(without_unused_properties(self.scope, used), viewer, zones, self._network_access)
 
@@ -350,7 +352,7 @@ class ProxyView:
 
         It has no labels if the rule reads none, so that proxies can share the result.
         """
-        labels = self.scope.labels if self.memo.call(source_labels, rule) else ()
+        labels = self.scope.labels if self.flow.call(source_labels, rule) else ()
         return MatchContext(port, (gateway,), self.scope.namespace, labels)
 
     def bind(self, rule: NamedResource[VirtualService], port: int, gateway: str = MESH) -> BoundVirtualService:
@@ -369,7 +371,7 @@ class ProxyView:
     def _destination_cache(self) -> _DestinationCache:
         sidecar = None if self.is_gateway else self.own_sidecar
         viewer = (self.scope.namespace, self.scope.labels)
-        return self.memo.call(_destination_cache, self.mesh, self.is_gateway, sidecar, viewer, self.memo)
+        return self.flow.call(_destination_cache, self.mesh, self.is_gateway, sidecar, viewer, self.flow)
 
     def _find_destinations(self, rule: NamedResource[VirtualService]) -> Destinations:
         ports: list[tuple[str, int]] = []
@@ -377,7 +379,7 @@ class ProxyView:
         hashed: list[str] = []
         sessions: list[tuple[str, Session]] = []
         known: list[KnownService] = []
-        for host, routed in self.memo.call(destinations_by_host, rule):
+        for host, routed in self.flow.call(destinations_by_host, rule):
             target = self.aliases.get(host)
             if target is not None:
                 aliases.append((host, target))
@@ -400,25 +402,25 @@ class ProxyView:
 
     def routes(self, rule: NamedResource[VirtualService], port: int, gateway: str = MESH) -> tuple[Route, ...]:
         """A VirtualService's routes for one port."""
-        return self.memo.call(compile_routes, rule, self.place(rule, port, gateway), self.destinations(rule))
+        return self.flow.call(compile_routes, rule, self.place(rule, port, gateway), self.destinations(rule))
 
     def destination_rules(self, service: Service) -> tuple[NamedResource[DestinationRule], ...]:
         """The DestinationRules for a service."""
         found = self._destination_rules.get(service.host)
         if found is None:
-            rules = self.memo.call(DestinationRules, self.mesh)
+            rules = self.flow.call(DestinationRules, self.mesh)
             found = rules.find(service, self.scope.namespace, self.scope.labels)
             self._destination_rules[service.host] = found
         return found
 
     def rules_of_own(self, service: Service) -> tuple[NamedResource[DestinationRule], ...]:
         """The same for a service that the proxy itself serves. Rules for other workloads do not count."""
-        return self.memo.call(_rules_for, self.mesh, service, self.scope.namespace, self.scope.labels, self.memo)
+        return self.flow.call(_rules_for, self.mesh, service, self.scope.namespace, self.scope.labels, self.flow)
 
     def hashed(self, service: Service) -> tuple[str, ...]:
         """The clusters of a service that select endpoints by a hash of the request."""
         rules = self.destination_rules(service)
-        return self.memo.call(hashed_clusters, service, rules) if mentions_hash(rules) else ()
+        return self.flow.call(hashed_clusters, service, rules) if mentions_hash(rules) else ()
 
     @cached_property
     def client(self) -> Client:
@@ -446,10 +448,10 @@ class ProxyView:
         )
         if not min_sizes or not self._zones.callers:
             return found
-        return self.memo.call(with_zones, found, self._zones, min_sizes)
+        return self.flow.call(with_zones, found, self._zones, min_sizes)
 
     def _clusters(self, service: Service) -> tuple[Cluster, ...]:
-        return self.memo.call(
+        return self.flow.call(
             compile_clusters, service, self.destination_rules(service), self.client, self._plaintext_reason(service)
         )
 
@@ -463,7 +465,7 @@ class ProxyView:
             found = ()
             if service.distribution or self._mesh_uses_locality or uses_locality(rules):
                 ejecting = {each.name for each in self._clusters(service) if each.outlier_detection is not None}
-                for name, balancer in self.memo.call(balancers, service, rules):
+                for name, balancer in self.flow.call(balancers, service, rules):
                     ejects = name in ejecting
                     settings = locality_settings(
                         self.viewer, balancer, service.distribution, self.config, ejects=ejects
@@ -475,7 +477,7 @@ class ProxyView:
     @cached_property
     def _uses_locality(self) -> bool:
         """Whether localities count at all. In most meshes they do not, and this avoids all further checks."""
-        return self._mesh_uses_locality or self.memo.call(_mentions_locality, self.mesh, self.memo)
+        return self._mesh_uses_locality or self.flow.call(_mentions_locality, self.mesh, self.flow)
 
     @cached_property
     def _mesh_uses_locality(self) -> bool:
@@ -487,7 +489,7 @@ class ProxyView:
         if self.shared is not None and self.shared.viewer is not None:
             return self.shared.viewer
         labels = dict(self.scope.labels)
-        known = self.memo.call(_place_of, self.mesh, self.scope.namespace, self.scope.address)
+        known = self.flow.call(_place_of, self.mesh, self.scope.namespace, self.scope.address)
         here = split_locality(locality_of(labels) or known[0])
         return ProxyLocality(here, with_locality(labels, here, labels.get(NODE, "") or known[1]))
 
@@ -500,7 +502,7 @@ class ProxyView:
         if self.shared is not None:
             return self.shared.zones or Zones("", ())
         here, scope, targets = self.viewer.here, self.scope, self.targets
-        known = self.memo.call(count_callers, self.mesh, targets[0]) if targets else {}
+        known = self.flow.call(count_callers, self.mesh, targets[0]) if targets else {}
         return Zones(
             format_locality(*here), known.get(caller_kind(dict(scope.labels), scope.name, scope.namespace, here), ())
         )
@@ -510,10 +512,10 @@ class ProxyView:
         namespace = service.namespace
         policies = self.policies(namespace)
         if service.source is Source.CLIENT:
-            return self.memo.call(plaintext_reason, policies, namespace, backends_of(self.mesh, service))
+            return self.flow.call(plaintext_reason, policies, namespace, backends_of(self.mesh, service))
         found = self._plaintext_reasons.get(namespace)
         if found is None:
-            found = self._plaintext_reasons[namespace] = self.memo.call(plaintext_reason, policies, namespace, None)
+            found = self._plaintext_reasons[namespace] = self.flow.call(plaintext_reason, policies, namespace, None)
         return found
 
     @cached_property
@@ -535,7 +537,7 @@ class ProxyView:
         )
         backends = backends_of(self.mesh, service)
         node = self.viewer.labels.get(NODE, "") if service.same_node else ""
-        return self.memo.call(
+        return self.flow.call(
             compile_endpoints,
             service,
             backends,
@@ -566,17 +568,17 @@ class ProxyView:
 
 def _destination_cache(
     mesh: Mesh,
-    is_gateway: bool,  # noqa: FBT001 - a memo's arguments are positional
+    is_gateway: bool,  # noqa: FBT001 - the arguments of a query are positional
     sidecar: NamedResource[Sidecar] | None,
     viewer: tuple[str, tuple[tuple[str, str], ...]],
-    memo: ResultCache,
+    flow: MeshDataflow,
 ) -> _DestinationCache:
     """Computed again whenever one of these changes: everything that ``_find_destinations`` reads is read here."""
     if is_gateway:
-        memo.call(services_of_gateway, mesh, viewer[0])
+        flow.call(services_of_gateway, mesh, viewer[0])
     else:
-        memo.call(services_of_sidecar, mesh, sidecar, viewer[0], memo)
-    memo.call(DestinationRules, mesh)
+        flow.call(services_of_sidecar, mesh, sidecar, viewer[0], flow)
+    flow.call(DestinationRules, mesh)
     _ = mesh.config
     return _DestinationCache()
 
@@ -585,18 +587,18 @@ def _rule_uses_locality(rule: NamedResource[DestinationRule]) -> bool:
     return uses_locality((rule,))
 
 
-def _mentions_locality(mesh: Mesh, memo: ResultCache) -> bool:
-    return bool(members_where(mesh, "destination_rules", _rule_uses_locality, memo) or _near_services(mesh, memo))
+def _mentions_locality(mesh: Mesh, flow: MeshDataflow) -> bool:
+    return bool(members_where(mesh, "destination_rules", _rule_uses_locality, flow) or _near_services(mesh, flow))
 
 
-def _mentions_zones(mesh: Mesh, memo: ResultCache) -> bool:
-    settings = (each.loadBalancer for each in policies_of(_caller_rules(mesh, memo)))
+def _mentions_zones(mesh: Mesh, flow: MeshDataflow) -> bool:
+    settings = (each.loadBalancer for each in policies_of(_caller_rules(mesh, flow)))
     return mesh.config.zoneAwareLbSetting is not None or any(
         each is not None and each.zoneAwareLbSetting is not None for each in settings
     )
 
 
 def _rules_for(
-    mesh: Mesh, service: Service, viewer: str, labels: tuple[tuple[str, str], ...], memo: ResultCache
+    mesh: Mesh, service: Service, viewer: str, labels: tuple[tuple[str, str], ...], flow: MeshDataflow
 ) -> tuple[NamedResource[DestinationRule], ...]:
-    return memo.call(DestinationRules, mesh).find(service, viewer, labels)
+    return flow.call(DestinationRules, mesh).find(service, viewer, labels)

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.compiler.cache import Fields, IncrementalFunction, ResultCache, members_where
+from meshd.config.compiler.dataflow import MeshDataflow, members_where
 from meshd.config.compiler.routes.http import destination_hosts, source_labels
 from meshd.config.kinds.networking.proxies import Sidecar
 from meshd.config.model.discovery.endpoints import index_by_host
@@ -19,6 +19,7 @@ from meshd.config.model.resource import NamedResource
 from meshd.config.model.routing.delegates import Rule
 from meshd.config.model.routing.rules import VisibleVirtualService, full_hosts, gateways_of, virtual_services
 from meshd.config.model.routing.scope import Egress, Imports, SidecarScope, scope_of
+from meshd.incremental.dataflow import Fields, Updatable
 from meshd.protocol.snapshot.diff import Replacements, find_replacements
 
 MAX_CHANGED_RULES: Final = 32
@@ -62,10 +63,11 @@ def with_rules(scope: SidecarScope, replacements: Replacements[Rule]) -> Sidecar
     return attrs.evolve(scope, egress=tuple(map(listening, scope.egress)))
 
 
-def imported_mesh(mesh: Mesh, sidecar: NamedResource[Sidecar], namespace: str, memo: ResultCache) -> Mesh:
+def imported_mesh(mesh: Mesh, sidecar: NamedResource[Sidecar], namespace: str, flow: MeshDataflow) -> Mesh:
     """The mesh with only the services and rules that a Sidecar may import. Other changes do not affect its readers."""
     is_imported = _IsImported(tuple(each.hosts for each in sidecar.resource.egress), namespace)
-    return memo.varied(mesh, _imported_fields, is_imported, memo)
+    names = ("services", "by_host", "virtual_services", "destination_rules")
+    return flow.view(mesh, names, _imported_fields, is_imported, flow)
 
 
 @attrs.frozen(cache_hash=True)
@@ -98,24 +100,24 @@ class _IsForHosts:
         return is_wildcard(member.resource.host) or resolve(member.resource.host, member.namespace) in self.hosts
 
 
-def _imported_fields(mesh: Mesh, is_imported: _IsImported, memo: ResultCache) -> Fields:
-    routes = members_where(mesh, "virtual_services", is_imported, memo)
-    hosts = {each.host for each in members_where(mesh, "services", is_imported, memo)}
+def _imported_fields(mesh: Mesh, is_imported: _IsImported, flow: MeshDataflow) -> Fields:
+    routes = members_where(mesh, "virtual_services", is_imported, flow)
+    hosts = {each.host for each in members_where(mesh, "services", is_imported, flow)}
     is_for_hosts = _IsForHosts(frozenset(hosts.union(*map(destination_hosts, routes))))
-    services = members_where(mesh, "services", is_for_hosts, memo)
+    services = members_where(mesh, "services", is_for_hosts, flow)
     return {
         "services": services,
         "by_host": index_by_host(services),
         "virtual_services": routes,
-        "destination_rules": members_where(mesh, "destination_rules", is_for_hosts, memo),
+        "destination_rules": members_where(mesh, "destination_rules", is_for_hosts, flow),
     }
 
 
 def services_of_sidecar(
-    mesh: Mesh, sidecar: NamedResource[Sidecar] | None, namespace: str, memo: ResultCache
+    mesh: Mesh, sidecar: NamedResource[Sidecar] | None, namespace: str, flow: MeshDataflow
 ) -> tuple[dict[str, Service], dict[str, str]]:
     """Services by host, and the target of each alias among them."""
-    return _with_aliases(memo.call(scope_for, mesh, sidecar, namespace).services)
+    return _with_aliases(flow.call(scope_for, mesh, sidecar, namespace).services)
 
 
 def services_of_gateway(mesh: Mesh, namespace: str) -> tuple[dict[str, Service], dict[str, str]]:
@@ -155,5 +157,5 @@ def _update_scope(
     return None if replacements is None else with_rules(scope, replacements)
 
 
-scope_for: Final = IncrementalFunction(_find_scope, ("virtual_services",), _update_scope)
+scope_for: Final = Updatable(_find_scope, ("virtual_services",), _update_scope)
 """The scope of a sidecar, from the mesh, the Sidecar that applies to it, and its namespace."""

@@ -28,7 +28,7 @@ MAX_LISTED_OPERATORS: Final = 3
 
 
 def choose_settings(
-    has_map: bool,  # noqa: FBT001 - IncrementalCache passes no keywords
+    has_map: bool,  # noqa: FBT001 - ListMapper passes no keywords
     config_map: Document | None,
     *operators: Document,
 ) -> tuple[Document | None, tuple[Finding, ...]]:

@@ -28,9 +28,9 @@ from meshd.config.documents.version import Change, change_between
 from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.mesh.installation import INSTALLATION
 from meshd.config.kinds.problems import Level
-from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.findings import DEFINED_TWICE, LAST_GOOD_IN_FORCE, SUBSTITUTE_IN_FORCE, Finding
 from meshd.config.yaml.document import Document, Key
+from meshd.incremental.lists import ListMapper
 from meshd.incremental.persistent import ChunkCache, SortedMap, difference
 
 SORT_KEY: Final = attrgetter("group", "kind", "namespace", "name")
@@ -110,13 +110,11 @@ def apply_source_set(
     return EffectiveSourceSet(valid, tuple(findings), tuple(entry for _, entry in repeated))
 
 
-def combine_sources(sources: Iterable[EffectiveSourceSet], cache: IncrementalCache | None = None) -> MergeResult:
+def combine_sources(sources: Iterable[EffectiveSourceSet], lists: ListMapper | None = None) -> MergeResult:
     """The good entries of all sources as one set, with each object once.
 
-    ``cache``: the earlier results. Pass the same one every time.
+    ``lists``: the earlier results. Pass the same one every time.
     """
-    cache = cache or IncrementalCache()
-    cache.turn()
     definitions: dict[Key, list[Entry]] = {}
     findings: list[Finding] = []
     repeated: list[Entry] = []
@@ -134,9 +132,11 @@ def combine_sources(sources: Iterable[EffectiveSourceSet], cache: IncrementalCac
         if _is_operator(key):
             operators += (each.document for each in (*losers, winner))
         joined = (
-            [each.document for each in losers if each.rank == REGISTRY_RANK] if key.kind in PER_CLUSTER_KINDS else ()
+            tuple(each.document for each in losers if each.rank == REGISTRY_RANK and each.document)
+            if key.kind in PER_CLUSTER_KINDS
+            else ()
         )
-        documents.append(cache.call(_with_other_clusters, winner.document, *joined) if joined else winner.document)
+        documents.append(attrs.evolve(winner.document, elsewhere=joined) if joined else winner.document)
         for loser in losers:
             if loser.rank == REGISTRY_RANK or loser.rank == GENERATED_RANK != winner.rank:
                 # meshd created this entry itself, and will remove it when it learns about the other one.
@@ -145,7 +145,8 @@ def combine_sources(sources: Iterable[EffectiveSourceSet], cache: IncrementalCac
     if operators:
         config_map = next((each for each in documents if each.key == SETTINGS_KEY), None)
         has_map = config_map is not None or str(SETTINGS_KEY) in {each.resource for each in findings}
-        settings, found = cache.call(choose_settings, has_map, config_map, *operators)
+        lists = lists or ListMapper()
+        [(settings, found)] = lists.map_groups("settings", choose_settings, [(config_map, *operators)], has_map)
         findings += found
         if settings is not None:
             documents = [each for each in documents if each is not config_map]
@@ -163,11 +164,6 @@ def _sort_entries(entries: list[Entry]) -> list[Entry]:
     Of objects that exist in several clusters, the oldest counts, so that a new cluster does not change the others.
     """
     return sorted(entries, key=entry_precedence, reverse=all(entry.rank == REGISTRY_RANK for entry in entries))
-
-
-def _with_other_clusters(document: Document, *elsewhere: Document) -> Document:
-    """An object that also exists in other clusters, possibly with other content."""
-    return attrs.evolve(document, elsewhere=elsewhere)
 
 
 def entry_precedence(entry: Entry) -> tuple[bool, float, str, str]:
@@ -312,7 +308,7 @@ class IncrementalMerge:
         self._sources = {name: _Source(each) for name, each in settled.items()}
         self._changed = {key for each in self._sources.values() for key in each.good}
         self._irregular = {SETTINGS_KEY}
-        self._cache = IncrementalCache()
+        self._lists = ListMapper()
         self._documents: SortedMap[tuple[str, ...], Document] = SortedMap()
         self._findings: tuple[tuple[Finding, ...], tuple[Finding, ...]] = ((), ())
 
@@ -345,7 +341,7 @@ class IncrementalMerge:
         if any(map(_is_operator, keys)):
             # The settings of an operator depend on the findings about the ConfigMap.
             parts.append(EffectiveSourceSet(findings=found))
-        merged = combine_sources(parts, self._cache)
+        merged = combine_sources(parts, self._lists)
         twice = {each.resource for each in merged.findings if each.code == DEFINED_TWICE}
         self._irregular = {SETTINGS_KEY} | {
             key

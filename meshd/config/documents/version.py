@@ -21,13 +21,11 @@ import attrs
 from meshd.config.documents.text import to_plain_data
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.registry import CORE, DISCOVERY, GATEWAY_API
-from meshd.config.model.cache import replace_objects
 from meshd.config.model.discovery.endpoints import is_endpoint_change
 from meshd.config.model.gateway_api.annotations import OWN_PROXIES
 from meshd.config.model.gateway_api.status.conditions import decided_own_proxies
 from meshd.config.yaml.document import Document, Origin
 from meshd.incremental.persistent import SortedMap, difference
-from meshd.protocol.snapshot.diff import Replacements
 
 VERSION_LENGTH: Final = 12
 """The number of digits of a version. With thousands of objects, the chance of two equal versions is one in a hundred
@@ -122,16 +120,16 @@ def compare_documents(before: Sequence[Document], after: Sequence[Document]) -> 
     olds, fresh = difference(before, after)
     removed = {document.key: document for document in olds}
     change = Change.NOTHING if len(before) == len(after) else Change.CONTENT
-    same: Replacements[Document] = []
+    unchanged: dict[int, Document] = {}
     for document in fresh:
         old = removed.get(document.key)
         size = Change.CONTENT if old is None else change_between(old, document)
         if old is not None and size is Change.NOTHING:
-            same.append((document, old))
+            unchanged[id(document)] = old
         change = max(change, size)
     if change is Change.NOTHING:
         return before, change
-    return (replace_objects(after, same) or after) if same else after, change
+    return tuple(map(unchanged.get, map(id, after), after)) if unchanged else after, change
 
 
 def change_between(old: Document, new: Document) -> Change:

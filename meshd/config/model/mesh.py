@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 
@@ -26,7 +26,6 @@ from meshd.config.kinds.registry import CORE, GATEWAY_API, INGRESS, NETWORKING
 from meshd.config.kinds.security import DRY_RUN, AuthorizationPolicy, PeerAuthentication, RequestAuthentication
 from meshd.config.kinds.telemetry import Telemetry
 from meshd.config.model.ambient import Waypoints
-from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.discovery.accounts import RestrictedServiceIndex
 from meshd.config.model.discovery.endpoints import ServiceDiscovery, index_by_host, is_endpoint_change
 from meshd.config.model.discovery.membership import ProxyServiceIndex
@@ -39,7 +38,7 @@ from meshd.config.model.mixer.rules import MIXER_POLICY_KINDS, Mixer
 from meshd.config.model.nginx.result import Conversion, NginxIngresses
 from meshd.config.model.proxy import Groups
 from meshd.config.model.resource import NamedResource, Resource
-from meshd.config.model.routing import delegates, ingress
+from meshd.config.model.routing import ingress
 from meshd.config.model.routing.delegates import merge_delegates
 from meshd.config.model.secrets import ca_config_maps
 from meshd.config.model.settings import config_of
@@ -47,6 +46,8 @@ from meshd.config.model.unsupported.parts import TrafficRefusal, accepts_unenfor
 from meshd.config.model.unsupported.search import ENVOY_FILTER, ENVOY_KINDS, POLICIES, find_refusals
 from meshd.config.model.unsupported.targets import Targets
 from meshd.config.yaml.document import Document, Key
+from meshd.incremental.dataflow import Input, Query, Record
+from meshd.incremental.lists import ListMapper
 from meshd.incremental.persistent import Chunks, SortedMap, difference
 
 if TYPE_CHECKING:
@@ -87,7 +88,7 @@ class _DocumentIndex:
             return [each for each in self.untyped if (each.key.group, each.kind) == ENVOY_FILTER]
         return (self.others if group == GATEWAY_API else self.kinds).get(name, [])
 
-    def envoy_filters(self, config: MeshConfig, cache: IncrementalCache) -> tuple[EnvoyFilter, ...]:
+    def envoy_filters(self, config: MeshConfig, lists: ListMapper) -> tuple[EnvoyFilter, ...]:
         """The EnvoyFilters in the order in which they apply."""
         documents = self.kind("EnvoyFilter", NETWORKING)
         if not documents:
@@ -95,7 +96,7 @@ class _DocumentIndex:
         # Most meshes have no EnvoyFilter and need not load the translators.
         from meshd.config.model.patches.translation import envoy_filters_of, translate
 
-        translations = cache.each("EnvoyFilter", translate, documents)
+        translations = lists.map("EnvoyFilter", translate, documents)
         return envoy_filters_of(zip(documents, translations, strict=True), Targets(self.kind, config))
 
     def raw_resources(self, config: MeshConfig) -> tuple[RawResource, ...]:
@@ -184,26 +185,18 @@ class Mesh:
     )
 
     @classmethod
-    def of(
-        cls, documents: Iterable[Document], cache: IncrementalCache | None = None, *, jwks: str = "", home: str = ""
-    ) -> Mesh:
-        """Create the mesh from documents.
+    def of(cls, documents: Iterable[Document], *, jwks: str = "", home: str = "") -> Mesh:
+        """Create the mesh from documents. A ``MeshBuilder`` is faster for a series of meshes.
 
         The caller decides which version of an object counts (``documents/merge.py``). If an object is there twice anyway, the
         older one counts, else the one whose content sorts first, so that the order of ``documents`` does not matter.
 
         Args:
             documents: All documents.
-            cache: A cache with parts of earlier meshes. Pass the same one every time.
             jwks: The public keys for the tokens of the mesh's own workloads.
             home: The name of the control plane's cluster.
         """
-        cache = cache or IncrementalCache()
-        # A builder that has raised an exception must not be used again.
-        builder, cache.state = cache.state or _Builder(), None
-        mesh = builder.update(documents, cache, jwks, home)
-        cache.state = builder
-        return mesh
+        return MeshBuilder().build(documents, jwks=jwks, home=home)
 
     @classmethod
     def of_rules(
@@ -211,22 +204,19 @@ class Mesh:
         found: _DocumentIndex,
         config: MeshConfig,
         services: tuple[Service, ...],
-        cache: IncrementalCache,
+        lists: ListMapper,
         nginx: Conversion,
     ) -> Mesh:
         """The fields that do not depend on endpoints."""
-        cache.turn()
         kinds, others, ingresses = found.kinds, found.others, found.ingresses
 
         def resources(kind: str, export_to: tuple[str, ...] = ()) -> tuple[NamedResource[Any], ...]:
-            return cache.each(kind, named_resource, kinds.get(kind, ()), export_to)
+            return lists.map(kind, named_resource, kinds.get(kind, ()), export_to)
 
-        rules = cache.incremental("rules", merge_delegates, delegates.update_merged_delegates).of(
-            resources("VirtualService", config.defaultVirtualServiceExportTo)
-        )
-        translated = translate(others, kinds, config, cache)
-        ingress_routes, ingress_gateways = ingress.translate(ingresses, services, config, cache)
-        envoy_filters = found.envoy_filters(config, cache)
+        rules = merge_delegates(resources("VirtualService", config.defaultVirtualServiceExportTo), lists)
+        translated = translate(others, kinds, config, lists)
+        ingress_routes, ingress_gateways = ingress.translate(ingresses, services, config, lists)
+        envoy_filters = found.envoy_filters(config, lists)
         return cls(
             config=config,
             services=services,
@@ -275,10 +265,30 @@ class Mesh:
         return tuple(service for service in found if service is not None)
 
 
-class _Builder:
+class TrackedMesh(Mesh, Record):
+    """A mesh whose fields are the cells of a dataflow."""
+
+    def __init__(self, cells: Mapping[str, Input | Query]) -> None:
+        object.__setattr__(self, "cells", cells)
+
+
+def _tracked_field(name: str) -> property:
+    return property(lambda mesh: mesh.cells[name].get())
+
+
+MESH_FIELDS: Final = tuple(attrs.fields_dict(Mesh))
+for _name in MESH_FIELDS:
+    setattr(TrackedMesh, _name, _tracked_field(_name))
+
+
+class MeshBuilder:
     """Creates each mesh from the last one and the documents that have changed."""
 
-    def __init__(self) -> None:
+    def __init__(self, lists: ListMapper | None = None) -> None:
+        self._lists = lists or ListMapper()
+        self._reset()
+
+    def _reset(self) -> None:
         self._documents: Iterable[Document] = ()
         self._definitions: dict[Key, tuple[Document, ...]] = {}
         self._counted: dict[Key, Document] = {}
@@ -289,8 +299,20 @@ class _Builder:
         self._nginx: NginxConverter | None = None
         self._pods: SortedMap[tuple[str, str, str], Document] | None = None
 
-    def update(self, documents: Iterable[Document], cache: IncrementalCache, jwks: str, home: str) -> Mesh:
-        """The mesh of these documents."""
+    def copy(self) -> MeshBuilder:
+        """A builder for another thread. Its meshes have the same objects for unchanged rules."""
+        return MeshBuilder(self._lists.copy())
+
+    def build(self, documents: Iterable[Document], *, jwks: str = "", home: str = "") -> Mesh:
+        """The same as ``Mesh.of``."""
+        try:
+            return self._update(documents, jwks, home)
+        except BaseException:
+            # Only some of the tables contain the change.
+            self._reset()
+            raise
+
+    def _update(self, documents: Iterable[Document], jwks: str, home: str) -> Mesh:
         changed = self._changed(documents if isinstance(documents, Chunks) else tuple(documents))
         self._update_tables(changed.values())
         rules = self._rules
@@ -301,8 +323,8 @@ class _Builder:
         registry = self._discovery.update(config, home, {key: new for key, (_, new) in changed.items()})
         if rules is None or rules.services is not registry.services:
             found = _DocumentIndex.of(self._tables)
-            nginx = self._convert_nginx(found, registry.services, config, cache)
-            rules = self._rules = Mesh.of_rules(found, config, registry.services, cache, nginx)
+            nginx = self._convert_nginx(found, registry.services, config)
+            rules = self._rules = Mesh.of_rules(found, config, registry.services, self._lists, nginx)
         if rules.waypoints is None:
             self._pods = None
         else:
@@ -322,9 +344,7 @@ class _Builder:
             by_host=registry.by_host,
         )
 
-    def _convert_nginx(
-        self, found: _DocumentIndex, services: tuple[Service, ...], config: MeshConfig, cache: IncrementalCache
-    ) -> Conversion:
+    def _convert_nginx(self, found: _DocumentIndex, services: tuple[Service, ...], config: MeshConfig) -> Conversion:
         if config.ingressNginx is None:
             self._nginx = None
             return Conversion()
@@ -332,7 +352,7 @@ class _Builder:
         from meshd.config.model.nginx.groups import NginxConverter
 
         self._nginx = self._nginx or NginxConverter()
-        return self._nginx.convert(found.ingresses, found.kinds, services, config, cache)
+        return self._nginx.convert(found.ingresses, found.kinds, services, config, self._lists)
 
     def _update_pods(self, changed: Mapping[Key, tuple[Document | None, Document | None]]) -> None:
         pairs = [(None, each) for each in self._counted.values()] if self._pods is None else changed.values()

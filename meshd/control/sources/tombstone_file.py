@@ -14,7 +14,6 @@ import trio
 
 from meshd.certs import files
 from meshd.config.documents.source import ListedClusters
-from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import service_aliases
@@ -29,6 +28,7 @@ from meshd.control.sources.tombstones import (
     is_protected,
     undeclared_services,
 )
+from meshd.incremental.lists import ListMapper
 from meshd.incremental.persistent import changed_keys, concatenate, difference
 from meshd.protocol.snapshot.codec import cached_codec
 from meshd.units import MIB
@@ -64,7 +64,7 @@ class ServiceMemory:
         self._silent: frozenset[str] = frozenset()
         self._clusters: dict[str, str] = {}
         self._hosts = DeclaredHosts()
-        self._saved = IncrementalCache()
+        self._saved = ListMapper()
         self._changed = trio.Event()
         self.sidecars = SidecarHistory(self._notify)
 
@@ -181,7 +181,7 @@ class ServiceMemory:
         self._changed = trio.Event()
 
     def _save(self) -> None:
-        texts = self._saved.each("services", _to_json, tuple(self._known.values()))
+        texts = self._saved.map("services", _to_json, tuple(self._known.values()))
         files.write(self._path, f"[{', '.join(texts)}]".encode())
         if self._clusters or self._path.with_name(CLUSTERS_FILE).exists():
             files.write(self._path.with_name(CLUSTERS_FILE), json.dumps(list(self._clusters.items())).encode())

@@ -75,7 +75,7 @@ class _CachedVerdict:
     uses: int
 
 
-class ResultCache:
+class MeshDataflow:
     """The cached responses by their instance. They continue to exist when the configuration changes."""
 
     def __init__(self) -> None:
@@ -186,7 +186,7 @@ def make_check(action: MixerAction, adapter_context: AdapterContext) -> Callable
     client = make_adapter_client(action, adapter_context)
     # With another configuration, the adapter may decide differently.
     cache = adapter_context.context.kept.find(
-        ("mixer answers", adapter_context.rule, action.handler, action.instance, remote), ResultCache
+        ("mixer answers", adapter_context.rule, action.handler, action.instance, remote), MeshDataflow
     )
 
     async def call(instance: Instance) -> Refusal | None:

@@ -9,14 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from meshd.config.compiler.cache import ResultCache
+from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.documents.merge import EffectiveSourceSet, MergeResult, apply_source_set, combine_sources
 from meshd.config.documents.offline import load
 from meshd.config.documents.version import compare_documents
-from meshd.config.model.cache import IncrementalCache
-from meshd.config.model.mesh import Mesh
+from meshd.config.model.mesh import MeshBuilder
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.loader import Loader
 from meshd.protocol.snapshot import encoder
@@ -33,7 +32,7 @@ class Life:
         self.store = DirectoryStore([directory], Loader(), wall_clock=lambda: float("inf"))
         self.settled = EffectiveSourceSet()
         self.merged = MergeResult()
-        self.kept, self.memo = IncrementalCache(), ResultCache()
+        self.builder, self.flow = MeshBuilder(), MeshDataflow()
 
     def turn(self) -> None:
         """What follows every change."""
@@ -41,8 +40,8 @@ class Life:
         merged = combine_sources([self.settled])
         documents, _ = compare_documents(self.merged.documents, merged.documents)
         self.merged = MergeResult(documents, merged.findings)
-        snapshot = compile_snapshot(Mesh.of(documents, self.kept), ProxyAttributes(namespace="n0"), self.memo)
-        encoder.encode(snapshot, self.memo.encoded)
+        snapshot = compile_snapshot(self.builder.build(documents), ProxyAttributes(namespace="n0"), self.flow)
+        encoder.encode(snapshot, self.flow.encoded)
 
 
 def written(directory: Path, size: int) -> list[Path]:

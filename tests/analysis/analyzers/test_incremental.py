@@ -12,8 +12,7 @@ import yaml
 from meshd.analysis.analyzers.groups import document_order
 from meshd.analysis.analyzers.incremental import IncrementalAnalysis
 from meshd.config.documents.source import read_entries
-from meshd.config.model.cache import IncrementalCache
-from meshd.config.model.mesh import Mesh
+from meshd.config.model.mesh import MeshBuilder
 from meshd.incremental import persistent
 from meshd.incremental.persistent import SortedMap
 from tests.support.builders.analysis import fresh_findings
@@ -78,7 +77,7 @@ def test_the_work_for_a_change_does_not_grow_with_the_mesh(monkeypatch):
     monkeypatch.setattr(persistent, "CHUNK_SIZE", 4)
 
     def counts(services):
-        analysis, cache, present = IncrementalAnalysis(), IncrementalCache(), SortedMap()
+        analysis, builder, present = IncrementalAnalysis(), MeshBuilder(), SortedMap()
         everything = "---".join(service_text(number, []) for number in range(10, 10 + services))
         for text in (
             everything,
@@ -87,7 +86,7 @@ def test_the_work_for_a_change_does_not_grow_with_the_mesh(monkeypatch):
             service_text(9, [], 1),
         ):
             present = present.updated({document_order(each): each for each in load(text, "a.yaml")})
-            mesh = Mesh.of(present.values(), cache)
+            mesh = builder.build(present.values())
             yield calls(partial(analysis.update, present.values(), None, mesh))
 
     for small, large in list(zip(counts(10), counts(100), strict=True))[1:]:

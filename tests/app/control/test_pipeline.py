@@ -11,13 +11,12 @@ import attrs
 import pytest
 
 from meshd.analysis.analyzers.incremental import IncrementalAnalysis
-from meshd.config.compiler.cache import ResultCache
+from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_halves, compile_snapshot
 from meshd.config.documents import edits
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.documents.merge import EffectiveSourceSet, IncrementalMerge, apply_source_set, combine_sources
-from meshd.config.model.cache import IncrementalCache
-from meshd.config.model.mesh import Mesh
+from meshd.config.model.mesh import Mesh, MeshBuilder
 from meshd.config.yaml.document import Document
 from meshd.control.sources.sidecars.history import SidecarHistory
 from meshd.control.sources.sidecars.merge import SidecarMergeCache
@@ -65,7 +64,7 @@ def test_random_changes_give_the_results_of_full_computations(
     monkeypatch.setattr(edits, "MAX_SHIFTED_ENTRIES", 0)
     (tmp_path / "inner").mkdir()
     world, store, merge, history = RandomMesh(seed), store_of(tmp_path), IncrementalMerge(), SidecarHistory()
-    sidecars, model_cache, results = SidecarMergeCache(history), IncrementalCache(), ResultCache()
+    sidecars, mesh_builder, results = SidecarMergeCache(history), MeshBuilder(), MeshDataflow()
     analysis = IncrementalAnalysis()
     settled: dict[str, EffectiveSourceSet] = {}
     texts: dict[str, str] = {}
@@ -95,7 +94,7 @@ def test_random_changes_give_the_results_of_full_computations(
         assert (history.closed, history.pods, history.written) == (restarted.closed, restarted.pods, restarted.written)
 
         home = "near" if seed % 2 else ""
-        mesh, full = Mesh.of(documents, model_cache, home=home), Mesh.of(tuple(fresh)[::-1], home=home)
+        mesh, full = mesh_builder.build(documents, home=home), Mesh.of(tuple(fresh)[::-1], home=home)
         assert facts(mesh) == facts(full)
         if world.random.random() < 0.8:
             assert analysis.update(documents, published=mesh) == fresh_findings(fresh)

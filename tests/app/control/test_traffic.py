@@ -11,8 +11,7 @@ import pytest
 
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.app.control.traffic import evaluate
-from meshd.config.model import mesh as model
-from meshd.config.model.cache import IncrementalCache
+from meshd.config.model.mesh import MeshBuilder
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import ConfigError
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
@@ -109,9 +108,9 @@ async def test_proxies_report_the_kinds_of_their_calls_from_the_first_one_on(mes
 )
 def test_the_changed_mesh_uses_the_results_of_the_present_one(text: str, failing: int) -> None:
     found = documents(SERVICES)
-    kept = IncrementalCache()
-    config = MeshConfiguration(found, model.Mesh.of(found, kept))
+    builder = MeshBuilder()
+    config = MeshConfiguration(found, builder.build(found))
     asked = TrafficRequest(files=(SentText("new.yaml", text),))
     fresh = evaluate(CALLS, (), asked, config, clock=float)
-    assert evaluate(CALLS, (), asked, config, clock=float, cache=kept.copy()) == fresh
+    assert evaluate(CALLS, (), asked, config, clock=float, builder=builder.copy()) == fresh
     assert read(TrafficResponse, fresh).failing == failing

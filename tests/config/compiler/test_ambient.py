@@ -5,10 +5,9 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from meshd.config.compiler.cache import ResultCache
+from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_snapshot
-from meshd.config.model.cache import IncrementalCache
-from meshd.config.model.mesh import Mesh
+from meshd.config.model.mesh import MeshBuilder
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain, select_listener
 from meshd.protocol.snapshot.cluster import TlsMode
@@ -40,8 +39,8 @@ def service(name, address, labels=None):
     return resource("v1", "Service", name, spec, labels=labels or {})
 
 
-def compiled(text, scope=AMBIENT, memo=None, cache=None):
-    return compile_snapshot(Mesh.of(documents(text), cache), scope, memo)
+def compiled(text, scope=AMBIENT, flow=None, builder=None):
+    return compile_snapshot((builder or MeshBuilder()).build(documents(text)), scope, flow)
 
 
 def addresses(snapshot):
@@ -76,16 +75,16 @@ def test_registry_only_is_for_sidecars():
 
 
 def test_the_addresses_of_pods_follow_changes():
-    memo, cache = ResultCache(), IncrementalCache()
+    flow, builder = MeshDataflow(), MeshBuilder()
     others = pod("done", "10.0.0.2", "Succeeded") + pod("out", "10.0.0.3", **{"istio.io/dataplane-mode": "none"})
-    snapshot = compiled(AMBIENT_NAMESPACE + WEB + others, memo=memo, cache=cache)
+    snapshot = compiled(AMBIENT_NAMESPACE + WEB + others, flow=flow, builder=builder)
     assert addresses(snapshot) == ["10.0.0.1"]
     assert next(each for each in snapshot.clusters if each.name == "PassthroughCluster").tls.mode is TlsMode.AUTO
-    assert addresses(compiled(AMBIENT_NAMESPACE + WEB + pod("job", "10.0.0.4"), memo=memo, cache=cache)) == [
+    assert addresses(compiled(AMBIENT_NAMESPACE + WEB + pod("job", "10.0.0.4"), flow=flow, builder=builder)) == [
         "10.0.0.1",
         "10.0.0.4",
     ]
-    assert addresses(compiled(AMBIENT_NAMESPACE + WEB, memo=memo, cache=cache)) == ["10.0.0.1"]
+    assert addresses(compiled(AMBIENT_NAMESPACE + WEB, flow=flow, builder=builder)) == ["10.0.0.1"]
 
 
 @pytest.mark.parametrize("scope", [WITH_SIDECAR, attrs.evolve(AMBIENT, reads=4), attrs.evolve(AMBIENT, envoy=True)])

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from meshd.config.compiler.cache import ResultCache
+from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_halves, compile_snapshot
-from meshd.config.model.cache import IncrementalCache
-from meshd.config.model.mesh import Mesh
+from meshd.config.model.mesh import Mesh, MeshBuilder
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
 from meshd.protocol.snapshot.encoder import join
@@ -39,20 +38,20 @@ def mesh(*, changed: int = -1) -> list[Document]:
 
 
 def test_calls_with_equal_arguments_are_made_once() -> None:
-    memo = ResultCache()
+    flow = MeshDataflow()
     made: list[int] = []
 
     def double(value: int) -> int:
         made.append(value)
         return 2 * value
 
-    assert [memo.call(double, 1), memo.call(double, 1), memo.call(double, 2)] == [2, 2, 4]
+    assert [flow.call(double, 1), flow.call(double, 1), flow.call(double, 2)] == [2, 2, 4]
     assert made == [1, 2]
-    assert memo.statistics() == (2, 2)
+    assert flow.computed == 2
 
 
 def test_what_two_meshes_did_not_use_is_forgotten() -> None:
-    memo = ResultCache()
+    flow = MeshDataflow()
     made: list[int] = []
 
     def note(value: int) -> None:
@@ -60,49 +59,49 @@ def test_what_two_meshes_did_not_use_is_forgotten() -> None:
 
     first, second, third = (Mesh.of([]) for _ in range(3))
     for each in (first, first, second):
-        memo.advance_to(each)
-        memo.call(note, 1)
+        flow.advance_to(each)
+        flow.call(note, 1)
     assert made == [1]
-    memo.advance_to(third)
-    memo.advance_to(first)
-    memo.call(note, 1)
+    flow.advance_to(third)
+    flow.advance_to(first)
+    flow.call(note, 1)
     assert made == [1, 1]
 
 
 def test_one_change_compiles_one_service_again() -> None:
-    memo = ResultCache()
+    flow = MeshDataflow()
     scope = ProxyAttributes(labels=(("app", "s1"),), app_ports=(80,))
-    before = compile_snapshot(Mesh.of(mesh()), scope, memo)
-    _, made = memo.statistics()
-    after = compile_snapshot(Mesh.of(mesh(changed=7)), scope, memo)
+    before = compile_snapshot(Mesh.of(mesh()), scope, flow)
+    made = flow.computed
+    after = compile_snapshot(Mesh.of(mesh(changed=7)), scope, flow)
     # The excerpt of one host is compiled as it was and as it is. Then the parts that contain it are put together.
-    assert memo.statistics()[1] - made == 24
+    assert flow.computed - made == 24
     (old,), (new,) = ([each for each in found.route_tables if each.name == "80"] for found in (before, after))
     changed = [b.name for a, b in zip(old.virtual_hosts, new.virtual_hosts, strict=True) if a is not b]
     assert changed == ["s7.default.svc.cluster.local:80"]
     assert all(a is b for a, b in zip(before.clusters[-20:], after.clusters[-20:], strict=True))
     ours, theirs = (
-        join(*compile_halves(Mesh.of(mesh(changed=each)), scope, memo), memo.encoded, FORMAT) for each in (-1, 7)
+        join(*compile_halves(Mesh.of(mesh(changed=each)), scope, flow), flow.encoded, FORMAT) for each in (-1, 7)
     )
     assert 0 < len(theirs.since(ours)) <= 3
 
 
 def test_what_has_not_changed_for_long_is_not_compiled_again_with_its_neighbour() -> None:
     """Routes change all day, then one endpoint."""
-    memo, kept, scope = ResultCache(), IncrementalCache(), ProxyAttributes(namespace="default")
+    flow, builder, scope = MeshDataflow(), MeshBuilder(), ProxyAttributes(namespace="default")
     before = mesh()
-    compile_snapshot(Mesh.of(before, kept), scope, memo)
+    compile_snapshot(builder.build(before), scope, flow)
     for number in range(5):
-        compile_snapshot(Mesh.of(mesh(changed=number), kept), scope, memo)
+        compile_snapshot(builder.build(mesh(changed=number)), scope, flow)
     moved = [each for each in documents(service(3).replace("10.0.0.3", "10.0.0.99")) if each.kind == "WorkloadEntry"]
     now = [moved[0] if each.key == moved[0].key else each for each in mesh(changed=4)]
-    _, made = memo.statistics()
-    compile_snapshot(Mesh.of(now, kept), scope, memo)
-    assert memo.statistics()[1] - made < 20, "fewer than there are services"
+    made = flow.computed
+    compile_snapshot(builder.build(now), scope, flow)
+    assert flow.computed - made < 20, "fewer than there are services"
 
 
 def test_a_memo_changes_nothing_but_the_work() -> None:
-    memo = ResultCache()
+    flow = MeshDataflow()
     for documents_ in (mesh(), mesh(changed=3), mesh()):
         built = Mesh.of(documents_)
         for scope in (
@@ -110,33 +109,33 @@ def test_a_memo_changes_nothing_but_the_work() -> None:
             ProxyAttributes(namespace="other"),
             ProxyAttributes(labels=(("app", "s2"),), app_ports=(80,)),
         ):
-            assert compile_snapshot(built, scope, memo) == compile_snapshot(built, scope)
+            assert compile_snapshot(built, scope, flow) == compile_snapshot(built, scope)
 
 
 def test_what_a_proxy_serves_follows_the_endpoints() -> None:
-    memo, kept = ResultCache(), IncrementalCache()
+    flow, builder = MeshDataflow(), MeshBuilder()
     here, there = (ProxyAttributes(address=address, app_ports=(80,)) for address in ("10.0.0.3", "10.0.0.99"))
     for address in ("10.0.0.3", "10.0.0.99", "10.0.0.5", "10.0.0.3"):
         moved = [each for each in documents(service(3).replace("10.0.0.3", address)) if each.kind == "WorkloadEntry"]
-        built = Mesh.of([moved[0] if each.key == moved[0].key else each for each in mesh()], kept)
+        built = builder.build([moved[0] if each.key == moved[0].key else each for each in mesh()])
         for scope in (here, there):
-            found = compile_snapshot(built, scope, memo)
+            found = compile_snapshot(built, scope, flow)
             assert found == compile_snapshot(built, scope)
             assert any(each.service.startswith("s3.") for each in found.telemetry.served) == (address == scope.address)
 
 
 def test_proxies_share_what_is_the_same_for_both() -> None:
-    memo = ResultCache()
+    flow = MeshDataflow()
     built = Mesh.of(mesh())
-    compile_snapshot(built, ProxyAttributes(labels=(("app", "s1"),)), memo)
-    _, made = memo.statistics()
-    compile_snapshot(built, ProxyAttributes(labels=(("app", "s2"),)), memo)
-    # The rules for what it serves, and its own half.
-    assert memo.statistics()[1] == made + 2
+    compile_snapshot(built, ProxyAttributes(labels=(("app", "s1"),)), flow)
+    made = flow.computed
+    compile_snapshot(built, ProxyAttributes(labels=(("app", "s2"),)), flow)
+    # Its services, their rules, and its half of the snapshot.
+    assert flow.computed == made + 3
 
 
 def test_functions_of_the_mesh_are_called_again_when_what_they_read_has_changed() -> None:
-    memo, made = ResultCache(), list[str]()
+    flow, made = MeshDataflow(), list[str]()
 
     def hosts(mesh: Mesh) -> tuple[str, ...]:
         made.append("hosts")
@@ -144,7 +143,7 @@ def test_functions_of_the_mesh_are_called_again_when_what_they_read_has_changed(
 
     def count(mesh: Mesh, more: int) -> int:
         made.append("count")
-        return len(memo.call(hosts, mesh)) + more
+        return len(flow.call(hosts, mesh)) + more
 
     def rules(mesh: Mesh) -> int:
         made.append("rules")
@@ -152,8 +151,8 @@ def test_functions_of_the_mesh_are_called_again_when_what_they_read_has_changed(
 
     def ask(*, changed: int = -1, services: int = 20) -> tuple[int, int]:
         made.clear()
-        memo.advance_to(Mesh.of(mesh(changed=changed)[: 3 * services]))
-        return memo.call(count, memo.seen, 1), memo.call(rules, memo.seen)
+        flow.advance_to(Mesh.of(mesh(changed=changed)[: 3 * services]))
+        return flow.call(count, flow.mesh, 1), flow.call(rules, flow.mesh)
 
     assert (ask(), made) == ((21, 20), ["count", "hosts", "rules"])
     assert (ask(), made) == ((21, 20), [])
@@ -162,13 +161,13 @@ def test_functions_of_the_mesh_are_called_again_when_what_they_read_has_changed(
 
 
 def test_a_proxy_s_own_half_stays_whatever_routes_and_servers_others_have() -> None:
-    memo = ResultCache()
+    flow = MeshDataflow()
     telling = documents(tracing_mesh("defaultProviders: {tracing: [otel]}"))
     scope = ProxyAttributes(labels=(("app", "s1"),), app_ports=(80,))
-    own, shared = compile_halves(Mesh.of([*mesh(), *telling]), scope, memo)
+    own, shared = compile_halves(Mesh.of([*mesh(), *telling]), scope, flow)
     rule = "{apiVersion: networking.istio.io/v1, kind: DestinationRule, metadata: {name: s9}, spec: {host: s9}}"
     for changed in (mesh(changed=7), mesh()[:-1], [*mesh(), *documents(rule)]):
-        now, others = compile_halves(Mesh.of([*changed, *telling]), scope, memo)
+        now, others = compile_halves(Mesh.of([*changed, *telling]), scope, flow)
         assert now is own
         assert others is not shared
 
@@ -179,12 +178,12 @@ def test_who_was_asked_may_read_more_later() -> None:
     def keys(mesh: Mesh) -> str:
         return mesh.jwks if mesh.home else ""
 
-    def outcome(mesh: Mesh, memo: ResultCache) -> str:
-        return f"keys: {memo.call(keys, mesh)}"
+    def outcome(mesh: Mesh, flow: MeshDataflow) -> str:
+        return f"keys: {flow.call(keys, mesh)}"
 
-    memo = ResultCache()
+    flow = MeshDataflow()
     found = []
     for home, jwks in (("", ""), ("a", ""), ("a", "k"), ("", "k"), ("", ""), ("b", "")):
-        memo.advance_to(Mesh(home=home, jwks=jwks))
-        found.append(memo.call(outcome, memo.seen, memo))
+        flow.advance_to(Mesh(home=home, jwks=jwks))
+        found.append(flow.call(outcome, flow.mesh, flow))
     assert found == ["keys: ", "keys: ", "keys: k", "keys: ", "keys: ", "keys: "]

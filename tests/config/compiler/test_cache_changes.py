@@ -9,12 +9,11 @@ from typing import Any
 import attrs
 import pytest
 
-from meshd.config.compiler.cache import ResultCache
+from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.kinds.networking.entries import WorkloadEntry
 from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest, HTTPRoute, VirtualService
-from meshd.config.model.cache import IncrementalCache
-from meshd.config.model.mesh import Mesh
+from meshd.config.model.mesh import Mesh, MeshBuilder
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
 from tests.config.compiler.cases import MESHES, SCOPES
@@ -47,7 +46,7 @@ def test_nobody_is_left_with_what_was(name: str, at_once: int) -> None:
     every = documents(MESHES[name])
     scopes = scopes_for(name, 5)
     turns = cycle(scopes)
-    memo, kept = ResultCache(), IncrementalCache()
+    flow, kept = MeshDataflow(), MeshBuilder()
     whole = {scope: compile_snapshot(Mesh.of(every), scope) for scope in scopes}
     for gone in range(len(every)):
         less = [*every[:gone], *every[gone + 1 :]]
@@ -57,10 +56,10 @@ def test_nobody_is_left_with_what_was(name: str, at_once: int) -> None:
         for listed in (less, every, [*every[:gone], changed, *every[gone + 1 :]] if changed != left else [], every):
             if listed:
                 mesh = Mesh.of(listed)
-                now = Mesh.of(listed, kept)
+                now = kept.build(listed)
                 for scope in islice(turns, min(at_once, len(scopes))):
                     wanted = whole[scope] if listed is every else compile_snapshot(mesh, scope)
-                    assert compile_snapshot(now, scope, memo) == wanted
+                    assert compile_snapshot(now, scope, flow) == wanted
         # Other proxies see the same changes of the next document.
         next(turns)
 
@@ -86,11 +85,11 @@ def test_other_routes_and_endpoints_are_everybody_s(name: str, at_once: int) -> 
     every = list(documents(MESHES[name]))
     scopes = scopes_for(name, 4)
     turns = cycle(scopes)
-    memo, kept = ResultCache(), IncrementalCache()
+    flow, kept = MeshDataflow(), MeshBuilder()
     for at, document in enumerate(every):
         for form in edited(document) if isinstance(document.resource, VirtualService | WorkloadEntry) else ():
             every[at] = form
-            mesh, now = Mesh.of(every), Mesh.of(every, kept)
+            mesh, now = Mesh.of(every), kept.build(every)
             for scope in islice(turns, min(at_once, len(scopes))):
-                assert compile_snapshot(now, scope, memo) == compile_snapshot(mesh, scope)
+                assert compile_snapshot(now, scope, flow) == compile_snapshot(mesh, scope)
         next(turns)

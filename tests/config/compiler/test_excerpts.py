@@ -8,11 +8,10 @@ from random import Random
 import pytest
 
 from meshd.config.compiler import endpoint_updates
-from meshd.config.compiler.cache import ResultCache
+from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_halves, compile_snapshot
 from meshd.config.compiler.view import ProxyView
-from meshd.config.model.cache import IncrementalCache
-from meshd.config.model.mesh import Mesh
+from meshd.config.model.mesh import Mesh, MeshBuilder
 from meshd.incremental import persistent
 from meshd.protocol.snapshot import encoder
 from tests.support.builders.compiled import compiled_halves
@@ -26,7 +25,7 @@ from tests.support.mesh.nginx import SETTING
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(6, 300))])
 def test_random_changes_give_the_result_of_a_new_compilation(seed, monkeypatch):
-    random, present, cache, memo = Random(seed), {}, IncrementalCache(), ResultCache()
+    random, present, builder, flow = Random(seed), {}, MeshBuilder(), MeshDataflow()
     makers = (random_resource, random_published) if seed % 2 else (random_resource,)
     for _ in range(40 * (seed % 2)):
         present |= documents_by_key(random.choice(makers)(random, 0.03))
@@ -36,21 +35,21 @@ def test_random_changes_give_the_result_of_a_new_compilation(seed, monkeypatch):
             present |= documents_by_key(random.choice(makers)(random, (0.03, 0.12, 0.3)[seed % 3]))
         if present and random.random() < 0.3:
             del present[random.choice(list(present))]
-        mesh, fresh = Mesh.of(present.values(), cache), Mesh.of(present.values())
+        mesh, fresh = builder.build(present.values()), Mesh.of(present.values())
         for field in ("services", "by_host", "virtual_services", "gateways"):
             assert getattr(mesh, field) == getattr(fresh, field)
         for scope in random.sample(EDIT_SCOPES, 2):
-            found = compiled_halves(mesh, scope, memo)
+            found = compiled_halves(mesh, scope, flow)
             with monkeypatch.context() as plain:
                 plain.setattr(ProxyView, "outbound_mesh", property(lambda view: view.mesh))
                 plain.setattr(endpoint_updates, "MAX_SELECTED_CLUSTERS", 1000)
-                assert found == compiled_halves(fresh, scope, ResultCache())
+                assert found == compiled_halves(fresh, scope, MeshDataflow())
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 150))])
 def test_random_ingresses_give_the_result_of_a_new_compilation(seed, monkeypatch):
-    random, present, cache, memo = Random(seed), {}, IncrementalCache(), ResultCache()
+    random, present, builder, flow = Random(seed), {}, MeshBuilder(), MeshDataflow()
     ingress, setting = partial(random_ingress, class_name="nginx" if seed % 3 else "istio"), documents_by_key(SETTING)
     makers = (*(ingress, random_resource) * 4, *((random_published,) if seed % 4 == 3 else ()))
     for changes in (30, *random.choices((1, 1, 2), k=40)):
@@ -59,13 +58,13 @@ def test_random_ingresses_give_the_result_of_a_new_compilation(seed, monkeypatch
         if random.random() < 0.3:
             del present[random.choice(list(present))]
         documents = (present | setting).values()
-        mesh, fresh = Mesh.of(documents, cache), Mesh.of(documents)
+        mesh, fresh = builder.build(documents), Mesh.of(documents)
         for field in ("virtual_services", "gateways", "nginx", "gateway_secrets"):
             assert getattr(mesh, field) == getattr(fresh, field)
         if random.random() < 0.9:
             with monkeypatch.context() as large:
                 large.setattr(encoder, "MIN_REUSED_CHAINS", 2)
-                found = compile_snapshot(mesh, EDIT_SCOPES[2], memo)
+                found = compile_snapshot(mesh, EDIT_SCOPES[2], flow)
             expected = compile_snapshot(fresh, EDIT_SCOPES[2])
             assert (found, found.version) == (expected, expected.version)
 
@@ -82,10 +81,10 @@ def test_the_work_for_a_change_does_not_grow_with_the_mesh(monkeypatch):
     )
 
     def counts(services):
-        present, cache, memo = {}, IncrementalCache(), ResultCache()
+        present, builder, flow = {}, MeshBuilder(), MeshDataflow()
         for text in ("---".join(service_text(number, []) for number in range(10, 10 + services)), *edits):
             present |= documents_by_key(text)
-            yield calls(partial(compile_halves, Mesh.of(present.values(), cache), EDIT_SCOPES[0], memo))
+            yield calls(partial(compile_halves, builder.build(present.values()), EDIT_SCOPES[0], flow))
 
     for small, large in list(zip(counts(10), counts(100), strict=True))[1:]:
         assert large < 1.3 * small
@@ -98,11 +97,11 @@ def test_other_kinds_of_routes_need_few_calls_for_each_service(name, monkeypatch
     layout = LAYOUTS[name]
 
     def counts(services):
-        present, cache, memo = {}, IncrementalCache(), ResultCache()
+        present, builder, flow = {}, MeshBuilder(), MeshDataflow()
 
         def compile_all():
-            mesh = Mesh.of(present.values(), cache)
-            return [compile_halves(mesh, scope, memo) for scope in EDIT_SCOPES[::2]]
+            mesh = builder.build(present.values())
+            return [compile_halves(mesh, scope, flow) for scope in EDIT_SCOPES[::2]]
 
         first = "---".join((layout.common, *(layout.documents(number) for number in range(services))))
         for text in (first, *(edit(layout, services, 0)[1] for edit in (changed_route, new_service))):

@@ -4,9 +4,8 @@ import json
 
 import pytest
 
-from meshd.config.compiler.cache import ResultCache
-from meshd.config.model.cache import IncrementalCache
-from meshd.config.model.mesh import Mesh
+from meshd.config.compiler.dataflow import MeshDataflow
+from meshd.config.model.mesh import Mesh, MeshBuilder
 from tests.support.builders.compiled import compiled_halves
 from tests.support.builders.documents import documents_by_key
 from tests.support.builders.random_mesh import EDIT_SCOPES, ISTIO
@@ -86,13 +85,13 @@ CASES = {
 
 @pytest.mark.parametrize(("resources", "change"), CASES.values(), ids=CASES)
 def test_a_change_gives_the_result_of_a_new_compilation(resources, change):
-    present, cache, memo = (
+    present, builder, flow = (
         documents_by_key("\n---\n".join((service("shop"), service("db"), *resources))),
-        IncrementalCache(),
-        ResultCache(),
+        MeshBuilder(),
+        MeshDataflow(),
     )
     assert len(present) == len(resources) + 2
-    before = compiled_halves(Mesh.of(present.values(), cache), EDIT_SCOPES[2], memo)
+    before = compiled_halves(builder.build(present.values()), EDIT_SCOPES[2], flow)
     present |= documents_by_key(change)
-    after = compiled_halves(Mesh.of(present.values(), cache), EDIT_SCOPES[2], memo)
-    assert before != after == compiled_halves(Mesh.of(present.values()), EDIT_SCOPES[2], ResultCache())
+    after = compiled_halves(builder.build(present.values()), EDIT_SCOPES[2], flow)
+    assert before != after == compiled_halves(Mesh.of(present.values()), EDIT_SCOPES[2], MeshDataflow())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.config.compiler.cache import ResultCache
+from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
@@ -152,10 +152,10 @@ def test_a_unix_socket_is_not_listened_at() -> None:
 
 
 def test_a_listener_that_did_not_change_is_the_same_object_which_is_not_written_again() -> None:
-    memo = ResultCache()
+    flow = MeshDataflow()
     text = entry("a", "TCP", "addresses: [10.0.0.1]")
-    before = compile_snapshot(Mesh.of(documents(text)), ProxyAttributes(), memo)
-    after = compile_snapshot(Mesh.of(documents(text + entry("b", "HTTP", port=71))), ProxyAttributes(), memo)
+    before = compile_snapshot(Mesh.of(documents(text)), ProxyAttributes(), flow)
+    after = compile_snapshot(Mesh.of(documents(text + entry("b", "HTTP", port=71))), ProxyAttributes(), flow)
     assert listener(before, "10.0.0.1_70") is listener(after, "10.0.0.1_70")
     assert before.version != after.version
 

@@ -10,7 +10,7 @@ import pytest
 
 from meshd.analysis.describe.subject import describe
 from meshd.analysis.explain.text import explanation_text
-from meshd.config.compiler.cache import ResultCache
+from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh as MeshModel
 from meshd.config.model.proxy import ProxyAttributes
@@ -185,7 +185,7 @@ def test_the_access_logs_of_sidecars() -> None:
         "v1", "Service", {"selector": {"app": "web"}, "ports": [{"name": "http", "port": 9080}]}, name="web"
     )
     sidecar = ProxyAttributes("sidecar", "default", labels=(("app", "web"),))
-    logs = compile_snapshot(MeshModel.of(documents(text)), sidecar, ResultCache()).telemetry.access_logs
+    logs = compile_snapshot(MeshModel.of(documents(text)), sidecar, MeshDataflow()).telemetry.access_logs
     assert [(each.layout, bool(each.chains)) for each in logs.server] == [
         ("", False),
         ("audit SIDECAR_INBOUND 9080", True),
@@ -241,7 +241,7 @@ async def test_a_lost_filter_that_another_resource_enables(mesh: Mesh) -> None:
 
 def compiled(*patches: Any, scope: ProxyAttributes = GATEWAY) -> Snapshot:
     web = resource("v1", "Service", {"ports": [{"name": "http", "port": 9080}]}, name="web")
-    return compile_snapshot(MeshModel.of(documents(TWO_SITES + web + at_gateway(*patches))), scope, ResultCache())
+    return compile_snapshot(MeshModel.of(documents(TWO_SITES + web + at_gateway(*patches))), scope, MeshDataflow())
 
 
 def test_an_older_proxy_gets_the_closure() -> None:
@@ -307,5 +307,5 @@ def test_describe_lists_the_resources_where_their_filters_run() -> None:
 def test_envoy_gets_the_clusters_that_its_patches_need(action: dict[str, str], services: str) -> None:
     text = "".join(resource("v1", "Service", {"ports": [{"name": "http", "port": 80}]}, name=each) for each in "ab")
     text += TWO_SITES + at_gateway(route_patch("admin", {"route": action}))
-    snapshot = compile_snapshot(MeshModel.of(documents(text)), attrs.evolve(GATEWAY, envoy=True), ResultCache())
+    snapshot = compile_snapshot(MeshModel.of(documents(text)), attrs.evolve(GATEWAY, envoy=True), MeshDataflow())
     assert "".join(each.service_name for each in snapshot.clusters if each.service_name in ("a", "b")) == services

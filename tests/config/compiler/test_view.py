@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from meshd.config.compiler.cache import ResultCache
+from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_halves, compile_snapshot
 from meshd.config.kinds.fields import Map
 from meshd.config.model.mesh import Mesh
@@ -26,22 +26,22 @@ def test_what_is_shared_is_what_each_would_get(name: str, monkeypatch: pytest.Mo
     built = Mesh.of(documents(MESHES[name]))
     file = GOLDEN_SNAPSHOTS / f"{name}.yaml"
     scopes = (*SCOPES, *((scope_of(SECTION_BREAK.split(file.read_text())[1]),) if file.exists() else ()))
-    memo = ResultCache()
-    shared = [compile_snapshot(built, scope, memo) for scope in scopes]
+    flow = MeshDataflow()
+    shared = [compile_snapshot(built, scope, flow) for scope in scopes]
     monkeypatch.setattr("meshd.config.compiler.view.without_unused_properties", lambda scope, _: scope)
     monkeypatch.setattr(
         "meshd.config.compiler.view.reduced_viewer",
         lambda viewer, _: attrs.evolve(viewer, labels=Map(viewer.labels)),
     )
-    alone = [compile_snapshot(built, scope, ResultCache()) for scope in scopes]
+    alone = [compile_snapshot(built, scope, MeshDataflow()) for scope in scopes]
     assert shared == alone
 
 
 def test_a_thousand_services_are_written_once() -> None:
     built = Mesh.of(documents(spread_service()))
-    memo = ResultCache()
+    flow = MeshDataflow()
     (own, first), (other, second) = (
-        compile_halves(built, ProxyAttributes(labels=(("app", name),), name=name), memo) for name in "ab"
+        compile_halves(built, ProxyAttributes(labels=(("app", name),), name=name), flow) for name in "ab"
     )
     assert own != other
     assert first is second

@@ -15,9 +15,8 @@ from meshd.config.kinds.kubernetes import Service, ServicePort
 from meshd.config.kinds.networking.entries import Resolution, ServiceEntry, WorkloadEntry
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.problems import Level
-from meshd.config.model.cache import IncrementalCache, IncrementalResults, replace_objects
 from meshd.config.model.findings import Finding
-from meshd.config.model.mesh import Mesh
+from meshd.config.model.mesh import Mesh, MeshBuilder
 from meshd.config.yaml.document import Document, Origin
 from meshd.control.sources.merger import SourceMerger
 from meshd.control.sources.sidecars.merge import SidecarMergeCache
@@ -227,22 +226,6 @@ def test_it_is_as_if_everything_were_looked_at(seed: int) -> None:
         assert handed[-1][0] == wanted
 
 
-def test_a_document_that_stands_alone_is_put_where_the_old_one_was() -> None:
-    made: list[int] = []
-
-    def make(things: tuple[str, ...]) -> tuple[str, ...]:
-        made.append(len(things))
-        return things
-
-    followed = IncrementalResults(make, replace_objects)
-    one, two, three = (f"x{each}" for each in "123")
-    assert followed.of((one, two)) == ("x1", "x2")
-    assert followed.of((one, three)) == ("x1", "x3")
-    assert made == [2]
-    assert followed.of((one,)) == ("x1",)
-    assert made == [2, 1]
-
-
 def test_who_gives_way_is_found_again_when_somebody_declares_the_same() -> None:
     """A new form of a document that says something of others changes what others are."""
     registered = Document.of(Service(), "a", origin=ORIGIN)
@@ -271,10 +254,10 @@ def test_workloads_that_move_are_behind_their_services(seed: int) -> None:
         return Document.of(spec, f"w{number}")
 
     workloads = [workload(number) for number in range(12)]
-    kept = IncrementalCache()
+    builder = MeshBuilder()
     for _ in range(40):
         workloads[chance.randrange(12)] = workload(chance.randrange(12))
         workloads = list({each.name: each for each in workloads}.values())
         workloads += [workload(number) for number in range(12) if f"w{number}" not in {each.name for each in workloads}]
-        now, wanted = Mesh.of((*services, *workloads), kept), Mesh.of((*services, *workloads))
+        now, wanted = builder.build((*services, *workloads)), Mesh.of((*services, *workloads))
         assert (now.backends, now.unwell, now.services) == (wanted.backends, wanted.unwell, wanted.services)

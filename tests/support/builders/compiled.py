@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 from meshd.analysis.explain.decision import Verdict
 from meshd.analysis.explain.hops import decide
 from meshd.analysis.explain.request import Call
-from meshd.config.compiler.cache import ResultCache
+from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.policies.extensions import compile_extensions
 from meshd.config.compiler.snapshot import compile_halves, compile_snapshot
 from meshd.config.compiler.view import ProxyView
@@ -130,7 +130,7 @@ def http_filter(
     kind: type[Spec], mesh: Mesh, trust_domains: tuple[str, ...] = (), *, tokens: bool = False
 ) -> Spec | None:
     """The filter of this type for the workload ``app: web`` in the namespace ``default``."""
-    view = ProxyView(mesh, ProxyAttributes(namespace="default", labels=(("app", "web"),)), ResultCache())
+    view = ProxyView(mesh, ProxyAttributes(namespace="default", labels=(("app", "web"),)), MeshDataflow())
     compiled = compile_extensions(view, trust_domains, tokens=tokens)
     return next((each for each in compiled.http if isinstance(each, kind)), None)
 
@@ -164,5 +164,5 @@ def is_refused(snapshot: Snapshot, direction: Direction, call: Call) -> bool:
     return decide(snapshot, direction, call).verdict is not Verdict.ALLOW
 
 
-def compiled_halves(mesh, scope, memo):
-    return [each and each.snapshot for each in compile_halves(mesh, scope, memo)]
+def compiled_halves(mesh, scope, flow):
+    return [each and each.snapshot for each in compile_halves(mesh, scope, flow)]

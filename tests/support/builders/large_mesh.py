@@ -14,19 +14,18 @@ from typing import Any, TypeVar
 
 import attrs
 import yaml
+from meshd.control.sources.kubernetes.builder import Objects
 
-from meshd.config.compiler.cache import ResultCache
+from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_halves
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.documents.merge import IncrementalMerge
 from meshd.config.documents.source import GeneratedEntries, SourceSet, read_entries
-from meshd.config.model.cache import IncrementalCache
-from meshd.config.model.mesh import Mesh
+from meshd.config.model.mesh import Mesh, MeshBuilder
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.loader import Loader
 from meshd.control.registry.pods import PodIndex
 from meshd.control.sources.instances import CONSUL, Instance, service_documents
-from meshd.control.sources.kubernetes.cache import Objects
 from meshd.control.sources.kubernetes.kinds import Resource
 from meshd.control.sources.sidecars import workloads
 from meshd.control.sources.sidecars.merge import SidecarMergeCache
@@ -442,7 +441,7 @@ class Plane:
         self.took: Counter[str] = Counter()
         self._merge, self._memory, self._pods = IncrementalMerge(), ServiceMemory(source.folder / "unused"), PodIndex()
         self._sidecars = SidecarMergeCache(self._memory.sidecars)
-        self._model_cache, self._results = IncrementalCache(), ResultCache()
+        self._mesh_builder, self._results = MeshBuilder(), MeshDataflow()
         self._merge.accept(SourceSet("rules", read_entries(Loader(), text_of(list(source.rules())), "rules.yaml")))
         self.versions: list[str] = []
         self.update()
@@ -460,7 +459,7 @@ class Plane:
         documents = self._timed("sidecars", self._sidecars.of, documents, ())
         documents = self._timed("sidecars", self._memory.complete, documents)
         self._pods = self._timed("sidecars", self._pods.updated, documents, "")
-        mesh = self._timed("model", Mesh.of, documents, self._model_cache)
+        mesh = self._timed("model", self._mesh_builder.build, documents)
         self._timed("model", self._memory.learn, mesh)
         for scope in SCOPES:
             halves = self._timed("compile", compile_halves, mesh, scope, self._results)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import attrs
 
-from meshd.config.compiler.cache import ResultCache
+from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_halves
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
@@ -101,7 +101,7 @@ class Sender:
     """A control plane and the spool of a sidecar, without a network."""
 
     def __init__(self, directory: Path | None = None) -> None:
-        self.cache = ResultCache()
+        self.cache = MeshDataflow()
         self.packer = Packer(self.cache.encoded, min_clusters=0)
         self.spool = Spool(directory)
         self.packed = Packed()

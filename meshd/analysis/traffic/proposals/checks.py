@@ -15,8 +15,7 @@ from meshd.analysis.traffic.simulation import CallConfiguration, Callers, CallOu
 from meshd.analysis.traffic.variants import possible_requests
 from meshd.config.documents.source import read_entries
 from meshd.config.kinds.problems import Level
-from meshd.config.model.cache import IncrementalCache
-from meshd.config.model.mesh import Mesh
+from meshd.config.model.mesh import MeshBuilder
 from meshd.config.yaml.document import Document
 from meshd.config.yaml.loader import Loader
 from meshd.errors import ConfigError
@@ -30,8 +29,8 @@ class Simulation:
     expired: Callable[[], bool] = lambda: False
     """Whether the time is over."""
     progress: Progress = lambda _done, _total: None
-    kept: IncrementalCache | None = None
-    """The cache with which the present mesh was created."""
+    builder: MeshBuilder | None = None
+    """A copy of the builder of the present mesh."""
 
 
 @attrs.define
@@ -61,11 +60,11 @@ def valid_documents(text: str, file: str, namespace: str = "default") -> Iterato
 
 
 def config_pair(
-    config: MeshConfiguration, new: Iterable[Document], kept: IncrementalCache | None
+    config: MeshConfiguration, new: Iterable[Document], builder: MeshBuilder | None
 ) -> tuple[MeshConfiguration, MeshConfiguration]:
     """The configuration without and with new resources."""
     documents = tuple({each.key: each for each in (*config.documents, *new)}.values())
-    mesh = Mesh.of(documents, kept or IncrementalCache(), jwks=config.mesh.jwks, home=config.mesh.home)
+    mesh = (builder or MeshBuilder()).build(documents, jwks=config.mesh.jwks, home=config.mesh.home)
     before, after = config.separate(), config.changed(documents, mesh)
     # The calls happened, so an endpoint that is missing now does not matter.
     before.complete = after.complete = False
@@ -84,7 +83,7 @@ def check_proposal(
         new = tuple(valid_documents(text, "proposal"))
     except ConfigError as error:
         raise ConfigError(f"the proposal is not printed, because it is not valid: {error}") from error
-    before, after = config_pair(config, new, simulation.kept)
+    before, after = config_pair(config, new, simulation.builder)
     changed = ChangedResources.between(before.documents, after.documents, config.mesh.root_namespace)
     concerned = calls_to_compare(calls, changed, before, after)
     callers = Callers.of(config)

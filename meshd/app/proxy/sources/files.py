@@ -25,7 +25,7 @@ from meshd.app.proxy.sources.abc import Apply, NoIdentity
 from meshd.app.settings import MeshFiles
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.spiffe.svid import IdentitySource, SecretMaterial
-from meshd.config.compiler.cache import ResultCache
+from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.policies.selection import policies_in_other_namespaces
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.documents.directory import DirectoryStore
@@ -33,9 +33,8 @@ from meshd.config.documents.merge import EffectiveSourceSet, MergeResult, apply_
 from meshd.config.documents.source import Entry, SourceSet, read_entries
 from meshd.config.documents.version import Change
 from meshd.config.kinds.problems import Level
-from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.findings import Finding
-from meshd.config.model.mesh import Mesh
+from meshd.config.model.mesh import Mesh, MeshBuilder
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.secrets import available_secret_names, find_secret
 from meshd.config.yaml.loader import Loader
@@ -135,8 +134,8 @@ class StaticFeed:
     _quotas: SharedQuotas = attrs.field(init=False)
     _findings: FindingLog = attrs.field(factory=FindingLog, init=False)
     _initial: dict[str, EffectiveSourceSet] = attrs.field(factory=dict, init=False)
-    _model_cache: IncrementalCache = attrs.field(factory=IncrementalCache, init=False)
-    _compile_cache: ResultCache = attrs.field(factory=ResultCache, init=False)
+    _mesh_builder: MeshBuilder = attrs.field(factory=MeshBuilder, init=False)
+    _flow: MeshDataflow = attrs.field(factory=MeshDataflow, init=False)
     _version: str = attrs.field(default="", init=False)
     _running: MergeResult = attrs.field(factory=MergeResult, init=False)
     _analysed: tuple[Finding, ...] = attrs.field(default=(), init=False)
@@ -259,8 +258,8 @@ class StaticFeed:
         self._findings.update(self._found)
         if change is not Change.CONTENT:
             return
-        before, mesh = self._secrets.mesh, Mesh.of(merged.documents, self._model_cache)
-        snapshot = compile_snapshot(mesh, self.scope, self._compile_cache)
+        before, mesh = self._secrets.mesh, self._mesh_builder.build(merged.documents)
+        snapshot = compile_snapshot(mesh, self.scope, self._flow)
         # A snapshot is prepared with its secrets. If it is rejected, the old secrets must return.
         self._secrets.mesh = mesh
         if snapshot.version != self._version:

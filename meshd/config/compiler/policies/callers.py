@@ -14,7 +14,7 @@ from typing import Any
 
 import attrs
 
-from meshd.config.compiler.cache import backends_of
+from meshd.config.compiler.dataflow import backends_of
 from meshd.config.compiler.policies.authz import NEVER_MATCHING_RULE, compile_authorization
 from meshd.config.compiler.policies.cross_service import (
     authorities,
@@ -140,7 +140,7 @@ def caller_checks(view: ProxyView) -> tuple[CallerCheck, ...]:
     caller = KnownCaller(scope.identity.removeprefix("spiffe://"), scope.address)
     domains = (scope.trust_domain, *view.config.trustDomainAliases)
     found = []
-    for each in view.memo.call(unchecked_services, view.mesh):
+    for each in view.flow.call(unchecked_services, view.mesh):
         if each.only_responds and scope.envoy:
             continue
         unsupported = next((policy for policy in each.protections if not policy.accepts_unsupported), None)
@@ -167,7 +167,7 @@ def caller_checks(view: ProxyView) -> tuple[CallerCheck, ...]:
 
 def _host_checks(view: ProxyView) -> Iterator[CallerCheck]:
     """A backend recognizes the requests of a route by their Host header, so direct calls must not have it."""
-    for listed in view.memo.call(cross_service_routes, view.mesh).values():
+    for listed in view.flow.call(cross_service_routes, view.mesh).values():
         for each in listed:
             rule = AuthorizationRule(operations=(Operation(authorities(each.service)),))
             reason = f"only the routes of {each.service.host} may send its Host header to {each.backend.host}"

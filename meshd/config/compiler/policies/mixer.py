@@ -370,7 +370,7 @@ def compile_reports(view: ProxyView) -> MixerReports | None:
     if not view.mesh.mixer.rules:
         return None
     # All workloads of a namespace have the same reports.
-    reports = view.memo.call(_reports, view.mesh.mixer, view.scope.namespace, view.mesh.root_namespace)
+    reports = view.flow.call(_reports, view.mesh.mixer, view.scope.namespace, view.mesh.root_namespace)
     service = next((each.host for each in _services(view)), "") if reports else ""
     return MixerReports(reports, service, adapter_ports(view)) if reports else None
 

@@ -14,7 +14,6 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.compiler.cache import CachedLookup
 from meshd.config.compiler.policies.authz import compile_authorization
 from meshd.config.compiler.policies.cross_service import authorities, cross_service_routes
 from meshd.config.compiler.policies.selection import telemetries_for
@@ -23,7 +22,6 @@ from meshd.config.compiler.view import ProxyView
 from meshd.config.kinds import security as api
 from meshd.config.kinds.telemetry import Telemetry
 from meshd.config.model.ambient import Binding, Waypoint
-from meshd.config.model.discovery.membership import ProxyServiceIndex
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.mesh import Mesh
@@ -119,12 +117,9 @@ def _resolve_port_conditions(
     )
 
 
-def _selecting_services(index: ProxyServiceIndex, scope: ProxyAttributes) -> tuple[Service, ...]:
-    candidates = index.candidates(scope.namespace, scope.labels, "")
+def _selecting_services(mesh: Mesh, scope: ProxyAttributes) -> tuple[Service, ...]:
+    candidates = mesh.serving.candidates(scope.namespace, scope.labels, "")
     return tuple(each for each in candidates if selects(each.selector, dict(scope.labels)))
-
-
-_SELECTING_SERVICES: Final = CachedLookup("serving", _selecting_services)
 
 
 def policies_by_port(view: ProxyView) -> dict[int, tuple[WaypointPolicies, ...]]:
@@ -136,7 +131,7 @@ def policies_by_port(view: ProxyView) -> dict[int, tuple[WaypointPolicies, ...]]
     # The number of a named target port is unknown until the pod is an endpoint.
     ports += [
         (service, port.number, 0)
-        for service in view.memo.call(_SELECTING_SERVICES, mesh, scope)
+        for service in view.flow.call(_selecting_services, mesh, scope)
         for port in service.ports
         if (service.host, port.number) not in known and not scope.app_ports
     ]
@@ -170,7 +165,7 @@ def _requests_by_port(view: ProxyView) -> dict[tuple[int, str], tuple[ServiceReq
     A port with only one service is left out.
     """
     assert view.mesh.waypoints is not None
-    routed = view.memo.call(cross_service_routes, view.mesh)
+    routed = view.flow.call(cross_service_routes, view.mesh)
     services: dict[tuple[int, str], tuple[Service, int]] = {}
     backends: dict[tuple[int, str], list[str]] = {}
     for target in view.targets:

@@ -60,7 +60,7 @@ def compile_tables(
         sniffed: Services' ports with an address of their own and protocol
             detection: they get all requests to this address, whatever the Host header is.
     """
-    catch_all = view.memo.call(_catch_all, scope.policy)
+    catch_all = view.flow.call(_catch_all, scope.policy)
     unknown: list[VirtualHost] | None = None
     by_name: dict[str, VirtualHost] = {}
     listeners = [_EgressHosts(view, egress) for egress in scope.egress]
@@ -79,7 +79,7 @@ def compile_tables(
         yield _table(names.ALLOW_ANY_DYNAMIC_DNS, [], catch_all)
     for service, number in sniffed:
         service_host = by_name.get(names.virtual_host(service.host, number))
-        found = () if service_host is None else (view.memo.call(_for_all_domains, service_host),)
+        found = () if service_host is None else (view.flow.call(_for_all_domains, service_host),)
         yield RouteTable(names.virtual_host(service.host, number), found)
 
 
@@ -187,7 +187,7 @@ class _EgressHosts:
             if not routes:
                 continue
             for host in unknown:
-                yield view.memo.call(_unknown_host, host, number, view.scope.namespace, routes)
+                yield view.flow.call(_unknown_host, host, number, view.scope.namespace, routes)
             for service in served:
                 if service.host not in taken:
                     taken.add(service.host)
@@ -234,10 +234,10 @@ def _service_host(view: ProxyView, service: Service, number: int, routes: tuple[
     if not routes:
         cluster = names.outbound_cluster(number, "", service.host)
         hashed = cluster in view.hashed(service)
-        routes = (view.memo.call(default_route, cluster, view.retries, hashed),)
+        routes = (view.flow.call(default_route, cluster, view.retries, hashed),)
     if service.session is not None:
-        routes = view.memo.call(with_session_affinity, routes, service.session)
-    return view.memo.call(service_host, service, number, view.scope.namespace, view.aliases_of(service), routes)
+        routes = view.flow.call(with_session_affinity, routes, service.session)
+    return view.flow.call(service_host, service, number, view.scope.namespace, view.aliases_of(service), routes)
 
 
 def service_host(
@@ -258,7 +258,7 @@ def service_host(
     )
 
 
-def default_route(cluster: str, retry: HTTPRetry | None, hashed: bool) -> Route:  # noqa: FBT001 - a memo's arguments are positional
+def default_route(cluster: str, retry: HTTPRetry | None, hashed: bool) -> Route:  # noqa: FBT001 - a dataflow passes no keywords
     """One route for everything, to the service itself."""
     forward = Forward((WeightedCluster(cluster),), retry=http.outbound_retry_policy(retry, hashed=hashed))
     return Route(names.DEFAULT_ROUTE, RouteMatch(), forward)

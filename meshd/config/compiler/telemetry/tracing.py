@@ -88,7 +88,7 @@ def add_tracing_to_snapshot(
         side = receiving if inbound else sending
         if side is None:
             return listener
-        return view.memo.call(with_tracing, listener, side.specification, operations if inbound else ())
+        return view.flow.call(with_tracing, listener, side.specification, operations if inbound else ())
 
     return attrs.evolve(
         snapshot,

@@ -17,7 +17,6 @@ from meshd.config.kinds.fields import Map, UntypedResource, grouped
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.networking.entries import ServiceEntry
 from meshd.config.kinds.registry import CORE, GATEWAY_API
-from meshd.config.model.dataflow import Dataflow, Index, Step
 from meshd.config.model.discovery.accounts import AccountRestrictions, RestrictedService, RestrictedServiceIndex
 from meshd.config.model.discovery.clusters import with_location
 from meshd.config.model.discovery.kubernetes import (
@@ -57,6 +56,7 @@ from meshd.config.model.discovery.workloads import (
 from meshd.config.model.proxy import Groups
 from meshd.config.model.settings import settings_of
 from meshd.config.yaml.document import Document, Key
+from meshd.incremental.dataflow import Dataflow, Index, Step
 from meshd.incremental.persistent import SortedMap, difference
 
 ENDPOINT_KINDS: Final = frozenset({"WorkloadEntry", "Endpoints", "EndpointSlice", "Pod"})

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain
 from typing import Final
 
@@ -13,7 +13,6 @@ from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.networking.destination_rule import DestinationRule
 from meshd.config.kinds.networking.proxies import Gateway
 from meshd.config.kinds.networking.virtual_service import VirtualService
-from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.gateway_api.annotations import CREDENTIAL
 from meshd.config.model.gateway_api.backend_tls import backend_rules
 from meshd.config.model.gateway_api.backends import Backends, Grants
@@ -30,6 +29,7 @@ from meshd.config.model.gateway_api.routes import (
 )
 from meshd.config.model.resource import NamedResource
 from meshd.config.yaml.document import Document
+from meshd.incremental.lists import ListMapper
 from meshd.protocol.snapshot.matches import single_secrets
 
 LISTENER_KINDS: Final = ("Gateway", "ListenerSet", "GatewayClass", "ReferenceGrant")
@@ -51,7 +51,7 @@ def translate(
     kinds: Mapping[str, Sequence[Document]],
     others: Mapping[str, Sequence[Document]],
     config: MeshConfig,
-    cache: IncrementalCache,
+    lists: ListMapper,
 ) -> ConversionResult:
     """All rules from the objects of the Gateway API.
 
@@ -60,28 +60,29 @@ def translate(
         others: Documents of other groups by kind: Services and ServiceEntries, which routes
             and policies can be attached to, and Namespaces, whose labels listeners use.
         config: The mesh's settings.
-        cache: With it, the result for an unchanged route stays the same object.
+        lists: With it, the result for an unchanged route stays the same object.
     """
     if not kinds:
         return ConversionResult()
     requests, streams = _oldest_first(kinds, "HTTPRoute", "GRPCRoute"), _oldest_first(kinds, "TLSRoute", "TCPRoute")
     parents, routes = {name: kinds.get(name, ()) for name in LISTENER_KINDS}, (*requests, *streams)
     used = {each.namespace for each in routes}
-    listeners = cache.latest("listeners", listeners_of, parents, others.get("Namespace", ()), used)
-    grants = cache.latest("grants", Grants, parents["ReferenceGrant"])
+    listeners = lists.single("listeners", listeners_of, parents, others.get("Namespace", ()), used)
+    grants = lists.single("grants", Grants, parents["ReferenceGrant"])
     entries = _entry_hosts(routes, others.get("ServiceEntry", ()))
     in_mesh = (entries, Backends(grants, enforced=False), config.defaultVirtualServiceExportTo)
     at_gateways = (listeners, Backends(grants, enforced=True))
-    published = [*chain(*cache.each("gateway rules", gateway_http_rules, requests, *at_gateways))]
+    internal = chain(*lists.map("sidecar rules", sidecar_http_rules, requests, *in_mesh))
+    published = [*chain(*lists.map("gateway rules", gateway_http_rules, requests, *at_gateways))]
     return ConversionResult(
         (
-            *_merge_groups(chain(*cache.each("sidecar rules", sidecar_http_rules, requests, *in_mesh)), cache),
-            *chain(*cache.each("sidecar streams", sidecar_tcp_virtual_services, streams, *in_mesh)),
-            *_merge_groups(published, cache),
+            *lists.map_groups("sidecar hosts", merge_host_rules, _groups_of(internal)),
+            *chain(*lists.map("sidecar streams", sidecar_tcp_virtual_services, streams, *in_mesh)),
+            *lists.map_groups("gateway hosts", merge_host_rules, _groups_of(published)),
             *map(merge_host_rules, isolated_hosts(listeners, published)),
-            *chain(*cache.each("gateway streams", gateway_tcp_virtual_services, streams, *at_gateways)),
+            *chain(*lists.map("gateway streams", gateway_tcp_virtual_services, streams, *at_gateways)),
         ),
-        cache.each("listener gateways", GatewayListener.build, listeners),
+        lists.map("listener gateways", GatewayListener.build, listeners),
         backend_rules(kinds.get("BackendTLSPolicy", ()), others),
         _secrets(listeners, config.rootNamespace),
     )
@@ -94,8 +95,8 @@ def _entry_hosts(routes: Iterable[Document], entries: Sequence[Document]) -> Ent
     return {(each.namespace, each.name): each.resource.hosts for each in entries if each.name in names}
 
 
-def _merge_groups(rules: Iterable[HostRules], cache: IncrementalCache) -> Iterator[NamedResource[VirtualService]]:
-    return (cache.call(merge_host_rules, *group) for group in grouped((each.group, each) for each in rules).values())
+def _groups_of(rules: Iterable[HostRules]) -> Iterable[Sequence[HostRules]]:
+    return grouped((each.group, each) for each in rules).values()
 
 
 def listeners_of(

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from operator import attrgetter
-from typing import TypeVar
 
 import attrs
 
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.mesh.config import IngressNginxController, MeshConfig
-from meshd.config.model.cache import IncrementalCache
-from meshd.config.model.dataflow import Dataflow, Index, Step
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.nginx.annotations import Annotations
 from meshd.config.model.nginx.backends import Services
@@ -26,9 +23,8 @@ from meshd.config.model.nginx.tcp_services import convert_tcp_services
 from meshd.config.model.routing.ingress import IngressClasses, controllers, gateway_selector, nginx_controller
 from meshd.config.model.unsupported.parts import UnsupportedPart
 from meshd.config.yaml.document import Document
-from meshd.incremental.persistent import changed_keys, difference
-
-V = TypeVar("V")
+from meshd.incremental.dataflow import Dataflow, Index, MemberStep, Step, TrackedMapping
+from meshd.incremental.lists import ListMapper
 
 
 class NginxConverter:
@@ -43,7 +39,7 @@ class NginxConverter:
         kinds: Mapping[str, Sequence[Document]],
         services: Sequence[Service],
         config: MeshConfig,
-        cache: IncrementalCache,
+        lists: ListMapper,
     ) -> Conversion:
         """Convert the Ingresses of all controllers.
 
@@ -52,7 +48,7 @@ class NginxConverter:
             kinds: The ConfigMaps, Secrets and Services, by their kind.
             services: The services of the mesh.
             config: The mesh's settings.
-            cache: The cache of the mesh.
+            lists: The results for the last mesh.
         """
         assert config.ingressNginx is not None
         class_documents = [each for each in documents if each.kind == "IngressClass"]
@@ -61,7 +57,7 @@ class NginxConverter:
             controllers(class_documents),
         )
         by_host = {each.host: each for each in reversed(services)}
-        secrets = dict(cache.each("certificates", _has_certificate, kinds.get("Secret", ())))
+        secrets = dict(lists.map("certificates", _has_certificate, kinds.get("Secret", ())))
         earlier, self._classes = self._classes, {}
         parts: list[Conversion] = []
         for spec in config.ingressNginx.controllers():
@@ -108,33 +104,6 @@ class _Common:
     exposure: UnsupportedPart | None
 
 
-class _RecordedMapping(Mapping[str, V]):
-    """Data outside of a dataflow. A step depends on the keys that it reads."""
-
-    def __init__(self, dataflow: Dataflow) -> None:
-        self._reads: Index[str | None, None] = Index(dataflow)
-        self._values: Mapping[str, V] = {}
-
-    def follow(self, values: Mapping[str, V]) -> None:
-        """Use a new version of the data."""
-        for key in changed_keys(self._values, values):
-            self._reads.invalidate(key)
-            self._reads.invalidate(None)
-        self._values = values
-
-    def __getitem__(self, key: str) -> V:
-        self._reads.get(key)
-        return self._values[key]
-
-    def __iter__(self) -> Iterator[str]:
-        self._reads.get(None)
-        return iter(self._values)
-
-    def __len__(self) -> int:
-        self._reads.get(None)
-        return len(self._values)
-
-
 @attrs.frozen(eq=False)
 class _Ingress:
     document: Document
@@ -158,8 +127,8 @@ class _ClassSteps:
         assert common.config.ingressNginx is not None
         self.common, spec = common, common.controller.spec
         self._dataflow = flow = Dataflow()
-        self._services, self._secrets = _RecordedMapping[Service](flow), _RecordedMapping[bool](flow)
-        self._maps = _RecordedMapping[Document](flow)
+        self._services, self._secrets = TrackedMapping[str, Service](flow), TrackedMapping[str, bool](flow)
+        self._maps = TrackedMapping[str, Document](flow)
         self.context = ClassContext(
             attrs.evolve(common.controller, maps=self._maps),
             Services(self._services.get, allows_external_names=not spec.disableSvcExternalName),
@@ -168,7 +137,7 @@ class _ClassSteps:
             common.config.ingressNginx.gatewayNamespaces,
             common.exposure,
         )
-        self._read = Step(flow, self._read_ingress)
+        self._read = MemberStep(flow, self._read_ingress)
         self._consulted: Index[str, Document] = Index(flow, Step(flow, self._select_shared))
         self._shared: Index[str, str] = Index(flow, Step(flow, self._share_group))
         Step(flow, self._share_rules).stale[ANY_HOST] = None
@@ -178,8 +147,6 @@ class _ClassSteps:
         self._results: Index[None, _GroupResult] = Index(flow)
         self.stream_snippets: Index[None, Annotations] = Index(flow)
         """The Ingresses that have one."""
-        self._documents: Sequence[Document] = ()
-        self._by_id: dict[int, Document] = {}
 
     def update(
         self,
@@ -189,12 +156,7 @@ class _ClassSteps:
         maps: Mapping[str, Document],
     ) -> list[Conversion]:
         """The results for all groups, and that for unknown hosts."""
-        removed, added = difference(self._documents, documents)
-        self._documents = documents
-        for each in removed:
-            del self._by_id[id(each)]
-        self._by_id.update((id(each), each) for each in added)
-        self._read.stale.update(dict.fromkeys(map(id, (*removed, *added))))
+        self._read.follow(documents)
         self._services.follow(services)
         self._secrets.follow(secrets)
         self._maps.follow(maps)
@@ -207,9 +169,9 @@ class _ClassSteps:
             found.append(self._group_of((first.oldest,)).convert_unknown_hosts(has_tls=has_tls))
         return found
 
-    def _read_ingress(self, identity: int) -> None:
-        document, common, controller = self._by_id.get(identity), self.common, self.context.controller
-        if document is None or document.kind != "Ingress":
+    def _read_ingress(self, document: Document) -> None:
+        common, controller = self.common, self.context.controller
+        if document.kind != "Ingress":
             return
         if nginx_controller(document, common.classes, common.config) != controller.spec:
             return

@@ -8,17 +8,15 @@ or is not exported to the namespace of the root, only the root route disappears.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from itertools import chain
+from collections.abc import Sequence
 
 import attrs
 
 from meshd.config.kinds.fields import Map, StringMatch
 from meshd.config.kinds.networking.virtual_service import Destination, HTTPMatchRequest, HTTPRoute, VirtualService
-from meshd.config.model.cache import replace_objects
 from meshd.config.model.hosts import gateway_name, is_visible, resolve
 from meshd.config.model.resource import NamedResource
-from meshd.protocol.snapshot.diff import Replacements
+from meshd.incremental.lists import ListMapper
 
 Rule = NamedResource[VirtualService]
 
@@ -39,19 +37,14 @@ _TEXT_CONDITIONS = ("uri", "scheme", "method", "authority")
 _MAP_CONDITIONS = ("headers", "withoutHeaders", "queryParams")
 
 
-def merge_delegates(rules: Iterable[Rule]) -> tuple[Rule, ...]:
+def merge_delegates(rules: Sequence[Rule], lists: ListMapper) -> tuple[Rule, ...]:
     """The VirtualServices with hosts, with the routes of their delegates, in the same order."""
-    listed = tuple(rules)
-    delegates = {(rule.namespace, rule.name): rule for rule in listed if not rule.resource.hosts}
-    if not delegates and all(route.delegate is None for rule in listed for route in rule.resource.http):
-        return listed
-    return tuple(_merge_virtual_service(rule, delegates) for rule in listed if rule.resource.hosts)
+    delegates = dict(filter(None, lists.map("delegates", _delegate_by_name, rules)))
+    return tuple(filter(None, lists.map("merged delegates", _merge_virtual_service, rules, delegates)))
 
 
-def update_merged_delegates(merged: tuple[Rule, ...], replacements: Replacements[Rule]) -> tuple[Rule, ...] | None:
-    """The same after changes of rules that neither are delegates nor have any; None if other rules changed."""
-    alone = all(each.resource.hosts and not is_root(each.resource) for each in chain.from_iterable(replacements))
-    return replace_objects(merged, replacements) if alone else None
+def _delegate_by_name(rule: Rule) -> tuple[tuple[str, str], Rule] | None:
+    return None if rule.resource.hosts else ((rule.namespace, rule.name), rule)
 
 
 def is_root(rule: VirtualService) -> bool:
@@ -59,7 +52,9 @@ def is_root(rule: VirtualService) -> bool:
     return any(route.delegate is not None for route in rule.http)
 
 
-def _merge_virtual_service(root: Rule, delegates: dict[tuple[str, str], Rule]) -> Rule:
+def _merge_virtual_service(root: Rule, delegates: dict[tuple[str, str], Rule]) -> Rule | None:
+    if not root.resource.hosts:
+        return None
     if not is_root(root.resource):
         return root
     routes: list[HTTPRoute] = []

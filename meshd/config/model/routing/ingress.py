@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import chain
 from typing import Any, Final
 
 import attrs
@@ -23,12 +24,12 @@ from meshd.config.kinds.networking.virtual_service import (
     HTTPRouteDestination,
     VirtualService,
 )
-from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.hosts import service_host
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.unsupported.ingress import RefusalScope, protected_path, refusal_of, uses_patterns
 from meshd.config.yaml.document import Document
+from meshd.incremental.lists import ListMapper
 
 CONTROLLER: Final = "istio.io/ingress-controller"
 CLASS: Final = "kubernetes.io/ingress.class"
@@ -138,7 +139,7 @@ def gateway_selector(config: MeshConfig) -> Map[str, str]:
 
 
 def translate(
-    documents: Sequence[Document], services: Iterable[Service], config: MeshConfig, cache: IncrementalCache
+    documents: Sequence[Document], services: Iterable[Service], config: MeshConfig, lists: ListMapper
 ) -> tuple[tuple[NamedResource[VirtualService], ...], tuple[NamedResource[Gateway], ...]]:
     """The result for all Ingresses: the rules of each host, and a Gateway for each Ingress.
 
@@ -149,23 +150,19 @@ def translate(
         documents: Ingresses and IngressClasses, the oldest first.
         services: The services of the mesh, to resolve port names.
         config: The mesh's settings.
-        cache: With it, the result for an unchanged Ingress stays the same object.
+        lists: With it, the result for an unchanged Ingress stays the same object.
     """
     classes = controllers(each for each in documents if each.kind == "IngressClass")
-    ours = list(filter(None, cache.each("Ingress", _read_ingress, documents, classes, config)))
-    patterns: frozenset[str] = cache.latest("patterns", frozenset, {host for each in ours for host in each.patterns})
+    ours = list(filter(None, lists.map("Ingress", _read_ingress, documents, classes, config)))
+    patterns = frozenset({host for each in ours for host in each.patterns})
     wanted = {host for each in ours for host in each.port_owners}
     owners = grouped((each.host, each) for each in (services if wanted else ()) if each.host in wanted)
+    with_services = ((each, *[one for host in each.port_owners for one in owners.get(host, ())]) for each in ours)
     hosts: dict[str, list[_HostRules]] = {}
-    for each in ours:
-        port_services = [service for host in each.port_owners for service in owners.get(host, ())]
-        for rules in cache.call(_rules_by_host, each, patterns, *port_services):
-            hosts.setdefault(rules.host, []).append(rules)
-    exported, others = cache.latest("exportTo", tuple, config.defaultVirtualServiceExportTo), hosts.get("*", ())
-    found = (
-        cache.call(_merge_rules, exported, *group, *(others if host.startswith("*.") else ()))
-        for host, group in hosts.items()
-    )
+    for rules in chain(*lists.map_groups("Ingress rules", _rules_by_host, with_services, patterns)):
+        hosts.setdefault(rules.host, []).append(rules)
+    groups = [group + hosts.get("*", []) if host.startswith("*.") else group for host, group in hosts.items()]
+    found = lists.map_groups("Ingress hosts", _merge_rules, groups, config.defaultVirtualServiceExportTo)
     return tuple(filter(None, found)), tuple([each.gateway for each in ours])
 
 
@@ -181,7 +178,7 @@ def _read_ingress(document: Document, classes: IngressClasses, config: MeshConfi
     return _Ingress(document, _gateway(document, config), patterns, port_owners)
 
 
-def _rules_by_host(ingress: _Ingress, patterns: frozenset[str], *services: Service) -> list[_HostRules]:
+def _rules_by_host(patterns: frozenset[str], ingress: _Ingress, *services: Service) -> list[_HostRules]:
     document, found = ingress.document, []
     ports = {(each.host, port.name): port.number for each in services for port in each.ports}
     reach, refusal = refusal_of(document)

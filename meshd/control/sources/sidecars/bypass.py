@@ -12,7 +12,6 @@ from meshd.config.kinds.fields import Map
 from meshd.config.kinds.kubernetes import Endpoints, EndpointSlice, ObjectReference
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.networking.entries import ServiceEntry, WorkloadEntry
-from meshd.config.model.dataflow import Dataflow, Index, Step
 from meshd.config.model.discovery.endpoints import build_service_registry
 from meshd.config.model.discovery.workloads import (
     APP_PORT,
@@ -28,6 +27,7 @@ from meshd.config.yaml.document import Document, Key
 from meshd.control.sources.instances import is_instance
 from meshd.control.sources.sidecars.history import SidecarHistory, WrittenEndpoint
 from meshd.control.sources.sidecars.workloads import ORIGIN, hosts_of
+from meshd.incremental.dataflow import Dataflow, Index, Step
 from meshd.net.address import Address, is_loopback
 
 

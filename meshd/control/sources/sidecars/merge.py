@@ -15,7 +15,6 @@ import attrs
 from meshd.config.documents.merge import SORT_KEY
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.networking.entries import WorkloadEntry
-from meshd.config.model.dataflow import Dataflow, Index, Step
 from meshd.config.model.discovery.kubernetes import service_account_of
 from meshd.config.model.discovery.workloads import APP_PORT, HEALTH_CHECKED, INBOUND_PORT, LAST_CHOICE, TLS_MODE
 from meshd.config.model.proxy import GROUP, entry_in_group
@@ -28,6 +27,7 @@ from meshd.control.sources.sidecars.workloads import (
     hosts_of,
     unhealthy_status,
 )
+from meshd.incremental.dataflow import Dataflow, Index, Step
 from meshd.incremental.persistent import SortedMap, difference
 from meshd.net.address import Address
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.config.compiler.cache import ResultCache
+from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
@@ -223,7 +223,7 @@ def test_a_tag_that_cannot_be_made_is_told_of() -> None:
 
 
 def test_proxies_share_what_does_not_depend_on_them() -> None:
-    memo, documents = ResultCache(), Mesh.of(read(tracing_mesh("defaultProviders: {tracing: [otel]}")))
-    one, other = (compile_snapshot(documents, scope, memo) for scope in (SIDECAR, ProxyAttributes(name="other")))
+    flow, documents = MeshDataflow(), Mesh.of(read(tracing_mesh("defaultProviders: {tracing: [otel]}")))
+    one, other = (compile_snapshot(documents, scope, flow) for scope in (SIDECAR, ProxyAttributes(name="other")))
     outbound = [[each for each in found.listeners if each.direction is Direction.OUTBOUND] for found in (one, other)]
     assert all(mine is theirs for mine, theirs in zip(*outbound, strict=True))
