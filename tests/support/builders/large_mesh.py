@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 import attrs
 import yaml
-from meshd.control.sources.kubernetes.builder import Objects
+from meshd.control.sources.kubernetes.cache import Objects
 
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_halves
