@@ -4,10 +4,10 @@ attrs generates the source of a class's methods and compiles it when the class i
 sidecar this takes a quarter of the start, also with compiled modules. With this module, the methods are compiled only
 once. The module stores the bytecode in one file in ``__pycache__``, and finds it again by the source text. If the file
 cannot be written or found, attrs compiles as usual. ``python -m meshd.internals.bytecode`` creates the file before
-the first start. The module also frees what attrs leaves behind while it creates classes, which saves 4 MB.
+the first start. The module also frees what attrs leaves behind while it creates classes, which saves 5 MB.
 
-This module depends on two internals of attrs: ``attr._make`` calls ``compile`` by this name, and uses ``_SALT``. If
-the probe fails, attrs compiles as usual.
+This module depends on two internals of attrs: ``attr._make`` calls ``compile`` and ``eval`` by these names, and uses
+``_SALT``. If the probe fails, attrs compiles as usual.
 """
 
 from __future__ import annotations
@@ -107,7 +107,7 @@ class Bytecode:
         if sys.implementation.cache_tag and INTERNAL.is_active:
             self._path = Path(importlib.util.cache_from_source(__file__)).with_suffix(".classes")
             self._stored = _CacheFile(self._path)
-            _attrs_globals()["compile"] = self._compile
+            _attrs_globals().update(compile=self._compile, eval=_define_methods)
             # The collections of ``_compile`` need not look at the modules that are already loaded.
             gc.freeze()
 
@@ -137,11 +137,25 @@ class Bytecode:
         if path is None or stored is None:
             return
         _attrs_globals().pop("compile", None)
+        _attrs_globals().pop("eval", None)
         stored.close()
         self._path, self._stored, self._used, self._missed = None, None, [], {}
         if missed and not sys.dont_write_bytecode:
             with contextlib.suppress(OSError):
                 _add_to_file(path, missed, used)
+
+
+def _define_methods(code: CodeType, names: dict[str, object], methods: dict[str, object] | None = None) -> None:
+    # attrs gives each class a copy of all names of its module, for ``get_type_hints(cls.__init__)``. Only the classes
+    # of other packages may need that.
+    if methods is not None and str(names.get("__name__")).startswith("meshd."):
+        names = {name: names[name] for name in ("__name__", *_names_in(code)) if name in names}
+    exec(code, names, methods)  # noqa: S102
+
+
+def _names_in(code: CodeType) -> list[str]:
+    nested = (each for each in code.co_consts if isinstance(each, CodeType))
+    return [*code.co_names, *(name for each in nested for name in _names_in(each))]
 
 
 def _add_to_file(path: Path, classes: dict[bytes, bytes], used: list[bytes]) -> None:
@@ -170,11 +184,11 @@ def _probe() -> bool:
     bytecode, names = Bytecode(), _attrs_globals()
     if "compile" in names:
         return False
-    names["compile"] = bytecode._compile
+    names.update(compile=bytecode._compile, eval=_define_methods)
     try:
         point = attrs.make_class("Point", ["x"], frozen=True, slots=True, repr=False)
     finally:
-        del names["compile"]
+        del names["compile"], names["eval"]
     return bool(bytecode._used) and len({point(1), point(1), point(2)}) == 2
 
 

@@ -33,6 +33,9 @@ class Other:
 class Later:
     z: float = 0.5
 
+from meshd.net.address import Address
+assert "attrs" in Point.__init__.__globals__ and "attrs" not in Address.__init__.__globals__
+
 same = Point(1, "a") == Point(1, "a") and hash(Point(1, "a")) == hash(Point(1, "a")) and len({Point(1), Other(1)}) == 2
 print(bool(BYTECODE._missed), same, Point(1), Later())
 BYTECODE.keep()
