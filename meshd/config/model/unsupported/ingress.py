@@ -15,6 +15,7 @@ from typing import Final
 
 from meshd.config.kinds.fields import StringMatch, look_up, look_up_list
 from meshd.config.kinds.networking.virtual_service import HTTPBody, HTTPDirectResponse, HTTPRoute
+from meshd.config.model.nginx.support import DIRECTIVES, UNKNOWN
 from meshd.config.model.unsupported.parts import (
     REFUSAL_BODY,
     REFUSAL_STATUS,
@@ -164,9 +165,6 @@ def _annotation_scope(prefix: str, name: str, value: str) -> RefusalScope:
 
 def _snippet_protects(snippet: str) -> bool:
     """Whether a piece of nginx's configuration has a block, or a directive that is not known to be harmless."""
-    # Loaded here because the tables are large, and few meshes have such Ingresses.
-    from meshd.config.model.nginx.support import DIRECTIVES, UNKNOWN
-
     first = True
     for word in _SNIPPET_WORD.findall(snippet):
         if word.startswith("#"):

@@ -9,6 +9,8 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
+from meshd.config.model.nginx.support import KEYS
+
 REPLACEMENT: Final = "a policy for the gateway"
 PORT_MAP_NAME: Final = re.compile(r"(?:.*-)?(tcp|udp)(?:-services|-microk8s-conf)?")
 """The usual names of the ConfigMaps with TCP and UDP ports."""
@@ -31,9 +33,6 @@ def is_read_by_controller(name: str, labels: Mapping[str, str]) -> bool:
 
 def protecting_keys(data: Mapping[str, str]) -> list[str]:
     """The settings without which more requests could pass."""
-    # Loaded here because the tables are large, and few meshes have this controller.
-    from meshd.config.model.nginx.support import KEYS
-
     return sorted(
         key for key, value in data.items() if key in KEYS and KEYS[key].protects and KEYS[key].is_enabled(value)
     )
