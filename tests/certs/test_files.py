@@ -13,6 +13,7 @@ import pytest
 
 from meshd.certs import files as certs_files
 from meshd.errors import ConfigError
+from tests.support.fakes.disk import record_flushes
 
 
 def mode(path: Path) -> int:
@@ -116,12 +117,14 @@ def test_what_a_killed_process_had_begun_goes_with_the_next_start(tmp_path: Path
 
 
 @pytest.mark.parametrize("number", [1, certs_files.MAX_SEPARATE_WRITES + 1])
-def test_many_at_once(tmp_path: Path, number: int) -> None:
+def test_many_at_once(tmp_path: Path, number: int, monkeypatch) -> None:
+    flushed = record_flushes(monkeypatch)
     files = {f"f{each}": str(each).encode() for each in range(number)}
     (tmp_path / "f0").write_text("old")
     certs_files.write_all(tmp_path, files)
     assert {path.name: path.read_bytes() for path in tmp_path.iterdir()} == files
     assert {mode(path) for path in tmp_path.iterdir()} == {0o600}
+    assert flushed == [b"0" if number == 1 else "all", set(files)]
 
 
 def test_many_of_which_one_cannot_be_written(tmp_path: Path) -> None:
@@ -164,3 +167,30 @@ def test_a_directory_that_the_kubelet_opened_for_its_group_is_private_again(tmp_
         path.chmod(mode)
     certs_files.ensure_directory(state)
     assert [path.stat().st_mode & 0o7777 for path in modes] == [0o700, 0o700, 0o600, 0o664]
+
+
+@pytest.mark.parametrize("write", [certs_files.write, certs_files.create])
+def test_the_content_and_then_the_name_reach_the_disk(tmp_path, monkeypatch, write):
+    flushed = record_flushes(monkeypatch)
+    write(tmp_path / "key", b"secret")
+    assert (flushed, mode(tmp_path / "key")) == ([b"secret", {"key"}], 0o600)
+
+
+@pytest.mark.parametrize(
+    ("bits", "other"), [(0o750, ""), (0o701, ""), (0o2777, ""), (0o2770, "getegid"), (0o700, "geteuid")]
+)
+def test_a_directory_that_others_can_use_is_refused(tmp_path, monkeypatch, bits, other):
+    (tmp_path / "file").touch()
+    tmp_path.chmod(bits)
+    monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
+    if other:
+        monkeypatch.setattr(os, other, lambda: 54321)
+    with pytest.raises(ConfigError, match="choose another"):
+        certs_files.ensure_directory(tmp_path)
+
+
+def test_a_file_that_cannot_get_its_name_is_an_error(tmp_path):
+    (tmp_path / "taken").mkdir()
+    with pytest.raises(IsADirectoryError):
+        certs_files.write(tmp_path / "taken", b"secret")
+    assert [path.name for path in tmp_path.iterdir()] == ["taken"]

@@ -7,10 +7,14 @@ import base64
 import pytest
 import trio
 
+from meshd.config.compiler.snapshot import compile_snapshot
+from meshd.config.model.mesh import Mesh
+from meshd.protocol.snapshot.cluster import TlsMode
+from tests.support.builders.documents import documents
 from tests.support.builders.tls import CA, OTHER_CA, issue, needs_messages, secret_of, tls_client
 from tests.support.fakes.backends import answer, reset
 from tests.support.mesh.nginx import TLS, certificate, config_map, ingress, secret
-from tests.support.mesh.proxies import CLIENT, CLOSED, GATEWAY, mesh_config, start_proxy
+from tests.support.mesh.proxies import CLIENT, CLOSED, GATEWAY, SERVICES, mesh_config, start_proxy
 
 SETTING = mesh_config("ingressNginx: {}")
 PASSWORDS = "ann:{PLAIN}right\nbob:{PLAIN}other\n#eve:{PLAIN}right"
@@ -36,7 +40,7 @@ async def test_addresses(nursery: trio.Nursery, autojump_clock) -> None:
     forged = {"x-forwarded-for": "192.0.2.1", "x-real-ip": "192.0.2.1", "x_user": "a", "proxy": "a"}
     assert [await proxy.status(f"/{each}", forged) for each in paths] == [200, 403, 403, 200]
     assert [proxy.received(each) for each in forged] == [CLIENT, CLIENT, None, None]
-    for target in ("/open/../outside", "/%6futside", "//outside"):
+    for target in ("/open/../outside", "/%6futside", "//outside", "/outside%2Fx", "/x/..%2Foutside"):
         assert await proxy.status(target) in {403, 404}, target
 
 
@@ -152,3 +156,32 @@ async def test_client_certificates(
     assert found == results
     assert proxy.received("ssl-client-subject-dn") != "forged"
     assert await proxy.status("/b") == (200 if results[-1] == "NONE" else 400)
+
+
+async def test_a_client_forges_no_header_of_a_snippet_or_of_the_common_login(nursery, autojump_clock) -> None:
+    snippet = "more_clear_input_headers x-a; proxy_set_header x-b ''; proxy_set_header x-c $geoip2_city;"
+    settings = {f"global-{name}": value for name, value in AUTH_URL.items()} | {"location-snippet": snippet}
+    proxy = await start_proxy(nursery, site(a={}) + config_map(settings), GATEWAY)
+    forged = dict.fromkeys(("x-a", "x-b", "x-c", "x-user", "x.user", "x-envoy-external-address"), "forged")
+    assert await proxy.status("/a", forged) == 200
+    assert not any(map(proxy.received, forged))
+
+
+@pytest.mark.parametrize(("target", "status"), [(b"/a", 200), (b"/b", 403), (b"/x/%2e%2e/a", 404), (b"a", 404)])
+async def test_a_redirect_of_the_application_passes_the_checks(nursery, autojump_clock, target, status) -> None:
+    proxy = await start_proxy(nursery, site(a={}, b=OUTSIDE), GATEWAY)
+    proxy.app.script(answer(headers=[(b"x-accel-redirect", target)]))
+    assert (await proxy.client.post(proxy.address(80), "/a", b"body", host="a.test")).status == status
+    assert [each.body for each in proxy.app.requests] == [b"body", b""][: 1 + (status == 200)]
+
+
+@pytest.mark.parametrize("verify", ["on", "off"])
+def test_the_certificate_of_a_backend(verify: str) -> None:
+    names = {"proxy-ssl-secret": "site", "proxy-ssl-name": "b.test", "proxy-ssl-verify": verify}
+    mesh = Mesh.of((*SERVICES, *documents(site(a={"backend-protocol": "HTTPS", **names}))))
+    (tls,) = (each.tls for each in compile_snapshot(mesh, GATEWAY).clusters if each.tls and each.tls.credential)
+    expected = (False, ("b.test",), True) if verify == "on" else (True, (), False)
+    assert (tls.mode, tls.insecure_skip_verify, tls.subject_alt_names, bool(tls.validation)) == (
+        TlsMode.MUTUAL,
+        *expected,
+    )

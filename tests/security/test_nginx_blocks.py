@@ -6,10 +6,16 @@ import pytest
 
 from meshd.config.model.mesh import Mesh
 from tests.support.builders.documents import documents
-from tests.support.mesh.nginx import SETTING, config_map, ingress, secret, seen, serve
+from tests.support.fakes.backends import answer
+from tests.support.mesh.nginx import SETTING, TLS, config_map, ingress, secret, serve
+from tests.support.mesh.proxies import CLIENT, GATEWAY, start_proxy
 
 LUA = "access_by_lua_block { ngx.exit(403) }"
 ALLOWED = {"allow-snippet-annotations": "true"}
+LOGIN = "http://login.default.svc/"
+OUTSIDE = {"whitelist-source-range": "10.0.0.0/8"}
+BASIC = {"auth-type": "basic", "auth-secret": "users"}
+BACKEND_TLS = {"backend-protocol": "HTTPS", "proxy-ssl-secret": "site"}
 COSTLY = "/" + "a" * 40 + "!"
 
 
@@ -20,6 +26,10 @@ def server(text: str) -> str:
 def location(text: str, **settings: str) -> str:
     keys = {f"{name}-snippet": value for name, value in settings.items()}
     return ingress({"configuration-snippet": text}) + config_map(ALLOWED | keys)
+
+
+def accepted(text: str) -> str:
+    return text.replace('"annotations": {', '"annotations": {"meshd.dev/accept-unenforced": "true", ')
 
 
 CASES = {
@@ -71,41 +81,147 @@ CASES = {
     ),
     "limit of a path": (ingress({"use-regex": "true"}, "~/(?!b)(a+)+$", "/"), {COSTLY: 500, "/aa": 200}),
     "limit of a condition": (location("if ($uri ~ (?!b)(a+)+$) { return 410; }"), {COSTLY: 500, "/aa": 410, "/b": 200}),
+    "unsupported path": (
+        ingress({"use-regex": "true"}, "~/a/(*COMMIT)x") + ingress(name="open"),
+        {"/a/x": 403, "/b": 200},
+    ),
+    "accepted loss": (accepted(location("auth_jwt on; if ($arg_a) { return 410; }")), {"/": 200, "/?a=1": 410}),
+    "accepted loss in a block": (accepted(location(f"if ($uri) {{ {LUA} }}")), {"/": 200}),
+    "invalid requests": (
+        ingress(),
+        {"TRACE /": 405, "/a/%2e%2e/../b": 400, "/" + "a" * 9000: 414, "/ a:" + "a" * 9000: 400},
+    ),
+    "address rules": (location("deny 10.0.0.1; allow 203.0.113.0/24; deny all;"), {"/": 200}),
+    "address rules of the server": (server("allow 10.0.0.1; deny all;"), {"/": 403}),
+    "address rules of the controller": (location("", http=f"deny {CLIENT};"), {"/": 403}),
+    "address rules beside a list": (
+        ingress({"denylist-source-range": "10.0.0.1", "configuration-snippet": "deny all;"}),
+        {"/": 403},
+    ),
+    "exception for methods": (location(f"limit_except get {{ allow {CLIENT}; deny all; }}"), {"PUT /": 200}),
+    "all addresses for methods": (location("limit_except GET { allow all; }"), {"PUT /": 200}),
+    "whole methods": (location("limit_except PUT GET { deny all; }"), {"PUTS /": 403, "PUT /": 200, "HEAD /": 200}),
+    "inner denials": (
+        location("location = /a { deny all; } location ~* B$ { deny all; } location /c { set $a b; } location /d {}"),
+        {"/a": 403, "/a/x": 200, "/x/b": 403, "/c/x": 403, "/x/c": 200, "/d": 404},
+    ),
+    "longest location": (server("location /a { return 204; } location /a/b { deny all; }"), {"/a/b": 403, "/a": 204}),
+    "patterns": (
+        location("if ($arg_a !~ ^a) { return 410; } if ($uri ~* B) { return 403; } if ($arg_b = c) { return 404; }"),
+        {"/?a=A": 410, "/b?a=a": 403, "/?a=a&b=c": 404, "/?a=a": 200},
+    ),
+    "rewrite into a protection": (
+        location("rewrite ^/a /b last; rewrite ^/c /c/c last;") + ingress(OUTSIDE, "/b", name="b"),
+        {"/a": 403, "/c": 500},
+    ),
+    "rewrite of the server": (server("rewrite ^/a /b;") + ingress(OUTSIDE, "/b", name="b"), {"/a": 403, "/c": 200}),
+    "list of the controller": (
+        config_map(OUTSIDE) + ingress() + ingress({"allowlist-source-range": CLIENT}, "/b", name="b"),
+        {"/": 403, "/b": 200},
+    ),
+    "denials of the controller": (config_map({"denylist-source-range": CLIENT}) + ingress(), {"/": 403}),
+    "HTTPS of the controller": (config_map({"force-ssl-redirect": "true"}) + ingress(), {"/": 308}),
+    "HTTPS of the host": (
+        ingress({}, "/", "/.well-known/acme-challenge", tls=TLS),
+        {"/": 308, "/.well-known/acme-challenge": 200},
+    ),
+    "blocked addresses": (
+        config_map({"enable-real-ip": "true", "block-cidrs": "10.0.0.0/24"}) + ingress(),
+        {"/ x-forwarded-for:10.0.0.1": 403, "/ x-forwarded-for:10.0.1.1": 200},
+    ),
+    "blocked clients": (
+        config_map({"block-user-agents": "Exact,~*bot", "block-referers": "~spam"}) + ingress(),
+        {"/ user-agent:exactly": 200, "/ user-agent:exact": 403, "/ user-agent:aBOT": 403, "/ referer:a.spam": 403},
+    ),
+    "login of the controller": (
+        config_map({"global-auth-url": LOGIN, "no-auth-locations": "/public"})
+        + ingress({}, "/", "/public")
+        + ingress({"enable-global-auth": "false"}, "/b", name="b"),
+        {"/": 401, "/public": 200, "/b": 200},
+    ),
+    "snippet for a login": (
+        ingress({"auth-url": LOGIN, "auth-snippet": "if ($http_a) { return 200; }", "auth-signin": "https://b.test/"}),
+        {"/": 302, "/ a:1": 200},
+    ),
+    "limit of a body": (ingress({"proxy-body-size": "1"}), {"POST /": 413}),
+}
+# What meshd cannot enforce, with the statuses of its own path and of another Ingress for the host.
+LOSSES = {
+    (200, 200): (
+        {"configuration-snippet": "sub_filter a b; more_set_headers 'a: b'; expires modified 1d;"},
+        {"proxy-body-size": "large"},
+    ),
+    (403, 200): (
+        {"configuration-snippet": "satisfy any; auth_jwt on;"},
+        {"configuration-snippet": "proxy_set_header x-user $unknown;"},
+        {"configuration-snippet": "if ($host) { deny all; }"},
+        {"configuration-snippet": "deny all"},
+        {"server-snippet": "location /a/x { proxy_pass http://b.test; }"},
+        {"auth-type": "basic"},
+        BASIC | {"auth-type": "digest"},
+        BASIC | {"auth-secret": "other/users"},
+        BASIC | {"auth-secret-type": "other"},
+        *({"auth-url": each} for each in ("http://$http_x_server/", "http://$host/a/auth", "http://a:65536/", "a b")),
+        {"auth-url": LOGIN, "auth-snippet": "proxy_method POST;"},
+        {"auth-url": LOGIN, "auth-method": "OTHER"},
+        {"auth-url": LOGIN, "auth-response-headers": "a, b c"},
+        {"auth-url": LOGIN, "auth-proxy-set-headers": "missing"},
+        *({"whitelist-source-range": each} for each in ("10.0.0.0/33", ",")),
+        {"denylist-source-range": "10.0.0.1, other"},
+        {"rewrite-target": "/$unknown"},
+        *(BACKEND_TLS | {"proxy-ssl-verify": each} for each in ("on", "yes")),
+        BACKEND_TLS | {"proxy-ssl-secret": "other/site"},
+        BACKEND_TLS | {"proxy-ssl-name": "a b"},
+    ),
+    (403, 403): (
+        {"server-snippet": "auth_jwt on;", "auth-type": "digest"},
+        {"server-snippet": "deny all"},
+        {"auth-tls-secret": "other/ca"},
+        {"auth-tls-match-cn": "a"},
+        *({"auth-tls-secret": "ca", "auth-tls-match-cn": each} for each in ("(", "ä")),
+        {"auth-tls-secret": "ca", "auth-tls-match-cn": "a", "auth-tls-verify-client": "optional_no_ca"},
+        {"ssl-ciphers": "a;b"},
+        *({"ssl-passthrough": "true"} | each for each in (OUTSIDE, BASIC, {"auth-url": LOGIN})),
+        *({"ssl-passthrough": "true", each: "a"} for each in ("auth-tls-secret", "auth-type")),
+    ),
+}
+CASES |= {
+    str(each): (ingress(each, "/a") + ingress(name="open"), {"/a/x": status, "//a%2Fx": status, "/b": neighbour})
+    for (status, neighbour), losses in LOSSES.items()
+    for each in losses
 }
 
 
 @pytest.mark.parametrize("case", CASES)
-async def test_statuses(mesh, case: str) -> None:
+async def test_statuses(nursery, autojump_clock, case: str) -> None:
     text, expected = CASES[case]
-    gateway = await serve(mesh, text)
+    proxy = await start_proxy(nursery, SETTING + text, GATEWAY)
+    proxy.login.default = answer(401)
     for request, status in expected.items():
-        method, _, target = request.rpartition(" ")
-        assert (await gateway.call(f"{method or 'GET'} http://a.test{target}")).status == status, request
+        method, target, *lines = (f"GET {request}" if request[0] == "/" else request).split()
+        headers, body = dict(each.split(":") for each in lines), b"body" * (method == "POST")
+        assert await proxy.status(target, headers, method=method, body=body) == status, request
 
 
-@pytest.mark.parametrize(("firewall", "status"), [("true", 404), ("false", 200)])
-async def test_the_default_backend_needs_the_firewall(mesh, firewall: str, status: int) -> None:
-    mesh.service("web")
-    gateway = mesh.gateway()
-    await mesh.apply(
-        SETTING.replace("{}", "{defaultBackend: default/web}"), ingress(), config_map({"enable-modsecurity": firewall})
-    )
-    assert (await gateway.call("GET http://other.test/")).status == status
+@pytest.mark.parametrize("settings", [{"enable-modsecurity": "true"}, {"plugins": "a"}, {}])
+async def test_the_default_backend_needs_all_protections(nursery, autojump_clock, settings) -> None:
+    service = "---\n{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {ports: [{port: 9080}]}}"
+    text = SETTING.replace("{}", "{defaultBackend: default/web}") + ingress() + config_map(settings) + service
+    assert (await (await start_proxy(nursery, text, GATEWAY)).status(host="other.test") == 404) == bool(settings)
 
 
 @pytest.mark.parametrize(
     ("directives", "expected"),
     [
-        ("set_real_ip_from 192.0.2.99;", None),
+        ("set_real_ip_from 192.0.2.99;", CLIENT),
         ("set_real_ip_from 0.0.0.0/0;", "192.0.2.2"),
         ("set_real_ip_from 0.0.0.0/0; real_ip_recursive on;", "192.0.2.1"),
     ],
 )
-async def test_trusted_addresses_of_a_snippet(mesh, directives: str, expected) -> None:
-    gateway = await serve(mesh, server(f"real_ip_header x-client; {directives}"))
-    own = seen(await gateway.call("GET http://a.test/"))["x-real-ip"]
-    got = seen(await gateway.call("GET http://a.test/", headers={"x-client": "192.0.2.1, 192.0.2.2"}))
-    assert got["x-real-ip"] == (expected or own)
+async def test_trusted_addresses_of_a_snippet(nursery, autojump_clock, directives: str, expected) -> None:
+    proxy = await start_proxy(nursery, SETTING + server(f"real_ip_header x-client; {directives}"), GATEWAY)
+    await proxy.status("/", {"x-client": "192.0.2.0 a, 192.0.2.1, 192.0.2.2"})
+    assert proxy.received("x-real-ip") == expected
 
 
 def protects(text: str, fields: str = "") -> list[bool] | None:
@@ -158,3 +274,11 @@ def test_flags_that_hide_an_ingress() -> None:
         protects(ingress(defaultBackend={"service": {"name": "web", "port": {"number": 1}}}), "disableCatchAll: true")
         is None
     )
+
+
+@pytest.mark.parametrize(
+    "key",
+    "annotations-risk-level block-cidrs block-referers forwarded-for-header proxy-real-ip-cidr ssl-ciphers ssl-protocols".split(),  # noqa: SIM905
+)
+def test_an_invalid_protection_of_the_controller_closes_all_ingresses(key: str) -> None:
+    assert protects(config_map({key: "~(;", "enable-real-ip": "true"}) + ingress()) == [True]

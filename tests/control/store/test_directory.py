@@ -8,6 +8,7 @@ import os
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -17,6 +18,7 @@ from meshd.config.yaml.document import Key
 from meshd.control.store import directory as module
 from meshd.control.store.directory import WritableDirectory
 from meshd.control.store.plan import ABSENT_DIGEST, ConcurrentChange, NotWritable, digest_of, place_of
+from tests.support.fakes.disk import record_flushes
 
 
 async def inline(function: Callable[[], None]) -> None:
@@ -100,12 +102,13 @@ async def test_a_change_that_was_cut_short_is_ended_by_whoever_comes_next(
 def test_what_was_begun_and_not_noted_is_swept_up(folder: WritableDirectory) -> None:
     process = subprocess.Popen(["true"])
     process.wait()
-    begun = folder.root / f".a.yaml.{process.pid}.0123abcd"
+    begun = folder.root / f"team/.a.yaml.{process.pid}.0123abcd"
+    begun.parent.mkdir()
     begun.write_bytes(b"half of i")
     (folder.root / ".git").mkdir()
-    (folder.root / ".git" / "HEAD").write_bytes(b"x")
+    (folder.root / ".git" / begun.name).write_bytes(b"x")
     with folder.unchanging():
-        assert files(folder) == {".git/HEAD": b"x"}
+        assert files(folder) == {f".git/{begun.name}": b"x"}
 
 
 async def test_who_edits_a_file_before_a_change_is_ended_keeps_what_he_wrote(
@@ -170,3 +173,31 @@ def test_a_change_can_have_more_files_than_fit_in_a_small_journal(folder: Writab
     assert journal.stat().st_size > 4 * 1024 * 1024
     with folder.unchanging():
         assert not journal.exists()
+
+
+async def test_the_files_reach_the_disk_before_the_journal_and_their_names_before_its_end(folder, monkeypatch):
+    flushed = record_flushes(monkeypatch)
+    await folder.replace({"applied/x/a.yaml": b"A", "missing.yaml": None}, {})
+    assert (flushed[0], flushed[2]) == (b"A", {module.JOURNAL})
+    assert all({name} in flushed[3:] for name in ("applied", "x", "a.yaml"))
+
+
+async def test_a_change_first_completes_the_previous_one(folder):
+    (folder.root / ".staged").write_bytes(b"A")
+    move = {"file": f"{folder.root}/a.yaml", "staged": f"{folder.root}/.staged", "before": ABSENT_DIGEST}
+    (folder.state / module.JOURNAL).write_text(json.dumps([move]))
+    await folder.replace({"b.yaml": b"B"}, {})
+    assert files(folder) == {"a.yaml": b"A", "b.yaml": b"B"}
+    assert list(map(folder.name_of, folder.written)) == ["b.yaml"]
+
+
+@pytest.mark.parametrize(
+    ("name", "failure"), [("access", Mock(return_value=False)), ("chmod", Mock(side_effect=OSError))]
+)
+async def test_a_missing_right_changes_nothing(folder, monkeypatch, name, failure):
+    before = {"a.yaml": b"a", "b.yaml": b"a"}
+    await folder.replace(before, {})
+    monkeypatch.setattr(os, name, failure)
+    with pytest.raises(NotWritable):
+        await folder.replace({"a.yaml": b"A", "b.yaml": None}, dict.fromkeys(before, digest_of(b"a")))
+    assert files(folder) == before

@@ -13,8 +13,6 @@ from meshd.net.http.headers import ResponseHead
 from meshd.testing import Action, respond
 from tests.support.mesh.nginx import SETTING, ingress, mirror, seen, serve, without_sidecar
 
-pytestmark = pytest.mark.slow
-
 DENY_ADMIN = """
 apiVersion: security.istio.io/v1
 kind: AuthorizationPolicy
@@ -23,6 +21,7 @@ spec: {action: DENY, rules: [{to: [{operation: {paths: ["/admin*"]}}]}]}
 """
 
 
+@pytest.mark.slow
 async def test_headers_for_the_application(mesh) -> None:
     annotations = {"upstream-vhost": "$service_name.$namespace", "x-forwarded-prefix": "/$1", "rewrite-target": "/$2"}
     gateway = await serve(mesh, ingress(annotations, "~/(v[0-9])/(.*)"))
@@ -34,6 +33,7 @@ async def test_headers_for_the_application(mesh) -> None:
     assert got.keys().isdisjoint(("proxy", "x_user"))
 
 
+@pytest.mark.slow
 async def test_redirects(mesh) -> None:
     gateway = await serve(
         mesh,
@@ -73,19 +73,7 @@ async def test_cors(mesh) -> None:
         assert (answer.status, answer.headers.get("access-control-allow-origin")) == (200, None)
 
 
-async def test_address_lists(mesh) -> None:
-    friend, stranger = mesh.outsider(), mesh.outsider()
-    gateway = await serve(
-        mesh,
-        ingress({"whitelist-source-range": f"192.0.2.0/30, {friend.ip}"}, "/allow"),
-        ingress({"denylist-source-range": f"{stranger.ip}/32"}, "/deny", name="deny"),
-        ingress(name="open"),
-    )
-    for path in ("/allow", "/deny", "//allow", "/allow%2Fx", "/x/..%2Fallow"):
-        assert (await friend.call(f"GET http://a.test{path}", to=gateway)).status == 200
-        assert (await stranger.call(f"GET http://a.test{path}", to=gateway)).status == 403
-
-
+@pytest.mark.slow
 async def test_the_body_size(mesh) -> None:
     gateway = await serve(
         mesh,
@@ -103,6 +91,7 @@ async def test_the_body_size(mesh) -> None:
         assert (await gateway.call(f"POST http://a.test{path}", body=b"x" * size)).status == status
 
 
+@pytest.mark.slow
 async def test_the_read_timeout(mesh) -> None:
     gateway = await serve(
         mesh,
@@ -123,6 +112,7 @@ async def test_the_read_timeout(mesh) -> None:
         assert (answer.status, round(answer.took), answer.attempts) == expected
 
 
+@pytest.mark.slow
 async def test_the_size_of_a_response_head(mesh) -> None:
     sized = without_sidecar(mesh, lambda request: respond(headers={"a": "a" * int(request.path.rpartition("/")[2])}))
     gateway = mesh.gateway()
@@ -139,6 +129,7 @@ async def test_policies_and_applications_get_the_same_path(mesh) -> None:
     assert seen(await gateway.call("GET http://a.test/admin/../a"))["path"] == "/a"
 
 
+@pytest.mark.slow
 async def test_an_internal_redirect_after_an_upload(mesh) -> None:
     gateway = await serve(
         mesh,
@@ -152,6 +143,7 @@ async def test_an_internal_redirect_after_an_upload(mesh) -> None:
         assert status != 200 or (seen(answer)["path"], seen(answer).get("content-length", "0")) == ("/a%20b", "0")
 
 
+@pytest.mark.slow
 async def test_rates(mesh) -> None:
     friend, stranger = mesh.outsider(), mesh.outsider()
     gateway = await serve(
@@ -174,6 +166,7 @@ async def test_rates(mesh) -> None:
     assert [await passed(stranger, "aaaa"), await passed(friend, "c")] == [2, 0]
 
 
+@pytest.mark.slow
 async def test_running_requests(mesh) -> None:
     gateway = await serve(mesh, ingress({"limit-connections": "2"}, to="slow"), slow=respond(delay=5))
     statuses: list[int] = []
@@ -188,6 +181,7 @@ async def test_running_requests(mesh) -> None:
     assert statuses == [503, 200, 200] * 2
 
 
+@pytest.mark.slow
 async def test_timeouts_of_uploads_and_websockets(mesh) -> None:
     gateway = await serve(mesh, ingress({"proxy-send-timeout": "20", "proxy-read-timeout": "5"}), web=upgrade)
     for head, status, seconds in (

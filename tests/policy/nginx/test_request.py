@@ -17,8 +17,6 @@ from tests.support.mesh.nginx import (
     without_sidecar,
 )
 
-pytestmark = pytest.mark.slow
-
 FORGED = {
     "x-forwarded-for": "10.1.1.1",
     "x-forwarded-proto": "https",
@@ -41,6 +39,7 @@ spec:
 """
 
 
+@pytest.mark.slow
 async def test_by_default_no_client_is_trusted(mesh) -> None:
     client, gateway = mesh.outsider(), mesh.gateway()
     await mesh.apply(SETTING, without_sidecar(mesh, mirror), ingress(), OTHER)
@@ -62,6 +61,7 @@ async def test_by_default_no_client_is_trusted(mesh) -> None:
     assert (await gateway.call("GET http://a.test/", headers={"cookie": "a" * 8192})).status == 400
 
 
+@pytest.mark.slow
 async def test_behind_a_load_balancer(mesh) -> None:
     balancer, stranger = mesh.outsider(), mesh.outsider()
     settings = {
@@ -79,6 +79,7 @@ async def test_behind_a_load_balancer(mesh) -> None:
         assert answer.status == 403
 
 
+@pytest.mark.slow
 async def test_the_proxy_protocol(mesh) -> None:
     settings = {"use-proxy-protocol": "true", "use-forwarded-headers": "true"}
     gateway = await serve(mesh, config_map(settings), ingress())
@@ -91,6 +92,7 @@ async def test_the_proxy_protocol(mesh) -> None:
     assert seen_raw(await send_raw(mesh, gateway, request))["x-real-ip"] not in ("11.0.0.1", "10.1.1.1")
 
 
+@pytest.mark.slow
 async def test_other_upgrades_than_websocket(mesh) -> None:
     async def switch(connection) -> None:
         if b"upgrade: SPDY/3.1" in await connection.receive():

@@ -1,62 +1,72 @@
-"""Chunked uploads to an Ingress for ingress-nginx arrive with their length."""
+"""Chunked uploads to an Ingress for ingress-nginx arrive complete, and with their length."""
 
 from __future__ import annotations
 
-import hashlib
+import os
 import random
 import tempfile
 
 import pytest
 import trio
 
+from meshd.errors import ConnectionLost
 from meshd.net.http.body import whole_body
-from meshd.net.http.headers import ResponseHead
 from meshd.proxy.http.spool import PIECE_SIZE, SpooledBody
 from meshd.request.exchange import SpoolSpace
-from meshd.testing import Action
-from tests.support.mesh.nginx import ingress, send_raw, serve
+from tests.support.fakes.backends import answer
+from tests.support.mesh.nginx import SETTING, ingress
+from tests.support.mesh.proxies import GATEWAY, start_proxy
 
-pytestmark = pytest.mark.slow
+BODY = random.Random(1).randbytes(2**20 + 1)
 
 
-async def test_the_backend_gets_the_length(mesh, monkeypatch) -> None:
-    async def act(stream, received) -> None:
-        text = b"%r %b" % (stream.request.length, hashlib.sha256(received.body).hexdigest().encode())
-        await stream.respond(ResponseHead(200, length=len(text)), text, end=True)
+@pytest.fixture
+async def upload(nursery):
+    text = SETTING + ingress() + ingress({"proxy-request-buffering": "off"}, "/off", name="off")
+    proxy, lengths = await start_proxy(nursery, text, GATEWAY), []
+    proxy.app.default = lambda stream, received: lengths.append(stream.request.length) or answer()(stream, received)
 
-    gateway = await serve(
-        mesh, ingress(), ingress({"proxy-request-buffering": "off"}, "/off", name="off"), web=Action(act)
-    )
-
-    async def upload(size: int, path: bytes = b"/", trailers: bytes = b"") -> str:
+    async def send(size, path="/", **more):
         """The length that the backend got, or the status of a refusal."""
-        body = random.Random(size).randbytes(size)
-        chunks = b"".join(
-            b"%x\r\n%b\r\n" % (len(each), each) for each in (body[at : at + 50_000] for at in range(0, size, 50_000))
-        )
-        head = b"POST %b HTTP/1.1\r\nhost: a.test\r\nconnection: close\r\ntransfer-encoding: chunked\r\n\r\n" % path
-        words = (await send_raw(mesh, gateway, head + chunks + b"0\r\n" + trailers + b"\r\n")).decode().split()
-        if words[1] != "200":
-            return f"status {words[1]}"
-        assert words[-1] == hashlib.sha256(body).hexdigest()
-        return words[-2]
+        parts = [BODY[at : min(size, at + 50_000)] for at in range(0, size, 50_000)]
+        if (status := await proxy.status(path, method="POST", parts=parts or [b""], **more)) != 200:
+            return f"status {status}"
+        assert proxy.app.requests[-1].body == BODY[:size]
+        return lengths[-1]
 
-    for size in (0, 10, PIECE_SIZE, 3 * PIECE_SIZE + 1):
-        assert await upload(size) == await upload(size, trailers=b"a: b\r\n") == str(size)
-    assert await upload(2**20 + 1) == "status 413"
-    assert await upload(10, b"/off") == "None"
-
-    def fail(**_) -> None:
-        raise OSError
-
-    monkeypatch.setattr(tempfile, "TemporaryFile", fail)
-    assert await upload(3 * PIECE_SIZE) == "None"
+    return send
 
 
-async def test_all_bodies_share_a_limit() -> None:
+@pytest.mark.parametrize("size", [0, 10, PIECE_SIZE, 3 * PIECE_SIZE + 1])
+async def test_the_backend_gets_the_length(upload, autojump_clock, size):
+    assert await upload(size) == await upload(size, trailers=[(b"a", b"b")]) == size
+
+
+async def test_the_annotations(upload, autojump_clock):
+    assert (await upload(len(BODY)), await upload(10, "/off")) == ("status 413", None)
+
+
+def fail(**_):
+    raise OSError
+
+
+def write_until_full(descriptor, data, position, write=os.pwrite):
+    return write(descriptor, data[:10] if position else data, position)
+
+
+@pytest.mark.parametrize("failure", [(tempfile, "TemporaryFile", fail), (os, "pwrite", write_until_full)])
+async def test_a_full_disk_loses_only_the_length(upload, autojump_clock, monkeypatch, failure):
+    monkeypatch.setattr(*failure)
+    assert await upload(4 * PIECE_SIZE) is None
+
+
+async def test_all_bodies_share_a_limit_and_a_lost_file_is_no_end(monkeypatch):
     space = SpoolSpace(10)
     first, second = SpooledBody(whole_body(b""), space), SpooledBody(whole_body(b""), space)
-    assert (first.write(b"x" * 6), second.write(b"x" * 6)) == (True, False)
+    assert (first.write(b"x" * 6), second.write(b"x" * 6), first.ended) == (True, False, False)
+    monkeypatch.setattr(os, "pread", lambda *_: fail())
+    with pytest.raises(ConnectionLost):
+        await first.receive()
     with trio.move_on_after(0):
         await first.close_at_end()
     assert space.free == 10

@@ -4,21 +4,28 @@ from __future__ import annotations
 
 import gzip
 import io
+import os
 import tarfile
+from contextlib import contextmanager
 from functools import cache, partial
+from unittest.mock import AsyncMock
 
 import attrs
 import pytest
+import trio
 
 from meshd.app.control.backup.archive import Backup, Permissions, check_ca, pack, unpack
 from meshd.app.control.backup.create import Installation, create_backup
 from meshd.app.control.backup.directory import read_directory, read_stable
-from meshd.app.control.backup.location import Location
+from meshd.app.control.backup.location import Location, read_location
 from meshd.app.control.backup.restore import Restore, RestoreOptions
 from meshd.app.control.preflight import LOCK_FILE, DirectoryUse
 from meshd.app.control.replication import run_command
 from meshd.certs.x509.ca_keys import make_root
 from meshd.errors import ConfigError, StartError
+from tests.control.replicas.fake_etcd import FakeEtcd
+from tests.support.fakes.disk import record_flushes
+from tests.support.fakes.process import memory_dependencies
 
 CONTROL_ENV = "etc/meshd/control.env"
 
@@ -65,7 +72,8 @@ def backup(tmp_path):
         "etc/meshd/certs/shop.key": b"key",
         "etc/systemd/system/meshd-control.service.d/own.conf": b"unit",
         "etc/systemd/system/other.service": b"other",
-        "var/control/audit.log": b"complete\nincompl",
+        "var/control/audit.log": b"one\ntwo\nincompl",
+        "var/control/history/store.json": b"{}",
         "var/control/replica.json": b"{}",
     }
     installation = install(tmp_path / "old", "own", files)
@@ -75,15 +83,17 @@ def backup(tmp_path):
 
 
 def test_a_new_installation_gets_everything_without_a_flag(tmp_path, backup):
-    new = install(tmp_path / "new", files={CONTROL_ENV: b"# A=2\n"})
+    new = install(tmp_path / "new", files={CONTROL_ENV: b"# A=2\n", "var/control/audit.log": b"no CA\n"})
     before = files_of(new)
     restore(backup, new, dry_run=True)
     assert files_of(new) == before
     assert restore(backup, new) == []
     assert attrs.evolve(backup_of(new), time=backup.time, location=backup.location) == backup
     assert backup.permissions["etc/meshd/certs/shop.key"].mode == 0o640
-    assert backup.state == {**ca_files("own"), "audit.log": b"complete\n"}
+    assert backup.state == {**ca_files("own"), "audit.log": b"one\ntwo\n", "history/store.json": b"{}"}
     assert len(backup.settings) == 4
+    assert read_location(new.state) == new.location
+    assert not any(path.stat().st_mode & 0o077 for path in (new.state, *new.state.rglob("*")))
 
 
 def test_the_settings_of_proxies_can_stay_out(tmp_path, backup):
@@ -96,8 +106,11 @@ def test_the_settings_of_proxies_can_stay_out(tmp_path, backup):
     ("part", "ca", "files"),
     [
         ("state", "other", {}),
+        ("state", "", {"var/control/bans/stolen.json": b"{}"}),
+        ("state", "", {"var/control/signing-root.pem": b"of an external CA"}),
         ("configuration", "", {"etc/meshd/store/policy.yaml": b"open"}),
         ("configuration", "", {"etc/meshd/store/later.yaml": b"later"}),
+        ("settings", "", {"etc/meshd/certs/shop.key": b"other"}),
         ("settings", "", {CONTROL_ENV: b"A=2\n"}),
     ],
 )
@@ -106,6 +119,7 @@ def test_other_data_is_replaced_only_on_request_and_after_a_backup(tmp_path, bac
     before = files_of(used)
     with pytest.raises(StartError, match=f"With --replace {part},"):
         restore(backup, used, replace={"state", "configuration", "settings"} - {part})
+    assert restore(backup, used, replace={part}, dry_run=True) == []
     assert files_of(used) == before
     (kept,) = restore(backup, used, replace={part})
     after = backup_of(used)
@@ -123,13 +137,15 @@ def test_a_later_state_of_the_same_mesh_keeps_its_bans(tmp_path, backup):
 
 
 @pytest.mark.parametrize("lock", ["etc/meshd/store", f"var/control/{LOCK_FILE}"])
-def test_nothing_changes_below_a_running_control_plane(tmp_path, backup, lock):
-    used = install(tmp_path / "used", "other")
+@pytest.mark.parametrize("replace", [(), ("state", "configuration")])
+def test_nothing_changes_below_a_running_control_plane(tmp_path, backup, lock, replace):
+    files = {"etc/meshd/store/later.yaml" if replace else "var/control/audit.log": b""}
+    used = install(tmp_path / "used", "other" if replace else "", files)
     use = DirectoryUse.begin({used.root: used.root / lock})
     before = files_of(used)
     try:
         with pytest.raises(StartError, match="stop it first"):
-            restore(backup, used, replace={"state"})
+            restore(backup, used, replace=replace)
     finally:
         use.end()
     assert files_of(used) == before
@@ -158,6 +174,9 @@ def test_each_damage_is_found():
         unpack(gzip.compress(gzip.decompress(data).replace(b'"format": 1', b'"format": 2')))
     with pytest.raises(ConfigError, match="not the key"):
         check_ca(Backup(0, "1", state=ca_files("own") | {"ca/key.pem": ca_files("other")["ca/key.pem"]}))
+    for name in ("ca/key.pem", "ca/root.pem"):
+        with pytest.raises(ConfigError, match="the CA is damaged"):
+            check_ca(Backup(0, "1", state={name: ca_files("own")[name]}))
     output = io.BytesIO()
     tarfile.open(fileobj=output, mode="w:gz").close()
     with pytest.raises(ConfigError, match="unpack it with tar"):
@@ -165,11 +184,92 @@ def test_each_damage_is_found():
 
 
 async def test_a_change_during_the_backup_is_in_it_completely(autojump_clock):
-    reads = iter([{"a": b"1", "b": b"2"}, None, {"a": b"1", "b": b"2"}, {"a": b"2", "b": b"2"}, {"a": b"2", "b": b"2"}])
+    reads = iter(
+        [{"a": b"1", "b": b"2"}, None, {"a": b"1", "b": b"2"}, {"a": b"2"}, {"a": b"3"}, {"a": b"3", "b": b""}]
+    )
 
     async def read():
         return next(reads, None)
 
-    assert await read_stable(read, "the store") == {"a": b"2", "b": b"2"}
+    assert await read_stable(read, "the store", lambda name: name == "a") == {"a": b"3", "b": b""}
     with pytest.raises(ConfigError, match="unfinished change"):
         await read_stable(read, "the store")
+
+
+def test_the_store_has_the_files_that_a_control_plane_reads(tmp_path):
+    names = ("team/policy.yaml", "notes.txt", ".git/a.yaml", "state/bans/a.json")
+    installation = install(tmp_path, files={f"etc/meshd/store/{name}": b"" for name in names})
+    store = installation.location.store
+    (store / "loop").symlink_to(store)
+    assert set(backup_of(attrs.evolve(installation, state=store / "state")).store) == {"team/policy.yaml"}
+
+
+@pytest.mark.parametrize(
+    ("files", "store", "error"),
+    [
+        ({"var/control/change.json": b"[]"}, "store", "unfinished change"),
+        ({"var/control/ca/key.pem": b""}, "store", "the CA is damaged"),
+        ({}, "missing", "no such directory"),
+    ],
+)
+async def test_there_is_no_backup_of_incomplete_data(autojump_clock, tmp_path, files, store, error):
+    installation = attrs.evolve(install(tmp_path, "own", files), location=Location(tmp_path / "etc/meshd" / store))
+    with pytest.raises((ConfigError, StartError), match=error):
+        await create_backup(installation, memory_dependencies())
+
+
+@pytest.mark.parametrize("module", ["archive", "create", "directory"])
+def test_the_size_has_a_limit(tmp_path, monkeypatch, module):
+    monkeypatch.setattr(f"meshd.app.control.backup.{module}.MAX_BACKUP_SIZE", 1000)
+    with pytest.raises((ConfigError, StartError), match="larger than"):
+        backup_of(install(tmp_path, "own"))
+
+
+@pytest.mark.parametrize("has_etcd", [False, True])
+def test_a_backup_with_only_settings(tmp_path, monkeypatch, has_etcd):
+    monkeypatch.setattr(os, "environ", {})
+    files = {CONTROL_ENV: b"KUBECONFIG=a\nPATH=b", "etc/meshd/agent.env": b"# A=1", "etc/meshd/gateway.env": b""}
+    backup = backup_of(attrs.evolve(install(tmp_path / "old", files=files), location=None))
+    used = install(tmp_path / "used", "other", {CONTROL_ENV: b"A=2", "etc/meshd/agent.env": b"A=2"})
+    used = attrs.evolve(used, location=Location(FakeEtcd().install(monkeypatch)) if has_etcd else None)
+    with pytest.raises(StartError, match=r"control.env\. With --replace settings,"):
+        restore(backup, used)
+    assert files_of(used)[CONTROL_ENV] == b"A=2"
+    (used.root / CONTROL_ENV).unlink()
+    before = files_of(used)
+    restore(backup, used)
+    assert (files_of(used), os.environ) == (files | before, {"KUBECONFIG": "a"})
+
+
+@pytest.mark.parametrize("obstacle", [(os, "access", lambda *_, **__: False), (trio.Path, "is_mount", AsyncMock())])
+def test_a_place_that_cannot_be_written_is_found_before_the_first_change(tmp_path, monkeypatch, backup, obstacle):
+    new = install(tmp_path / "new")
+    monkeypatch.setattr(*obstacle)
+    with pytest.raises(StartError, match=r"cannot be written|mount point"):
+        restore(backup, new)
+    assert not files_of(new)
+
+
+def test_the_state_appears_at_once_and_on_disk(tmp_path, monkeypatch, backup):
+    new, flushed = Installation(tmp_path / "a/b/state", Location(tmp_path / "c/store")), record_flushes(monkeypatch)
+    with pytest.raises(StartError):
+        restore(attrs.evolve(backup, state=backup.state | {"ca/key.pem/a": b""}), new)
+    assert not any(new.state.parent.iterdir())
+    new.state.mkdir()
+    restore(backup, new)
+    assert (backup.state["ca/key.pem"] in flushed, flushed[-1]) == (True, {"state"})
+
+
+def test_root_uses_the_state_and_the_store_only_as_their_owner(tmp_path, backup):
+    seen = []
+
+    @contextmanager
+    def as_service():
+        seen.append(set(files_of(new)))
+        yield
+        seen.append(set(files_of(new)))
+
+    new = attrs.evolve(install(tmp_path / "new"), as_service=as_service)
+    restore(backup, new)
+    backup_of(new)
+    assert seen == [set(), set(), set(backup.settings), *[set(files_of(new))] * 3]

@@ -4,8 +4,10 @@ import shutil
 import time
 
 import pytest
+import typer
 
-from meshd.app.control.backup.archive import lost_root
+from meshd.app.control.backup.archive import Backup, lost_root, pack, root_ids
+from meshd.app.control.backup.rollback import prepare_state, warnings
 from meshd.app.control.ca import rotation_steps
 from meshd.cli import backup as commands
 from meshd.control.api.operator.credentials import OperatorStore, Role
@@ -72,6 +74,7 @@ def test_a_backup_replaces_that_of_the_same_ca_and_of_its_predecessor(machine):
     machine.backup()
     new = commands.read_backup(str(machine.file)).state
     assert lost_root(new, old) == lost_root(new, {}) == machine.start() != machine.root
+    assert root_ids({"ca/root.pem": old["ca/root.pem"]}) == {lost_root(old, {"ca/root.pem": b"damaged"})}
 
 
 def test_the_roots_decide_for_an_external_ca():
@@ -112,3 +115,42 @@ def test_a_restore_names_what_it_undoes(machine, capsys):
     printed = capsys.readouterr().err
     for text in ("again: left, renewed\n", "bans end: stolen", f"trusted again: {machine.root}", "were revoked"):
         assert text in printed
+
+
+def test_only_valid_tokens_and_the_records_of_processes_change():
+    valid, lost = b'{"expires": 2.0}', {"silent.json": b"", "agents.json": b"", "peers/a": b""}
+    tokens = {"a.json": valid, "b.json": valid, "b.used": valid, "c.json": b'{"expires": 0.5}', "d.json": b"damaged"}
+    state = {f"tokens/{name}": data for name, data in tokens.items()} | {"nodes.json": b"", "bans/a.json": b"{}"}
+    changed = prepare_state(state | lost, 1, keep_tokens=False).items() ^ state.items()
+    assert sorted(name for name, _ in changed) == ["nodes.restored", "tokens/a.used"]
+    same = {"in-use/a": b"", "bans/a.json": b"{}"}
+    older = same | {"roots/a.b.PEM": b"", "roots/c.vouched": b"", "jwt/key.pem": b""}
+    assert list(warnings(older, same, 1, keep_tokens=False)) == ["these roots are trusted again: a.b"]
+
+
+def test_no_other_file_is_replaced_and_all_backups_are_private(machine, monkeypatch):
+    machine.file.write_text("notes")
+    with pytest.raises(StartError, match="so it stays"):
+        machine.backup()
+    machine.file.write_text("")
+    machine.backup()
+    (machine.state / "later").write_text("data")
+    monkeypatch.setattr(commands, "wall_clock", clock)
+    machine.restore(replace=["state"])
+    with pytest.raises(StartError, match="exists already"):
+        machine.restore(replace=["state"])
+    (kept,) = machine.file.parent.glob("meshd-before-restore-*")
+    assert commands.read_backup(str(kept)).state["later"] == b"data"
+    assert {path.stat().st_mode & 0o777 for path in (kept, machine.file)} == {0o600}
+
+
+def test_a_command_guesses_no_store_and_accepts_no_damaged_ca(machine):
+    machine.backup()
+    machine.place["store"] = None
+    with pytest.raises(StartError, match="store of the control plane is unknown"):
+        machine.backup()
+    with pytest.raises(typer.BadParameter, match="give the store"):
+        machine.restore()
+    machine.file.write_bytes(pack(Backup(0, "1", state={"ca/key.pem": b"damaged"})))
+    with pytest.raises(StartError, match="the CA is damaged"):
+        commands.backup(file=str(machine.file), **machine.place, verify=True, abandon_root="")

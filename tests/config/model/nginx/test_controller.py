@@ -12,45 +12,8 @@ from meshd.testing import respond
 from tests.support.builders.compiled import GATEWAY, compiled
 from tests.support.mesh.nginx import SETTING, TLS, TRUST, certificate, config_map, ingress, mirror, seen, serve
 
-pytestmark = pytest.mark.slow
 
-
-async def test_protections_for_all_ingresses(mesh) -> None:
-    settings = {
-        "enable-real-ip": "true",
-        "whitelist-source-range": "10.0.0.0/8",
-        "block-user-agents": "Exact,~*bot",
-        "block-referers": r"~spam\.test",
-        "global-auth-url": "http://login.default.svc:9080/",
-        "global-auth-response-headers": "x-user",
-        "no-auth-locations": "/public",
-    }
-    gateway = await serve(
-        mesh,
-        config_map(settings),
-        ingress({}, "/", "/public"),
-        ingress({"enable-global-auth": "false", "whitelist-source-range": "11.0.0.0/8"}, "/own", name="own"),
-        login=lambda request: respond(200 if "cookie" in request.headers else 401, "", {"x-user": "ann"}),
-    )
-    for path, address, headers, status in (
-        ("/", "10.0.0.1", {}, 401),
-        ("/", "11.0.0.1", {"cookie": "a"}, 403),
-        ("/public", "10.0.0.1", {"user-agent": "exactly"}, 200),
-        ("/public", "10.0.0.1", {"user-agent": "exact"}, 403),
-        ("/public", "10.0.0.1", {"user-agent": "a BOT"}, 403),
-        ("/public", "10.0.0.1", {"referer": "https://spam.test/"}, 403),
-        ("/own", "10.0.0.1", {}, 403),
-        ("/own", "11.0.0.1", {}, 200),
-    ):
-        answer = await gateway.call(f"GET http://a.test{path}", headers={"x-forwarded-for": address, **headers})
-        assert answer.status == status, (path, address, headers)
-    answer = await gateway.call("GET http://a.test/", headers={"x-forwarded-for": "10.0.0.1", "cookie": "a"})
-    assert seen(answer)["x-user"] == "ann"
-    await mesh.apply(config_map({"enable-real-ip": "true", "block-cidrs": "10.0.0.0/24"}))
-    for address, status in (("10.0.0.1", 403), ("10.0.1.1", 200)):
-        assert (await gateway.call("GET http://a.test/", headers={"x-forwarded-for": address})).status == status
-
-
+@pytest.mark.slow
 async def test_headers_sizes_and_compression(mesh) -> None:
     settings = {
         "add-headers": "ingress-nginx/response-headers",
@@ -90,11 +53,13 @@ async def test_headers_sizes_and_compression(mesh) -> None:
     assert gzip.decompress((await gateway.call("GET http://a.test/", headers=accepts)).body) == b"a" * 100
 
 
+@pytest.mark.slow
 async def test_errors_without_a_default_backend_become_404(mesh) -> None:
     gateway = await serve(mesh, config_map({"custom-http-errors": "500"}), ingress(), web=respond(500, "trace"))
     (await gateway.call("GET http://a.test/")).expect(status=404, body="Not Found")
 
 
+@pytest.mark.slow
 async def test_the_default_backend(mesh) -> None:
     def page(request):
         return respond(int(request.headers.get("x-code", "404")), f"page {request.headers.get('x-original-uri')}")

@@ -210,48 +210,6 @@ async def test_backends_with_tls(mesh, mode, annotations, url, protocol) -> None
     assert (await gateway.call("GET", url, trust=TRUST)).headers.get("x-protocol") == protocol
 
 
-@pytest.mark.parametrize(
-    ("annotations", "own", "neighbour"),
-    [
-        ({"configuration-snippet": "satisfy any; auth_jwt on;"}, 403, 200),
-        ({"configuration-snippet": "proxy_set_header x-user $unknown;"}, 403, 200),
-        ({"configuration-snippet": "if ($host) { deny all; }"}, 403, 200),
-        ({"configuration-snippet": "deny all"}, 403, 200),
-        ({"configuration-snippet": "sub_filter a b;"}, 200, 200),
-        ({"configuration-snippet": "more_set_headers 'a: b';"}, 200, 200),
-        ({"server-snippet": "location /a/x { proxy_pass http://b.test; }"}, 403, 200),
-        ({"server-snippet": "auth_jwt on;"}, 403, 403),
-        ({"auth-type": "digest", "auth-secret": "users"}, 403, 200),
-        ({"auth-type": "basic", "auth-secret": "other/users"}, 403, 200),
-        ({"auth-url": "http://$http_x_server/auth"}, 403, 200),
-        ({"auth-url": "http://$host/a/auth"}, 403, 200),
-        ({"auth-url": "http://web.default.svc:9080/", "auth-snippet": "proxy_method POST;"}, 403, 200),
-        ({"whitelist-source-range": "10.0.0.0/33"}, 403, 200),
-        ({"rewrite-target": "/$unknown"}, 403, 200),
-        ({"ssl-passthrough": "true", "whitelist-source-range": "10.0.0.0/8"}, 403, 403),
-        ({"proxy-body-size": "large"}, 200, 200),
-    ],
-)
-async def test_a_lost_protection_closes_its_traffic(mesh, annotations, own, neighbour) -> None:
-    gateway = await serve(mesh, ingress(annotations, "/a"), ingress(name="open"))
-    for path, status in (("/a/x", own), ("//a%2Fx", own), ("/b", neighbour)):
-        assert (await gateway.call(f"GET http://a.test{path}")).status == status
-
-
-async def test_an_accepted_loss_leaves_the_other_annotations(mesh) -> None:
-    text = ingress({"configuration-snippet": "auth_jwt on;", "rewrite-target": "/x"}, "/a").replace(
-        '"annotations": {', '"annotations": {"meshd.dev/accept-unenforced": "true", '
-    )
-    gateway = await serve(mesh, text)
-    assert seen(await gateway.call("GET http://a.test/a"))["path"] == "/x"
-
-
-async def test_an_unsupported_expression_closes_its_paths(mesh) -> None:
-    gateway = await serve(mesh, ingress({"use-regex": "true"}, "~/admin/(*COMMIT)x"), ingress(name="open"))
-    assert (await gateway.call("GET http://a.test/admin/x")).status == 403
-    assert (await gateway.call("GET http://a.test/other")).status == 200
-
-
 def test_findings_name_the_annotation() -> None:
     annotations = {
         "enable-cors": "true",

@@ -71,3 +71,18 @@ def test_an_edited_secret_is_refused(field):
     del data[field]
     with pytest.raises(ConfigError, match="restore it from a backup"):
         Content.of(data, "the Secret")
+
+
+def test_a_change_writes_only_small_parts_of_its_own_group_again():
+    before = changed(Layout(), {"files/f/bans/1": bytes(200_000), **{f"log/{each}": bytes(300_000) for each in "abc"}})
+    after = changed(before, {"log/d": bytes(600_000)})
+    assert (len(before.parts), len(after.parts), after.parts.keys() > before.parts.keys()) == (4, 5, True)
+
+
+def test_an_empty_value_may_be_null_and_a_newer_format_is_refused(monkeypatch):
+    content = Content({"a": Entry(b"", 1)})
+    data = content.to_data() | {"a": None}
+    assert Content.of(data, "") == content
+    monkeypatch.setattr("meshd.control.replicas.kubernetes.layout.FORMAT", 0)
+    with pytest.raises(ConfigError, match="newer release"):
+        Content.of(data, "")

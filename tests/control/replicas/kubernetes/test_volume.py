@@ -31,6 +31,7 @@ def pod(*states):
 
 def test_the_container_gets_the_volume_and_the_token_of_the_old_pod():
     mounts = [{"name": "disk", "mountPath": "/s"}, TOKEN]
+    assert next_container(pod() | {"metadata": {"deletionTimestamp": "now"}}, TEMPLATE, "claim") is None
     assert next_container(pod(), TEMPLATE, "claim") == {
         "name": "state-mirror-1",
         "image": "meshd",

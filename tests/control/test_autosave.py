@@ -1,0 +1,23 @@
+"""A change reaches its file, also after a full disk and at the end of the process."""
+
+from unittest.mock import Mock
+
+import pytest
+import trio
+
+from meshd.control.autosave import RETRY_INTERVAL, SAVE_INTERVAL, load_json, save_json, save_on_change
+
+
+@pytest.mark.parametrize(("failures", "seconds"), [(0, SAVE_INTERVAL / 2), (2, 10 * RETRY_INTERVAL)])
+async def test_a_change_is_written_until_that_succeeds(autojump_clock, failures, seconds):
+    events, save = [trio.Event() for _ in range(20)], Mock(side_effect=[OSError("full")] * failures + [None])
+    events[-1].set()
+    with trio.move_on_after(seconds):
+        await save_on_change(events.pop, save, "nodes")
+    assert save.call_count == failures + 1
+
+
+def test_a_missing_or_invalid_file_is_no_value(tmp_path):
+    assert load_json(tmp_path / "a", int, 9, "") is None
+    save_json(tmp_path / "a", int, 1)
+    assert [load_json(tmp_path / "a", kind, 9, "") for kind in (int, str)] == [1, None]

@@ -1,0 +1,19 @@
+"""Shows what would survive a power failure."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+
+def record_flushes(monkeypatch):
+    """A list that gets the content of each flushed file, and the visible names of each flushed directory."""
+    flushed = []
+
+    def fsync(descriptor):
+        path = Path(f"/proc/self/fd/{descriptor}")
+        flushed.append({each.name for each in path.glob("[!.]*")} if path.is_dir() else path.read_bytes())
+
+    monkeypatch.setattr(os, "fsync", fsync)
+    monkeypatch.setattr(os, "sync", lambda: flushed.append("all"))
+    return flushed
