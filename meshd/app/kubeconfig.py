@@ -64,7 +64,7 @@ def read_kubeconfig(text: str, directory: Path | None) -> KubeAccess:
         ConfigError: it is not valid.
     """
     parsed = parse(text)
-    if parsed.mistakes or len(parsed.trees) != 1 or not isinstance(parsed.trees[0].value, dict):
+    if parsed.problems or len(parsed.trees) != 1 or not isinstance(parsed.trees[0].value, dict):
         raise ConfigError("is not a kubeconfig: expected one YAML document with clusters, users and contexts")
     config: dict[str, Any] = parsed.trees[0].value
     context = _find_entry(config, "contexts", config.get("current-context"), "context")

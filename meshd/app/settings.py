@@ -23,13 +23,13 @@ DRAIN_TIMEOUT = 5.0
 class ListenAddress:
     """An address to listen at.
 
-    ``address`` None: do not listen (``off``). ``asked``: the user gave the address, so a port that is in use is an
+    ``address`` None: do not listen (``off``). ``explicit``: the user gave the address, so a port that is in use is an
     error. ``fixed``: the port is a default port plus ``--port-offset``, so a port that is in use is an error, too.
     Otherwise the next free port is used.
     """
 
     address: Address | None
-    asked: bool = False
+    explicit: bool = False
     fixed: bool = False
 
     @classmethod
@@ -39,7 +39,7 @@ class ListenAddress:
 
     def with_offset(self, offset: int) -> ListenAddress:
         """A default address with ``offset`` added to its port. An address from the user stays the same."""
-        if self.asked or self.address is None:
+        if self.explicit or self.address is None:
             return self
         return ListenAddress(Address(self.address.host, self.address.port + offset), fixed=True)
 

@@ -152,7 +152,7 @@ class CertificateAuthority:
         chain = [each.public_bytes(serialization.Encoding.DER) for each in signers]
         Revocations(read_lists(pem), strict=False).check(chain, self._wall_clock())
 
-    def vouch_for(self, root: str) -> str:
+    def cross_sign(self, root: str) -> str:
         """Cross-sign another root (PEM), for proxies that only trust this one. Return "" if this CA is not a root."""
         return (
             cross_sign_root(self._certificate, self._key, load_certificates(root)[0])

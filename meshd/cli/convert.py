@@ -53,7 +53,7 @@ def convert(
 
     paths = shared.input_paths(file, paths)
     found = converter.convert(_read_texts(paths), namespace=namespace, root_namespace=root_namespace)
-    for note in found.remarks:
+    for note in found.notes:
         print(note, file=sys.stderr)
     if not found.read:
         print(

@@ -46,7 +46,7 @@ Halves = tuple[SnapshotHalf, SnapshotHalf | None]
 class PublishedConfig:
     """The configuration of one scope, ready to send."""
 
-    made: Joined
+    joined: Joined
     secrets: Mapping[str, str]
     """The names of the secrets that this configuration may use, with their versions."""
     allowances: Mapping[str, Allowance]
@@ -59,17 +59,17 @@ class PublishedConfig:
     @property
     def version(self) -> str:
         """The version. Equal configurations have equal versions."""
-        return self.made.version
+        return self.joined.version
 
     @property
     def manifest(self) -> bytes:
         """The list of all parts."""
-        return self.made.manifest
+        return self.joined.manifest
 
     @property
     def parts(self) -> Mapping[str, bytes]:
         """The parts by their digests."""
-        return self.made.parts
+        return self.joined.parts
 
     @classmethod
     def of(cls, proxy_half: SnapshotHalf, shared: SnapshotHalf | None, joined: Joined) -> PublishedConfig:
@@ -178,7 +178,7 @@ class Publisher(Generic[M, S]):
 
     def parts(self, scope: S, digests: Iterable[str]) -> Iterator[bytes | None]:
         """Return several parts. A starting proxy requests thousands."""
-        latest, *earlier = [each.made.parts for each in self._newest_first(scope)] or [_NOTHING]
+        latest, *earlier = [each.joined.parts for each in self._newest_first(scope)] or [_NOTHING]
         for digest in digests:
             part = latest.get(digest)
             for parts in earlier if part is None else ():
@@ -193,7 +193,7 @@ class Publisher(Generic[M, S]):
         The result is () if they have more bytes than ``max_size``.
         """
         before = self._known(scope, known)
-        found = () if before is None else published.made.since(before.made)
+        found = () if before is None else published.joined.since(before.joined)
         return found if sum(map(len, found)) <= max_size else ()
 
     def new_packs(

@@ -68,7 +68,7 @@ class LibraryFinder:
     def problem(self) -> str:
         """Why the modules run as plain Python; "" if they are compiled. The first call loads the library."""
         if self._problem is None:
-            self._problem = self._load() if self.modules else self._why_no_index()
+            self._problem = self._load() if self.modules else self._no_index_reason()
         return self._problem
 
     def _load(self) -> str:
@@ -88,7 +88,7 @@ class LibraryFinder:
         sys.modules[LIBRARY] = library
         return ""
 
-    def _why_no_index(self) -> str:
+    def _no_index_reason(self) -> str:
         if os.path.exists(self._library):
             return f"{self._library}{INDEX_SUFFIX} is missing or damaged; install meshd again"
         names = os.listdir(self._directory) if os.access(self._directory, os.R_OK) else []

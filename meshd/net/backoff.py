@@ -9,7 +9,7 @@ from meshd.units import SECONDS
 
 @attrs.frozen
 class Backoff:
-    """Increasing waiting times: they double from ``first`` to ``most``.
+    """Increasing waiting times: they double from ``first`` to ``maximum``.
 
     Each is random between half of that and the whole.
 
@@ -19,7 +19,7 @@ class Backoff:
 
     first: float = 0.2 * SECONDS
     """A control plane needs less than a second to restart."""
-    most: float = 5 * SECONDS
+    maximum: float = 5 * SECONDS
     """A failed attempt costs microseconds. When a thousand proxies return within five seconds, the control plane uses a
     third of a processor core (measured: 1.7 ms for each handshake)."""
 
@@ -32,5 +32,5 @@ class Backoff:
             at_least: The time that the server requested (Retry-After). A random part is added, so that not all clients
                 return at once.
         """
-        whole = min(self.most, self.first * 2.0 ** min(failures - 1, 30))
+        whole = min(self.maximum, self.first * 2.0 ** min(failures - 1, 30))
         return max(whole * (0.5 + 0.5 * draw), at_least * (1 + 0.2 * draw))

@@ -17,7 +17,7 @@ UINT64_MASK: Final = 2**64 - 1
 _MAX_VARINT_SIZE: Final = 10
 
 
-class BrokenMessage(MeshdError):
+class InvalidMessage(MeshdError):
     """The bytes are not a valid message."""
 
 
@@ -98,11 +98,11 @@ def read(data: bytes) -> Iterator[Field]:
             if form == BYTES:
                 size, at = _read_varint(data, at)
             elif not size:
-                raise BrokenMessage(f"field {key >> 3} has the unknown wire type {form}")
+                raise InvalidMessage(f"field {key >> 3} has the unknown wire type {form}")
             value = data[at : at + size]
             at += size
         if at > len(data):
-            raise BrokenMessage(f"it ends in the middle of field {key >> 3}")
+            raise InvalidMessage(f"it ends in the middle of field {key >> 3}")
         yield key >> 3, form, value
 
 
@@ -112,7 +112,7 @@ def _read_varint(data: bytes, at: int) -> tuple[int, int]:
         found |= (byte & 0x7F) << 7 * place
         if byte < 0x80:
             return found & UINT64_MASK, at + place + 1
-    raise BrokenMessage("it ends in the middle of a number, or a number has no end")
+    raise InvalidMessage("it ends in the middle of a number, or a number has no end")
 
 
 def repeated_field(data: bytes, wanted: int) -> list[bytes]:

@@ -23,16 +23,16 @@ class BodyLimiter:
 
     def __init__(self, limit: BodyLimit) -> None:
         self._limit = limit
-        self._reason = f"the request body is larger than the {limit.most} bytes that {limit.resource} allows"
+        self._reason = f"the request body is larger than the {limit.max_size} bytes that {limit.resource} allows"
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
         request, limit = exchange.request, self._limit
-        if request.length is not None and request.length > limit.most:
+        if request.length is not None and request.length > limit.max_size:
             return self._refusal()
         if request.length == 0 or request.upgrade or request.method == b"CONNECT":
             return await next(exchange)
         if limit.hold:
-            if await exchange.hold_body(limit.most) is None:
+            if await exchange.hold_body(limit.max_size) is None:
                 return self._refusal()
         elif request.length is None:
             try:
@@ -45,7 +45,7 @@ class BodyLimiter:
         return attrs.evolve(TOO_LARGE, reason=self._reason)
 
     def _counter(self) -> Callable[[bytes], bytes]:
-        left = self._limit.most
+        left = self._limit.max_size
 
         def count(data: bytes) -> bytes:
             nonlocal left
@@ -59,6 +59,6 @@ class BodyLimiter:
     def explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
         """Report the limit to a recorder."""
         limit = self._limit
-        reason = f"the request body may have at most {limit.most} bytes"
+        reason = f"the request body may have at most {limit.max_size} bytes"
         record(Step("filter", -1, matched=True, because=reason, resource=limit.resource, name="body-limit"))
-        return self._refusal() if (exchange.request.length or 0) > limit.most else None
+        return self._refusal() if (exchange.request.length or 0) > limit.max_size else None

@@ -65,7 +65,7 @@ class ServiceClientContext(Protocol):
     def outages(self) -> Outages: ...
 
     @property
-    def on_trouble(self) -> Callable[[str, str, str], None]:
+    def on_problem(self) -> Callable[[str, str, str], None]:
         """Called when a part of a resource has a problem, or no longer has one.
 
         The arguments are the resource (``AccessList default/blocked``), the part, and the problem; "" if it is

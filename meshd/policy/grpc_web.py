@@ -29,10 +29,10 @@ _TRAILERS_FLAG = 0x80
 class GrpcWebCalls:
     """The filter."""
 
-    __slots__ = ("_most_text",)
+    __slots__ = ("_max_text_size",)
 
     def __init__(self, specification: GrpcWeb) -> None:
-        self._most_text = specification.most_text
+        self._max_text_size = specification.max_text_size
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
         request = exchange.request
@@ -41,11 +41,11 @@ class GrpcWebCalls:
             return await next(exchange)
         text, suffix = found[1] is not None, found[2] or b""
         if text:
-            body = await exchange.hold_body(self._most_text)
+            body = await exchange.hold_body(self._max_text_size)
             if body is None:
                 return attrs.evolve(
                     TOO_LARGE,
-                    reason=f"the request body in base64 is larger than {self._most_text} bytes: send less, or use the content"
+                    reason=f"the request body in base64 is larger than {self._max_text_size} bytes: send less, or use the content"
                     " type application/grpc-web+proto",
                 )
             exchange.replace_body(decode_base64(body))

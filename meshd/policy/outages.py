@@ -70,12 +70,12 @@ class Dependency:
 
 
 class Outages:
-    """The services that one process calls. ``on_trouble`` is that of ``ProxyDependencies``."""
+    """The services that one process calls. ``on_problem`` is that of ``ProxyDependencies``."""
 
-    def __init__(self, start: StartTask, registry: Registry, on_trouble: Callable[[str, str, str], None]) -> None:
+    def __init__(self, start: StartTask, registry: Registry, on_problem: Callable[[str, str, str], None]) -> None:
         self._start = start
         self._registry = registry
-        self._on_trouble = on_trouble
+        self._on_problem = on_problem
         self._dependencies: dict[str, Dependency] = {}
         self._reported: dict[str, tuple[str, str]] = {}
         self._stop: Callable[[], None] = lambda: None
@@ -111,11 +111,11 @@ class Outages:
             }
             for name, (kind, _) in self._reported.items():
                 if name not in found or found[name][0] != kind:
-                    self._on_trouble(kind, name, "")
+                    self._on_problem(kind, name, "")
                     gauge.labels(name).set(0)
             for name, (kind, problem) in found.items():
                 if self._reported.get(name) != (kind, problem):
-                    self._on_trouble(kind, name, problem)
+                    self._on_problem(kind, name, problem)
                     gauge.labels(name).set(1)
             self._reported = found
         self._stop()

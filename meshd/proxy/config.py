@@ -174,7 +174,7 @@ class RecordedVersion:
 class CompiledSnapshot:
     """One compiled version of the configuration.
 
-    ``upstreams``, ``beside`` and ``own`` are set when it is committed. After that nothing changes, except caches for
+    ``upstreams``, ``beside`` and ``listen_addresses`` are set when it is committed. After that nothing changes, except caches for
     expensive results that few requests need. With packs, ``listeners`` and ``upstreams`` also get those of each service
     at its first call, and a change of unused services replaces only ``snapshot``.
     """
@@ -215,7 +215,7 @@ class CompiledSnapshot:
     """Implements ``Exchange.start_task``. Set by the engine."""
     logins: Logins = attrs.Factory(Logins)
     """The private upstream connections of clients. Set when the configuration is committed."""
-    own: frozenset[Address] = frozenset()
+    listen_addresses: frozenset[Address] = frozenset()
     """The addresses on which this proxy listens."""
     services: Services | None = None
     """The services in use; None if the snapshot has no packs."""
@@ -329,7 +329,7 @@ class CompiledSnapshot:
 
     def is_own(self, address: Address) -> bool:
         """Whether a connection to this address would return to this proxy."""
-        for listening in self.own:
+        for listening in self.listen_addresses:
             if listening.port == address.port and (listening.host in ("", "0.0.0.0", "::", address.host)):  # noqa: S104
                 return listening.host == address.host or address.host.startswith("127.") or address.host == "::1"
         return False

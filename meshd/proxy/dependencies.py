@@ -85,11 +85,11 @@ class ProxyDependencies:
     """The directory with lists of callers on this machine, or ""."""
     tasks: BackgroundTasks = attrs.field(factory=BackgroundTasks)
     """The background work of filters. The engine runs it."""
-    on_trouble: Callable[[str, str, str], None] = ignore_problem
+    on_problem: Callable[[str, str, str], None] = ignore_problem
     """Called with a resource, a part of it, and the reason why the proxy cannot apply this part; "" when it can again."""
     outages: Outages = attrs.field(
         init=False,
-        default=attrs.Factory(lambda self: Outages(self.tasks.start, self.registry, self.on_trouble), takes_self=True),
+        default=attrs.Factory(lambda self: Outages(self.tasks.start, self.registry, self.on_problem), takes_self=True),
     )
     """Follows the requests of filters to their services."""
     pool: LeaseStore | None = None
@@ -111,3 +111,8 @@ class ProxyDependencies:
         if writer is not None:
             writer.catch_up = backlog.catch_up
         return backlog
+
+    @property
+    def on_trouble(self) -> Callable[[str, str, str], None]:
+        """The name of ``on_problem`` in earlier releases. Filters reach it through ``FilterContext``."""
+        return self.on_problem

@@ -184,7 +184,7 @@ class Engine:
         config.now = trio.lowlevel.current_clock().current_time
         config.upstreams = self._upstreams.present
         config.start_task = self._upstreams.start_task
-        config.own = frozenset(self._acceptors.addresses.values())
+        config.listen_addresses = frozenset(self._acceptors.addresses.values())
         self._use_services(prepared)
         if prepared.services is not None:
             config.load_upstream = self.upstream
@@ -206,10 +206,10 @@ class Engine:
     def _report_routes(self, before: tuple[ConfigError, ...], now: tuple[ConfigError, ...]) -> None:
         old, new = set(map(str, before)), set(map(str, now))
         for problem in sorted(old - new):
-            self.deps.on_trouble(UNLOADED, problem, "")
+            self.deps.on_problem(UNLOADED, problem, "")
         for problem in sorted(new - old):
             _log.error("requests of a route are refused, because it cannot be loaded", extra={"error": problem})
-            self.deps.on_trouble(UNLOADED, problem, f"the proxy cannot load a route: {problem}")
+            self.deps.on_problem(UNLOADED, problem, f"the proxy cannot load a route: {problem}")
 
     def _check_certificates(self, config: CompiledSnapshot) -> None:
         snapshot = config.snapshot

@@ -31,7 +31,7 @@ class ProxyCounters:
             ("listener", "reason"),
         )
         self.bugs = registry.counter("meshd_bugs_total", "Unexpected exceptions. Each one is a bug in meshd.").labels()
-        self.broken_requests = registry.counter(
+        self.invalid_requests = registry.counter(
             "meshd_downstream_protocol_errors_total", "Requests that violated the protocol.", ("listener",)
         )
         self.misdirected = registry.counter(

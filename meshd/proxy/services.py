@@ -133,7 +133,7 @@ class LoadedRoutes:
     def end(self, current: LoadedServices | None) -> None:
         """This object is no longer used: withdraw the reported problems that ``current`` does not have."""
         for problem in self._problems.difference(() if current is None else current.routes._problems):
-            self._deps.on_trouble(UNLOADED, problem, "")
+            self._deps.on_problem(UNLOADED, problem, "")
 
     def report(self, error: ConfigError) -> str:
         """Report that a call is refused. Returns the reason for the client."""
@@ -141,7 +141,7 @@ class LoadedRoutes:
         if problem not in self._problems:
             self._problems.add(problem)
             _log.error("calls to a service are refused, because it cannot be loaded", extra={"error": str(error)})
-            self._deps.on_trouble(UNLOADED, problem, problem)
+            self._deps.on_problem(UNLOADED, problem, problem)
         return problem
 
 
@@ -417,17 +417,17 @@ def _table_names(manager: HttpManager, authority: bytes, hosts: Iterable[HostKey
 class _AllListeners(Mapping[str, CompiledListener]):
     """The listeners of a configuration, and those that were loaded from its packs so far."""
 
-    __slots__ = ("_loaded", "_own")
+    __slots__ = ("_loaded", "_proxy_listeners")
 
     def __init__(self, proxy_listeners: Mapping[str, CompiledListener], loaded: Mapping[str, CompiledListener]) -> None:
-        self._own = proxy_listeners
+        self._proxy_listeners = proxy_listeners
         self._loaded = loaded
 
     def __getitem__(self, name: str) -> CompiledListener:
-        return self._own.get(name) or self._loaded[name]
+        return self._proxy_listeners.get(name) or self._loaded[name]
 
     def __iter__(self) -> Iterator[str]:
-        return iter({**self._own, **self._loaded})
+        return iter({**self._proxy_listeners, **self._loaded})
 
     def __len__(self) -> int:
         return sum(1 for _ in self)

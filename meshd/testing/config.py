@@ -138,7 +138,7 @@ class MemoryStore:
         while True:
             changed, self._read = self._changed, self._changes
             entries = self._entries()
-            publish(SourceSet(self.name, entries, unsure=uncertain_files(entries)))
+            publish(SourceSet(self.name, entries, uncertain=uncertain_files(entries)))
             await changed.wait()
 
     def _entries(self) -> tuple[Entry, ...]:

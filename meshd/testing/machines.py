@@ -37,7 +37,7 @@ class ProcessNetwork:
         self._machine = machine
         self._connections: list[Connection] = []
         self._listeners: list[Listener] = []
-        self._most = 64
+        self._prune_at = 64
         self._dead = False
 
     async def connect(self, address: Address, *, source: str = "") -> Connection:
@@ -53,9 +53,9 @@ class ProcessNetwork:
     def hold(self, connection: Connection) -> Connection:
         """Add a connection that must close when the process ends."""
         self._connections.append(connection)
-        if len(self._connections) > self._most:
+        if len(self._connections) > self._prune_at:
             self._connections = [each for each in self._connections if not getattr(each, "closed", False)]
-            self._most = 2 * len(self._connections) + 64
+            self._prune_at = 2 * len(self._connections) + 64
         return connection
 
     def die(self) -> None:

@@ -143,8 +143,8 @@ class ControlProcess(Process[ControlPlane]):
         settings = ControlSettings(
             store=Path("/nowhere"),
             state=state,
-            listen=ListenAddress(API, asked=True),
-            console=ListenAddress(CONSOLE, asked=True),
+            listen=ListenAddress(API, explicit=True),
+            console=ListenAddress(CONSOLE, explicit=True),
             trust_domain=trust_domain,
             certificate_ttl=certificate_ttl,
             advertise_locally=False,

@@ -391,8 +391,8 @@ class Machines:
 
         settings = SidecarSettings(
             upstream=Address(LOOPBACK, spec.port),
-            inbound=ListenAddress(Address("", INBOUND_PORT), asked=True),
-            outbound=ListenAddress(OUTBOUND, asked=True),
+            inbound=ListenAddress(Address("", INBOUND_PORT), explicit=True),
+            outbound=ListenAddress(OUTBOUND, explicit=True),
             advertise=Address(workload.ip, 0),
             binds=tuple(workload.binds.values()),
             workload=Account(spec.namespace, spec.account, spec.service, spec.labels, spec.group),

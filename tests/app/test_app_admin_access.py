@@ -34,7 +34,7 @@ def test_elsewhere(host: str) -> None:
 async def test_an_outbound_side_that_others_reach_is_warned_about(caplog: pytest.LogCaptureFixture) -> None:
     SidecarRole(SidecarSettings()).reserve(deps())
     assert WARNED not in caplog.text
-    SidecarRole(SidecarSettings(outbound=ListenAddress(Address("", 15001), asked=True))).reserve(deps())
+    SidecarRole(SidecarSettings(outbound=ListenAddress(Address("", 15001), explicit=True))).reserve(deps())
     assert f"--outbound :15001 {WARNED}" in caplog.text
 
 

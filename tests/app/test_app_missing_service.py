@@ -25,14 +25,14 @@ spec:
 """
 
 
-def wait_for_row(home: Path, healthy: bool, trouble: str) -> dict[str, Any]:
+def wait_for_row(home: Path, healthy: bool, problem: str) -> dict[str, Any]:
     waiting = Waiting()
     while True:
         code, text = finished(home, "proxy-status", "-o", "json")
         rows = json.loads(text) if code == 0 and text.startswith("[") else []
-        if rows and rows[0]["healthy"] is healthy and trouble in rows[0]["trouble"]:
+        if rows and rows[0]["healthy"] is healthy and problem in rows[0]["trouble"]:
             return rows[0]
-        waiting.pause(f"{healthy} {trouble!r} did not come: {rows}")
+        waiting.pause(f"{healthy} {problem!r} did not come: {rows}")
 
 
 def test_a_service_comes_and_its_command_says_whether_it_is_well(tmp_path: Path) -> None:
@@ -48,11 +48,11 @@ def test_a_service_comes_and_its_command_says_whether_it_is_well(tmp_path: Path)
         with running(tmp_path, *sidecar, *places, "--workers", "2") as proxy:
             file.touch()
             proxy.wait_for("INFO ready")
-            row = wait_for_row(tmp_path, healthy=False, trouble=f"no application listens at 127.0.0.1:{port}")
+            row = wait_for_row(tmp_path, healthy=False, problem=f"no application listens at 127.0.0.1:{port}")
             assert row["health"] == "UNHEALTHY"
             with socket.create_server(("127.0.0.1", port)):
-                assert wait_for_row(tmp_path, healthy=True, trouble="")["health"] == "HEALTHY"
+                assert wait_for_row(tmp_path, healthy=True, problem="")["health"] == "HEALTHY"
                 file.unlink()
-                wait_for_row(tmp_path, healthy=False, trouble="exec test: the exit code was 1")
+                wait_for_row(tmp_path, healthy=False, problem="exec test: the exit code was 1")
             assert proxy.stop() == 0
             assert "Traceback" not in proxy.text

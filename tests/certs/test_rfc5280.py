@@ -125,7 +125,7 @@ def lax_root(name, now):
 @pytest.mark.parametrize("make_successor", [make_root, lax_root])
 def test_the_cross_certificate_of_a_rotation(make_successor, verify):
     old, new = make_root("cluster.local", time.time()), make_successor("cluster.local", time.time())
-    cross = authority(old).vouch_for(new.certificate_pem)
+    cross = authority(old).cross_sign(new.certificate_pem)
     check_profile(cross)
     verify(issue(authority(new)) + cross, old.certificate_pem)
     assert len({extension(each, x509.BasicConstraints) for each in load_certificates(cross + new.certificate_pem)}) == 1

@@ -20,13 +20,13 @@ def test_the_port_offset_moves_each_default_port() -> None:
     found = ProxyFlags(port_offset=1000).apply_to(SidecarSettings())
     ports = (found.inbound, found.outbound, found.admin, found.health, found.stats)
     assert [str(each.address) for each in ports] == [":16006", "127.0.0.1:16001", "127.0.0.1:16000", ":16021", ":16090"]
-    assert all(each.fixed and not each.asked for each in ports)
+    assert all(each.fixed and not each.explicit for each in ports)
     assert found.dns is None
     assert ProxyFlags(port_offset=2000).apply_to(GatewaySettings()).stats.address == Address("", 17090)
 
 
 def test_an_address_has_priority_over_the_port_offset() -> None:
-    given, off = ListenAddress(Address("", 15006), asked=True), ListenAddress(None, asked=True)
+    given, off = ListenAddress(Address("", 15006), explicit=True), ListenAddress(None, explicit=True)
     found = ProxyFlags(port_offset=1000, admin=given, stats=off).apply_to(SidecarSettings(inbound=given))
     assert (found.inbound, found.admin, found.stats) == (given, given, off)
     assert found.health.address == Address("", 16021)

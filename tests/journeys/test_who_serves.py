@@ -42,12 +42,12 @@ async def test_a_sidecar_that_may_not_serve_gets_no_calls_and_says_why(
     await mesh.sleep(11)
     told = "frontend may not serve payments.default.svc.cluster.local, because WorkloadGroup default/payments names"
     assert f"this proxy gets no requests from callers: {told}" in caplog.text
-    (unwell,) = mesh.control.components.api.operator_handlers.nodes_response().unwell
-    assert (unwell.service_account, unwell.trouble.startswith(told)) == ("frontend", True)
+    (unwell,) = mesh.control.components.api.operator_handlers.nodes_response().unhealthy
+    assert (unwell.service_account, unwell.problem.startswith(told)) == ("frontend", True)
     lines = [json.loads(line) for line in (mesh.control.state / "audit.log").read_text().splitlines()]
     (line,) = [line for line in lines if line["event"] == "endpoint_refused"]
     assert line["identity"] == "spiffe://cluster.local/ns/default/sa/frontend"
     mesh.apply(GROUP.replace("Account: payments", "Account: frontend").replace("name: payments", "name: also"))
     assert await answering() == {"payments-v1", "frontend"}
     await mesh.sleep(11)
-    assert mesh.control.components.api.operator_handlers.nodes_response().unwell == ()
+    assert mesh.control.components.api.operator_handlers.nodes_response().unhealthy == ()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.net.protobuf import BYTES, FIXED64, VARINT, BrokenMessage, field, fixed64, integer_field, read, varint
+from meshd.net.protobuf import BYTES, FIXED64, VARINT, InvalidMessage, field, fixed64, integer_field, read, varint
 
 
 def test_numbers() -> None:
@@ -19,5 +19,5 @@ def test_what_is_written_is_read() -> None:
 
 @pytest.mark.parametrize("data", [b"\x0a", b"\x0a\x05ab", b"\x0b", b"\x08", b"\xff" * 12, b"\x09abc"])
 def test_what_is_no_message(data: bytes) -> None:
-    with pytest.raises(BrokenMessage):
+    with pytest.raises(InvalidMessage):
         list(read(data))

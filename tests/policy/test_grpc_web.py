@@ -30,7 +30,7 @@ async def started(nursery, *, http2: bool = True) -> RunningProxy:
         route(forward("c")),
         clusters=[cluster("c", http2=http2)],
         endpoints={"c": [A]},
-        filters=(GrpcWeb(most_text=1000),),
+        filters=(GrpcWeb(max_text_size=1000),),
     )
     return await RunningProxy.start(nursery, snapshot)
 

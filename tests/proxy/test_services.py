@@ -42,13 +42,13 @@ WEB = "outbound|80|v1|web.default.svc.cluster.local"
 class Sidecar:
     """An engine with the servers of the mesh. Each server responds with its address."""
 
-    def __init__(self, harness: RunningProxy, troubles: list[str]) -> None:
-        self.harness, self.engine, self.apply, self.troubles = harness, harness.engine, harness.apply, troubles
+    def __init__(self, harness: RunningProxy, problems: list[str]) -> None:
+        self.harness, self.engine, self.apply, self.problems = harness, harness.engine, harness.apply, problems
 
     @classmethod
     async def start(cls, nursery: trio.Nursery, snapshot: Snapshot) -> Sidecar:
-        troubles: list[str] = []
-        more = {"limits": ProxyLimits(connect=True), "on_trouble": lambda *trouble: troubles.append(trouble[2])}
+        problems: list[str] = []
+        more = {"limits": ProxyLimits(connect=True), "on_problem": lambda *problem: problems.append(problem[2])}
         harness = await RunningProxy.start(nursery, snapshot, **more)
 
         async def answer(address: str, connection: Connection) -> None:
@@ -62,7 +62,7 @@ class Sidecar:
             await harness.upstream(address)
         for address in TCP_SERVERS:
             nursery.start_soon(serve, address, harness.network.listen(Address.parse(address)))
-        return cls(harness, troubles)
+        return cls(harness, problems)
 
     async def get(self, host: str) -> tuple[int, str]:
         """A request to the outbound port: the status, and the server or the details in the log."""
@@ -241,8 +241,8 @@ async def test_calls_are_refused_if_their_packs_cannot_be_read(nursery, autojump
     assert await sidecar.reached("93.184.0.1:443", openssl_hello("c.example.com")) == "refused"
     assert "cannot be read" in sidecar.engine.config.wrong_port_reason(Address("cache", 1))
     assert sidecar.engine.upstream("outbound|8080||shop.default.svc.cluster.local") is None
-    assert sidecar.troubles
-    assert all("cannot be read from the disk" in each for each in sidecar.troubles)
+    assert sidecar.problems
+    assert all("cannot be read from the disk" in each for each in sidecar.problems)
 
 
 def web_routes(rule: str) -> str:
@@ -289,10 +289,10 @@ async def test_an_invalid_route_affects_only_its_requests(
     apply(web_routes(rule) + service("new", "10.96.0.99", HTTP, "10.0.0.3"))
     assert await sidecar.get("new") == (200, "10.0.0.3:80")
     await trio.sleep(SWEEP_INTERVAL + 1)
-    assert all("VirtualService default/web" in each for each in sidecar.troubles)
+    assert all("VirtualService default/web" in each for each in sidecar.problems)
     apply(valid)
     assert await status("/a") == 200
-    assert sidecar.troubles[-1] == ""
+    assert sidecar.problems[-1] == ""
 
 
 async def test_services_in_use_go_on_if_the_disk_loses_a_change(nursery, autojump_clock, sender) -> None:

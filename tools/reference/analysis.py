@@ -84,10 +84,10 @@ def _section(code: Code) -> Iterator[str]:
     yield f"### {code.code} {code.name}"
     yield ""
     yield f"*{code.level.value}.* {code.meaning}"
-    if code.remedy:
-        yield f"**How to fix it:** {code.remedy}"
-    if code.why_not:
-        yield f"Not reported: {code.why_not}"
+    if code.hint:
+        yield f"**How to fix it:** {code.hint}"
+    if code.unused_reason:
+        yield f"Not reported: {code.unused_reason}"
     found_by = _found_by(code)
     if found_by:
         yield f"Found by {', '.join(found_by)}."

@@ -39,17 +39,17 @@ class AnalyzerContext:
     """All resources of one analysis.
 
     ``documents`` are all readable resources. ``refused`` has the keys of those that are invalid: analyzers check them,
-    but they are not part of the mesh. ``unusable`` has resources that exist but could not be read, so no finding
+    but they are not part of the mesh. ``unreadable_keys`` has resources that exist but could not be read, so no finding
     reports them as missing. ``known_hosts`` exist, although no resource declares them.
     """
 
     _documents: tuple[Document, ...]
     refused: frozenset[Key] = frozenset()
-    unusable: frozenset[Key] = frozenset()
+    unreadable_keys: frozenset[Key] = frozenset()
     known_hosts: frozenset[str] = frozenset()
     now: datetime | None = None
     """The current time, to find expired certificates. With None, analyzers do not check expiry."""
-    broken: tuple[Document, ...] = ()
+    unreadable: tuple[Document, ...] = ()
     """Resources that could not be read. Only their metadata and status are known."""
     complete: bool = True
     """Whether the resources are complete, so that a workload without a resource does not exist. This is not so in a
@@ -67,7 +67,7 @@ class AnalyzerContext:
         documents: Iterable[Document],
         *,
         refused: Iterable[Document] = (),
-        unusable: Collection[Key] = (),
+        unreadable_keys: Collection[Key] = (),
         known_hosts: Collection[str] = (),
         now: datetime | None = None,
         complete: bool = True,
@@ -79,7 +79,7 @@ class AnalyzerContext:
         return cls(
             (*(document for document in documents if not document.stands_in), *readable),
             frozenset(document.key for document in readable),
-            frozenset(unusable).union(document.key for document in unreadable),
+            frozenset(unreadable_keys).union(document.key for document in unreadable),
             frozenset(known_hosts),
             now,
             unreadable,
@@ -118,7 +118,7 @@ class AnalyzerContext:
     def has(self, kind: str, group: str, namespace: str, name: str) -> bool:
         """Whether the resource exists or is expected, even if it is invalid."""
         key = Key(group, kind, namespace, name)
-        return key in self.by_key or key in self.unusable or key in self.expected
+        return key in self.by_key or key in self.unreadable_keys or key in self.expected
 
     def selects_gateway(self, selector: Mapping[str, str], namespace: str | None) -> bool:
         """Whether the proxies of a Gateway of the Gateway API have these labels. None means all namespaces."""
@@ -131,7 +131,7 @@ class AnalyzerContext:
 
         An analyzer then cannot conclude that a setting is missing.
         """
-        return any(key.kind in kinds for key in self.unusable)
+        return any(key.kind in kinds for key in self.unreadable_keys)
 
     @cached_property
     def by_key(self) -> Mapping[Key, Document]:
@@ -233,7 +233,7 @@ class DocumentCheck:
     def __call__(self, context: AnalyzerContext) -> Iterator[Finding]:
         """The findings of all documents."""
         by_kind = context.by(_by_class_and_kind)
-        unreadable = filter(self.applies_to, context.broken if self.unreadable else ())
+        unreadable = filter(self.applies_to, context.unreadable if self.unreadable else ())
         for document in (*(each for kind in dict.fromkeys(self.kinds) for each in by_kind.get(kind)), *unreadable):
             yield from findings_of(document, self.check(context, document))
 

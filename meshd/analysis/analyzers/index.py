@@ -209,7 +209,7 @@ class HostIndex:
         found = self._resources.services.by(_services_by_name).all_keys()
         return sorted(found, reverse=True) if len(found) <= limit else ()
 
-    def why_hidden(self, host: str, viewer: str) -> str:
+    def hidden_reason(self, host: str, viewer: str) -> str:
         """Why a namespace cannot use an existing host; "" if it can, or if the host does not exist."""
         return hidden_host_reason(self.services(host), viewer, self.mesh.config.defaultServiceExportTo)
 

@@ -250,7 +250,7 @@ def _service_warnings(
     config: MeshConfiguration, service: Service, found: Description, subjects: Sequence[PolicySubject]
 ) -> Iterator[str]:
     if not found.workloads:
-        unhealthy_reason = config.mesh.unwell.get((service.host, service.namespace), "")
+        unhealthy_reason = config.mesh.health_problems.get((service.host, service.namespace), "")
         if config.complete or unhealthy_reason:
             yield f"the service has no available workload{f' ({unhealthy_reason})' if unhealthy_reason else ''}: calls get 503"
         elif service.selector:

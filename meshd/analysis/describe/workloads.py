@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping
 import attrs
 
 from meshd.analysis.describe.format import EndpointEjection, EndpointLine, WorkloadLine
-from meshd.analysis.explain.config import Labels, MeshConfiguration, account_of, address_of, why_no_sidecar
+from meshd.analysis.explain.config import Labels, MeshConfiguration, account_of, address_of, no_sidecar_reason
 from meshd.config.kinds.networking.entries import WorkloadEntry
 from meshd.config.model.discovery.kubernetes import KnownWorkload, from_pod
 from meshd.config.model.discovery.localities import locality_of
@@ -70,8 +70,8 @@ def service_workload(config: MeshConfiguration, workload: KnownWorkload, nodes: 
         labels={key: value for key, value in workload.labels.items() if "/" not in key},
         service_account=account_of(workload),
         locality=entry.locality if entry is not None else locality_of(workload.labels),
-        sidecar=not why_no_sidecar(config, workload),
-        trouble=entry.unwell if entry is not None else "",
+        sidecar=not no_sidecar_reason(config, workload),
+        trouble=entry.health_problem if entry is not None else "",
         ejected=_ejection_text(config, address, port) if address else "",
         status=node.status if node is not None else "",
         certificate_expiry=node.certificate_expiry if node is not None else 0.0,
@@ -113,7 +113,7 @@ def endpoint_lines(config: MeshConfiguration, service: Service) -> Iterator[Endp
     for backend in backends(config, service):
         at = _format_address(backend.host, backend.port)
         ejected = tuple(
-            EndpointEjection(name, ejected_host.why, ejected_host.seconds)
+            EndpointEjection(name, ejected_host.reason, ejected_host.seconds)
             for name, ejected_host in _ejections(config)
             if ejected_host.host == at and ejected_host.cluster.endswith(f"|{service.host}")
         )
@@ -162,4 +162,4 @@ def _ejection_text(config: MeshConfiguration, host: str, port: str) -> str:
     more = f" and {len(ejections) - MAX_LISTED_PROXIES} others" if len(ejections) > MAX_LISTED_PROXIES else ""
     _, longest = max(ejections, key=lambda pair: pair[1].seconds)
     names = ", ".join(dict.fromkeys(name for name, _ in ejections[:MAX_LISTED_PROXIES]))
-    return f"ejected by {names}{more} after {longest.why}, for {longest.seconds} s more"
+    return f"ejected by {names}{more} after {longest.reason}, for {longest.seconds} s more"

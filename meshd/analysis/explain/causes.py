@@ -79,7 +79,7 @@ def omitted_rules(
                 DecisionStep("virtual_service", -1, matched=False, because="", name=str(rule), resource=str(rule))
             )
     by_name = {str(rule): rule for rule in config.mesh.virtual_services}
-    explained = (attrs.evolve(each, because=_why_unused(by_name[each.resource], place, winner)) for each in unused)
+    explained = (attrs.evolve(each, because=_unused_reason(by_name[each.resource], place, winner)) for each in unused)
     return tuple(rules), tuple(explained)
 
 
@@ -108,13 +108,13 @@ def _omitted_rules_of(
 ) -> Iterator[OmittedRule]:
     for position, (resource, index) in enumerate(origins):
         if (resource, index) not in present:
-            reason = _why_omitted(rule.resource.http[position], rule.namespace, place)
+            reason = _omitted_reason(rule.resource.http[position], rule.namespace, place)
             yield OmittedRule(
                 str(rule), position, DecisionStep("route", index, matched=False, because=reason, resource=resource)
             )
 
 
-def _why_omitted(http: HTTPRoute, owner: str, place: MatchContext) -> str:
+def _omitted_reason(http: HTTPRoute, owner: str, place: MatchContext) -> str:
     if _is_for_other_proxies(http, owner, place):
         return "not for this proxy: " + "; ".join(_mismatches(http.match, place))
     return "no request can match it: an earlier rule matches everything, or it has no action"
@@ -140,7 +140,7 @@ def _mismatches(matches: Iterable[HTTPMatchRequest], place: MatchContext) -> Ite
             )
 
 
-def _why_unused(rule: NamedResource[VirtualService], place: MatchContext, winner: str) -> str:
+def _unused_reason(rule: NamedResource[VirtualService], place: MatchContext, winner: str) -> str:
     """Why a VirtualService for these hosts has no routes here."""
     bound = gateways_of(rule)
     if not set(bound).intersection(place.gateways):
@@ -151,7 +151,7 @@ def _why_unused(rule: NamedResource[VirtualService], place: MatchContext, winner
         return f"has no effect here: its exportTo does not include namespace {place.namespace}"
     if rule.resource.http:
         if all(_is_for_other_proxies(http, rule.namespace, place) for http in rule.resource.http):
-            reasons = dict.fromkeys(_why_omitted(http, rule.namespace, place) for http in rule.resource.http)
+            reasons = dict.fromkeys(_omitted_reason(http, rule.namespace, place) for http in rule.resource.http)
             return f"has no effect here: {'; '.join(reasons)}"
     elif rule.resource.tls or rule.resource.tcp:
         return "has no effect here: it has no http rules"
@@ -212,7 +212,7 @@ def accepts_mtls(config: MeshConfiguration, server: Server) -> bool:
     return server.sidecar and not server.gateway and mode is not MutualTLSMode.DISABLE
 
 
-def why_plaintext(config: MeshConfiguration, server: Server) -> ConnectionSecurity:
+def plaintext_reason(config: MeshConfiguration, server: Server) -> ConnectionSecurity:
     """Why automatic TLS is off for a workload."""
     if server.gateway:
         return ConnectionSecurity("disable", "automatic: no mTLS to a gateway")

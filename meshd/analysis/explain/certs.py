@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import attrs
 
-from meshd.analysis.analyzers.istio.gateways import why_unusable
+from meshd.analysis.analyzers.istio.gateways import secret_problem
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.explain.decision import Decision, DecisionStep, Verdict
 from meshd.analysis.explain.endpoints import UNAVAILABLE
@@ -96,7 +96,7 @@ def _authorities_fault(config: MeshConfiguration, scope: ProxyAttributes, names:
 
 def _faults_by_source(config: MeshConfiguration, scope: ProxyAttributes, names: str) -> Iterator[str]:
     for name in single_secrets(names):
-        if fault := _why_missing(config, scope, name):
+        if fault := _missing_reason(config, scope, name):
             yield fault
             continue
         secret = find_secret(config.mesh.secrets, scope, name, config.mesh.gateway_secrets)
@@ -106,14 +106,14 @@ def _faults_by_source(config: MeshConfiguration, scope: ProxyAttributes, names: 
 
 def _key_pair_fault(config: MeshConfiguration, scope: ProxyAttributes, name: str) -> str:
     """Why a certificate with its key cannot be used."""
-    if fault := _why_missing(config, scope, name):
+    if fault := _missing_reason(config, scope, name):
         return fault
     secret = secret_at(config.mesh.secrets, name, scope.namespace)
-    fault = why_unusable(secret, None) if secret is not None else ""
+    fault = secret_problem(secret, None) if secret is not None else ""
     return f"{_resource_name(name, scope.namespace)}: {fault}" if fault else ""
 
 
-def _why_missing(config: MeshConfiguration, scope: ProxyAttributes, name: str) -> str:
+def _missing_reason(config: MeshConfiguration, scope: ProxyAttributes, name: str) -> str:
     """Why a Secret or ConfigMap certainly does not exist for this proxy.
 
     If the resources contain no others of this namespace, they may be kept elsewhere.

@@ -329,7 +329,7 @@ def address_of(workload: KnownWorkload) -> str:
     return str(document.status.get("podIP") or "") if document.kind == "Pod" else ""
 
 
-def why_no_sidecar(config: MeshConfiguration, workload: KnownWorkload) -> str:
+def no_sidecar_reason(config: MeshConfiguration, workload: KnownWorkload) -> str:
     """Why a workload has no sidecar and will get none; "" if it has one.
 
     If the files do not have the Namespace of a future pod, it counts as one with injection.
@@ -356,10 +356,10 @@ def why_no_sidecar(config: MeshConfiguration, workload: KnownWorkload) -> str:
         return "its pod runs without one"
     if workload.spec.get("hostNetwork") is True or workload.namespace in IGNORED_NAMESPACES:
         return "pods with hostNetwork and those of Kubernetes itself get none"
-    return "" if is_ambient else _why_not_injected(workload, namespace)
+    return "" if is_ambient else _not_injected_reason(workload, namespace)
 
 
-def _why_not_injected(workload: KnownWorkload, namespace: Document | None) -> str:
+def _not_injected_reason(workload: KnownWorkload, namespace: Document | None) -> str:
     """The rules of the selectors of the injection webhooks."""
     labels = namespace.labels if namespace is not None else Map[str, str]()
     if INJECTION_LABEL in labels:

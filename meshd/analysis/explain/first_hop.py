@@ -7,7 +7,7 @@ from typing import Final
 
 import attrs
 
-from meshd.analysis.explain.config import Labels, MeshConfiguration, account_of, address_of, why_no_sidecar
+from meshd.analysis.explain.config import Labels, MeshConfiguration, account_of, address_of, no_sidecar_reason
 from meshd.analysis.explain.names import described_workload, running_proxy, similar_proxy
 from meshd.analysis.explain.request import Call, ExplainRequest, InvalidRequestSpec, Tls
 from meshd.config.compiler.servers import servers_of
@@ -276,7 +276,7 @@ def _sender_proxy(config: MeshConfiguration, request: ExplainRequest) -> Decidin
         note = f"several workloads run as {namespace}/{account}; this is {known[0].name}"
     # With --mode, the user asks what a sidecar would do.
     assumed = chosen is None or request.mode or is_gateway(config, dict(scope.labels))
-    reason = "" if assumed or chosen is None else why_no_sidecar(config, chosen)
+    reason = "" if assumed or chosen is None else no_sidecar_reason(config, chosen)
     notes = (note, reason and f"no routes, retries or mutual TLS apply without a sidecar: {reason}")
     return DecidingProxy(Direction.OUTBOUND, scope, f"{namespace}/{account}", tuple(filter(None, notes)), bool(reason))
 

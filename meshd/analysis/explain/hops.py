@@ -16,9 +16,9 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.analysis.explain.causes import accepts_mtls, why_plaintext, with_responsible_resources
+from meshd.analysis.explain.causes import accepts_mtls, plaintext_reason, with_responsible_resources
 from meshd.analysis.explain.certs import assumed_certificate, with_unusable_certificates
-from meshd.analysis.explain.config import TLS_MODE, MeshConfiguration, account_of, address_of, why_no_sidecar
+from meshd.analysis.explain.config import TLS_MODE, MeshConfiguration, account_of, address_of, no_sidecar_reason
 from meshd.analysis.explain.decision import (
     SERVED_VERDICTS,
     ConnectionSecurity,
@@ -45,7 +45,7 @@ from meshd.analysis.explain.first_hop import (
     is_gateway,
     map_gateway_service_port,
 )
-from meshd.analysis.explain.hosts import resolve_call_address, why_unknown
+from meshd.analysis.explain.hosts import resolve_call_address, unknown_host_reason
 from meshd.analysis.explain.live_state import reject_banned_client, with_ejections, without_ejected_endpoints
 from meshd.analysis.explain.names import printed_name
 from meshd.analysis.explain.request import MESH_ALPN, WEB_ALPN, Call, ExplainRequest, Protocol, Tls
@@ -166,7 +166,7 @@ def decide_hop(config: MeshConfiguration, proxy: DecidingProxy, call: Call) -> H
     decision = with_excluded_localities(config, scope, with_unusable_certificates(config, scope, decision))
     decision = with_endpoint_networks(config, decision)
     decision = with_ejections(config, proxy.mode, scope, decision)
-    missing = why_unknown(config, proxy, call, decision)
+    missing = unknown_host_reason(config, proxy, call, decision)
     assumed = assumed_certificate(config, scope, decision)
     notes = (*proxy.notes, *filter(None, (missing, assumed, without_ejected_endpoints(config, scope))))
     decision = reject_banned_client(config, proxy, call, with_responsible_resources(config, proxy, call, decision))
@@ -183,7 +183,7 @@ def _with_automatic_tls(config: MeshConfiguration, found: Hop) -> Hop:
     servers = _servers(config, found, cluster, service) if service is not None else []
     if not servers or any(accepts_mtls(config, each) for each in servers):
         return found
-    return attrs.evolve(found, decision=attrs.evolve(decision, mtls=why_plaintext(config, servers[0])))
+    return attrs.evolve(found, decision=attrs.evolve(decision, mtls=plaintext_reason(config, servers[0])))
 
 
 def trace_hops(config: MeshConfiguration, proxy: DecidingProxy, call: Call, *, further: bool = True) -> tuple[Hop, ...]:
@@ -234,7 +234,7 @@ def _with_missing_sidecars(config: MeshConfiguration, last: Hop, service: Servic
     if not without_sidecar or guarded.isdisjoint((service.namespace, mesh.root_namespace)):
         return last
     reason = next(
-        (why_no_sidecar(config, each) for each in config.workloads_of(service) if each.name in without_sidecar), ""
+        (no_sidecar_reason(config, each) for each in config.workloads_of(service) if each.name in without_sidecar), ""
     )
     note = f"no policy protects {service.namespace}/{min(without_sidecar)}, because it has no sidecar{f': {reason}' if reason else ''}"
     return attrs.evolve(last, notes=(*last.notes, note))
@@ -332,7 +332,7 @@ def _workload_server(config: MeshConfiguration, workload: KnownWorkload, port: P
         account_of(workload),
         address_of(workload),
         number,
-        sidecar=is_gateway(config, dict(workload.labels)) or not why_no_sidecar(config, workload),
+        sidecar=is_gateway(config, dict(workload.labels)) or not no_sidecar_reason(config, workload),
         gateway=is_gateway(config, dict(workload.labels)) and workload.labels.get(TLS_MODE) != "istio",
         app_ports=(number,) if isinstance(port.target, str) else (),
     )
@@ -422,7 +422,7 @@ class Explanation:
     Verdict, status and reason are those of the call: of the first hop that ends it, else of the last one.
     """
 
-    question: ExplainRequest
+    request: ExplainRequest
     hops: tuple[Hop, ...]
 
     @property

@@ -60,7 +60,7 @@ FALLBACK_NAMES: Final = frozenset({PASSTHROUGH, BLACK_HOLE, DYNAMIC_DNS, ALLOW_A
 """The clusters and virtual hosts for calls to unknown hosts."""
 
 
-def why_unknown(config: MeshConfiguration, proxy: DecidingProxy, call: Call, decision: Decision) -> str:
+def unknown_host_reason(config: MeshConfiguration, proxy: DecidingProxy, call: Call, decision: Decision) -> str:
     """Why a sidecar does not know the host of a call; "" if it does."""
     if proxy.mode is not Direction.OUTBOUND or not {decision.cluster, decision.virtual_host} & FALLBACK_NAMES:
         return ""
@@ -78,7 +78,7 @@ def why_unknown(config: MeshConfiguration, proxy: DecidingProxy, call: Call, dec
     ports = sorted({port.number for service in known for port in service.ports})
     if call.port not in ports:
         return f"{known[0].host} has no port {call.port}, only {', '.join(map(str, ports)) or 'none'}"
-    return _why_unused(config, proxy, known[0])
+    return _unused_reason(config, proxy, known[0])
 
 
 def _local_name(service: Service) -> str:
@@ -99,7 +99,7 @@ def _similar_service(config: MeshConfiguration, host: str) -> str:
     return f", but there is {close[0]}" if close else ""
 
 
-def _why_unused(config: MeshConfiguration, proxy: DecidingProxy, service: Service) -> str:
+def _unused_reason(config: MeshConfiguration, proxy: DecidingProxy, service: Service) -> str:
     """Why an existing service does not take part in the decision."""
     namespace = proxy.scope.namespace
     if hidden := hidden_host_reason((service,), namespace, config.mesh.config.defaultServiceExportTo):

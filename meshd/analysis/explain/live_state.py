@@ -108,4 +108,4 @@ def _ejected_endpoint(
     _, longest = max(here or reports, key=lambda pair: pair[1].seconds)
     names = tuple(proxy.name for proxy, _ in here)
     others = {proxy.name for proxy, _ in reports} - deciding_names
-    return EjectedEndpoint(host, longest.why, longest.seconds, names[:MAX_LISTED_PROXIES], len(others))
+    return EjectedEndpoint(host, longest.reason, longest.seconds, names[:MAX_LISTED_PROXIES], len(others))

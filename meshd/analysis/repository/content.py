@@ -14,7 +14,7 @@ import attrs
 
 from meshd.analysis.repository.coverage import unchecked_resources
 from meshd.analysis.repository.documents import drop_foreign_documents, without_templates
-from meshd.analysis.repository.files import FileResult, Outcome, Surroundings, classify
+from meshd.analysis.repository.files import FileContext, FileResult, Outcome, classify
 from meshd.analysis.repository.listing import list_files
 from meshd.analysis.repository.packages import (
     Package,
@@ -127,7 +127,7 @@ def read_content(paths: Sequence[Path], loader: Loader, *, recursive: bool, rend
         name: frozenset(each.key for each in file_entries if each.key and configures_mesh(each.key))
         for name, file_entries in entries.items()
     }
-    results = [classify(each, Surroundings(loader, repository, outputs, defined)) for each in listing.files]
+    results = [classify(each, FileContext(loader, repository, outputs, defined)) for each in listing.files]
     plain = [entry for each in results for entry in each.entries]
     plain += _input_entries(loader) if Path(STDIN) in paths else ()
     groups = group_packages((plain, *entries.values()))
@@ -135,7 +135,7 @@ def read_content(paths: Sequence[Path], loader: Loader, *, recursive: bool, rend
         reason = f"the directories have more than {MAX_VARIANTS} variants of their resources: analyze it separately"
         for name in (name for name, file_entries in entries.items() if id(file_entries) in left_out):
             outputs[name] = RenderResult(findings=(packages[name].skipped(reason, Level.ERROR),))
-        results = [classify(each, Surroundings(loader, repository, outputs, defined)) for each in listing.files]
+        results = [classify(each, FileContext(loader, repository, outputs, defined)) for each in listing.files]
     findings = [*listing.findings, *(one for each in results for one in each.findings)]
     for name, output in outputs.items():
         findings += (
@@ -162,8 +162,8 @@ def _input_entries(loader: Loader) -> Iterable[Entry]:
 
 
 def _skip_package(package: Package) -> RenderResult:
-    if package.obstacle:
-        return RenderResult(findings=(package.obstacle.finding(package.directory),))
+    if package.skip_reason:
+        return RenderResult(findings=(package.skip_reason.finding(package.directory),))
     return RenderResult(findings=(package.skipped(f"add --render to analyze it with {package.tool}"),))
 
 

@@ -32,7 +32,7 @@ from meshd.analysis.repository.skipped import (
     SkipReason,
 )
 from meshd.config.documents.directory import large_foreign_finding
-from meshd.config.documents.files import LARGE_FILE_SIZE, begins_with_an_object, has_suffix, why_skipped
+from meshd.config.documents.files import LARGE_FILE_SIZE, begins_with_an_object, has_suffix, skipped_reason
 from meshd.config.documents.offline import read_paths
 from meshd.config.documents.source import Entry, downgrade_foreign_file_findings
 from meshd.config.kinds.problems import Level
@@ -70,7 +70,7 @@ class FileResult:
 
 
 @attrs.frozen
-class Surroundings:
+class FileContext:
     """Everything on which the result depends, except the file itself."""
 
     loader: Loader
@@ -81,20 +81,20 @@ class Surroundings:
     """The resources of a mesh in each of these outputs."""
 
 
-def classify(file: ListedPath, surroundings: Surroundings) -> FileResult:
+def classify(file: ListedPath, context: FileContext) -> FileResult:
     """The result for a file. One that the command line names is meant as configuration, so it is always read."""
-    path, real, repository = file.path, os.path.realpath(file.path), surroundings.repository
+    path, real, repository = file.path, os.path.realpath(file.path), context.repository
     if not file.level:
-        found = read_paths((path,), surroundings.loader, None)
+        found = read_paths((path,), context.loader, None)
         return _of_entries(path, _without_foreign_documents(found.entries, path, named=True), found.findings)
     if packages := repository.packages_of(real):
-        return _of_package(path, packages, surroundings.outputs)
+        return _of_package(path, packages, context.outputs)
     if real in repository.library_templates:
         return _skipped_if_relevant(path, LIBRARY)
     if real in repository.unused:
         return _skipped_if_relevant(path, UNUSED)
     if real in repository.listed or (has_suffix(path) and not file.is_hidden):
-        return _of_content(file, real, surroundings)
+        return _of_content(file, real, context)
     return _of_other_name(file)
 
 
@@ -128,21 +128,21 @@ def _of_other_name(file: ListedPath) -> FileResult:
         return _skipped_if_relevant(path, HIDDEN)
     if file.in_project and has_suffix(path, _TEMPLATE_SUFFIXES):
         return _skipped_if_relevant(path, TEMPLATE)
-    if not (detail := why_skipped(path)):
+    if not (detail := skipped_reason(path)):
         return FileResult(path, Outcome.FOREIGN)
     reason = SkipReason("file", detail, code=FILE_SKIPPED)
     return _skipped_if_relevant(path, reason) if file.in_project else _skipped(path, reason)
 
 
-def _of_content(file: ListedPath, real: str, surroundings: Surroundings) -> FileResult:
-    path, repository = file.path, surroundings.repository
+def _of_content(file: ListedPath, real: str, context: FileContext) -> FileResult:
+    path, repository = file.path, context.repository
     # Values and definitions are most of a chart, and they need neither a parser nor a finding.
     if repository.is_in_chart(real) and not _may_have_resources(searchable_text(path)) and os.access(path, os.R_OK):
         return FileResult(path, Outcome.FOREIGN)
     size = Path(path).stat().st_size if os.access(path, os.R_OK) else 0
     if size > LARGE_FILE_SIZE and not begins_with_an_object(path):
         return FileResult(path, Outcome.FOREIGN, findings=(large_foreign_finding(path, size),))
-    found = read_paths((path,), surroundings.loader, None)
+    found = read_paths((path,), context.loader, None)
     entries = tuple(map(downgrade_foreign_file_findings, found.entries))
     if _has_problems(entries):
         entries, text = _without_foreign_documents(entries, path, named=False), searchable_text(path)
@@ -150,7 +150,7 @@ def _of_content(file: ListedPath, real: str, surroundings: Surroundings) -> File
             entries = tuple(without_templates(entries, text, may_be_patch=repository.may_be_patch(real)))
     for package in repository.patched_packages(real):
         patch = Entry(findings=(UNLISTED.finding(path),), file=path)
-        entries = tuple(patch if each.key in surroundings.defined[package.directory] else each for each in entries)
+        entries = tuple(patch if each.key in context.defined[package.directory] else each for each in entries)
     return _of_entries(path, entries, found.findings)
 
 

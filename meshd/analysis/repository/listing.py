@@ -12,7 +12,7 @@ from typing import Final
 import attrs
 
 from meshd.config.documents.directory import DEFAULT_DIRECTORY_LIMITS, unreadable_finding
-from meshd.config.documents.files import why_unreadable
+from meshd.config.documents.files import read_problem
 from meshd.config.model.findings import Finding
 
 MAX_LISTED_FILES: Final = 1_000_000
@@ -81,7 +81,7 @@ def _read_directory(directory: ListedPath, findings: list[Finding]) -> list[List
                 for each in sorted(Path(directory.path).iterdir())
             ]
     except OSError as error:
-        reason = why_unreadable(directory.path, error)
+        reason = read_problem(directory.path, error)
     if not directory.is_hidden:
         findings.append(unreadable_finding(directory.path, reason))
     return []

@@ -57,7 +57,7 @@ class Tool(StrEnum):
 
 @attrs.frozen
 class Package:
-    """A chart or a kustomization that no other one includes. ``obstacle``: why meshd does not render it.
+    """A chart or a kustomization that no other one includes. ``skip_reason``: why meshd does not render it.
 
     ``files``: the real paths of the files that its tool renders.
     """
@@ -65,7 +65,7 @@ class Package:
     tool: Tool
     directory: str
     name: str = ""
-    obstacle: SkipReason | None = None
+    skip_reason: SkipReason | None = None
     files: tuple[str, ...] = attrs.field(default=(), repr=False)
 
     def skipped(self, reason: str, level: Level = Level.WARNING, summary: str = "") -> SkippedInput:
@@ -127,7 +127,7 @@ class _Kustomization:
     directories: tuple[str, ...]
     changes: bool
     component: bool
-    obstacle: SkipReason | None
+    skip_reason: SkipReason | None
 
 
 class _Directory(NamedTuple):
@@ -168,7 +168,7 @@ def find_packages(paths: Iterable[Path], *, recursive: bool = True) -> Repositor
     outer = _read_repository(islice(_walk_directories(projects.values(), recursive=True), MAX_PROJECT_DIRECTORIES))
     real_roots = {os.path.realpath(each) for each in roots}
     # A component is no package by itself, but a part of the overlays that include it.
-    components = [each for each in inner.packages if each.obstacle == UNUSED and outer.packages_of(each.files[0])]
+    components = [each for each in inner.packages if each.skip_reason == UNUSED and outer.packages_of(each.files[0])]
     inner_packages = [each for each in inner.packages if each not in components]
     settled = inner.listed.difference(inner.unused, *(each.files for each in components))
     settled = settled.union(inner.library_templates, *(each.files for each in inner_packages))
@@ -218,7 +218,7 @@ def _read_repository(directories: Iterable[_Directory]) -> Repository:
                 library_templates.update(files)
             else:
                 name = str(chart.get("name", ""))
-                packages.append(Package(Tool.HELM, directory, name, _chart_obstacle(directory), files))
+                packages.append(Package(Tool.HELM, directory, name, _chart_skip_reason(directory), files))
         elif not names.isdisjoint(KUSTOMIZATIONS):
             kustomizations[os.path.realpath(directory)] = directory
     found = _kustomize_packages(kustomizations)
@@ -242,7 +242,7 @@ def _chart_files(directory: str, charts: set[str]) -> Iterator[str]:
             yield from _chart_files(inner, charts)
 
 
-def _chart_obstacle(directory: str) -> SkipReason | None:
+def _chart_skip_reason(directory: str) -> SkipReason | None:
     for schema in Path(directory).rglob("values.schema.json"):
         if remote := _REMOTE_SCHEMA.search(read_bytes(schema)):
             return _download("Helm chart", "a schema", remote[1].decode(errors="replace"), _HELM_HINT)
@@ -271,7 +271,7 @@ def _kustomize_packages(listed: Mapping[str, str]) -> Repository:
             continue
         members = members_of[real]
         files = [file for each in members for file in read(each).files]
-        skip_reason = next(filter(None, (read(each).obstacle for each in members)), None)
+        skip_reason = next(filter(None, (read(each).skip_reason for each in members)), None)
         covered.update([real] if skip_reason else members)
         if (
             real not in included
@@ -280,9 +280,9 @@ def _kustomize_packages(listed: Mapping[str, str]) -> Repository:
         ):
             continue
         if not read(real).component:
-            packages.append(Package(Tool.KUSTOMIZE, listed[real], obstacle=skip_reason, files=tuple(files)))
+            packages.append(Package(Tool.KUSTOMIZE, listed[real], skip_reason=skip_reason, files=tuple(files)))
         elif real not in included and any(MESH_RESOURCE.search(searchable_text(file)) for file in files):
-            packages.append(Package(Tool.KUSTOMIZE, listed[real], obstacle=UNUSED, files=tuple(files)))
+            packages.append(Package(Tool.KUSTOMIZE, listed[real], skip_reason=UNUSED, files=tuple(files)))
         else:
             unused.update(files)
     return Repository(

@@ -72,9 +72,9 @@ class _RenderError(Exception):
 
 def render(package: Package, namespace: str, timeout: float = RENDER_TIMEOUT) -> RenderResult:
     """Render a package. A chart gets its default values, and its own name as the name of the release."""
-    if package.obstacle:
-        level = Level.WARNING if package.obstacle == UNUSED else Level.ERROR
-        return RenderResult(findings=(package.obstacle.finding(package.directory, level),))
+    if package.skip_reason:
+        level = Level.WARNING if package.skip_reason == UNUSED else Level.ERROR
+        return RenderResult(findings=(package.skip_reason.finding(package.directory, level),))
     try:
         output = _run_program(_render_command(package, namespace), timeout)
     except _RenderError as error:
@@ -97,7 +97,7 @@ def _without_repeated_keys(document: bytes) -> bytes:
         return document
     lines = document.split(b"\n")
     for _ in range(MAX_REPEATED_KEYS):
-        first = next((each.first_line - 1 for each in parse(document).mistakes if each.first_line), None)
+        first = next((each.first_line - 1 for each in parse(document).problems if each.first_line), None)
         if first is None:
             break
         if not _ONE_LINE.match(b"\n".join(lines[first : first + 2])):

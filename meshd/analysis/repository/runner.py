@@ -129,7 +129,7 @@ def analyse(request: Request, now: datetime | None = None, registered: tuple[Doc
         found += (each for each in all_findings if each.origin.file not in variant.borrowed and each not in known)
         by_annotation |= suppressions_from_annotations((*loaded.documents, *loaded.refused))
         analyzed.update(each.key for each in (*loaded.documents, *loaded.refused) if not each.derived)
-        keys |= analyzed | loaded.unusable
+        keys |= analyzed | loaded.unreadable_keys
     # Each document of a template has the same finding.
     found = [
         *(each for each in found if not isinstance(each, SkippedInput)),
@@ -181,7 +181,11 @@ def _build_context(loaded: LoadedConfig, now: datetime | None, registered: tuple
         join_groups(drop_redeclared_services((*loaded.documents, *registered))) if registered else loaded.documents
     )
     context = AnalyzerContext.of(
-        documents, refused=loaded.refused, unusable=loaded.unusable, now=now, read_file=read_certificates_and_keys
+        documents,
+        refused=loaded.refused,
+        unreadable_keys=loaded.unreadable_keys,
+        now=now,
+        read_file=read_certificates_and_keys,
     )
     return attrs.evolve(context, expected=loaded.expected)
 

@@ -17,13 +17,13 @@ class SkipReason:
     """What is skipped, and why. ``summary``: the reason without details, or ""."""
 
     what: str
-    why: str
+    text: str
     summary: str = ""
     code: str = NOT_ANALYZED.code
 
     def finding(self, file: str, level: Level = Level.WARNING) -> SkippedInput:
         """The finding for a file or a directory."""
-        message = f"skipped {self.what}: {self.why}"
+        message = f"skipped {self.what}: {self.text}"
         return SkippedInput(self.code, level, message, origin=Origin(file), reason=self)
 
 

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.analysis.explain.config import MeshConfiguration, account_of, address_of, why_no_sidecar
+from meshd.analysis.explain.config import MeshConfiguration, account_of, address_of, no_sidecar_reason
 from meshd.analysis.explain.first_hop import is_gateway
 from meshd.config.kinds.fields import look_up
 from meshd.config.model.discovery.kubernetes import KnownWorkload
@@ -93,7 +93,7 @@ def runs_proxy(config: MeshConfiguration, workload: KnownWorkload) -> bool:
         or workload.spec.get("hostNetwork")
     ):
         return False
-    return not why_no_sidecar(config, workload)
+    return not no_sidecar_reason(config, workload)
 
 
 @lru_cache(maxsize=16_384)

@@ -75,7 +75,7 @@ class Comparison:
     left_out: int = 0
     """The number of kinds that were not evaluated because the time was over."""
     left_out_requests: int = 0
-    doubts: tuple[str, ...] = ()
+    uncertainties: tuple[str, ...] = ()
     """A sentence for each changed resource whose result depends on something that is never recorded."""
 
     @property
@@ -133,7 +133,7 @@ def compare(
         unknown=tuple(unknown),
         left_out=len(left_out),
         left_out_requests=sum(each.count for each in left_out),
-        doubts=tuple(dict.fromkeys(_uncertainty_notes(changed))) if concerned else (),
+        uncertainties=tuple(dict.fromkeys(_uncertainty_notes(changed))) if concerned else (),
     )
 
 

@@ -35,8 +35,8 @@ def comparison_text(comparison: Comparison) -> Iterator[str]:
             f"The time limit is over: {requests} of {kinds} are not evaluated."
             " For a complete result, use a file from `meshd propose record`."
         )
-    yield from comparison.doubts
-    if comparison.doubts:
+    yield from comparison.uncertainties
+    if comparison.uncertainties:
         yield "Apart from this, all others are unchanged."
     elif comparison.affected or comparison.unknown or comparison.left_out:
         yield "All others are unchanged."
@@ -86,7 +86,7 @@ def comparison_to_json(comparison: Comparison, notes: Iterable[str] = ()) -> dic
         "since": comparison.since,
         "failing": comparison.failing,
         "left_out": comparison.left_out,
-        "notes": [*notes, *comparison.doubts],
+        "notes": [*notes, *comparison.uncertainties],
         "differences": [
             {
                 **call_to_json(each.calls),

@@ -54,7 +54,7 @@ def is_changing(nodes: NodesResponse) -> bool:
 class _ProxyCheck:
     """A check for each proxy."""
 
-    why: Callable[[Row], str]
+    find_problem: Callable[[Row], str]
     """The problem of a proxy, "" if there is none."""
     good: tuple[str, str] | None
     """The texts when no proxy has the problem, and when no connected one has it. None prints nothing."""
@@ -95,7 +95,7 @@ def check_proxies(
         yield Line(PROXIES, OK, f"{len(starting)} of {len(rows)} are starting", first_details(details))
     running = [row for row in connected if row["name"] not in starting]
     for each in (*_PROXY_CHECKS, _certificate_check(now)) if running else ():
-        failed = [(row["name"], reason) for row in running if (reason := each.why(row))]
+        failed = [(row["name"], reason) for row in running if (reason := each.find_problem(row))]
         lasting = [(name, reason) for name, reason in failed if not (each.follows_changes and name in updating)]
         if problems := [f"{name}: {reason}" for name, reason in lasting or failed]:
             state = each.state if lasting else OK

@@ -24,7 +24,7 @@ def status_rows(answer: NodesResponse, names: Sequence[str] = ()) -> list[dict[s
     behind = {(each.namespace, each.name, each.service_account): each for each in answer.behind}
     ejecting = {(each.namespace, each.name, each.service_account): each.hosts for each in answer.ejecting}
     placed = {(each.namespace, each.name, each.service_account): each.cluster for each in answer.placed}
-    unhealthy_reason = {(each.namespace, each.name, each.service_account): each.trouble for each in answer.unwell}
+    problems = {(each.namespace, each.name, each.service_account): each.problem for each in answer.unhealthy}
     absent = {(each.namespace, each.name, each.service_account): each.reason for each in answer.absent}
     starting = {(each.namespace, each.name, each.service_account) for each in answer.starting}
     served: dict[str, list[str]] = {}
@@ -36,7 +36,7 @@ def status_rows(answer: NodesResponse, names: Sequence[str] = ()) -> list[dict[s
         key = (node.namespace, node.name, node.service_account)
         # An older control plane does not report absent proxies, but the time of the last request is enough.
         away = _last_request_text(node, since) if since else absent.get(key, "" if node.last_seen else NOT_RECONNECTED)
-        found = _row(node, behind.get(key), unhealthy_reason.get(key, ""))
+        found = _row(node, behind.get(key), problems.get(key, ""))
         if away:
             found |= {"status": "SILENT" if since else "UNKNOWN", "healthy": False, "health": ""}
         found["served_certificates"] = served.get(f"{node.name}.{node.namespace}", [])

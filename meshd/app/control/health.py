@@ -52,7 +52,7 @@ def open_peers(settings: ControlSettings, components: Components, api: Address, 
     etcd = etcd_of(settings.store) if is_etcd(settings.store) else None
     roster = peers.roster = _open_roster(settings, etcd, components, api, deps)
     local_peer = Peer(f"{_pod_name(deps)}:{api.port}", str(_peer_address(api)))
-    peers.own = lambda: attrs.evolve(local_peer, roots=components.rotation.report.roots)
+    peers.local = lambda: attrs.evolve(local_peer, roots=components.rotation.report.roots)
 
     async def follow_peers() -> None:
         with closing(roster):

@@ -40,7 +40,7 @@ from meshd.config.model.mesh import MeshBuilder
 from meshd.config.yaml.document import Document
 from meshd.control.api.requests import Refusal
 from meshd.control.registry.proxies import ProxySource
-from meshd.control.registry.status import deviation_findings, duplicate_name_findings, trouble_findings
+from meshd.control.registry.status import deviation_findings, duplicate_name_findings, problem_findings
 from meshd.control.sources.files import wait_until
 from meshd.control.sources.merger import SourceMerger
 from meshd.control.sources.sidecars import workloads
@@ -244,9 +244,9 @@ class ConfigPipeline:
 
     def _proxy_findings(self) -> tuple[Finding, ...]:
         nodes = self._components.nodes
-        named = ((f"{node.key.name}.{node.workload.namespace}", node.troubles) for node in nodes)
+        named = ((f"{node.key.name}.{node.workload.namespace}", node.problems) for node in nodes)
         deviations = map(self._components.api_context.deviation, nodes)
-        return (*deviation_findings(deviations), *trouble_findings(named), *duplicate_name_findings(nodes.duplicates))
+        return (*deviation_findings(deviations), *problem_findings(named), *duplicate_name_findings(nodes.duplicates))
 
     def create_changer(self, settings: ControlSettings, work: Work) -> ConfigurationChanger:
         """The functions with which operators change the store."""

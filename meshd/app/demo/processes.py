@@ -178,7 +178,7 @@ class PortReservations:
         if wanted.port == 0:
             with socket.create_server((host, 0)) as free:
                 return Address(host, free.getsockname()[1])
-        tries = 1 if listening.asked else MAX_PORT_ATTEMPTS
+        tries = 1 if listening.explicit else MAX_PORT_ATTEMPTS
         reason = ""
         for port in range(wanted.port, min(wanted.port + tries, 65536)):
             reason = _bind_problem(Address(host, port)) or ("" if self._claim(port) else "another demo uses it")

@@ -68,7 +68,7 @@ class Service:
                 return Response(response.status, response.body)
             raise ConnectionLost(f"no response within {CALL_TIMEOUT:.0f} seconds")
 
-        listener = listen(deps, ListenAddress(self.address, asked=True), "listen")
+        listener = listen(deps, ListenAddress(self.address, explicit=True), "listen")
         assert listener is not None
         logger.info("serving", extra={"service": self.name, "version": self.version, "address": listener.address})
         try:

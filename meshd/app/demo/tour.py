@@ -199,7 +199,7 @@ class Traffic:
 
     pause: float
     """Seconds between two requests."""
-    asked: int = 0
+    sent: int = 0
     failures: list[str] = attrs.field(factory=list)
 
     def verdict(self) -> str:
@@ -210,9 +210,9 @@ class Traffic:
         """
         if self.failures:
             raise FeatureCheckFailed(
-                f"{len(self.failures)} of {self.asked} requests failed, the first: {self.failures[0]}"
+                f"{len(self.failures)} of {self.sent} requests failed, the first: {self.failures[0]}"
             )
-        return f"{self.asked} requests in the meantime, none failed"
+        return f"{self.sent} requests in the meantime, none failed"
 
 
 @attrs.frozen
@@ -342,8 +342,8 @@ class Tour:
                 while now == before:
                     await trio.sleep(HANDSHAKE_INTERVAL)
                     now = await self.visitor.certificate(shop)
-            traffic.pause, sent_before = TRAFFIC_INTERVAL, traffic.asked
-            while traffic.asked < sent_before + MIN_TRAFFIC_REQUESTS // 2:
+            traffic.pause, sent_before = TRAFFIC_INTERVAL, traffic.sent
+            while traffic.sent < sent_before + MIN_TRAFFIC_REQUESTS // 2:
                 await trio.sleep(TRAFFIC_INTERVAL)
         if now == before:
             raise FeatureCheckFailed(f"productpage still shows {before[:12]} after {ROTATION_TIMEOUT:.0f} s")
@@ -415,7 +415,7 @@ class Tour:
         async with trio.open_nursery() as traffic_nursery:
             traffic_nursery.start_soon(self._send_traffic, traffic)
             yield traffic
-            while traffic.asked < MIN_TRAFFIC_REQUESTS:
+            while traffic.sent < MIN_TRAFFIC_REQUESTS:
                 await trio.sleep(POLL_INTERVAL)
             traffic_nursery.cancel_scope.cancel()
 
@@ -428,7 +428,7 @@ class Tour:
             else:
                 if not page.whole:
                     traffic.failures.append(f"status {page.status}, the page is not complete")
-            traffic.asked += 1
+            traffic.sent += 1
             await trio.sleep(traffic.pause)
 
 

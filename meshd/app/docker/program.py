@@ -190,7 +190,7 @@ def _workload(plan: ProxyPlan) -> Workload:
 
 def _sidecar(plan: ProxyPlan, state: ContainerState) -> Proxy:
     def fixed(host: str, port: int) -> ListenAddress:
-        return ListenAddress(Address(host, port), asked=True)
+        return ListenAddress(Address(host, port), explicit=True)
 
     settings = SidecarSettings(
         control=ControlAccess(plan.control, plan.token, plan.trust_bundle),

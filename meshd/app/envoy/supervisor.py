@@ -117,7 +117,7 @@ class EnvoyDataPlane:
             Path(self._sockets.folder),
             lambda module: load(module, client_context(deps)),
             self._translator.log_unsupported,
-            engine.deps.on_trouble,
+            engine.deps.on_problem,
         )
         self._metrics = EnvoyMetrics(engine.deps.registry, self._admin, lambda: self._translator.translator.known)
         self._ejections = EjectionReporter(self._admin, engine.deps.on_ejection)
@@ -184,7 +184,7 @@ class EnvoyDataPlane:
             return
         if reason:
             logger.error("Envoy rejects the new %s and keeps the old configuration: %s", kind, reason)
-        self._engine.deps.on_trouble("Envoy", kind, reason)
+        self._engine.deps.on_problem("Envoy", kind, reason)
 
     async def wait_done(self) -> None:
         """Wait until Envoy runs the current snapshot, but not longer than a limit."""
@@ -254,7 +254,7 @@ class EnvoyDataPlane:
                     await self._admin.get("/ready")
                 responded_at = trio.current_time()
             silent = trio.current_time() - responded_at >= RESTART_PERIOD
-            self._engine.deps.on_trouble(OWN_PROCESS, "Envoy", "Envoy does not respond" if silent else "")
+            self._engine.deps.on_problem(OWN_PROCESS, "Envoy", "Envoy does not respond" if silent else "")
 
     async def _watch(self) -> None:
         while True:
@@ -304,9 +304,9 @@ class EnvoyDataPlane:
         engine = self._engine
         if engine.draining or engine.config is None:
             return engine.ready
-        return Readiness(engine.missing_certificate or self._why_not_serving())
+        return Readiness(engine.missing_certificate or self._not_serving_reason())
 
-    def _why_not_serving(self) -> str:
+    def _not_serving_reason(self) -> str:
         """An Envoy that rejected a configuration keeps the old one, if it has one."""
         refused = (f"Envoy rejects the {kind}: {reason}" for kind, reason in self._refusals.items())
         if self._manager.waiting:

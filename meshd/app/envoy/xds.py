@@ -194,8 +194,8 @@ class XdsServer:
         kind = path.removeprefix(PATH)
         key = (kind, next(iter(request.get("resource_names", ())), ""))
         found: Resource | None = None
-        with trio.move_on_after(HOLD_TIMEOUT) as hold_scope:
-            stream.on_abort = lambda _error: hold_scope.cancel()
+        with trio.move_on_after(HOLD_TIMEOUT) as cancel_scope:
+            stream.on_abort = lambda _error: cancel_scope.cancel()
             found = await self.next_version(key, request.get("version_info", ""))
         if stream.aborted:
             return

@@ -72,7 +72,7 @@ class Handover:
         self.taken = trio.Event()
         self.renamed = False
         self._node = node
-        self._who = identity
+        self._identity = identity
         self._resources = resources
         self._successor = False
 
@@ -106,7 +106,7 @@ class Handover:
                 admin = str(self._resources.named.get("admin", ""))
                 pid, node = os.getpid(), self._node()
                 greeting = Greeting(
-                    self._who, PROTOCOL, __version__, pid, self._successor, admin, node, unregisters=True
+                    self._identity, PROTOCOL, __version__, pid, self._successor, admin, node, unregisters=True
                 )
                 await channel.send(greeting.write())
                 request = await channel.receive()

@@ -66,10 +66,10 @@ def die_with_parent(number: signal.Signals = signal.SIGKILL) -> Callable[[], Non
 
     prctl = ctypes.CDLL(None, use_errno=True).prctl
 
-    def ask_kernel() -> None:
+    def set_death_signal() -> None:
         prctl(PR_SET_PDEATHSIG, number, 0, 0, 0)
 
-    return ask_kernel
+    return set_death_signal
 
 
 async def wait_exit(process: subprocess.Popen[bytes]) -> int:

@@ -286,8 +286,8 @@ def listen(deps: ProcessDependencies, listening: ListenAddress, flag: str) -> Li
     if address is None:
         return None
     assigned = deps.resources.assigned.get(flag)
-    if assigned is not None and not listening.asked:
-        listening, address = ListenAddress(assigned, asked=True), assigned
+    if assigned is not None and not listening.explicit:
+        listening, address = ListenAddress(assigned, explicit=True), assigned
     bound_ports = {each.port for name, each in deps.resources.named.items() if name != flag}
     candidates = _candidate_addresses(listening, address, deps.resources.addresses.get(flag), bound_ports)
     for candidate in candidates:
@@ -312,7 +312,7 @@ def _candidate_addresses(
 
     ``bound_ports``: ports that this process uses at other addresses for other purposes.
     """
-    if (listening.asked or listening.fixed) and address.port:
+    if (listening.explicit or listening.fixed) and address.port:
         return [address]
     tries = MAX_PORT_ATTEMPTS if address.port else 1
     ports = range(address.port, min(address.port + tries, 65536))

@@ -21,7 +21,7 @@ MAX_SUGGESTIONS: Final = 3
 
 
 @attrs.frozen
-class BindMistake:
+class BindProblem:
     """Why a bind leads nowhere."""
 
     bind: ServiceBind
@@ -30,7 +30,7 @@ class BindMistake:
     message: str
 
 
-def bind_mistakes(snapshot: Snapshot, binds: Iterable[ServiceBind]) -> Iterator[BindMistake]:
+def bind_problems(snapshot: Snapshot, binds: Iterable[ServiceBind]) -> Iterator[BindProblem]:
     """The mistake in each of these binds, which have no destination in the snapshot."""
     binds = tuple(binds)
     snapshot = with_bound_services(snapshot, binds, similar=True)
@@ -48,11 +48,11 @@ def bind_mistakes(snapshot: Snapshot, binds: Iterable[ServiceBind]) -> Iterator[
         service_ports = (
             called.get(wanted) or called.get(wanted.partition(".")[2]) if "." in wanted else called.get(wanted)
         )
-        message = f"--bind {bind.host}:{bind.port}={bind.address}: {_mistake_message(bind, service_ports, ports)}; connections to it fail"
-        yield BindMistake(bind, frozenset(service_ports or ()), message)
+        message = f"--bind {bind.host}:{bind.port}={bind.address}: {_problem_message(bind, service_ports, ports)}; connections to it fail"
+        yield BindProblem(bind, frozenset(service_ports or ()), message)
 
 
-def _mistake_message(bind: ServiceBind, service_ports: set[int] | None, services: dict[str, set[int]]) -> str:
+def _problem_message(bind: ServiceBind, service_ports: set[int] | None, services: dict[str, set[int]]) -> str:
     if service_ports:
         have = ", ".join(map(str, sorted(service_ports)))
         return f"the service {bind.host} has no port {bind.port}, but the port{'s' * (len(service_ports) > 1)} {have}"

@@ -54,7 +54,7 @@ class GatewayRole:
         ports: list[tuple[int, Binding]] = []
         reserved: dict[Address, Listener] = {}
         for each in self.settings.ports:
-            listener = listen(deps, ListenAddress(each.address, asked=True), f"port {each.port}=")
+            listener = listen(deps, ListenAddress(each.address, explicit=True), f"port {each.port}=")
             assert listener is not None
             ports.append((each.port, Binding(listener.address)))
             reserved[listener.address] = listener

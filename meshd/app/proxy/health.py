@@ -76,14 +76,14 @@ class Application:
         return not self._unhealthy
 
     @property
-    def trouble(self) -> str:
+    def problem(self) -> str:
         """The problem, "" for none."""
         return self._unhealthy or self._absent
 
     @property
     def not_ready(self) -> str:
-        """Why the application cannot handle requests, "" if it can. Unlike ``trouble``, this needs a finished check."""
-        return self.trouble or ("" if self._checked and self._known else "the application has not been checked yet")
+        """Why the application cannot handle requests, "" if it can. Unlike ``problem``, this needs a finished check."""
+        return self.problem or ("" if self._checked and self._known else "the application has not been checked yet")
 
     def expect_probe(self) -> None:
         """There may be a probe that is not known yet. Until then, callers must not use the application."""
@@ -92,7 +92,7 @@ class Application:
     def subscribe(self, on_change: OnChange) -> None:
         """Add a listener, and call it with the current state."""
         self._on_change = on_change
-        on_change(self.healthy, self.trouble)
+        on_change(self.healthy, self.problem)
 
     def config_changed(self) -> None:
         """The configuration changes now, or within this cycle of the event loop."""
@@ -107,8 +107,8 @@ class Application:
             probe = describe(self._probe, self.upstream)
         shown = {
             "upstream": str(self.upstream),
-            "healthy": not self.trouble,
-            "trouble": self.trouble,
+            "healthy": not self.problem,
+            "trouble": self.problem,
             "probe": probe,
         }
         return json_page(shown)
@@ -150,10 +150,10 @@ class Application:
         self._update(self._unhealthy, f"no application listens at {self.upstream}" if reason else "")
 
     def _update(self, unhealthy: str, absent: str) -> None:
-        before = (self.healthy, self.trouble)
+        before = (self.healthy, self.problem)
         self._unhealthy, self._absent = unhealthy, absent
-        if (self.healthy, self.trouble) != before:
-            self._on_change(self.healthy, self.trouble)
+        if (self.healthy, self.problem) != before:
+            self._on_change(self.healthy, self.problem)
 
     async def _follow(self, deps: ProcessDependencies, current: Callable[[], Snapshot | None]) -> None:
         """Probe with the settings of the current configuration."""

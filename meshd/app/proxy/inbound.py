@@ -47,7 +47,7 @@ class InboundPort:
 
 def is_open(settings: SidecarSettings) -> bool:
     """Whether the flags open the port before the sidecar has joined a mesh."""
-    return settings.inbound.asked or settings.plain or bool(settings.config)
+    return settings.inbound.explicit or settings.plain or bool(settings.config)
 
 
 def reserve_inbound_port(settings: SidecarSettings, deps: ProcessDependencies) -> InboundPort:

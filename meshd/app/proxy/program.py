@@ -119,7 +119,7 @@ class Proxy:
     """Why the application beside the proxy cannot handle requests."""
     on_ejection: Callable[[str, str, Ejection | None], None] = attrs.field(default=ignore_ejection, init=False)
     """Gets ejected endpoints. A proxy with a control plane replaces it."""
-    on_trouble: Callable[[str, str, str], None] = attrs.field(default=ignore_problem, init=False)
+    on_problem: Callable[[str, str, str], None] = attrs.field(default=ignore_problem, init=False)
     reload_check: ReloadCheck | None = attrs.field(default=None, init=False)
     """Set by a feed that reads files."""
     on_end: Callable[[], Awaitable[None]] = attrs.field(default=trio.lowlevel.checkpoint, init=False)
@@ -433,7 +433,7 @@ class Proxy:
             observers=(*self.observers, self._counter.observer),
             # The engine is created before the receivers of its reports are known.
             on_ejection=lambda *report: self.on_ejection(*report),  # noqa: PLW0108
-            on_trouble=lambda *report: self.on_trouble(*report),  # noqa: PLW0108
+            on_problem=lambda *report: self.on_problem(*report),  # noqa: PLW0108
             pool=feed,
             adapters=str(self.settings.adapters.absolute()) if self.settings.adapters is not None else "",
             lists=str(self.settings.lists.absolute()) if self.settings.lists is not None else "",

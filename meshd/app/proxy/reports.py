@@ -43,7 +43,7 @@ class EjectedEndpoints:
         self._ejections = {key: each for key, each in self._ejections.items() if each.until > now}
         longest = sorted(self._ejections.items(), key=lambda item: -item[1].until)
         named = (
-            EjectedHost(cluster, host, each.why, min(ceil(each.until - now), MAX_EJECTION_TIME))
+            EjectedHost(cluster, host, each.reason, min(ceil(each.until - now), MAX_EJECTION_TIME))
             for (cluster, host), each in longest[:MAX_EJECTED_ENDPOINTS]
         )
         return Ejections(tuple(named), max(0, len(longest) - MAX_EJECTED_ENDPOINTS))

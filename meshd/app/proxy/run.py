@@ -145,8 +145,8 @@ class ApplicationRunner:
             return
         await trio.sleep(LISTEN_TIMEOUT)
         application.expected = False
-        if application.trouble:
-            logger.warning("the application runs, but %s: check the port of --upstream", application.trouble)
+        if application.problem:
+            logger.warning("the application runs, but %s: check the port of --upstream", application.problem)
 
 
 def environment(inherited: Mapping[str, str], outbound: Address) -> dict[str, str]:

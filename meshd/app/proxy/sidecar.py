@@ -98,7 +98,7 @@ class SidecarRole:
     _taken_over: bool = attrs.field(default=False, init=False)
     _exposed: str = attrs.field(default="", init=False)
     _warned_of_loopback: bool = attrs.field(default=False, init=False)
-    _mistaken_binds: Mapping[ServiceBind, frozenset[int]] = attrs.field(factory=dict, init=False)
+    _invalid_binds: Mapping[ServiceBind, frozenset[int]] = attrs.field(factory=dict, init=False)
     """The binds without a destination, and the ports that their services have."""
     _has_ipv6_outbound: bool = attrs.field(default=False, init=False)
     _names: ServiceNames | None = attrs.field(init=False)
@@ -160,7 +160,7 @@ class SidecarRole:
             reserved.update((each.address, each) for each in port.reserved)
             self._inbound, self._taken_over = port.address, port.taken_over
         for each in settings.binds:
-            bind(listener_name(each), ListenAddress(each.address, asked=True), f"bind {each.host}:{each.port}=")
+            bind(listener_name(each), ListenAddress(each.address, explicit=True), f"bind {each.host}:{each.port}=")
         return Bindings(names=tuple(names)), reserved
 
     def make_feed(self, deps: ProcessDependencies, proxy: Proxy) -> Feed:
@@ -327,7 +327,7 @@ class SidecarRole:
         if (application := self.application) is not None:
             text = "1 while the application listens at --upstream and its probe succeeds, else 0."
             healthy = engine.deps.registry.gauge("meshd_application_healthy", text)
-            healthy.labels().follow(lambda: not application.trouble)
+            healthy.labels().follow(lambda: not application.problem)
             tasks = (partial(application.run, deps, lambda: None if engine.config is None else engine.config.snapshot),)
         if self._names is not None:
             # Loaded only when needed.
@@ -383,7 +383,7 @@ class SidecarRole:
             snapshot = with_ipv6_outbound(snapshot)
         snapshot = with_binds(snapshot, self.settings.binds)
         if self.settings.binds and snapshot.version != VERSION:
-            self._log_bind_mistakes(snapshot)
+            self._log_bind_problems(snapshot)
         return snapshot
 
     def _log_loopback_ports(self, snapshot: Snapshot) -> None:
@@ -405,21 +405,21 @@ class SidecarRole:
             logger.warning("%s", warning)
         return snapshot
 
-    def _log_bind_mistakes(self, snapshot: Snapshot) -> None:
+    def _log_bind_problems(self, snapshot: Snapshot) -> None:
         """Log each bind without a destination, and again when its service appears or gets other ports."""
-        before, problems = self._mistaken_binds, {}
+        before, problems = self._invalid_binds, {}
         if invalid := unresolved_binds(snapshot, self.settings.binds):
             # Most binds are correct.
-            from meshd.app.proxy.bind_hints import bind_mistakes
+            from meshd.app.proxy.bind_hints import bind_problems
 
-            for problem in bind_mistakes(snapshot, invalid):
+            for problem in bind_problems(snapshot, invalid):
                 problems[problem.bind] = problem.ports
                 if before.get(problem.bind) != problem.ports:
                     logger.warning("%s", problem.message)
         for bind in before:
             if bind not in problems:
                 logger.info("the service of --bind %s:%d exists now", bind.host, bind.port)
-        self._mistaken_binds = problems
+        self._invalid_binds = problems
 
     def _log_exposure(self, snapshot: Snapshot, upstream: Address) -> None:
         """Log once when clients outside of the mesh can reach the application."""

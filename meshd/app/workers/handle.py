@@ -124,7 +124,7 @@ class WorkerHandle:
 
     def _reset(self) -> None:
         self.pid = 0
-        self.heard_at = 0.0
+        self.last_seen = 0.0
         """trio's clock: the time of its start or of its last message."""
         self.waiting = f"worker {self.place.index + 1} is starting"
         """Why it does not serve, "" when it does."""
@@ -152,7 +152,7 @@ class WorkerHandle:
             # Bind the closed sockets again. If this fails, the process is not started.
             listener.socket_of(self.place.index)
         process, channel = await self._spawn()
-        self.pid, self.heard_at = process.pid, trio.current_time()
+        self.pid, self.last_seen = process.pid, trio.current_time()
         problem = ""
         try:
             # Every failure in this nursery is a bug and ends the supervisor. The loss of a worker is not a failure.
@@ -266,7 +266,7 @@ class WorkerHandle:
                     return f"it has been silent for {SILENCE_TIMEOUT:g} s"
                 if message is None:
                     return ""
-                self.heard_at = trio.current_time()
+                self.last_seen = trio.current_time()
                 report, payload = messages.read_report(message.data)
                 self._dispatch(report, payload)
             except ConnectionLost:

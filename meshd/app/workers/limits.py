@@ -99,8 +99,8 @@ class SharedNotes:
         self.ahead = ahead
         self._memory = memory
         tables = [start + index * NOTE_TABLE_SIZE for index in range(place.count)]
-        self._mine = tables.pop(place.index)
-        self._tables = (self._mine, *tables)
+        self._local_table = tables.pop(place.index)
+        self._tables = (self._local_table, *tables)
 
     def read(self, item: int) -> Sequence[Note]:
         memory, first = self._memory, item % NOTES_PER_WORKER * _ENTRY.size
@@ -122,7 +122,7 @@ class SharedNotes:
         return EMPTY_NOTE
 
     def write(self, item: int, note: Note) -> None:
-        at = self._mine + item % NOTES_PER_WORKER * _ENTRY.size
+        at = self._local_table + item % NOTES_PER_WORKER * _ENTRY.size
         if _ENTRY.unpack_from(self._memory, at)[0] != item:
             at = self._place_for(item, at)
         _ENTRY.pack_into(self._memory, at, item, *note)
@@ -212,7 +212,7 @@ class SharedCounts(trio.abc.Instrument):
         self.notes = SharedNotes(memory, place.count * SLOTS * COUNTER_SIZE, place, ahead=ahead)
         numbers = memoryview(memory)[: place.count * SLOTS * COUNTER_SIZE].cast("q")
         rows = [numbers[index * SLOTS : (index + 1) * SLOTS] for index in range(place.count)]
-        self._mine = rows.pop(place.index)
+        self._local_table = rows.pop(place.index)
         self._others = rows
         self._slots: Mapping[str, int] = {}
         self._taken: dict[str, int | None] = {}
@@ -271,7 +271,7 @@ class SharedCounts(trio.abc.Instrument):
         for slot in before.difference(slot for slot, _ in self._usages):
             # Other workers may still have this cluster.
             for at in range(slot, slot + len(THRESHOLDS)):
-                self._mine[at] = 0
+                self._local_table[at] = 0
 
     def before_io_wait(self, timeout: float) -> None:  # noqa: ARG002 - trio's form
         """The end of a cycle."""
@@ -279,7 +279,7 @@ class SharedCounts(trio.abc.Instrument):
         if engine is not None and (engine.upstreams is not self._watched or len(self._watched) != self._watched_count):
             # The engine has loaded or removed clusters of packs.
             self.watch(engine, self._slots)
-        local_table = self._mine
+        local_table = self._local_table
         if self._engine is not None:
             local_table[TOTAL_SLOT] = self._engine.open_connections()
         for slot, acceptor in self._acceptors:

@@ -152,11 +152,11 @@ class DrainNow:
 
 @attrs.frozen
 class LeaseResponse:
-    """To a worker: the answer to ``LeaseRequest``. ``trouble`` is the reason when there are no leases."""
+    """To a worker: the answer to ``LeaseRequest``. ``problem`` is the reason when there are no leases."""
 
     number: int
     leases: tuple[Lease, ...] = ()
-    trouble: str = ""
+    problem: str = attrs.field(default="", metadata={"key": "trouble"})
 
 
 @attrs.frozen
@@ -165,7 +165,7 @@ class LeaseRequest:
 
     number: int
     allowance: Allowance
-    asks: tuple[LeaseReport, ...]
+    reports: tuple[LeaseReport, ...] = attrs.field(metadata={"key": "asks"})
 
 
 @attrs.frozen

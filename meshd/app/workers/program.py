@@ -142,7 +142,7 @@ class Worker:
             log_writer=self._log,
             redis_logins=start.redis_logins,
             on_ejection=self._on_ejection,
-            on_trouble=self._on_trouble,
+            on_problem=self._on_problem,
             observers=(self._call_counter.observer,),
             others=counts,
             pool=self._pool,
@@ -295,7 +295,7 @@ class Worker:
         with suppress(trio.WouldBlock):
             self._events.send_nowait(report)
 
-    def _on_trouble(self, resource: str, part: str, problem: str) -> None:
+    def _on_problem(self, resource: str, part: str, problem: str) -> None:
         with suppress(trio.WouldBlock):
             self._events.send_nowait(messages.ResourceProblem(resource, part, problem))
 

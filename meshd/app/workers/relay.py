@@ -38,7 +38,7 @@ class RateLimitRelay:
         try:
             self._queue.send_nowait((request, reply))
         except trio.WouldBlock:
-            reply(LeaseResponse(request.number, trouble="too many requests are waiting"))
+            reply(LeaseResponse(request.number, problem="too many requests are waiting"))
 
     async def run(self) -> None:
         """Process the requests of the workers until cancelled."""
@@ -49,9 +49,9 @@ class RateLimitRelay:
 
     async def _relay(self, request: LeaseRequest, reply: Reply) -> None:
         try:
-            leases = await self._pool.request_leases(request.allowance, request.asks)
+            leases = await self._pool.request_leases(request.allowance, request.reports)
         except MeshdError as error:
-            reply(LeaseResponse(request.number, trouble=str(error) or type(error).__name__))
+            reply(LeaseResponse(request.number, problem=str(error) or type(error).__name__))
         else:
             reply(LeaseResponse(request.number, tuple(leases)))
 
@@ -83,7 +83,7 @@ class SupervisorPool:
             del self._waiting[number]
         assert answer.response is not None
         if len(answer.response.leases) != len(reports):
-            raise LeaseStoreError(answer.response.trouble)
+            raise LeaseStoreError(answer.response.problem)
         return answer.response.leases
 
     def handle(self, response: LeaseResponse) -> None:

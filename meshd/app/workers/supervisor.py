@@ -185,7 +185,7 @@ class WorkerSupervisor:
         if problems:
             self._problems[resource, part] = problems
         if problem != before:
-            self._engine.deps.on_trouble(resource, part, problem or next(iter(problems.values()), ""))
+            self._engine.deps.on_problem(resource, part, problem or next(iter(problems.values()), ""))
 
     def pack(self, snapshot: Snapshot) -> decoder.Encoded:
         """Encode a snapshot. If this is not possible, nothing changes.
@@ -276,7 +276,7 @@ class WorkerSupervisor:
         name = f"worker {worker.place.index + 1}"
         if now < self._crash_loops.get(worker.place.index, 0.0):
             return f"{name} ends again and again"
-        return f"{name} hangs" if worker.pid and now - worker.heard_at > HANG_TIMEOUT else ""
+        return f"{name} hangs" if worker.pid and now - worker.last_seen > HANG_TIMEOUT else ""
 
     async def _supervise(self, worker: WorkerHandle) -> None:
         backoff = RestartBackoff()

@@ -163,7 +163,7 @@ def _chain(pem: str) -> list[x509.Certificate]:
 class _Lifetime:
     """When one certificate of a chain is valid. ``soon``: the remaining seconds below which it expires soon."""
 
-    whose: str
+    subject: str
     begin: float
     end: float
     soon: float = EXPIRY_WARNING_PERIOD
@@ -177,18 +177,18 @@ class _Lifetime:
     def problems(self, now: float) -> Iterator[CertificateProblem]:
         if now > self.end:
             yield CertificateProblem(
-                CertificateFault.EXPIRED, f"{self.whose} has expired (at {utc_text(self.end)})", "renew it"
+                CertificateFault.EXPIRED, f"{self.subject} has expired (at {utc_text(self.end)})", "renew it"
             )
         elif now < self.begin:
             yield CertificateProblem(
                 CertificateFault.NOT_YET_VALID,
-                f"{self.whose} is not valid yet (only from {utc_text(self.begin)})",
+                f"{self.subject} is not valid yet (only from {utc_text(self.begin)})",
                 "correct the clock of this machine or of the CA, or use the previous certificate until then",
             )
         elif self.end - now < self.soon:
             yield CertificateProblem(
                 CertificateFault.EXPIRES_SOON,
-                f"{self.whose} expires soon (at {utc_text(self.end)})",
+                f"{self.subject} expires soon (at {utc_text(self.end)})",
                 "renew it before then",
             )
 

@@ -382,11 +382,11 @@ def check_ready(snapshot: KeyringSnapshot) -> None:
 class UnknownCaller:
     """A caller that cannot be identified (``AttestedCaller``)."""
 
-    why: str
+    reason: str
 
     async def attest(self, snapshot: KeyringSnapshot, before: Attestation | None = None) -> Attestation:
         del snapshot, before
-        raise CallFailed(Code.UNAVAILABLE, f"workload attestation failed: {self.why}")
+        raise CallFailed(Code.UNAVAILABLE, f"workload attestation failed: {self.reason}")
 
 
 @attrs.frozen(eq=False)

@@ -79,12 +79,12 @@ class ServerLimits:
 
 @attrs.frozen(eq=False)
 class AcceptedConnection:
-    """An accepted connection. ``peer`` None: the process cannot be identified, and ``why`` contains the reason."""
+    """An accepted connection. ``peer`` None: the process cannot be identified, and ``reason`` contains the reason."""
 
     connection: Connection
     peer: Peer | None
     uid: int = -1
-    why: str = ""
+    reason: str = ""
 
     def close(self) -> None:
         """Close both."""
@@ -110,7 +110,7 @@ def open_socket(network: SocketNetwork, path: Path) -> SocketListener[AcceptedCo
         try:
             peer = Peer.of(sock)
         except IdentityError as error:
-            return AcceptedConnection(network.hold(sock, address), None, why=str(error))
+            return AcceptedConnection(network.hold(sock, address), None, reason=str(error))
         return AcceptedConnection(network.hold(sock, address), peer, peer.uid)
 
     return SocketListener(listen_unix(path, mode=SOCKET_MODE), address, adopt)
@@ -182,7 +182,7 @@ class WorkloadApiServer:
         try:
             peer = accepted.peer
             caller: AttestedCaller = (
-                UnknownCaller(accepted.why)
+                UnknownCaller(accepted.reason)
                 if peer is None
                 else Process(peer, self._attestor, self._work, self._log_limit)
             )

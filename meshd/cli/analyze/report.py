@@ -122,9 +122,9 @@ def _footer_lines(
         yield from wrap_text("", _counted_summary(counted), style)
         yield ""
     hints = [
-        (code, known_codes[code].remedy)
+        (code, known_codes[code].hint)
         for code in _sorted_codes(shown)
-        if code in known_codes and known_codes[code].remedy
+        if code in known_codes and known_codes[code].hint
     ]
     if hints:
         yield style.paint("How to fix it", BOLD)

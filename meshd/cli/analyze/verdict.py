@@ -123,11 +123,11 @@ def _reason_lines(findings: Sequence[Finding], known_codes: Mapping[str, Code], 
 
 def _reason(finding: Finding, known_codes: Mapping[str, Code]) -> str:
     if finding.code == SUBSTITUTE_IN_FORCE:
-        return f"it is invalid. {known_codes[SUBSTITUTE_IN_FORCE].remedy}"
+        return f"it is invalid. {known_codes[SUBSTITUTE_IN_FORCE].hint}"
     if finding.code == _NO_PROVIDER:
-        return f"{finding.summary}. {known_codes[_NO_PROVIDER].remedy}"
+        return f"{finding.summary}. {known_codes[_NO_PROVIDER].hint}"
     if is_skipped(finding):
-        return printable(finding.reason.why)
+        return printable(finding.reason.text)
     reason = finding.summary or finding.message
     field = finding.path.rpartition(".")[2]
     return f"{field}: {reason}" if field not in {"", "kind"} and field not in reason else reason

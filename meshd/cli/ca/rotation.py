@@ -27,7 +27,7 @@ def show(state: Path | None) -> dict[str, Any]:
     """The signing CA, the trusted roots, and the progress of a rotation. Times are seconds since the epoch, 0 for none."""
     steps = _open_rotation(state)
     signing, reports = steps.signing, steps.reports.read()
-    successor = steps.own.successor() if steps.is_own else None
+    successor = steps.own_ca.successor() if steps.is_own else None
     rows = [
         {
             "hash": describe(root)[0].pin,
@@ -42,7 +42,7 @@ def show(state: Path | None) -> dict[str, Any]:
     return {
         "source": report.source or ("own" if steps.is_own else "files"),
         # Other control planes may have their copy in another place.
-        "origin": str(steps.own.directory) if steps.is_own else report.origin,
+        "origin": str(steps.own_ca.directory) if steps.is_own else report.origin,
         "not_after": report.not_after or rows[0]["not_after"],
         "running": len(reports[0]) if reports[1] else 0,
         "problem": report.problem,
@@ -68,7 +68,7 @@ def rotate(state: Path | None, step: str, *, force: bool) -> str:
     ``all`` lets the control plane take all steps.
     """
     steps = _open_rotation(state)
-    upstream = UpstreamCa(steps.own.state, "", "")
+    upstream = UpstreamCa(steps.own_ca.state, "", "")
     if not steps.is_own and step == "all" and upstream.stamp():
         upstream.request_renewal()
         return "the mesh gets a new CA as soon as a control plane runs; `meshd ca show` shows its validity"
@@ -78,11 +78,11 @@ def rotate(state: Path | None, step: str, *, force: bool) -> str:
             " them; with --vault, use --all"
         )
     try:
-        with state_directory_change(steps.own.state):
+        with state_directory_change(steps.own_ca.state):
             message = _take_step(steps, step, force=force)
     except OSError as error:
-        raise ConfigError(f"cannot be changed: {error.strerror}", origin=str(steps.own.state)) from error
-    write_audit_entry(steps.own.state, "authority_changed", step=step)
+        raise ConfigError(f"cannot be changed: {error.strerror}", origin=str(steps.own_ca.state)) from error
+    write_audit_entry(steps.own_ca.state, "authority_changed", step=step)
     return message
 
 
@@ -91,7 +91,7 @@ def _take_step(steps: RotationSteps, step: str, *, force: bool) -> str:
         pin = describe(steps.prepare().material.certificate_pem)[0].pin
         return f"created the root {pin}: all proxies will trust it; then run `meshd ca rotate activate`"
     if step == "activate":
-        before = root_id(steps.own.read().certificate_pem)
+        before = root_id(steps.own_ca.read().certificate_pem)
         pin = describe(steps.activate(force=force).material.certificate_pem)[0].pin
         return (
             f"{pin} signs from now on; run `meshd ca rotate forget` when the last certificate of the old root has"

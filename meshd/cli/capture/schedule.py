@@ -19,7 +19,7 @@ NEW_PROCESS_AGE: Final = 3.0
 """For these seconds, a new process may still be the container runtime that is about to become a sidecar."""
 FULL_SCAN_INTERVAL: Final = 5.0
 """Seconds between two looks at all processes."""
-RETRY_BACKOFF: Final = Backoff(first=1.0, most=60.0)
+RETRY_BACKOFF: Final = Backoff(first=1.0, maximum=60.0)
 """Between two attempts for a pod, and between two looks at a process without a request."""
 ATTEMPTS_TTL: Final = 5 * 60.0
 """Seconds for which the attempts of a pod without processes still count."""

@@ -42,7 +42,7 @@ def read_requests(file: Path, flags: Mapping[str, Any]) -> tuple[ExplainRequest,
     except OSError as error:
         raise InvalidRequestSpec(f"{file}: cannot be read: {(error.strerror or str(error)).lower()}") from error
     parsed = parse(text)
-    for problem in parsed.mistakes:
+    for problem in parsed.problems:
         raise InvalidRequestSpec(f"{file}:{problem.line}:{problem.column}: {problem}")
     found: Any = parsed.trees[0].value if len(parsed.trees) == 1 else None
     if not isinstance(found, list) or not found:

@@ -14,8 +14,8 @@ from meshd.config.documents.files import (
     as_typed,
     begins_with_an_object,
     is_config_name,
-    why_skipped,
-    why_unreadable,
+    read_problem,
+    skipped_reason,
 )
 from meshd.config.documents.input import MAX_INPUT_SIZE, STDIN, STDIN_NAME, read_file, standard_input
 from meshd.config.yaml.parser import too_large_error
@@ -52,7 +52,7 @@ def config_files(directory: Path) -> Iterator[Path]:
             continue
         if is_config_name(file.name) and file.is_file() and not _is_other_file(file):
             yield file
-        elif warning := why_skipped(file):
+        elif warning := skipped_reason(file):
             print_message(f"warning: {file}: {warning}")
 
 
@@ -70,7 +70,7 @@ def _read_file(path: Path) -> bytes:
             raise ConfigError(str(too_large_error(size, MAX_INPUT_SIZE)), origin=as_typed(path))
         return read_file(path)
     except OSError as error:
-        raise ConfigError(f"it cannot be read: {why_unreadable(path, error)}", origin=as_typed(path)) from error
+        raise ConfigError(f"it cannot be read: {read_problem(path, error)}", origin=as_typed(path)) from error
 
 
 def _decode_text(text: bytes, name: str) -> str:

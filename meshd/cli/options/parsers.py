@@ -71,12 +71,12 @@ def remote_address(text: str) -> Address:
 
 def listening(text: str) -> ListenAddress:
     """Parse ``[HOST]:PORT``, an address to listen at."""
-    return ListenAddress(address(text), asked=True)
+    return ListenAddress(address(text), explicit=True)
 
 
 def listening_or_off(text: str) -> ListenAddress:
     """Parse ``[HOST]:PORT`` or ``off``."""
-    return ListenAddress(None, asked=True) if text == "off" else listening(text)
+    return ListenAddress(None, explicit=True) if text == "off" else listening(text)
 
 
 def port_offset(text: str) -> int:

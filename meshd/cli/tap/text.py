@@ -39,7 +39,7 @@ class Hop:
     record: Record
 
     @property
-    def began(self) -> float:
+    def started(self) -> float:
         """Seconds since the epoch."""
         return float(self.record["ended"]) - float(self.record["duration_ms"]) / 1000
 
@@ -84,7 +84,7 @@ def _truncate(text: str, width: int) -> str:
 
 def sort_hops(hops: Sequence[Hop]) -> list[Hop]:
     """The order of the hops: the proxy of the caller has started before that of the called service."""
-    return sorted(hops, key=lambda hop: (hop.began, hop.record["direction"] == "inbound"))
+    return sorted(hops, key=lambda hop: (hop.started, hop.record["direction"] == "inbound"))
 
 
 def request_details(hops: Sequence[Hop], width: int, zone: Zone = UTC) -> Iterator[str]:

@@ -271,7 +271,7 @@ class MeshTapOutput:
             self._hidden = True
             self.announce(OVERFLOW_MESSAGE)
         if not live and not fresh:
-            self.announce("the proxies remember no such request" if response.asked + response.older else NO_PROXIES)
+            self.announce("the proxies remember no such request" if response.queried + response.older else NO_PROXIES)
 
     def report_error(self, problem: str) -> None:
         """Report a missing response, once until there is a response again."""
@@ -286,12 +286,12 @@ class MeshTapOutput:
 
 
 def _response_notices(response: TapResponse, *, live: bool) -> Iterable[str]:
-    if live and not response.asked + response.older:
+    if live and not response.queried + response.older:
         yield f"{NO_PROXIES}. Requests appear as soon as a proxy connects; Ctrl-C stops"
     elif live:
-        yield f"watching {format_count(response.asked, 'proxy', 'proxies')}; Ctrl-C stops"
+        yield f"watching {format_count(response.queried, 'proxy', 'proxies')}; Ctrl-C stops"
     if response.silent:
-        yield f"{response.silent} of {response.asked} proxies did not respond"
+        yield f"{response.silent} of {response.queried} proxies did not respond"
     if response.older:
         older = f"{format_count(response.older, 'proxy', 'proxies')} of an older release"
         yield f"{older} cannot be asked: update them, or run `meshd tap` on their machines"

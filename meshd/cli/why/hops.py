@@ -55,7 +55,7 @@ def find_mesh_hops(request: str, control: str, notify: Notify) -> list[Hop]:
         service, RecallResponse, "recall", recall_request, rejected=partial(StartError, exit_code=2)
     )
     if response.silent:
-        notify(f"{response.silent} of {response.asked} proxies did not respond (ended, or of an older release)")
+        notify(f"{response.silent} of {response.queried} proxies did not respond (ended, or of an older release)")
     return _single_request_hops(
         request,
         [
@@ -63,7 +63,7 @@ def find_mesh_hops(request: str, control: str, notify: Notify) -> list[Hop]:
             for each in response.proxies
             for record in each.requests
         ],
-        response.asked - response.silent,
+        response.queried - response.silent,
     )
 
 

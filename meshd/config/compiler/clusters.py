@@ -371,7 +371,7 @@ class _ClusterBuilder:
             dns_refresh=self.client.dns_refresh if service.source is Source.DNS else 0.0,
             tls_reason=reason,
             rules=tuple(str(rule) for rule in self.found),
-            unwell=_NOT_ON_THE_NODE if service.same_node else "",
+            health_problem=_NOT_ON_THE_NODE if service.same_node else "",
         )
 
     def _upgraded(self, port: Port, pool: ConnectionPoolSettings | None) -> bool:

@@ -59,19 +59,17 @@ class StaticOutbound:
                 found.setdefault((cluster.service, cluster.service_namespace), []).append(at)
         return found
 
-    def clusters(self, unhealthy_reason: Mapping[tuple[str, str], str]) -> tuple[Cluster, ...]:
+    def clusters(self, problems: Mapping[tuple[str, str], str]) -> tuple[Cluster, ...]:
         """The clusters with these reasons. Those whose reason is the same as the last time stay the same objects."""
         plain = self.half.snapshot.clusters
         before, clusters = self._last[0] if self._last else ({}, plain)
-        changed = [(at, key) for key in changed_keys(before, unhealthy_reason) for at in self._positions.get(key, ())]
+        changed = [(at, key) for key in changed_keys(before, problems) for at in self._positions.get(key, ())]
         if changed:
             found = list(clusters)
             for at, key in changed:
-                found[at] = (
-                    attrs.evolve(plain[at], unwell=unhealthy_reason[key]) if key in unhealthy_reason else plain[at]
-                )
+                found[at] = attrs.evolve(plain[at], health_problem=problems[key]) if key in problems else plain[at]
             clusters = tuple(found)
-        self._last[:] = [(unhealthy_reason, clusters)]
+        self._last[:] = [(problems, clusters)]
         return clusters
 
     def endpoints(self, of_services: tuple[EndpointGroup, ...]) -> tuple[EndpointGroup, ...]:
@@ -101,7 +99,7 @@ def complete_outbound(mesh: Mesh, frame: StaticOutbound, flow: MeshDataflow) -> 
     else:
         every = flow.call(_endpoints, mesh, (frame.shared_view, None), flow)
         groups = tuple([each for each in every if each.cluster in routed])
-    return frame.half.with_destinations(frame.clusters(mesh.unwell), frame.endpoints(groups))
+    return frame.half.with_destinations(frame.clusters(mesh.health_problems), frame.endpoints(groups))
 
 
 def _position(groups: Sequence[EndpointGroup], cluster: str) -> int | None:

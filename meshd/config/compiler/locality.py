@@ -77,7 +77,7 @@ class ProxyLocalitySettings:
     """``failover``: the next region after the proxy's own."""
     weighted: bool = False
     """Whether localities of one priority get shares by the weights of their endpoints."""
-    least: int | None = None
+    min_size: int | None = None
     """The number of healthy endpoints from which zones count."""
     priorities_only: bool = False
     """Only priorities count, because the load that endpoints report decides about their shares."""
@@ -157,7 +157,7 @@ def _zone_aware_settings(
         wanted=_preferred_labels(viewer, zones.failoverPriority),
         by=LocalityPriorityMode.REGION,
         failover_region=_failover_region(viewer, zones.failover),
-        least=None if base.priorities_only else min_cluster_size,
+        min_size=None if base.priorities_only else min_cluster_size,
     )
 
 
@@ -197,7 +197,7 @@ def with_zones(
     """Clusters with zone-aware load balancing, with the minimum number of healthy endpoints in ``min_sizes``."""
     wanted = dict(min_sizes)
     return tuple(
-        attrs.evolve(each, zones=attrs.evolve(zones, least=wanted[each.name])) if each.name in wanted else each
+        attrs.evolve(each, zones=attrs.evolve(zones, min_size=wanted[each.name])) if each.name in wanted else each
         for each in clusters
     )
 

@@ -508,14 +508,14 @@ def secrets_of(clusters: Iterable[Cluster]) -> frozenset[str]:
     return frozenset(name for tls in settings for name in (tls.credential, tls.validation))
 
 
-def with_reasons(clusters: tuple[Cluster, ...], unwell: Mapping[tuple[str, str], str]) -> tuple[Cluster, ...]:
+def with_reasons(clusters: tuple[Cluster, ...], problems: Mapping[tuple[str, str], str]) -> tuple[Cluster, ...]:
     """The clusters, with the reason for a missing endpoint where it is known."""
-    if not unwell:
+    if not problems:
         return clusters
 
     def with_reason(cluster: Cluster) -> Cluster:
-        why = unwell.get((cluster.service, cluster.service_namespace))
-        return cluster if why is None else attrs.evolve(cluster, unwell=why)
+        why = problems.get((cluster.service, cluster.service_namespace))
+        return cluster if why is None else attrs.evolve(cluster, health_problem=why)
 
     return tuple(map(with_reason, clusters))
 

@@ -352,7 +352,7 @@ def _refuse_clusters(snapshot: Snapshot, refusal: TrafficRefusal, clusters: Clus
 
     def refused(cluster: Cluster) -> Cluster:
         plain = attrs.evolve(cluster, headless=False, logical_dns=False, dynamic_dns=False)
-        return attrs.evolve(plain, discovery=Discovery.ENDPOINTS, unwell=refusal.reason)
+        return attrs.evolve(plain, discovery=Discovery.ENDPOINTS, health_problem=refusal.reason)
 
     return attrs.evolve(
         snapshot,

@@ -363,7 +363,7 @@ def _assemble(
     proxy_clusters = by_name(
         (*authorizers.clusters, *part.clusters, *special, *adapters.clusters, *collectors.clusters)
     )
-    proxy_clusters = proxy_clusters if view.is_gateway else with_reasons(proxy_clusters, view.mesh.unwell)
+    proxy_clusters = proxy_clusters if view.is_gateway else with_reasons(proxy_clusters, view.mesh.health_problems)
     node = peer_of(dict(scope.labels), workload=scope.name, namespace=scope.namespace, principal=scope.identity)
     if view.mesh.mixer.rules or mention_labels(view.mesh.telemetries):
         node = attrs.evolve(node, labels=scope.labels)

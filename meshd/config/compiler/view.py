@@ -444,7 +444,7 @@ class ProxyView:
         """All clusters of a service."""
         found = self._clusters(service)
         min_sizes = tuple(
-            (name, locality.least) for name, locality in self.localities(service) if locality.least is not None
+            (name, locality.min_size) for name, locality in self.localities(service) if locality.min_size is not None
         )
         if not min_sizes or not self._zones.callers:
             return found

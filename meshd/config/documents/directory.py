@@ -32,8 +32,8 @@ from meshd.config.documents.files import (
     begins_with_an_object,
     has_suffix,
     is_config_name,
-    why_skipped,
-    why_unreadable,
+    read_problem,
+    skipped_reason,
 )
 from meshd.config.documents.source import Entry, SourceSet, downgrade_foreign_file_findings, uncertain_files
 from meshd.config.kinds.problems import NO_OBJECT, SYNTAX_ERROR, Level
@@ -68,7 +68,7 @@ class _File:
     digest: bytes
     content: ParsedText = ParsedText()
     findings: tuple[Finding, ...] = ()
-    unsure: bool = False
+    uncertain: bool = False
     is_emptied: bool = False
     """Whether the file is empty now, and the content is the previous one."""
 
@@ -88,7 +88,7 @@ class _Scan:
     files: dict[str, os.stat_result] = attrs.Factory(dict)
     other_files: dict[str, _OtherFile] = attrs.Factory(dict)
     findings: list[Finding] = attrs.Factory(list)
-    unsure: list[str] = attrs.Factory(list)
+    uncertain: list[str] = attrs.Factory(list)
     seen: set[tuple[int, int]] = attrs.Factory(set)
     directories: dict[str, tuple[int, int]] = attrs.Factory(dict)
     """The device and inode of each directory."""
@@ -189,8 +189,8 @@ class DirectoryStore:
             if path not in self._named
         )
         uncertain = (
-            *scan.unsure,
-            *(path for path, file in irregular.items() if file.unsure),
+            *scan.uncertain,
+            *(path for path, file in irregular.items() if file.uncertain),
             *self._uncertain(entries),
         )
         found = SourceSet(self.name, entries, findings, tuple(sorted(set(uncertain))))
@@ -201,12 +201,12 @@ class DirectoryStore:
         changed = {path: file for path, file in files.items() if file is not before.get(path)}
         self._files = self._files.updated(changed)
         texts = {
-            path: None if file is None or file.unsure else (file.digest.hex(), file.content.text)
+            path: None if file is None or file.uncertain else (file.digest.hex(), file.content.text)
             for path, file in changed.items()
         }
         self._texts = self._texts.updated({path: text for path, text in texts.items() if text != self._texts.get(path)})
         self._irregular.difference_update(changed)
-        self._irregular.update(path for path, file in changed.items() if file and (file.unsure or file.is_emptied))
+        self._irregular.update(path for path, file in changed.items() if file and (file.uncertain or file.is_emptied))
 
     def _check(self, scan: _Scan, changed: Collection[str]) -> dict[str, _File | None] | None:
         """The present state of the files at these paths; None if other files may have changed, too."""
@@ -259,7 +259,7 @@ class DirectoryStore:
         elif len(scan.files) >= self._limits.max_files:
             if not any(finding.origin.file == "" for finding in scan.findings):
                 scan.findings.append(unreadable_finding("", f"there are more than {self._limits.max_files} files"))
-            scan.unsure.append(path)
+            scan.uncertain.append(path)
         else:
             scan.files[path] = status
             scan.has_links |= status.st_nlink > 1
@@ -274,7 +274,7 @@ class DirectoryStore:
             scan.findings.append(
                 unreadable_finding(path, f"this is more than {self._limits.max_levels} directories deep")
             )
-            scan.unsure.append(f"{path}/")
+            scan.uncertain.append(f"{path}/")
             return
         try:
             with os.scandir(path) as found:
@@ -293,33 +293,35 @@ class DirectoryStore:
     def _add_other_file(self, scan: _Scan, path: str, status: os.stat_result) -> None:
         stamp, known = _stamp_of(status), self._other_files.get(path)
         if len(scan.other_files) < self._limits.max_files:
-            scan.other_files[path] = known if known and known.stamp == stamp else _OtherFile(stamp, why_skipped(path))
+            scan.other_files[path] = (
+                known if known and known.stamp == stamp else _OtherFile(stamp, skipped_reason(path))
+            )
 
     def _add_unreadable(self, scan: _Scan, path: str, error: OSError, *, directory: bool) -> None:
-        scan.findings.append(unreadable_finding(path, why_unreadable(path, error)))
-        scan.unsure.append(path)
+        scan.findings.append(unreadable_finding(path, read_problem(path, error)))
+        scan.uncertain.append(path)
         if directory:
-            scan.unsure.append(f"{path}/")
+            scan.uncertain.append(f"{path}/")
 
     def _read_file(self, path: str, status: os.stat_result) -> _File:
         stamp = _stamp_of(status)
         known: _File | None = self._files.get(path)
-        known = None if known is None or known.unsure else known
+        known = None if known is None or known.uncertain else known
         is_old = self._wall_clock() - status.st_mtime > MTIME_RESOLUTION
         if known is not None and known.stamp == stamp and is_old:
             return known
         limit = self._loader.limits.max_bytes
         if status.st_size > limit or (status.st_size > LARGE_FILE_SIZE and not self._is_configuration(path)):
-            return _File(stamp, b"", ParsedText(), (self._too_large(path, status.st_size),), unsure=True)
+            return _File(stamp, b"", ParsedText(), (self._too_large(path, status.st_size),), uncertain=True)
         try:
             with Path(path).open("rb") as stream:
                 text = stream.read(limit + 1)
         except OSError as error:
-            return _File(stamp, b"", findings=(unreadable_finding(path, why_unreadable(path, error)),), unsure=True)
+            return _File(stamp, b"", findings=(unreadable_finding(path, read_problem(path, error)),), uncertain=True)
         if not text and not is_old:
             # A program may have just started to write the file: the previous content counts until the file has content
             # again, or stays empty.
-            return _File(stamp, b"", unsure=True) if known is None else attrs.evolve(known, is_emptied=True)
+            return _File(stamp, b"", uncertain=True) if known is None else attrs.evolve(known, is_emptied=True)
         if known is not None and known.content.text == text:
             return known if known.stamp == stamp and not known.is_emptied else _File(stamp, known.digest, known.content)
         adjust = (lambda entry: entry) if path in self._named else downgrade_foreign_file_findings

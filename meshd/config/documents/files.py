@@ -46,7 +46,7 @@ def is_config_name(name: str) -> bool:
     return has_suffix(name) and not name.startswith(".")
 
 
-def why_skipped(path: Path | str) -> str:
+def skipped_reason(path: Path | str) -> str:
     """The warning for a file of a directory that looks like configuration and is not read; "" for any other file."""
     file = Path(path)
     if is_config_name(file.name) or _EDITOR_FILE.fullmatch(file.name) or has_suffix(file, _DOCUMENTATION_SUFFIXES):
@@ -90,7 +90,7 @@ def as_typed(path: Path | str) -> str:
     return _URL.sub(r"\1://", str(path))
 
 
-def why_unreadable(path: Path | str, error: OSError) -> str:
+def read_problem(path: Path | str, error: OSError) -> str:
     """The reason why a file or directory cannot be read, and how to fix it."""
     match error:
         case PermissionError():

@@ -99,7 +99,7 @@ def apply_source_set(
                 continue
             valid[place] = last
             findings.append(_last_good_finding(invalid[place], last))
-        elif incoming.is_unsure_of(place[1]):
+        elif incoming.is_uncertain(place[1]):
             valid[place] = last
             if place[1] in read:
                 findings.append(_unreadable_part_finding(last))

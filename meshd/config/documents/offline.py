@@ -28,14 +28,14 @@ class LoadedConfig:
     """The configuration of the paths.
 
     ``documents`` are the valid resources, in the order of their keys. ``findings`` are all findings, errors first.
-    ``refused`` are resources that are not valid, without their content where it could not be read. ``unusable`` are
+    ``refused`` are resources that are not valid, without their content where it could not be read. ``unreadable_keys`` are
     resources of which only the name is known. ``files`` is the number of texts that were read.
     """
 
     documents: tuple[Document, ...] = ()
     findings: tuple[Finding, ...] = ()
     refused: tuple[Document, ...] = ()
-    unusable: frozenset[Key] = frozenset()
+    unreadable_keys: frozenset[Key] = frozenset()
     files: int = 0
     expected: frozenset[Key] = frozenset()
     """The Secrets that other programs create for these resources."""

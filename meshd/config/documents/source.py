@@ -59,7 +59,7 @@ class Entry:
 class SourceSet:
     """Everything that a source has now.
 
-    ``unsure``: files and directories (ending in ``/``) that could not be read completely. An object that came from
+    ``uncertain``: files and directories (ending in ``/``) that could not be read completely. An object that came from
     there and is missing now was not deleted.
     """
 
@@ -67,7 +67,7 @@ class SourceSet:
     entries: Sequence[Entry] = ()
     """Unchanged entries should be the same objects as in the last set; a large set should be ``Chunks``."""
     findings: tuple[Finding, ...] = ()
-    unsure: tuple[str, ...] = ()
+    uncertain: tuple[str, ...] = ()
     remembered: tuple[Entry, ...] = attrs.field(default=(), eq=False)
     """The objects that were in force before the process restarted. Sent only once, at the start, and only if they still
     matter."""
@@ -78,17 +78,17 @@ class SourceSet:
     listed: bool = False
     """Whether it has all Pods and Services of that cluster, from the API server."""
 
-    def is_unsure_of(self, file: str) -> bool:
+    def is_uncertain(self, file: str) -> bool:
         """Whether an object from this file may still exist."""
-        places = self._unsure
+        places = self._uncertain
         if not places:
             return False
         return file in places or any(file[: slash.end()] in places for slash in _SLASH.finditer(file))
 
     @cached_property
-    def _unsure(self) -> frozenset[str]:
+    def _uncertain(self) -> frozenset[str]:
         # This runs for each file that has disappeared, and there may be as many uncertain files.
-        return frozenset(self.unsure)
+        return frozenset(self.uncertain)
 
     @classmethod
     def of(cls, name: str, documents: Iterable[Document]) -> SourceSet:
@@ -138,7 +138,7 @@ class Source(Protocol):
         """Publish the complete set now, and again after every change, until cancelled.
 
         Publishing an unchanged set takes little time. Objects that are missing in the set are deleted, so a source
-        that cannot read everything must fail, or name the uncertain files in ``unsure``.
+        that cannot read everything must fail, or name the uncertain files in ``uncertain``.
 
         Raises:
             MeshdError: The source cannot continue for now; the message has the position and the reason.

@@ -278,7 +278,7 @@ def _compile_service(
     try:
         target = compiler.service(service.host, service.port, policy.namespace)
     except ConfigError as caught:
-        return CompiledFilters(http=(attrs.evolve(compiled, trouble=caught.message),))
+        return CompiledFilters(http=(attrs.evolve(compiled, problem=caught.message),))
     compiled = attrs.evolve(compiled, host=target.host, cluster=target.cluster, own_ports=target.own_ports)
     return CompiledFilters(http=(compiled,), clusters=target.clusters, endpoints=target.endpoints)
 

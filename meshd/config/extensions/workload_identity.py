@@ -127,11 +127,11 @@ def _check_selectors(selectors: ProcessSelectors, path: Path) -> Iterator[Proble
     for name, values in given.items():
         yield from fields.check_count(values, MAX_SELECTOR_VALUES, (*path, name), "values")
         for index, value in enumerate(values):
-            if reason := _why_unmatchable(name, value):
+            if reason := _unmatchable_reason(name, value):
                 yield error((*path, name, index), reason)
 
 
-def _why_unmatchable(name: str, value: str | int) -> str:
+def _unmatchable_reason(name: str, value: str | int) -> str:
     """The reason why a value matches no process; "" if it can match."""
     match name, value:
         case "users" | "groups", str(user) if not _USER.fullmatch(user):

@@ -53,13 +53,13 @@ class Conversion:
     """The result of a conversion. ``read``: the number of old resources."""
 
     documents: tuple[PlainResource, ...]
-    remarks: tuple[ConversionMessage, ...]
+    notes: tuple[ConversionMessage, ...]
     read: int
 
     @property
     def exact(self) -> bool:
         """Whether current kinds replace everything, and every request gets the same status."""
-        return all(note.effect is ConversionEffect.NOTE for note in self.remarks)
+        return all(note.effect is ConversionEffect.NOTE for note in self.notes)
 
 
 def convert(texts: Iterable[Text], *, namespace: str, root_namespace: str) -> Conversion:
@@ -99,7 +99,7 @@ def convert(texts: Iterable[Text], *, namespace: str, root_namespace: str) -> Co
     security = SecurityConverter([each for each in old if _group(each.value) != MIXER], workloads)
     security.convert()
     return Conversion(
-        tuple(_with_unique_names((*documents, *security.documents))), (*failures, *notes, *security.remarks), len(old)
+        tuple(_with_unique_names((*documents, *security.documents))), (*failures, *notes, *security.notes), len(old)
     )
 
 
@@ -144,19 +144,17 @@ def _convert_mixer(
         try:
             converted = _convert_rule(converter, each)
         except NotConvertible as reason:
-            problem = next((f"{part.resource}: {part.trouble}" for part in parts if part.trouble), "")
+            problem = next((f"{part.resource}: {part.problem}" for part in parts if part.problem), "")
             if problem:
-                notes.append(
-                    each.remark(ConversionEffect.LOST, f"{reason}; meshd does not support it either: {problem}")
-                )
+                notes.append(each.note(ConversionEffect.LOST, f"{reason}; meshd does not support it either: {problem}"))
             else:
-                notes.append(each.remark(ConversionEffect.STAYS, str(reason)))
+                notes.append(each.note(ConversionEffect.STAYS, str(reason)))
                 unchanged |= {id(part): part for part in parts}
             continue
         documents += converted.documents
-        notes += [each.remark(effect, message) for effect, message in converted.remarks]
+        notes += [each.note(effect, message) for effect, message in converted.notes]
     notes += [
-        each.remark(ConversionEffect.NOTE, "no rule uses it, so it has no effect and is omitted")
+        each.note(ConversionEffect.NOTE, "no rule uses it, so it has no effect and is omitted")
         for each in old
         if id(each) not in used and each.kind not in QUOTA_KINDS
     ]
@@ -165,7 +163,7 @@ def _convert_mixer(
 
 def _convert_rule(converter: RuleConverter, rule: OldResource) -> ConvertedResources:
     if rule.document is None:
-        raise NotConvertible(rule.trouble or "it is not readable")
+        raise NotConvertible(rule.problem or "it is not readable")
     return converter.convert(NamedResource(rule.kind, rule.namespace, rule.name, rule.document.resource))
 
 

@@ -56,10 +56,10 @@ class ConvertedResources:
     """The result for some resources."""
 
     documents: tuple[PlainResource, ...] = ()
-    remarks: tuple[tuple[ConversionEffect, str], ...] = ()
+    notes: tuple[tuple[ConversionEffect, str], ...] = ()
 
     def __add__(self, other: ConvertedResources) -> ConvertedResources:
-        return ConvertedResources(self.documents + other.documents, tuple(dict.fromkeys(self.remarks + other.remarks)))
+        return ConvertedResources(self.documents + other.documents, tuple(dict.fromkeys(self.notes + other.notes)))
 
 
 @attrs.frozen
@@ -72,7 +72,7 @@ class OldResource:
     name: str
     namespace: str
     document: Document | None
-    trouble: str = ""
+    problem: str = ""
     """Why meshd cannot use it."""
 
     @property
@@ -80,7 +80,7 @@ class OldResource:
         """``rule default/denials``."""
         return f"{self.kind} {self.namespace}/{self.name}"
 
-    def remark(self, effect: ConversionEffect, message: str) -> ConversionMessage:
+    def note(self, effect: ConversionEffect, message: str) -> ConversionMessage:
         """A message about this resource."""
         return ConversionMessage(effect, self.origin, self.resource, message)
 

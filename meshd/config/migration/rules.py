@@ -223,7 +223,7 @@ class RuleConverter:
             code = settings.status.code
             if not code:
                 reason = f"{handler.istio_name} refuses no requests, because its status is OK"
-                return ConvertedResources(remarks=((ConversionEffect.NOTE, reason),))
+                return ConvertedResources(notes=((ConversionEffect.NOTE, reason),))
             if code != Code.PERMISSION_DENIED:
                 raise NotConvertible(
                     f"it refuses requests with gRPC's code {code}, but an AuthorizationPolicy with "
@@ -262,8 +262,8 @@ class RuleConverter:
                 if ports is None:
                     notes.append((ConversionEffect.DIFFERS, NOT_HTTP))
                 found = exclude_tcp_ports(found, ports or ())
-            if place.why:
-                notes.append((ConversionEffect.DIFFERS, place.why))
+            if place.reason:
+                notes.append((ConversionEffect.DIFFERS, place.reason))
             rules.setdefault(place, []).append(found)
         documents = tuple(
             place.policy(SECURITY, "AuthorizationPolicy", rule.name, {"action": "DENY", "rules": each})
@@ -312,7 +312,7 @@ class RuleConverter:
         bounds = quota_targets(self._mixer, instance.name, rule.namespace, self._workloads)
         if not bounds:
             reason = f"no QuotaSpecBinding charges requests for {instance.name}, so it limits nothing"
-            return ConvertedResources(remarks=((ConversionEffect.NOTE, reason),))
+            return ConvertedResources(notes=((ConversionEffect.NOTE, reason),))
         for bound in bounds:
             remaining = narrow_conditions(clauses, bound.place)
             if not remaining:
@@ -321,8 +321,8 @@ class RuleConverter:
                 raise NotConvertible("its match has alternatives, and each would have a separate limit")
             limits = limits_of(settings, instance, bound, remaining[0])
             found.append(bound.place.policy(MESHD, "RateLimit", rule.name, {"limits": limits}))
-            if bound.place.why:
-                notes.append((ConversionEffect.DIFFERS, bound.place.why))
+            if bound.place.reason:
+                notes.append((ConversionEffect.DIFFERS, bound.place.reason))
         evenly = "the limit recovers continuously, request by request, instead of completely after its duration"
         return ConvertedResources(tuple(found), (*notes, (ConversionEffect.DIFFERS, evenly)) if found else ())
 

@@ -55,7 +55,7 @@ def convert_policy(name: str, namespace: str, spec: Mapping[str, Any], workloads
         mtls: dict[str, Any] = {"mtls": mode}
         if target.ports:
             mtls = {"portLevelMtls": {str(port): mode for port in target.ports}}
-        notes = ((ConversionEffect.DIFFERS, target.place.why),) if target.place.why else ()
+        notes = ((ConversionEffect.DIFFERS, target.place.reason),) if target.place.reason else ()
         found += ConvertedResources((target.place.policy(SECURITY, "PeerAuthentication", name, mtls),), notes)
         if spec.get("origins"):
             found += _tokens(name, spec, target, workloads)
@@ -232,8 +232,8 @@ def convert_binding(
                 found.setdefault(place, []).extend(
                     written_rule(source, operation, [*conditions, *when]) for source, conditions in subjects
                 )
-            if wanted.why:
-                notes.append((ConversionEffect.DIFFERS, wanted.why))
+            if wanted.reason:
+                notes.append((ConversionEffect.DIFFERS, wanted.reason))
     documents = []
     for at, (place, allowed) in enumerate(found.items()):
         document = place.policy(
@@ -320,7 +320,7 @@ class SecurityConverter:
         self._old = old
         self._workloads = workloads
         self.documents: list[PlainResource] = []
-        self.remarks: list[ConversionMessage] = []
+        self.notes: list[ConversionMessage] = []
 
     def convert(self) -> None:
         """Converts all of them."""
@@ -335,7 +335,7 @@ class SecurityConverter:
                 scope = scope_of(each.spec, self._workloads)
             except NotConvertible as reason:
                 scope = None
-                self._remark(each, ConversionEffect.LOST, f"{reason}; roles are omitted, too")
+                self._add_note(each, ConversionEffect.LOST, f"{reason}; roles are omitted, too")
             else:
                 self.documents += deny_callers_without_role(each.name, scope, self._workloads)
         roles = {(each.namespace, each.name): each for each in self._old if each.kind == "ServiceRole"}
@@ -347,11 +347,11 @@ class SecurityConverter:
             role = roles.get((each.namespace, str(reference.get("name") or each.spec.get("role"))))
             used.add(id(role))
             if not configs:
-                self._remark(each, ConversionEffect.DIFFERS, NO_CONFIG)
+                self._add_note(each, ConversionEffect.DIFFERS, NO_CONFIG)
             self._convert(each, partial(convert_binding, each, role, scope, self._workloads))
         for role in roles.values():
             if id(role) not in used:
-                self._remark(
+                self._add_note(
                     role, ConversionEffect.NOTE, "no subject has this role, so it has no effect and is omitted"
                 )
 
@@ -359,12 +359,12 @@ class SecurityConverter:
         try:
             converted = make()
         except NotConvertible as reason:
-            self._remark(old, ConversionEffect.LOST, str(reason))
+            self._add_note(old, ConversionEffect.LOST, str(reason))
         except (KeyError, TypeError, AttributeError, ValueError):
-            self._remark(old, ConversionEffect.LOST, "it does not match the definition of this kind in Istio 1.4")
+            self._add_note(old, ConversionEffect.LOST, "it does not match the definition of this kind in Istio 1.4")
         else:
             self.documents += converted.documents
-            self.remarks += (old.remark(effect, message) for effect, message in converted.remarks)
+            self.notes += (old.note(effect, message) for effect, message in converted.notes)
 
-    def _remark(self, old: OldResource, effect: ConversionEffect, message: str) -> None:
-        self.remarks.append(old.remark(effect, message))
+    def _add_note(self, old: OldResource, effect: ConversionEffect, message: str) -> None:
+        self.notes.append(old.note(effect, message))

@@ -24,7 +24,7 @@ class SelectedWorkloads:
 
     namespace: str
     labels: tuple[tuple[str, str], ...] = ()
-    why: str = ""
+    reason: str = ""
     """The assumption with which it was found."""
 
     def policy(self, api_version: str, kind: str, name: str, spec: Mapping[str, Any]) -> dict[str, Any]:
@@ -113,7 +113,7 @@ def selected_workloads(
                 raise NotConvertible(f"it refers to service {only} of every namespace")
             found = workloads.of_service(parts[0], parts[1] if len(parts) > 1 else namespace)
             labels |= dict(found.labels)
-            namespace, reason = found.namespace, found.why
+            namespace, reason = found.namespace, found.reason
         else:
             raise NotConvertible(f"a selector cannot express the condition on {condition.attribute}")
     return SelectedWorkloads(namespace, tuple(sorted(labels.items())), reason), tuple(rest)

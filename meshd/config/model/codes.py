@@ -28,9 +28,9 @@ class Code:
     level: Level
     """The usual level."""
     meaning: str
-    remedy: str = ""
+    hint: str = ""
     """How to correct the configuration; "" if nothing needs correction."""
-    why_not: str = ""
+    unused_reason: str = ""
     """Why meshd never reports the code; "" if it does."""
 
     def problem(

@@ -161,7 +161,7 @@ class Mesh:
     """The Secrets by namespace and name, including ConfigMaps with CA certificates (``secrets.CONFIG_MAP_PREFIX``)."""
     gateway_secrets: frozenset[tuple[str, str]] = frozenset()
     """The namespaces of proxies, each with the name of a certificate in another namespace that they may use."""
-    unwell: Mapping[tuple[str, str], str] = attrs.field(factory=dict, repr=False)
+    health_problems: Mapping[tuple[str, str], str] = attrs.field(factory=dict, repr=False)
     """The reason why a service has no endpoints although its workloads exist, by host and namespace."""
     workload_groups: Groups = attrs.field(factory=dict, repr=False)
     restrictions: RestrictedServiceIndex = attrs.field(factory=RestrictedServiceIndex, repr=False)
@@ -337,7 +337,7 @@ class MeshBuilder:
             clusters=frozenset(+self._clusters) - {""},
             networks=registry.networks,
             backends=registry.backends,
-            unwell=registry.unwell,
+            health_problems=registry.health_problems,
             workload_groups=registry.groups,
             restrictions=registry.restrictions,
             serving=registry.serving,

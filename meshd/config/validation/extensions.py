@@ -150,7 +150,7 @@ def check_targets(spec: Any, path: Path) -> Iterator[Problem]:
 def _check_wasm(settings: Any, path: Path) -> Iterator[Problem]:
     """Rules for a plugin that a shape cannot express."""
     url = look_up(settings, "url")
-    if isinstance(url, str) and url and (reason := _why_not_url(url)):
+    if isinstance(url, str) and url and (reason := _url_problem(url)):
         yield error((*path, "url"), f'"{url}" is not a valid URL for a module: {reason}')
     for index, each in enumerate(look_up_list(settings, "vmConfig", "env")):
         if look_up(each, "valueFrom") == "HOST" and look_up(each, "value") is not None:
@@ -158,7 +158,7 @@ def _check_wasm(settings: Any, path: Path) -> Iterator[Problem]:
             yield error(here, "with valueFrom: HOST the value comes from the host: remove this one, or write INLINE")
 
 
-def _why_not_url(text: str) -> str:
+def _url_problem(text: str) -> str:
     """The error in a URL; without a scheme it is the name of an OCI image."""
     scheme, colon, _ = text.partition(":")
     try:

@@ -162,14 +162,14 @@ def check_fqdn(name: str, path: Path, *, whole: str = "") -> Iterator[Problem]:
         labels = plain.split(".")
         for label in labels:
             if not LABEL.fullmatch(label):
-                yield error(path, f'"{shown}" is not a domain name{_why_not_host(shown, label)}')
+                yield error(path, f'"{shown}" is not a domain name{_host_problem(shown, label)}')
                 return
         if labels[-1].isdecimal() and not name.endswith("."):
             reason = "an IP address is not allowed here" if is_ip(shown) else "its last part is a number"
             yield error(path, f'"{shown}" is not a domain name: {reason}')
 
 
-def _why_not_host(name: str, label: str) -> str:
+def _host_problem(name: str, label: str) -> str:
     if "://" in name:
         return ": remove the scheme"
     if "/" in name:

@@ -150,7 +150,7 @@ def _check_header_edit(side: str, verb: str, name: str, value: str, path: Path) 
             HeaderOperations(set=edit) if verb == "set" else HeaderOperations(add=edit), request=side == "request"
         )
     except ConfigError as caught:
-        if reason := why_not_format(value):
+        if reason := format_problem(value):
             yield error(path, f'the header value configuration "{value}" is invalid: {reason}')
         elif "%" in value:
             yield not_supported(path, f"{caught.message}; proxies ignore this change")
@@ -163,7 +163,7 @@ _OUTSIDE, _NAME, _ARGUMENT, _QUOTE, _TEXT, _COMMA, _CLOSE, _END = range(8)
 quote of a list; in an argument; after a quoted argument; before ``)``; before the closing ``%``."""
 
 
-def why_not_format(value: str) -> str:
+def format_problem(value: str) -> str:
     """The error in a header value according to Envoy's format, or "".
 
     Source: Envoy's ``source/common/router/header_parser.cc``, with the rules that Istio checks.

@@ -119,17 +119,17 @@ def _check_keys(rule: JWTRule, path: Path) -> Iterator[Problem]:
         here = (*path, "jwksUri")
         if len(rule.jwksUri) > MAX_URI_LENGTH:
             yield error(here, f"the URL is longer than {MAX_URI_LENGTH}")
-        elif reason := _why_not_url(rule.jwksUri):
+        elif reason := _url_problem(rule.jwksUri):
             yield error(here, f'"{rule.jwksUri}" is not a valid URL for keys: {reason}')
         elif rule.jwksUri.startswith("http://"):
             yield no_effect(here, "an attacker in the network can replace the keys: use https://")
-    if rule.jwks and (reason := _why_not_keys(rule.jwks)):
+    if rule.jwks and (reason := _keys_problem(rule.jwks)):
         yield error((*path, "jwks"), f"this is not a set of JSON Web Keys: {reason}")
     elif rule.jwks and any(key["kty"] == "oct" or "d" in key for key in _keys_of(rule.jwks)):
         yield warning((*path, "jwks"), "it contains a private key, which can sign tokens: write only public keys here")
 
 
-def _why_not_url(text: str) -> str:
+def _url_problem(text: str) -> str:
     try:
         parts = urlsplit(text)
         parts.port  # noqa: B018  raises when it is not a number within range
@@ -140,7 +140,7 @@ def _why_not_url(text: str) -> str:
     return "its host has a space" if " " in parts.netloc else ""
 
 
-def _why_not_keys(text: str) -> str:
+def _keys_problem(text: str) -> str:
     """The error in an inline JWKS, or in a single key, as JSON; "" if it is valid."""
     try:
         keys = _keys_of(text)
@@ -375,11 +375,11 @@ def _check_path(text: str, path: Path) -> Iterator[Problem]:
         yield from _check_inner_wildcard(text, path)
         if "{" in text or "}" in text:
             yield error(path, f'"{text}" has braces, but they are only for {{*}} (one segment) and {{**}} (the rest)')
-    elif reason := _why_not_template(text):
+    elif reason := _template_problem(text):
         yield error(path, f'"{text}" is not a path template: {reason}')
 
 
-def _why_not_template(text: str) -> str:
+def _template_problem(text: str) -> str:
     operators = _TEMPLATE.findall(text)
     rest = _TEMPLATE.sub("", text)
     if "*" in rest or "{" in rest or "}" in rest:

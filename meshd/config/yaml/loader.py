@@ -235,7 +235,7 @@ class Loader:
         self._settings.forget()
         text = _Text(file, source, lines_before)
         found = [self._object(*each, text) for each in objects_of(parsed.trees, file)]
-        for mistake in parsed.mistakes:
+        for mistake in parsed.problems:
             problem = Problem(SYNTAX_ERROR, Level.ERROR, (), str(mistake))
             found.append(LoadResult(Origin(file, mistake.line, mistake.column), problems=(problem,)))
         return tuple(sorted(found, key=lambda loaded: (loaded.origin.line, loaded.origin.column)))

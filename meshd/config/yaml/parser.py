@@ -240,7 +240,7 @@ class ParseResult:
     """The trees and the mistakes of a text, each in order."""
 
     trees: tuple[Tree, ...] = ()
-    mistakes: tuple[SyntaxProblem, ...] = ()
+    problems: tuple[SyntaxProblem, ...] = ()
 
 
 _Scalars: TypeAlias = dict[str, Scalar]
@@ -254,7 +254,7 @@ class _InvalidDocument(Exception):
 
     def __init__(self, place: Place, message: str, hint: str = "", first_line: int = 0) -> None:
         super().__init__(message)
-        self.mistake = SyntaxProblem(*place, message, hint, first_line)
+        self.problem = SyntaxProblem(*place, message, hint, first_line)
 
 
 class _InvalidWholeDocument(_InvalidDocument):
@@ -281,7 +281,7 @@ def parse(source: bytes | str, limits: Limits = DEFAULT_LIMITS, lines_before: in
                 _read_list(part, first_line, limits, scalars) or _read_document(part, first_line, limits, scalars)
             )
         except _InvalidDocument as refused:
-            problem = refused.mistake
+            problem = refused.problem
             if is_template(part, problem.line - first_line):
                 # All documents of a template fail for the same reason, so it is reported once.
                 if has_template:

@@ -426,7 +426,7 @@ def cross_sign_root(roots: Roots, before: CertificateAuthority, root: str) -> No
     Raises:
         OSError: the result cannot be stored.
     """
-    certificate = before.vouch_for(root)
+    certificate = before.cross_sign(root)
     if certificate:
         trusted = "".join(roots.remembered().values())
         roots.store_cross_signed(

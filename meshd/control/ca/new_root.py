@@ -17,7 +17,7 @@ class ExistingMesh:
 
     root: str
     """The ID of its root."""
-    witness: str
+    holder: str
     """What has this root, as the subject of a sentence."""
 
 
@@ -35,7 +35,7 @@ def check_new_ca(mesh: ExistingMesh | None, abandoned: str, *, restore: str, ori
     """
     if mesh is not None and mesh.root != abandoned:
         raise ConfigError(
-            f"the CA of the mesh is missing: {mesh.witness} has the root {mesh.root}, so the control plane creates no "
+            f"the CA of the mesh is missing: {mesh.holder} has the root {mesh.root}, so the control plane creates no "
             f"new CA. To keep the mesh, {restore}. To begin again with a new CA, start with --abandon-root {mesh.root} "
             f"(in the Helm chart: control.abandonRoot), and then restart all proxies; those on machines must join again",
             origin=origin,

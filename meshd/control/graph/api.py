@@ -85,7 +85,7 @@ class ServiceGraphApi:
         self._nodes = nodes
         self._polling = polling
         self._wall_clock = wall_clock
-        self._began = wall_clock()
+        self._started = wall_clock()
         self.on_report: Callable[[NodeKey, GraphNode, Signals, float], None] = lambda *_: None
         """Called with each report of a proxy, its workload and its time."""
         self._warned_at = 0.0
@@ -116,7 +116,7 @@ class ServiceGraphApi:
         graph_query, now = GraphQuery.read(query), self._wall_clock()
         keys = [node.key for node in self._nodes.everywhere]
         delay = REPORT_DELAY + (RELAY_DELAY if self._nodes.remote else 0.0)
-        present = complete_window(now, graph_query.seconds, report_interval(len(keys)) + delay, self._began)
+        present = complete_window(now, graph_query.seconds, report_interval(len(keys)) + delay, self._started)
         nodes = self._registered()
         connected = self._connected()
         absent = sorted(set(nodes) - connected)

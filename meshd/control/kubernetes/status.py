@@ -56,7 +56,7 @@ class StatusWriter:
 
     server: ApiServer
     election: Election
-    judge: Callable[[], Awaitable[tuple[Status, ...]]]
+    evaluate: Callable[[], Awaitable[tuple[Status, ...]]]
     changed: Callable[[], Awaitable[None]]
     wall_clock: Callable[[], float]
     _refused: frozenset[str] = attrs.field(default=frozenset(), init=False)
@@ -64,13 +64,13 @@ class StatusWriter:
 
     async def run(self) -> None:
         """Write until cancelled. The Lease is only used if there are objects of the mesh."""
-        while not await self.judge():
+        while not await self.evaluate():
             await self._wait()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.election.run)
             while True:
                 if self.election.elected:
-                    await self._write(each for each in await self.judge() if not each.is_current)
+                    await self._write(each for each in await self.evaluate() if not each.is_current)
                     await self._wait()
                 else:
                     await trio.sleep(SECONDS)

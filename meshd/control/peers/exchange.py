@@ -89,7 +89,7 @@ class PeerExchange:
     _links: list[Link] = attrs.field(factory=list, init=False)
     _started_at: float = attrs.field(default=math.inf, init=False)
     _is_ready: bool = attrs.field(default=False, init=False)
-    _own: tuple[PeerProxy, ...] | None = attrs.field(default=None, init=False)
+    _local_proxies: tuple[PeerProxy, ...] | None = attrs.field(default=None, init=False)
     """The proxies of this control plane, as the others get them."""
     _version: str = attrs.field(default="", init=False)
     _body: bytes = attrs.field(default=b"", init=False)
@@ -137,10 +137,10 @@ class PeerExchange:
         if started < self._next_write:
             return
         local_proxies = tuple(self._own_proxies(started))
-        if local_proxies != self._own:
+        if local_proxies != self._local_proxies:
             version = secrets.token_hex(8)
             self._body = await self.work(partial(write, ExchangeResponse(version, local_proxies)))
-            self._own, self._version = local_proxies, version
+            self._local_proxies, self._version = local_proxies, version
         self._next_write = started + ENCODE_PAUSE_FACTOR * (trio.current_time() - started)
 
     def _own_proxies(self, now: float) -> Iterator[PeerProxy]:

@@ -67,7 +67,7 @@ class LendRequest:
     """A proxy's request for a shared limit, which its control plane has checked."""
 
     allowance: Allowance
-    asks: tuple[LeaseReport, ...] = ()
+    reports: tuple[LeaseReport, ...] = attrs.field(default=(), metadata={"key": "asks"})
 
 
 @attrs.frozen

@@ -87,7 +87,7 @@ def parse_peer(data: bytes) -> Peer | None:
 @attrs.frozen
 class _Observation:
     record: Record
-    heard_at: float
+    last_seen: float
     """trio's clock: when its heartbeat last changed, or when it was first read."""
     confirmed: bool = False
     """Whether its heartbeat has changed since the start of this control plane."""
@@ -99,7 +99,7 @@ class Peers:
     """Follows the other control planes while ``run`` runs. Without a roster, there are none."""
 
     roster: Roster | None = None
-    own: Callable[[], Peer] = lambda: Peer("")
+    local: Callable[[], Peer] = lambda: Peer("")
     problem: str = attrs.field(default="", init=False)
     """Why the roster cannot be used. The last known states then stay."""
     _observations: dict[str, _Observation] = attrs.field(factory=dict, init=False)
@@ -152,7 +152,7 @@ class Peers:
         self._scope.cancel()
         if self.roster is not None:
             with trio.move_on_after(LEAVE_TIMEOUT), suppress(MeshdError, OSError):
-                await self.roster.renew(attrs.evolve(self.own(), stopped=True))
+                await self.roster.renew(attrs.evolve(self.local(), stopped=True))
 
     async def forget(self, name: str) -> tuple[str, ...]:
         """Remove the lost control planes with this name or hostname, and return their names. Raises as ``Roster``."""
@@ -162,7 +162,7 @@ class Peers:
         return names
 
     async def _exchange(self, roster: Roster) -> None:
-        started, local_peer = trio.current_time(), self.own()
+        started, local_peer = trio.current_time(), self.local()
         records = await roster.read()
         is_listed = any(each.peer.name == local_peer.name for each in records)
         await roster.renew(local_peer)
@@ -189,11 +189,11 @@ class Peers:
             return _Observation(record, now)
         if record.heartbeat not in ("", before.record.heartbeat):
             return _Observation(record, now, confirmed=True)
-        overdue = before.lost or now - max(before.heard_at, self._readable_since) >= LOSS_TIMEOUT
+        overdue = before.lost or now - max(before.last_seen, self._readable_since) >= LOSS_TIMEOUT
         return attrs.evolve(before, record=record, lost=overdue and not record.peer.stopped)
 
     async def _remove_old(self, now: float) -> None:
-        for name in [name for name, each in self._observations.items() if now - each.heard_at > RECORD_TTL]:
+        for name in [name for name, each in self._observations.items() if now - each.last_seen > RECORD_TTL]:
             await self._remove(name)
         if not self._is_new:
             return

@@ -157,7 +157,7 @@ class QuotaLeaseApi:
         """``POST /v1/leases``."""
         node = self.polling.node_of(request)
         message = read(LeaseRequest, request.body)
-        replies = tuple([await self._reply(node, allowance_request) for allowance_request in message.questions])
+        replies = tuple([await self._reply(node, allowance_request) for allowance_request in message.requests])
         return uncached_response(write(LeaseResponse(replies)))
 
     async def _reply(self, node: Node, allowance_request: AllowanceRequest) -> AllowanceResponse:
@@ -171,7 +171,7 @@ class QuotaLeaseApi:
         # The proxy's identity is part of the holder's name, so that no proxy can report for another one.
         owner = blake2b(f"{node.key.spiffe_id} {node.key.name}".encode(), digest_size=8).hexdigest()
         reports = []
-        for report in allowance_request.asks:
+        for report in allowance_request.reports:
             if len(report.holder) > MAX_HOLDER_NAME_LENGTH:
                 raise ConfigError(
                     f"the name has more than {MAX_HOLDER_NAME_LENGTH} characters, which is the limit", path="holder"

@@ -43,12 +43,12 @@ class QuotaUsageFile:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._size = 0
-        self._most = MIN_REWRITE_SIZE
+        self._max_size = MIN_REWRITE_SIZE
 
     @property
     def is_long(self) -> bool:
         """Whether most of the lines are outdated."""
-        return self._size > self._most
+        return self._size > self._max_size
 
     def read(self) -> Iterator[Row]:
         """Yield the rows of earlier processes. Later rows replace earlier ones. An unreadable file is ignored."""
@@ -100,7 +100,7 @@ class QuotaUsageFile:
             OSError: the disk rejected the write. The old file stays.
         """
         files.write(self._path, data)
-        self._size, self._most = len(data), max(MIN_REWRITE_SIZE, 3 * len(data))
+        self._size, self._max_size = len(data), max(MIN_REWRITE_SIZE, 3 * len(data))
 
     def _make_directory(self) -> None:
         try:
@@ -209,7 +209,7 @@ class SharedQuotas:
                 await trio.sleep(CHECK_INTERVAL)
                 if trio.current_time() >= next_cleanup:
                     next_cleanup += MINUTES
-                    for _ in self.accounts.tidy(trio.current_time(), self._wall_clock()):
+                    for _ in self.accounts.prune(trio.current_time(), self._wall_clock()):
                         await trio.lowlevel.checkpoint()
                 if self._file is not None and self._file.is_long:
                     await self._rewrite(self._file)

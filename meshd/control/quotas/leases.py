@@ -278,7 +278,7 @@ class Accounts:
             del accounts[key]
             self._changed.pop((name, key), None)
 
-    def tidy(self, now: float, wall: float) -> Iterator[None]:
+    def prune(self, now: float, wall: float) -> Iterator[None]:
         """Remove budgets of earlier periods and empty buckets. Other tasks may run between two steps."""
         for name, limit in list(self._limits.items()):
             for number, key in enumerate(list(limit.accounts)):

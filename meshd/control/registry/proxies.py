@@ -34,7 +34,7 @@ from meshd.errors import MeshdError
 from meshd.protocol.messages.certs import FileCertificates
 from meshd.protocol.messages.health import RESTART_PERIOD, Line
 from meshd.protocol.messages.proxy import START_PERIOD, AbsentNode, NodeStatus, PollStatus, Registration
-from meshd.protocol.messages.reports import Ejections, Troubles
+from meshd.protocol.messages.reports import Ejections, ProblemReport
 from meshd.protocol.snapshot.formats import FORMAT
 from meshd.units import MIB, SECONDS
 
@@ -58,8 +58,8 @@ class NodeLimits:
     """A registration expires when it was not renewed for this time. Agents renew it after a third of the time."""
     grace: float = 10 * SECONDS
     """The same time after a waiting poll was interrupted. Source: Istio's PILOT_WORKLOAD_ENTRY_GRACE_PERIOD."""
-    most: int = 50_000
-    most_per_identity: int = 5_000
+    max_nodes: int = 50_000
+    max_per_identity: int = 5_000
 
 
 class TooManyNodes(MeshdError):
@@ -313,10 +313,14 @@ class Nodes:
         node.deadline = max(node.deadline, trio.current_time() + self.limits.ttl)
 
     def set_reports(
-        self, node: Node, ejections: Ejections, problems: Troubles, certificates: FileCertificates = FileCertificates()
+        self,
+        node: Node,
+        ejections: Ejections,
+        problems: ProblemReport,
+        certificates: FileCertificates = FileCertificates(),
     ) -> None:
         """Replace the ejected endpoints, the problems and the certificates that a proxy reported."""
-        node.troubles, node.files = problems, certificates
+        node.problems, node.files = problems, certificates
         node.ejections, node.reported_at = ejections, trio.current_time()
 
     def expect_poll(self, node: Node) -> None:
@@ -389,11 +393,11 @@ class Nodes:
         return {"registered": len(self._nodes), "expired": self._expired}
 
     def _check_limits(self, key: NodeKey) -> None:
-        if len(self._nodes) >= self.limits.most:
-            raise TooManyNodes(f"the limit of {self.limits.most} registered proxies is reached")
-        if self._of_identity[key.spiffe_id] >= self.limits.most_per_identity:
+        if len(self._nodes) >= self.limits.max_nodes:
+            raise TooManyNodes(f"the limit of {self.limits.max_nodes} registered proxies is reached")
+        if self._of_identity[key.spiffe_id] >= self.limits.max_per_identity:
             raise TooManyNodes(
-                f"the limit of {self.limits.most_per_identity} registered proxies for one identity is reached: "
+                f"the limit of {self.limits.max_per_identity} registered proxies for one identity is reached: "
                 f"{key.spiffe_id}"
             )
 
@@ -450,7 +454,7 @@ class Nodes:
 
 def _log_health_change(key: NodeKey, before: Workload, now: Workload) -> None:
     """Log when the application of a proxy becomes unhealthy or healthy, or when its registration is rejected."""
-    was, problem = before.registration.trouble, now.registration.trouble
+    was, problem = before.registration.problem, now.registration.problem
     if problem and problem != was:
         log.warning("the application of a proxy is unhealthy", extra={"node": key.name, "why": problem})
     elif was and not problem:

@@ -18,7 +18,7 @@ from meshd.protocol.messages.certs import FileCertificates
 from meshd.protocol.messages.health import OUTAGES, RESTART_PERIOD
 from meshd.protocol.messages.operator import GraphNode
 from meshd.protocol.messages.proxy import AbsentNode, EjectingNode, NodeStatus, PollStatus, StartingNode, StuckNode
-from meshd.protocol.messages.reports import NO_EJECTIONS, Ejections, FailedLinks, Trouble, Troubles
+from meshd.protocol.messages.reports import NO_EJECTIONS, Ejections, FailedLinks, ProblemReport, ReportedProblem
 from meshd.text import first_names
 
 MAX_OVERLAP = 12.0
@@ -69,7 +69,7 @@ class Node:
     """The control plane's address as seen by another machine; "" for a proxy on this machine."""
     ejections: Ejections = NO_EJECTIONS
     """The ejected endpoints in its last report."""
-    troubles: Troubles = Troubles()
+    problems: ProblemReport = ProblemReport()
     """The resources that it cannot apply completely, from its last report."""
     files: FileCertificates = FileCertificates()
     """The certificates that it serves from files of its machine, from its last report."""
@@ -176,10 +176,10 @@ def status_row(node: Node, version: str) -> NodeStatus:
         status=sync_status(status, version),
         applied=status.applied,
         published=version,
-        reason=status.reason or "; ".join(f"{each.resource}: {each.problem}" for each in node.troubles.rows),
+        reason=status.reason or "; ".join(f"{each.resource}: {each.problem}" for each in node.problems.rows),
         last_seen=node.last_seen,
         certificate_expiry=node.certificate_expiry,
-        healthy=registration.healthy and not registration.trouble and node.last_seen > 0 and not node.lost_at,
+        healthy=registration.healthy and not registration.problem and node.last_seen > 0 and not node.lost_at,
         release=registration.release,
     )
 
@@ -214,8 +214,8 @@ def ejection_counts(nodes: Iterable[Node], now: float) -> tuple[EjectingNode, ..
 
 def has_failed(node: Node, workload: Workload) -> bool:
     """Whether a new registration reports a problem of an application that has already served."""
-    served = node.status is not None and node.status.applied and not node.workload.registration.trouble
-    return bool(served and workload.registration.trouble)
+    served = node.status is not None and node.status.applied and not node.workload.registration.problem
+    return bool(served and workload.registration.problem)
 
 
 def starting_proxies(nodes: Iterable[Node], now: float) -> tuple[StartingNode, ...]:
@@ -317,9 +317,9 @@ def deviation_findings(deviations: Iterable[Deviation]) -> tuple[Finding, ...]:
     )
 
 
-def trouble_findings(proxies: Iterable[tuple[str, Troubles]]) -> tuple[Finding, ...]:
+def problem_findings(proxies: Iterable[tuple[str, ProblemReport]]) -> tuple[Finding, ...]:
     """Return one finding for each problem with a resource, with the name of one affected proxy."""
-    named: dict[Trouble, list[str]] = {}
+    named: dict[ReportedProblem, list[str]] = {}
     for name, problems in proxies:
         for each in problems.rows:
             if each.resource not in OUTAGES:

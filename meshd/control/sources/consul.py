@@ -55,7 +55,7 @@ T = TypeVar("T")
 OUTAGE_GRACE_PERIOD: Final = 10 * SECONDS
 """How long an agent that has responded before may fail. It may be restarting, or its servers may be electing a
 leader."""
-RETRY_BACKOFF: Final = Backoff(first=0.2 * SECONDS, most=2 * SECONDS)
+RETRY_BACKOFF: Final = Backoff(first=0.2 * SECONDS, maximum=2 * SECONDS)
 SERVICES: Final = "catalog/services"
 INDEX, LEADER, FILTERED = b"x-consul-index", b"x-consul-knownleader", b"x-consul-results-filtered-by-acls"
 
@@ -261,7 +261,7 @@ class ConsulSource:
         self._make_agent = partial(Agent, service, context, datacenter)
         # These fields are kept between runs, so that a restart of Consul is noticed.
         self._indexes = dict.fromkeys(WATCHED_PATHS, Index())
-        self._unsure_until = -math.inf
+        self._uncertain_until = -math.inf
         self._read: dict[str, tuple[Instance, ...]] = {}
         self._entries = GeneratedEntries(partial(documents_of, name))
         self._own_seen = False
@@ -295,7 +295,7 @@ class ConsulSource:
             pace.take(path, trio.current_time() + DEBOUNCE_DELAY)
 
     async def _keep_reading(self, agent: Agent, changes: _Changes, publish: Callable[[SourceSet], None]) -> None:
-        due = trio.current_time() + min(RESYNC_INTERVAL, self._unsure_for())
+        due = trio.current_time() + min(RESYNC_INTERVAL, self._uncertain_for())
         while True:
             named = await changes.wait(max(0.0, due - trio.current_time()))
             if named and trio.current_time() < due and await self._read_health(agent, named):
@@ -325,12 +325,12 @@ class ConsulSource:
             publish(self._set())
             await trio.sleep(len(names) / SERVICES_PER_SECOND)
             due = trio.current_time() + min(
-                HIDDEN_RECHECK_INTERVAL if self._hidden else RESYNC_INTERVAL, self._unsure_for()
+                HIDDEN_RECHECK_INTERVAL if self._hidden else RESYNC_INTERVAL, self._uncertain_for()
             )
 
     async def _read_health(self, agent: Agent, names: Collection[str]) -> bool:
         """Read services whose checks have changed. Return False if more has changed, so that everything must be read."""
-        if self._hidden or self._unsure_for() < math.inf or any(name not in self._read for name in names):
+        if self._hidden or self._uncertain_for() < math.inf or any(name not in self._read for name in names):
             return False
         for name in names:
             found = await agent.instances(name)
@@ -363,10 +363,10 @@ class ConsulSource:
     def _compare(self, before: Index, now: Index) -> None:
         """Detect servers that have lost data."""
         if before.older(now):
-            self._unsure_until = trio.current_time() + ANTI_ENTROPY_PERIOD
+            self._uncertain_until = trio.current_time() + ANTI_ENTROPY_PERIOD
 
-    def _unsure_for(self) -> float:
-        left = self._unsure_until - trio.current_time()
+    def _uncertain_for(self) -> float:
+        left = self._uncertain_until - trio.current_time()
         return left if left > 0 else math.inf
 
     def _set(self) -> SourceSet:
@@ -374,8 +374,8 @@ class ConsulSource:
         findings = tuple(
             Finding(CANNOT_BE_READ, Level.WARNING, problem, origin=Origin(self.name)) for problem in self._problems()
         )
-        uncertain = (f"{self.name}/",) if self._unsure_for() < math.inf else ()
-        return attrs.evolve(whole, findings=findings, unsure=uncertain) if findings else whole
+        uncertain = (f"{self.name}/",) if self._uncertain_for() < math.inf else ()
+        return attrs.evolve(whole, findings=findings, uncertain=uncertain) if findings else whole
 
     def _problems(self) -> Iterator[str]:
         """Return the reasons why missing services may still exist."""
@@ -386,7 +386,7 @@ class ConsulSource:
                 f"{' and others' if len(self._hidden) > MAX_LISTED_SERVICES else ''}: give it service:read and node:read. The "
                 "last instances stay in force"
             )
-        if self._unsure_for() < math.inf:
+        if self._uncertain_for() < math.inf:
             yield (
                 "Consul's servers have lost data, for example after a restart. The missing services stay in force for "
                 f"{ANTI_ENTROPY_PERIOD:.0f} s, until the agents have registered them again"

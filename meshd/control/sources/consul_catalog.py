@@ -98,7 +98,7 @@ def _parse_instance(entry: Mapping[str, Any]) -> Instance:
         ),
         weight=max(1, get_member(weights, "Warning" if "warning" in states else "Passing", int)),
         kind=get_member(service, "Kind", str),
-        trouble=_check_problem(critical[0]) if critical else "",
+        problem=_check_problem(critical[0]) if critical else "",
     )
 
 

@@ -64,7 +64,7 @@ class Instance:
     """Its weight among the instances of its service, in its present state."""
     kind: str = ""
     """The type of a special instance, such as Consul's own proxies; "" for an application."""
-    trouble: str = ""
+    problem: str = ""
     """The critical check; "" if the instance may receive requests."""
 
 
@@ -164,9 +164,9 @@ def _port_name(instance: Instance) -> str:
 def _workload_entry(registry: Registry, place: str, instance: Instance) -> Document:
     annotations = {APP_PORT: str(instance.port)}
     status: Map[str, Any] = Map()
-    if instance.trouble:
+    if instance.problem:
         annotations[HEALTH_CHECKED] = "true"
-        status = unhealthy_status(instance.trouble)
+        status = unhealthy_status(instance.problem)
     entry = WorkloadEntry(
         address=instance.address,
         ports=Map({_port_name(instance): instance.port, "http": instance.port}),

@@ -66,7 +66,7 @@ class _Index:
         removed, added = ([(each.file, each) for each in some] for some in difference(last.entries, found.entries))
         self._entries = update_groups(self._entries, removed, added)
         changed = {*changed_keys(self.texts, texts), *(file for file, _ in (*removed, *added))}
-        if self._last is None or last.unsure != found.unsure:
+        if self._last is None or last.uncertain != found.uncertain:
             changed.update(self.versions)
         self._last, self.texts = found, texts
         for file in sorted(changed):
@@ -211,10 +211,10 @@ class LastValidResourceStore:
 def _may_lose_versions(before: SourceSet, after: SourceSet) -> bool:
     """Whether a version that only the first set has may stay in force after the second one."""
     removed, added = difference(before.entries, after.entries)
-    if before.unsure != after.unsure or any(each.document is None for each in (*removed, *added)):
+    if before.uncertain != after.uncertain or any(each.document is None for each in (*removed, *added)):
         return True
     valid = {(each.key, each.file) for each in added}
-    return any((each.key, each.file) not in valid and after.is_unsure_of(each.file) for each in removed)
+    return any((each.key, each.file) not in valid and after.is_uncertain(each.file) for each in removed)
 
 
 def _valid_versions(before: Versions, entries: Iterable[Entry], found: SourceSet, texts: Texts) -> Versions:
@@ -233,7 +233,7 @@ def _valid_versions(before: Versions, entries: Iterable[Entry], found: SourceSet
         elif entry.file in texts:
             now[place] = texts[entry.file][0]
     for place, digest in before.items():
-        if place not in now and (place in invalid or found.is_unsure_of(place[1])):
+        if place not in now and (place in invalid or found.is_uncertain(place[1])):
             now[place] = digest
     return now
 

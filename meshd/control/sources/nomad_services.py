@@ -108,7 +108,7 @@ def read_checks(body: bytes) -> Checks:
 def with_health(registration: ServiceRegistration, checks: Checks | None) -> Instance:
     """Return the instance with the results of its checks; None: they are not known yet."""
     problem = UNCHECKED if checks is None else checks.get(registration.service.name, "")
-    return attrs.evolve(registration.instance, trouble=problem) if problem else registration.instance
+    return attrs.evolve(registration.instance, problem=problem) if problem else registration.instance
 
 
 def _expect_objects(value: Any, what: str) -> list[Mapping[str, Any]]:

@@ -66,7 +66,7 @@ class SourceStatus:
         )
 
 
-RESTART_BACKOFF = Backoff(first=1 * SECONDS, most=5 * SECONDS)
+RESTART_BACKOFF = Backoff(first=1 * SECONDS, maximum=5 * SECONDS)
 """The pauses between a failure and the next attempt."""
 
 
@@ -145,7 +145,7 @@ class Supervisor:
         while self._has(source):
             started = trio.current_time()
             restarted = await self._run_once(source)
-            if restarted or trio.current_time() - started > 2 * RESTART_BACKOFF.most:
+            if restarted or trio.current_time() - started > 2 * RESTART_BACKOFF.maximum:
                 # The source worked for long enough, or has a new configuration, so this counts as a first failure.
                 in_a_row = 0
             if restarted or not self._has(source):

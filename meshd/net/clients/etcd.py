@@ -143,7 +143,7 @@ class _WatchProbe:
         try:
             before = await read(count_only=True, revision=str(self._checked or self.revision))
         except ServiceError as error:
-            if _etcd_says(error, "compacted"):
+            if _has_error_text(error, "compacted"):
                 raise missed from error
             raise
         newer = await read(keys_only=True, limit="1", min_mod_revision=str(self.revision + 1))
@@ -358,7 +358,7 @@ class EtcdClient:
                 if trio.current_time() - started > MAX_SILENCE:
                     # The server has passed probes, so earlier failures and logins of this watch are over.
                     failed, logins = set(), 0
-                if self._login is not None and logins < MAX_LOGINS and _etcd_says(error, *TOKEN_ERRORS):
+                if self._login is not None and logins < MAX_LOGINS and _has_error_text(error, *TOKEN_ERRORS):
                     self._token, self._auth_disabled = "", False
                     continue
                 failed.add(index)
@@ -395,7 +395,7 @@ class EtcdClient:
         try:
             response = await client.request("POST", "auth/authenticate", body=body, repeatable=True)
         except ServiceError as error:
-            if not _etcd_says(error, AUTH_DISABLED):
+            if not _has_error_text(error, AUTH_DISABLED):
                 raise
             self._auth_disabled = True
             return ""
@@ -432,7 +432,7 @@ async def _check_health(client: StreamingServiceClient, headers: RequestHeaders)
         await _send("kv/range", {"key": _encode_key(HEALTH_KEY), "count_only": True}, client, (*headers, *HAS_LEADER))
     except ServiceError as error:
         # A server checks the rights only after its leader has confirmed the read.
-        if _is_server_fault(error) or not _etcd_says(error, "permission denied", *TOKEN_ERRORS):
+        if _is_server_fault(error) or not _has_error_text(error, "permission denied", *TOKEN_ERRORS):
             raise
 
 
@@ -448,17 +448,17 @@ async def _wait_for(
 
 def _is_server_fault(error: ServiceError) -> bool:
     """Whether another server may accept the request."""
-    return error.temporary or error.status >= 500 or _etcd_says(error, *LOCAL_ERRORS)
+    return error.temporary or error.status >= 500 or _has_error_text(error, *LOCAL_ERRORS)
 
 
-def _etcd_says(error: ServiceError, *texts: str) -> bool:
+def _has_error_text(error: ServiceError, *texts: str) -> bool:
     """Whether etcd's response has one of these texts. Many of its errors share a gRPC code, and differ only in that."""
     return any(text.encode() in error.body for text in texts)
 
 
 def _add_hint(client: StreamingServiceClient, error: ServiceError) -> ServiceError:
     """Return the error with its fix, if it is known."""
-    hint = next((hint for text, hint in HINTS.items() if _etcd_says(error, text)), "")
+    hint = next((hint for text, hint in HINTS.items() if _has_error_text(error, text)), "")
     if not hint:
         return error
     return ServiceError(client.name, "refuses the requests", hint=hint, status=error.status, body=error.body)

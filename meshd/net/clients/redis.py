@@ -217,7 +217,7 @@ class RedisLimits:
     """The maximum size of one result in bytes."""
     waiting: int = 1000
     """The maximum number of commands that wait for a result; more are refused. Each waits for about a tenth of a second."""
-    pauses: Backoff = Backoff(first=0.1 * SECONDS, most=5 * SECONDS)
+    pauses: Backoff = Backoff(first=0.1 * SECONDS, maximum=5 * SECONDS)
     """The pauses between attempts to connect."""
 
 

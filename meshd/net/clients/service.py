@@ -65,7 +65,7 @@ class Limits:
     tries: int = 3
     """The maximum number of attempts. If the service asks for a later request (``retry-after``), there are more, up to
     the limit ``total``."""
-    pauses: Backoff = Backoff(first=0.1 * SECONDS, most=5 * SECONDS)
+    pauses: Backoff = Backoff(first=0.1 * SECONDS, maximum=5 * SECONDS)
     """The pauses between attempts, unless the service asks for longer ones."""
 
 

@@ -98,7 +98,7 @@ class InformationalLimit:
     """Enforces ``max_informational`` for one request. ``detail`` is that of its error."""
 
     def __init__(self, limits: HttpLimits, detail: str) -> None:
-        self._most = limits.max_informational
+        self._max_count = limits.max_informational
         self._detail = detail
         self._count = 0
         self._until = -math.inf
@@ -112,5 +112,5 @@ class InformationalLimit:
         if now >= self._until:
             self._count, self._until = unread, now + 1 * SECONDS
         self._count += 1
-        if self._count > self._most:
+        if self._count > self._max_count:
             raise ProtocolError("the server sent too many informational responses", status=502, detail=self._detail)

@@ -114,14 +114,14 @@ class DryRunAuthorization:
 
         def record_rules(rules: Iterable[Rule], what: str) -> None:
             for rule in rules:
-                failed = rule.why_not(subject)
-                reason = f"{what}: {failed or f'it matches {rule.why()}'}"
+                failed = rule.explain_mismatch(subject)
+                reason = f"{what}: {failed or f'it matches {rule.explain_match()}'}"
                 record(Step("authorization", rule.index, matched=False, because=reason, resource=rule.policy))
 
         record_rules(self._audited, "AUDIT (denies nothing)")
         for dry_run in self._dry_runs.values():
             record_rules(dry_run.rules, f"{dry_run.action} in dry run")
-            matches = any(not rule.why_not(subject) for rule in dry_run.rules)
+            matches = any(not rule.explain_mismatch(subject) for rule in dry_run.rules)
             verdict = "deny this request" if matches == (dry_run.action == "DENY") else "allow this request"
             reason = f"without dry run, the {dry_run.action} policies would {verdict}"
             record(Step("authorization", -1, matched=False, because=reason))

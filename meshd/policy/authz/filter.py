@@ -51,7 +51,7 @@ class _Rules:
         "_invalid",
         "_reasons",
         "_restricted",
-        "_unusable",
+        "_unmatchable",
         "shadow",
     )
 
@@ -63,7 +63,7 @@ class _Rules:
         self._find_allow = find_first([rule.entry for rule in self._allow])
         self._restricted = specification.allow is not None
         usable = {rule.policy for rule in self._allow}
-        self._unusable = tuple(policy.name for policy in allow if policy.name not in usable)
+        self._unmatchable = tuple(policy.name for policy in allow if policy.name not in usable)
         self._invalid = tuple(policy.name for policy in (*specification.deny, *allow) if policy.stands_in)
         self._reasons = {policy.name: policy.reason for policy in specification.deny if policy.reason}
         registry = registry or Registry()
@@ -118,12 +118,13 @@ class _Rules:
         if rule is not None:
             overrides = b", ".join(method_override_values(subject.request)).decode("ascii", "replace")
             also = f" (a header overrides the method with {overrides})" if overrides else ""
-            return f"denied by {rule.policy} rule {rule.index}: it matches {rule.why()}{also}"
+            return f"denied by {rule.policy} rule {rule.index}: it matches {rule.explain_match()}{also}"
         unusable = self._without_rules()
         if not self._allow:
             return f"{unusable or 'no ALLOW policy has a rule that can match'}, so all requests are denied"
         failures = [
-            f"{rule.policy} rule {rule.index}: {rule.why_not(subject)}" for rule in self._allow[:_MAX_RULES_SHOWN]
+            f"{rule.policy} rule {rule.index}: {rule.explain_mismatch(subject)}"
+            for rule in self._allow[:_MAX_RULES_SHOWN]
         ]
         more = len(self._allow) - _MAX_RULES_SHOWN
         if more > 0:
@@ -132,11 +133,11 @@ class _Rules:
 
     def _without_rules(self) -> str:
         """The ALLOW policies that can never match; "" if there are none."""
-        if not self._unusable:
+        if not self._unmatchable:
             return ""
-        more = len(self._unusable) - _MAX_POLICIES_SHOWN
-        named = f"{', '.join(self._unusable[:_MAX_POLICIES_SHOWN])}{f' and {more} more' if more > 0 else ''}"
-        return f"{named} {'has' if len(self._unusable) == 1 else 'have'} no rule that can match"
+        more = len(self._unmatchable) - _MAX_POLICIES_SHOWN
+        named = f"{', '.join(self._unmatchable[:_MAX_POLICIES_SHOWN])}{f' and {more} more' if more > 0 else ''}"
+        return f"{named} {'has' if len(self._unmatchable) == 1 else 'have'} no rule that can match"
 
     def explain(self, subject: Subject, record: Recorder) -> None:
         """Report every evaluated rule to a recorder, first those of policies that deny nothing."""
@@ -144,13 +145,15 @@ class _Rules:
             self.shadow.explain(subject, record)
         for index, rule in enumerate((*self._deny, *self._allow)):
             denies = index < len(self._deny)
-            failed = rule.why_not(subject)
-            reason = failed or self._reasons.get(rule.policy) or f"{'DENY' if denies else 'ALLOW'}: {rule.why()}"
+            failed = rule.explain_mismatch(subject)
+            reason = (
+                failed or self._reasons.get(rule.policy) or f"{'DENY' if denies else 'ALLOW'}: {rule.explain_match()}"
+            )
             record(Step("authorization", rule.index, not failed, reason, rule.policy))
             if not failed:
                 return
         if self._restricted:
-            for name in self._unusable:
+            for name in self._unmatchable:
                 record(
                     Step(
                         "authorization",

@@ -66,7 +66,7 @@ class Field:
     keys: Keys = NO_KEYS
     """See ``index.Entry``. Empty if more than a few exact values can match."""
 
-    def why_not(self, subject: Subject) -> str:
+    def explain_mismatch(self, subject: Subject) -> str:
         """The failed comparison."""
         value = self.read(subject)
         return (
@@ -414,7 +414,7 @@ class Rule:
             keys.update(common_required_values(map(_keys, part)))
         return self, self.test, keys
 
-    def why_not(self, subject: Subject) -> str:
+    def explain_mismatch(self, subject: Subject) -> str:
         """The first field that failed, from the first part without a matching alternative; "" if the rule matches."""
         if self.never:
             return NEVER_MATCHES
@@ -424,7 +424,7 @@ class Rule:
                 return failures[0] if len(failures) == 1 else f"{failures[0]} (and {len(failures) - 1} alternatives)"
         return ""
 
-    def why(self) -> str:
+    def explain_match(self) -> str:
         """The conditions of the rule as text, for requests that it matched."""
         named = [field.name + " " + field.wanted for part in self.alternatives for fields in part for field in fields]
         return ", ".join(named[:4]) or "everything"
@@ -435,7 +435,7 @@ def _keys(fields: tuple[Field, ...]) -> Keys:
 
 
 def _first_failure(fields: tuple[Field, ...], subject: Subject) -> str:
-    return next((field.why_not(subject) for field in fields if not field.test(subject)), "")
+    return next((field.explain_mismatch(subject) for field in fields if not field.test(subject)), "")
 
 
 def compile_rule(rule: AuthorizationRule, policy: str, index: int, *, http: bool, denies: bool) -> Rule:

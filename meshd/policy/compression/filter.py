@@ -226,7 +226,7 @@ def _report_missing_zstd(rule: HeaderRule, context: FilterContext) -> None:
 
     def report(problem: str) -> None:
         if surroundings is not None:
-            surroundings.on_trouble(rule.resource, "compression", problem)
+            surroundings.on_problem(rule.resource, "compression", problem)
 
     def begin() -> None:
         _log.log(logging.WARNING if named else logging.INFO, "%s: %s", rule.resource, NO_ZSTD)

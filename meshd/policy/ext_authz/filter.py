@@ -100,20 +100,20 @@ class ExternalAuthorizer:
         selected = rule is not None or (specification.resource and (self._enabled is None or self._enabled(exchange)))
         if not selected or (exchange.route is None and not specification.unrouted):
             return await next(exchange)
-        if specification.trouble and rule is not None:
+        if specification.problem and rule is not None:
             return deny_without_provider(specification, rule)
         body, partial = b"", None
-        if specification.most_body and exchange.request.length != 0 and not exchange.request.upgrade:
-            held = await exchange.hold_body(specification.most_body, part=specification.partial_body)
+        if specification.max_body_size and exchange.request.length != 0 and not exchange.request.upgrade:
+            held = await exchange.hold_body(specification.max_body_size, part=specification.partial_body)
             if held is None:
                 return attrs.evolve(
                     TOO_LARGE,
-                    reason=f"the request body is larger than the {specification.most_body} bytes that the external"
+                    reason=f"the request body is larger than the {specification.max_body_size} bytes that the external"
                     f" authorizer {specification.provider} checks: send less, or raise "
                     + ("max_request_bytes" if specification.resource else "maxRequestBytes"),
                 )
             if held:
-                body, partial = held[: specification.most_body], len(held) > specification.most_body
+                body, partial = held[: specification.max_body_size], len(held) > specification.max_body_size
         answer = await exchange.send_subrequest(self._protocol.make_request(exchange, body, partial=partial))
         found = self._apply(exchange, answer, self._rules.because(rule))
         if isinstance(found, Reply):
@@ -228,11 +228,13 @@ class CustomRules:
             record(Step("authorization", -1, matched=False, because=reason))
             return None
         for rule in self._rules:
-            failed = rule.why_not(subject)
-            record(Step("authorization", rule.index, not failed, failed or f"CUSTOM: {rule.why()}", rule.policy))
+            failed = rule.explain_mismatch(subject)
+            record(
+                Step("authorization", rule.index, not failed, failed or f"CUSTOM: {rule.explain_match()}", rule.policy)
+            )
             if failed:
                 continue
-            if specification.trouble:
+            if specification.problem:
                 return deny_without_provider(specification, rule)
             record(
                 Step("provider", -1, matched=True, because=_describe_call(specification), name=specification.provider)
@@ -259,7 +261,7 @@ def deny_without_provider(specification: ExternalAuthorization, rule: Rule) -> R
         403,
         DENIED_BODY,
         detail=f"rbac_access_denied_matched_policy[{name}]",
-        reason=f"denied by {rule.policy} rule {rule.index}, because its provider cannot be called: {specification.trouble}",
+        reason=f"denied by {rule.policy} rule {rule.index}, because its provider cannot be called: {specification.problem}",
     )
 
 
@@ -308,7 +310,7 @@ class ConnectionAuthorizer:
         if rule is None:
             return None
         specification = self._specification
-        if specification.trouble:
+        if specification.problem:
             reply = deny_without_provider(specification, rule)
             return Denial(reply.detail, reply.reason)
         # Most proxies with such rules have no connection that matches them.

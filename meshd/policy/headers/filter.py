@@ -312,7 +312,7 @@ def compile_path(template: str) -> Template:
         whole = pieces[0]
         return lambda _: whole
 
-    def made(exchange: Exchange) -> bytes | None:
+    def render(exchange: Exchange) -> bytes | None:
         path = b""
         for piece in pieces:
             if isinstance(piece, bytes):
@@ -324,7 +324,7 @@ def compile_path(template: str) -> Template:
             path += quote_from_bytes(value, safe="").encode()
         return path
 
-    return made
+    return render
 
 
 def compile_host(template: str) -> Template:
@@ -339,12 +339,12 @@ def compile_host(template: str) -> Template:
     check_host(literal)
     pieces = _split_format(template)
 
-    def made(exchange: Exchange) -> bytes | None:
+    def render(exchange: Exchange) -> bytes | None:
         values = [piece if isinstance(piece, bytes) else _read(piece, exchange) for piece in pieces]
         host = b"".join(values)
         return host if all(values) and _HOST.fullmatch(host) else None
 
-    return made
+    return render
 
 
 def _compile_target(rule: HeaderRule, match: RouteMatch) -> Template | None:
@@ -358,14 +358,14 @@ def _compile_target(rule: HeaderRule, match: RouteMatch) -> Template | None:
     new = compile_path(rule.path or rule.prefix)
     rest = compile_prefix(match, "") if rule.prefix else None
 
-    def made(exchange: Exchange) -> bytes | None:
+    def render(exchange: Exchange) -> bytes | None:
         path = new(exchange)
         if path is None:
             return None
         request = exchange.request
         return _with_query(path if rest is None else path + rest(request.path), request)
 
-    return made
+    return render
 
 
 def _with_query(path: bytes, request: RequestHead) -> bytes:

@@ -131,7 +131,7 @@ class CompiledLimit:
     def explain(self, exchange: Exchange, record: Recorder) -> None:
         """Report the limit to a recorder. It is unknown whether it is reached."""
         limit, rule = self.limit, self.rule
-        mismatch = rule.why_not(exchange) if rule is not None else ""
+        mismatch = rule.explain_mismatch(exchange) if rule is not None else ""
         value = self.key(exchange).decode("utf-8", "replace").replace("\n", ", ") if limit.by else ""
         reason = f"{'in dry run, ' if limit.dry_run else ''}at most {self}{f' (here {value!r})' if value else ''}"
         record(Step("filter", limit.rule, not mismatch, mismatch or reason, limit.resource, name="rate-limit"))

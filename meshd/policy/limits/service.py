@@ -234,8 +234,8 @@ class ServiceLimiter:
         specification = self._specification
         if not descriptors or exchange.route is None:
             return await next(exchange)
-        if specification.trouble:
-            verdict = Verdict(failure=specification.trouble)
+        if specification.problem:
+            verdict = Verdict(failure=specification.problem)
         else:
             verdict = parse_rate_limit_response(
                 await exchange.send_subrequest(make_rate_limit_request(specification, descriptors)),
@@ -306,7 +306,7 @@ class ServiceLimiter:
             found = each.read(exchange)
             if is_own_port:
                 mismatch = "this workload is the rate limit service itself, so its own requests are not checked"
-            elif each.rule is not None and (failed := each.rule.why_not(exchange)):
+            elif each.rule is not None and (failed := each.rule.explain_mismatch(exchange)):
                 mismatch = failed
             else:
                 mismatch = "" if found else "the request lacks one of its values"
@@ -322,8 +322,8 @@ class ServiceLimiter:
     def _describe_call(self, entries: Entries) -> str:
         specification = self._specification
         prefix = "in dry run, " if specification.dry_run else ""
-        if specification.trouble:
-            return f"{prefix}the rate limit service cannot be called: {specification.trouble}"
+        if specification.problem:
+            return f"{prefix}the rate limit service cannot be called: {specification.problem}"
         described = ", ".join(f"{key} {value!r}" for key, value in entries)
         otherwise = "the request is refused" if specification.failure_deny else "the request is allowed"
         return (

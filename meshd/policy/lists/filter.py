@@ -111,7 +111,7 @@ class CompiledList:
     """One compiled list."""
 
     specification: AccessList
-    own: SearchableList | None
+    inline: SearchableList | None
     """The entries in the resource."""
     contents: tuple[Content, ...]
     """The entries that the proxy loads."""
@@ -120,7 +120,7 @@ class CompiledList:
 
     def holds(self, subject: Subject) -> bool:
         """Tell whether a caller is on the list, or counts as such because the list was never loaded."""
-        if self.own is not None and self.find(self.own, subject):
+        if self.inline is not None and self.find(self.inline, subject):
             return True
         for content in self.contents:
             if content.members is None:
@@ -132,7 +132,7 @@ class CompiledList:
 
     def locate(self, subject: Subject) -> tuple[int, str]:
         """The number of the matching entry in the resource (0 for none), and the matching entry as text."""
-        line = self.find(self.own, subject) if self.own is not None else 0
+        line = self.find(self.inline, subject) if self.inline is not None else 0
         if line:
             return line, f"entry {line}"
         for content in self.contents:
@@ -177,13 +177,13 @@ class CompiledLists:
         """The reason why a caller is refused; None if it is allowed."""
         for access_list in self._denying:
             if access_list.holds(subject):
-                return self._refuse(access_list, _why_denied(access_list, subject))
+                return self._refuse(access_list, _denied_reason(access_list, subject))
         if not self._allowing:
             return None
         for access_list in self._allowing:
             if access_list.holds(subject):
                 return None
-        return self._refuse(self._allowing[0], _why_not_allowed(self._allowing, subject))
+        return self._refuse(self._allowing[0], _not_allowed_reason(self._allowing, subject))
 
     def _refuse(self, access_list: CompiledList, reason: str) -> Denial:
         name = access_list.specification.resource.partition(" ")[2]
@@ -210,7 +210,7 @@ class CompiledLists:
         return self.decide(subject)
 
 
-def _why_denied(access_list: CompiledList, subject: Subject) -> str:
+def _denied_reason(access_list: CompiledList, subject: Subject) -> str:
     specification = access_list.specification
     _, place = access_list.locate(subject)
     if not place:
@@ -218,7 +218,7 @@ def _why_denied(access_list: CompiledList, subject: Subject) -> str:
     return f"denied by {specification.resource}: {access_list.describe_caller(subject) or specification.by} is on the list ({place})"
 
 
-def _why_not_allowed(lists: tuple[CompiledList, ...], subject: Subject) -> str:
+def _not_allowed_reason(lists: tuple[CompiledList, ...], subject: Subject) -> str:
     callers = ", ".join(dict.fromkeys(each.describe_caller(subject) or f"no {each.specification.by}" for each in lists))
     names = first_names(each.specification.resource for each in lists)
     missing = "; ".join(filter(None, (each.unloaded() for each in lists)))

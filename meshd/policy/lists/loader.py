@@ -106,7 +106,7 @@ class FileOrigin:
 # Keeps a list up to date in the background.
 
 MAX_LOAD_WAIT: Final = 5 * SECONDS
-RETRY_BACKOFF: Final = Backoff(first=1 * SECONDS, most=60 * SECONDS)
+RETRY_BACKOFF: Final = Backoff(first=1 * SECONDS, maximum=60 * SECONDS)
 REFRESH_JITTER: Final = 0.1
 """The random part of ``refresh``. It prevents that proxies that started together load the list at the same time."""
 
@@ -128,12 +128,12 @@ class Content:
     """The reason why the last attempt failed; "" if it succeeded."""
     confirmed: float = 0.0
     """The last time at which the list was equal to its source."""
-    began: float = -1.0
+    started: float = -1.0
     attempted: trio.Event = attrs.field(factory=trio.Event)
 
     async def wait_loaded(self) -> None:
         """Wait for the end of the first attempt, up to a limit."""
-        started = self.began if self.began >= 0 else trio.current_time()
+        started = self.started if self.started >= 0 else trio.current_time()
         with trio.move_on_at(started + MAX_LOAD_WAIT):
             await self.attempted.wait()
 
@@ -158,15 +158,15 @@ class ListRefresher:
     refresh: float
     rng: Randomness
     outcomes: Mapping[str, Counter]
-    on_trouble: Callable[[str, str, str], None]
+    on_problem: Callable[[str, str, str], None]
     refused: str = ""
     """The error in the content that was last read."""
 
     async def run(self) -> None:
         """Load the list again and again."""
         content = self.content
-        if content.began < 0:
-            content.began = trio.current_time()
+        if content.started < 0:
+            content.started = trio.current_time()
         failures = 0
         while True:
             try:
@@ -189,7 +189,7 @@ class ListRefresher:
             self.outcomes["unchanged"].inc()
         if self.content.problem:
             self.content.problem = ""
-            self.on_trouble(self.owner, self.content.name, "")
+            self.on_problem(self.owner, self.content.name, "")
         self.content.confirmed = trio.current_time()
 
     async def _parse(self, data: bytes) -> None:
@@ -218,7 +218,7 @@ class ListRefresher:
             kept = "; the previous list remains active" if content.members is not None else ""
             fields = {"of": self.owner, "list": content.name, "error": problem}
             _log.error("cannot load a list%s", kept, extra=fields)
-            self.on_trouble(self.owner, content.name, f"cannot load a list{kept}: {problem}")
+            self.on_problem(self.owner, content.name, f"cannot load a list{kept}: {problem}")
         content.problem = problem
 
 
@@ -245,14 +245,14 @@ def keep_list(owner: str, source: str, refresh: float, reader: ListReader, conte
 
     def forget(_: Content) -> None:
         entries.follow(float)
-        deps.on_trouble(owner, name, "")
+        deps.on_problem(owner, name, "")
 
     content = context.kept.find(("list", owner, source, reader), make, forget)
 
     def begin() -> Callable[[], None]:
         origin = UrlOrigin(source, deps) if remote else FileOrigin(source, deps.lists)
         interval = refresh if remote else CHECK_INTERVAL
-        refresher = ListRefresher(owner, reader.read, content, origin, interval, context.rng, outcomes, deps.on_trouble)
+        refresher = ListRefresher(owner, reader.read, content, origin, interval, context.rng, outcomes, deps.on_problem)
         return deps.tasks.start(refresher.run)
 
     # Another ``refresh`` needs another task, but uses the same content.

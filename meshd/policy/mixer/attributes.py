@@ -41,11 +41,11 @@ def vocabulary_of(rule: MixerRule) -> Mapping[str, ValueType]:
 class RequestAttributes(Mapping[str, Any]):
     """The attributes of one request. Unknown attributes are missing."""
 
-    __slots__ = ("_finders", "_known", "exchange", "now", "own")
+    __slots__ = ("_finders", "_known", "exchange", "now", "rules")
 
     def __init__(self, exchange: Exchange, rules: MixerRules, now: Callable[[], float]) -> None:
         self.exchange = exchange
-        self.own = rules
+        self.rules = rules
         self.now = now
         self._finders = FINDERS if exchange.connection.direction is Direction.INBOUND else OUTBOUND_FINDERS
         self._known: dict[str, Any] = {}
@@ -130,7 +130,7 @@ def _caller(attributes: RequestAttributes) -> str:
 
 def _part_of_host(index: int) -> Finder:
     return lambda attributes: (
-        attributes.own.service.split(".")[index] if attributes.own.service.count(".") > 1 else None
+        attributes.rules.service.split(".")[index] if attributes.rules.service.count(".") > 1 else None
     )
 
 
@@ -166,17 +166,17 @@ FINDERS: Final[Mapping[str, Finder]] = {
     "source.workload.name": _peer_field("workload"),
     "source.workload.namespace": _peer_field("namespace"),
     "source.serviceAccount": lambda attributes: _caller(attributes).rpartition("/")[2],
-    "destination.labels": lambda attributes: dict(attributes.own.labels),
-    "destination.namespace": lambda attributes: attributes.own.namespace,
-    "destination.name": lambda attributes: attributes.own.workload,
-    "destination.workload.name": lambda attributes: attributes.own.workload,
-    "destination.workload.namespace": lambda attributes: attributes.own.namespace,
-    "destination.principal": lambda attributes: attributes.own.identity,
-    "destination.serviceAccount": lambda attributes: attributes.own.identity.rpartition("/")[2],
+    "destination.labels": lambda attributes: dict(attributes.rules.labels),
+    "destination.namespace": lambda attributes: attributes.rules.namespace,
+    "destination.name": lambda attributes: attributes.rules.workload,
+    "destination.workload.name": lambda attributes: attributes.rules.workload,
+    "destination.workload.namespace": lambda attributes: attributes.rules.namespace,
+    "destination.principal": lambda attributes: attributes.rules.identity,
+    "destination.serviceAccount": lambda attributes: attributes.rules.identity.rpartition("/")[2],
     "destination.port": lambda attributes: attributes.exchange.connection.destination_port,
     "destination.ip": lambda attributes: _address(attributes.exchange.connection.local.host),
-    "destination.service": lambda attributes: attributes.own.service,
-    "destination.service.host": lambda attributes: attributes.own.service,
+    "destination.service": lambda attributes: attributes.rules.service,
+    "destination.service.host": lambda attributes: attributes.rules.service,
     "destination.service.name": _part_of_host(0),
     "destination.service.namespace": _part_of_host(1),
     "connection.mtls": lambda attributes: attributes.exchange.connection.mtls,
@@ -234,12 +234,12 @@ def _own_ip(attributes: RequestAttributes) -> Any:
 OUTBOUND_FINDERS: Final[Mapping[str, Finder]] = {
     **FINDERS,
     "source.ip": _own_ip,
-    "source.labels": lambda attributes: dict(attributes.own.labels),
-    "source.namespace": lambda attributes: attributes.own.namespace,
-    "source.name": lambda attributes: attributes.own.workload,
-    "source.workload.name": lambda attributes: attributes.own.workload,
-    "source.workload.namespace": lambda attributes: attributes.own.namespace,
-    "source.serviceAccount": lambda attributes: attributes.own.identity.rpartition("/")[2],
+    "source.labels": lambda attributes: dict(attributes.rules.labels),
+    "source.namespace": lambda attributes: attributes.rules.namespace,
+    "source.name": lambda attributes: attributes.rules.workload,
+    "source.workload.name": lambda attributes: attributes.rules.workload,
+    "source.workload.namespace": lambda attributes: attributes.rules.namespace,
+    "source.serviceAccount": lambda attributes: attributes.rules.identity.rpartition("/")[2],
     "destination.labels": _upstream_labels,
     "destination.namespace": _upstream("namespace"),
     "destination.name": _upstream("workload"),

@@ -65,7 +65,7 @@ class CompiledAction:
         """The instance for a request. None if the request uses nothing of the quota, or is itself a call of an adapter."""
         if (
             self.action.remote is not None
-            and attributes.exchange.connection.destination_port in attributes.own.adapter_ports
+            and attributes.exchange.connection.destination_port in attributes.rules.adapter_ports
         ):
             return None
         amount = sum(amount for amount, when in self.charges if _evaluate_condition(when, attributes))
@@ -228,7 +228,7 @@ class MatchedRules:
 
 
 def _evaluation_failure(error: EvaluationError, matched: MatchedRules) -> Reply | None:
-    if matched.attributes.own.fail_open:
+    if matched.attributes.rules.fail_open:
         return None
     return Reply(
         503,

@@ -22,7 +22,7 @@ from meshd.caches import put_newest
 from meshd.net.grpc.wire import CallFailed, Code
 from meshd.net.log_limit import LogLimit
 from meshd.net.protobuf import (
-    BrokenMessage,
+    InvalidMessage,
     bytes_field,
     field,
     fields_of,
@@ -197,7 +197,7 @@ def make_check(action: MixerAction, adapter_context: AdapterContext) -> Callable
             data = await client.call(instance.exchange, field(INSTANCE, message))
             try:
                 verdict = read_verdict(remote, data)
-            except (BrokenMessage, ValueError) as error:
+            except (InvalidMessage, ValueError) as error:
                 raise client.fail(f"its response does not match its template: {error}") from error
             client.answered.inc()
             if len(data) <= MAX_CACHED_SIZE:
@@ -222,7 +222,7 @@ def make_quota(action: MixerAction, adapter_context: AdapterContext) -> Callable
         data = await client.call(instance.exchange, message + field(AMOUNTS, amounts))
         try:
             granted = read_granted(data, name)
-        except BrokenMessage as error:
+        except InvalidMessage as error:
             raise client.fail(f"its response is not a valid quota result: {error}") from error
         if granted is None:
             raise client.fail(f"its response does not contain the quota {action.instance}")

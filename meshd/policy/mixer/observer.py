@@ -165,7 +165,7 @@ def _line(line: MixerLine, context: ObserverContext) -> Report:
     severity = compile_expression(line.severity) if line.severity else None
     timestamp = compile_expression(line.timestamp) if line.timestamp else None
     variables = tuple((name, compile_expression(text)) for name, text in line.variables)
-    levels, min_level = dict(line.levels), LEVELS.index(line.least)
+    levels, min_level = dict(line.levels), LEVELS.index(line.min_level)
     now = compile_expression("context.time")
 
     def report(ended: FinishedRequestAttributes) -> None:

@@ -132,7 +132,7 @@ class Batches:
 def is_report(ended: FinishedRequestAttributes) -> bool:
     """Tell whether this exchange was itself a report to an adapter on this workload. Such exchanges are not reported."""
     connection = ended.exchange.connection
-    return connection.direction is Direction.INBOUND and connection.destination_port in ended.own.adapter_ports
+    return connection.direction is Direction.INBOUND and connection.destination_port in ended.rules.adapter_ports
 
 
 def make_batches(

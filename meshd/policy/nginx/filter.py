@@ -90,7 +90,7 @@ class LocationFilter:
         self._server_error_handlers = error_handlers(location.server_error_redirects, location, names)
         self._edit_body = BodyEditor(location.substitutions, names) if location.substitutions else None
         self._hash_key = compile_text(location.hash_key, names)
-        self._limits = ClientLimits(location, context) if location.rates or location.most_running else None
+        self._limits = ClientLimits(location, context) if location.rates or location.max_running else None
         self._spool_space: SpoolSpace = context.kept.find(("spool space",), SpoolSpace)
         self._certificate: Check | None = None
         self._passwords: Callable[[Exchange], Awaitable[Reply | None]] | None = None

@@ -49,7 +49,7 @@ class ClientLimits:
         self._rates = RateLimiter(RateLimits(tuple(limits)), context)
 
     def __call__(self, exchange: Exchange) -> Reply | None:
-        address, max_requests = remote_ip(exchange), self._location.most_running
+        address, max_requests = remote_ip(exchange), self._location.max_running
         if self._exempt(address):
             return None
         reply = self._rates.request(exchange)

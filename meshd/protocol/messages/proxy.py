@@ -157,7 +157,7 @@ class Registration:
     """Whether the proxy listens on all addresses of its machine; ``address`` is the one that it knows."""
     group: str = attrs.field(default="", validator=_name_or_none)
     """The WorkloadGroup of the same namespace with further settings."""
-    trouble: str = attrs.field(default="", validator=[at_most(MAX_REASON), one_line])
+    problem: str = attrs.field(default="", validator=[at_most(MAX_REASON), one_line], metadata={"key": "trouble"})
     """A problem of the application as text. If a healthy workload has one, it gets requests only if there is no other."""
     envoy: bool = False
     """Whether an Envoy handles its traffic, and applies EnvoyFilters itself."""
@@ -296,7 +296,7 @@ class LaggingNode(NamedNode):
 class UnhealthyNode(NamedNode):
     """A node whose application has a problem, with the reason."""
 
-    trouble: str
+    problem: str = attrs.field(metadata={"key": "trouble"})
 
 
 @attrs.frozen
@@ -377,7 +377,7 @@ class NodesResponse:
     gone: tuple[str, ...] = ()
     """The hosts of services whose workloads are all gone. Requests to them get the status 503 until an operator removes
     them."""
-    unwell: tuple[UnhealthyNode, ...] = ()
+    unhealthy: tuple[UnhealthyNode, ...] = attrs.field(default=(), metadata={"key": "unwell"})
     ejecting: tuple[EjectingNode, ...] = ()
     silent: tuple[SilentNode, ...] = ()
     """Nodes that no longer take part in the mesh; ``nodes`` does not contain them."""

@@ -112,14 +112,14 @@ class AllowanceRequest:
     """The state of one shared limit in the sender's configuration."""
 
     allowance: str
-    asks: tuple[LeaseReport, ...]
+    reports: tuple[LeaseReport, ...] = attrs.field(metadata={"key": "asks"})
 
 
 @attrs.frozen
 class LeaseRequest:
     """All current reports and requests of a proxy."""
 
-    questions: tuple[AllowanceRequest, ...]
+    requests: tuple[AllowanceRequest, ...] = attrs.field(metadata={"key": "questions"})
 
 
 @attrs.frozen

@@ -123,7 +123,7 @@ class RecallResponse:
     """
 
     proxies: tuple[ProxySearchResult, ...]
-    asked: int
+    queried: int = attrs.field(metadata={"key": "asked"})
     silent: int
 
 
@@ -221,12 +221,12 @@ class ProxyTapResult:
 class TapResponse:
     """The response to the operator.
 
-    ``asked``: the number of proxies that were asked. ``silent``: those without a response in time. ``older``: those
+    ``queried``: the number of proxies that were asked. ``silent``: those without a response in time. ``older``: those
     that do not support the search. ``more``: whether there are older requests that match.
     """
 
     proxies: tuple[ProxyTapResult, ...]
-    asked: int
+    queried: int = attrs.field(metadata={"key": "asked"})
     silent: int
     older: int
     more: bool

@@ -33,7 +33,7 @@ class EjectedHost:
 
     cluster: str = attrs.field(validator=line_of_at_most(MAX_TEXT_LENGTH))
     host: str = attrs.field(validator=line_of_at_most(MAX_TEXT_LENGTH))
-    why: str = attrs.field(validator=line_of_at_most(MAX_TEXT_LENGTH))
+    reason: str = attrs.field(validator=line_of_at_most(MAX_TEXT_LENGTH), metadata={"key": "why"})
     seconds: int = attrs.field(validator=between(0, MAX_EJECTION_TIME))
 
 
@@ -62,27 +62,27 @@ class Ejections:
 NO_EJECTIONS: Final = Ejections()
 
 
-TROUBLES_HEADER: Final = b"meshd-troubles"
-"""``Troubles`` as JSON in ASCII; absent when there are none."""
-MAX_TROUBLES: Final = 8
+PROBLEMS_HEADER: Final = b"meshd-troubles"
+"""``ProblemReport`` as JSON in ASCII; absent when there are none."""
+MAX_PROBLEMS: Final = 8
 """The maximum number of resources in a report: about 5 KiB. The head of a request may have 60 KiB."""
-MAX_TROUBLE_LENGTH: Final = 300
+MAX_PROBLEM_LENGTH: Final = 300
 """The maximum number of characters for one problem."""
 
 
 @attrs.frozen
-class Trouble:
+class ReportedProblem:
     """A resource (``AccessList default/blocked``) and its problem."""
 
-    resource: str = attrs.field(validator=line_of_at_most(MAX_TROUBLE_LENGTH))
-    problem: str = attrs.field(validator=line_of_at_most(MAX_TROUBLE_LENGTH))
+    resource: str = attrs.field(validator=line_of_at_most(MAX_PROBLEM_LENGTH))
+    problem: str = attrs.field(validator=line_of_at_most(MAX_PROBLEM_LENGTH))
 
 
 @attrs.frozen
-class Troubles:
+class ProblemReport:
     """All problems of one proxy."""
 
-    rows: tuple[Trouble, ...] = attrs.field(default=(), validator=list_of_at_most(MAX_TROUBLES, "resources"))
+    rows: tuple[ReportedProblem, ...] = attrs.field(default=(), validator=list_of_at_most(MAX_PROBLEMS, "resources"))
 
 
 UNREACHABLE_HEADER: Final = b"meshd-unreachable"
@@ -94,8 +94,8 @@ MAX_FAILED_LINKS: Final = 8
 class FailedLink:
     """A control plane at which a proxy cannot register, and for how many seconds."""
 
-    address: str = attrs.field(validator=line_of_at_most(MAX_TROUBLE_LENGTH))
-    problem: str = attrs.field(validator=line_of_at_most(MAX_TROUBLE_LENGTH))
+    address: str = attrs.field(validator=line_of_at_most(MAX_PROBLEM_LENGTH))
+    problem: str = attrs.field(validator=line_of_at_most(MAX_PROBLEM_LENGTH))
     seconds: int = attrs.field(validator=between(0, 2**31))
 
 
@@ -108,4 +108,4 @@ class FailedLinks:
 
 def one_line(text: str) -> str:
     """Make text from another program safe for a report."""
-    return mask_unprintable(text[:MAX_TROUBLE_LENGTH])
+    return mask_unprintable(text[:MAX_PROBLEM_LENGTH])

@@ -251,7 +251,7 @@ class Zones:
     """The locality of the caller."""
     callers: tuple[tuple[str, int], ...]
     """The number of proxies with the same configuration in each locality."""
-    least: int = 6
+    min_size: int = attrs.field(default=6, metadata={"key": "least"})
     """With fewer healthy endpoints, localities are ignored."""
 
 
@@ -380,7 +380,7 @@ class Cluster:
     """The service is not part of the mesh (MESH_EXTERNAL)."""
     tls_reason: str = ""
     """The reason for the settings in ``tls``, for explanations; "" if automatic mutual TLS decides for each endpoint."""
-    unwell: str = ""
+    health_problem: str = attrs.field(default="", metadata={"key": "unwell"})
     """The reason why no endpoint of the service can get requests."""
     max_response_head: int = 0
     """Bytes of the application's head with HTTP/1.1; 0 for the limit of the proxy."""

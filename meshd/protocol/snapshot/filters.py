@@ -353,7 +353,7 @@ class RateLimitService:
     resource: str
     domain: str
     descriptors: tuple[RateLimitDescriptor, ...]
-    trouble: str = ""
+    problem: str = attrs.field(default="", metadata={"key": "trouble"})
     """The reason why the proxy cannot call the service."""
     cluster: str = ""
     host: str = ""
@@ -385,7 +385,7 @@ class BodyLimit:
 
     resource: str
     """The resource, such as ``Ingress default/web``."""
-    most: int
+    max_size: int = attrs.field(metadata={"key": "most"})
     hold: bool = False
     """The request continues only when its body is complete, so the body must fit into memory."""
 
@@ -394,7 +394,7 @@ class BodyLimit:
 class GrpcWeb:
     """Converts gRPC-Web calls of browsers to gRPC."""
 
-    most_text: int = 8 * 1024 * 1024
+    max_text_size: int = attrs.field(default=8 * 1024 * 1024, metadata={"key": "most_text"})
     """The maximum size in bytes of a base64 call, which the proxy must keep to decode it. It is twice the default limit
     of gRPC servers (4 MiB)."""
 
@@ -681,7 +681,7 @@ class ExternalAuthorization:
     provider: str
     """The name of the provider in MeshConfig."""
     policies: tuple[AuthorizationPolicy, ...]
-    trouble: str = ""
+    problem: str = attrs.field(default="", metadata={"key": "trouble"})
     """The reason why the proxy cannot call the service. It then denies all requests that match a rule."""
     cluster: str = ""
     host: str = ""
@@ -702,7 +702,7 @@ class ExternalAuthorization:
     """Routes may depend on headers that the service has changed."""
     unrouted: bool = False
     """Also check requests without a route, because a token that is verified later may give them one."""
-    most_body: int = 0
+    max_body_size: int = attrs.field(default=0, metadata={"key": "most_body"})
     """The maximum number of body bytes that the service gets; 0 for none."""
     partial_body: bool = False
     """Send only the beginning of a longer body; otherwise the proxy refuses such a request."""

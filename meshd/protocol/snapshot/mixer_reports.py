@@ -95,7 +95,7 @@ class MixerLine:
     """The level for each severity: ``info``, ``warn`` or ``error``."""
     level: str = "info"
     """The level for severities that ``levels`` does not have."""
-    least: str = "info"
+    min_level: str = attrs.field(default="info", metadata={"key": "least"})
     """The lowest level that is written."""
     json: bool = True
 

@@ -200,7 +200,7 @@ class NginxLocation:
     """The redirect to HTTPS keeps a slash at the end."""
     rates: tuple[tuple[int, float, int], ...] = ()
     """Limits for each client: requests, seconds and burst."""
-    most_running: int = 0
+    max_running: int = attrs.field(default=0, metadata={"key": "most_running"})
     """The maximum number of running requests of a client; 0 for no limit."""
     unlimited: tuple[str, ...] = ()
     """The address blocks without these limits."""
@@ -244,7 +244,7 @@ class NginxLocation:
     https_status: int = 308
     relative_redirects: bool = False
     limit_statuses: tuple[int, int] = (503, 503)
-    """For ``rates`` and for ``most_running``."""
+    """For ``rates`` and for ``max_running``."""
     max_line: int = 8192
     """The maximum bytes of the request target and of one header."""
     keeps_underscores: bool = False

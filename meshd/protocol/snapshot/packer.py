@@ -128,7 +128,7 @@ class Packer:
 
     def __init__(self, memo: EncodeMemo, min_clusters: int = MIN_PACKED_CLUSTERS) -> None:
         self._memo = memo
-        self._least = min_clusters
+        self._min_clusters = min_clusters
         self._latest = Packed()
 
     def pack(self, shared: SnapshotHalf) -> SnapshotHalf:
@@ -137,7 +137,7 @@ class Packer:
         Raises:
             ConfigError: a pack would be too large.
         """
-        if len(shared.snapshot.clusters) < self._least:
+        if len(shared.snapshot.clusters) < self._min_clusters:
             return shared
         place = ("packs", shared.place)
         half: PackedHalf | None = self._memo.last(place)

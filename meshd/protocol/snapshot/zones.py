@@ -31,7 +31,7 @@ def zone_shares(zones: Zones, hosts: Mapping[str, int]) -> Mapping[str, int] | N
     """
     callers = dict(zones.callers)
     every, healthy = sum(callers.values()), sum(hosts.values())
-    if len(hosts) < 2 or len(callers) < 2 or not callers.get(zones.here) or healthy < max(1, zones.least):
+    if len(hosts) < 2 or len(callers) < 2 or not callers.get(zones.here) or healthy < max(1, zones.min_size):
         return None
     calling = {place: TOTAL_SHARES * callers.get(place, 0) // every for place in hosts}
     serving = {place: TOTAL_SHARES * count // healthy for place, count in hosts.items()}

@@ -301,7 +301,7 @@ class Admin:
         if host.ejection is None:
             return {}
         until = self.wall_clock() + host.ejection.until - trio.current_time()
-        return {"ejected_for": host.ejection.why, "ejected_until": utc_text(until)}
+        return {"ejected_for": host.ejection.reason, "ejected_until": utc_text(until)}
 
     def listeners(self, query: Query) -> Page:
         """The listeners with their addresses."""

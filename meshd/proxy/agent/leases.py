@@ -67,11 +67,11 @@ class ControlPool:
 
     async def _send_batch(self, first: _PendingRequest) -> None:
         """Send one request, together with as many others as fit."""
-        batch, size = [first], len(first.request.asks)
+        batch, size = [first], len(first.request.reports)
         for each in self._waiting:
-            if each is not first and size + len(each.request.asks) <= MAX_LEASE_KEYS:
+            if each is not first and size + len(each.request.reports) <= MAX_LEASE_KEYS:
                 batch.append(each)
-                size += len(each.request.asks)
+                size += len(each.request.reports)
         body = write(LeaseRequest(tuple(each.request for each in batch)))
         request = ControlPlaneRequest(b"POST", "/v1/leases", body, limit=4 * MAX_MESSAGE, timeout=TIMEOUT)
         try:

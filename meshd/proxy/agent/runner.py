@@ -228,7 +228,7 @@ class Agent:
     def set_health(self, healthy: bool, problem: str = "") -> None:  # noqa: FBT001
         """Report whether the application may receive requests, and its problem, if there is one."""
         line = mask_unprintable(problem[:MAX_REASON])
-        self._set_registration(attrs.evolve(self._registration, healthy=healthy, trouble=line))
+        self._set_registration(attrs.evolve(self._registration, healthy=healthy, problem=line))
 
     def set_container(self, address: str, ports: tuple[ContainerPort, ...], sites: tuple[str, ...]) -> None:
         """Report the present address, ports and published hosts of a container."""

@@ -33,7 +33,7 @@ def read_svids(message: bytes, agent: str = "") -> tuple[Identity, ...]:
             read_lists(lists)
         shared = {"crl_pem": lists, "foreign_pem": _federated_roots(_field_values(message, _FOREIGN)), "lent_by": agent}
         found = tuple(_read_svid(each, shared) for each in _field_values(message, _SVIDS))
-    except (LookupError, ValueError, protobuf.BrokenMessage) as error:
+    except (LookupError, ValueError, protobuf.InvalidMessage) as error:
         raise IdentityError("the response of the Workload API cannot be read") from error
     if not found:
         raise IdentityError("the response of the Workload API contains no identity")

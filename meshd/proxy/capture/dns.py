@@ -86,9 +86,9 @@ class DnsServer:
             with trio.CancelScope() as scope:
                 self._receiving.append(scope)
                 while not self._is_stopped:
-                    await self._serve_question(sock, query_nursery)
+                    await self._serve_query(sock, query_nursery)
 
-    async def _serve_question(self, sock: trio.socket.SocketType, query_nursery: trio.Nursery) -> None:
+    async def _serve_query(self, sock: trio.socket.SocketType, query_nursery: trio.Nursery) -> None:
         try:
             message, client = await sock.recvfrom(MAX_MESSAGE_SIZE)
         except ConnectionError:

@@ -195,7 +195,7 @@ TARGETS = frozenset(
 OUTBOUND_MARK = "1338"
 """TPROXY: the mark of packets from the outbound side of the proxy to an address of this machine. These packets are
 inbound."""
-QUESTION_ZONE = "1"
+QUERY_ZONE = "1"
 ANSWER_ZONE = "2"
 """Zones of connection tracking: one for the queries of the proxy, one for the queries of programs to the proxy. In a
 single zone the kernel could confuse them."""
@@ -454,14 +454,14 @@ def _dns_rules(config: CaptureConfig, family: _Family) -> Iterator[Rule]:
             to_proxy = f"-j REDIRECT {option} {config.dns_port}"
             yield Rule("nat", OUTPUT_DNS, f"-p {protocol} --dport 53 {server}{to_proxy}")
     for owner in _owner_options(config):
-        yield Rule("raw", OUTPUT_DNS, f"-p udp --dport 53 -m owner {owner} -j CT --zone {QUESTION_ZONE}")
+        yield Rule("raw", OUTPUT_DNS, f"-p udp --dport 53 -m owner {owner} -j CT --zone {QUERY_ZONE}")
         yield Rule("raw", OUTPUT_DNS, f"-p udp --sport {config.dns_port} -m owner {owner} -j CT --zone {ANSWER_ZONE}")
     if servers:
         yield Rule("raw", "PREROUTING", f"-j {INBOUND}")
     for server in servers:
         yield Rule("raw", OUTPUT_DNS, f"-p udp --dport 53 {server}-j CT --zone {ANSWER_ZONE}")
         source = server.replace("-d ", "-s ")
-        yield Rule("raw", INBOUND, f"-p udp --sport 53 {source}-j CT --zone {QUESTION_ZONE}")
+        yield Rule("raw", INBOUND, f"-p udp --sport 53 {source}-j CT --zone {QUERY_ZONE}")
 
 
 def _outbound_rules(config: CaptureConfig, family: _Family) -> Iterator[Rule]:

@@ -659,7 +659,7 @@ async def serve_http(
     untrusted = info.direction is Direction.GATEWAY
 
     def protocol_error(connection: Connection, error: ProtocolError) -> tuple[ResponseHead, bytes]:
-        counters.broken_requests.labels(info.listener).inc()
+        counters.invalid_requests.labels(info.listener).inc()
         deps.log_limit.log(
             _log,
             logging.INFO,

@@ -291,7 +291,7 @@ def _chain(
     port = (
         matched.port if matched is not None else 0 if is_capturing(spec) else spec.default_destination_port or spec.port
     )
-    origin = ConnectionOrigin(port, vouched=chain.tls is None or not chain.tls.trust_anyone)
+    origin = ConnectionOrigin(port, verified=chain.tls is None or not chain.tls.trust_anyone)
     chain_context = FilterChainContext(
         f"{spec.direction}_{spec.name};", spec.direction, origin, "" if is_any_address(spec.host) else spec.host
     )

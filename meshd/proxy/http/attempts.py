@@ -57,7 +57,6 @@ class UpstreamAttempts:
     __slots__ = (
         "_is_simple",
         "avoid",
-        "began",
         "due",
         "exchange",
         "flags",
@@ -69,6 +68,7 @@ class UpstreamAttempts:
         "retry",
         "retrying",
         "since",
+        "started",
         "timeout",
         "try_timer",
         "upload",
@@ -101,7 +101,7 @@ class UpstreamAttempts:
         self.avoid: list[Host] = []
         self.past: list[Host] = []
         """The hosts of earlier attempts, when retries must use other localities."""
-        self.began = math.inf
+        self.started = math.inf
         """When the timeout of the route began."""
         self.due = math.inf
         """The deadline of the gRPC client (trio's clock)."""
@@ -259,7 +259,7 @@ class UpstreamAttempts:
     def _expected_ms(self, now: float, per_try: float) -> int:
         left = self.due - now
         if self.timeout:
-            left = min(left, self.timeout - max(0.0, now - self.began))
+            left = min(left, self.timeout - max(0.0, now - self.started))
         if per_try:
             left = min(left, per_try)
         return max(1, int(left * 1000))
@@ -371,8 +371,8 @@ class UpstreamAttempts:
         self._start_timeout(now)
 
     def _start_timeout(self, now: float) -> None:
-        if self.timeout and self.began == math.inf:
-            self.began = now
+        if self.timeout and self.started == math.inf:
+            self.started = now
             if now + self.timeout < self.due:
                 self.exchange.end_at(now + self.timeout, RouteTimeout)
 

@@ -192,7 +192,7 @@ def read_session_token(token: bytes, now: float) -> str:
         if not data.startswith(protobuf.tag(_ADDRESS_FIELD, protobuf.BYTES)):
             return data.decode("latin-1")
         fields = protobuf.fields_of(data)
-    except (binascii.Error, protobuf.BrokenMessage):
+    except (binascii.Error, protobuf.InvalidMessage):
         return ""
     expires = fields.get(_EXPIRES_FIELD, math.inf)
     if isinstance(expires, bytes) or expires <= now:

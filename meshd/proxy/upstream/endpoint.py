@@ -376,7 +376,7 @@ class Ejection:
     until: float
 
     @property
-    def why(self) -> str:
+    def reason(self) -> str:
         """A text such as ``5 errors in a row``."""
         word = _ERROR_NAMES[self.row]
         return f"{self.length} {word}s in a row" if self.length > 1 else f"1 {word}"

@@ -31,9 +31,9 @@ NO_HOST: Final[Sequence[Host]] = ()
 def no_endpoints_reason(cluster: Cluster) -> str:
     """Why a cluster has no endpoint, as far as the configuration shows."""
     if not cluster.service:
-        return cluster.unwell or f"{cluster.name} has no endpoint"
-    if cluster.unwell:
-        return f"{cluster.service} has no healthy endpoint: {cluster.unwell}"
+        return cluster.health_problem or f"{cluster.name} has no endpoint"
+    if cluster.health_problem:
+        return f"{cluster.service} has no healthy endpoint: {cluster.health_problem}"
     if cluster.external and not cluster.subset:
         return f"{cluster.service} has no endpoints: add `endpoints` to its ServiceEntry"
     if cluster.subset:

@@ -22,7 +22,7 @@ from struct import unpack
 from typing import Final
 
 from meshd.net.http.headers import Headers
-from meshd.net.protobuf import BYTES, FIXED64, BrokenMessage, read
+from meshd.net.protobuf import BYTES, FIXED64, InvalidMessage, read
 from meshd.protocol.snapshot.cluster import BackendUtilization
 
 HEADER: Final = b"endpoint-load-metrics"
@@ -55,7 +55,7 @@ def read_load_report(headers: Headers) -> Mapping[str, float]:
             # The first versions of the format have a colon.
             pairs = (each.replace(b":", b"=", 1).partition(b"=") for each in rest.split(b","))
             return _finite_metrics({name.strip().decode(): float(number) for name, _, number in pairs})
-    except (ValueError, TypeError, AttributeError, RecursionError, BrokenMessage):
+    except (ValueError, TypeError, AttributeError, RecursionError, InvalidMessage):
         pass
     return {}
 

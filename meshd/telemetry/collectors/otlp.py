@@ -17,7 +17,7 @@ from meshd.net.grpc.wire import CallFailed, Code, FrameDecoder, frame, raise_for
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.http.retry_after import retry_after
 from meshd.net.protobuf import (
-    BrokenMessage,
+    InvalidMessage,
     bytes_field,
     field,
     fields_of,
@@ -107,7 +107,7 @@ def _retry_info(fields: Headers | None) -> float:
     try:
         info = status_detail(b64decode(value + b"=" * (-len(value) % 4)), RETRY_INFO) or b""
         return max(0.0, read_seconds(bytes_field(fields_of(info), 1)))
-    except (binascii.Error, BrokenMessage):
+    except (binascii.Error, InvalidMessage):
         return 0.0
 
 
@@ -159,7 +159,7 @@ def count_rejected(result: SubrequestResult, sent: int, *, grpc: bool, otlp: boo
         count, reason = read_rejection(message) if otlp else (0, "")
     except CallFailed as error:
         return sent, str(error)
-    except BrokenMessage:
+    except InvalidMessage:
         # The rest of the response is not needed.
         return 0, ""
     return count if 0 <= count <= sent else sent, reason

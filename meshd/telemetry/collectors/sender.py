@@ -33,7 +33,7 @@ MAX_BATCH_DELAY: Final = 1.0
 RETRY_PERIOD: Final = 60.0
 """Seconds after the first failure during which failed batches are sent again. Then each batch has one attempt, until the
 collector works again."""
-RETRY_BACKOFF: Final = Backoff(first=0.5, most=5.0)
+RETRY_BACKOFF: Final = Backoff(first=0.5, maximum=5.0)
 """The pauses between the attempts, unless the collector demands longer ones."""
 MAX_RETRY_AFTER: Final = 300.0
 """The longest pause in seconds that a collector can demand."""
@@ -98,7 +98,7 @@ class Sender:
         self._enough = trio.Event()
         self._running = self._sending = self._finishing = False
         self._ended = trio.Event()
-        self._unlogged, self._why, self._next_log = 0, "", 0.0
+        self._unlogged, self._drop_reason, self._next_log = 0, "", 0.0
         # Also: since when the collector fails (None: it works), the number of failures since then, and the time before
         # which it wants no request.
         self._failing_since: float | None = None
@@ -240,13 +240,13 @@ class Sender:
     def _record_loss(self, count: int, reason: str) -> None:
         self._lost.inc(count)
         self._unlogged += count
-        self._why = reason
+        self._drop_reason = reason
 
     def _log_losses(self) -> None:
         now = trio.current_time()
         if not self._unlogged or now < self._next_log:
             return
         self._next_log = now + LOG_INTERVAL
-        fields = {"provider": self._provider, self._signal.name: self._unlogged, "reason": self._why}
+        fields = {"provider": self._provider, self._signal.name: self._unlogged, "reason": self._drop_reason}
         self._unlogged = 0
         _log.warning("%s were lost, because their collector did not accept them", self._signal.name, extra=fields)

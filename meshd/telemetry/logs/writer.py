@@ -83,10 +83,10 @@ class _Descriptor:
         self._descriptor = descriptor
         # The number of written bytes of the current batch, and whether the last batch ended inside a line.
         self._done = 0
-        self._broken_line = False
+        self._partial_line = False
 
     async def write(self, data: bytes) -> None:
-        if self._broken_line:
+        if self._partial_line:
             data = b"\n" + data
         self._done = 0
         try:
@@ -95,7 +95,7 @@ class _Descriptor:
                 await trio.to_thread.run_sync(self._write_blocking, data, abandon_on_cancel=True)
         finally:
             if self._done:
-                self._broken_line = self._done < len(data) and data[self._done - 1] != _LINE_FEED
+                self._partial_line = self._done < len(data) and data[self._done - 1] != _LINE_FEED
 
     def _write_at_once(self, data: bytes) -> None:
         """Write until the descriptor would block."""
@@ -158,7 +158,7 @@ class _File(_Descriptor):
         # The new file is opened before the old one is closed. If that fails, the old file stays in use.
         fresh = os.open(self._path, self._FLAGS, 0o640)
         self.close()
-        self._descriptor, self._rotated, self._broken_line = fresh, False, False
+        self._descriptor, self._rotated, self._partial_line = fresh, False, False
 
     async def write(self, data: bytes) -> None:
         if not self._is_current_file():
@@ -241,7 +241,7 @@ class LogWriter:
         self._written = 0
         self._dropped = 0
         self._failing = False
-        self._broken = False
+        self._render_failed = False
         """Whether a line could not be rendered. This is logged only once."""
         self._writing = trio.Lock()
         # The writers of other files by path, and the nursery of their tasks.
@@ -321,9 +321,9 @@ class LogWriter:
             return render(*arguments)
         except Exception:  # noqa: BLE001 - as above
             self._dropped += 1
-            if not self._broken:
+            if not self._render_failed:
                 _log.exception("a bug in meshd: an access log line cannot be rendered")
-            self._broken = True
+            self._render_failed = True
             return b""
 
     def extend(self, lines: Sequence[bytes]) -> None:

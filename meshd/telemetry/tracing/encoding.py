@@ -39,7 +39,7 @@ class Span:
     name: str
     client: bool
     """Whether it is the span of a client. Otherwise it is that of a server."""
-    began: float
+    started: float
     ended: float
     tags: Mapping[str, str]
     failed: bool = False
@@ -56,7 +56,7 @@ _KIND: Final = {client: integer_field(6, 3 if client else 2) for client in (True
 _TRACE, _ID, _PARENT = [tag(number, BYTES) + varint(size) for number, size in ((1, 16), (2, 8), (4, 8))]
 """The encoded prefixes of ids, whose lengths are constant."""
 _TIMES: Final = Struct("<cQcQ")
-_BEGAN, _ENDED = tag(7, FIXED64), tag(8, FIXED64)
+_STARTED, _ENDED = tag(7, FIXED64), tag(8, FIXED64)
 _MAX_CACHED_LENGTH: Final = 64
 _attribute = lru_cache(maxsize=1024)(attribute)
 """A cache of encoded attributes, because most values are the same for many requests."""
@@ -73,7 +73,7 @@ def encode_otlp_span(span: Span) -> bytes:
     parts += (
         field(5, span.name.encode("utf-8", "replace")),
         _KIND[span.client],
-        _TIMES.pack(_BEGAN, int(span.began * 1e9), _ENDED, int(span.ended * 1e9)),
+        _TIMES.pack(_STARTED, int(span.started * 1e9), _ENDED, int(span.ended * 1e9)),
     )
     parts += [
         (_attribute if len(value) <= _MAX_CACHED_LENGTH else attribute)(9, name, value)
@@ -96,9 +96,9 @@ def encode_zipkin_span(span: Span, service: str) -> bytes:
         "id": span.id.decode(),
         "name": span.name,
         "kind": "CLIENT" if span.client else "SERVER",
-        "timestamp": int(span.began * 1e6),
+        "timestamp": int(span.started * 1e6),
         # Zipkin treats 0 as "unknown".
-        "duration": max(1, int((span.ended - span.began) * 1e6)),
+        "duration": max(1, int((span.ended - span.started) * 1e6)),
         "localEndpoint": {"serviceName": service},
         "tags": span.tags,
     }

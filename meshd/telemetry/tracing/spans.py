@@ -57,11 +57,11 @@ class Tags:
         self._always = {"component": "proxy", "node_id": f"{node.workload or UNKNOWN}.{node.namespace or UNKNOWN}"}
         if specification.istio_tags:
             self._always |= proxy_span_tags(specification, node)
-        self._own: list[tuple[str, Read]] = []
+        self._custom: list[tuple[str, Read]] = []
         for tag in specification.tags:
             fixed = _constant_value(tag, environment)
             if fixed is None:
-                self._own.append((tag.name, _reader(tag)))
+                self._custom.append((tag.name, _reader(tag)))
             elif fixed:
                 self._always[tag.name] = fixed[:MAX_TAG_LENGTH]
 
@@ -91,7 +91,7 @@ class Tags:
         found = getattr(exchange, "metadata", None)
         if found is not None and self._specification.istio_tags:
             tags |= _dry_run(found.get(_RBAC, {}))
-        for name, read in self._own:
+        for name, read in self._custom:
             if value := read(exchange, now, wall):
                 tags[name] = value[:MAX_TAG_LENGTH]
         return tags
@@ -236,7 +236,7 @@ class Reporter:
             incoming.span,
             name[:MAX_NAME_LENGTH],
             client=specification.client,
-            began=epoch + exchange.started,
+            started=epoch + exchange.started,
             ended=wall,
             tags=tags,
             # Source: OpenTelemetry's conventions for HTTP: an error of the client is no failure of the server.
@@ -248,7 +248,7 @@ class Reporter:
 
     def _tries(self, exchange: Exchange, trace: RequestTrace, epoch: float) -> Iterator[Span]:
         common = {"component": "proxy", "http.protocol": exchange.request.version}
-        last = Try(trace.upstream, trace.began, exchange.ended, exchange.upstream_host, exchange.status, "")
+        last = Try(trace.upstream, trace.started, exchange.ended, exchange.upstream_host, exchange.status, "")
         for number, each in enumerate((*trace.tries, last)):
             flags = ",".join(exchange.flags) if each is last else ""
             tags = common | response_span_tags(each.status, flags) | upstream_span_tags(exchange.cluster, each.host)
@@ -265,7 +265,7 @@ class Reporter:
                 trace.span,
                 f"router {exchange.cluster} egress"[:MAX_NAME_LENGTH],
                 client=True,
-                began=epoch + each.began,
+                started=epoch + each.started,
                 ended=epoch + each.ended,
                 tags=tags,
                 failed=each.status >= 400 or "error" in tags,

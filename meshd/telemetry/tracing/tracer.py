@@ -142,7 +142,7 @@ class Try:
     """An attempt that was followed by another one."""
 
     span: bytes
-    began: float
+    started: float
     ended: float
     host: str
     status: int
@@ -192,9 +192,11 @@ class Tracer:
 
     def explain(self, exchange: Exchange, record: Recorder) -> None:
         """Explain whether this request would be sampled. The explanation itself belongs to no trace."""
-        record(Step("tracing", -1, matched=True, because=self._why(exchange), name=self.specification.provider))
+        record(
+            Step("tracing", -1, matched=True, because=self._sampling_reason(exchange), name=self.specification.provider)
+        )
 
-    def _why(self, exchange: Exchange) -> str:
+    def _sampling_reason(self, exchange: Exchange) -> str:
         """The decision of ``_trace`` in words."""
         request_id, headers = exchange.request_id, exchange.request.headers
         incoming = self._read(headers)
@@ -260,7 +262,7 @@ class Tracer:
 class RequestTrace:
     """The trace of one request: ``Exchange.trace``."""
 
-    __slots__ = ("began", "incoming", "span", "tracer", "tries", "upstream")
+    __slots__ = ("incoming", "span", "started", "tracer", "tries", "upstream")
 
     def __init__(self, tracer: Tracer, incoming: PropagatedTraceContext, span: bytes, started: float) -> None:
         self.tracer = tracer
@@ -269,7 +271,7 @@ class RequestTrace:
         self.span = span
         self.upstream = span
         """The parent for the span of the next host: the current attempt, when attempts have their own spans."""
-        self.began = started
+        self.started = started
         """When the current attempt began. The first one begins with the request."""
         self.tries: list[Try] = []
         """The earlier attempts."""
@@ -282,6 +284,6 @@ class RequestTrace:
         status = outcome.status if isinstance(outcome, ResponseHead) else 0
         failure = str(outcome) if isinstance(outcome, Exception) else ""
         if len(self.tries) < MAX_ATTEMPT_SPANS:
-            self.tries.append(Try(self.upstream, self.began, ended, host, status, failure))
-        self.began, self.upstream = now, self.tracer.ids.span()
+            self.tries.append(Try(self.upstream, self.started, ended, host, status, failure))
+        self.started, self.upstream = now, self.tracer.ids.span()
         self.tracer.write_headers(headers, self, sampled=True)

@@ -104,7 +104,7 @@ def _has_mesh_test(source: bytes) -> bool:
 
 def _read_file(file: Path, text: bytes, converter: Converter, suites: list[Suite], findings: list[Finding]) -> None:
     parsed = parse(text)
-    for syntax_problem in parsed.mistakes:
+    for syntax_problem in parsed.problems:
         origin = Origin(str(file), syntax_problem.line, syntax_problem.column)
         findings.append(Finding(SYNTAX_ERROR, Level.ERROR, str(syntax_problem), origin=origin))
     for tree in parsed.trees:

@@ -344,7 +344,7 @@ def _decision_lines(explanation: Explanation) -> tuple[str, ...]:
     """The decisions up to the decisive hop. For an allowed call, only the first hop."""
     hops = explanation.hops
     end = 1 if explanation.served else hops.index(explanation.deciding) + 1
-    return tuple(explanation_text(Explanation(explanation.question, hops[:end])).splitlines()[2:])
+    return tuple(explanation_text(Explanation(explanation.request, hops[:end])).splitlines()[2:])
 
 
 def _host(case: Case) -> str:

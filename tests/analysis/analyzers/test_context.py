@@ -16,7 +16,7 @@ def test_documents_by_kind() -> None:
     found = context_of(join(GATEWAY, REFUSED, UNREADABLE, deployment("d", "a: b")))
     assert [each.name for each in found.all(Gateway)] == ["g", "bad"]
     assert [each.name for each in found.kind("Gateway", NETWORKING)] == ["g", "bad"]
-    assert [each.name for each in found.broken] == ["worse"]
+    assert [each.name for each in found.unreadable] == ["worse"]
     assert [each.name for each in found.kind("Deployment", "apps")] == ["d"]
     assert found.kind("Deployment") == ()
 

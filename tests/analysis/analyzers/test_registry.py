@@ -53,14 +53,14 @@ def test_every_module_with_analyzers_is_listed() -> None:
 def test_the_help_of_every_code_has_whole_sentences() -> None:
     for code, advice in CODES.items():
         assert advice.meaning.endswith("."), code
-        assert not advice.remedy or advice.remedy.endswith("."), code
+        assert not advice.hint or advice.hint.endswith("."), code
 
 
 def test_every_code_is_found_by_somebody_or_says_why_not() -> None:
     found = {code.code for analysis in ALL_ANALYZERS for code in analysis.codes}
-    unfound = {code for code, advice in CODES.items() if not advice.why_not} - found - OF_READING
+    unfound = {code for code, advice in CODES.items() if not advice.unused_reason} - found - OF_READING
     assert {code for code in unfound if code.startswith("IST")} == set()
-    assert {code for code, advice in CODES.items() if advice.why_not} & found == set()
+    assert {code for code, advice in CODES.items() if advice.unused_reason} & found == set()
 
 
 def test_codes_are_istios() -> None:

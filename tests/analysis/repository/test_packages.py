@@ -77,13 +77,13 @@ def test_a_kustomization_without_changes_needs_no_rendering(tmp_path: Path) -> N
 def test_what_needs_the_network_is_refused_also_in_a_base(tmp_path: Path, text: str) -> None:
     write(tmp_path, {"a/kustomization.yaml": "resources: [../.b]", ".b/kustomization.yaml": text})
     [package] = find_packages([tmp_path]).packages
-    assert "`kustomize build`" in package.obstacle.why
+    assert "`kustomize build`" in package.skip_reason.text
 
 
 def test_the_local_bases_of_a_refused_overlay_are_packages(tmp_path: Path) -> None:
     write(tmp_path, {**OVERLAYS, "all/kustomization.yaml": "resources: [../dev, ../prod, 'github.com/a/b']"})
     packages = find_packages([tmp_path]).packages
-    assert [(Path(each.directory).name, bool(each.obstacle)) for each in packages] == [
+    assert [(Path(each.directory).name, bool(each.skip_reason)) for each in packages] == [
         ("all", True),
         ("dev", False),
         ("prod", False),
@@ -135,4 +135,4 @@ def test_files_that_make_a_program_download_something(tmp_path: Path) -> None:
         "a/patch.yaml": "apiVersion: builtin\nkind: PatchTransformer\npath: https://example.invalid/patch.yaml\n",
     }
     packages = find_packages([write(tmp_path, {**CHART, **files})]).packages
-    assert ["it needs the network" in each.obstacle.why for each in packages] == [True, True]
+    assert ["it needs the network" in each.skip_reason.text for each in packages] == [True, True]

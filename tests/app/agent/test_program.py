@@ -112,7 +112,7 @@ async def test_a_program_gets_its_identity(
         )
         access = ControlAccess(f"https://{control.address}", trust_bundle=control.authority.bundle.pem)
         given = settings(control, access, tmp_path)
-        program = AgentProgram(attrs.evolve(given, admin=ListenAddress(Address("127.0.0.1", 0), asked=True)))
+        program = AgentProgram(attrs.evolve(given, admin=ListenAddress(Address("127.0.0.1", 0), explicit=True)))
         deps = ProcessDependencies(network, timers, Random(1), clock, hostname="web-1", on_ready=ready.set)
         async with trio.open_nursery() as life:
             life.start_soon(program.run, deps)

@@ -46,7 +46,7 @@ async def test_who_is_out_and_who_is_back(autojump_clock: MockClock) -> None:
         ((cluster, host, ejection),) = reported
         assert (cluster, host) == (NAME, "10.0.0.1:80")
         assert ejection is not None
-        assert (ejection.row, ejection.why) == (ConsecutiveErrors.GATEWAY, "2 gateway errors in a row")
+        assert (ejection.row, ejection.reason) == (ConsecutiveErrors.GATEWAY, "2 gateway errors in a row")
     envoy.out = False
     await ejecting.poll(SNAPSHOT)
     assert reported[1:] == [(NAME, "10.0.0.1:80", None)]

@@ -44,7 +44,7 @@ class Host:
     calls: list[str] = attrs.field(factory=list)
 
     async def run(self, deps: ProcessDependencies) -> None:
-        listener = listen(deps, ListenAddress(Address("127.0.0.1", 0), asked=True), "door")
+        listener = listen(deps, ListenAddress(Address("127.0.0.1", 0), explicit=True), "door")
         assert listener is not None
         self.address = listener.address
         self.calls.append("listening")

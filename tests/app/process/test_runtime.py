@@ -38,7 +38,7 @@ async def test_an_asked_for_port_does_not() -> None:
     async with open_dependencies() as deps:
         taken = deps.network.listen(Address("127.0.0.1", 0))
         with pytest.raises(StartError) as caught:
-            listen(deps, ListenAddress(taken.address, asked=True), "admin")
+            listen(deps, ListenAddress(taken.address, explicit=True), "admin")
         assert caught.value.exit_code == 78
         assert f"--admin {taken.address}: address already in use" in str(caught.value)
         taken.close()
@@ -50,7 +50,7 @@ async def test_a_port_of_our_own_choice_is_where_the_predecessor_had_it() -> Non
         before = first.address
         deps.resources.receive([BoundSocket(each.address, each.sock.dup()) for each in deps.resources.sockets])
         deps.resources.addresses = {"admin": before}
-        for listening in (ListenAddress.default("127.0.0.1", 1), ListenAddress(Address("127.0.0.1", 0), asked=True)):
+        for listening in (ListenAddress.default("127.0.0.1", 1), ListenAddress(Address("127.0.0.1", 0), explicit=True)):
             found = listen(deps, listening, "admin")
             assert found is not None
             found.close()
@@ -67,7 +67,7 @@ async def test_an_address_that_is_not_ours() -> None:
 
 async def test_off_listens_nowhere() -> None:
     async with open_dependencies() as deps:
-        assert listen(deps, ListenAddress(None, asked=True), "admin") is None
+        assert listen(deps, ListenAddress(None, explicit=True), "admin") is None
 
 
 def test_expected_errors_become_one() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from meshd.app.proxy.bind_hints import bind_mistakes
+from meshd.app.proxy.bind_hints import bind_problems
 from meshd.app.proxy.binds import unresolved_binds, with_binds
 from meshd.app.proxy.sidecar import SidecarRole
 from meshd.app.settings import ServiceBind, SidecarSettings
@@ -87,13 +87,13 @@ def test_a_bind_without_a_destination_has_a_reason(name: str, port: int, reason:
     right, wrong = (ServiceBind("db", 5432, local), ServiceBind("web", 80, local)), ServiceBind(name, port, local)
     bound = with_binds(snapshot, (*right, wrong))
     assert unresolved_binds(bound, (*right, wrong)) == (wrong,)
-    assert [mistake.message for mistake in bind_mistakes(bound, (wrong,))] == [
+    assert [mistake.message for mistake in bind_problems(bound, (wrong,))] == [
         f"--bind {name}:{port}=127.0.0.1:1: {reason}; connections to it fail"
     ]
 
 
 def test_a_bind_in_an_empty_mesh_has_a_reason() -> None:
-    (mistake,) = bind_mistakes(Snapshot(), (ServiceBind("db", 5432, Address("127.0.0.1", 1)),))
+    (mistake,) = bind_problems(Snapshot(), (ServiceBind("db", 5432, Address("127.0.0.1", 1)),))
     assert "no other service that this sidecar can call" in mistake.message
 
 

@@ -57,7 +57,7 @@ async def test_by_default_the_port_is_open_only_on_loopback() -> None:
     [
         {"plain": True},
         {"config": (Path("mesh.yaml"),)},
-        {"inbound": ListenAddress(EVERYWHERE, asked=True)},
+        {"inbound": ListenAddress(EVERYWHERE, explicit=True)},
     ],
     ids=["--plain", "--config", "--inbound"],
 )

@@ -120,7 +120,7 @@ async def test_what_a_worker_is_told_first(deps: ProcessDependencies) -> None:
 async def test_what_one_worker_finds_of_a_host_the_others_are_told(deps: ProcessDependencies) -> None:
     heard: list[tuple[str, str, str]] = []
     supervisor = crew_of(
-        deps, on_ejection=lambda *message: heard.append((*message[:2], message[2].why if message[2] else ""))
+        deps, on_ejection=lambda *message: heard.append((*message[:2], message[2].reason if message[2] else ""))
     )
     supervisor.handle(
         WorkerPosition(0, 2), messages.Ejected("a", "10.0.0.1:80", ConsecutiveErrors.SERVER, 5, 30.0), b""
@@ -151,7 +151,7 @@ async def test_a_worker_that_does_not_serve_is_reported(
     monkeypatch.setattr(handle, "COMMAND", (*QUICK, code))
     problems: list[str] = []
     async with open_dependencies() as deps, trio.open_nursery() as nursery:
-        crew = crew_of(deps, count=1, on_trouble=lambda _, __, text: problems.append(text))
+        crew = crew_of(deps, count=1, on_problem=lambda _, __, text: problems.append(text))
         (worker,) = crew._workers
         worker.served = True
         await nursery.start(crew.run)
@@ -165,7 +165,7 @@ async def test_a_worker_that_does_not_serve_is_reported(
 
 async def test_a_problem_stays_while_one_worker_has_it(deps: ProcessDependencies) -> None:
     problems: list[str] = []
-    crew = crew_of(deps, on_trouble=lambda _, __, text: problems.append(text))
+    crew = crew_of(deps, on_problem=lambda _, __, text: problems.append(text))
     for index, text in ((0, "refused"), (1, "refused"), (0, ""), (1, "")):
         crew.handle(WorkerPosition(index, 2), messages.ResourceProblem("a service", "redis", text), b"")
     assert problems == ["refused", "refused", "refused", ""]

@@ -60,7 +60,7 @@ KEY = ("db.one.80", "shop", "web")
         ({"status": "REFUSED", "reason": "no port"}, {}, "1 of 2 could not apply their configuration", ERROR, "no port"),
         ({"status": "NEVER"}, {}, "1 of 2 could not apply their configuration", ERROR, "it has not applied any configuration yet"),
         ({"status": "STALE", "published": "b"}, {}, "1 of 2 do not run the newest configuration yet", WARNING, "runs a, not b"),
-        ({"healthy": False}, {"unwell": (UnhealthyNode(*KEY, "refused"),)}, "1 of 2 have an unhealthy service", ERROR, "refused"),
+        ({"healthy": False}, {"unhealthy": (UnhealthyNode(*KEY, "refused"),)}, "1 of 2 have an unhealthy service", ERROR, "refused"),
         ({"certificate_expiry": NOW - 1}, {}, "1 of 2 have an expired mesh certificate", ERROR, "at 2027-01-15T07:59:59Z"),
         ({}, {"behind": (LaggingNode(*KEY, ("quotas",)),)}, "1 of 2 have an old release that does not support all of their configuration", WARNING, "quotas"),
     ],
@@ -86,12 +86,12 @@ ALONE = {"service": "db", "healthy": False}
 )
 def test_a_proxy_that_has_just_started_has_not_failed(change: dict[str, Any], trouble: str) -> None:
     nodes, unwell = (WELL, attrs.evolve(OTHER, **change)), (UnhealthyNode(*KEY, trouble),)
-    assert problems(*nodes, unwell=unwell, starting=NEW) == {}
-    assert good(*nodes, unwell=unwell, starting=NEW)[1:3] == [
+    assert problems(*nodes, unhealthy=unwell, starting=NEW) == {}
+    assert good(*nodes, unhealthy=unwell, starting=NEW)[1:3] == [
         "1 of 2 are starting",
         "the others run their configuration",
     ]
-    assert problems(*nodes, unwell=unwell), "after the start period, it is a problem"
+    assert problems(*nodes, unhealthy=unwell), "after the start period, it is a problem"
 
 
 @pytest.mark.parametrize("change", [{"status": "REFUSED"}, {"status": "NEVER", "reason": "no port"}, ALONE])

@@ -161,7 +161,7 @@ def test_a_service_may_permit_only_endpoints_on_the_callers_node() -> None:
     # The address of a workload is enough if the caller itself serves a Service.
     assert hosts(ProxyAttributes(address="10.0.0.3")) == ["10.0.0.3"]
     assert len(hosts(at("r1"))) == 3, "the node of a caller outside the cluster is unknown"
-    assert "the caller's node" in cluster(compiled(text, at("r1")), WEB).unwell
+    assert "the caller's node" in cluster(compiled(text, at("r1")), WEB).health_problem
 
 
 def test_reported_utilization_replaces_the_shares_of_localities() -> None:

@@ -60,7 +60,7 @@ def test_all_yaml_in_all_subdirectories(tmp_path: Path) -> None:
     )
     found = store(tmp_path).read()
     assert names(found) == ["a", "b", "c", "d"]
-    assert (found.findings, found.unsure) == ((), ())
+    assert (found.findings, found.uncertain) == ((), ())
     assert str(found.entries[1].document and found.entries[1].document.origin) == f"{tmp_path}/sub/b.yml:1:1"
 
 
@@ -157,7 +157,7 @@ def test_what_a_directory_holds_beside_configuration(tmp_path: Path) -> None:
     file.write_text("replicas: 1\n")
     found = store(tmp_path).read()
     assert [(each.code, each.level) for entry in found.entries for each in entry.findings] == [("MD0067", "Info")]
-    assert found.unsure == (str(file),), "an object may have been there"
+    assert found.uncertain == (str(file),), "an object may have been there"
     named = store(file).read()
     assert [each.level for entry in named.entries for each in entry.findings] == ["Error"]
 
@@ -197,7 +197,7 @@ def test_a_link_to_nowhere(tmp_path: Path) -> None:
     (tmp_path / "b").symlink_to(tmp_path / "gone")
     found = store(tmp_path).read()
     assert messages(found) == [f"{tmp_path}/a.yaml: error MD0007: cannot be read: there is no such file or directory"]
-    assert found.unsure == (f"{tmp_path}/a.yaml",)
+    assert found.uncertain == (f"{tmp_path}/a.yaml",)
 
 
 def test_what_is_not_a_file(tmp_path: Path) -> None:
@@ -211,7 +211,7 @@ def test_a_missing_path(tmp_path: Path) -> None:
     missing = tmp_path / "none"
     found = store(missing).read()
     assert messages(found) == [f"{missing}: error MD0007: cannot be read: there is no such file or directory"]
-    assert found.unsure == (str(missing), f"{missing}/")
+    assert found.uncertain == (str(missing), f"{missing}/")
 
 
 @pytest.mark.slow
@@ -234,7 +234,7 @@ def test_large_files_are_read_only_if_they_are_configuration(tmp_path: Path) -> 
             "so it is not read"
         ),
     ]
-    assert found.unsure == (f"{tmp_path}/big.yaml", f"{tmp_path}/data.json")
+    assert found.uncertain == (f"{tmp_path}/big.yaml", f"{tmp_path}/data.json")
 
 
 @pytest.mark.slow
@@ -255,7 +255,7 @@ def test_the_number_of_files_is_bounded(tmp_path: Path) -> None:
     found = store(tmp_path, limits=DirectoryLimits(max_files=2)).read()
     assert names(found) == ["a", "b"]
     assert messages(found) == ["error MD0007: cannot be read: there are more than 2 files"]
-    assert found.unsure == (f"{tmp_path}/c.yaml",)
+    assert found.uncertain == (f"{tmp_path}/c.yaml",)
 
 
 def test_the_depth_of_directories_is_bounded(tmp_path: Path) -> None:
@@ -265,7 +265,7 @@ def test_the_depth_of_directories_is_bounded(tmp_path: Path) -> None:
     found = store(tmp_path, limits=DirectoryLimits(max_levels=1)).read()
     assert names(found) == []
     assert messages(found) == [f"{deep}: error MD0007: cannot be read: this is more than 1 directories deep"]
-    assert found.unsure == (f"{deep}/",)
+    assert found.uncertain == (f"{deep}/",)
 
 
 def test_a_mistake_makes_its_file_unsure(tmp_path: Path) -> None:
@@ -273,7 +273,7 @@ def test_a_mistake_makes_its_file_unsure(tmp_path: Path) -> None:
     (tmp_path / "b.yaml").write_text("apiVersion: coordination.k8s.io/v1\nkind: Lease\nmetadata: {name: x}\n")
     found = store(tmp_path).read()
     assert names(found) == ["a"]
-    assert found.unsure == (f"{tmp_path}/a.yaml",)
+    assert found.uncertain == (f"{tmp_path}/a.yaml",)
 
 
 UNREADABLE = """

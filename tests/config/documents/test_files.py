@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from meshd.config.documents.files import is_config_name, why_skipped
+from meshd.config.documents.files import is_config_name, skipped_reason
 
 POLICY = "apiVersion: security.istio.io/v1\nkind: AuthorizationPolicy\nmetadata: {name: deny}\n"
 
@@ -26,21 +26,21 @@ def test_a_suffix_counts_in_any_letter_case(name):
 )
 def test_configuration_with_another_name_is_named(tmp_path, name, content):
     (tmp_path / name).write_bytes(content)
-    assert "is not read, because its name" in why_skipped(tmp_path / name)
+    assert "is not read, because its name" in skipped_reason(tmp_path / name)
 
 
 @pytest.mark.parametrize("name", ["a.YAML", "a.yaml~", "a.yaml.BAK", "a.yaml.save.1", ".#a.yaml", ".a.yaml.x8Ub2k"])
 def test_read_files_and_backups_are_not_named(tmp_path, name):
     (tmp_path / name).write_text(POLICY)
-    assert not why_skipped(tmp_path / name)
+    assert not skipped_reason(tmp_path / name)
 
 
 @pytest.mark.parametrize("text", ["", "a: b\n", f"#!/bin/sh\nmeshd apply - <<E\n{POLICY}E\n", f"Example:\n{POLICY}"])
 def test_other_content_is_not_named(tmp_path, text):
     (tmp_path / "notes").write_text(text)
-    assert not why_skipped(tmp_path / "notes")
+    assert not skipped_reason(tmp_path / "notes")
 
 
 def test_a_pipe_is_not_opened(tmp_path):
     os.mkfifo(tmp_path / "pipe")
-    assert not why_skipped(tmp_path / "pipe")
+    assert not skipped_reason(tmp_path / "pipe")

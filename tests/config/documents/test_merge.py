@@ -44,8 +44,8 @@ def rounds(*sets: SourceSet) -> MergeResult:
     return combine_sources([settled])
 
 
-def files(*entries: Entry, unsure: tuple[str, ...] = ()) -> SourceSet:
-    return SourceSet("files", entries, (), unsure)
+def files(*entries: Entry, uncertain: tuple[str, ...] = ()) -> SourceSet:
+    return SourceSet("files", entries, (), uncertain)
 
 
 def hosts(merged: MergeResult) -> dict[str, str]:
@@ -85,22 +85,22 @@ def test_deleted_is_gone() -> None:
 
 def test_what_could_not_be_read_is_not_deleted() -> None:
     before = files(good("a", file="d/f.yaml"), good("b", file="d/e/g.yaml"), good("c", file="other.yaml"))
-    assert hosts(rounds(before, files(unsure=("d/f.yaml",)))) == {"a": "a"}
-    assert hosts(rounds(before, files(unsure=("d/",)))) == {"a": "a", "b": "a"}
-    assert hosts(rounds(before, files(unsure=("d",)))) == {}
+    assert hosts(rounds(before, files(uncertain=("d/f.yaml",)))) == {"a": "a"}
+    assert hosts(rounds(before, files(uncertain=("d/",)))) == {"a": "a", "b": "a"}
+    assert hosts(rounds(before, files(uncertain=("d",)))) == {}
 
 
 def test_what_has_no_name_may_be_what_was_there() -> None:
     nameless = Entry(
         None, None, (Finding("MD0004", Level.INFO, "no kind", origin=Origin("f.yaml", 1, 1)),), 2.0, "f.yaml"
     )
-    merged = rounds(files(good("a")), files(nameless, unsure=("f.yaml",)))
+    merged = rounds(files(good("a")), files(nameless, uncertain=("f.yaml",)))
     assert hosts(merged) == {"a": "a"}
     assert codes(merged) == ["MD0004", "MD0008"]
 
 
 def test_unsure_does_not_keep_what_changed() -> None:
-    assert hosts(rounds(files(good("a", "one")), files(good("a", "two"), unsure=("f.yaml",)))) == {"a": "two"}
+    assert hosts(rounds(files(good("a", "one")), files(good("a", "two"), uncertain=("f.yaml",)))) == {"a": "two"}
 
 
 def created(entry: Entry, at: str) -> Entry:
@@ -260,4 +260,8 @@ def test_workloads_that_move_are_behind_their_services(seed: int) -> None:
         workloads = list({each.name: each for each in workloads}.values())
         workloads += [workload(number) for number in range(12) if f"w{number}" not in {each.name for each in workloads}]
         now, wanted = builder.build((*services, *workloads)), Mesh.of((*services, *workloads))
-        assert (now.backends, now.unwell, now.services) == (wanted.backends, wanted.unwell, wanted.services)
+        assert (now.backends, now.health_problems, now.services) == (
+            wanted.backends,
+            wanted.health_problems,
+            wanted.services,
+        )

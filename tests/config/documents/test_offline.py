@@ -42,7 +42,7 @@ def test_what_breaks_a_rule_is_apart() -> None:
     found = load(["-"], stdin=REFUSED)
     assert found.documents == ()
     assert [str(document) for document in found.refused] == ["Gateway default/g"]
-    assert found.unusable == frozenset()
+    assert found.unreadable_keys == frozenset()
     assert found.errors
 
 

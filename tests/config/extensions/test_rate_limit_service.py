@@ -90,4 +90,4 @@ def test_the_service_itself_is_not_asked_about_questions() -> None:
     ],
 )
 def test_what_is_not_there_is_said(host: str, port: int, trouble: str) -> None:
-    assert asked(of(host, port)).trouble == trouble
+    assert asked(of(host, port)).problem == trouble

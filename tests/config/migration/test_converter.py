@@ -88,7 +88,7 @@ async def test_the_same_requests_get_the_same_statuses(mesh: Mesh, document: str
 
     before = await statuses(document)
     conversion = converted(document)
-    assert conversion.exact, conversion.remarks
+    assert conversion.exact, conversion.notes
     assert {each["apiVersion"] for each in conversion.documents} == {"security.istio.io/v1"}
     assert await statuses(converted_yaml(conversion)) == before
     assert set(before) == {200, 403}
@@ -135,7 +135,7 @@ async def test_labels_of_callers_become_accounts_where_nobody_else_has_them(mesh
         found = [(await mesh.call(who, "GET http://reviews/")).status for who in ("productpage", "ratings")]
         assert found == [200, 403]
     shared = converted(document, *own, DEPLOYMENT % ("other", "other", "ratings"))
-    assert "other workloads also have default/ratings" in str(shared.remarks)
+    assert "other workloads also have default/ratings" in str(shared.notes)
 
 
 QUOTA = """
@@ -173,7 +173,7 @@ async def test_a_quota_becomes_a_limit(mesh: Mesh) -> None:
     (limit,) = conversion.documents
     assert limit["spec"]["limits"] == [{"requests": 3, "per": "minute", "by": ["request.headers[user]"]}]
     # Room comes back in another way.
-    assert [remark.effect for remark in conversion.remarks] == [ConversionEffect.DIFFERS]
+    assert [remark.effect for remark in conversion.notes] == [ConversionEffect.DIFFERS]
     for configuration in (QUOTA, converted_yaml(conversion)):
         mesh.put(configuration, "policy.yaml")
         await mesh.settled()
@@ -256,7 +256,7 @@ def test_a_list_that_is_fetched_becomes_an_access_list() -> None:
 )
 def test_what_cannot_be_said_stays_as_it_was(document: str, why: str) -> None:
     conversion = converted(document)
-    (remark,) = [each for each in conversion.remarks if each.effect is not ConversionEffect.NOTE]
+    (remark,) = [each for each in conversion.notes if each.effect is not ConversionEffect.NOTE]
     assert (remark.effect, conversion.exact) == (ConversionEffect.STAYS, False)
     assert why in remark.message
     assert str(remark).startswith("1.yaml:")
@@ -271,7 +271,7 @@ def test_connections_without_http_are_left_alone() -> None:
     assert policy["spec"]["rules"][0]["to"] == [{"operation": {"notPorts": ["27017"]}}]
     alone = convert([Text("policy.yaml", everywhere)], namespace="default", root_namespace="istio-system")
     assert not alone.exact
-    assert "also pass the Services" in str(alone.remarks)
+    assert "also pass the Services" in str(alone.notes)
 
 
 SAMPLES = "istio-1.4.0/samples/bookinfo/policy"
@@ -280,8 +280,6 @@ SAMPLES = "istio-1.4.0/samples/bookinfo/policy"
 def test_every_sample_of_istio_is_accounted_for() -> None:
     for path in sorted(Path(corpus_path(SAMPLES)).glob("mixer-*.yaml")):
         conversion = converted(path.read_text())
-        assert conversion.documents or any(each.effect is ConversionEffect.LOST for each in conversion.remarks), (
-            path.name
-        )
-        assert conversion.remarks, path.name
+        assert conversion.documents or any(each.effect is ConversionEffect.LOST for each in conversion.notes), path.name
+        assert conversion.notes, path.name
         assert errors(converted_yaml(conversion)) == [], path.name

@@ -47,7 +47,7 @@ async def test_roles(mesh: Mesh, where: str, statuses: list[int]) -> None:
     for name in ("productpage", "reviews", "ratings", "details"):
         mesh.service(name)
     conversion = converted(ROLES % where)
-    assert conversion.exact, conversion.remarks
+    assert conversion.exact, conversion.notes
     assert "&id" not in converted_yaml(conversion)
     if conversion.documents:
         await mesh.apply(converted_yaml(conversion))
@@ -81,7 +81,7 @@ async def test_authentication(mesh: Mesh) -> None:
     for name in ("productpage", "reviews", "ratings"):
         mesh.service(name)
     conversion = converted(AUTHENTICATION)
-    assert {remark.effect for remark in conversion.remarks} == {ConversionEffect.DIFFERS}
+    assert {remark.effect for remark in conversion.notes} == {ConversionEffect.DIFFERS}
     await mesh.apply(converted_yaml(conversion))
     assert (await mesh.call("productpage", "GET http://reviews/")).status == 200
     assert (await mesh.call("productpage", "GET http://reviews/my/page")).status == 403
@@ -106,7 +106,7 @@ def test_what_is_lost_is_told(before: str, after: str, why: str) -> None:
         .replace("methods: [GET], grpc", "methods: [GET]\n    grpc")
     )
     conversion = converted(text)
-    lost = [remark.message for remark in conversion.remarks if remark.effect is ConversionEffect.LOST]
+    lost = [remark.message for remark in conversion.notes if remark.effect is ConversionEffect.LOST]
     assert len(lost) == 1
     assert why in lost[0]
 
@@ -120,5 +120,5 @@ def test_on_without_quotes_is_no_off(mode: str, refuses: bool) -> None:
 
 def test_a_mode_that_nobody_knows_is_lost() -> None:
     conversion = converted(ROLES.replace("ON_WITH_INCLUSION", "INCLUDE") % "namespaces: [default]")
-    assert any("'INCLUDE' is not a valid mode" in remark.message for remark in conversion.remarks)
+    assert any("'INCLUDE' is not a valid mode" in remark.message for remark in conversion.notes)
     assert not conversion.exact

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshd.config.validation.matches import why_not_format
+from meshd.config.validation.matches import format_problem
 
 
 @pytest.mark.parametrize(
@@ -25,7 +25,7 @@ from meshd.config.validation.matches import why_not_format
     ],
 )
 def test_good(value: str) -> None:
-    assert why_not_format(value) == ""
+    assert format_problem(value) == ""
 
 
 @pytest.mark.parametrize(
@@ -45,9 +45,9 @@ def test_good(value: str) -> None:
     ],
 )
 def test_bad(value: str) -> None:
-    assert why_not_format(value)
+    assert format_problem(value)
 
 
 @given(st.text(alphabet='%A(b)[]",\\ x', max_size=30))
 def test_whatever_is_written_gets_an_answer(value: str) -> None:
-    assert isinstance(why_not_format(value), str)
+    assert isinstance(format_problem(value), str)

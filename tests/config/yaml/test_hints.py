@@ -78,7 +78,7 @@ def test_keys(change: tuple[str, str], remedy: str) -> None:
     ],
 )
 def test_what_is_no_yaml_for_it(text: str, remedy: str) -> None:
-    assert remedy in parse(text).mistakes[0].hint
+    assert remedy in parse(text).problems[0].hint
 
 
 def file_problem_lines(text: str) -> list[str]:

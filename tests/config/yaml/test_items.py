@@ -47,7 +47,7 @@ def whole(text: str) -> ParseResult:
     try:
         trees.extend(_read_document(text, 0, DEFAULT_LIMITS, {}))
     except _InvalidDocument as refused:
-        return ParseResult(tuple(trees), (refused.mistake,))
+        return ParseResult(tuple(trees), (refused.problem,))
     return ParseResult(tuple(trees))
 
 
@@ -56,7 +56,7 @@ def agrees(text: str) -> bool:
     found, expected = parse(text), whole(text)
     assert found == expected
     assert [list(tree.value) for tree in found.trees] == [list(tree.value) for tree in expected.trees]
-    return not found.mistakes and _read_list(text, 0, DEFAULT_LIMITS, {}) is not None
+    return not found.problems and _read_list(text, 0, DEFAULT_LIMITS, {}) is not None
 
 
 @pytest.mark.parametrize(
@@ -96,7 +96,7 @@ def test_other_lists_are_read_as_a_whole(text: str) -> None:
 def test_a_mistake_has_its_position_and_reason(broken: str) -> None:
     text = LISTED.replace("  kind: Pod", broken)
     agrees(text)
-    assert parse(text).mistakes[0].line >= 9
+    assert parse(text).problems[0].line >= 9
 
 
 @given(

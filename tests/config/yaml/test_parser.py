@@ -17,7 +17,7 @@ from tests.support.counting import calls
 
 def only(text: str | bytes) -> Any:
     parsed = parse(text)
-    assert parsed.mistakes == ()
+    assert parsed.problems == ()
     [tree] = parsed.trees
     return tree.value
 
@@ -25,7 +25,7 @@ def only(text: str | bytes) -> Any:
 def mistake(text: str | bytes, limits: Limits = DEFAULT_LIMITS) -> str:
     parsed = parse(text, limits)
     assert parsed.trees == ()
-    [found] = parsed.mistakes
+    [found] = parsed.problems
     assert "\n" not in str(found)
     return f"{found.line}:{found.column}: {found}"
 
@@ -91,7 +91,7 @@ def test_windows_lines_and_byte_order_mark() -> None:
 def test_a_template_is_told_once() -> None:
     text = "a: {{ x }}\n---\nb: {{ y }}\n---\nc: 1\n---\nd: e: f\n"
     parsed = parse(text)
-    assert [each.line for each in parsed.mistakes] == [1, 7]
+    assert [each.line for each in parsed.problems] == [1, 7]
     assert [tree.value for tree in parsed.trees] == [{"c": 1}]
 
 
@@ -102,7 +102,7 @@ def test_a_directive_belongs_to_what_follows() -> None:
 def test_a_mistake_leaves_the_neighbours_standing() -> None:
     parsed = parse("a: 1\n---\nb: c: d\n---\ne: 'open\n---\nf: 2\n")
     assert [tree.value for tree in parsed.trees] == [{"a": 1}, {"f": 2}]
-    assert [(each.line, each.column) for each in parsed.mistakes] == [(3, 5), (6, 1)]
+    assert [(each.line, each.column) for each in parsed.problems] == [(3, 5), (6, 1)]
 
 
 @pytest.mark.parametrize(
@@ -231,13 +231,13 @@ def test_the_same_without_libyaml(text: str, monkeypatch: pytest.MonkeyPatch) ->
     with_libyaml = parse(text)
     monkeypatch.setattr(located, "_EventParser", PythonParser)
     assert parse(text) == with_libyaml
-    assert parse("a: b: c\n").mistakes
-    assert parse("a:\n\t- b\n").mistakes
+    assert parse("a: b: c\n").problems
+    assert parse("a:\n\t- b\n").problems
 
 
 def look(parsed: ParseResult) -> None:
     """Whatever was read has a place, and words that fit a line."""
-    for each in parsed.mistakes:
+    for each in parsed.problems:
         assert each.line >= 1
         assert each.column >= 1
         assert "\n" not in str(each)
@@ -297,7 +297,7 @@ def test_every_value_has_a_place(value: dict[str, Any]) -> None:
 
 def values(text: str) -> list[object]:
     parsed = parse(text)
-    assert parsed.mistakes == ()
+    assert parsed.problems == ()
     return [tree.value for tree in parsed.trees]
 
 
@@ -319,4 +319,4 @@ def test_an_emoji_as_json_escapes_it() -> None:
 
 def test_what_only_begins_like_json() -> None:
     assert values("{a: 1, b: [c]}\n") == [{"a": 1, "b": ["c"]}]
-    assert [mistake.line for mistake in parse('{"a": 1}\n{"b": }}\n').mistakes] == [2]
+    assert [mistake.line for mistake in parse('{"a": 1}\n{"b": }}\n').problems] == [2]

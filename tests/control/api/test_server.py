@@ -647,7 +647,7 @@ def test_the_documentation_has_the_limits_in_force() -> None:
         "certificates asked for": f"{issue.per_caller.per_second:.0f} a second, {issue.per_caller.burst:.0f} at once",
         "refused attempts": f"{issue.failures.per_second:.0f} a second, {issue.failures.burst:.0f} at once",
         "waiting polls": f"{api.polls.max_waiting:,}; {api.polls.max_waiting_per_node}",
-        "nodes; of one": f"{nodes.most:,}; {nodes.most_per_identity:,}",
+        "nodes; of one": f"{nodes.max_nodes:,}; {nodes.max_per_identity:,}",
         "body of a request": f"{api.max_body // 1024} KiB, {MAX_UPLOAD_SIZE // 1024**2} MiB, {MAX_CSR // 1024} KiB",
         "batch of parts": f"{MAX_BATCH}",
     }
@@ -657,7 +657,7 @@ def test_the_documentation_has_the_limits_in_force() -> None:
     waiting = agent.poll_wait + agent.request_timeout
     assert f"({waiting:.0f} s with a wait of {agent.poll_wait:.0f} s)" in text
     backoff = Backoff()
-    assert f"from {backoff.first} s to {backoff.most:.0f} s" in text
+    assert f"from {backoff.first} s to {backoff.maximum:.0f} s" in text
 
 
 async def raw_exchange(control: RunningControl, head: bytes) -> bytes:

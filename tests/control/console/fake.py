@@ -110,7 +110,7 @@ def answers(mesh: str = "bookinfo") -> dict[str, tuple[int, Any]]:
         "/debug/findings": (200, [each.to_json() for each in FINDINGS]),
         "/debug/advice": (
             200,
-            {code: {"name": each.name, "meaning": each.meaning, "remedy": each.remedy} for code, each in CODES.items()},
+            {code: {"name": each.name, "meaning": each.meaning, "remedy": each.hint} for code, each in CODES.items()},
         ),
         "/debug/service": (200, attrs.asdict(service_view(WORLD, REVIEWS))),  # type: ignore[arg-type]
         "/debug/explain": (200, explained),

@@ -123,13 +123,13 @@ class Harness:
     generation: int = 1
     features: tuple[str, ...] = ()
 
-    async def judge(self) -> tuple[ResourceStatus, ...]:
+    async def evaluate(self) -> tuple[ResourceStatus, ...]:
         (document,) = documents(CLASS)
         return (ResourceStatus(attrs.evolve(document, generation=self.generation), ACCEPTED, features=self.features),)
 
     def writer(self) -> StatusWriter:
         server = cast("ApiServer", self.cluster)
-        return StatusWriter(server, self.cluster.election("one"), self.judge, trio.sleep_forever, trio.current_time)
+        return StatusWriter(server, self.cluster.election("one"), self.evaluate, trio.sleep_forever, trio.current_time)
 
 
 async def test_a_status_is_written_once(nursery: trio.Nursery, autojump_clock: MockClock) -> None:

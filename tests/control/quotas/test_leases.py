@@ -159,12 +159,12 @@ def test_what_was_kept_is_there_again_also_before_anybody_asks() -> None:
     accounts = Accounts()
     first = int(NOON - DAY / 2)
     accounts.restore([Row("Quota default/monthly", "alice", first, 7), Row("Quota default/gone", "bob", first, 8)])
-    list(accounts.tidy(0.0, NOON + 20 * DAY))
+    list(accounts.prune(0.0, NOON + 20 * DAY))
     (lease,) = accounts.request_leases(MONTHLY, [LeaseReport("alice", "a", used=1)], 0.0, NOON + 20 * DAY)
     assert lease.left == 92
     assert set(accounts.take_changes()) == {Row("Quota default/monthly", "alice", first, 8)}
     assert {row.key for rows in accounts.slices() for row in rows} == {"alice", "bob"}
-    list(accounts.tidy(0.0, NOON + 40 * DAY))
+    list(accounts.prune(0.0, NOON + 40 * DAY))
     assert [row for rows in accounts.slices() for row in rows] == []
 
 

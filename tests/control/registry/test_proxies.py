@@ -72,10 +72,10 @@ async def test_the_start_period(nodes: Nodes, autojump_clock: MockClock) -> None
     def is_starting() -> bool:
         return bool(starting_proxies(nodes, trio.current_time()))
 
-    node = register(nodes, trouble="nothing listens")
+    node = register(nodes, problem="nothing listens")
     nodes.report(node, PollStatus(applied=V1))
     await trio.sleep(29)
-    register(nodes, trouble="the probe fails")
+    register(nodes, problem="the probe fails")
     assert is_starting()
     await trio.sleep(2)
     assert not is_starting()
@@ -83,7 +83,7 @@ async def test_the_start_period(nodes: Nodes, autojump_clock: MockClock) -> None
     assert is_starting(), "another process has the same name"
     nodes.report(node, PollStatus(applied=V1))
     register(nodes)
-    register(nodes, trouble="nothing listens")
+    register(nodes, problem="nothing listens")
     assert not is_starting(), "the application has served, and has failed"
 
 
@@ -110,7 +110,7 @@ async def test_one_that_broke_off_has_a_grace(nodes: Nodes, nursery: trio.Nurser
 
 
 async def test_limits(nodes: Nodes) -> None:
-    small = Nodes(wall, limits=NodeLimits(most=3, most_per_identity=2))
+    small = Nodes(wall, limits=NodeLimits(max_nodes=3, max_per_identity=2))
     register(small, "a")
     register(small, "b")
     with pytest.raises(

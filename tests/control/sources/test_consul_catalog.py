@@ -141,7 +141,7 @@ def test_a_sidecar_beside_the_control_plane_has_registered_from_loopback(address
 
 
 def test_a_sidecar_that_finds_its_application_unwell_is_believed() -> None:
-    assert joined((ONE,), *registered("10.0.0.1", 9080, healthy=False, trouble="it answers 500")) == {}
+    assert joined((ONE,), *registered("10.0.0.1", 9080, healthy=False, problem="it answers 500")) == {}
 
 
 def test_a_service_of_ones_own_gives_them_one_port() -> None:
@@ -212,7 +212,7 @@ def test_the_instances_of_a_recorded_service() -> None:
             *("reviews", "reviews-2", "here", "127.0.0.1", 9081, "dc1"),
             tags=("version|v2",),
             meta=(("protocol", "http"),),
-            trouble="""Consul's check "Service 'reviews' check" is critical""",
+            problem="""Consul's check "Service 'reviews' check" is critical""",
         ),
         Instance("reviews", "reviews-3", "here", "127.0.0.1", 9082, "dc1"),
     )

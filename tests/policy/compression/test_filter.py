@@ -197,7 +197,7 @@ async def test_a_proxy_without_zstd(nursery, autojump_clock, monkeypatch, caplog
     reports: list[tuple[str, str, str]] = []
     named = HeaderRule("HeaderPolicy a/named", 0, compression=Compression((ZSTD, GZIP)))
     by_default = HeaderRule("HeaderPolicy a/default", 0, compression=Compression())
-    harness = await started(nursery, named, by_default, on_trouble=lambda *report: reports.append(report))
+    harness = await started(nursery, named, by_default, on_problem=lambda *report: reports.append(report))
     assert reports == [("HeaderPolicy a/named", "compression", NO_ZSTD)]
     levels = [(record.levelname, record.getMessage().partition(":")[0]) for record in caplog.records]
     assert levels == [("WARNING", "HeaderPolicy a/named"), ("INFO", "HeaderPolicy a/default")]

@@ -141,7 +141,7 @@ async def test_without_an_answer(nursery, autojump_clock, behaviour, why, fail_o
 )
 @pytest.mark.parametrize("streamed", [False, True])
 async def test_bodies(nursery, autojump_clock, sent, partial, status, seen, told, streamed) -> None:
-    at = await start_authorizing(nursery, ext_authz(most_body=10, partial_body=partial))
+    at = await start_authorizing(nursery, ext_authz(max_body_size=10, partial_body=partial))
     how = {"parts": [sent[:5], sent[5:]]} if streamed and sent else {"body": sent}
     assert (await at.call("POST", **how)).status == status
     if status == 200:
@@ -171,7 +171,7 @@ async def test_a_client_that_goes_away_ends_the_question(nursery, autojump_clock
 
 
 async def test_a_partial_body_lets_the_rest_stream(nursery, autojump_clock) -> None:
-    at = await start_authorizing(nursery, ext_authz(most_body=3, partial_body=True))
+    at = await start_authorizing(nursery, ext_authz(max_body_size=3, partial_body=True))
     client = await at.rig.client.connection(at.rig.address("virtualInbound"))
     stream = client.open()
     await stream.send_head(RequestHead(b"POST", b"/", b"x", length=None), b"one", end=False)
@@ -202,7 +202,7 @@ async def test_without_a_route(nursery, autojump_clock, unrouted) -> None:
 
 
 async def test_who_cannot_be_asked_denies(nursery, autojump_clock) -> None:
-    at = await start_authorizing(nursery, ext_authz("/admin", trouble="there is no such provider", fail_open=True))
+    at = await start_authorizing(nursery, ext_authz("/admin", problem="there is no such provider", fail_open=True))
     assert (await at.call(target="/public")).status == 200
     got = await at.call(target="/admin")
     assert (got.status, got.body) == (403, b"RBAC: access denied")
@@ -279,6 +279,6 @@ def test_two_providers_each_keep_their_selection() -> None:
 async def test_a_connection_is_refused_without_the_provider() -> None:
     """A connection has no path, so the rule selects all connections."""
     authorizer = ConnectionAuthorizer(
-        ext_authz("/admin", trouble="it is missing", fail_open=True), FilterContext(Random(1))
+        ext_authz("/admin", problem="it is missing", fail_open=True), FilterContext(Random(1))
     )
     assert "it is missing" in (await authorizer(connection(), None)).reason

@@ -49,7 +49,7 @@ def heard(at: AuthorizingProxy) -> Any:
 
 
 async def test_what_is_told_of_a_request(nursery, autojump_clock) -> None:
-    at = await start_authorizing(nursery, attrs.evolve(SETTINGS, most_body=4, partial_body=True), say(yes()))
+    at = await start_authorizing(nursery, attrs.evolve(SETTINGS, max_body_size=4, partial_body=True), say(yes()))
     sent = [(b"x-a", b"1"), (b"X-A", b"\xff2"), (b"x-envoy-auth-partial-body", b"lie")]
     assert (await at.call("POST", headers=sent, body=b"hello")).body == b"app"
     asked = at.authorizer.requests[0]

@@ -7,7 +7,7 @@ import json
 import attrs
 import pytest
 
-from meshd.app.proxy.bind_hints import bind_mistakes
+from meshd.app.proxy.bind_hints import bind_problems
 from meshd.app.proxy.binds import with_binds
 from meshd.app.settings import ServiceBind
 from meshd.net.address import Address
@@ -70,7 +70,7 @@ def test_binds_are_the_same(both, wanted: str) -> None:
         for made in (with_binds(each, binds),)
     ]
     assert added[0] == added[1]
-    assert len({next(bind_mistakes(each, binds)).ports for each in both}) == 1
+    assert len({next(bind_problems(each, binds)).ports for each in both}) == 1
 
 
 def test_the_dump_has_everything(both) -> None:

@@ -10,8 +10,8 @@ from meshd.protocol.snapshot.cluster import Zones
 from meshd.protocol.snapshot.zones import TOTAL_SHARES, zone_shares
 
 
-def zones(here: str, least: int = 1, **callers: int) -> Zones:
-    return Zones(here, tuple(callers.items()), least)
+def zones(here: str, min_size: int = 1, **callers: int) -> Zones:
+    return Zones(here, tuple(callers.items()), min_size)
 
 
 @pytest.mark.parametrize(
@@ -27,7 +27,7 @@ def zones(here: str, least: int = 1, **callers: int) -> Zones:
         # Nobody left here.
         (zones("a", a=1, b=1), {"a": 0, "b": 4}, {"b": 100}),
         # Too few hosts, one zone only, callers of one zone only, a caller that nobody counts.
-        (zones("a", least=6, a=1, b=1), {"a": 2, "b": 3}, None),
+        (zones("a", min_size=6, a=1, b=1), {"a": 2, "b": 3}, None),
         (zones("a", a=1, b=1), {"a": 9}, None),
         (zones("a", a=1), {"a": 2, "b": 3}, None),
         (zones("a", b=1, c=1), {"a": 2, "b": 3}, None),

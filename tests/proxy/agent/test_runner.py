@@ -594,7 +594,7 @@ async def test_an_unwell_application_gets_no_traffic(
     harness.agent.set_health(False, "two\nlines")
     await trio.sleep(1)
     assert callable_hosts(control) == []
-    assert next(iter(control.nodes)).workload.registration.trouble == "two?lines"
+    assert next(iter(control.nodes)).workload.registration.problem == "two?lines"
     harness.agent.set_health(True)
     await trio.sleep(1)
     assert callable_hosts(control) == ["10.0.0.5"]

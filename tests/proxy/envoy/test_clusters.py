@@ -87,7 +87,7 @@ def test_zones_are_localities_that_weigh() -> None:
     group = EndpointGroup(
         "c", tuple(Endpoint(f"10.0.0.{at}", 80, locality="a" if at == 1 else "b") for at in range(1, 11))
     )
-    for zones, even in ((here, True), (attrs.evolve(here, least=11), False)):
+    for zones, even in ((here, True), (attrs.evolve(here, min_size=11), False)):
         given = Cluster("c", zones=zones)
         first, second = (each["load_balancing_weight"] for each in load_assignment(given, group)["endpoints"])
         assert (first == second) == even, "half of what comes from here stays, or else each host gets the same"

@@ -98,7 +98,7 @@ class Control(ControlProcess):
         self._store = MemoryStore(world.clocks)
         self._store.put("mesh.yaml", world.documents)
         source = None if "store" in settings else self._store
-        listen, console = ListenAddress(Address(ip, API_PORT), asked=True), ListenAddress(None)
+        listen, console = ListenAddress(Address(ip, API_PORT), explicit=True), ListenAddress(None)
         made = ControlSettings(
             **{"store": Path("/nowhere"), **settings}, listen=listen, console=console, advertise_locally=False
         )

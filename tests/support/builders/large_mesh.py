@@ -14,18 +14,18 @@ from typing import Any, TypeVar
 
 import attrs
 import yaml
-from meshd.control.sources.kubernetes.cache import Objects
 
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_halves
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.documents.merge import IncrementalMerge
 from meshd.config.documents.source import GeneratedEntries, SourceSet, read_entries
-from meshd.config.model.mesh import Mesh, MeshBuilder
+from meshd.config.model.mesh import MeshBuilder
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.loader import Loader
 from meshd.control.registry.pods import PodIndex
 from meshd.control.sources.instances import CONSUL, Instance, service_documents
+from meshd.control.sources.kubernetes.cache import Objects
 from meshd.control.sources.kubernetes.kinds import Resource
 from meshd.control.sources.sidecars import workloads
 from meshd.control.sources.sidecars.merge import SidecarMergeCache
@@ -394,14 +394,14 @@ class Registrations(Source):
 
     def put(self, service: int, endpoints: list[str]) -> None:
         for at, address in enumerate((*endpoints, "10.201.0.1")[:3]):
-            trouble = "" if at < len(endpoints) else "its probe fails"
+            problem = "" if at < len(endpoints) else "its probe fails"
             registration = Registration(
                 service=f"s{service}",
                 address=address,
                 inbound_port=15006,
                 app_port=8080,
-                healthy=not trouble,
-                trouble=trouble,
+                healthy=not problem,
+                problem=problem,
             )
             self.sidecars[service, at] = workloads.Workload(
                 "default", f"s{service}", f"s{service}.h{at}.1", registration

@@ -229,9 +229,9 @@ class RandomMesh:
             case "sidecar":
                 self._set(self._sidecars, (number := pick(range(4))), self._sidecar(number))
             case "instance":
-                number, trouble = pick(range(3)), pick(("", "", "down"))
+                number, problem = pick(range(3)), pick(("", "", "down"))
                 self._set(
-                    self._instances, number, Instance("db", f"i{number}", "n", pick(ADDRESSES), 8080, trouble=trouble)
+                    self._instances, number, Instance("db", f"i{number}", "n", pick(ADDRESSES), 8080, problem=problem)
                 )
             case "far" if self._has_clusters:
                 value = pick((self._service, self._pod, self._slice))(pick(NAMES))
@@ -414,14 +414,14 @@ class RandomMesh:
 
     def _sidecar(self, number: int) -> workloads.Workload:
         pick, name = self.random.choice, NAMES[number % len(NAMES)]
-        trouble = pick(("", "", "its probe fails"))
+        problem = pick(("", "", "its probe fails"))
         registration = Registration(
             service=name,
             address=pick(ADDRESSES),
             inbound_port=15006,
             app_port=pick((8080, *PORTS)),
-            healthy=not trouble,
-            trouble=trouble,
+            healthy=not problem,
+            problem=problem,
             group=pick(("", "", name)),
         )
         return workloads.Workload("default", name, f"{name}.host{number}.1", registration, silent=pick(range(6)) == 0)

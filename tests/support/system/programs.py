@@ -35,11 +35,11 @@ class Waiting:
     """The pauses between attempts. They grow, because an attempt can be a whole command, and other tests need the processor."""
 
     def __init__(self) -> None:
-        self._began = time.monotonic()
+        self._started = time.monotonic()
 
     def pause(self, problem: object = "") -> None:
         """Wait before the next attempt. The test fails with ``problem`` when it has waited too long."""
-        waited = time.monotonic() - self._began
+        waited = time.monotonic() - self._started
         assert waited < PATIENCE, problem
         time.sleep(min(0.02 + waited / 5, 1))
 

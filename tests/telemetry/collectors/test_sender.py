@@ -115,7 +115,7 @@ async def test_a_restart_of_the_collector_loses_nothing(nursery, autojump_clock,
         if behaviour is None:
             street.collector = await street.rig.upstream(COLLECTOR, "collector")
         street.collector.default = answer()
-        await trio.sleep(sender.RETRY_BACKOFF.most + 2)
+        await trio.sleep(sender.RETRY_BACKOFF.maximum + 2)
     assert (metric(street, "sent"), metric(street, "lost")) == (6, 0)
 
 

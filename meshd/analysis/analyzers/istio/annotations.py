@@ -99,7 +99,7 @@ _QUANTITY: Final = re.compile(r"[+-]?(\d+(\.\d*)?|\.\d+)([numkMGTPE]|[KMGTPE]i|[
 _CONVERTER: Final = Converter(protobuf=True)
 
 
-def why_invalid(name: str, value: str) -> str:
+def value_problem(name: str, value: str) -> str:
     """Why the value of an annotation is invalid; "" if it is valid."""
     check = ANNOTATIONS[name].check if name in ANNOTATIONS else None
     return check(value) if check is not None else ""
@@ -161,8 +161,8 @@ def _check_quantity(value: str) -> str:
 def _check_proxy_config(value: str) -> str:
     """Checks a ProxyConfig in YAML. Like Istio, it ignores unknown fields."""
     parsed = parse(value)
-    if parsed.mistakes:
-        return f"it is not valid YAML: {parsed.mistakes[0]}"
+    if parsed.problems:
+        return f"it is not valid YAML: {parsed.problems[0]}"
     config, problems = _CONVERTER.structure(parsed.trees[0].value if parsed.trees else None, ProxyConfig)
     errors = [each for each in problems if each.level is Level.ERROR and each.missing is None]
     if config is not None:
@@ -297,7 +297,7 @@ def invalid_annotations(_context: AnalyzerContext, document: Document) -> Iterat
             where = " (here: in the metadata of the pod template)" if in_template else ""
             yield MISPLACED.problem(path, f'"{name}" has no effect here: use it on {kinds}{where}')
             continue
-        reason = why_invalid(name, value)
+        reason = value_problem(name, value)
         if reason:
             yield INVALID.problem(path, f'"{name}": {reason}', at_value=True)
 

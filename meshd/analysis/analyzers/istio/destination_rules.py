@@ -80,7 +80,7 @@ def unselected_subsets(context: AnalyzerContext, document: Document) -> Iterator
     if found is None and not (is_wildcard(host) and context.hosts.exists(host)):
         yield UNKNOWN_HOST.problem(
             ("spec", "host"),
-            f"{context.hosts.why_hidden(host, document.namespace) or f'no service has the host {host}'}; this rule has no effect",
+            f"{context.hosts.hidden_reason(host, document.namespace) or f'no service has the host {host}'}; this rule has no effect",
             at_value=True,
         )
         return

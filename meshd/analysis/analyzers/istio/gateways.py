@@ -57,7 +57,7 @@ PORT_NOT_ON_SERVICE: Final = Code(
 )
 
 
-def why_unusable(secret: Secret, now: datetime | None) -> str:
+def secret_problem(secret: Secret, now: datetime | None) -> str:
     """Why a gateway cannot use the certificate of a Secret; "" if it can.
 
     Istio does not compare the certificate with its key. ``analyzers/meshd/certificates.py`` does.
@@ -200,7 +200,7 @@ def _check_secret(context: AnalyzerContext, place: Path, namespace: str, name: s
 
 def unusable_credential(context: AnalyzerContext, place: Path, namespace: str, name: str) -> Iterator[Problem]:
     """The reason why a gateway cannot use the certificate of an existing Secret."""
-    reason = why_unusable(context.secrets[namespace, name], context.now)
+    reason = secret_problem(context.secrets[namespace, name], context.now)
     if reason:
         yield BAD_CREDENTIAL.problem(place, f"the Secret {namespace}/{name} is not usable: {reason}", at_value=True)
 

@@ -487,7 +487,7 @@ def _check_host(context: AnalyzerContext, document: Document, target: Destinatio
     found = context.istio_hosts.find(target.host, document)
     if found is None:
         # Istio has another message for mirrors, but the meaning is the same.
-        hidden = context.hosts.why_hidden(context.hosts.resolve(target.host, document.namespace), document.namespace)
+        hidden = context.hosts.hidden_reason(context.hosts.resolve(target.host, document.namespace), document.namespace)
         message, missing = f"{hidden}; until then, {_effect_text(path)}", None
         if not hidden:
             hint, similar = _suggest_host(context.hosts, target.host, document.namespace)
@@ -545,7 +545,7 @@ def _suggest_host(index: HostIndex, written: str, namespace: str) -> tuple[str, 
     similar = [name] if index.named(name) else similar_names(name, index.names(MAX_SUGGESTION_CANDIDATES), cutoff=0.8)
     if similar:
         similar_host = index.named(similar[0])
-        hidden = index.why_hidden(similar_host, namespace)
+        hidden = index.hidden_reason(similar_host, namespace)
         return (f" ({hidden})", "") if hidden else (f" (did you mean {similar_host}?)", similar_host)
     return f" (that is {host})" if host != written else "", ""
 

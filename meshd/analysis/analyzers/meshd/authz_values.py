@@ -214,7 +214,7 @@ def _bypassed_paths(values: tuple[str, ...], mode: NormalizationType, path: Path
             yield PATH_BYPASSED.problem(
                 (*path, index),
                 f"{_quoted_list(samples)} {'bypasses' if len(samples) == 1 else 'bypass'} this rule and reach{'es' if len(samples) == 1 else ''} a server that may treat {'it' if len(samples) == 1 else 'them'} as "
-                f'"{value}": {_remedy(value, mode, exact=bool(exact) and samples[-1] == exact[0])}',
+                f'"{value}": {_hint(value, mode, exact=bool(exact) and samples[-1] == exact[0])}',
                 at_value=True,
             )
 
@@ -224,7 +224,7 @@ def _quoted_list(samples: list[str]) -> str:
     return quoted[0] if len(quoted) == 1 else f"{', '.join(quoted[:-1])} and {quoted[-1]}"
 
 
-def _remedy(value: str, mode: NormalizationType, *, exact: bool) -> str:
+def _hint(value: str, mode: NormalizationType, *, exact: bool) -> str:
     parts = [] if not exact else [f'add "{value}/*" (and "{value}/")']
     if mode is not DECODE:
         parts.append("set pathNormalization DECODE_AND_MERGE_SLASHES in MeshConfig")

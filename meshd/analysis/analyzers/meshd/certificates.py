@@ -14,7 +14,12 @@ import attrs
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_of, findings_of, for_each
 from meshd.analysis.analyzers.fields import with_paths
 from meshd.analysis.analyzers.index import tls_blocks
-from meshd.analysis.analyzers.istio.gateways import BAD_CREDENTIAL, credential_names, unusable_credential, why_unusable
+from meshd.analysis.analyzers.istio.gateways import (
+    BAD_CREDENTIAL,
+    credential_names,
+    secret_problem,
+    unusable_credential,
+)
 from meshd.analysis.analyzers.istio.virtual_services import gateway_key
 from meshd.certs.x509.parser import certificates_of, fault_of_roots
 from meshd.config.kinds.fields import UntypedResource, grouped, look_up, look_up_list
@@ -369,7 +374,7 @@ def check_listener_certificates(context: AnalyzerContext) -> Iterable[Finding]:
             for at, each in enumerate(listener.tls.certificateRefs if listener.tls is not None else ()):
                 secret = lookup.secret(f"{each.namespace or document.namespace}/{each.name}")
                 # ``check_certificate_refs`` reports those that cannot be used.
-                if secret is not None and each.kind == "Secret" and not why_unusable(secret.resource, context.now):
+                if secret is not None and each.kind == "Secret" and not secret_problem(secret.resource, context.now):
                     place = ("spec", "listeners", index, "tls", "certificateRefs", at)
                     found.append((place, lookup.of_secret(secret)))
             hosts = (listener.hostname,) if listener.hostname else ()
@@ -553,7 +558,7 @@ def _secret_fault(context: AnalyzerContext, namespace: str, name: str) -> str:
     """The problem with a Secret's certificate; "" if there is none, or if this is unknown."""
     found = context.secrets.get((namespace, name))
     if found is not None:
-        return why_unusable(found, context.now)
+        return secret_problem(found, context.now)
     missing = knows_kind_in(context, "Secret", namespace) and not context.has("Secret", "", namespace, name)
     return f"there is no Secret {namespace}/{name}" if missing else ""
 

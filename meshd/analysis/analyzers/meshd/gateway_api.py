@@ -104,7 +104,7 @@ def _check_parents(
         namespace = parent.namespace or document.namespace
         reason = ""
         if is_gateway_parent(parent):
-            reason = _why_unattached(context, document, parent, places)
+            reason = _unattached_reason(context, document, parent, places)
         elif is_service_parent(parent) and parent.kind == "Service" and _knows_services(context, namespace):
             host = service_host(parent.name, namespace)
             if host not in context.mesh.by_host:
@@ -120,7 +120,7 @@ def _check_parents(
             )
 
 
-def _why_unattached(
+def _unattached_reason(
     context: AnalyzerContext, document: Document, parent: ParentReference, places: tuple[GatewayListener, ...]
 ) -> str:
     """Why a route matches no listener of a Gateway or ListenerSet; "" if it matches one, or if this is unknown."""
@@ -128,7 +128,7 @@ def _why_unattached(
     if key not in context.by_key:
         # Without any Gateway of that namespace here, they are kept elsewhere.
         has_others = any(each.namespace == key.namespace for each in context.kind(parent.kind, GATEWAY_API))
-        return f"there is no {key}" if has_others and key not in context.unusable else ""
+        return f"there is no {key}" if has_others and key not in context.unreadable_keys else ""
     if parent.kind == "Gateway" and context.by_key[key].resource.gatewayClassName == WAYPOINT_CLASS:
         return f"{key} is a waypoint, which takes only routes whose parent is a Service or a ServiceEntry, as in Istio"
     listeners_of_parent = [place for place in places if place.owner.key == key]
@@ -149,7 +149,7 @@ def _why_unattached(
 def _check_backends(context: AnalyzerContext, document: Document, backends: Backends) -> Iterator[Problem]:
     for here, rule in with_paths(document.resource.rules, "spec", "rules"):
         for path, reference in chain(with_paths(rule.backendRefs, *here, "backendRefs"), _mirror_backends(rule, here)):
-            reason = _why_unreachable(context, reference, document.key, backends)
+            reason = _unreachable_reason(context, reference, document.key, backends)
             if reason:
                 yield NOT_REACHABLE.problem(path, reason)
 
@@ -160,7 +160,7 @@ def _mirror_backends(rule: Any, path: Path) -> Iterator[tuple[Path, BackendObjec
             yield (*path, "filters", index, "requestMirror", "backendRef"), each.requestMirror.backendRef
 
 
-def _why_unreachable(context: AnalyzerContext, reference: Any, referrer: Key, backends: Backends) -> str:
+def _unreachable_reason(context: AnalyzerContext, reference: Any, referrer: Key, backends: Backends) -> str:
     destination = backends.destination(reference, referrer)
     if destination.host == NOT_PERMITTED:
         return (
@@ -233,7 +233,7 @@ def _check_listener_set(
     gateway = context.by_key.get(key)
     path: Path = ("spec", "parentRef")
     if gateway is None:
-        if key not in context.unusable and any(each.namespace == key.namespace for each in context.all(Gateway)):
+        if key not in context.unreadable_keys and any(each.namespace == key.namespace for each in context.all(Gateway)):
             yield NOT_SERVED.problem(path, f"no gateway listens here: there is no {key}")
         return
     if not serves_gateway_class(gateway.resource, classes):

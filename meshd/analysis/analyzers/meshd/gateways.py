@@ -245,11 +245,11 @@ def _check_protocol(service: VirtualService, rule_types: set[RuleType | None], *
             yield WRONG_PROTOCOL.problem(
                 ("spec", rule_type.value),
                 f"none of these {rule_type.value} rules is used: {ports_text} use {used} rules; "
-                + _remedy(rule_type, in_mesh=in_mesh),
+                + _hint(rule_type, in_mesh=in_mesh),
             )
 
 
-def _remedy(rule_type: RuleType, *, in_mesh: bool) -> str:
+def _hint(rule_type: RuleType, *, in_mesh: bool) -> str:
     if in_mesh:
         return (
             f'name the service\'s port "{rule_type.value}-..." (or set appProtocol), or use the matching type of rules'

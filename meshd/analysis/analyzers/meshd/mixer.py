@@ -20,7 +20,7 @@ from meshd.config.model.mixer.rules import (
     accepts_instance,
     find_part,
     invalid_header_values,
-    is_broken_check,
+    is_invalid_check,
 )
 from meshd.config.model.unsupported.parts import UnsupportedPart
 from meshd.config.yaml.document import Document, Path
@@ -57,7 +57,7 @@ def ineffective_mixer_actions(context: AnalyzerContext) -> Iterable[Finding]:
                 ("instance", name, mixer.instances, (*here, "instances", place))
                 for place, name in enumerate(action.instances)
             ]
-            checks = any(is_broken_check(mixer, action.handler, each, document.namespace) for each in action.instances)
+            checks = any(is_invalid_check(mixer, action.handler, each, document.namespace) for each in action.instances)
             for what, name, known, path in named:
                 if name.split(".")[1:2] and name.split(".")[1] in REPORTING_KINDS:
                     # This kind only reports requests. Another finding says that it has no effect.

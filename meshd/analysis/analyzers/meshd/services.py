@@ -327,7 +327,7 @@ def workload_port_mismatches(context: AnalyzerContext, document: Document) -> It
     service = from_kubernetes(document)
     candidates = index.smallest((service.namespace, *pair) for pair in document.resource.selector.items())
     # The health of the workload does not matter for its port.
-    registered = (attrs.evolve(from_document(each), unwell="") for each in candidates)
+    registered = (attrs.evolve(from_document(each), health_problem="") for each in candidates)
     missed = [
         workload
         for workload in registered

@@ -66,11 +66,11 @@ def _check_tracing(context: AnalyzerContext, telemetry: Telemetry, *, has_provid
 
 def _missing_collector_problems(context: AnalyzerContext, named: Iterable[tuple[Path, str]]) -> Iterator[Problem]:
     for path, name in named:
-        if name and (reason := _why_no_collector(context, name)):
+        if name and (reason := _no_collector_reason(context, name)):
             yield NO_TRACE_COLLECTOR.problem(path, f"these traces are not sent: {reason}", at_value=True)
 
 
-def _why_no_collector(context: AnalyzerContext, name: str) -> str:
+def _no_collector_reason(context: AnalyzerContext, name: str) -> str:
     config = context.mesh.config
     provider = provider_named(name, config)
     if provider is None:
@@ -116,14 +116,14 @@ def _check_provider_refs(
 ) -> Iterator[Problem]:
     for index, reference in enumerate(named):
         provider = provider_named(reference.name, context.mesh.config)
-        reason = _why_unusable(reference.name, provider, context.mesh.config, wanted)
+        reason = _unusable_reason(reference.name, provider, context.mesh.config, wanted)
         if not reason and provider is not None and (remote := log_service_of(provider)) is not None:
             reason = provider_host_problem(context, remote.service)
         if reference.name and reason:
             yield NO_PROVIDER.problem((*path, "providers", index, "name"), reason, at_value=True)
 
 
-def _why_unusable(name: str, provider: ExtensionProvider | None, config: MeshConfig, wanted: Sequence[str]) -> str:
+def _unusable_reason(name: str, provider: ExtensionProvider | None, config: MeshConfig, wanted: Sequence[str]) -> str:
     if provider is None:
         known = [each.name for each in all_providers(config.extensionProviders) if _has_kind(each, wanted)]
         return f"there is no provider {name}: define it in MeshConfig's extensionProviders, or use {' or '.join(known)}"

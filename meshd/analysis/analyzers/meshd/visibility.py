@@ -87,7 +87,7 @@ def invisible_hosts(context: AnalyzerContext, document: Document) -> Iterator[Pr
             viewer for viewer in namespaces if not any(is_visible(e.export_to, e.namespace, viewer) for e in found)
         ]
         if excluded:
-            reason = context.hosts.why_hidden(host, excluded[0])
+            reason = context.hosts.hidden_reason(host, excluded[0])
             message = f"callers in namespace {excluded[0]} get 503: {reason}"
             yield HOST_NOT_VISIBLE.problem((*path, "host"), message, at_value=True)
 

@@ -37,7 +37,7 @@ class Simulation:
 class CheckResult:
     """What a proposal does to the recorded calls."""
 
-    broken: list[RecordedCalls] = attrs.Factory(list)
+    regressions: list[RecordedCalls] = attrs.Factory(list)
     """The present configuration serves them, and the proposal refuses them or sends them elsewhere."""
     opened: list[RecordedCalls] = attrs.Factory(list)
     """A policy refused them, and the proposal allows them."""
@@ -107,7 +107,7 @@ def check_proposal(
                 if outcomes[1].served and outcomes[1].arrived:
                     result.opened.append(each)
             elif _breaks_call(*outcomes):
-                result.broken.append(each)
+                result.regressions.append(each)
     return result
 
 

@@ -38,7 +38,7 @@ class Gaps:
     """The hosts of services with unknown callers."""
     namespaces: frozenset[str] = frozenset()
     """The namespaces with workloads whose calls are unknown in both directions."""
-    remedy: str = ""
+    hint: str = ""
     """How to close the gaps; "" if the caller of ``propose`` reports them."""
 
 
@@ -85,7 +85,7 @@ def propose(
         if not draft.text:
             raise ConfigError("; ".join((NO_PROPOSAL_ERRORS[kind].format(name or "the mesh"), *notes, *draft.notes)))
         result = check_proposal(config, draft.text, checked, simulation)
-        regressions = [each for each in result.broken if each.kind.status < 400]
+        regressions = [each for each in result.regressions if each.kind.status < 400]
         if not regressions:
             break
         wider = _extend_gaps(kind, config, gaps, regressions)
@@ -94,8 +94,8 @@ def propose(
         gaps = wider
         notes.append(f"some resources are left out, because they would break {calls_text(regressions)}")
     notes += draft.notes
-    if result.broken:
-        notes.append(f"the proposal refuses calls that already fail: {calls_text(result.broken)}")
+    if result.regressions:
+        notes.append(f"the proposal refuses calls that already fail: {calls_text(result.regressions)}")
     # A missing token or a rate limit is not a decision about the caller.
     opened = [each for each in result.opened if each.kind.status not in {401, 429}]
     if kind == POLICIES and opened:
@@ -113,7 +113,7 @@ def _draft_proposal(
     hosts = frozenset(service.host for service in config.mesh.services if named(service))
     if kind == SIDECARS:
         # With logs, the callers' own lines show all that they call. A record has only the reports of the services.
-        visible = frozenset() if gaps.remedy else gaps.services
+        visible = frozenset() if gaps.hint else gaps.services
         texts = propose_sidecars(
             config, calls, lambda service: named(service) and service.namespace not in gaps.namespaces, visible
         )
@@ -139,26 +139,26 @@ def _extend_gaps(kind: str, config: MeshConfiguration, gaps: Gaps, regressions: 
     hosts = frozenset(each.kind.service for each in regressions)
     gateways = {each.kind.gateway.partition("/")[0] for each in regressions if each.kind.gateway}
     services = gaps.services | (hosts_sharing_workloads(config, hosts) if kind == POLICIES else hosts)
-    return Gaps(services, gaps.namespaces | gateways, gaps.remedy)
+    return Gaps(services, gaps.namespaces | gateways, gaps.hint)
 
 
 def _gap_notes(
     kind: str, config: MeshConfiguration, calls: Sequence[RecordedCalls], name: str, gaps: Gaps
 ) -> Iterator[str]:
     named, complete = selected_services(name, config.mesh)
-    if not gaps.remedy:
+    if not gaps.hint:
         return
     services = [each for each in config.mesh.services if named(each)]
     if kind == SIDECARS:
         callers = {namespace_of(each.kind.caller) for each in calls}
         if namespaces := sorted(gaps.namespaces & callers & {each.namespace for each in services}):
-            yield f"there is no Sidecar for {first_names(namespaces)}, because the calls of some pods are unknown: {gaps.remedy}"
+            yield f"there is no Sidecar for {first_names(namespaces)}, because the calls of some pods are unknown: {gaps.hint}"
         return
     called = {each.kind.service for each in calls}
     unknown = [each for each in services if each.host in gaps.services]
     if hosts := [short_service(each.host) for each in unknown if name or each.host in called]:
-        yield f"there is no proposal for {first_names(hosts)}, because their callers are unknown: {gaps.remedy}"
+        yield f"there is no proposal for {first_names(hosts)}, because their callers are unknown: {gaps.hint}"
     proposed = {each.namespace for each in services if each.host in called - gaps.services}
     namespaces = sorted(proposed & gaps.namespaces.union(each.namespace for each in unknown))
     if kind == POLICIES and complete and namespaces:
-        yield f"other workloads in {first_names(namespaces)} stay open, because their callers are unknown: {gaps.remedy}"
+        yield f"other workloads in {first_names(namespaces)} stay open, because their callers are unknown: {gaps.hint}"

@@ -71,7 +71,7 @@ class StatusWriterInput:
     _faults: Mapping[GatewayName, DeploymentFault] = attrs.field(default=NO_FAULTS, init=False)
     _nodes_changed: trio.Event = attrs.field(factory=trio.Event, init=False)
 
-    async def judge(self) -> tuple[Status, ...]:
+    async def evaluate(self) -> tuple[Status, ...]:
         self._documents, self._nodes_changed = self.documents(), self.nodes.changed
         self._faults = self._current_faults()
         mesh = self.mesh()
@@ -112,11 +112,11 @@ def _gateway_statuses(
     inside = (
         ProxyAttributes("gateway", pod.namespace, labels=tuple(pod.labels.items()), address=pod.address)
         for pod in pods
-        if pod.address and not pod.unwell
+        if pod.address and not pod.health_problem
     )
     running = (*proxies, *inside)
     managed, others = proxies_of_single_gateways(documents, running)
-    deployments = attrs.evolve(known, own=managed, others=others)
+    deployments = attrs.evolve(known, managed=managed, others=others)
     return resource_statuses(documents, mesh, served_gateways(mesh, services, running), deployments)
 
 
@@ -191,5 +191,5 @@ async def serve_gateway_api(
             gateway_api_nursery.start_soon(deployer.run)
             gateway_api_nursery.start_soon(GatewayClassCreator(server, plan_input.has_class).run)
         gateway_api_nursery.start_soon(
-            StatusWriter(server, election, status_input.judge, status_input.changed, deps.wall_clock).run
+            StatusWriter(server, election, status_input.evaluate, status_input.changed, deps.wall_clock).run
         )

@@ -82,7 +82,7 @@ SOURCE_KINDS: Final = frozenset({"Secret", "Service", "Gateway", "ConfigMap"})
 
 def _may_change_sources(before: SourceSet | None, after: SourceSet) -> bool:
     """Whether the new set of a source may change the other sources."""
-    if before is None or before.unsure != after.unsure:
+    if before is None or before.uncertain != after.uncertain:
         return True
     old, new = (
         [each for each in some if _may_name_sources(each)] for some in difference(before.entries, after.entries)

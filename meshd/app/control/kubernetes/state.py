@@ -118,7 +118,7 @@ class ClusterState:
 
     def follow(self, peers: Peers) -> None:
         """Let the reports of control planes expire when these stop."""
-        self.client.holder = peers.own().name
+        self.client.holder = peers.local().name
         self.client.running = lambda: {peer.name for peer in peers.running}
 
     def tasks(self) -> Iterator[Callable[[], Awaitable[None]]]:

@@ -131,7 +131,7 @@ async def _update_remote_webhooks(
             if name not in known:
                 server = server_for_access(access, deps)
                 known[name] = WebhookCaBundleUpdater(
-                    server, REMOTE, roots, UninjectedPods(server, namespace), asked_for=False
+                    server, REMOTE, roots, UninjectedPods(server, namespace), is_configured=False
                 )
                 environments[name] = GatewayEnvironments(server, namespace, sidecar, is_required=False)
             await known[name].refresh()

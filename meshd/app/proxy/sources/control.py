@@ -52,12 +52,12 @@ class ControlFeed:
 
     agent: Agent
     _ejections: EjectedEndpoints | None = attrs.field(default=None, init=False)
-    _troubles: dict[tuple[str, str], str] = attrs.field(factory=dict, init=False)
+    _problems: dict[tuple[str, str], str] = attrs.field(factory=dict, init=False)
     """Errors in parts of resources."""
     _engine: Callable[[], Engine | None] = attrs.field(default=lambda: None, init=False)
     _hosts: UnknownHosts | None = attrs.field(default=None, init=False)
     _certificates: FileCertificateReport | None = attrs.field(default=None, init=False)
-    _abilities: tuple[tuple[bytes, bytes], ...] = attrs.field(default=(), init=False)
+    _capabilities: tuple[tuple[bytes, bytes], ...] = attrs.field(default=(), init=False)
     """Tells the control plane that this proxy can report the kinds of its calls, and reads packs."""
     _call_sender: CallKindSender | None = attrs.field(default=None, init=False)
     """Sends the kinds of calls, if the control plane wants them."""
@@ -83,7 +83,7 @@ class ControlFeed:
         The control plane gets its reports, requests and counts, and the proxy gets the bans.
         """
         proxy.on_ejection = self.report_ejection
-        proxy.on_trouble = self.report_trouble
+        proxy.on_problem = self.report_problem
         proxy.on_end = self.agent.finish
         proxy.agent_status = lambda: self.agent.status
         self.agent.recall = proxy.recall
@@ -91,7 +91,7 @@ class ControlFeed:
         self.agent.call_reports.collect = partial(self._calls, ServiceGraphReporter(proxy.registry))
         if not proxy.settings.envoy:
             self.agent.call_reports.on_wanted = partial(self._count_kinds, proxy)
-            self._abilities = ((CALLS_HEADER, b"1"), (PACKS_HEADER, b"1"))
+            self._capabilities = ((CALLS_HEADER, b"1"), (PACKS_HEADER, b"1"))
         self._engine = lambda: proxy.engine
         # A certificate in a file may expire at any time, so every request reports them.
         self.agent.set_report_headers(self._headers, soon=False)
@@ -106,27 +106,36 @@ class ControlFeed:
         self._ejections.note(cluster, host, ejection)
         self.agent.set_report_headers(self._headers)
 
-    def report_trouble(self, resource: str, part: str, problem: str) -> None:
-        """Report a problem to the control plane; see ``ProxyDependencies.on_trouble``."""
-        before = self._troubles.pop((resource, part), "")
+    def report_problem(self, resource: str, part: str, problem: str) -> None:
+        """Report a problem to the control plane; see ``ProxyDependencies.on_problem``."""
+        before = self._problems.pop((resource, part), "")
         if problem:
-            self._troubles[resource, part] = problem
+            self._problems[resource, part] = problem
         if problem != before:
             self.agent.set_report_headers(self._headers)
 
     def _headers(self) -> tuple[tuple[bytes, bytes], ...]:
         """Additional data for the control plane."""
         ejected = () if self._ejections is None else self._ejections.headers()
-        ejected = (*ejected, *self._abilities, *self._file_certificates())
-        problems = [*self._own_troubles(), *((resource, problem) for (resource, _), problem in self._troubles.items())]
+        ejected = (*ejected, *self._capabilities, *self._file_certificates())
+        problems = [
+            *self._agent_problems(),
+            *((resource, problem) for (resource, _), problem in self._problems.items()),
+        ]
         if not problems:
             return ejected
-        from meshd.protocol.messages.reports import MAX_TROUBLES, TROUBLES_HEADER, Trouble, Troubles, one_line
+        from meshd.protocol.messages.reports import (
+            MAX_PROBLEMS,
+            PROBLEMS_HEADER,
+            ProblemReport,
+            ReportedProblem,
+            one_line,
+        )
 
-        rows = (Trouble(one_line(resource), one_line(problem)) for resource, problem in problems)
-        return (*ejected, (TROUBLES_HEADER, write(Troubles(tuple(islice(rows, MAX_TROUBLES))))))
+        rows = (ReportedProblem(one_line(resource), one_line(problem)) for resource, problem in problems)
+        return (*ejected, (PROBLEMS_HEADER, write(ProblemReport(tuple(islice(rows, MAX_PROBLEMS))))))
 
-    def _own_troubles(self) -> Iterator[tuple[str, str]]:
+    def _agent_problems(self) -> Iterator[tuple[str, str]]:
         """The problems of the agent that its connection to the control plane does not show."""
         status = self.agent.status
         late = status.certificate == Freshness.ALARM

@@ -146,7 +146,7 @@ class StaticFeed:
     _found: tuple[Finding, ...] = attrs.field(default=(), init=False)
     _source_findings: tuple[Finding, ...] = attrs.field(default=(), init=False)
     _refused: str = attrs.field(default="", init=False)
-    _troubles: dict[tuple[str, str], str] = attrs.field(factory=dict, init=False)
+    _problems: dict[tuple[str, str], str] = attrs.field(factory=dict, init=False)
 
     def __attrs_post_init__(self) -> None:
         self.identity = self.agent_identity.identity if self.agent_identity is not None else NoIdentity()
@@ -160,14 +160,14 @@ class StaticFeed:
     def attach(self, proxy: Proxy) -> StaticFeed:
         """Show the problems of the files at the proxy's page ``/findings``, for `meshd check`. Returns this feed."""
         proxy.pages = {**proxy.pages, "/findings": Action(self._page)}
-        proxy.on_trouble = self._on_trouble
+        proxy.on_problem = self._on_problem
         proxy.reload_check = self._check_reload
         return self
 
-    def _on_trouble(self, resource: str, part: str, problem: str) -> None:
-        self._troubles.pop((resource, part), "")
+    def _on_problem(self, resource: str, part: str, problem: str) -> None:
+        self._problems.pop((resource, part), "")
         if problem:
-            self._troubles[resource, part] = problem
+            self._problems[resource, part] = problem
 
     async def _check_reload(self) -> list[str]:
         """The errors for which a part of the files is not in use."""
@@ -184,7 +184,7 @@ class StaticFeed:
         """The findings in the format of `meshd analyze`."""
         unread = self._supervisor.findings if self._supervisor is not None else ()
         found = [each.to_json() for each in (*self._found, *unread) if each.level is not Level.INFO]
-        errors = [("", self._refused), *((resource, problem) for (resource, _), problem in self._troubles.items())]
+        errors = [("", self._refused), *((resource, problem) for (resource, _), problem in self._problems.items())]
         found += [{"code": "", "level": "Error", "origin": origin, "message": text} for origin, text in errors if text]
         return Page(json.dumps(found).encode(), content_type="application/json")
 

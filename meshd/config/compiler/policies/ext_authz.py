@@ -66,7 +66,7 @@ def compile_external_authorization(
         ExternalAuthorization(
             provider=",".join(sorted(providers)),
             policies=tuple(compile_custom_policy(each, trust_domains, tcp=opaque) for each in custom),
-            trouble=problem,
+            problem=problem,
             unrouted=unrouted,
         )
         for opaque in (False, True)
@@ -109,7 +109,7 @@ def _with_provider_settings(
         fail_open=authorizer.failOpen,
         error_status=int(authorizer.statusOnError or 403),
         reroute=authorizer.clearRouteCache,
-        most_body=body.maxRequestBytes if body is not None else 0,
+        max_body_size=body.maxRequestBytes if body is not None else 0,
         partial_body=body is not None and body.allowPartialMessage,
         raw_body=body is not None and body.packAsBytes and not is_http,
     )

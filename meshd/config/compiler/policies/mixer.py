@@ -34,7 +34,7 @@ from meshd.config.model.mixer.rules import (
     Mixer,
     accepts_instance,
     find_part,
-    is_broken_check,
+    is_invalid_check,
     with_known_values,
 )
 from meshd.config.model.resource import NamedResource
@@ -249,7 +249,7 @@ def _actions(
         handler = find_part(mixer.handlers, action.handler, rule.namespace)
         for reference in action.instances:
             instance = find_part(mixer.instances, reference, rule.namespace)
-            if not rule.accepts_unsupported and is_broken_check(mixer, action.handler, reference, rule.namespace):
+            if not rule.accepts_unsupported and is_invalid_check(mixer, action.handler, reference, rule.namespace):
                 reason = f"meshd cannot carry out this check of {rule}: see `meshd analyze`"
                 yield MixerAction("denier", action.handler, reference, code=PERMISSION_DENIED, message=reason)
             elif instance is not None and handler is not None and accepts_instance(handler, instance):
@@ -415,7 +415,7 @@ def _log_lines(pairs: Iterable[tuple[HandlerOrInstance, HandlerOrInstance]]) -> 
             continue
         line = MixerLine(
             mixer_full_name(instance, "instance"),
-            least=_level(settings.outputLevel),
+            min_level=_level(settings.outputLevel),
             json=settings.outputAsJson,
         )
         if isinstance(template, LogEntry):

@@ -110,8 +110,8 @@ class SettingsReader:
     def _parse(self, name: str, text: str) -> _Settings:
         path: Path = ("data", name)
         parsed = parse(text, self._limits)
-        if parsed.mistakes:
-            return _Settings(problems=tuple(_syntax_problem(path, problem) for problem in parsed.mistakes))
+        if parsed.problems:
+            return _Settings(problems=tuple(_syntax_problem(path, problem) for problem in parsed.problems))
         if len(parsed.trees) > 1:
             return _Settings(problems=(error(path, "there is more than one document; keep only one"),))
         if not parsed.trees:

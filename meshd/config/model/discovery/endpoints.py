@@ -119,7 +119,7 @@ class ServiceRegistry:
     groups: Groups
     services: tuple[Service, ...] = ()
     backends: SortedMap[ServiceKey, Backends] = attrs.field(factory=SortedMap)
-    unwell: SortedMap[ServiceKey, str] = attrs.field(factory=SortedMap)
+    health_problems: SortedMap[ServiceKey, str] = attrs.field(factory=SortedMap)
     restrictions: RestrictedServiceIndex = attrs.field(factory=RestrictedServiceIndex)
     serving: ProxyServiceIndex = attrs.field(factory=lambda: ProxyServiceIndex((), {}))
     by_host: Mapping[str, tuple[Service, ...]] = attrs.field(factory=dict)
@@ -143,7 +143,7 @@ class _HostServices:
 
     services: tuple[Service, ...] = ()
     backends: Backends | None = None
-    unwell: str | None = None
+    health_problem: str | None = None
     restrictions: tuple[RestrictedService, ...] = ()
 
 
@@ -237,12 +237,16 @@ class _Steps:
             return self._registry
         last, after = self._registry, {key: self._discovered.get(key, _NO_SERVICES) for key in before}
         backends = last.backends.updated({key: each.backends for key, each in after.items()})
-        unhealthy_reason = last.unwell.updated(
-            {key: each.unwell for key, each in after.items() if each.unwell != before[key].unwell}
+        problems = last.health_problems.updated(
+            {
+                key: each.health_problem
+                for key, each in after.items()
+                if each.health_problem != before[key].health_problem
+            }
         )
         old, new = ([one for each in some.values() for one in each.restrictions] for some in (before, after))
         found = attrs.evolve(
-            last, backends=backends, unwell=unhealthy_reason, restrictions=last.restrictions.updated(old, new)
+            last, backends=backends, health_problems=problems, restrictions=last.restrictions.updated(old, new)
         )
         if all(each.services is before[key].services for key, each in after.items()):
             self._registry = attrs.evolve(found, serving=last.serving.moved(backends))
@@ -346,12 +350,12 @@ class _Steps:
         if closed := self._select(namespace, ((EXCLUDED_FROM, host),)):
             backends = without_excluded(backends, closed)
         services = merge_services_by_visibility(service for _, service in declared)
-        unhealthy_reason = None
+        problem = None
         is_served = any(not each.unready for _, listed in backends for each in listed)
         for service in () if is_served else sorted(services, key=_AGE):
-            reasons = {each.unwell for each in self._select(namespace, service.selector)} - {""}
-            unhealthy_reason = "; ".join(sorted(reasons)[:MAX_REASONS]) or unhealthy_reason
-        return _HostServices(services, backends, unhealthy_reason, tuple(restrictions))
+            reasons = {each.health_problem for each in self._select(namespace, service.selector)} - {""}
+            problem = "; ".join(sorted(reasons)[:MAX_REASONS]) or problem
+        return _HostServices(services, backends, problem, tuple(restrictions))
 
 
 _NO_SERVICES: Final = _HostServices()

@@ -241,7 +241,7 @@ def from_pod(pod: Document, place: str = "") -> Workload:
         service_account=service_account_of(spec),
         mtls=labels.get(TLS_MODE) == "istio",
         locality=locality_of(labels) or place,
-        unwell=_unhealthy_reason(pod),
+        health_problem=_unhealthy_reason(pod),
         node=str(look_up(spec, "nodeName") or ""),
         pod=pod.name,
         cluster=pod.cluster,

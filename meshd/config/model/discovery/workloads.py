@@ -51,7 +51,7 @@ class Workload:
     app_port: int = 0
     hostname: str = ""
     """Its host name below the name of a headless service."""
-    unwell: str = ""
+    health_problem: str = ""
     """The reason why it gets no requests; "" if it gets them."""
     node: str = ""
     """The name of the node in Kubernetes."""
@@ -114,7 +114,7 @@ def from_document(document: Document) -> Workload:
         hostname=annotations.get(HOSTNAME, document.name).partition(".")[0],
         cluster=document.cluster,
         last_choice=annotations.get(LAST_CHOICE, "") in TRUE,
-        unwell=_unhealthy_reason(document) if annotations.get(HEALTH_CHECKED, "") in TRUE else "",
+        health_problem=_unhealthy_reason(document) if annotations.get(HEALTH_CHECKED, "") in TRUE else "",
     )
 
 
@@ -184,7 +184,9 @@ def backends_of_workloads(service: Service, workloads: Iterable[Workload]) -> Ba
     listed = [
         workload
         for workload in workloads
-        if workload.address and (service.headless or not workload.unwell) and not workload.address.startswith("unix:")
+        if workload.address
+        and (service.headless or not workload.health_problem)
+        and not workload.address.startswith("unix:")
     ]
     for port in service.ports:
         backends = []
@@ -214,7 +216,7 @@ def _backend(workload: Workload, port: int, served: int) -> Backend:
         hostname=workload.hostname,
         cluster=workload.cluster,
         last_choice=workload.last_choice,
-        unready=bool(workload.unwell),
+        unready=bool(workload.health_problem),
     )
 
 

@@ -59,7 +59,7 @@ class GatewayDeployments:
 
     enabled: bool = False
     """Whether the control plane starts proxies."""
-    own: frozenset[GatewayName] = frozenset()
+    managed: frozenset[GatewayName] = frozenset()
     """The Gateways with running proxies that the control plane has started."""
     others: frozenset[GatewayName] = frozenset()
     """The Gateways with running proxies that operators have started only for them."""
@@ -121,7 +121,7 @@ class Proxies:
         programmed = self._decide(gateway)
         more = () if programmed is None else (programmed,)
         if programmed is not None and programmed.holds:
-            running = (gateway.namespace, gateway.name) in self._deployments.own
+            running = (gateway.namespace, gateway.name) in self._deployments.managed
             service = self._services.get((gateway.namespace, infrastructure_name(gateway)))
             addresses = () if service is None else _addresses(gateway, service)
             return ProxiesStatus(running, addresses, self._own_programmed(gateway, service, addresses), more)
@@ -146,7 +146,7 @@ class Proxies:
             return None
         if not is_deployed(gateway):
             return Condition(OWN_PROXIES, "OtherAddresses", "its addresses name an existing gateway", holds=False)
-        if not self._deployments.enabled and key not in self._deployments.own:
+        if not self._deployments.enabled and key not in self._deployments.managed:
             return Condition(OWN_PROXIES, "Disabled", "the control plane starts no proxies", holds=False)
         if before is None:
             before = key not in self._deployments.others and not self._was_served(gateway)
@@ -169,7 +169,7 @@ class Proxies:
     def _own_programmed(self, gateway: Document, service: Document | None, addresses: tuple[str, ...]) -> Condition:
         key, name = (gateway.namespace, gateway.name), infrastructure_name(gateway)
         fault = self._deployments.faults.get(key)
-        if addresses and key in self._deployments.own:
+        if addresses and key in self._deployments.managed:
             # They serve the Gateway, although their objects cannot be changed.
             message = "its own proxies serve it"
             return Condition("Programmed", "Programmed", f"{message}, but {fault.message}" if fault else message)

@@ -203,11 +203,11 @@ def _certificate_fault(
     # Without permission for the reference, the message must not reveal whether the Secret exists.
     if not grants.permit(owner.key, target):
         return missing_grant(target)
-    reason = _why_unusable(reference, target, secrets)
+    reason = _unusable_reason(reference, target, secrets)
     return Fault(BAD_CERTIFICATE, reason) if reason else None
 
 
-def _why_unusable(reference: SecretObjectReference, target: Key, secrets: Secrets) -> str:
+def _unusable_reason(reference: SecretObjectReference, target: Key, secrets: Secrets) -> str:
     """The error in a certificate with its key; "" if there is none."""
     named = f"{target.namespace}/{target.name}"
     if (reference.group or "core", reference.kind) != ("core", "Secret"):
@@ -243,6 +243,6 @@ def backend_fault(gateway: Document, grants: Grants, secrets: Secrets) -> Fault 
     if reference is None:
         return None
     target = Key("", "Secret", reference.namespace or gateway.namespace, reference.name)
-    if reason := _why_unusable(reference, target, secrets):
+    if reason := _unusable_reason(reference, target, secrets):
         return Fault(BAD_CLIENT_CERTIFICATE, reason)
     return None if grants.permit(gateway.key, target) else missing_grant(target)

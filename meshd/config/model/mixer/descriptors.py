@@ -19,7 +19,7 @@ import attrs
 
 from meshd.config.kinds.fields import Map
 from meshd.errors import ConfigError
-from meshd.net.protobuf import BrokenMessage, field, fields_of
+from meshd.net.protobuf import InvalidMessage, field, fields_of
 from meshd.units import MIB
 
 if TYPE_CHECKING:
@@ -143,7 +143,7 @@ def _option(options: bytes, number: int) -> int | bytes | None:
     """An extension of a file's options; the library returns it among the unknown fields."""
     try:
         return fields_of(options).get(number)
-    except BrokenMessage as error:
+    except InvalidMessage as error:
         raise ConfigError(f"its options cannot be read: {error}") from error
 
 

@@ -213,7 +213,7 @@ def accepts_instance(handler: HandlerOrInstance, instance: HandlerOrInstance) ->
     return instance.kind in ADAPTERS[handler.kind]
 
 
-def is_broken_check(mixer: Mixer, handler_name: str, instance_name: str, namespace: str) -> bool:
+def is_invalid_check(mixer: Mixer, handler_name: str, instance_name: str, namespace: str) -> bool:
     """Whether an action decides about access, but cannot run: its other part is missing, invalid or not supported."""
     handler = find_part(mixer.handlers, handler_name, namespace)
     instance = find_part(mixer.instances, instance_name, namespace)

@@ -76,7 +76,7 @@ class Annotations:
         self._prefix = prefix
         self._settings = settings
         self._unsupported: dict[UnsupportedPart, RefusalScope] = {}
-        self.own = {
+        self.declared = {
             name.removeprefix(prefix): value.strip() for name, value in values.items() if name.startswith(prefix)
         }
 
@@ -95,12 +95,12 @@ class Annotations:
         """The key of the ConfigMap that has the value of an annotation; "" if the Ingress decides."""
         if self.uses_global_auth and _GLOBAL_AUTH_NAME.fullmatch(name):
             return f"global-{name}"
-        return name if name in INHERITED_ANNOTATIONS and name in self._settings and not self.own.get(name) else ""
+        return name if name in INHERITED_ANNOTATIONS and name in self._settings and not self.declared.get(name) else ""
 
     def peek(self, name: str) -> str:
         """The value without any check."""
         key = self._setting_for(name)
-        return self._settings.get(key, "").strip() if key else self.own.get(name, "")
+        return self._settings.get(key, "").strip() if key else self.declared.get(name, "")
 
     def text(
         self, name: str, form: str = r"[ -~]+", default: str = "", reach: RefusalScope = RefusalScope.NOTHING
@@ -194,7 +194,7 @@ class Annotations:
 
     def report_if_enabled(self, table: Mapping[str, Entry]) -> None:
         """Record the names that are not carried out, if their value has an effect."""
-        for name, value in self.own.items():
+        for name, value in self.declared.items():
             entry = table.get(name)
             if (
                 entry

@@ -283,8 +283,8 @@ def _virtual_service(
 def _protects(settings: Settings) -> bool:
     """Whether an Ingress itself asks for a protection, which nginx does not apply to passed connections either."""
     location, annotations = settings.location, settings.annotations
-    lists = any(annotations.own.get(f"{each}list-source-range") for each in ("allow", "white", "deny"))
-    carried_out = lists or location.passwords or annotations.own.get("auth-url") or location.client_certificate
+    lists = any(annotations.declared.get(f"{each}list-source-range") for each in ("allow", "white", "deny"))
+    carried_out = lists or location.passwords or annotations.declared.get("auth-url") or location.client_certificate
     return bool(carried_out) or any(part.protects for part, _ in annotations.unsupported())
 
 

@@ -26,7 +26,7 @@ Item = TypeVar("Item")
 class Blocks:
     """The sources of one location's directives."""
 
-    own: Snippet
+    inner: Snippet
     server: Snippet
     controller: Controller
     settings: Settings | None = None
@@ -35,7 +35,7 @@ class Blocks:
     @property
     def levels(self) -> tuple[Snippet, ...]:
         """The innermost block first."""
-        return self.own, self.server, self.controller.http_snippet
+        return self.inner, self.server, self.controller.http_snippet
 
     def option(self, name: str, default: str = "") -> str:
         """The value of the innermost directive."""
@@ -44,7 +44,7 @@ class Blocks:
 
 def inherit(location: NginxLocation, blocks: Blocks, constants: Mapping[str, str]) -> NginxLocation:
     """The location with its directives. ``constants`` has the values of the controller's variables."""
-    inner, levels, outer = blocks.own, blocks.levels, attrs.evolve(blocks, own=Snippet())
+    inner, levels, outer = blocks.inner, blocks.levels, attrs.evolve(blocks, inner=Snippet())
     every, headers = join_snippets(*reversed(levels)), dict(inner.request_headers)
     has_lists = location.allowed or location.denied
     hidden = _first_nonempty(each.hidden_headers for each in levels)
@@ -115,7 +115,7 @@ def _forwarding(forwarding: Forwarding, blocks: Blocks) -> Forwarding:
     # Without a setting for load balancers, the controller leaves nginx's defaults.
     usual, recursive = (forwarding.address_headers, "on") if forwarding.trusted else (("x-real-ip",), "off")
     of_server = blocks.server.option("real_ip_header", http.option("real_ip_header")).lower()
-    names = (*((of_server,) if of_server else usual), blocks.own.option("real_ip_header").lower())
+    names = (*((of_server,) if of_server else usual), blocks.inner.option("real_ip_header").lower())
     return attrs.evolve(
         forwarding,
         trusted=trusted,
@@ -132,7 +132,7 @@ def _with_error_pages(location: NginxLocation, blocks: Blocks) -> NginxLocation:
     switch = blocks.option(f"{module}_intercept_errors", "on" if errors and errors.of_application else "off")
     if errors and switch == "off":
         errors = attrs.evolve(errors, of_application=False)
-    has_own_errors = settings and settings.annotations.own.get("custom-http-errors")
+    has_own_errors = settings and settings.annotations.declared.get("custom-http-errors")
     if errors and not has_own_errors:
         http = tuple(attrs.evolve(each, statuses=tuple(sorted({*each.statuses} - {*errors.statuses}))) for each in http)
         errors = None if inner or server else errors
@@ -152,7 +152,7 @@ def _with_named_location(redirect: ErrorRedirect, blocks: Blocks) -> ErrorRedire
     named_snippet = next((each.snippet for each in blocks.server.named_locations if each.path == redirect.target), None)
     if named_snippet is None:
         return ErrorRedirect(redirect.statuses)
-    headers = _response_headers(attrs.evolve(blocks, own=named_snippet))
+    headers = _response_headers(attrs.evolve(blocks, inner=named_snippet))
     return attrs.evolve(redirect, script=(*named_snippet.guards, *named_snippet.script), response_headers=headers)
 
 

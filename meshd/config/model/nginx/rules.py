@@ -100,7 +100,7 @@ class HostRules:
                 settings.annotations.add(UnsupportedPart(("spec",), what, protects=False))
         if settings.error_statuses and self._errors(settings) is None:
             annotations = settings.annotations
-            source = annotations if annotations.own.get("custom-http-errors") else self._controller.settings
+            source = annotations if annotations.declared.get("custom-http-errors") else self._controller.settings
             source.report_unsupported("custom-http-errors", "without the Service of its default backend")
 
     def host_refusal(self, host: Host) -> Rule | None:

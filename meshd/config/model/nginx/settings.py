@@ -132,7 +132,7 @@ def read_settings(document: Document, controller: Controller) -> Settings:
     declared = (*controller.settings.variables, *declared_variables(map(annotations.peek, _SNIPPETS)))
     annotations.variables = known_variables(declared, controller.lookups)
     annotations.report_if_enabled(ANNOTATIONS)
-    is_inherited = not (annotations.own.get(FIREWALL) or annotations.own.get("modsecurity-snippet"))
+    is_inherited = not (annotations.declared.get(FIREWALL) or annotations.declared.get("modsecurity-snippet"))
     if not (is_inherited and accepts_unenforced(controller.settings.document)):
         annotations.report_firewall(RefusalScope.PATHS)
     annotations.text("proxy-http-version", r"1\.1")
@@ -182,12 +182,12 @@ def with_directives(settings: Settings, outer: Snippet) -> Settings:
     values = {"proxy-body-size": snippet.option("client_max_body_size")}
     for name in _DIRECTIVE_ANNOTATIONS:
         directive = f"{'grpc' if is_grpc else 'proxy'}_{name.replace('-', '_')}"
-        inherited = "" if settings.annotations.own.get(f"proxy-{name}") else outer.option(directive)
+        inherited = "" if settings.annotations.declared.get(f"proxy-{name}") else outer.option(directive)
         values[f"proxy-{name}"] = snippet.option(directive, inherited)
     if not any(values.values()):
         return settings
     annotations, location = settings.annotations.copy(), settings.location
-    annotations.own = annotations.own | {name: value for name, value in values.items() if value}
+    annotations.declared = annotations.declared | {name: value for name, value in values.items() if value}
     read_timeout = float(values["proxy-read-timeout"] or 0) or location.read_timeout
     send_timeout = float(values["proxy-send-timeout"] or 0) or location.send_timeout
     return attrs.evolve(
@@ -202,7 +202,7 @@ def with_directives(settings: Settings, outer: Snippet) -> Settings:
 def _check_admission(annotations: Annotations, controller: Controller) -> None:
     """The controller does not serve an Ingress with an annotation that its operator has forbidden."""
     words = controller.settings.items("annotation-value-word-blocklist", r"(?s).+")
-    for name, value in list(annotations.own.items()):
+    for name, value in list(annotations.declared.items()):
         if name in _SNIPPETS and value and not controller.allows_snippets:
             key = "allow-snippet-annotations"
         elif name in _REFUSED_BY_RISK_LEVEL[controller.risk_level] and value:
@@ -214,7 +214,7 @@ def _check_admission(annotations: Annotations, controller: Controller) -> None:
         annotations.report_unsupported(name, f"(the setting {key} of ingress-nginx forbids it)", RefusalScope.PATHS)
         if name in _SNIPPETS:
             # Its author must not get the snippet by accepting the unsupported part.
-            del annotations.own[name]
+            del annotations.declared[name]
 
 
 def _location_snippet(annotations: Annotations, controller: Controller) -> Snippet:
@@ -251,7 +251,7 @@ def _location(annotations: Annotations, controller: Controller) -> NginxLocation
         https_only=annotations.flag("force-ssl-redirect"),
         keep_slash=annotations.flag("preserve-trailing-slash"),
         rates=_rate_limits(annotations),
-        most_running=annotations.number("limit-connections"),
+        max_running=annotations.number("limit-connections"),
         unlimited=annotations.blocks("limit-allowlist", "limit-whitelist", reach=RefusalScope.NOTHING),
         denied=annotations.blocks("denylist-source-range", reach=RefusalScope.PATHS),
         allowed=annotations.blocks("allowlist-source-range", "whitelist-source-range", reach=RefusalScope.PATHS),
@@ -274,7 +274,7 @@ def _location(annotations: Annotations, controller: Controller) -> NginxLocation
 
 def _body_limit(annotations: Annotations, *, grpc: bool) -> BodyLimit | None:
     max_size = annotations.size("proxy-body-size", DEFAULT_BODY_SIZE)
-    hold = annotations.own.get("proxy-request-buffering") == "on" and not grpc
+    hold = annotations.declared.get("proxy-request-buffering") == "on" and not grpc
     return BodyLimit(annotations.resource, max_size, hold and max_size <= MAX_BUFFERED_BODY_SIZE) if max_size else None
 
 

@@ -55,15 +55,15 @@ def without_known_neighbour(targets: Targets) -> frozenset[tuple[str, int]]:
         workloads = [each.workloads for each in targets.select(document, ALL_DIRECTIONS, Chains())]
         for patch in filter(_inserts_filter, patches_of(document)):
             name = neighbour_of(patch)
-            destination = waiting.setdefault(name, []) if name and name not in ISTIO_NAMES else placed
-            destination.append((patch, document.namespace, workloads))
+            group = waiting.setdefault(name, []) if name and name not in ISTIO_NAMES else placed
+            group.append((patch, document.namespace, workloads))
     while placed:
         patch, namespace, workloads = placed.pop()
         name = current_name(look_up_text(field(patch.value, "name")))
         for each in waiting.pop(name, ()):
             meets = namespace in (root, each[1]) and patch.directions & each[0].directions
             (placed if meets and may_overlap(workloads, each[2]) else waiting.setdefault(name, [])).append(each)
-    return frozenset((patch.resource, patch.index) for destination in waiting.values() for patch, _, _ in destination)
+    return frozenset((patch.resource, patch.index) for group in waiting.values() for patch, _, _ in group)
 
 
 def _inserts_filter(patch: Patch) -> bool:

@@ -22,7 +22,7 @@ SCHEMES: Final = ("http", "https")
 METHODS: Final = ("GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "PATCH", "CONNECT", "TRACE")
 
 
-def why_no_path(value: str, mode: str, *, prefix: bool = False, ignore_case: bool = False) -> str:
+def path_problem(value: str, mode: str, *, prefix: bool = False, ignore_case: bool = False) -> str:
     """Why no path is equal to a text or begins with it, and the correct form; "" if a path can.
 
     Args:
@@ -56,7 +56,7 @@ def _normalize_path(path: str, mode: str) -> str:
         return path
 
 
-def why_no_query(value: str, *, name: bool = False) -> str:
+def query_problem(value: str, *, name: bool = False) -> str:
     """Why no value (or name) of a query parameter is equal to a text; "" if one can. Proxies do not decode the query."""
     found = _NEEDS_ENCODING.search(value) or re.search("[#&=]" if name else "[#&]", value)
     if found is None:
@@ -65,7 +65,7 @@ def why_no_query(value: str, *, name: bool = False) -> str:
     return f'clients encode {_describe_character(found[0])} in a query, and proxies compare it without decoding; write "{correct}"'
 
 
-def why_no_host(value: str) -> str:
+def host_problem(value: str) -> str:
     """Why no Host header is equal to a text; "" if one can."""
     try:
         check_authority(value.encode())

@@ -61,7 +61,7 @@ class DestinationRules:
             if not private:
                 exported.setdefault(rule.namespace, []).append((host, rule))
         self._backend_tls = grouped(((rule.namespace, rule.resource.host), rule) for rule in mesh.backend_tls)
-        self._own = {namespace: HostIndex(each) for namespace, each in by_namespace.items()}
+        self._by_namespace = {namespace: HostIndex(each) for namespace, each in by_namespace.items()}
         self._exported = {namespace: HostIndex(each) for namespace, each in exported.items()}
 
     def find(
@@ -74,7 +74,7 @@ class DestinationRules:
         a namespace, the most specific host counts. If it has several rules, the result contains all of them, first
         the one whose policy counts, and then the BackendTLSPolicies of the service (``gateway_api``).
         """
-        index = self._own.get(viewer)
+        index = self._by_namespace.get(viewer)
         found = index.first(service.host) if index is not None else ()
         for namespace in dict.fromkeys((service.namespace, self._root)):
             if found:

@@ -32,7 +32,7 @@ from meshd.control.ca.signing.upstream import VaultFault, vault_fault
 from meshd.control.graph.builder import build_graph_edges, report_interval
 from meshd.control.graph.failures import recent_requests
 from meshd.control.peers.table import Peers
-from meshd.control.registry.status import Node, absence_reason, trouble_findings, workload_of
+from meshd.control.registry.status import Node, absence_reason, problem_findings, workload_of
 from meshd.control.sources.supervisor import State, Supervisor
 from meshd.net.address import Address, is_loopback
 from meshd.protocol.messages.health import (
@@ -155,7 +155,7 @@ def check_outages(nodes: Iterable[Node]) -> Iterator[Line]:
     """Report the services and the processes that proxies cannot use."""
     found: dict[str, dict[str, list[tuple[str, str]]]] = {}
     for node in nodes:
-        for each in node.troubles.rows:
+        for each in node.problems.rows:
             found.setdefault(each.resource, {}).setdefault(each.problem, []).append((node.full_name, each.problem))
     for resource, (check, state, text, hint) in OUTAGES.items():
         details = (_summarize(each) for _, each in sorted(found.get(resource, {}).items()))
@@ -358,13 +358,13 @@ class Health:
             problems = (
                 f"{node.full_name}: {each.problem}"
                 for node in self.context.nodes
-                for each in node.troubles.rows
+                for each in node.problems.rows
                 if each.resource == resource
             )
             yield from report(PROXIES, ERROR, f"some proxies {text}", problems, hint)
 
     def _reported_messages(self) -> Iterator[str]:
-        problems = trouble_findings((node.full_name, node.troubles) for node in self.context.nodes)
+        problems = problem_findings((node.full_name, node.problems) for node in self.context.nodes)
         of_proxies = (each for each in problems if each.resource in (OWN_CERTIFICATE, OWN_STATE))
         return (each.message for each in (*self.supervisor.findings, *self.domains.findings, *of_proxies))
 

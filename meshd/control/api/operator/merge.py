@@ -54,7 +54,7 @@ def merge_nodes(responses: Sequence[NodesResponse]) -> NodesResponse:
         responses[0],
         nodes=rows(each.nodes for each in responses),
         behind=rows(each.behind for each in responses),
-        unwell=rows(each.unwell for each in responses),
+        unhealthy=rows(each.unhealthy for each in responses),
         ejecting=rows(each.ejecting for each in responses),
         placed=rows(each.placed for each in responses),
         absent=rows(each.absent for each in responses),
@@ -112,7 +112,7 @@ def merge_waits(responses: Sequence[WaitResponse]) -> WaitResponse:
 def merge_recalls(responses: Sequence[RecallResponse]) -> RecallResponse:
     """Return the records of one request."""
     proxies = {(proxy.namespace, proxy.name): proxy for each in responses for proxy in each.proxies}
-    queried, silent = sum(each.asked for each in responses), sum(each.silent for each in responses)
+    queried, silent = sum(each.queried for each in responses), sum(each.silent for each in responses)
     return RecallResponse(tuple(proxies.values()), queried, silent)
 
 
@@ -126,7 +126,7 @@ def merge_taps(responses: Sequence[TapResponse], limit: int) -> TapResponse:
             attrs.evolve(proxies[number], requests=tuple(seen for seen, owner in newest if owner == number))
             for number in dict.fromkeys(owner for _, owner in newest)
         ),
-        sum(each.asked for each in responses),
+        sum(each.queried for each in responses),
         sum(each.silent for each in responses),
         sum(each.older for each in responses),
         len(found) > limit or any(each.more for each in responses),

@@ -106,7 +106,7 @@ class WholeMesh:
     @property
     def _counter(self) -> Link | None:
         """The control plane that counts the shared limits; None: this one."""
-        local_name = self.context.peers.own().name
+        local_name = self.context.peers.local().name
         lower = (link for link in self.exchange.links if link.works and link.peer.name < local_name)
         return min(lower, key=lambda link: link.peer.name, default=None)
 
@@ -117,7 +117,7 @@ class WholeMesh:
     async def _lend(self, request: Request) -> Response:
         _require_control_plane(request)
         message = _parse(LendRequest, request.body)
-        return uncached_response(write(LendResponse(self.context.counters.lend(message.allowance, message.asks))))
+        return uncached_response(write(LendResponse(self.context.counters.lend(message.allowance, message.reports))))
 
     async def _forward(self, request: Request, links: Sequence[Link] | None = None, wait: float = 0.0) -> PeerResponses:
         path = f"{request.path}?{request.query}" if request.query else request.path

@@ -47,10 +47,10 @@ from meshd.protocol.messages.proxy import (
 from meshd.protocol.messages.reports import (
     EJECTED_HEADER,
     NO_EJECTIONS,
-    TROUBLES_HEADER,
+    PROBLEMS_HEADER,
     UNREACHABLE_HEADER,
     FailedLinks,
-    Troubles,
+    ProblemReport,
 )
 from meshd.protocol.snapshot.decoder import MAX_INLINE_SIZE, NEWS_HEADER, PACKS_HEADER
 from meshd.protocol.snapshot.formats import FORMAT
@@ -341,7 +341,7 @@ class ProxyApi:
         certificates = _read_report(headers, CERTIFICATES_HEADER, FileCertificates())
         ejections, problems = (
             _read_report(headers, EJECTED_HEADER, NO_EJECTIONS),
-            _read_report(headers, TROUBLES_HEADER, Troubles()),
+            _read_report(headers, PROBLEMS_HEADER, ProblemReport()),
         )
         self._nodes.set_reports(node, ejections, problems, certificates)
 

@@ -80,7 +80,7 @@ class Report:
     """The report of one control plane."""
 
     source: str = ""
-    """``own``, ``files``, or the name of the service that signs its CA certificate."""
+    """``own_ca``, ``files``, or the name of the service that signs its CA certificate."""
     origin: str = ""
     root: str = ""
     """The ID of the root above its certificates."""
@@ -101,7 +101,7 @@ class Reports:
         """``local_name``: the name of the control plane that writes reports here."""
         self._directory = state / "control-planes"
         self._wall_clock = wall_clock
-        self._own = self._directory / f"{local_name}.json"
+        self._report_file = self._directory / f"{local_name}.json"
         self._written: Report | None = None
         self._written_at = 0.0
 
@@ -116,20 +116,20 @@ class Reports:
             return
         if self._written is None:
             files.ensure_directory(self._directory)
-        if report != self._written or not self._own.exists():
-            files.write(self._own, json.dumps(attrs.asdict(report)).encode())
+        if report != self._written or not self._report_file.exists():
+            files.write(self._report_file, json.dumps(attrs.asdict(report)).encode())
         self._written, self._written_at = report, now
-        os.utime(self._own, (now, now))
+        os.utime(self._report_file, (now, now))
         for path in self._directory.glob("*.json"):
             # The proxies of a stopped control plane have found another one, or register again when it returns.
-            if path != self._own and not self._is_alive(path):
+            if path != self._report_file and not self._is_alive(path):
                 files.remove(path)
 
     def end(self) -> None:
         """Mark this control plane as stopped. Its last report stays."""
         with contextlib.suppress(OSError):
             then = self._wall_clock() - REPORT_TTL
-            os.utime(self._own, (then, then))
+            os.utime(self._report_file, (then, then))
 
     def read(self) -> tuple[tuple[Report, ...], bool]:
         """Return the latest reports, and whether their control planes are running.
@@ -185,7 +185,7 @@ class RotationSteps:
     All of them raise ``ConfigError``, ``IdentityError`` or ``OSError`` if files cannot be used.
     """
 
-    own: OwnCa
+    own_ca: OwnCa
     roots: Roots
     reports: Reports
 
@@ -195,17 +195,17 @@ class RotationSteps:
         Raises:
             RotationRefused: there already is one.
         """
-        with lock_roots(self.own.state):
-            found = self.own.successor()
+        with lock_roots(self.own_ca.state):
+            found = self.own_ca.successor()
             if found is not None and by_itself:
-                self.own.continue_rotation(found)
+                self.own_ca.continue_rotation(found)
                 return found
             if found is not None:
                 raise RotationRefused(
                     f"a root was already prepared at {utc_text(found.prepared)}: activate it, or let the control "
                     "plane continue with --all"
                 )
-            successor = self.own.prepare(by_itself=by_itself)
+            successor = self.own_ca.prepare(by_itself=by_itself)
             self.roots.remember(successor.material.certificate_pem)
             return successor
 
@@ -215,25 +215,25 @@ class RotationSteps:
         Raises:
             RotationRefused: there is none, or some proxies do not trust it yet.
         """
-        with lock_roots(self.own.state):
-            successor = self.own.successor()
+        with lock_roots(self.own_ca.state):
+            successor = self.own_ca.successor()
             if successor is None:
                 raise RotationRefused("no root is prepared: begin with `meshd ca rotate prepare`")
             if not force and (proxies := self.lacking(successor.name)):
                 raise RotationRefused(
                     f"some proxies do not trust the new root yet: {proxies}. Wait for them, {FORCE_HINT}"
                 )
-            present = self.own.read()
-            if not (self.own.has_ended() or self.own.is_from_future()):
-                before = CertificateAuthority(present, self.own.trust_domain, self.own.wall_clock)
+            present = self.own_ca.read()
+            if not (self.own_ca.has_ended() or self.own_ca.is_from_future()):
+                before = CertificateAuthority(present, self.own_ca.trust_domain, self.own_ca.wall_clock)
                 cross_sign_root(self.roots, before, successor.material.certificate_pem)
             if successor.by_itself:
                 for name in {root_id(present.certificate_pem), *self.old()}:
                     self.roots.retire(name)
-            self.own.activate(successor)
+            self.own_ca.activate(successor)
             if not self.reports.read()[1]:
                 # A running control plane also writes this file when it begins to sign.
-                files.write(self.own.state / SIGNING_ROOT, successor.material.certificate_pem.encode("ascii"))
+                files.write(self.own_ca.state / SIGNING_ROOT, successor.material.certificate_pem.encode("ascii"))
             return successor
 
     def lacking(self, name: str) -> ProxiesWithoutRoot:
@@ -242,32 +242,32 @@ class RotationSteps:
         if alive or (reports and all(name in report.roots for report in reports)):
             return proxies_without_root(reports, name)
         # No control plane has sent them the root yet.
-        return ProxiesWithoutRoot.of(_registered_proxies(self.own.state / "nodes.json"))
+        return ProxiesWithoutRoot.of(_registered_proxies(self.own_ca.state / "nodes.json"))
 
     @property
     def is_own(self) -> bool:
         """Whether the mesh signs with its own root."""
         reports, _ = self.reports.read()
         if reports:
-            return all(report.source == self.own.kind for report in reports)
+            return all(report.source == self.own_ca.kind for report in reports)
         try:
-            return self._joining == root_id(self.own.read().certificate_pem)
+            return self._joining == root_id(self.own_ca.read().certificate_pem)
         except MeshdError:
             return False
 
     @property
     def signing(self) -> str:
         """The ID of the signing root. Running control planes follow within seconds."""
-        return root_id(self.own.read().certificate_pem) if self.is_own else self._joining
+        return root_id(self.own_ca.read().certificate_pem) if self.is_own else self._joining
 
     @property
     def _joining(self) -> str:
         """The ID of the root that joining proxies pin."""
-        return root_id((files.read(self.own.state / SIGNING_ROOT) or b"").decode("ascii", "replace"))
+        return root_id((files.read(self.own_ca.state / SIGNING_ROOT) or b"").decode("ascii", "replace"))
 
     def old(self) -> dict[str, str]:
         """Return the former signing roots."""
-        successor = self.own.successor()
+        successor = self.own_ca.successor()
         keep = {successor.name} if successor else set()
         reports, alive = self.reports.read()
         keep |= {self.signing, *(report.root for report in reports if alive)}
@@ -283,12 +283,12 @@ class RotationSteps:
         Raises:
             RotationRefused: there is none, or certificates below one are still in use.
         """
-        with lock_roots(self.own.state):
+        with lock_roots(self.own_ca.state):
             old = self.old()
             if not old:
                 raise RotationRefused("there is no old root: only the present one has signed certificates")
             last = max(self.roots.until(name) or 0.0 for name in old)
-            if last > self.own.wall_clock() and not force:
+            if last > self.own_ca.wall_clock() and not force:
                 raise RotationRefused(
                     f"certificates below the old root may be in use until {utc_text(last)}: wait until then, {FORCE_HINT}"
                 )
@@ -298,7 +298,7 @@ class RotationSteps:
 
     def drop(self, name: str, root: str) -> None:
         """Stop trusting one root, and remove its revocation lists."""
-        path = self.own.directory / "ca-crl.pem"
+        path = self.own_ca.directory / "ca-crl.pem"
         lists = list_blocks((files.read(path) or b"").decode("ascii", "replace"))
         subject = load_certificates(root)[0].subject
         kept = [each for each in lists if x509.load_pem_x509_crl(each.encode("ascii")).issuer != subject]
@@ -361,7 +361,7 @@ class RootRotation:
         version, since = self._bundle
         if version != self._authority.bundle.version or self._authority.wall_clock() < since + PROPAGATION_TIME:
             return ProxiesWithoutRoot()
-        return self._lacking(node for node in self._nodes if node.trusts and not node.lost_at)
+        return self._without_root(node for node in self._nodes if node.trusts and not node.lost_at)
 
     async def run(self) -> None:
         """Check regularly, until cancelled."""
@@ -390,11 +390,11 @@ class RootRotation:
         problem = ""
         try:
             if force_reload and self._is_own and isinstance(self._authority.agreement, SingleControlPlane):
-                self._steps.own.repair_start()
+                self._steps.own_ca.repair_start()
             if force_reload or self._authority.changed():
                 self._reload()
-            successor = self._steps.own.successor() if self._is_own else None
-            missing = self._lacking(self._nodes) if successor or self._authority.coming else ProxiesWithoutRoot()
+            successor = self._steps.own_ca.successor() if self._is_own else None
+            missing = self._without_root(self._nodes) if successor or self._authority.coming else ProxiesWithoutRoot()
             before, self.report = self.report, self._report(missing)
             self._follow_roots(before)
             self._steps.reports.write(self.report)
@@ -430,13 +430,13 @@ class RootRotation:
         if self._authority.reload():
             self._on_change()
         if self._authority.coming is not waited:
-            self._waits_since = self._steps.own.wall_clock()
+            self._waits_since = self._steps.own_ca.wall_clock()
 
     @property
     def _is_own(self) -> bool:
-        return self._authority.source.kind == self._steps.own.kind
+        return self._authority.source.kind == self._steps.own_ca.kind
 
-    def _lacking(self, nodes: Iterable[Node]) -> ProxiesWithoutRoot:
+    def _without_root(self, nodes: Iterable[Node]) -> ProxiesWithoutRoot:
         version_for = self._authority.version_for
         return ProxiesWithoutRoot.of(node.key.name for node in nodes if node.trusts != version_for(node.scope.reads))
 
@@ -464,7 +464,7 @@ class RootRotation:
         elif authority.coming is not None:
             name = root_id(authority.coming.bundle.roots[0])
             proxies = steps.lacking(name)
-            now = steps.own.wall_clock()
+            now = steps.own_ca.wall_clock()
             step = external_root_step(now, self._waits_since, self._leaf_life, missing=bool(proxies))
             if step is not Step.NONE:
                 _warn_if_forced(step, proxies)
@@ -480,7 +480,7 @@ class RootRotation:
         steps, facts = self._steps, self._authority.signer.summary
         proxies = steps.lacking(successor.name) if successor else ProxiesWithoutRoot()
         situation = RotationState(
-            now=steps.own.wall_clock(),
+            now=steps.own_ca.wall_clock(),
             begins=facts.not_before,
             ends=facts.not_after,
             leaf_life=self._leaf_life,

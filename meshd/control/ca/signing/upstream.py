@@ -250,7 +250,7 @@ MIN_TOKEN_RENEWAL_INTERVAL, MAX_TOKEN_RENEWAL_INTERVAL = 1 * MINUTES, 24 * 60 * 
 VAULT_RETRY_STATUSES = TEMPORARY_STATUSES | {412, 500}
 """After a login, a server that does not know the new token yet responds with 412 ("Vault Eventual Consistency"). During
 a change of the active server, the others respond with 500."""
-LIMITS = Limits(answer=10.0, tries=8, pauses=Backoff(first=0.5, most=2.0))
+LIMITS = Limits(answer=10.0, tries=8, pauses=Backoff(first=0.5, maximum=2.0))
 """Servers usually know a new token within a second. After a timeout, there is time for another address."""
 PROBE_LIMITS = Limits(connect=3.0, answer=3.0, total=3.0, tries=1)
 """`meshd check` waits for the result."""

@@ -96,7 +96,7 @@ class WebhookCaBundleUpdater:
     name: str
     roots: Callable[[], str]
     waiting: UninjectedPods
-    asked_for: bool = True
+    is_configured: bool = True
     _problems: ProblemLog = attrs.field(
         factory=lambda: ProblemLog(log, "caBundle of the webhook configurations cannot be updated"), init=False
     )
@@ -118,7 +118,7 @@ class WebhookCaBundleUpdater:
         except ServiceError as error:
             if error.status != FORBIDDEN:
                 self._problems.set(error)
-            elif self.asked_for:
+            elif self.is_configured:
                 kinds = " and ".join(KINDS)
                 self._problems.set(
                     f'grant "get" and "update" on {kinds} named {self.name} to the control plane\'s service account'

@@ -48,7 +48,7 @@ def validate(request: AdmissionRequest, controllers: Controllers = Controllers()
     warnings = [each for each in findings if each.level is Level.WARNING]
     kind = _KINDS.get((group, key.kind))
     is_ours = owner is Owner.MESHD and kind is not None and version in kind.versions
-    if kind and is_ours and _has_mistake(kind, errors) and not _is_unchanged(request, errors):
+    if kind and is_ours and _has_error(kind, errors) and not _is_unchanged(request, errors):
         return request.refuse("; ".join(_format_findings(errors)), _truncate_warnings(_format_findings(warnings)))
     messages = _truncate_warnings(
         [*(UNUSABLE + each for each in _format_findings(errors)), *_format_findings(warnings)]
@@ -66,7 +66,7 @@ def _findings(value: Mapping[str, Any]) -> list[Finding]:
     return [each for entry in read_entries(ObjectLoader(), text, "") for each in entry.findings]
 
 
-def _has_mistake(kind: Kind, errors: list[Finding]) -> bool:
+def _has_error(kind: Kind, errors: list[Finding]) -> bool:
     """Whether there is an error other than a field of a newer Istio or Gateway API.
 
     A misspelt or misplaced field is a mistake. The resource definitions of the chart do not find it.

@@ -58,7 +58,7 @@ MIN_RECONCILE_INTERVAL: Final = 0.3 * SECONDS
 """Time between two comparisons with the cluster. Each write causes a change event."""
 RESYNC_INTERVAL: Final = 30 * SECONDS
 """Time after which to compare without a change: an operator may have changed or deleted an object."""
-RETRY_BACKOFF: Final = Backoff(first=1 * SECONDS, most=30 * SECONDS)
+RETRY_BACKOFF: Final = Backoff(first=1 * SECONDS, maximum=30 * SECONDS)
 """After an error of the API server."""
 APPLY: Final = "application/apply-patch+yaml"
 OWNED_SELECTOR: Final = f"labelSelector={quote(f'{MANAGED}={MANAGED_BY}', safe='')}"

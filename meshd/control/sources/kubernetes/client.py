@@ -319,9 +319,9 @@ MIN_WATCH_DURATION, MAX_WATCH_DURATION = 120, 240
 without data is closed after 300 s."""
 OUTAGE_GRACE_PERIOD = 10 * SECONDS
 """How long a server that has responded before may be silent. It may be restarting, or being replaced."""
-RETRY_BACKOFF = Backoff(first=0.2 * SECONDS, most=2 * SECONDS)
+RETRY_BACKOFF = Backoff(first=0.2 * SECONDS, maximum=2 * SECONDS)
 """While the server does not respond."""
-BUSY_BACKOFF = Backoff(first=0.8 * SECONDS, most=30 * SECONDS)
+BUSY_BACKOFF = Backoff(first=0.8 * SECONDS, maximum=30 * SECONDS)
 """While it responds with errors (the values of the official client)."""
 FIRST_LIST_TIMEOUT = 5 * SECONDS
 """How long the start waits for a type that the server cannot send."""

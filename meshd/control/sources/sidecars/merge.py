@@ -142,7 +142,7 @@ class _Steps:
         """The sidecars by the annotation of a port, their machine, and that port."""
         self._by_address: Index[tuple[str, str, str], SidecarPorts] = Index(flow)
         """The sidecars by namespace, address and service account."""
-        self._lacking: Index[str, tuple[str, ...]] = Index(flow, Step(flow, self._report))
+        self._without_sidecar: Index[str, tuple[str, ...]] = Index(flow, Step(flow, self._report))
         """The addresses without their sidecar, by host."""
         self._replaced: Index[_Position, Document | None] = Index(flow, Step(flow, self._changed.add))
 
@@ -224,7 +224,7 @@ class _Steps:
                     # An instance that is still starting fails its checks, and is no reason for a finding.
                     closed.append(str(Address(instance.resource.address, int(instance.annotations[APP_PORT]))))
         if closed:
-            self._lacking.put(host, tuple(sorted(closed)))
+            self._without_sidecar.put(host, tuple(sorted(closed)))
 
     def _keep_sidecars(self, pod: Pod) -> None:
         """Add the last registration of a pod whose sidecar has stopped.
@@ -252,14 +252,14 @@ class _Steps:
         for document in entries:
             self._add(document)
         if stopped:
-            self._lacking.put(host, tuple(sorted(stopped)))
+            self._without_sidecar.put(host, tuple(sorted(stopped)))
 
     def _add(self, document: Document) -> None:
         # Other resources may have the same name.
         self._replaced.put((*SORT_KEY(document.key), repr((document.labels, document.annotations))), document)
 
     def _report(self, host: str) -> None:
-        if addresses := {address for some in self._lacking.get(host) for address in some}:
+        if addresses := {address for some in self._without_sidecar.get(host) for address in some}:
             self._history.closed[host] = addresses
         else:
             self._history.closed.pop(host, None)

@@ -188,7 +188,7 @@ def _service_documents(workloads: tuple[Workload, ...]) -> tuple[Document, ...]:
 
     def entry(member: Workload) -> Document:
         # A sidecar without a listening application must not keep the requests from a silent one.
-        last_choice = member.silent or bool(silent and member.registration.trouble)
+        last_choice = member.silent or bool(silent and member.registration.problem)
         return _workload_entry(member, ports, called=member in called, last_choice=last_choice)
 
     entries = tuple(map(entry, members))
@@ -207,7 +207,7 @@ def _preferred_members(members: Sequence[Workload]) -> Sequence[Workload]:
     healthy = [member for member in members if member.registration.healthy]
     # The health check of a container may call its own service, or a service that depends on it.
     containers = [member for member in members if member.registration.ports]
-    return [member for member in healthy if not member.registration.trouble] or healthy or containers
+    return [member for member in healthy if not member.registration.problem] or healthy or containers
 
 
 def is_silent_service(document: Document) -> bool:
@@ -340,7 +340,7 @@ def _workload_entry(workload: Workload, ports: tuple[_Port, ...], *, called: boo
     status: Map[str, Any] = Map()
     if not called:
         annotations[HEALTH_CHECKED] = "true"
-        status = unhealthy_status(registration.trouble)
+        status = unhealthy_status(registration.problem)
     return Document.of(
         WorkloadEntry(
             address=workload.address,

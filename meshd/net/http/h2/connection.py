@@ -257,7 +257,7 @@ class H2Engine:
         # Output that the connection did not accept immediately, which the writer will send; and the error of a failed
         # send.
         self._rest = b""
-        self._broken: Exception | None = None
+        self._error: Exception | None = None
         self._writing = False
         self._secure = connection.tls is not None
         self._drained = Waiter()
@@ -305,8 +305,8 @@ class H2Engine:
     async def _write(self) -> None:
         try:
             while not self.closed:
-                if self._broken is not None:
-                    raise self._broken
+                if self._error is not None:
+                    raise self._error
                 self._writing = True
                 data, self._rest = self._rest + self.codec.take_output(), b""
                 if data:
@@ -367,7 +367,7 @@ class H2Engine:
                 sent = self.connection.send_nowait(data)
             except (MeshdError, trio.ClosedResourceError) as error:
                 # The writer reports the failure, because the caller may be in the middle of an operation.
-                self._broken = error
+                self._error = error
             else:
                 if sent == len(data):
                     return

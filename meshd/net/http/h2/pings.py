@@ -34,7 +34,7 @@ class PingRelay:
         self._find_servers = find_servers
         self._waiting: list[bytes] = []
         self._silent: set[H2Engine] = set()
-        self._asked_at = -math.inf
+        self._requested_at = -math.inf
 
     def receive(self, payload: bytes) -> None:
         """The client has sent a PING."""
@@ -43,8 +43,8 @@ class PingRelay:
         if self._silent:
             return
         now = trio.current_time()
-        if now > self._asked_at + PROOF_TTL:
-            self._asked_at = now
+        if now > self._requested_at + PROOF_TTL:
+            self._requested_at = now
             self._silent = {each for each in self._find_servers() if now > each.received_at + PROOF_TTL}
             for server in self._silent:
                 server.codec.probe()
@@ -53,11 +53,13 @@ class PingRelay:
 
     def _check(self) -> None:
         if self._silent:
-            self._silent = {each for each in self._silent & self._find_servers() if each.received_at < self._asked_at}
+            self._silent = {
+                each for each in self._silent & self._find_servers() if each.received_at < self._requested_at
+            }
         if self._client.closed:
             return
         if self._silent:
-            waited = trio.current_time() - self._asked_at
+            waited = trio.current_time() - self._requested_at
             self._timers.after(min(max(waited / 2, MIN_CHECK_INTERVAL), MAX_CHECK_INTERVAL), self._check)
             return
         for payload in self._waiting:

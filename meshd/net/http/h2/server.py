@@ -67,7 +67,6 @@ class H2ServerStream(H2StreamBase):
     __slots__ = (
         "_go_away",
         "_on_abort",
-        "began",
         "body",
         "connection",
         "ended",
@@ -76,6 +75,7 @@ class H2ServerStream(H2StreamBase):
         "head_size",
         "request",
         "response_started",
+        "started",
     )
 
     def __init__(
@@ -85,7 +85,7 @@ class H2ServerStream(H2StreamBase):
         self._go_away = go_away
         self.connection = engine.connection
         self.request = request
-        self.began = engine.received_at
+        self.started = engine.received_at
         self.head_size = len(request.target)
         for line in request.headers.lines:
             self.head_size += len(line) + len(b"\r\n")
@@ -514,7 +514,7 @@ class H2ServerConnection(Side):
             return
         assert isinstance(stream, H2ServerStream)
         if not stream.response_started:
-            if trio.current_time() - stream.began < PREMATURE_RESET_AGE:
+            if trio.current_time() - stream.started < PREMATURE_RESET_AGE:
                 self._count_premature()
         elif not stream.send_ended:
             self._premature -= 1

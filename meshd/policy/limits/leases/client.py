@@ -158,7 +158,7 @@ class LeaseClient:
         finally:
             for share in due:
                 # A response has already done this.
-                share.asking = False
+                share.is_reporting = False
         self._failed.inc()
         self._mark_unavailable(reason)
         return False

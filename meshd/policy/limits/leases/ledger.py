@@ -101,16 +101,16 @@ class HeldLease:
     empty_until: float = 0.0
     """Until this time, the pool has nothing more."""
     calls: int = 0
-    """The amount that requests needed since ``asked``, including refused ones."""
+    """The amount that requests needed since ``reported_at``, including refused ones."""
     rate: float = 0.0
     """The same per second, as a recent average."""
-    asked: float = -math.inf
+    reported_at: float = -math.inf
     """The time of the last report."""
     touched: float = 0.0
     """The time of the last request."""
     waiting_amount: int = 0
     """The amount that waiting requests need."""
-    asking: bool = False
+    is_reporting: bool = False
     """Whether a report is in progress."""
     reports: int = 0
     """The number of reports."""
@@ -162,7 +162,7 @@ class HeldLease:
 
     def lacks(self, now: float) -> bool:
         """Tell whether it is time to ask for more."""
-        if self.asking or now < self.empty_until:
+        if self.is_reporting or now < self.empty_until:
             return False
         holds, need = self.available(now), self.need()
         return holds < self.waiting_amount or (holds < need and 2 * holds <= need)
@@ -182,7 +182,7 @@ class HeldLeases:
         # The share with the oldest use is first.
         self._shares: dict[str, HeldLease] = {}
         self._open: dict[HeldLease, None] = {}
-        self._lacking: dict[HeldLease, None] = {}
+        self._to_report: dict[HeldLease, None] = {}
         self._late: list[HeldLease] = []
         self._next_check = 0.0
         self._holders = 1
@@ -210,17 +210,17 @@ class HeldLeases:
         """Check that a share has enough reserve. Return True if the pool must be called for this."""
         if not share.lacks(now):
             return False
-        self._lacking[share] = None
+        self._to_report[share] = None
         return True
 
     def due(self, now: float) -> list[HeldLease]:
         """The shares for the next report: those that need more come first, and their number fits into one request."""
         found: list[HeldLease] = []
-        while self._lacking and len(found) < MAX_LEASE_KEYS:
-            share = next(iter(self._lacking))
-            del self._lacking[share]
+        while self._to_report and len(found) < MAX_LEASE_KEYS:
+            share = next(iter(self._to_report))
+            del self._to_report[share]
             if share.lacks(now):
-                share.asking = True
+                share.is_reporting = True
                 found.append(share)
         if not self._late and now >= self._next_check:
             # The check of ten thousand shares takes some milliseconds.
@@ -231,7 +231,7 @@ class HeldLeases:
         while self._late and len(found) < MAX_LEASE_KEYS:
             share = self._late.pop()
             if self._must_report(share, now):
-                share.asking = True
+                share.is_reporting = True
                 found.append(share)
         return found
 
@@ -241,26 +241,26 @@ class HeldLeases:
         return BUDGET_IDLE_TIMEOUT if self.allowance.period else BUCKET_IDLE_TIMEOUT
 
     def _is_done(self, share: HeldLease, now: float) -> bool:
-        busy = share.asking or share.waiting_amount or share.used != share.confirmed
+        busy = share.is_reporting or share.waiting_amount or share.used != share.confirmed
         return not busy and not share.available(now) and now - share.touched >= self.idle
 
     def _must_report(self, share: HeldLease, now: float) -> bool:
-        if share.asking:
+        if share.is_reporting:
             return False
         if share.used > share.confirmed:
-            return now - share.asked >= REPORT_INTERVAL
+            return now - share.reported_at >= REPORT_INTERVAL
         return share.available(now) > 0 and now - share.touched >= self.idle
 
     def next_report(self, share: HeldLease, now: float) -> LeaseReport:
         """The report for a share."""
         share.reports += 1
         pace = share.lease.pace
-        passed = now - share.asked
+        passed = now - share.reported_at
         rate = share.calls / max(passed, pace)
         # The rate increases at once and decreases slowly.
         share.rate = max(rate, share.rate + (rate - share.rate) * min(1.0, passed))
         ago = round(max(0.0, now - share.moments / share.recent), 3) if share.recent else 0.0
-        share.calls, share.asked, share.recent, share.moments = 0, now, 0, 0.0
+        share.calls, share.reported_at, share.recent, share.moments = 0, now, 0, 0.0
         if now - share.touched >= self.idle and not share.waiting_amount:
             share.holds = 0
             return self._report(share, ago)
@@ -286,15 +286,15 @@ class HeldLeases:
 
     def settle(self, share: HeldLease, report: LeaseReport, lease: Lease) -> None:
         """Apply the response of the pool."""
-        share.asking = False
+        share.is_reporting = False
         share.answered_report, share.lease, share.since = share.reports, lease, -math.inf
         self._holders = lease.holders
         share.confirmed = report.used
         share.holds += lease.granted
         share.credit = 0
         # The pool measures the time at the latest from the start of the report.
-        share.expires = share.asked + lease.lasts
-        share.empty_until = share.asked + lease.wait if lease.wait else 0.0
+        share.expires = share.reported_at + lease.lasts
+        share.empty_until = share.reported_at + lease.wait if lease.wait else 0.0
 
     def available_offline(self, share: HeldLease, now: float) -> float:
         """The available amount of a bucket while the pool does not respond.

@@ -21,7 +21,7 @@ from meshd.net.protobuf import (
     FIXED64,
     UINT64_MASK,
     VARINT,
-    BrokenMessage,
+    InvalidMessage,
     bytes_field,
     field,
     fields_of,
@@ -200,7 +200,7 @@ def _read_output(output: MixerOutput, values: list[int | bytes]) -> Any:
     try:
         return reader(output.kind, value)
     except (TypeError, AttributeError, struct.error, ValueError, OverflowError) as error:
-        raise BrokenMessage(f"{output.name} is no {output.kind}") from error
+        raise InvalidMessage(f"{output.name} is no {output.kind}") from error
 
 
 def _read_message(kind: str, value: Any) -> Any:

@@ -157,7 +157,7 @@ _LABEL = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9-]{0,61}[A-Za-z0-9])?")
 _MAX_HOST_LENGTH = 253
 _PUNYCODE = "xn--"
 _SCHEME = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*")
-_BROKEN_ESCAPE = re.compile(r"%(?![0-9A-Fa-f]{2})")
+_INVALID_ESCAPE = re.compile(r"%(?![0-9A-Fa-f]{2})")
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
 _HOST = re.compile(r"[^\s<>\"`{}|\\^]*")
 
@@ -286,7 +286,7 @@ def _split_uri(text: str) -> SplitResult:
         reason = "its scheme is missing"
     elif ":" in first_segment and not _SCHEME.fullmatch(before):
         reason = "it has a colon before its first slash"
-    elif _BROKEN_ESCAPE.search(text.partition("?")[0]):
+    elif _INVALID_ESCAPE.search(text.partition("?")[0]):
         reason = "two hexadecimal digits must follow each %"
     if not reason:
         try:

@@ -35,7 +35,7 @@ def ext_authz_filters(spec: ExternalAuthorization, origin: ConnectionOrigin) -> 
         # The authorizer itself listens here.
         return []
     rules = _rules(spec, origin)
-    if spec.trouble:
+    if spec.problem:
         return [rbac_filter(origin, rules=rules)]
     selector = rbac_filter(origin, shadow_rules=rules, shadow_rules_stat_prefix=_PREFIX)
     settings: Json = {
@@ -55,9 +55,9 @@ def ext_authz_filters(spec: ExternalAuthorization, origin: ConnectionOrigin) -> 
         "status_on_error": {"code": spec.error_status},
         "clear_route_cache": spec.reroute,
     }
-    if spec.most_body:
+    if spec.max_body_size:
         settings["with_request_body"] = {
-            "max_request_bytes": spec.most_body,
+            "max_request_bytes": spec.max_body_size,
             "allow_partial_message": spec.partial_body,
             "pack_as_bytes": spec.raw_body,
         }
@@ -72,7 +72,7 @@ def _rules(spec: ExternalAuthorization, origin: ConnectionOrigin) -> Json:
     policies = writer.policies(
         attrs.evolve(each, name=f"{_RULE_PREFIX}-{spec.provider}-{each.name}") for each in spec.policies
     )
-    if spec.trouble:
+    if spec.problem:
         policies = {f"{name}{_NO_PROVIDER_SUFFIX}": policy for name, policy in policies.items()}
     if spec.own_ports and not origin.port:
         others = PERMISSIONS.no(PERMISSIONS.any_of([{"destination_port": port} for port in spec.own_ports]))

@@ -200,7 +200,7 @@ def rate_limit_service_http_filters(spec: RateLimitService, origin: ConnectionOr
     if origin.port in spec.own_ports:
         return []
     own_ports = () if origin.port else spec.own_ports
-    if spec.trouble:
+    if spec.problem:
         return _unreachable_service(spec, own_ports, origin)
     marks, limits = [], []
     for index, each in enumerate(spec.descriptors):

@@ -49,7 +49,7 @@ class ConnectionOrigin:
 
     port: int = 0
     """The port that policies use for all of them; 0: the original port of each connection, which Envoy knows."""
-    vouched: bool = True
+    verified: bool = True
     """Whether client certificates are verified. Without verification, no caller has an identity."""
     http: bool = True
     """Whether the filters see requests, and not only opaque bytes."""
@@ -159,7 +159,7 @@ class RuleWriter:
 
     def _identity(self, match: StringMatch) -> Json:
         """The peer's SPIFFE ID. A pattern with any beginning matches only SPIFFE IDs, not other names."""
-        if not self.origin.vouched:
+        if not self.origin.verified:
             return PRINCIPALS.never
         if match.kind is MatchKind.EXACT:
             return _authenticated_principal({"exact": f"{SPIFFE}{match.value}"})
@@ -169,7 +169,7 @@ class RuleWriter:
 
     def _namespace(self, match: StringMatch) -> Json:
         """A star matches only within its own part of the SPIFFE ID."""
-        if not self.origin.vouched:
+        if not self.origin.verified:
             return PRINCIPALS.never
         namespace = string_match_regex(match).replace(".*", "[^/]*").replace(".+", "[^/]+")
         return _authenticated_principal({"safe_regex": {"regex": f"{SPIFFE}[^/]+/ns/{namespace}/[^/]*/.*"}})

@@ -154,13 +154,13 @@ class Detector:
     The owner calls ``eject`` when there are enough consecutive errors, and ``check`` at the time ``due``.
     """
 
-    __slots__ = ("_began", "_longest", "_now", "_records", "ejected", "settings")
+    __slots__ = ("_longest", "_now", "_records", "_started", "ejected", "settings")
 
     def __init__(self, settings: OutlierDetection, now: Callable[[], float]) -> None:
         self.settings = settings
         self._now = now
         self._longest = max(MAX_EJECTION_TIME, settings.base_ejection_time)
-        self._began = now()
+        self._started = now()
         self._records: set[Record] = set()
         self.ejected: set[Record] = set()
 
@@ -220,7 +220,7 @@ class Detector:
     def _interval_end(self, rounded: Callable[[float], int], time: float) -> float:
         """The end of the interval at a time. Intervals are counted from the creation of the cluster."""
         interval = self.settings.interval
-        return self._began + rounded((time - self._began) / interval) * interval
+        return self._started + rounded((time - self._started) / interval) * interval
 
 
 def _error_threshold(row: ConsecutiveErrors, settings: OutlierDetection) -> int:

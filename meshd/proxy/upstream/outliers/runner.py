@@ -119,7 +119,7 @@ class Outliers:
         self._mark_ejected(record)
         assert host.ejection is not None
         seconds = round(host.ejection.until - trio.current_time(), 1)
-        self._log(logging.WARNING, "host ejected", host, reason=host.ejection.why, seconds=seconds)
+        self._log(logging.WARNING, "host ejected", host, reason=host.ejection.reason, seconds=seconds)
         self._deps.on_ejection(cluster, host.name, host.ejection)
 
     def _mark_ejected(self, record: Record) -> None:
@@ -155,7 +155,7 @@ class Outliers:
     def ejection_reason(self) -> str:
         now = trio.current_time()
         out = [
-            f"{host.name} after {host.ejection.why}, for {max(1, ceil(host.ejection.until - now))} s more"
+            f"{host.name} after {host.ejection.reason}, for {max(1, ceil(host.ejection.until - now))} s more"
             for host in self._hosts.values()
             if host.ejection is not None
         ]

@@ -14,7 +14,7 @@ def context_of(source: str, *, complete: bool = True, now: datetime | None = Non
     """The facts of a text; what breaks a rule is judged too."""
     loaded = load(["-"], stdin=source)
     return AnalyzerContext.of(
-        loaded.documents, refused=loaded.refused, unusable=loaded.unusable, complete=complete, now=now
+        loaded.documents, refused=loaded.refused, unreadable_keys=loaded.unreadable_keys, complete=complete, now=now
     )
 
 

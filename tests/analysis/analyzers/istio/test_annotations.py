@@ -4,7 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.analysis.analyzers.istio.annotations import ANNOTATIONS, alpha_annotations, invalid_annotations, why_invalid
+from meshd.analysis.analyzers.istio.annotations import (
+    ANNOTATIONS,
+    alpha_annotations,
+    invalid_annotations,
+    value_problem,
+)
 from tests.analysis.analyzers.istio.cases import ask, deployment, join, namespace, pod, service, summaries
 
 
@@ -107,4 +112,4 @@ def test_the_table_has_names_once() -> None:
 
 @pytest.mark.parametrize("name", ["status.sidecar.istio.io/port", "readiness.status.sidecar.istio.io/periodSeconds"])
 def test_a_number_with_too_many_digits_for_python_is_invalid(name: str) -> None:
-    assert why_invalid(name, "1" * 5000)
+    assert value_problem(name, "1" * 5000)

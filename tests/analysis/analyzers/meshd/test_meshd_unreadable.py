@@ -77,4 +77,4 @@ from tests.analysis.analyzers.meshd.routes import test_delegates
 def test_nothing_is_concluded(run: AnalyzerFunction, sources: tuple[str, ...], kind: str) -> None:
     known = context_of(*sources)
     assert len(list(run(known))) == 1
-    assert list(run(AnalyzerContext.of(known.documents, unusable=[Key("", kind, "default", "unread")]))) == []
+    assert list(run(AnalyzerContext.of(known.documents, unreadable_keys=[Key("", kind, "default", "unread")]))) == []

@@ -60,14 +60,14 @@ def asked(text: str) -> dict[bool, ExternalAuthorization]:
 )
 def test_who_cannot_be_asked_refuses_everywhere(providers: tuple[str, ...], why: str) -> None:
     found = asked(mesh(*providers) + authorization_policy(ASK))
-    assert why in found[True].trouble
-    assert found[False].trouble == found[True].trouble
+    assert why in found[True].problem
+    assert found[False].problem == found[True].problem
 
 
 def test_one_workload_has_one_provider() -> None:
     both = mesh(*(f"{{name: {name}, envoyExtAuthzHttp: {{{HTTP}}}}}" for name in "pq"))
     text = both + authorization_policy(ASK, "a") + authorization_policy(ASK.replace("p}", "q}"), "b")
-    assert "all policies of a workload must name the same provider, but they name p, q" in asked(text)[True].trouble
+    assert "all policies of a workload must name the same provider, but they name p, q" in asked(text)[True].problem
     assert len(asked(text)[True].policies) == 2
 
 
@@ -77,7 +77,12 @@ def test_http_asks_about_requests_only_and_grpc_about_connections_too() -> None:
     given = f"service: {HOST}, port: 9000, timeout: 1s, includeRequestBodyInCheck: {{maxRequestBytes: 5, packAsBytes: true}}"
     found = asked(mesh(f"{{name: p, envoyExtAuthzGrpc: {{{given}}}}}") + authorization_policy(ASK))
     assert {each.cluster for each in found.values()} == {f"outbound|9000||{HOST}"}
-    assert (found[True].grpc, found[True].timeout, found[True].most_body, found[True].raw_body) == (True, 1.0, 5, True)
+    assert (found[True].grpc, found[True].timeout, found[True].max_body_size, found[True].raw_body) == (
+        True,
+        1.0,
+        5,
+        True,
+    )
     assert found[True].identity == found[False].identity == "spiffe://cluster.local/ns/default/sa/default"
 
 
@@ -95,8 +100,8 @@ spec: {hosts: [auth.example], ports: [{number: 80, name: http, protocol: HTTP}],
         + entry % "b"
         + authorization_policy(ASK)
     )
-    assert "several namespaces (a, b)" in asked(text.replace("WHERE", "auth.example"))[True].trouble
-    assert asked(text.replace("WHERE", "b/auth.example"))[True].trouble == ""
+    assert "several namespaces (a, b)" in asked(text.replace("WHERE", "auth.example"))[True].problem
+    assert asked(text.replace("WHERE", "b/auth.example"))[True].problem == ""
 
 
 def test_a_gateway_reaches_whom_it_asks() -> None:
@@ -126,7 +131,7 @@ def test_only_the_named_provider_gets_only_the_custom_policies() -> None:
     providers = f"{{name: q, envoyExtAuthzHttp: {{{HTTP}}}}}", f"{{name: p, envoyExtAuthzGrpc: {{{HTTP}, {body}}}}}"
     custom = authorization_policy(ASK.replace("[{}]", "[{to: [{operation: {paths: [/a]}}]}]"))
     found = asked(mesh(*providers) + custom + authorization_policy("{rules: [{}]}", "other"))
-    assert (found[True].trouble, found[True].grpc, found[True].raw_body) == ("", True, False)
+    assert (found[True].problem, found[True].grpc, found[True].raw_body) == ("", True, False)
     # A connection has no path, so the rule selects all connections.
     assert [[bool(each.rules[0].operations) for each in found[http].policies] for http in (True, False)] == [
         [True],
@@ -135,7 +140,7 @@ def test_only_the_named_provider_gets_only_the_custom_policies() -> None:
 
 
 def test_a_policy_without_a_provider_refuses() -> None:
-    assert asked(mesh() + authorization_policy("{action: CUSTOM, rules: [{}]}"))[True].trouble
+    assert asked(mesh() + authorization_policy("{action: CUSTOM, rules: [{}]}"))[True].problem
 
 
 def test_the_old_name_of_the_request_headers() -> None:

@@ -89,7 +89,7 @@ status: {status}
     mesh = Mesh.of(documents(text))
     key = ("ratings.default.svc.cluster.local", "default")
     assert [each.host for _, listed in mesh.backends[key] for each in listed] == ([] if unwell else ["10.0.0.1"])
-    assert mesh.unwell.get(key) == unwell
+    assert mesh.health_problems.get(key) == unwell
 
 
 def test_a_registered_workload_is_reached_at_its_sidecar() -> None:

@@ -67,7 +67,7 @@ def stands(text: str, known: GatewayDeployments, serving: Any = ()) -> ResourceS
         (gateway(OWN, more=MANUAL), GatewayDeployments(enabled=True), "False OtherAddresses"),
         (gateway(DISABLED), GatewayDeployments(enabled=True), "True Deployed"),
         (gateway(), GatewayDeployments(), None),
-        (gateway(OWN), GatewayDeployments(own=KEY), "True Deployed"),
+        (gateway(OWN), GatewayDeployments(managed=KEY), "True Deployed"),
         (gateway(OWN), GatewayDeployments(), "False Disabled"),
     ],
 )
@@ -92,7 +92,7 @@ def test_a_gateway_that_worked_without_its_class_does_not_change() -> None:
 
 
 def test_from_the_first_object_to_a_served_gateway() -> None:
-    starting, running = GatewayDeployments(enabled=True), GatewayDeployments(enabled=True, own=KEY)
+    starting, running = GatewayDeployments(enabled=True), GatewayDeployments(enabled=True, managed=KEY)
     address = "loadBalancer: {ingress: [{ip: 192.0.2.7}]}"
     for text, known, programmed, addresses in (
         (gateway(), starting, "False AddressNotAssigned", ()),
@@ -145,7 +145,7 @@ def test_faults_are_reported() -> None:
         assert fault.message in {each.message for each in found}
     text = gateway(OWN) + service(status="loadBalancer: {ingress: [{ip: 192.0.2.7}]}")
     known = GatewayDeployments(
-        enabled=True, own=KEY, faults={("default", "web"): DeploymentFault("NoResources", "exceeded quota")}
+        enabled=True, managed=KEY, faults={("default", "web"): DeploymentFault("NoResources", "exceeded quota")}
     )
     found = stands(text, known).conditions
     assert condition_texts(found)["Programmed"] == "True Programmed", "the proxies still run"

@@ -23,7 +23,7 @@ def test_the_connected_control_plane_knows_a_proxy_best():
     before = NodesResponse(
         (row("a", "STALE", 9.0),),
         absent=(AbsentNode("a", "shop", "web", "gone"),),
-        unwell=(UnhealthyNode("a", "shop", "web", "old news"),),
+        unhealthy=(UnhealthyNode("a", "shop", "web", "old news"),),
         silent=(SilentNode(row("b"), 1.0), SilentNode(row("c"), 1.0)),
         certificates=(CertificateStatus("Secret x", "ok", ("a",)),),
     )

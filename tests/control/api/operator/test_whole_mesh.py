@@ -39,7 +39,7 @@ class Replica:
         control.publish(reviews=counting(PLANS), ratings=counting(PLANS))
         context = control.api._context
         peers = context.peers
-        peers.roster, peers.own = (
+        peers.roster, peers.local = (
             DirectoryRoster(control.state / "peers", control.clock),
             lambda: Peer(self.name, str(CONTROL)),
         )

@@ -45,7 +45,7 @@ async def test_a_mesh_starts_without_secrets_that_cannot_be_decrypted(
     await trio.sleep(0.1)
     assert harness.names == routes("a", "b")
     harness.server.refuse.clear()
-    await trio.sleep(client.BUSY_BACKOFF.most + 1)
+    await trio.sleep(client.BUSY_BACKOFF.maximum + 1)
     assert harness.names == {*routes("a", "b"), SECRET}
     assert harness.state == (State.WORKING, "")
 

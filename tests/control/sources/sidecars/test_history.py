@@ -37,7 +37,7 @@ def test_an_instance_gets_no_requests_while_its_sidecar_is_stopped(control_node:
     assert control_node.called((ONE,)) == {"plain 10.0.0.1:9080"}
     assert control_node.called((ONE,), *FIRST) == {"mtls 10.0.0.1:15006"}
     assert control_node.called((ONE,)) == set()
-    assert control_node.mesh.unwell[control_node.host, "default"] == NO_SIDECAR
+    assert control_node.mesh.health_problems[control_node.host, "default"] == NO_SIDECAR
     (finding,) = control_node.findings
     assert "10.0.0.1:9080" in finding
     assert f"`meshd forget {control_node.host}`" in finding
@@ -56,7 +56,7 @@ def test_a_new_instance_waits_for_its_sidecar(control_node: SidecarPipeline) -> 
     control_node.called((ONE,), *FIRST)
     assert control_node.called((ONE, THREE), *FIRST) == {"mtls 10.0.0.1:15006"}
     assert control_node.called(()) == set()
-    assert control_node.called((attrs.evolve(THREE, trouble="it is starting"),)) == set()
+    assert control_node.called((attrs.evolve(THREE, problem="it is starting"),)) == set()
     assert control_node.findings == []
     assert control_node.called((THREE,)) == set()
 

@@ -68,8 +68,8 @@ def test_who_is_called() -> None:
     """A failing probe keeps callers away; an application that is not there gives way to others, if there are any."""
     well, absent, failing = (
         {},
-        {"trouble": "no application listens at 127.0.0.1:9080"},
-        {"healthy": False, "trouble": "http://127.0.0.1:9080/: status 500"},
+        {"problem": "no application listens at 127.0.0.1:9080"},
+        {"healthy": False, "problem": "http://127.0.0.1:9080/: status 500"},
     )
     for states, called in (
         ((well, absent, failing), [0]),
@@ -84,7 +84,7 @@ def test_who_is_called() -> None:
 
 
 def test_there_is_nothing_to_mend_in_a_service_that_is_unwell() -> None:
-    made = documents([workload(healthy=False, trouble="status 500")])
+    made = documents([workload(healthy=False, problem="status 500")])
     assert [str(each) for each in analyze(made) if is_user_actionable(each)] == []
 
 
@@ -174,8 +174,8 @@ def test_who_is_not_called() -> None:
         workload(kind="gateway"),
     ):
         assert documents([silent]) == ()
-    mesh = Mesh.of(documents([workload(healthy=False, trouble="status 500")]))
-    assert set(mesh.unwell.values()) == {"status 500"}
+    mesh = Mesh.of(documents([workload(healthy=False, problem="status 500")]))
+    assert set(mesh.health_problems.values()) == {"status 500"}
     assert all(not listed for ports in mesh.backends.values() for _, listed in ports)
 
 

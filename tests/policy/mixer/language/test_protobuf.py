@@ -16,7 +16,7 @@ from meshd.config.kinds.mixer import Instance
 from meshd.config.kinds.problems import Problem
 from meshd.config.model.mixer.adapters import outputs, plan_encoding
 from meshd.config.model.mixer.descriptors import Variety, read_template
-from meshd.net.protobuf import BrokenMessage, fields_of, read
+from meshd.net.protobuf import InvalidMessage, fields_of, read
 from meshd.policy.mixer.language.compiler import compile_expression
 from meshd.policy.mixer.language.protobuf import read_outputs, write_message
 from meshd.policy.mixer.language.values import VOCABULARY, EvaluationError
@@ -177,14 +177,14 @@ def test_what_a_program_gives_back() -> None:
 def test_no_answer_does_harm(data: bytes) -> None:
     try:
         found = read_outputs(data, outputs(TEMPLATE))
-    except BrokenMessage:
+    except InvalidMessage:
         return
     assert len(found) <= len(data)
 
 
 def test_broken_messages() -> None:
     for data in (b"\x0a\x05ab", b"\x80", b"\x0b", b"\x0d\x00", b"\xff" * 11):
-        with pytest.raises(BrokenMessage):
+        with pytest.raises(InvalidMessage):
             list(read(data))
     assert fields_of(b"\x08\x01\x08\x02") == {1: 2}
 

@@ -174,7 +174,7 @@ def test_a_port_that_is_known_is_compared_here() -> None:
 
 def test_nobody_is_anybody_where_nobody_vouches() -> None:
     chosen = Authorization((policy(AuthorizationRule(sources=(Source(not_principals=exact("td/a")),))),))
-    [made] = rules_of(http_filters((chosen,), (), fail_if_omitted, origin=ConnectionOrigin(vouched=False)))
+    [made] = rules_of(http_filters((chosen,), (), fail_if_omitted, origin=ConnectionOrigin(verified=False)))
     principals = made["policies"]["ns[default]-policy[p]-rule[0]"]["principals"]
     assert principals == [{"not_id": {"not_id": {"any": True}}}]
 

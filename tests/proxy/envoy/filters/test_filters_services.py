@@ -90,7 +90,7 @@ def test_an_authorizer_is_not_asked_about_questions() -> None:
 
 
 def test_an_authorizer_that_cannot_be_asked_lets_nobody_in() -> None:
-    [made] = http_filters((attrs.evolve(GUARD, trouble="there is none"),), (), fail_if_omitted)
+    [made] = http_filters((attrs.evolve(GUARD, problem="there is none"),), (), fail_if_omitted)
     assert made["typed_config"]["rules"]["action"] == "DENY"
 
 

@@ -69,7 +69,7 @@ def test_a_service_that_counts_is_not_asked_about_questions() -> None:
 
 
 def test_a_service_that_cannot_be_asked() -> None:
-    unknown = attrs.evolve(SERVICE, trouble="there is none")
+    unknown = attrs.evolve(SERVICE, problem="there is none")
     assert names(unknown) == []
     assert names(attrs.evolve(unknown, failure_deny=True)) == ["rbac"]
     assert names(attrs.evolve(unknown, failure_deny=True, dry_run=True)) == []

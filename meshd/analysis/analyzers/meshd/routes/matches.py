@@ -28,7 +28,7 @@ from meshd.config.kinds.networking.virtual_service import (
 from meshd.config.kinds.problems import Problem
 from meshd.config.kinds.registry import NETWORKING
 from meshd.config.model.hosts import MESH, covers, gateway_name
-from meshd.config.model.routing.request_values import METHODS, SCHEMES, why_no_host, why_no_path, why_no_query
+from meshd.config.model.routing.request_values import METHODS, SCHEMES, host_problem, path_problem, query_problem
 from meshd.config.validation.matches import CLAIM_PREFIX
 from meshd.config.yaml.document import Document, Key, Path
 from meshd.errors import ConfigError
@@ -73,11 +73,11 @@ def _check_request_match(match: HTTPMatchRequest, mode: str, path: Path) -> Iter
             reason = f"withoutHeaders excludes all requests with this value of {name}; remove one of the two"
             yield _never_matches_problem((*path, "headers", name), name, reason)
     for name, parameter in match.queryParams.items():
-        if reason := why_no_query(name, name=True):
+        if reason := query_problem(name, name=True):
             yield _never_matches_problem((*path, "queryParams", name), name, reason)
         for form in ("exact", "prefix"):
             text = getattr(parameter, form)
-            if text and (reason := why_no_query(text)):
+            if text and (reason := query_problem(text)):
                 yield _never_matches_problem((*path, "queryParams", name, form), text, reason)
 
 
@@ -93,7 +93,7 @@ def _check_path(match: StringMatch, mode: str, path: Path, *, ignore_case: bool)
         )
     for form, text in (("exact", match.exact), ("prefix", match.prefix)):
         if text and text.startswith("/") and "?" not in text:
-            reason = why_no_path(text, mode, prefix=form == "prefix", ignore_case=ignore_case)
+            reason = path_problem(text, mode, prefix=form == "prefix", ignore_case=ignore_case)
             if reason:
                 yield _never_matches_problem((*path, form), text, reason)
     if match.regex:
@@ -219,7 +219,7 @@ def _check_host(
     here = (*path, "authority", "exact")
     if written == "":
         yield _never_matches_problem(here, "", "every request has a host; leave out authority for all hosts")
-    if written and (reason := why_no_host(written)):
+    if written and (reason := host_problem(written)):
         yield _never_matches_problem(here, written, reason)
     elif written and hosts and entrypoints.gateways and MESH not in entrypoints.gateways:
         name = re.sub(r":\d*$", "", written).lower()
@@ -243,8 +243,8 @@ def impossible_http_route_matches(context: AnalyzerContext, document: Document) 
         for here, match in with_paths(rule.matches, "spec", "rules", index, "matches"):
             if match.path is not None and match.path.type is not PathMatchType.REGULAR_EXPRESSION:
                 prefix = match.path.type is PathMatchType.PATH_PREFIX
-                if reason := why_no_path(match.path.value, mode, prefix=prefix):
+                if reason := path_problem(match.path.value, mode, prefix=prefix):
                     yield _never_matches_problem((*here, "path", "value"), match.path.value, reason)
             for number, each in enumerate(match.queryParams):
-                if each.type is MatchType.EXACT and (reason := why_no_query(each.value)):
+                if each.type is MatchType.EXACT and (reason := query_problem(each.value)):
                     yield _never_matches_problem((*here, "queryParams", number, "value"), each.value, reason)

@@ -117,7 +117,7 @@ def _body(message: Message) -> _Body:
 
 
 def _with_body(authorization: ExternalAuthorization, body: _Body) -> ExternalAuthorization:
-    return attrs.evolve(authorization, most_body=body.maximum, partial_body=body.partial, raw_body=body.raw)
+    return attrs.evolve(authorization, max_body_size=body.maximum, partial_body=body.partial, raw_body=body.raw)
 
 
 def _read_route(config: Message) -> _RouteSettings | str:

@@ -259,7 +259,7 @@ def _build_global(settings: _GlobalSettings, site: Site) -> Iterator[GlobalRateL
         cluster = site.cluster(settings.service.cluster)
     except ConfigError as error:
         # A missing service is a failure, for which `failure_mode_deny` decides.
-        service = attrs.evolve(service, trouble=error.message)
+        service = attrs.evolve(service, problem=error.message)
     else:
         service = attrs.evolve(service, cluster=cluster.cluster, host=settings.service.authority or cluster.host)
     if actions:
