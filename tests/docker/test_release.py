@@ -190,11 +190,12 @@ def test_a_call_to_a_new_container_waits_for_a_slow_agent(engine):
 @pytest.mark.long
 def test_a_new_image_loses_no_request(engine):
     engine.run(f"{LABELLED} --detach --name load --network store_default {CLIENT} ratings:9000 60 0.03")
-    engine.run("docker compose up --detach --no-deps --scale ratings=2 ratings")
-    engine.until(f"{instances(2)} && docker logs load >before")
+    old = engine.until("docker logs --tail 1 load", "200")
     engine.run("docker commit $(docker create busybox:local true) busybox:local")
-    engine.run("docker compose up --detach --no-deps --scale ratings=2 ratings")
-    engine.until("docker logs load | grep -vFf before | sort -u | wc -l", "^2")
+    engine.run("docker compose up --detach --no-recreate --scale ratings=2 ratings")
+    engine.until(instances(2))
+    engine.run("docker compose up --detach --scale ratings=1 ratings")
+    assert engine.until(f"{instances(1)} && docker logs --tail 1 load") != old
     assert failed_calls(engine) == []
     engine.run("docker rm --force load; docker container prune --force")
 
