@@ -30,6 +30,8 @@ from hypothesis.internal import charmap
 from hypothesis.internal.conjecture import providers
 from hypothesis.internal.intervalsets import IntervalSet
 
+from meshd.net.timers import Timers
+from tests.support.builders.pki import TestCa, make_ca
 from tests.support.fakes.console import Console
 from tests.support.wakeups import BROKEN_PROMISES
 
@@ -224,3 +226,15 @@ def console() -> Iterator[Console]:
 def mesh_options() -> dict[str, Any]:
     """The tests of a mesh also pass on a busy machine: the limit in real time only ends a test that hangs."""
     return {"patience": 240.0}
+
+
+@pytest.fixture
+def timers(nursery: trio.Nursery) -> Timers:
+    timers = Timers()
+    nursery.start_soon(timers.run)
+    return timers
+
+
+@pytest.fixture(scope="session")
+def ca() -> TestCa:
+    return make_ca()

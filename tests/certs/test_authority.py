@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ssl
 import time
 
 import pytest
@@ -13,11 +12,12 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from meshd.certs.authority import CertificateAuthority, Lifetimes, Subject
 from meshd.certs.spiffe.svid import Identity
-from meshd.certs.tls.contexts import TlsSettings, mesh_context
+from meshd.certs.tls.contexts import mesh_context
 from meshd.certs.x509.ca_keys import MAX_CSR, MIN_BACKDATE, CaMaterial, make_root, request_pin
 from meshd.certs.x509.crypto import LocalKeyMaker, accept, describe, key_to_pem, load_certificates, make_key_and_request
 from meshd.errors import IdentityError
 from tests.support.builders.pki import REVIEWS, make_ca, to_pem
+from tests.support.builders.tls import handshake_sync
 
 NOW = 1_800_000_000.0
 DAY = 86400.0
@@ -220,21 +220,7 @@ async def test_openssl_takes_what_we_issue() -> None:
 
 
 def _shake_hands(identity: Identity) -> None:
-    sides = []
-    pipes = [ssl.MemoryBIO(), ssl.MemoryBIO()]
-    for server in (True, False):
-        context = mesh_context(identity, TlsSettings(), server=server)
-        incoming, outgoing = (pipes[0], pipes[1]) if server else (pipes[1], pipes[0])
-        sides.append(context.wrap_bio(incoming, outgoing, server_side=server))
-    waiting = list(sides)
-    for _ in range(10):
-        for side in list(waiting):
-            try:
-                side.do_handshake()
-                waiting.remove(side)
-            except ssl.SSLWantReadError:
-                continue
-    assert waiting == []
+    handshake_sync(mesh_context(identity, server=False), mesh_context(identity, server=True))
 
 
 def test_plug_in_cas(root: CaMaterial) -> None:

@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 import trio
 
+from tests.support.fakes.connections import open_sockets
 from tests.support.mesh.sidecars import LoopbackMesh
 
 
 @pytest.fixture
 async def street(nursery: trio.Nursery) -> LoopbackMesh:
-    return await LoopbackMesh.open(nursery)
+    return LoopbackMesh(nursery, await open_sockets(nursery))

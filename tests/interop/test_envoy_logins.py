@@ -8,10 +8,9 @@ import attrs
 import pytest
 
 from meshd.net.address import Address
-from meshd.net.network import SocketNetwork
-from meshd.net.poller import EdgePoller
-from tests.support.builders.snapshots import forward, gateway, route
+from tests.support.builders.snapshots import gateway_to
 from tests.support.fakes.backends import FakeUpstream
+from tests.support.fakes.connections import open_sockets
 from tests.support.fakes.intranet import Intranet, User
 from tests.support.servers.envoy import real_envoy, static_resources
 
@@ -19,12 +18,10 @@ pytestmark = pytest.mark.slow
 
 
 async def test_a_login_belongs_to_its_client(nursery, tmp_path):
-    poller = EdgePoller()
-    await nursery.start(poller.run)
-    network = SocketNetwork(poller)
+    network = await open_sockets(nursery)
     server = FakeUpstream(behaviour=Intranet())
     address = await nursery.start(server.run, network, Address("127.0.0.1", 0))
-    snapshot = gateway(route(forward("c")), endpoints={"c": [str(address)]})
+    snapshot = gateway_to(str(address))
     with real_envoy(tmp_path, static_resources(snapshot, tmp_path / "access.log")) as ports, ExitStack() as users:
 
         async def connect(name, **more):

@@ -25,7 +25,7 @@ from meshd.request.exchange import ConnectionInfo, Exchange, namespace_of
 from tests.support.builders.documents import documents
 from tests.support.builders.envoy import FILTERS, http_listener, listener
 from tests.support.builders.exchanges import connection
-from tests.support.builders.pki import TestCa, make_ca
+from tests.support.builders.pki import TestCa, load_identity, make_ca
 from tests.support.servers.envoy import real_envoy
 
 pytestmark = pytest.mark.slow
@@ -148,17 +148,13 @@ def ca() -> TestCa:
 
 
 @pytest.fixture(scope="module")
-def clients(ca: TestCa, tmp_path_factory: pytest.TempPathFactory) -> list[Client]:
-    folder = tmp_path_factory.mktemp("clients")
-
+def clients(ca: TestCa) -> list[Client]:
     def client(principal: str) -> Client:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         if principal:
             identity = ca.issue(f"spiffe://{principal}")
-            file = folder / "client.pem"
-            file.write_text(identity.chain_pem + identity.key_pem)
-            context.load_cert_chain(file)
+            load_identity(context, identity)
         return Client(principal, context)
 
     return [client(principal) for principal in ("", *IDS)]

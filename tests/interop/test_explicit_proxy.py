@@ -7,7 +7,6 @@ import ssl
 import subprocess
 import threading
 from collections.abc import Iterator
-from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
@@ -15,9 +14,9 @@ import pytest
 import trio
 
 from meshd.app.proxy.sources.plain import plain_snapshot
-from meshd.errors import ConnectionLost
 from meshd.protocol.snapshot.cluster import Tunnel
 from tests.support.builders.snapshots import NODE, cluster, tcp
+from tests.support.fakes.connections import receive_until_closed
 from tests.support.mesh.sidecars import LOOPBACK, LoopbackMesh
 from tests.support.servers.web import find, listening
 from tests.support.system.ports import free_port
@@ -88,11 +87,7 @@ async def test_bytes_go_through_tinyproxy(street: LoopbackMesh, serve, tmp_path:
         for target, works in ((there, True), (1, False)):
             through = cluster("c", tunnel=Tunnel(f"{LOOPBACK}:{target}"))
             rig = await street.proxy(tcp(("c", 1), endpoints={"c": [f"{LOOPBACK}:{port}"]}, more=[through]))
-            connection = await rig.network.connect(rig.address())
-            await connection.send(b"GET /x HTTP/1.0\r\nhost: h\r\n\r\n")
-            data = b""
-            with trio.fail_after(PATIENCE), suppress(ConnectionLost):
-                while more := await connection.receive():
-                    data += more
-            connection.close()
+            connection = await rig.connect(b"GET /x HTTP/1.0\r\nhost: h\r\n\r\n")
+            with trio.fail_after(PATIENCE):
+                data = await receive_until_closed(connection)
             assert data.endswith(b"h/x") is works

@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from meshd.protocol.snapshot.listener import DownstreamTls
-from tests.support.builders.snapshots import forward, gateway, route
+from tests.support.builders.snapshots import gateway_to
 from tests.support.mesh.engine import RunningProxy
 from tests.support.mesh.sidecars import LOOPBACK, WEB_TLS, LoopbackMesh
 from tests.support.servers.web import find, listening, nginx
@@ -41,8 +41,7 @@ def site(tmp_path: Path) -> Iterator[int]:
 async def open_gateway(
     street: LoopbackMesh, port: int, *, tls: DownstreamTls | None = None, **http: object
 ) -> RunningProxy:
-    there = {"c": [f"{LOOPBACK}:{port}"]}
-    return await street.proxy(gateway(route(forward("c")), endpoints=there, tls=tls, http=http))
+    return await street.proxy(gateway_to(f"{LOOPBACK}:{port}", tls=tls, http=http))
 
 
 async def curl(harness: RunningProxy, path: str, *flags: str, scheme: str = "http") -> tuple[list[str], str]:

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.builders.snapshots import cluster, forward, gateway, route, tcp
+from tests.support.fakes.connections import receive_all
 from tests.support.mesh.engine import RunningProxy
 from tests.support.mesh.sidecars import LOOPBACK, LoopbackMesh
 from tests.support.servers.web import find, listening, nginx
@@ -44,11 +45,8 @@ def port(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[int]:
 
 async def ask(harness: RunningProxy) -> tuple[str, str]:
     """What the server says, and what it should."""
-    connection = await harness.network.connect(harness.address())
-    await connection.send(b"GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n")
-    data = b""
-    while more := await connection.receive():
-        data += more
+    connection = await harness.connect(b"GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n")
+    data = await receive_all(connection)
     connection.close()
     return data.rpartition(b"\r\n")[2].decode(), f"{connection.local} {harness.address().port}"
 

@@ -30,7 +30,7 @@ from websockets.typing import Subprotocol
 
 from meshd.net.address import Address
 from meshd.protocol.snapshot.listener import DownstreamTls
-from tests.support.builders.snapshots import cluster, forward, gateway, route
+from tests.support.builders.snapshots import gateway_to
 from tests.support.fakes.http2 import Peer
 from tests.support.mesh.engine import RunningProxy, active_requests
 from tests.support.mesh.sidecars import LOOPBACK, WEB_TLS, LoopbackMesh
@@ -203,9 +203,7 @@ async def talk_over_http2(socket: Http2Socket) -> None:
 async def open_gateway(
     street: LoopbackMesh, port: int, *, http2: bool, tls: DownstreamTls | None = None
 ) -> RunningProxy:
-    there = {"c": [f"{LOOPBACK}:{port}"]}
-    snapshot = gateway(route(forward("c")), clusters=[cluster("c", http2=http2)], endpoints=there, tls=tls)
-    return await street.proxy(snapshot)
+    return await street.proxy(gateway_to(f"{LOOPBACK}:{port}", http2=http2, tls=tls))
 
 
 async def http2_client(street: LoopbackMesh, address: Address) -> Http2Socket:

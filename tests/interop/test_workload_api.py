@@ -26,6 +26,7 @@ from meshd.certs.workload_api.server import WorkloadApiServer, open_socket
 from meshd.certs.x509.roots import der
 from meshd.net.timers import Timers
 from meshd.protocol.messages.node import Selectors
+from tests.support.builders.pki import load_identity
 from tests.support.fakes.workload_api import BATCH, OURS, PARTNER, WEB, FakeKeyring
 from tests.support.mesh.sidecars import LoopbackMesh
 from tests.support.servers.envoy import real_envoy
@@ -126,15 +127,13 @@ def resources(path: Path) -> dict[str, list[Any]]:
     return found
 
 
-async def shown(port: int, ring: FakeKeyring, client: Identity | None, folder: Path) -> bytes | None:
+async def shown(port: int, ring: FakeKeyring, client: Identity | None) -> bytes | None:
     """The certificate that the server shows, once it has answered a request; None when nobody listens."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.load_verify_locations(cadata=ring.ca.pem)
     if client is not None:
-        pair = folder / "client.pem"
-        pair.write_text(client.chain_pem + client.key_pem)
-        context.load_cert_chain(pair)
+        load_identity(context, client)
     try:
         tcp = await trio.open_tcp_stream("127.0.0.1", port)
     except OSError:
@@ -159,15 +158,15 @@ async def test_an_envoy_serves_with_its_certificate_and_each_renewal(agent: Agen
         friend = ring.ca.issue(BATCH)
         with trio.fail_after(PATIENCE):
             # It listens once it has its secrets.
-            while (first := await shown(ports["web"], ring, friend, tmp_path)) is None:  # noqa: ASYNC110
+            while (first := await shown(ports["web"], ring, friend)) is None:  # noqa: ASYNC110
                 await trio.sleep(0.05)
             assert first == der(ring.snapshot.identities["default/web"].chain_pem)
             ring.renew("default/web")
-            while await shown(ports["web"], ring, friend, tmp_path) == first:  # noqa: ASYNC110
+            while await shown(ports["web"], ring, friend) == first:  # noqa: ASYNC110
                 await trio.sleep(0.05)
             for stranger in (None, ring.partner.issue(WEB)):
                 with pytest.raises(trio.BrokenResourceError):
-                    await shown(ports["web"], ring, stranger, tmp_path)
+                    await shown(ports["web"], ring, stranger)
     finally:
         envoy.__exit__(None, None, None)
 

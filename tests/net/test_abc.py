@@ -2,31 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 import pytest
 import trio
 from trio.testing import check_half_closeable_stream, wait_all_tasks_blocked
 
 from meshd.errors import ConnectionLost, DeadlineExceeded
 from meshd.net import tcp
-from tests.support.fakes.connections import (
-    KINDS,
-    Pairs,
-    StreamAdapter,
-    open_network,
-    receive_all,
-    receive_exactly,
-    until,
-)
+from meshd.net.abc import Connection
+from tests.support.fakes.connections import receive_all, receive_exactly, until
 
 KIB = 1024
 MANY = 8 * KIB * KIB  # more than any buffer between two ends
-
-
-@pytest.fixture(params=KINDS)
-async def pair(request, nursery):
-    pairs = Pairs(request.param, await open_network(request.param, nursery))
-    yield pairs
-    pairs.close()
 
 
 async def send_for_ever(connection, size: int = 100) -> None:
@@ -444,3 +433,53 @@ async def test_trio_s_own_conformance_tests(pair):
         return StreamAdapter(client), StreamAdapter(server)
 
     await check_half_closeable_stream(make, None)
+
+
+class StreamAdapter(trio.abc.HalfCloseableStream):
+    """A ``Connection`` as one of Trio's streams, so that Trio's own conformance tests can judge it."""
+
+    def __init__(self, connection: Connection) -> None:
+        self.connection = connection
+
+    async def send_all(self, data: bytes) -> None:
+        with _as_trio():
+            await self.connection.send(bytes(data))
+        await trio.lowlevel.checkpoint()
+
+    async def wait_send_all_might_not_block(self) -> None:
+        await trio.lowlevel.checkpoint()
+        with _as_trio():
+            await self.connection.send(b"")
+
+    async def receive_some(self, max_bytes: int | None = None) -> bytes:
+        if not isinstance(max_bytes, int | None):
+            raise TypeError
+        if max_bytes is not None and max_bytes < 1:
+            raise ValueError
+        with _as_trio():
+            data = await self.connection.receive()
+        if max_bytes is not None and len(data) > max_bytes:
+            self.connection.unread(data[max_bytes:])
+            data = data[:max_bytes]
+        try:
+            await trio.lowlevel.checkpoint()
+        except BaseException:
+            self.connection.unread(data)
+            raise
+        return data
+
+    async def send_eof(self) -> None:
+        with _as_trio():
+            await self.connection.send_eof()
+        await trio.lowlevel.checkpoint()
+
+    async def aclose(self) -> None:
+        await self.connection.aclose()
+
+
+@contextmanager
+def _as_trio() -> Iterator[None]:
+    try:
+        yield
+    except ConnectionLost as error:
+        raise trio.BrokenResourceError from error

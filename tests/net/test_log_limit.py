@@ -8,7 +8,6 @@ import pytest
 import trio
 
 from meshd.net.log_limit import LogLimit
-from meshd.net.timers import Timers
 
 logger = logging.getLogger("meshd.tests.log_limit")
 REFUSED = "connection refused"
@@ -16,9 +15,7 @@ REST = f"{REFUSED}: there were more messages of this kind, which are only counte
 
 
 @pytest.fixture
-async def limit(nursery, caplog) -> LogLimit:
-    timers = Timers()
-    nursery.start_soon(timers.run)
+async def limit(caplog, timers) -> LogLimit:
     caplog.set_level(logging.INFO, "meshd")
     return LogLimit(timers, first=3, period=60)
 

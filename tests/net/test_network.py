@@ -18,23 +18,8 @@ from meshd.net import tcp
 from meshd.net.address import Address
 from meshd.net.network import SocketListener, SocketNetwork, open_socket_network
 from meshd.net.poller import EVENTS_PER_POLL, EdgePoller, LevelPoller
-from tests.support.fakes.connections import LOOPBACK, receive_exactly
+from tests.support.fakes.connections import LOOPBACK, connected_pair, receive_exactly
 from tests.support.system.ports import free_port
-
-
-@pytest.fixture
-async def network(nursery):
-    poller = EdgePoller()
-    await nursery.start(poller.run)
-    return SocketNetwork(poller)
-
-
-async def pair(network):
-    listener = network.listen(LOOPBACK)
-    client = await network.connect(listener.address)
-    server = await listener.accept()
-    listener.close()
-    return client, server
 
 
 async def test_nobody_there_is_refused(network):
@@ -140,7 +125,7 @@ async def test_one_address_of_a_port_and_all_others(network, hosts):
 
 
 async def test_options_are_set_on_both_ends(network):
-    client, server = await pair(network)
+    client, server = await connected_pair(network)
     for connection in (client, server):
         sock = connection._sock
         assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
@@ -152,7 +137,7 @@ async def test_options_are_set_on_both_ends(network):
 
 @pytest.mark.skipif(sys.platform != "linux", reason="others name these options otherwise, or have other bounds")
 async def test_a_connection_may_have_keepalives_of_its_own(network):
-    client, server = await pair(network)
+    client, server = await connected_pair(network)
 
     def options() -> list[int]:
         names = (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL, socket.TCP_KEEPCNT)
@@ -171,7 +156,7 @@ async def test_a_connection_may_have_keepalives_of_its_own(network):
 
 async def test_urgent_data_does_not_strand_what_is_behind_it(network):
     """A read stops at the urgent mark: a short read that is no proof of an empty socket."""
-    client, server = await pair(network)
+    client, server = await connected_pair(network)
     client._sock.send(b"before")
     client._sock.send(b"!", socket.MSG_OOB)
     client._sock.send(b"after")
@@ -213,7 +198,7 @@ async def test_many_connections_at_once(nursery, make_poller):
 
 async def test_a_hang_up_may_close_others_that_are_about_to_be_told(network):
     """One callback closes connections whose events are in the same round."""
-    pairs = [await pair(network) for _ in range(10)]
+    pairs = [await connected_pair(network) for _ in range(10)]
     servers = [server for _, server in pairs]
 
     def close_all() -> None:
@@ -235,7 +220,7 @@ async def test_a_hang_up_may_close_others_that_are_about_to_be_told(network):
 async def test_a_connection_made_before_the_fallback_poller_runs_is_told_too(nursery):
     poller = LevelPoller()
     network = SocketNetwork(poller)
-    client, server = await pair(network)
+    client, server = await connected_pair(network)
     await client.send(b"early")
     await nursery.start(poller.run)
     assert await server.receive() == b"early"
@@ -379,7 +364,7 @@ async def test_closing_a_listener_ends_a_pending_accept(network):
 
 async def test_a_reader_that_is_never_kept_waiting_lets_others_run(network):
     """A fast sender fills every read; other tasks must still get their turn."""
-    client, server = await pair(network)
+    client, server = await connected_pair(network)
     others = 0
 
     async def other() -> None:
@@ -404,7 +389,7 @@ async def test_the_fallback_waits_once_however_often_it_is_asked(nursery):
     poller = LevelPoller()
     await nursery.start(poller.run)
     network = SocketNetwork(poller)
-    client, server = await pair(network)
+    client, server = await connected_pair(network)
     for _ in range(3):
         # A send that is given up leaves its wait behind; the next asks for another.
         with trio.move_on_after(0.01):
@@ -417,7 +402,7 @@ async def test_the_fallback_waits_once_however_often_it_is_asked(nursery):
 async def test_the_fallback_tells_of_a_reset(nursery):
     poller = LevelPoller()
     await nursery.start(poller.run)
-    client, server = await pair(SocketNetwork(poller))
+    client, server = await connected_pair(SocketNetwork(poller))
     await wait_all_tasks_blocked(0.01)
     client.abort(ConnectionLost("gave up"))
     await wait_all_tasks_blocked(0.01)
@@ -429,7 +414,7 @@ async def test_the_fallback_tells_of_a_reset(nursery):
 
 async def test_unread_bytes_do_not_hide_a_hang_up(network):
     """Only an edge-triggered poller sees an end that lies behind unread bytes."""
-    client, server = await pair(network)
+    client, server = await connected_pair(network)
     calls = trio.Event()
     server.on_hangup = calls.set
     await client.send(b"unread")

@@ -16,7 +16,7 @@ from meshd.net.network import SocketNetwork
 from meshd.net.poller import MAX_DELAYED_SENDS, DelayedSends, EdgePoller
 from meshd.net.send_buffer import MAX_HELD_SIZE
 from meshd.net.tcp import SocketConnection
-from tests.support.fakes.connections import LOOPBACK, receive_exactly
+from tests.support.fakes.connections import LOOPBACK, connected_pair, open_sockets, receive_all, receive_exactly
 
 MEGABYTE = 1 << 20
 
@@ -25,13 +25,8 @@ MEGABYTE = 1 << 20
 async def pairs() -> AsyncIterator[tuple[SocketConnection, SocketConnection]]:
     """Two ends over real sockets."""
     async with trio.open_nursery() as nursery:
-        poller = EdgePoller()
-        await nursery.start(poller.run)
-        network = SocketNetwork(poller)
-        listener = network.listen(LOOPBACK)
-        one = await network.connect(listener.address)
-        other = await listener.accept()
-        listener.close()
+        network = await open_sockets(nursery)
+        one, other = await connected_pair(network)
         assert isinstance(one, SocketConnection)
         assert isinstance(other, SocketConnection)
         try:
@@ -40,13 +35,6 @@ async def pairs() -> AsyncIterator[tuple[SocketConnection, SocketConnection]]:
             one.close()
             other.close()
             nursery.cancel_scope.cancel()
-
-
-async def rest_of(connection: SocketConnection) -> bytes:
-    data = b""
-    while more := await connection.receive():
-        data += more
-    return data
 
 
 async def fill(connection: SocketConnection) -> int:
@@ -93,10 +81,10 @@ async def test_what_is_held_leaves_before_the_end(how: str) -> None:
         else:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(getattr(one, how))
-                assert await rest_of(other) == b"last words"
+                assert await receive_all(other) == b"last words"
                 other.close()
             return
-        assert await rest_of(other) == b"last words"
+        assert await receive_all(other) == b"last words"
 
 
 async def test_an_abort_takes_back_what_is_held() -> None:
@@ -104,7 +92,7 @@ async def test_an_abort_takes_back_what_is_held() -> None:
         one.send_nowait(b"never mind")
         one.abort(RuntimeError("given up"))
         with pytest.raises(ConnectionLost):
-            await rest_of(other)
+            await receive_all(other)
         with pytest.raises(RuntimeError, match="given up"):
             one.send_nowait(b"more")
 
@@ -141,7 +129,7 @@ async def test_an_end_waits_for_what_the_kernel_has_not_taken() -> None:
         await wait_all_tasks_blocked()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(one.send_eof)
-            assert len(await rest_of(other)) == filled + 5
+            assert len(await receive_all(other)) == filled + 5
 
 
 async def test_what_is_cut_by_a_close_does_not_look_whole() -> None:
@@ -151,7 +139,7 @@ async def test_what_is_cut_by_a_close_does_not_look_whole() -> None:
         await wait_all_tasks_blocked()
         one.close()
         with pytest.raises(ConnectionLost):
-            await rest_of(other)
+            await receive_all(other)
 
 
 async def test_a_failure_is_told_to_whoever_waits() -> None:
@@ -216,7 +204,7 @@ def test_bytes_come_once_and_in_order(steps: list[tuple[str, int]]) -> None:
             sent, got = bytearray(), bytearray()
 
             async def read_all() -> None:
-                got.extend(await rest_of(other))
+                got.extend(await receive_all(other))
 
             for number, (step, size) in enumerate(steps):
                 data = bytes([number]) * size

@@ -16,23 +16,16 @@ from trio.testing import wait_all_tasks_blocked
 from meshd.errors import ConnectionLost
 from meshd.net import tcp
 from meshd.net.tcp import PIPE_SIZE, Pipes, relay_until_end
-from tests.support.fakes.connections import KINDS, Pairs, open_network, receive_all, until
+from tests.support.fakes.connections import Pairs, open_sockets, receive_all, until
 
 MIB = 1024 * 1024
 
 linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has splice")
 
 
-@pytest.fixture(params=KINDS)
-async def pair(request, nursery):
-    pairs = Pairs(request.param, await open_network(request.param, nursery))
-    yield pairs
-    pairs.close()
-
-
 @pytest.fixture
 async def socket_pair(nursery):
-    pairs = Pairs("sockets-epoll", await open_network("sockets-epoll", nursery))
+    pairs = Pairs("sockets-epoll", await open_sockets(nursery))
     yield pairs
     pairs.close()
 

@@ -3,14 +3,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from meshd.net.timers import Timers, next_tick
-
-
-@pytest.fixture
-async def timers(nursery):
-    timers = Timers()
-    nursery.start_soon(timers.run)
-    return timers
+from meshd.net.timers import next_tick
 
 
 async def test_timers_fire_in_order_and_on_time(timers, autojump_clock):

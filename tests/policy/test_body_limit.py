@@ -6,17 +6,14 @@ import pytest
 import trio
 
 from meshd.protocol.snapshot.filters import BodyLimit
-from tests.support.builders.snapshots import cluster, forward, gateway, route
+from tests.support.builders.snapshots import A, gateway_to
 from tests.support.fakes.backends import answer
 from tests.support.mesh.engine import RunningProxy
-
-A = "10.0.0.1:9080"
 
 
 async def started(nursery, *, hold: bool) -> RunningProxy:
     limit = BodyLimit("Ingress default/web", 10, hold)
-    snapshot = gateway(route(forward("c")), clusters=[cluster("c")], endpoints={"c": [A]}, filters=(limit,))
-    harness = await RunningProxy.start(nursery, snapshot)
+    harness = await RunningProxy.start(nursery, gateway_to(A, filters=(limit,)))
     await harness.upstream(A, behaviour=answer(200, b"ok"))
     return harness
 
@@ -25,7 +22,7 @@ async def started(nursery, *, hold: bool) -> RunningProxy:
 @pytest.mark.parametrize(("size", "status"), [(0, 200), (10, 200), (11, 413)])
 async def test_a_declared_length(nursery, autojump_clock, hold, size, status) -> None:
     harness = await started(nursery, hold=hold)
-    assert (await harness.client.request(harness.address(), "POST", "/", body=b"x" * size)).status == status
+    assert (await harness.request("POST", "/", body=b"x" * size)).status == status
 
 
 @pytest.mark.parametrize("hold", [False, True])
@@ -33,8 +30,9 @@ async def test_a_declared_length(nursery, autojump_clock, hold, size, status) ->
 @pytest.mark.parametrize(("rest", "status"), [(b"5\r\n67890", b"200"), (b"6\r\n678901", b"413")])
 async def test_an_unknown_length(nursery, autojump_clock, hold, pause, rest, status) -> None:
     harness = await started(nursery, hold=hold)
-    connection = await harness.network.connect(harness.address())
-    await connection.send(b"POST / HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n5\r\n12345\r\n")
+    connection = await harness.connect(
+        b"POST / HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n5\r\n12345\r\n"
+    )
     if pause:
         await trio.sleep(1)
     await connection.send(rest + b"\r\n0\r\n\r\n")

@@ -8,11 +8,10 @@ import trio
 from meshd.protocol.snapshot.filters import Compression, ErrorPage, HeaderPolicies, HeaderRule
 from meshd.protocol.snapshot.matches import HeaderOperations, MatchKind, StringMatch
 from meshd.protocol.snapshot.route import DirectResponse, RouteMatch
-from tests.support.builders.snapshots import cluster, forward, gateway, route
+from tests.support.builders.snapshots import A, cluster, forward, gateway, route
 from tests.support.fakes.backends import answer
 from tests.support.mesh.engine import MEMORY_LIMITS, MIB, FakeMemory, RunningProxy
 
-A = "10.0.0.1:9080"
 PAGE = "<h1>100% sorry: ü</h1>"
 BROWSER = [(b"accept", b"text/html,application/xhtml+xml;q=0.9,*/*;q=0.8")]
 HTML = "text/html; charset=utf-8"
@@ -100,8 +99,7 @@ INVALID = {
 @pytest.mark.parametrize(("sent", "status", "page"), INVALID.values(), ids=INVALID.keys())
 async def test_requests_that_reach_no_filter(nursery, autojump_clock, sent, status, page) -> None:
     harness = await started(nursery, REFUSALS, SHOP)
-    connection = await harness.network.connect(harness.address())
-    await connection.send(sent)
+    connection = await harness.connect(sent)
     head, _, body = (await connection.receive()).partition(b"\r\n\r\n")
     assert head.startswith(b"HTTP/1.1 %d " % status)
     assert b"content-length: %d\r\n" % len(body) in head + b"\r\n"

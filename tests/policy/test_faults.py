@@ -9,6 +9,7 @@ import pytest
 import trio
 
 from meshd.errors import ResponseFlag
+from meshd.net.http.body import EMPTY_BODY
 from meshd.net.http.headers import ResponseHead
 from meshd.policy.faults import Abort, Delay, sampler
 from meshd.protocol.snapshot.filters import FaultAbort, FaultDelay
@@ -20,21 +21,8 @@ ALWAYS = Percent(1_000_000)
 NEVER = Percent(0)
 
 
-class NoBody:
-    """A body without bytes."""
-
-    ended = True
-    trailers = None
-
-    async def receive(self) -> bytes:
-        return b""
-
-    def receive_nowait(self) -> bytes:
-        return b""
-
-
 async def passed(made: Exchange) -> Response:
-    return Response(ResponseHead(200), NoBody())
+    return Response(ResponseHead(200), EMPTY_BODY)
 
 
 async def test_a_delay_waits_then_goes_on(autojump_clock: object) -> None:

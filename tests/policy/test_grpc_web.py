@@ -9,11 +9,10 @@ import pytest
 from meshd.errors import ProtocolError
 from meshd.policy.grpc_web import decode_base64
 from meshd.protocol.snapshot.filters import GrpcWeb
-from tests.support.builders.snapshots import cluster, forward, gateway, route
+from tests.support.builders.snapshots import A, gateway_to
 from tests.support.fakes.backends import answer
 from tests.support.mesh.engine import RunningProxy
 
-A = "10.0.0.1:9080"
 CALL = b"\0\0\0\0\5hello"
 LAST = b"grpc-status: 0\r\ngrpc-message: all well\r\n"
 WHOLE = b"\0\0\0\0\2hi\x80" + len(LAST).to_bytes(4, "big") + LAST
@@ -26,12 +25,7 @@ OK = answer(
 
 
 async def started(nursery, *, http2: bool = True) -> RunningProxy:
-    snapshot = gateway(
-        route(forward("c")),
-        clusters=[cluster("c", http2=http2)],
-        endpoints={"c": [A]},
-        filters=(GrpcWeb(max_text_size=1000),),
-    )
+    snapshot = gateway_to(A, http2=http2, filters=(GrpcWeb(max_text_size=1000),))
     return await RunningProxy.start(nursery, snapshot)
 
 

@@ -12,10 +12,9 @@ from meshd.net.address import Address
 from meshd.policy import chain
 from meshd.protocol.snapshot.filters import HeaderEdit
 from meshd.protocol.snapshot.root import Snapshot
-from tests.support.builders.snapshots import forward, gateway, route
+from tests.support.builders.snapshots import A, forward, gateway, route
 from tests.support.mesh.engine import RunningProxy
 
-A = "10.0.0.1:9080"
 BACKEND = {"clusters": ["a"], "endpoints": {"a": [A]}}
 DRAINED = 31.0
 """Seconds after which requests of a snapshot that was replaced are over."""
@@ -69,8 +68,7 @@ async def test_a_snapshot_that_is_refused_leaves_nothing(nursery, autojump_clock
 
 
 async def test_what_a_refused_snapshot_shares_with_the_present_one_stays(nursery, autojump_clock, let_go):
-    harness = await RunningProxy.start(nursery, of_chain("1"))
-    await harness.upstream(A)
+    harness = await RunningProxy.start(nursery, of_chain("1"), backends=[A])
     assert await asked(harness) == "1"
     harness.network.listen(Address("", 81))
     with pytest.raises(ConfigError, match="cannot listen"):
@@ -81,8 +79,7 @@ async def test_what_a_refused_snapshot_shares_with_the_present_one_stays(nursery
 
 @pytest.mark.parametrize("later", [("b",), ()], ids=["compiled anew", "taken over"])
 async def test_a_routes_filter_remembers_too(nursery, autojump_clock, let_go, later):
-    harness = await RunningProxy.start(nursery, of_route("1"))
-    await harness.upstream(A)
+    harness = await RunningProxy.start(nursery, of_route("1"), backends=[A])
     assert await asked(harness) == "1"
     harness.apply(of_route("2", *later))
     await trio.sleep(DRAINED)

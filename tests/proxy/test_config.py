@@ -7,11 +7,9 @@ from email.utils import formatdate, parsedate_to_datetime
 import pytest
 
 from meshd.proxy.config import DateLine, http_date
-from tests.support.builders.snapshots import cluster, forward, gateway, route
+from tests.support.builders.snapshots import A, gateway_to
 from tests.support.fakes.backends import answer
 from tests.support.mesh.engine import EPOCH, RunningProxy
-
-A = "10.0.0.1:9080"
 
 
 @pytest.mark.parametrize("second", [0, 784111777, 951782400, 1709210096, 4102444799])
@@ -30,7 +28,7 @@ def test_it_is_rendered_once_a_second():
     assert line.now() == b"date: Sun, 06 Nov 1994 08:49:38 GMT"
 
 
-SNAPSHOT = gateway(route(forward("c")), clusters=[cluster("c")], endpoints={"c": [A]})
+SNAPSHOT = gateway_to(A)
 
 
 async def test_responses_without_one_get_one(nursery, autojump_clock):

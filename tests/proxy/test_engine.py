@@ -18,28 +18,34 @@ from meshd.protocol.snapshot.matches import Direction, MatchKind, StringMatch
 from meshd.protocol.snapshot.route import DirectResponse, RouteMatch, RouteTable, VirtualHost
 from meshd.proxy.addresses import Binding, Bindings
 from meshd.proxy.limits import ProxyLimits
-from tests.support.builders.snapshots import MUTUAL, assemble, cluster, endpoint, forward, gateway, route, table
+from tests.support.builders.snapshots import (
+    MUTUAL,
+    A,
+    B,
+    assemble,
+    cluster,
+    endpoint,
+    forward,
+    gateway,
+    gateway_to,
+    route,
+    table,
+)
 from tests.support.fakes.backends import FakeClient, answer, hang, pieces, read_answer
 from tests.support.mesh.engine import RunningProxy, active_requests
-
-A, B = "10.0.0.1:9080", "10.0.0.2:9080"
-
-
-def to(*addresses: str, version: str = "1", **more: object):
-    return gateway(route(forward("c")), endpoints={"c": addresses}, version=version, **more)
 
 
 async def test_not_ready_says_why(nursery, autojump_clock):
     harness = RunningProxy(nursery, MemoryNetwork())
     assert (bool(harness.engine.ready), harness.engine.ready.reason) == (False, "no configuration yet")
-    harness.apply(to(A))
+    harness.apply(gateway_to(A))
     assert harness.engine.ready.reason == "the proxy is still starting"
     await nursery.start(harness.engine.run)
     assert harness.engine.ready
 
 
 async def test_a_listener_for_the_mesh_needs_a_certificate(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, to(A, tls=MUTUAL))
+    harness = await RunningProxy.start(nursery, gateway_to(A, tls=MUTUAL))
     assert harness.engine.ready.reason == "no TLS here"
 
 
@@ -57,18 +63,18 @@ async def test_a_connection_lives_through_a_change_and_its_next_request_by_the_n
 
 
 async def test_new_trust_in_hops_holds_for_the_next_request_of_a_connection(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, to(A))
+    harness = await RunningProxy.start(nursery, gateway_to(A))
     backend = await harness.upstream(A)
     forwarded = [(b"x-forwarded-for", b"198.51.100.7")]
     await harness.get(headers=forwarded)
-    harness.apply(to(A, version="2", http={"trusted_hops": 1}))
+    harness.apply(gateway_to(A, version="2", http={"trusted_hops": 1}))
     await harness.get(headers=forwarded)
     assert [r.headers.get(b"x-envoy-external-address") for r in backend.requests] == [b"127.0.0.1", b"198.51.100.7"]
     assert harness.engine.open_connections() == 1
 
 
 async def test_a_request_ends_with_the_configuration_it_began_with(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, to(A))
+    harness = await RunningProxy.start(nursery, gateway_to(A))
     await harness.upstream(A, "old", answer(200, b"old", delay=10.0))
     await harness.upstream(B, "new")
     got: list[bytes] = []
@@ -79,7 +85,7 @@ async def test_a_request_ends_with_the_configuration_it_began_with(nursery, auto
     async with trio.open_nursery() as asking:
         asking.start_soon(ask)
         await trio.sleep(5)
-        harness.apply(to(B, version="2"))
+        harness.apply(gateway_to(B, version="2"))
         assert (await harness.get()).body == b"new"
         assert got == []
     assert got == [b"old"]
@@ -89,7 +95,7 @@ async def test_a_request_ends_with_the_configuration_it_began_with(nursery, auto
 
 
 async def test_a_cluster_and_a_listener_removed_under_a_request(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, to(A))
+    harness = await RunningProxy.start(nursery, gateway_to(A))
     backend = await harness.upstream(A, behaviour=pieces([b"x"] * 10, gap=1.0))
     got: list[bytes] = []
 
@@ -111,8 +117,8 @@ async def test_a_cluster_and_a_listener_removed_under_a_request(nursery, autojum
 @pytest.mark.slow
 async def test_200_changes_under_load_lose_nothing(nursery, autojump_clock):
     snapshots = [
-        to(A, version="a"),
-        to(A, B, version="b"),
+        gateway_to(A, version="a"),
+        gateway_to(A, B, version="b"),
         gateway(route(forward("d")), endpoints={"d": [B]}, version="c"),
         gateway(
             route(forward("c"), match=RouteMatch(StringMatch(MatchKind.PREFIX, "/"))),
@@ -147,12 +153,12 @@ async def test_200_changes_under_load_lose_nothing(nursery, autojump_clock):
 
 
 async def test_unchanged_hosts_keep_their_connections(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, to(A))
+    harness = await RunningProxy.start(nursery, gateway_to(A))
     backend = await harness.upstream(A)
     await harness.get()
     host = next(iter(harness.engine.upstreams["c"].hosts.values()))
-    harness.apply(to(A, B, version="2"))
-    harness.apply(to(A, version="3"))
+    harness.apply(gateway_to(A, B, version="2"))
+    harness.apply(gateway_to(A, version="3"))
     await harness.get()
     assert backend.connections == 1
     assert next(iter(harness.engine.upstreams["c"].hosts.values())) is host
@@ -160,10 +166,10 @@ async def test_unchanged_hosts_keep_their_connections(nursery, autojump_clock):
 
 
 async def test_a_cluster_that_speaks_otherwise_gets_new_connections(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, to(A))
+    harness = await RunningProxy.start(nursery, gateway_to(A))
     backend = await harness.upstream(A)
     await harness.get()
-    harness.apply(gateway(route(forward("c")), clusters=[cluster("c", http2=True)], endpoints={"c": [A]}, version="2"))
+    harness.apply(gateway_to(A, http2=True, version="2"))
     await harness.get()
     await trio.testing.wait_all_tasks_blocked()
     assert [r.version for r in backend.requests] == ["HTTP/1.1", "HTTP/2"]
@@ -193,7 +199,7 @@ async def test_a_taken_port_is_an_error_that_says_so(nursery, autojump_clock):
     bindings = Bindings(ports=((80, Binding(Address("", 8080))),))
     harness = await RunningProxy.start(nursery, network=network, bindings=bindings)
     with pytest.raises(ConfigError) as caught:
-        harness.engine.prepare(to(A))
+        harness.engine.prepare(gateway_to(A))
     assert ":8080" in str(caught.value)
     assert "already in use" in str(caught.value)
 
@@ -202,9 +208,9 @@ async def test_a_default_port_that_is_taken_moves_on(nursery, autojump_clock):
     network = MemoryNetwork()
     network.listen(Address("", 80))
     bindings = Bindings(ports=((80, Binding(Address("", 80), movable=True)),))
-    harness = await RunningProxy.start(nursery, to(A), network=network, bindings=bindings)
+    harness = await RunningProxy.start(nursery, gateway_to(A), network=network, bindings=bindings)
     assert harness.engine.addresses["0.0.0.0_80"].port == 81
-    harness.apply(to(A, version="2"))
+    harness.apply(gateway_to(A, version="2"))
     assert harness.engine.addresses["0.0.0.0_80"].port == 81
 
 
@@ -263,7 +269,7 @@ async def test_a_renamed_listener_keeps_its_socket(nursery, autojump_clock):
 
 
 async def test_a_connection_whose_chain_is_gone_is_served_once_more_as_before(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, to(A))
+    harness = await RunningProxy.start(nursery, gateway_to(A))
     await harness.upstream(A, "as before")
     client = await harness.client.connection(harness.address())
     await trio.testing.wait_all_tasks_blocked()
@@ -292,7 +298,7 @@ async def test_a_drain_lets_requests_end_and_then_the_engine_ends(nursery, autoj
         ended.set()
 
     await nursery.start(run)
-    harness.apply(to(A))
+    harness.apply(gateway_to(A))
     await harness.upstream(A, behaviour=answer(200, b"done", delay=10.0))
     got = []
 
@@ -307,7 +313,7 @@ async def test_a_drain_lets_requests_end_and_then_the_engine_ends(nursery, autoj
         await trio.sleep(0.1)
         assert harness.engine.ready.reason == "draining"
         with pytest.raises(ConnectionLost):
-            await harness.network.connect(harness.address())
+            await harness.connect()
     assert (got[0].status, got[0].body) == (200, b"done")
     await ended.wait()
     assert harness.engine.open_connections() == 0
@@ -316,7 +322,7 @@ async def test_a_drain_lets_requests_end_and_then_the_engine_ends(nursery, autoj
 
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 async def test_a_drain_cuts_what_does_not_end(nursery, autojump_clock, down):
-    harness = await RunningProxy.start(nursery, to(A), limits=ProxyLimits(drain_timeout=5.0))
+    harness = await RunningProxy.start(nursery, gateway_to(A), limits=ProxyLimits(drain_timeout=5.0))
     await harness.upstream(A, behaviour=hang())
     failures = []
 
@@ -336,8 +342,7 @@ async def test_a_drain_cuts_what_does_not_end(nursery, autojump_clock, down):
 
 
 async def test_a_drain_with_grace_is_unready_before_it_refuses(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, to(A), limits=ProxyLimits(drain_grace=3.0))
-    await harness.upstream(A)
+    harness = await RunningProxy.start(nursery, gateway_to(A), limits=ProxyLimits(drain_grace=3.0), backends=[A])
     async with trio.open_nursery() as draining:
         draining.start_soon(harness.engine.drain)
         await trio.sleep(1)
@@ -350,8 +355,7 @@ async def test_a_drain_with_grace_is_unready_before_it_refuses(nursery, autojump
 
 async def test_handing_over_hurries_nobody(nursery, autojump_clock):
     """Another process accepts: who asks again is told to connect anew, who does not is let go in the end."""
-    harness = await RunningProxy.start(nursery, to(A), limits=ProxyLimits(drain_timeout=5.0))
-    await harness.upstream(A)
+    harness = await RunningProxy.start(nursery, gateway_to(A), limits=ProxyLimits(drain_timeout=5.0), backends=[A])
     asking, silent = [await harness.client.connection(harness.address()) for _ in range(2)]
     await trio.sleep(1)
     assert harness.engine.open_connections() == 2
@@ -360,7 +364,7 @@ async def test_handing_over_hurries_nobody(nursery, autojump_clock):
         leaving.start_soon(harness.engine.hand_over)
         await trio.sleep(1)
         with pytest.raises(ConnectionLost):
-            await harness.network.connect(harness.address())
+            await harness.connect()
         stream = asking.open()
         await stream.send_head(RequestHead(b"GET", b"/", b"example.com", length=0), end=True)
         assert (await read_answer(stream)).status == 200

@@ -12,11 +12,11 @@ from meshd.errors import ConnectionLost, MeshdError
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.http.limits import HttpLimits
-from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.limits import ConnectionsByClient, ProxyLimits
 from meshd.request.exchange import client_address_key
-from tests.support.builders.snapshots import forward, gateway, route
-from tests.support.fakes.backends import RawUpstream, answer
+from tests.support.builders.snapshots import HELLO, A, gateway_to
+from tests.support.fakes.backends import answer
+from tests.support.fakes.connections import receive_until_closed
 from tests.support.mesh.engine import RunningProxy
 
 
@@ -57,11 +57,9 @@ def test_what_a_source_is():
     assert client_address_key("no:address") == "no:address"
 
 
-A = "10.0.0.1:9080"
 PUBLIC = Address("198.51.100.1", 80)
 """The gateway, as strangers reach it."""
-HELLO = gateway(route(DirectResponse(200, "hi")))
-BACKEND = gateway(route(forward("c")), endpoints={"c": [A]})
+BACKEND = gateway_to(A)
 GET = b"GET / HTTP/1.1\r\nHost: h\r\n\r\n"
 
 
@@ -93,7 +91,7 @@ async def test_connections_of_a_source_are_bounded(nursery, autojump_clock):
 async def test_a_burst_is_counted_while_it_is_accepted(nursery, autojump_clock):
     harness = await RunningProxy.start(nursery, HELLO, limits=ProxyLimits(connections_per_source=5))
     for _ in range(20):
-        await harness.network.connect(harness.address())
+        await harness.connect()
     await trio.testing.wait_all_tasks_blocked()
     assert harness.engine.open_connections() == 5
 
@@ -128,7 +126,7 @@ async def test_an_old_connection_ends_politely(nursery, autojump_clock, http2):
 
 async def test_an_idle_old_connection_is_closed_and_a_young_one_not(nursery, autojump_clock):
     harness = await RunningProxy.start(nursery, HELLO, limits=ProxyLimits(connection_age=100))
-    connection = await harness.network.connect(harness.address())
+    connection = await harness.connect()
     await trio.sleep(89)
     await connection.send(GET)
     assert (await connection.receive()).startswith(b"HTTP/1.1 200")
@@ -141,7 +139,7 @@ async def test_ages_differ_so_that_not_all_end_at_once(nursery, autojump_clock):
     ends: list[float] = []
 
     async def watch():
-        connection = await harness.network.connect(harness.address())
+        connection = await harness.connect()
         assert await connection.receive() == b""
         ends.append(trio.current_time())
 
@@ -153,12 +151,8 @@ async def test_ages_differ_so_that_not_all_end_at_once(nursery, autojump_clock):
 
 async def test_requests_of_a_connection_are_bounded(nursery, autojump_clock):
     harness = await RunningProxy.start(nursery, HELLO, http_limits=HttpLimits(max_requests=2))
-    connection = await harness.network.connect(harness.address())
-    await connection.send(GET * 3)
-    data = b""
-    with suppress(ConnectionLost):
-        while piece := await connection.receive():
-            data += piece
+    connection = await harness.connect(GET * 3)
+    data = await receive_until_closed(connection)
     assert data.count(b"HTTP/1.1 200") == 2
     assert data.count(b"connection: close") == 1
 
@@ -170,8 +164,7 @@ HEAD = b"POST / HTTP/1.1\r\nHost: h\r\n"
 
 async def slow_post(harness: RunningProxy, head: bytes, piece: bytes, every: float, until: float) -> bytes:
     """What comes back when a body is sent piece by piece."""
-    connection = await harness.network.connect(harness.address())
-    await connection.send(head)
+    connection = await harness.connect(head)
     with suppress(MeshdError, trio.ClosedResourceError), trio.move_on_after(until):
         async with trio.open_nursery() as talk:
 
@@ -194,8 +187,7 @@ async def slow_post(harness: RunningProxy, head: bytes, piece: bytes, every: flo
     ids=["length", "chunked"],
 )
 async def test_a_body_that_drips_is_408(nursery, autojump_clock, head):
-    harness = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=60))
-    await harness.upstream(A)
+    harness = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=60), backends=[A])
     got = await slow_post(harness, head, b"1\r\nx\r\n", 1.0, 200)
     assert got.startswith(b"HTTP/1.1 408 Request Timeout\r\n")
     assert trio.current_time() == pytest.approx(60, abs=1.5)
@@ -205,17 +197,14 @@ async def test_a_body_that_drips_is_408(nursery, autojump_clock, head):
 
 
 async def test_a_silent_body_is_408(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=60))
-    await harness.upstream(A)
-    connection = await harness.network.connect(harness.address())
-    await connection.send(HEAD + b"Content-Length: 10\r\n\r\n")
+    harness = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=60), backends=[A])
+    connection = await harness.connect(HEAD + b"Content-Length: 10\r\n\r\n")
     assert (await connection.receive()).startswith(b"HTTP/1.1 408 ")
     assert trio.current_time() == pytest.approx(60)
 
 
 async def test_a_body_that_comes_fast_enough_may_take_its_time(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=60))
-    await harness.upstream(A)
+    harness = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=60), backends=[A])
     size = 300 * 600
     got = await slow_post(harness, HEAD + b"Content-Length: %d\r\n\r\n" % size, b"x" * 300, 1.0, 3600)
     assert got.startswith(b"HTTP/1.1 200 ")
@@ -231,15 +220,14 @@ async def test_a_slow_backend_is_not_the_clients_fault(nursery, autojump_clock):
             raw.received += await connection.receive()
         await connection.send(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")
 
-    await nursery.start(RawUpstream(slow).run, harness.network, Address.parse(A))
+    await harness.raw_upstream(A, slow)
     got = await harness.client.post(harness.address(), "/", b"x" * 1_000_000)
     assert got.status == 200
     assert trio.current_time() > 60
 
 
 async def test_a_stream_of_grpc_may_be_silent(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=10))
-    await harness.upstream(A)
+    harness = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=10), backends=[A])
     client = await harness.client.connection(harness.address(), http2=True)
     stream = client.open()
     await stream.send_head(
@@ -260,15 +248,10 @@ async def test_a_client_that_does_not_read_is_let_go(nursery, autojump_clock):
         nursery, BACKEND, http_limits=HttpLimits(send_timeout=20, stream_idle_timeout=3600)
     )
     await harness.upstream(A, behaviour=answer(200, b"x" * 3_000_000))
-    connection = await harness.network.connect(harness.address())
-    await connection.send(GET)
+    connection = await harness.connect(GET)
     await trio.sleep(45)
     assert harness.engine.open_connections() == 0
-    got = 0
-    with suppress(ConnectionLost):
-        while piece := await connection.receive():
-            got += len(piece)
-    assert got < 3_000_000
+    assert len(await receive_until_closed(connection)) < 3_000_000
 
 
 async def test_a_client_that_reads_slowly_gets_everything(nursery, autojump_clock):
@@ -276,8 +259,7 @@ async def test_a_client_that_reads_slowly_gets_everything(nursery, autojump_cloc
         nursery, BACKEND, http_limits=HttpLimits(send_timeout=20, stream_idle_timeout=3600)
     )
     await harness.upstream(A, behaviour=answer(200, b"x" * 600_000))
-    connection = await harness.network.connect(harness.address())
-    await connection.send(GET)
+    connection = await harness.connect(GET)
     data = b""
     while data.count(b"x") < 600_000:
         await trio.sleep(3)

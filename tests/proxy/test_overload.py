@@ -7,13 +7,9 @@ import trio
 import trio.testing
 
 from meshd.errors import MeshdError
-from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.limits import Memory
-from tests.support.builders.snapshots import forward, gateway, route, tcp
+from tests.support.builders.snapshots import HELLO, A, gateway_to, tcp
 from tests.support.mesh.engine import MEMORY_LIMITS, MIB, FakeMemory, RunningProxy
-
-A = "10.0.0.1:9080"
-HELLO = gateway(route(DirectResponse(200, "hi")))
 
 
 @pytest.mark.parametrize("http2", [False, True], ids=["h1", "h2"])
@@ -32,7 +28,7 @@ async def test_requests_are_refused_and_taken_again(nursery, autojump_clock, htt
     assert 'meshd_overload_requests_refused_total{listener="0.0.0.0_80"} 2' in harness.metrics()
     assert [line["response_flags"] for line in await harness.logs()] == ["-", "OM", "OM"]
     machine.used = 95 * MIB
-    held = await harness.network.connect(harness.address())
+    held = await harness.connect()
     await trio.sleep(0.3)
     assert (await harness.get(http2=http2)).status == 503, "not before it is a tenth below"
     machine.used = 89 * MIB
@@ -59,10 +55,10 @@ async def test_opaque_connections_are_not_taken(nursery, autojump_clock):
         nursery, tcp(("c", 1), endpoints={"c": [A]}), limits=MEMORY_LIMITS, memory=machine.memory
     )
     holder = await harness.upstream(A)
-    first = await harness.network.connect(harness.address())
+    first = await harness.connect()
     machine.used = 200 * MIB
     await trio.sleep(1.01)
-    connection = await harness.network.connect(harness.address())
+    connection = await harness.connect()
     with pytest.raises(MeshdError):
         await connection.receive()
     assert 'reason="overload"} 1' in harness.metrics()
@@ -98,10 +94,10 @@ async def test_a_limit_below_what_the_proxy_needs_by_itself_does_not_stop_it_for
 async def test_a_new_configuration_does_not_end_it(nursery, autojump_clock):
     machine = FakeMemory()
     harness = await RunningProxy.start(nursery, HELLO, limits=MEMORY_LIMITS, memory=machine.memory)
-    held = await harness.network.connect(harness.address())
+    held = await harness.connect()
     machine.used = 200 * MIB
     await trio.sleep(1.01)
-    harness.apply(gateway(route(forward("c")), endpoints={"c": [A]}, version="2"))
+    harness.apply(gateway_to(A, version="2"))
     assert (await harness.get()).status == 503
     assert harness.engine.config is not None
     assert harness.engine.config.snapshot.version == "2"
@@ -124,7 +120,7 @@ async def test_the_memory_is_read_only_while_a_connection_is_open(nursery, autoj
         readings.clear()
         await trio.sleep(10)
         assert not readings
-        connection = await harness.network.connect(harness.address())
+        connection = await harness.connect()
         await trio.sleep(3.5)
         assert len(readings) >= 3
         connection.close()

@@ -22,14 +22,13 @@ from meshd.proxy.downstream.http import HttpConnection
 from meshd.proxy.http.attempts import UpstreamAttempts
 from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.upstream.endpoint import PooledConnection, Waiter
-from tests.support.builders.snapshots import cluster, forward, gateway, route
+from tests.support.builders.snapshots import A, cluster, forward, gateway, route
 from tests.support.fakes.backends import Behaviour, answer, hang, reset
 from tests.support.fakes.raw_http import PREFACE, RST_STREAM, SETTINGS, frame, head, number
 from tests.support.mesh.engine import RunningProxy
 
 Clients = Callable[[RunningProxy], Awaitable[None]]
 
-A = "10.0.0.1:9080"
 EXCHANGES = 50
 OF_A_PROXY = (
     ProxyExchange,
@@ -47,8 +46,7 @@ GET = b"GET / HTTP/1.1\r\nHost: h\r\n\r\n"
 
 async def cut(harness: RunningProxy, sent: bytes, then: bytes = b"") -> None:
     """Ask, wait until everybody waits, and go."""
-    connection = await harness.network.connect(harness.address())
-    await connection.send(sent)
+    connection = await harness.connect(sent)
     await trio.testing.wait_all_tasks_blocked()
     if then:
         await connection.send(then)

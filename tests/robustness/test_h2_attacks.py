@@ -9,7 +9,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.net.address import Address
-from tests.support.builders.snapshots import forward, gateway, route
+from tests.support.builders.snapshots import gateway_to
 from tests.support.fakes.raw_http import (
     BACKEND,
     SMUGGLED,
@@ -138,9 +138,7 @@ async def recorder() -> Recorder:
 
 @pytest.fixture
 async def harness(nursery, recorder) -> RunningProxy:
-    made = await RunningProxy.start(
-        nursery, gateway(route(forward("c")), endpoints={"c": [BACKEND]}, http={"path_normalization": "BASE"})
-    )
+    made = await RunningProxy.start(nursery, gateway_to(BACKEND, http={"path_normalization": "BASE"}))
     await nursery.start(recorder.upstream.run, made.network, Address.parse(BACKEND))
     return made
 

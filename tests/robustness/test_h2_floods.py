@@ -17,7 +17,7 @@ import trio.testing
 
 from meshd.errors import ConnectionLost
 from meshd.net.http.limits import HttpLimits
-from tests.support.builders.snapshots import forward, gateway, route
+from tests.support.builders.snapshots import A, gateway_to
 from tests.support.fakes.backends import answer
 from tests.support.fakes.raw_http import (
     CONTINUATION,
@@ -42,7 +42,6 @@ from tests.support.mesh.engine import RunningProxy
 pytestmark = pytest.mark.slow
 
 
-A = "10.0.0.1:9080"
 POST = [(":method", "POST"), *HEAD[1:]]
 ROUNDS = 20_000
 """More than any client may send of anything."""
@@ -165,7 +164,7 @@ ATTACKS: dict[str, Callable[[], Iterator[bytes]]] = {
 
 async def attack(harness: RunningProxy, frames: Iterator[bytes]) -> int:
     """Send until sent away; how many pieces went."""
-    connection = await harness.network.connect(harness.address())
+    connection = await harness.connect()
     sent = 0
     async with trio.open_nursery() as talk:
 
@@ -197,7 +196,7 @@ async def attack(harness: RunningProxy, frames: Iterator[bytes]) -> int:
     ],
 )
 async def test_whoever_floods_is_sent_away_and_others_are_served(nursery, autojump_clock, name):
-    snapshot = gateway(route(forward("c")), endpoints={"c": [A]})
+    snapshot = gateway_to(A)
     harness = await RunningProxy.start(nursery, snapshot, http_limits=HttpLimits(h2_max_streams=128))
     await harness.upstream(A, behaviour=answer(200, b"x" * 200_000))
     assert (await harness.get(http2=True)).status == 200
@@ -227,12 +226,11 @@ async def test_whoever_floods_is_sent_away_and_others_are_served(nursery, autoju
 
 async def test_streams_that_never_end_are_bounded(nursery, autojump_clock):
     """No answer is read and no request ends: so many streams, then no more, and not for ever."""
-    snapshot = gateway(route(forward("c")), endpoints={"c": [A]})
+    snapshot = gateway_to(A)
     limits = HttpLimits(h2_max_streams=100, stream_idle_timeout=60, send_timeout=30)
     harness = await RunningProxy.start(nursery, snapshot, http_limits=limits)
     backend = await harness.upstream(A, behaviour=answer(200, b"x" * 100_000))
-    connection = await harness.network.connect(harness.address())
-    await connection.send(PREFACE + frame(SETTINGS, 0, 0, b"\0\4" + number(0)))
+    connection = await harness.connect(PREFACE + frame(SETTINGS, 0, 0, b"\0\4" + number(0)))
     await connection.send(b"".join(head(stream_id) for stream_id in range(1, 400, 2)))
     await trio.testing.wait_all_tasks_blocked()
     assert len(backend.requests) <= 100

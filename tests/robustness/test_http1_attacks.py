@@ -13,7 +13,7 @@ import trio
 
 from meshd.errors import ConnectionLost
 from meshd.net.address import Address
-from tests.support.builders.snapshots import forward, gateway, route
+from tests.support.builders.snapshots import gateway_to
 from tests.support.fakes.raw_http import (
     BACKEND,
     GET,
@@ -206,10 +206,7 @@ async def recorder() -> Recorder:
 
 @pytest.fixture
 async def rig(nursery, recorder) -> RunningProxy:
-    made = await RunningProxy.start(
-        nursery,
-        gateway(route(forward("c")), endpoints={"c": [BACKEND]}, http={"path_normalization": "BASE"}),
-    )
+    made = await RunningProxy.start(nursery, gateway_to(BACKEND, http={"path_normalization": "BASE"}))
     await nursery.start(recorder.upstream.run, made.network, Address.parse(BACKEND))
     return made
 
@@ -266,8 +263,7 @@ async def test_a_request_cut_anywhere_is_none(autojump_clock, rig: RunningProxy,
 async def test_slow_clients_are_given_up(
     autojump_clock, rig: RunningProxy, sent: bytes, status: int | None, most: float
 ) -> None:
-    connection = await rig.network.connect(rig.address())
-    await connection.send(sent)
+    connection = await rig.connect(sent)
     got = b""
     start = trio.current_time()
     with trio.fail_after(most):
@@ -282,7 +278,7 @@ async def test_slow_clients_are_given_up(
 
 
 async def test_a_byte_a_second_is_no_head(autojump_clock, rig: RunningProxy, recorder: Recorder) -> None:
-    connection = await rig.network.connect(rig.address())
+    connection = await rig.connect()
     start = trio.current_time()
 
     async def dribble() -> None:
@@ -299,7 +295,7 @@ async def test_a_byte_a_second_is_no_head(autojump_clock, rig: RunningProxy, rec
 async def test_who_never_reads_holds_little_and_not_for_ever(
     autojump_clock, rig: RunningProxy, recorder: Recorder
 ) -> None:
-    connection = await rig.network.connect(rig.address())
+    connection = await rig.connect()
     start = trio.current_time()
 
     async def pour() -> None:

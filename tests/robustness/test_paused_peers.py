@@ -25,8 +25,9 @@ from meshd.protocol.snapshot.cluster import Tunnel
 from meshd.proxy.limits import Memory, ProxyLimits
 from meshd.proxy.upstream import endpoint
 from meshd.units import KIB, MIB
-from tests.support.builders.snapshots import cluster, forward, gateway, route, tcp
+from tests.support.builders.snapshots import cluster, gateway_to, tcp
 from tests.support.fakes.backends import RawUpstream, Received, read_answer
+from tests.support.fakes.connections import receive_body
 from tests.support.fakes.http2 import Peer
 from tests.support.mesh.engine import RunningProxy
 
@@ -64,7 +65,7 @@ class Application:
         side = received.target.decode().strip("/")
         if side == "server-reader":
             await self.resume.wait()
-        size = await count_bytes(stream)
+        size = len(await receive_body(stream))
         await stream.respond(ResponseHead(200, Headers.of([(b"x-size", b"%d" % size)]), length=None), end=False)
         pieces = PAUSED_PIECES if side in ("client-reader", "server-writer") else CALL_PIECES
         await self.send_pieces(stream, pieces, pause=side == "server-writer")
@@ -80,15 +81,8 @@ class Application:
         assert response.headers.get(b"x-size") == b"%d" % (pieces * len(PIECE))
         if side == "client-reader":
             await self.resume.wait()
-        assert await count_bytes(stream) in (CALL_PIECES * len(PIECE), PAUSED_PIECES * len(PIECE))
+        assert len(await receive_body(stream)) in (CALL_PIECES * len(PIECE), PAUSED_PIECES * len(PIECE))
         stream.finish()
-
-
-async def count_bytes(stream: ServerStream | ClientStream) -> int:
-    size = 0
-    while not stream.body.ended:
-        size += len(await stream.body.receive())
-    return size
 
 
 def slow_network() -> MemoryNetwork:
@@ -102,12 +96,12 @@ def slow_network() -> MemoryNetwork:
 
 async def start_proxy(nursery, network, number: int, target: str, *, limits=LIMITS, **settings) -> RunningProxy:
     """A proxy at 10.0.0.``number`` that forwards all requests to ``target``."""
-    snapshot = gateway(route(forward("c")), clusters=[cluster("c", **settings)], endpoints={"c": [target]})
+    snapshot = gateway_to(target, **settings)
     return await RunningProxy.start(nursery, snapshot, network=network.machine(f"10.0.0.{number}"), http_limits=limits)
 
 
 async def connect(proxy: RunningProxy, *, http2: bool) -> ClientConnection:
-    connection = await proxy.network.connect(proxy.address())
+    connection = await proxy.connect()
     if not http2:
         return H1ClientConnection(connection)
     return await connect_h2(connection, proxy.nursery, timers=proxy.timers, limits=LIMITS)
@@ -181,7 +175,7 @@ async def test_near_the_memory_limit_the_oldest_paused_calls_end(nursery, autoju
         except MeshdError:
             ended.append(number)
 
-    snapshot = gateway(route(forward("c")), clusters=[cluster("c", http2=True)], endpoints={"c": [APPLICATION]})
+    snapshot = gateway_to(APPLICATION, http2=True)
     settings = {"http_limits": LIMITS, "limits": ProxyLimits(memory=100 * MIB), "memory": Memory(used, lambda: None)}
     proxy = await RunningProxy.start(nursery, snapshot, network=network, **settings)
     await proxy.upstream(APPLICATION, behaviour=application.handle)
@@ -228,10 +222,10 @@ async def test_paused_tunnels_leave_others_at_full_speed(nursery, autojump_clock
     tunnel = cluster("c", tunnel=Tunnel("db:5432", post=True), http2=True)
     snapshot = tcp(("c", 1), endpoints={"c": ["10.0.0.1:80"]}, more=[tunnel])
     proxy = await RunningProxy.start(nursery, snapshot, network=network.machine("10.0.0.2"), http_limits=LIMITS)
-    connection = await proxy.network.connect(proxy.address())
+    connection = await proxy.connect()
     alone = await duration_of_echo(connection)
     for _ in range(PAUSED):
-        nursery.start_soon(send_until_blocked, await proxy.network.connect(proxy.address()))
+        nursery.start_soon(send_until_blocked, await proxy.connect())
     await trio.sleep(10)
     assert await duration_of_echo(connection) <= alone * 1.05
 

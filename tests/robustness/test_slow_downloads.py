@@ -26,7 +26,7 @@ from meshd.proxy.limits import ProxyLimits
 from meshd.units import KIB, MIB
 from tests.support.builders.snapshots import assemble, forward, gateway, route, tcp
 from tests.support.fakes.backends import RawUpstream
-from tests.support.fakes.connections import LOOPBACK, open_network, tls_contexts
+from tests.support.fakes.connections import LOOPBACK, open_sockets, tls_contexts
 from tests.support.fakes.http2 import GoAwayFilter, Peer
 from tests.support.mesh.engine import NoTls, RunningProxy
 
@@ -101,7 +101,7 @@ class Download:
 
 async def start(nursery, protocol: str, *, tls=False, age=0.0, buffer=16 * KIB) -> tuple[RunningProxy, Download]:
     """A proxy that has given a whole response to the kernel, and its client."""
-    network = await open_network("sockets-epoll", nursery)
+    network = await open_sockets(nursery)
     endpoints = {"c": [str(await nursery.start(RawUpstream(send_body).run, network, LOOPBACK))]}
     snapshot = gateway(route(forward("c")), endpoints=endpoints, tls=DownstreamTls() if tls else None)
     harness = await RunningProxy.start(

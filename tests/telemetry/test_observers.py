@@ -30,12 +30,11 @@ from meshd.telemetry.observers import (
 from meshd.telemetry.registry import OBSERVERS
 from meshd.telemetry.tracing.tracer import RequestTrace
 from tests.support.builders.exchanges import finished, opaque
-from tests.support.builders.snapshots import gateway, route, tcp
+from tests.support.builders.snapshots import HELLO, gateway, route, tcp
 from tests.support.fakes.backends import RawUpstream
 from tests.support.mesh.engine import RunningProxy
 
 CONTEXT = ObserverContext(Telemetry(), (), Registry(), None, lambda: 0.0)
-HELLO = gateway(route(DirectResponse(200, "hi")))
 
 
 class Notes:
@@ -104,7 +103,7 @@ async def test_requests_and_connections_go_the_same_way(
         await connection.send(b"220 ready")
 
     await nursery.start(RawUpstream(greet).run, harness.network, Address.parse("10.0.0.1:9080"))
-    connection = await harness.network.connect(harness.address())
+    connection = await harness.connect()
     assert await connection.receive() == b"220 ready"
     connection.close()
     await trio.testing.wait_all_tasks_blocked()

@@ -16,6 +16,7 @@ from meshd.errors import IdentityError
 from meshd.internals import tls_chain, tls_messages
 from meshd.internals.switch import Internal
 from tests.support.builders.pki import DAY, RATINGS, REVIEWS, make_ca, make_crl
+from tests.support.builders.tls import handshake_sync
 
 ROOT = make_ca()
 OURS, THEIRS = ROOT.intermediate("ours"), ROOT.intermediate("theirs")
@@ -38,14 +39,7 @@ def server_context(wall_clock=time.time, **fields):
 
 
 def handshake(context, identity):
-    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
-    client = mesh_context(identity, server=False, mode=ssl.CERT_NONE).wrap_bio(down, up)
-    server = context.wrap_bio(up, down, server_side=True)
-    for side in (client, server, client):
-        with contextlib.suppress(ssl.SSLWantReadError):
-            side.do_handshake()
-    server.do_handshake()
-    return server
+    return handshake_sync(mesh_context(identity, server=False, mode=ssl.CERT_NONE), context)
 
 
 def accept(context, identity):

@@ -35,13 +35,8 @@ from tests.support.builders.pki import (
     make_crl,
     to_pem,
 )
-from tests.support.builders.tls import handshake, handshake_error, needs_chains
+from tests.support.builders.tls import IdentityHolder, handshake, handshake_error, needs_chains
 from tests.support.fakes.connections import both
-
-
-@attrs.define
-class Source:
-    current: Identity | None
 
 
 @attrs.define
@@ -52,18 +47,13 @@ class Clock:
         return self.now
 
 
-@pytest.fixture(scope="module")
-def ca():
-    return make_ca()
-
-
 @pytest.fixture
 def clock():
     return Clock(time.time())
 
 
 def test_a_context_is_kept_until_the_identity_is_swapped(ca, clock):
-    source = Source(ca.issue(REVIEWS))
+    source = IdentityHolder(ca.issue(REVIEWS))
     contexts = TlsContexts(source, wall_clock=clock)
     first = contexts.mesh_server(alpn=("h2",))
     assert contexts.mesh_server(alpn=("h2",)) is first
@@ -74,7 +64,7 @@ def test_a_context_is_kept_until_the_identity_is_swapped(ca, clock):
 
 
 def test_equal_serial_with_new_roots_is_a_new_context(ca, clock):
-    source = Source(ca.issue(REVIEWS))
+    source = IdentityHolder(ca.issue(REVIEWS))
     contexts = TlsContexts(source, wall_clock=clock)
     first = contexts.mesh_client()
     source.current = attrs.evolve(source.current, bundle_pem=ca.root_pem + make_ca("next").root_pem)
@@ -85,14 +75,14 @@ def test_equal_serial_with_new_roots_is_a_new_context(ca, clock):
 
 
 def test_without_an_identity_nothing_is_served(clock):
-    contexts = TlsContexts(Source(None), wall_clock=clock)
+    contexts = TlsContexts(IdentityHolder(None), wall_clock=clock)
     for use in (contexts.identity, contexts.mesh_server, contexts.mesh_client):
         with pytest.raises(IdentityError, match="has not received a certificate"):
             use()
 
 
 def test_an_expired_identity_is_never_served(ca, clock):
-    contexts = TlsContexts(Source(ca.issue(REVIEWS, not_after=clock.now + 10)), wall_clock=clock)
+    contexts = TlsContexts(IdentityHolder(ca.issue(REVIEWS, not_after=clock.now + 10)), wall_clock=clock)
     contexts.mesh_server()
     clock.now += 11
     with pytest.raises(IdentityError, match=r"expired at .* UTC and could not be renewed"):
@@ -103,7 +93,7 @@ async def test_times_are_judged_by_the_given_clock(ca, clock):
     """The machine's clock says that these certificates are of the future, or the past."""
     clock.now += 1000 * DAY
     late_ca = make_ca(not_before=clock.now - DAY)
-    contexts = TlsContexts(Source(late_ca.issue(REVIEWS, not_before=clock.now - HOUR)), wall_clock=clock)
+    contexts = TlsContexts(IdentityHolder(late_ca.issue(REVIEWS, not_before=clock.now - HOUR)), wall_clock=clock)
     client, server = await handshake(contexts.mesh_client(), contexts.mesh_server())
     assert isinstance(client, TlsConnection), client
     assert isinstance(server, TlsConnection), server
@@ -146,7 +136,7 @@ async def test_a_root_renewed_with_its_key_may_be_there_twice(clock):
 
 @needs_chains
 async def test_an_intermediate_is_followed_to_the_root(ca, clock):
-    source = Source(ca.intermediate().issue(REVIEWS))
+    source = IdentityHolder(ca.intermediate().issue(REVIEWS))
     contexts = TlsContexts(source, wall_clock=clock)
     other = mesh_context(ca.issue(RATINGS), server=False, wall_clock=clock)
     client, _ = await handshake(other, contexts.mesh_server(), verify=verify_spiffe(ids=[REVIEWS]))
@@ -170,7 +160,7 @@ async def test_an_intermediate_is_followed_to_the_root(ca, clock):
     ],
 )
 async def test_a_client_that_proves_no_identity_is_refused(ca, clock, make, fault):
-    contexts = TlsContexts(Source(ca.issue(RATINGS)), wall_clock=clock)
+    contexts = TlsContexts(IdentityHolder(ca.issue(RATINGS)), wall_clock=clock)
     try:
         peer = mesh_context(make(ca), server=False)
     except IdentityError:
@@ -183,13 +173,13 @@ async def test_a_client_that_proves_no_identity_is_refused(ca, clock, make, faul
 
 
 async def test_nothing_allowed_means_nobody(ca, clock):
-    contexts = TlsContexts(Source(ca.issue(REVIEWS)), wall_clock=clock)
+    contexts = TlsContexts(IdentityHolder(ca.issue(REVIEWS)), wall_clock=clock)
     message = await handshake_error(contexts.mesh_client(), contexts.mesh_server(), verify=verify_spiffe())
     assert message == f"the peer is {REVIEWS}, expected a workload of no peer (the list is empty)"
 
 
 async def test_the_agent_of_a_machine_is_no_workload(ca, clock):
-    contexts = TlsContexts(Source(ca.issue("spiffe://cluster.local/meshd/node/web-1")), wall_clock=clock)
+    contexts = TlsContexts(IdentityHolder(ca.issue("spiffe://cluster.local/meshd/node/web-1")), wall_clock=clock)
     asked = contexts.mesh_client(), contexts.mesh_server()
     message = await handshake_error(*asked, server_verify=verify_spiffe(trust_domains=["cluster.local"]))
     assert message.endswith("a node agent, expected a workload")
@@ -197,7 +187,7 @@ async def test_the_agent_of_a_machine_is_no_workload(ca, clock):
 
 
 async def test_a_client_certificate_may_be_optional(ca, clock):
-    contexts = TlsContexts(Source(ca.issue(REVIEWS)), wall_clock=clock)
+    contexts = TlsContexts(IdentityHolder(ca.issue(REVIEWS)), wall_clock=clock)
     outsider = contexts.web_client(roots_pem=ca.root_pem, verify_host=False)
     server = contexts.mesh_server(require_client_certificate=False)
     verify = verify_spiffe(trust_domains=["cluster.local"], optional=True)
@@ -211,7 +201,7 @@ async def test_a_client_certificate_may_be_optional(ca, clock):
 
 @pytest.mark.parametrize("version", ["TLSv1_2", "TLSv1_3"])
 async def test_both_versions_with_forward_secrecy(ca, clock, version):
-    contexts = TlsContexts(Source(ca.issue(REVIEWS)), wall_clock=clock)
+    contexts = TlsContexts(IdentityHolder(ca.issue(REVIEWS)), wall_clock=clock)
     server = contexts.mesh_server(minimum_version=version, maximum_version=version)
     client, served = await handshake(contexts.mesh_client(), server)
     assert client.tls.version.replace(".", "_") == version
@@ -220,7 +210,7 @@ async def test_both_versions_with_forward_secrecy(ca, clock, version):
 
 
 async def test_no_ticket_is_given_to_a_client_with_a_certificate(ca, clock):
-    contexts = TlsContexts(Source(ca.issue(REVIEWS)), wall_clock=clock)
+    contexts = TlsContexts(IdentityHolder(ca.issue(REVIEWS)), wall_clock=clock)
     for context in (contexts.mesh_server(), mesh_context(ca.issue(REVIEWS), server=True)):
         client, _ = await handshake(contexts.mesh_client(), context)
         session = client.ssl_object.session
@@ -232,14 +222,14 @@ async def test_a_workload_sends_its_own_root_only(ca, clock, others):
     """As OpenSSL does when it builds the chain itself. A second root may have the same name."""
     identity = ca.issue(REVIEWS)
     identity = attrs.evolve(identity, bundle_pem="".join(make_ca(name).pem for name in others) + identity.bundle_pem)
-    contexts = TlsContexts(Source(identity), wall_clock=clock)
+    contexts = TlsContexts(IdentityHolder(identity), wall_clock=clock)
     for end in await handshake(contexts.mesh_client(), contexts.mesh_server()):
         sent = [link.public_bytes() for link in end.ssl_object._sslobj.get_unverified_chain()]
         assert sent == [identity.chain_pem, ca.pem]
 
 
 async def test_a_gateway_resumes_sessions_until_its_certificate_changes(ca, clock):
-    contexts = TlsContexts(Source(None), wall_clock=clock)
+    contexts = TlsContexts(IdentityHolder(None), wall_clock=clock)
     client_context = contexts.web_client(roots_pem=ca.root_pem, verify_host=False)
     session = None
 
@@ -261,7 +251,7 @@ async def test_a_gateway_resumes_sessions_until_its_certificate_changes(ca, cloc
 
 
 async def test_a_gateway_serves_by_name(ca, clock):
-    contexts = TlsContexts(Source(None), wall_clock=clock)
+    contexts = TlsContexts(IdentityHolder(None), wall_clock=clock)
     identity = ca.issue(dns=["bookinfo.example.com"])
     credential = Credential(identity.chain_pem, identity.key_pem)
     server = gateway_server(contexts, credential, alpn=("h2", "http/1.1"))
@@ -277,7 +267,7 @@ async def test_a_gateway_serves_by_name(ca, clock):
 
 
 async def test_a_gateway_learns_what_a_client_s_certificate_says(ca, clock):
-    contexts = TlsContexts(Source(None), wall_clock=clock)
+    contexts = TlsContexts(IdentityHolder(None), wall_clock=clock)
     identity = ca.issue(dns=["bookinfo.example.com"])
     server = gateway_server(
         contexts,
@@ -293,7 +283,7 @@ async def test_a_gateway_learns_what_a_client_s_certificate_says(ca, clock):
 
 
 async def test_the_system_s_roots_do_not_know_a_private_authority(ca, clock):
-    contexts = TlsContexts(Source(None), wall_clock=clock)
+    contexts = TlsContexts(IdentityHolder(None), wall_clock=clock)
     identity = ca.issue(dns=["example.com"])
     server = gateway_server(contexts, Credential(identity.chain_pem, identity.key_pem))
     assert "local issuer" in await handshake_error(contexts.web_client(), server, hostname="example.com")
@@ -301,7 +291,7 @@ async def test_the_system_s_roots_do_not_know_a_private_authority(ca, clock):
 
 @pytest.mark.slow
 async def test_mutual_at_a_gateway(ca, clock):
-    contexts = TlsContexts(Source(None), wall_clock=clock)
+    contexts = TlsContexts(IdentityHolder(None), wall_clock=clock)
     web = ca.issue(dns=["example.com"])
     server = gateway_server(
         contexts, Credential(web.chain_pem, web.key_pem), client_roots_pem=ca.root_pem, require_client_certificate=True
@@ -329,7 +319,7 @@ async def test_mutual_at_a_gateway(ca, clock):
 
 async def test_a_resumed_session_is_judged_by_its_leaf(ca, clock):
     """TLS 1.2 resumes by session id, which ``ssl`` cannot switch off."""
-    contexts = TlsContexts(Source(ca.issue(REVIEWS)), wall_clock=clock)
+    contexts = TlsContexts(IdentityHolder(ca.issue(REVIEWS)), wall_clock=clock)
     server = contexts.mesh_server(maximum_version="TLSv1_2")
     client_context = contexts.mesh_client()
     client, _ = await handshake(client_context, server)
@@ -382,13 +372,13 @@ async def test_a_resumed_session_is_judged_by_its_leaf(ca, clock):
 )
 def test_what_cannot_be_used_is_a_configuration_error(ca, clock, use):
     with pytest.raises(ConfigError) as caught:
-        use(TlsContexts(Source(None), wall_clock=clock), ca.issue(dns=["x"]))
+        use(TlsContexts(IdentityHolder(None), wall_clock=clock), ca.issue(dns=["x"]))
     assert "PRIVATE KEY" not in str(caught.value)
 
 
 def test_an_old_minimum_version_does_not_exclude_newer_clients(ca, clock):
     good = ca.issue(dns=["x"])
-    contexts = TlsContexts(Source(None), wall_clock=clock)
+    contexts = TlsContexts(IdentityHolder(None), wall_clock=clock)
     context = gateway_server(contexts, Credential(good.chain_pem, good.key_pem), minimum_version="TLSv1_0")
     assert context.minimum_version is ssl.TLSVersion.TLSv1_2
 
@@ -400,13 +390,13 @@ def test_an_encrypted_key_asks_nobody(ca, clock):
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.BestAvailableEncryption(b"secret")
     ).decode()
     with pytest.raises(ConfigError, match="is encrypted: provide it without"):
-        gateway_server(TlsContexts(Source(None), wall_clock=clock), Credential(identity.chain_pem, encrypted))
+        gateway_server(TlsContexts(IdentityHolder(None), wall_clock=clock), Credential(identity.chain_pem, encrypted))
 
 
 def test_chosen_suites_are_the_only_ones_below_1_3(ca, clock):
     identity = ca.issue(dns=["x"])
     context = gateway_server(
-        TlsContexts(Source(None), wall_clock=clock),
+        TlsContexts(IdentityHolder(None), wall_clock=clock),
         Credential(identity.chain_pem, identity.key_pem),
         cipher_suites=("TLS_AES_128_GCM_SHA256", "ECDHE-ECDSA-AES128-GCM-SHA256"),
     )
@@ -428,7 +418,7 @@ def test_a_broken_identity_says_so(ca):
 
 def test_kept_contexts_are_bounded(ca, clock, monkeypatch):
     monkeypatch.setattr(contexts_module, "MAX_CACHED_CONTEXTS", 3)
-    contexts = TlsContexts(Source(None), wall_clock=clock)
+    contexts = TlsContexts(IdentityHolder(None), wall_clock=clock)
     for number in range(10):
         contexts.web_client(roots_pem=ca.root_pem, alpn=(str(number),))
     assert len(contexts._others) == 3
@@ -463,9 +453,11 @@ def test_public_authorities_are_not_trusted_in_the_mesh(ca):
 
 async def test_an_authority_that_was_given_is_believed_whoever_signed_it(ca, clock):
     middle = ca.intermediate()
-    server = TlsContexts(Source(middle.issue(REVIEWS)), wall_clock=clock).mesh_server(require_client_certificate=False)
+    server = TlsContexts(IdentityHolder(middle.issue(REVIEWS)), wall_clock=clock).mesh_server(
+        require_client_certificate=False
+    )
     for roots, believed in ((middle.pem, True), (ca.intermediate("another").pem, False)):
-        client = TlsContexts(Source(None), wall_clock=clock).web_client(roots_pem=roots, verify_host=False)
+        client = TlsContexts(IdentityHolder(None), wall_clock=clock).web_client(roots_pem=roots, verify_host=False)
         if believed:
             met, _ = await handshake(client, server)
             assert isinstance(met, TlsConnection), met
@@ -500,7 +492,7 @@ async def test_who_is_no_authority_signs_nobody(ca, clock):
 )
 async def test_names_are_compared_by_what_they_mean(ca, clock, wanted, carried):
     web = ca.issue(dns=["api.example.com"], ips=["fe80::1"])
-    contexts = TlsContexts(Source(None), wall_clock=clock)
+    contexts = TlsContexts(IdentityHolder(None), wall_clock=clock)
     server = gateway_server(contexts, Credential(web.chain_pem, web.key_pem))
     client = contexts.web_client(roots_pem=ca.root_pem, verify_host=False)
     if carried:
@@ -521,7 +513,7 @@ async def test_a_server_that_signed_for_itself_can_be_pinned(clock):
     own = _builder(name, name, key, clock.now - DAY, clock.now + DAY)
     own = own.add_extension(x509.SubjectAlternativeName([x509.DNSName("printer")]), critical=False)
     pem = to_pem(own.sign(key, hashes.SHA256()))
-    contexts = TlsContexts(Source(None), wall_clock=clock)
+    contexts = TlsContexts(IdentityHolder(None), wall_clock=clock)
     assert contexts.fault_of_roots(pem) == ""
     server = gateway_server(contexts, Credential(pem, key_to_pem(key)))
     met, _ = await handshake(contexts.web_client(roots_pem=pem), server, hostname="printer")
@@ -540,7 +532,7 @@ async def test_the_lists_of_the_mesh_refuse_only_what_they_contain(ca, clock, ou
 async def test_the_system_s_roots_are_the_default(ca, clock, tmp_path, monkeypatch):
     (tmp_path / "roots").write_text(ca.pem)
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "roots"))
-    contexts, web = TlsContexts(Source(None), wall_clock=clock), ca.issue(dns=["x"])
+    contexts, web = TlsContexts(IdentityHolder(None), wall_clock=clock), ca.issue(dns=["x"])
     server = gateway_server(contexts, Credential(web.chain_pem, web.key_pem))
     client, _ = await handshake(contexts.web_client(), server, hostname="x")
     assert isinstance(client, TlsConnection), client
@@ -552,7 +544,7 @@ def test_without_a_maximum_version_the_newest_is_used():
 
 
 def test_a_gateway_that_requests_certificates_gives_no_tickets(ca, clock):
-    contexts, web = TlsContexts(Source(None), wall_clock=clock), ca.issue(dns=["x"])
+    contexts, web = TlsContexts(IdentityHolder(None), wall_clock=clock), ca.issue(dns=["x"])
     for settings in ({"client_roots_pem": ca.pem}, {"anyone": True}):
         context = gateway_server(contexts, Credential(web.chain_pem, web.key_pem), **settings)
         assert (context.num_tickets, bool(context.options & ssl.OP_NO_TICKET)) == (0, True)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ssl
 import time
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -15,32 +16,20 @@ from meshd.certs.tls.servers import gateway_server
 from meshd.errors import ConfigError
 from meshd.net.sniffing import classify
 from tests.support.builders.pki import make_ca
-
-
-class NoIdentity:
-    current = None
+from tests.support.builders.tls import IdentityHolder, handshake_sync
 
 
 def handshake(server_curves: tuple[str, ...], client_curves: tuple[str, ...]) -> bool:
     """Whether a client with these curves can connect to a gateway's server with those."""
     ca = make_ca()
     identity = ca.issue(dns=["x"])
-    contexts = TlsContexts(NoIdentity(), wall_clock=time.time)
+    contexts = TlsContexts(IdentityHolder(), wall_clock=time.time)
     credential = Credential(identity.chain_pem, identity.key_pem)
     server = gateway_server(contexts, credential, ecdh_curves=server_curves)
     client = contexts.web_client(roots_pem=ca.root_pem, ecdh_curves=client_curves)
-    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
-    ends = [client.wrap_bio(down, up, server_hostname="x"), server.wrap_bio(up, down, server_side=True)]
-    for _ in range(4):
-        for end in tuple(ends):
-            try:
-                end.do_handshake()
-            except ssl.SSLWantReadError:
-                continue
-            except ssl.SSLError:
-                return False
-            ends.remove(end)
-    return not ends
+    with suppress(ssl.SSLError):
+        return bool(handshake_sync(client, server, "x"))
+    return False
 
 
 def test_a_handshake_uses_only_the_configured_curves() -> None:

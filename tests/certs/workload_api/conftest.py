@@ -20,9 +20,7 @@ def ring() -> FakeKeyring:
 
 
 @pytest.fixture
-async def visiting(ring: FakeKeyring, nursery: trio.Nursery) -> ConnectCaller:
-    timers = Timers()
-    nursery.start_soon(timers.run)
+async def visiting(ring: FakeKeyring, nursery: trio.Nursery, timers: Timers) -> ConnectCaller:
     return partial(connect_caller, WorkloadApiServer(ring, timers, lambda: ring.now), timers, nursery)
 
 

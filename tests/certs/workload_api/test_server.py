@@ -39,9 +39,8 @@ class Place:
 
 
 @pytest.fixture
-async def place(ring: FakeKeyring, tmp_path: Path, nursery: trio.Nursery) -> AsyncIterator[Place]:
-    timers, path = Timers(), tmp_path / "agent.sock"
-    nursery.start_soon(timers.run)
+async def place(ring: FakeKeyring, tmp_path: Path, nursery: trio.Nursery, timers: Timers) -> AsyncIterator[Place]:
+    path = tmp_path / "agent.sock"
     door = WorkloadApiServer(ring, timers, time.time, limits=ServerLimits(max_of_user=2, max_calls_of_user=2))
     async with open_socket_network() as network:
         nursery.start_soon(door.serve, open_socket(network, path))

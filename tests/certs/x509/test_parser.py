@@ -26,6 +26,7 @@ from meshd.certs.x509.parser import (
 from meshd.certs.x509.roots import der, split_pem
 from meshd.errors import ConfigError, IdentityError
 from tests.support.builders.pki import DAY, REVIEWS, key_to_pem, make_ca
+from tests.support.builders.tls import IdentityHolder
 
 NOW = time.time()
 TOP = make_ca("top")
@@ -34,12 +35,8 @@ WEB = MIDDLE.issue(dns=["shop.example"])
 LEAF, ABOVE = split_pem(WEB.chain_pem)
 
 
-class Nobody:
-    current = None
-
-
 def contexts() -> TlsContexts:
-    return TlsContexts(Nobody(), wall_clock=lambda: NOW)
+    return TlsContexts(IdentityHolder(), wall_clock=lambda: NOW)
 
 
 @pytest.mark.parametrize(

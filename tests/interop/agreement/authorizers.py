@@ -6,8 +6,8 @@ from typing import Any
 
 from meshd.net.grpc.wire import frame
 from meshd.policy.ext_authz.grpc import MESSAGES as M
-from tests.interop.agreement.scenario import AUTHORIZER, GRPC, Ask, Host, Scenario, host
-from tests.support.fakes.backends import Behaviour, answer, hang, reset
+from tests.interop.agreement.scenario import AUTHORIZER, Ask, Host, Scenario, host
+from tests.support.fakes.backends import GRPC, Behaviour, answer, hang, reset
 
 TOLD = {"includeRequestHeadersInCheck": ["x-call", "x-a*", "*-z"]}
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.interop.agreement.scenario import GRPC, Ask, Scenario, grpc, host
-from tests.support.fakes.backends import answer, hang, pieces, reset
+from tests.interop.agreement.scenario import Ask, Scenario, grpc, host
+from tests.support.fakes.backends import GRPC, answer, hang, pieces, reset
 
 NEVER = {"retries": {"attempts": 0}}
 

@@ -19,8 +19,6 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
-from meshd.net.network import SocketNetwork
-from meshd.net.poller import EdgePoller
 from meshd.protocol.snapshot.root import AccessLog, Snapshot
 from meshd.proxy.envoy.http import restore_application_headers, save_application_headers
 from meshd.proxy.envoy.routes.tables import route_configuration
@@ -31,6 +29,7 @@ from tests.interop.translated import clusters_of
 from tests.support.builders.compiled import GATEWAY
 from tests.support.builders.documents import documents
 from tests.support.builders.envoy import http_listener
+from tests.support.fakes.connections import open_sockets
 from tests.support.mesh.engine import RunningProxy
 from tests.support.servers.envoy import real_envoy
 
@@ -83,9 +82,7 @@ async def _by_envoy(scenarios: Sequence[Scenario], folder: Path, translated: boo
     limit = trio.CapacityLimiter(AT_ONCE)
     with ExitStack() as stack:
         async with trio.open_nursery() as nursery:
-            poller = EdgePoller()
-            await nursery.start(poller.run)
-            network = SocketNetwork(poller)
+            network = await open_sockets(nursery)
             backends = {
                 each.name: {name: backend(name, host) for name, host in _everybody(each).items()} for each in scenarios
             }

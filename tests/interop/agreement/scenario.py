@@ -8,13 +8,12 @@ from typing import Any
 
 import attrs
 
-from tests.support.fakes.backends import Behaviour, answer
+from tests.support.fakes.backends import GRPC, Behaviour, answer
 
 Json = Mapping[str, Any]
 NOTHING: Json = MappingProxyType({})
 AUTHORIZER = "auth"
 """The service that is asked."""
-GRPC = (b"content-type", b"application/grpc")
 
 
 def grpc(status: int, *, last: bool = False) -> Behaviour:

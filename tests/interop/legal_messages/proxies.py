@@ -16,14 +16,13 @@ from meshd.errors import MeshdError
 from meshd.net.abc import Network
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
-from meshd.net.network import SocketNetwork
-from meshd.net.poller import EdgePoller
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import RouteMatch
 from tests.interop.legal_messages.messages import Case, Message
 from tests.interop.legal_messages.peers import Http1Peer, Http2Peer, call, serve
 from tests.support.builders.snapshots import cluster, forward, gateway, outbound, route
 from tests.support.fakes.backends import RawUpstream
+from tests.support.fakes.connections import open_sockets
 from tests.support.mesh.engine import RunningProxy
 from tests.support.servers.envoy import real_envoy, static_resources
 
@@ -117,9 +116,8 @@ def through_envoy(cases: Sequence[Case], folder: Path) -> list[Result]:
 
 async def _through_envoy(cases: Sequence[Case], folder: Path) -> list[Result]:
     async with trio.open_nursery() as nursery:
-        poller, received = EdgePoller(), {}
-        await nursery.start(poller.run)
-        network = SocketNetwork(poller)
+        received = {}
+        network = await open_sockets(nursery)
         snapshots = await _start_servers(nursery, network, cases, received)
         parts = [static_resources(each, folder / "access.log") for each in snapshots.values()]
         with real_envoy(folder, {kind: [each for part in parts for each in part[kind]] for kind in parts[0]}) as ports:

@@ -15,11 +15,10 @@ import trio.testing
 from meshd.net.abc import Network
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
-from meshd.net.network import SocketNetwork
-from meshd.net.poller import EdgePoller
 from tests.interop.local_replies.calls import FULL, Answered, Request, application, by_http1, by_http2, with_logs
 from tests.interop.local_replies.configuration import snapshots
 from tests.support.fakes.backends import FakeClient, RawUpstream
+from tests.support.fakes.connections import open_sockets
 from tests.support.mesh.engine import RunningProxy
 from tests.support.servers.envoy import real_envoy, static_resources
 
@@ -99,9 +98,7 @@ async def _by_envoy(calls: Sequence[Call], keys: str, folder: Path) -> dict[str,
     log = folder / "access.log"
     with _closed() as closed:
         async with trio.open_nursery() as nursery:
-            poller = EdgePoller()
-            await nursery.start(poller.run)
-            network = SocketNetwork(poller)
+            network = await open_sockets(nursery)
             app = await nursery.start(RawUpstream(application).run, network, Address("127.0.0.1", 0))
             made = [static_resources(each, log) for each in snapshots(app, closed, keys)]
             clusters = {each["name"]: each for resources in made for each in resources["clusters"]}

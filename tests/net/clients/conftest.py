@@ -25,9 +25,7 @@ class Middle(random.Random):
 
 
 @pytest.fixture
-async def place(nursery: trio.Nursery) -> ServiceNetwork:
-    timers = Timers()
-    nursery.start_soon(timers.run)
+async def place(nursery: trio.Nursery, timers: Timers) -> ServiceNetwork:
     network = MemoryNetwork()
     resolver = StaticResolver({"service": ("10.0.0.9", HOST)})
     wall_clock: Callable[[], float] = time.time

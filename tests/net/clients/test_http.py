@@ -20,7 +20,7 @@ from meshd.certs.tls.peers import verify_names
 from meshd.errors import ConfigError, ConnectionLost
 from meshd.net.clients.http import StreamingServiceClient
 from meshd.net.clients.service import Limits, Service, ServiceError, Trust
-from tests.support.builders.pki import RATINGS, REVIEWS, make_ca
+from tests.support.builders.pki import RATINGS, REVIEWS, make_ca, tls_server
 from tests.support.fakes.backends import FakeUpstream, answer, hang, pieces, reset
 from tests.support.fakes.services import HOST, ServiceNetwork
 
@@ -356,19 +356,11 @@ async def test_who_listens_may_end_it(place: ServiceNetwork) -> None:
 # TLS with a service: whom it is believed to be, and whom we are to it.
 
 
-@pytest.fixture(scope="module")
-def ca() -> Any:
-    return make_ca()
-
-
 class Secured:
     """A service with a certificate; ``names`` are those it was asked for (SNI)."""
 
-    def __init__(self, tmp_path: Path, identity: Identity, client_roots: str = "") -> None:
-        pem = tmp_path / "server.pem"
-        pem.write_text(identity.chain_pem + identity.key_pem)
-        self.context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        self.context.load_cert_chain(pem)
+    def __init__(self, identity: Identity, client_roots: str = "") -> None:
+        self.context = tls_server(identity)
         self.names: list[str | None] = []
         self.context.sni_callback = lambda _socket, name, _context: self.names.append(name)
         if client_roots:
@@ -385,8 +377,8 @@ async def asked(place: ServiceNetwork, trust: Trust, url: str = "https://service
     return str(response.status)
 
 
-async def test_roots(place: ServiceNetwork, ca: Any, tmp_path: Path) -> None:
-    secured = Secured(tmp_path, ca.issue(None, dns=("service",)))
+async def test_roots(place: ServiceNetwork, ca: Any) -> None:
+    secured = Secured(ca.issue(None, dns=("service",)))
     await place.serve(secured.upstream, 443)
     assert await asked(place, Trust(ca.root_pem)) == "200"
     assert secured.names == ["service"]
@@ -395,7 +387,7 @@ async def test_roots(place: ServiceNetwork, ca: Any, tmp_path: Path) -> None:
 
 
 async def test_roots_in_a_file_are_those_of_now(place: ServiceNetwork, ca: Any, tmp_path: Path) -> None:
-    await place.serve(Secured(tmp_path, ca.issue(None, dns=("service",))).upstream, 443)
+    await place.serve(Secured(ca.issue(None, dns=("service",))).upstream, 443)
     roots = tmp_path / "roots.pem"
     assert f"{roots}: cannot read the trusted root certificates: No such file" in await asked(place, Trust(roots))
     roots.write_text("nothing")
@@ -408,31 +400,31 @@ async def test_roots_in_a_file_are_those_of_now(place: ServiceNetwork, ca: Any, 
     assert (await client.request("GET")).status == 200
 
 
-async def test_the_host_name_is_checked(place: ServiceNetwork, ca: Any, tmp_path: Path) -> None:
+async def test_the_host_name_is_checked(place: ServiceNetwork, ca: Any) -> None:
     place.names["alias"] = (HOST,)
-    await place.serve(Secured(tmp_path, ca.issue(None, dns=("service",))).upstream, 443)
+    await place.serve(Secured(ca.issue(None, dns=("service",))).upstream, 443)
     message = await asked(place, Trust(ca.root_pem), "https://alias")
     assert "did not prove its identity" in message
     assert "alias" in message
 
 
-async def test_an_address_is_checked_and_not_sent_as_a_name(place: ServiceNetwork, ca: Any, tmp_path: Path) -> None:
-    secured = Secured(tmp_path, ca.issue(None, ips=(HOST,)))
+async def test_an_address_is_checked_and_not_sent_as_a_name(place: ServiceNetwork, ca: Any) -> None:
+    secured = Secured(ca.issue(None, ips=(HOST,)))
     await place.serve(secured.upstream, 443)
     assert await asked(place, Trust(ca.root_pem), f"https://{HOST}") == "200"
     assert secured.names == [None]
 
 
-async def test_a_service_of_the_mesh_has_an_identity(place: ServiceNetwork, ca: Any, tmp_path: Path) -> None:
-    await place.serve(Secured(tmp_path, ca.issue(REVIEWS)).upstream, 443)
+async def test_a_service_of_the_mesh_has_an_identity(place: ServiceNetwork, ca: Any) -> None:
+    await place.serve(Secured(ca.issue(REVIEWS)).upstream, 443)
     assert await asked(place, Trust(ca.root_pem, spiffe_id=REVIEWS)) == "200"
     assert f"the peer is {REVIEWS}, expected {RATINGS}" in await asked(place, Trust(ca.root_pem, spiffe_id=RATINGS))
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-async def test_a_client_certificate(place: ServiceNetwork, ca: Any, tmp_path: Path, version: ssl.TLSVersion) -> None:
+async def test_a_client_certificate(place: ServiceNetwork, ca: Any, version: ssl.TLSVersion) -> None:
     """Whether it is refused during the handshake or, as by TLS 1.3, after it, is the same to whoever reads of it."""
-    secured = Secured(tmp_path, ca.issue(None, dns=("service",)), ca.root_pem)
+    secured = Secured(ca.issue(None, dns=("service",)), ca.root_pem)
     secured.context.maximum_version = version
     await place.serve(secured.upstream, 443)
     own = ca.issue(None, dns=("me",))

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import random
 import time
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
 
@@ -13,33 +10,17 @@ import pytest
 import trio
 import trustme
 
-from meshd.certs.tls.clients import client_tls
-from meshd.net.clients.http import ClientContext
 from meshd.net.clients.redis import RedisClient, Script
-from meshd.net.clients.resp import Command, RedisErrorReply, RedisReply, read_server
+from meshd.net.clients.resp import Command, RedisErrorReply, RedisReply
 from meshd.net.clients.service import ServiceError
-from meshd.net.memory import StaticResolver
-from meshd.net.network import open_socket_network
-from meshd.net.timers import Timers
-from tests.support.servers.redis import needs_redis, real_redis
+from tests.support.servers.redis import needs_redis, real_redis, redis_client
 
 pytestmark = [needs_redis, pytest.mark.slow]
 
 
-@asynccontextmanager
-async def asking(url: str, logins: Path | None = None) -> AsyncIterator[RedisClient]:
-    resolver = StaticResolver({"localhost": ("127.0.0.1",)})
-    async with open_socket_network() as network, trio.open_nursery() as nursery:
-        context = ClientContext(network, resolver, Timers(), random.Random(), time.time, client_tls)
-        client = RedisClient(read_server(url), context, logins=str(logins or ""))
-        client.keep(nursery.start_soon)
-        yield client
-        client.close()
-
-
 async def test_what_it_answers(tmp_path: Path) -> None:
     with real_redis(tmp_path) as redis:
-        async with asking(f"localhost:{redis.port}/3") as client:
+        async with redis_client(f"localhost:{redis.port}/3") as client:
             large = "a" * 50_000
             answers = await client.execute(("SET", "a", large), ("GET", "a"), ("GET", "b"), ("HGET", "a", 1), within=5)
             assert answers[:3] == (b"OK", large.encode(), None)
@@ -50,14 +31,14 @@ async def test_what_it_answers(tmp_path: Path) -> None:
                 assert await client.evaluate(double, ("k",), 21, within=5) == (b"k", 42)
             with pytest.raises(ServiceError, match="returned an error: ERR"):
                 await client.evaluate(Script("return redis.call('nothing')"), (), within=5)
-        async with asking(f"localhost:{redis.port}") as client:
+        async with redis_client(f"localhost:{redis.port}") as client:
             assert await client.execute(("GET", "a"), within=5) == (None,)
 
 
 async def test_passwords(tmp_path: Path) -> None:
     with real_redis(tmp_path, "--requirepass", "open sesame", *["--user", "anna", "on", ">pw", "~*", "+@all"]) as redis:
         where, logins = f"localhost:{redis.port}", tmp_path / "logins"
-        async with asking(where, logins) as client:
+        async with redis_client(where, logins) as client:
             with pytest.raises(ServiceError, match=r"cannot read the passwords of Redis: No such file"):
                 await client.execute(("GET", "a"), within=5)
             logins.write_text(f"redis://anna:wrong@{where}")
@@ -68,9 +49,9 @@ async def test_passwords(tmp_path: Path) -> None:
                 logins.write_text(f"redis://anna:pw@{where}")
                 assert await persist(client, ("GET", "a")) == (None,)
         logins.write_text(f"redis://:open%20sesame@{where}")
-        async with asking(where, logins) as client:
+        async with redis_client(where, logins) as client:
             assert await client.execute(("GET", "a"), within=5) == (None,)
-        async with asking(where) as client:
+        async with redis_client(where) as client:
             with pytest.raises(ServiceError, match="returned an error: NOAUTH"):
                 await client.execute(("GET", "a"), within=5)
 
@@ -85,20 +66,20 @@ async def test_tls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with real_redis(tmp_path) as port_only:
         port = port_only.port
     with real_redis(tmp_path, "--port", "0", "--tls-port", str(port), "--tls-auth-clients", "no", *files):
-        async with asking(f"rediss://localhost:{port}") as client:
+        async with redis_client(f"rediss://localhost:{port}") as client:
             with pytest.raises(ServiceError, match="certificate"):
                 await client.execute(("GET", "a"), within=5)
-        async with asking(f"redis://localhost:{port}") as client:
+        async with redis_client(f"redis://localhost:{port}") as client:
             with pytest.raises(ServiceError, match=r"cannot be used|TLS"):
                 await client.execute(("GET", "a"), within=5)
         monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
-        async with asking(f"rediss://localhost:{port}") as client:
+        async with redis_client(f"rediss://localhost:{port}") as client:
             assert await client.execute(("GET", "a"), within=5) == (None,)
 
 
 async def test_one_that_goes_and_comes_back(tmp_path: Path) -> None:
     with real_redis(tmp_path) as redis:
-        async with asking(f"localhost:{redis.port}") as client:
+        async with redis_client(f"localhost:{redis.port}") as client:
             assert await client.execute(("SET", "a", "1"), within=5) == (b"OK",)
             redis.stop()
             with pytest.raises(ServiceError):
@@ -113,7 +94,7 @@ async def test_a_program_that_is_held_up_hears_the_answer(tmp_path: Path) -> Non
         time.sleep(0.1)  # noqa: ASYNC251 - that is what it does
 
     with real_redis(tmp_path) as redis:
-        async with asking(f"localhost:{redis.port}") as client:
+        async with redis_client(f"localhost:{redis.port}") as client:
             assert await client.execute(("GET", "a"), within=5) == (None,)
             for _ in range(5):
                 async with trio.open_nursery() as nursery:
@@ -132,7 +113,7 @@ async def persist(client: RedisClient, command: Command) -> tuple[RedisReply, ..
 async def test_a_failover(tmp_path: Path) -> None:
     write = Script("return redis.call('INCR', KEYS[1])")
     with real_redis(tmp_path) as redis:
-        async with asking(f"localhost:{redis.port}") as client:
+        async with redis_client(f"localhost:{redis.port}") as client:
             assert await client.evaluate(write, ("a",), within=5) == 1
             # Nothing listens at this port of this machine.
             await client.execute(("REPLICAOF", "127.0.0.1", 1), within=5)

@@ -65,9 +65,7 @@ def talk() -> Talk:
 
 
 @pytest.fixture
-async def connection(talk: Talk, nursery: trio.Nursery, autojump_clock) -> H2ClientConnection:
-    timers = Timers()
-    nursery.start_soon(timers.run)
+async def connection(talk: Talk, nursery: trio.Nursery, autojump_clock, timers: Timers) -> H2ClientConnection:
     near, far = memory_pair()
 
     async def serve() -> None:

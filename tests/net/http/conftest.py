@@ -1,4 +1,4 @@
-"""What tests of the HTTP stack share: timers, a served memory connection, and a raw client."""
+"""What tests of the HTTP stack share: a served connection in memory."""
 
 from __future__ import annotations
 
@@ -15,13 +15,6 @@ from meshd.net.http.server import serve_connection
 from meshd.net.memory import memory_pair
 from meshd.net.timers import Timers
 from tests.net.http.servers import Serve, Served
-
-
-@pytest.fixture
-def timers(nursery: trio.Nursery) -> Timers:
-    timers = Timers()
-    nursery.start_soon(timers.run)
-    return timers
 
 
 @pytest.fixture

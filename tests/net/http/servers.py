@@ -9,13 +9,20 @@ import attrs
 import trio
 
 from meshd.errors import ConnectionLost
+from meshd.net.abc import Network
+from meshd.net.address import Address
 from meshd.net.http.abc import Body, ClientConnection, ClientStream, ServerStream
 from meshd.net.http.handler import Drain
 from meshd.net.http.headers import ResponseHead
 from meshd.net.http.relay import relay
+from meshd.net.http.server import serve_connection
 from meshd.net.memory import Wire
+from meshd.net.timers import Timers
+from tests.support.fakes.backends import RawUpstream
+from tests.support.fakes.connections import LOOPBACK, receive_all, receive_body
 
 Handler = Callable[[ServerStream], Awaitable[None]]
+GET = b"GET /x HTTP/1.1\r\nHost: h\r\n\r\n"
 
 
 async def _send_request(server: ServerStream, client: ClientStream) -> None:
@@ -108,10 +115,7 @@ class Served:
         return data[:at]
 
     async def read_all(self) -> bytes:
-        data = b""
-        while more := await self.client.receive():
-            data += more
-        return data
+        return await receive_all(self.client)
 
     async def read_all_or_reset(self) -> bytes:
         try:
@@ -125,11 +129,29 @@ Serve = Callable[..., Served]
 
 async def echo(stream: ServerStream) -> None:
     """Answers with what was asked, and the body."""
-    body = b""
-    while not stream.body.ended:
-        body += await stream.body.receive()
+    body = await receive_body(stream)
     request = stream.request
     start = b"%b %b %b|%b|" % (request.method, request.authority, request.target, repr(request.length).encode())
     fields = b";".join(b"%b=%b" % item for item in request.headers.items())
     content = start + fields + b"|" + body
     await stream.respond(ResponseHead(200, length=len(content)), content, end=True)
+
+
+async def receive_response(stream: ClientStream) -> bytes:
+    await stream.receive_head()
+    return await receive_body(stream)
+
+
+async def ok(stream: ServerStream) -> None:
+    await stream.respond(ResponseHead(200, length=2), b"ok", end=True)
+
+
+async def ok_after_body(stream: ServerStream) -> None:
+    await receive_body(stream)
+    await ok(stream)
+
+
+async def listen(network: Network, nursery: trio.Nursery, timers: Timers, handler: Handler) -> Address:
+    """Serve on a free port of loopback."""
+    server = RawUpstream(lambda connection, _: serve_connection(connection, handler, timers=timers))
+    return await nursery.start(server.run, network, LOOPBACK)

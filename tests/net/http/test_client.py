@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ssl
-import tempfile
 from functools import partial
 
 import pytest
@@ -23,7 +22,7 @@ from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
 from meshd.net.tls.connection import wrap_server
 from tests.net.http.servers import echo
-from tests.support.builders.pki import make_ca
+from tests.support.builders.pki import make_ca, tls_server
 
 
 class Origin:
@@ -192,7 +191,7 @@ async def test_what_cannot_be_reached(origin: Origin) -> None:
 async def test_https(origin: Origin) -> None:
     ca = make_ca()
     identity = ca.issue(None, dns=("origin",))
-    origin.context = server_context(identity.chain_pem, identity.key_pem)
+    origin.context = tls_server(identity)
     origin.trust = ssl.create_default_context(cadata=ca.root_pem)
     response = await origin.client.request("GET", "https://origin/", timeout=5)
     assert response.body.startswith(b"GET origin /|")
@@ -202,15 +201,6 @@ async def test_https(origin: Origin) -> None:
     origin.trust = ssl.create_default_context(cadata=make_ca().root_pem)
     with pytest.raises(Exception, match=r"(?i)certificate|verif"):
         await origin.client.request("GET", "https://origin/", timeout=5)
-
-
-def server_context(certificate: str, key: str) -> ssl.SSLContext:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    with tempfile.NamedTemporaryFile("w", suffix=".pem") as file:
-        file.write(certificate + key)
-        file.flush()
-        context.load_cert_chain(file.name)
-    return context
 
 
 async def test_https_without_a_way_to_speak_it(origin: Origin, timers: Timers) -> None:

@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-from functools import partial
-
-import pytest
 import trio
 
-from meshd.net.address import Address
 from meshd.net.http.abc import ClientConnection, ClientStream, ServerStream
 from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.h2.client import connect_h2
 from meshd.net.http.headers import RequestHead, ResponseHead
 from meshd.net.http.limits import HttpLimits
-from meshd.net.http.server import serve_connection
 from meshd.net.network import SocketNetwork
-from meshd.net.poller import EdgePoller
 from meshd.net.timers import Timers
+from tests.net.http.servers import listen
+from tests.support.fakes.connections import receive_all
 
 MANY = 3_000_000
 
@@ -29,28 +25,6 @@ async def echo_as_it_comes(stream: ServerStream) -> None:
         if data:
             await stream.send(data)
     await stream.send(b"", end=True)
-
-
-@pytest.fixture
-async def network(nursery: trio.Nursery) -> SocketNetwork:
-    poller = EdgePoller()
-    await nursery.start(poller.run)
-    return SocketNetwork(poller)
-
-
-async def listen(network: SocketNetwork, nursery: trio.Nursery, timers: Timers) -> Address:
-    listener = network.listen(Address("127.0.0.1", 0))
-
-    async def accept() -> None:
-        try:
-            while True:
-                connection = await listener.accept()
-                nursery.start_soon(partial(serve_connection, connection, echo_as_it_comes, timers=timers))
-        finally:
-            listener.close()
-
-    nursery.start_soon(accept)
-    return listener.address
 
 
 async def both_ways(client: ClientConnection, size: int) -> int:
@@ -75,7 +49,7 @@ async def both_ways(client: ClientConnection, size: int) -> int:
 
 
 async def test_http1_both_ways_at_once(network: SocketNetwork, nursery: trio.Nursery, timers: Timers) -> None:
-    address = await listen(network, nursery, timers)
+    address = await listen(network, nursery, timers, echo_as_it_comes)
     client = H1ClientConnection(await network.connect(address))
     with trio.fail_after(60):
         assert await both_ways(client, MANY) == MANY
@@ -84,7 +58,7 @@ async def test_http1_both_ways_at_once(network: SocketNetwork, nursery: trio.Nur
 
 async def test_http2_streams_both_ways_at_once(network: SocketNetwork, nursery: trio.Nursery, timers: Timers) -> None:
     """Both ends are as busy as can be; neither may wait for the other for ever."""
-    address = await listen(network, nursery, timers)
+    address = await listen(network, nursery, timers, echo_as_it_comes)
     client = await connect_h2(
         await network.connect(address), nursery, timers=timers, limits=HttpLimits(h2_send_buffer=20_000)
     )
@@ -103,14 +77,12 @@ async def test_http2_streams_both_ways_at_once(network: SocketNetwork, nursery: 
 
 async def test_refusals_reach_the_client(network: SocketNetwork, nursery: trio.Nursery, timers: Timers) -> None:
     """The last words are read although the client goes on sending: no reset overtakes them."""
-    address = await listen(network, nursery, timers)
+    address = await listen(network, nursery, timers, echo_as_it_comes)
     for _ in range(5):
         connection = await network.connect(address)
         await connection.send(
             b"POST / HTTP/1.1\r\nHost: h\r\nHost: h\r\nContent-Length: 100000\r\n\r\n" + bytes(100_000)
         )
-        answer = b""
-        while data := await connection.receive():
-            answer += data
+        answer = await receive_all(connection)
         assert answer.startswith(b"HTTP/1.1 400 Bad Request\r\n")
         connection.close()

@@ -16,6 +16,7 @@ from meshd.net.http.server import serve_connection
 from meshd.net.memory import memory_pair
 from meshd.net.timers import Timers
 from tests.net.http.servers import relaying
+from tests.support.fakes.connections import receive_body
 
 NAMES = (b"accept", b"x-a", b"x-b", b"cookie", b"te", b"content-type")
 VALUES = (b"1", b"two words", b"\xc3\xa9", b"a,b", b"", b"%20")
@@ -52,13 +53,6 @@ def message(rng: Random, line: tuple[bytes, ...]) -> Message:
     return Message(line, fields(rng), length, body, trailers)
 
 
-async def read_body(body: object) -> bytes:
-    pieces = b""
-    while not body.ended:  # type: ignore[attr-defined]
-        pieces += await body.receive()  # type: ignore[attr-defined]
-    return pieces
-
-
 async def send(stream: object, made: Message) -> None:
     """The body in odd pieces."""
     at = 0
@@ -87,7 +81,7 @@ class Setup:
 
     async def backend(self, stream: ServerStream) -> None:
         head = stream.request
-        body = await read_body(stream.body)
+        body = await receive_body(stream)
         trailers = tuple(stream.body.trailers.items()) if stream.body.trailers else ()
         line = (head.method, head.target, head.authority)
         self.seen.append(Message(line, tuple(head.headers.items()), head.length, body, trailers))
@@ -121,7 +115,7 @@ async def test_messages_survive_the_journey(timers: Timers, nursery: trio.Nurser
         if not whole:
             await send(stream, asked)
         answer = await stream.receive_head()
-        body = await read_body(stream.body)
+        body = await receive_body(stream)
         trailers = tuple(stream.body.trailers.items()) if stream.body.trailers else ()
         stream.finish()
         assert setup.seen.pop() == asked

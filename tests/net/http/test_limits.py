@@ -10,19 +10,7 @@ from meshd.errors import ConnectionLost, DeadlineExceeded
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.headers import ResponseHead
 from meshd.net.http.limits import HttpLimits
-from tests.net.http.servers import Serve
-
-GET = b"GET /x HTTP/1.1\r\nHost: h\r\n\r\n"
-
-
-async def ok(stream: ServerStream) -> None:
-    await stream.respond(ResponseHead(200, length=2), b"ok", end=True)
-
-
-async def read_body(stream: ServerStream) -> None:
-    while not stream.body.ended:
-        await stream.body.receive()
-    await ok(stream)
+from tests.net.http.servers import GET, Serve, ok, ok_after_body
 
 
 async def test_an_idle_connection_is_closed(serve: Serve, autojump_clock: MockClock) -> None:
@@ -60,7 +48,7 @@ async def test_a_silent_body_ends_the_exchange(serve: Serve, autojump_clock: Moc
 
     async def handler(stream: ServerStream) -> None:
         try:
-            await read_body(stream)
+            await ok_after_body(stream)
         except DeadlineExceeded as error:
             outcomes.append(error)
             raise
@@ -130,7 +118,7 @@ async def test_a_handler_may_take_its_time(serve: Serve, autojump_clock: MockClo
 @pytest.mark.slow
 async def test_no_limits_at_all(serve: Serve, autojump_clock: MockClock) -> None:
     del autojump_clock
-    served = serve(read_body, limits=HttpLimits(idle_timeout=0, stream_idle_timeout=0, header_timeout=0))
+    served = serve(ok_after_body, limits=HttpLimits(idle_timeout=0, stream_idle_timeout=0, header_timeout=0))
     await trio.sleep(50_000)
     await served.send(b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 2\r\n")
     await trio.sleep(50_000)

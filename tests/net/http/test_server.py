@@ -18,13 +18,7 @@ from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.server import serve_connection
 from meshd.net.memory import memory_pair
 from meshd.net.timers import Timers
-from tests.net.http.servers import Serve, echo
-
-GET = b"GET /x HTTP/1.1\r\nHost: h\r\n\r\n"
-
-
-async def ok(stream: ServerStream) -> None:
-    await stream.respond(ResponseHead(200, length=2), b"ok", end=True)
+from tests.net.http.servers import GET, Serve, echo, ok
 
 
 @pytest.mark.parametrize("step", [1, 5, 1000])

@@ -12,10 +12,9 @@ from trio.testing import MockClock
 from meshd.errors import ConnectionLost, ProtocolError
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.h1 import parser
-from meshd.net.http.headers import ResponseHead
 from meshd.net.http.limits import HttpLimits
 from tests.net.http.heads import request_head
-from tests.net.http.servers import Serve, Served
+from tests.net.http.servers import Serve, Served, ok_after_body
 from tests.support.fakes.http2 import POST, REQUEST
 
 LIMITS = HttpLimits(header_timeout=10, idle_timeout=10, stream_idle_timeout=10)
@@ -49,9 +48,7 @@ async def fuzz_h1(serve: Serve, seed: int, rounds: int) -> int:
 
         async def handler(stream: ServerStream, handled: list[ServerStream] = handled) -> None:
             handled.append(stream)
-            while not stream.body.ended:
-                await stream.body.receive()
-            await stream.respond(ResponseHead(200, length=2), b"ok", end=True)
+            await ok_after_body(stream)
 
         raw = request_head(rng)
         body = rng.choice((b"", b"hello", b"5\r\nhello\r\n0\r\n\r\n", rng.randbytes(30)))
@@ -88,11 +85,6 @@ async def fuzz_h2(serve: Serve, seed: int, rounds: int) -> int:
     rng = Random(seed)
     answered = 0
 
-    async def handler(stream: ServerStream) -> None:
-        while not stream.body.ended:
-            await stream.body.receive()
-        await stream.respond(ResponseHead(200, length=2), b"ok", end=True)
-
     for _ in range(rounds):
         wire = bytearray(h2_conversation(rng))
         for _ in range(rng.choice((0, 1, 1, 3, 10))):
@@ -105,7 +97,7 @@ async def fuzz_h2(serve: Serve, seed: int, rounds: int) -> int:
                 wire[at:at] = rng.randbytes(rng.randrange(1, 12))
             if len(wire) <= 24:
                 break
-        served = serve(handler, limits=LIMITS, protocol="h2")
+        served = serve(ok_after_body, limits=LIMITS, protocol="h2")
         served.wire.chunk = rng.choice((3, 64, 65536))
         answer = await feed(served, bytes(wire), end=rng.random() < 0.2)
         await served.done.wait()

@@ -21,11 +21,6 @@ KIB = 1024
 
 
 @pytest.fixture(scope="module")
-def ca():
-    return make_ca()
-
-
-@pytest.fixture(scope="module")
 def server_context(ca):
     return mesh_context(ca.issue(REVIEWS), MESH, server=True)
 

@@ -24,20 +24,13 @@ from meshd.protocol.snapshot.matches import MatchKind, Step, StringMatch
 from meshd.request.exchange import Exchange
 from meshd.telemetry.metrics.prometheus import Registry
 from tests.support.builders.exchanges import connection, exchange
+from tests.support.builders.snapshots import exact, policy
 
 K = MatchKind
 
 
-def exact(*values: str) -> tuple[StringMatch, ...]:
-    return tuple(StringMatch(K.EXACT, value) for value in values)
-
-
 def some() -> tuple[StringMatch, ...]:
     return (StringMatch(K.NON_EMPTY),)
-
-
-def policy(*rules: AuthorizationRule, name: str = "ns[default]-policy[p]") -> AuthorizationPolicy:
-    return AuthorizationPolicy(name, rules)
 
 
 def rule(source: Source | None = None, operation: Operation | None = None, *conditions: Condition) -> AuthorizationRule:

@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 from meshd.policy.authz.filter import RequestAuthorization
 from meshd.policy.authz.index import MAX_LINEAR_SCAN, Entry, Key, common_required_values, find_first
 from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule, Operation, Source
-from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from tests.support.builders.exchanges import exchange
+from tests.support.builders.snapshots import exact
 
 KEYS: tuple[Key, ...] = (itemgetter("a"), itemgetter("b"))
 VALUES = st.sampled_from([0, 1, 2, 3])
@@ -59,10 +59,6 @@ def test_alternatives_have_in_common_what_each_asks_for() -> None:
     one, two = frozenset({1}), frozenset({2})
     assert common_required_values([{first: one, second: one}, {first: two}]) == {first: one | two}
     assert common_required_values([{first: one}, {first: two}, {}]) == {}
-
-
-def exact(value: str, *, ignore_case: bool = False) -> tuple[StringMatch, ...]:
-    return (StringMatch(MatchKind.EXACT, value, ignore_case),)
 
 
 def test_a_thousand_rules_are_told_apart_by_what_differs() -> None:

@@ -14,11 +14,10 @@ from meshd.policy.compression.filter import CHUNK_SIZE, GZIP, NO_ZSTD, ZSTD, fin
 from meshd.protocol.snapshot.filters import Compression, HeaderPolicies, HeaderRule
 from meshd.protocol.snapshot.matches import HeaderOperations, MatchKind, StringMatch
 from meshd.protocol.snapshot.route import RouteMatch
-from tests.support.builders.snapshots import cluster, forward, gateway, route
+from tests.support.builders.snapshots import A, cluster, forward, gateway, gateway_to, route
 from tests.support.fakes.backends import answer
 from tests.support.mesh.engine import RunningProxy
 
-A = "10.0.0.1:9080"
 TEXT = b"".join(b"%d bottles of beer on the wall, " % number for number in range(9000))
 HTML = [(b"content-type", b"text/html"), (b"etag", b'"1"')]
 ACCEPTS = [(b"accept-encoding", b"gzip")]
@@ -31,7 +30,7 @@ def no_zstd(name: str) -> object:
 
 async def started(nursery, *rules: HeaderRule, **options: object) -> RunningProxy:
     policies = HeaderPolicies(rules or (ALL,))
-    snapshot = gateway(route(forward("c")), clusters=[cluster("c")], endpoints={"c": [A]}, filters=(policies,))
+    snapshot = gateway_to(A, filters=(policies,))
     return await RunningProxy.start(nursery, snapshot, **options)
 
 
@@ -68,7 +67,7 @@ async def test_a_body_that_stays_as_it_is(nursery, autojump_clock) -> None:
 async def test_head_has_the_headers_of_get(nursery, autojump_clock, http2, accepts) -> None:
     harness = await started(nursery)
     await harness.upstream(A, behaviour=answer(200, TEXT, HTML))
-    head = await harness.client.request(harness.address(), "HEAD", "/", headers=accepts, http2=http2)
+    head = await harness.request("HEAD", "/", headers=accepts, http2=http2)
     got = await harness.get(headers=accepts, http2=http2)
     assert head.body == b""
     for name in ("vary", "etag", "content-encoding"):
@@ -93,7 +92,7 @@ async def test_the_application_gets_its_own_tags(
     reads = (RouteMatch(method=StringMatch(MatchKind.EXACT, "GET")),)
     harness = await started(nursery, HeaderRule("HeaderPolicy a/b", 0, reads, compression=Compression((GZIP,))))
     backend = await harness.upstream(A)
-    await harness.client.request(harness.address(), method, "/", headers=[*accepts, (name, sent)])
+    await harness.request(method, "/", headers=[*accepts, (name, sent)])
     assert backend.requests[0].headers.get(name) == received
 
 
@@ -204,7 +203,7 @@ async def test_a_proxy_without_zstd(nursery, autojump_clock, monkeypatch, caplog
     await harness.upstream(A, behaviour=answer(200, TEXT, HTML))
     got = await harness.get(headers=[(b"accept-encoding", b"gzip, zstd")])
     assert gunzip(got.body) == TEXT
-    harness.apply(gateway(route(forward("c")), clusters=[cluster("c")], endpoints={"c": [A]}, version="2"))
+    harness.apply(gateway_to(A, version="2"))
     await trio.sleep(60)
     assert reports[1:] == [("HeaderPolicy a/named", "compression", "")]
 

@@ -22,7 +22,7 @@ from tests.support.builders.exchanges import connection, exchange
 from tests.support.builders.snapshots import forward, inbound, route
 from tests.support.fakes.backends import answer, hang, read_answer, reset
 from tests.support.mesh.engine import RunningProxy, active_requests
-from tests.support.mesh.filters import APP, AUTH, ext_authz, start_authorizing
+from tests.support.mesh.filters import APP, AUTH, ext_authz, with_service
 
 
 def names(*texts: str) -> tuple[StringMatch, ...]:
@@ -40,7 +40,7 @@ async def test_a_yes_lets_the_request_go_on_and_a_no_is_the_answer(nursery, auto
     no = answer(
         401, b"who are you", [(b"www-authenticate", b"Basic"), (b"set-cookie", b"a=1"), (b"set-cookie", b"b=1")]
     )
-    at = await start_authorizing(nursery, ext_authz(), answer(200, b"ignored", [(b"x-up", b"a")]), no)
+    at = await with_service(nursery, ext_authz(), answer(200, b"ignored", [(b"x-up", b"a")]), no)
     assert (await at.call(headers=SENT)).body == b"app"
     got = await at.call(headers=SENT)
     assert (got.status, got.body, got.header("www-authenticate")) == (401, b"who are you", "Basic")
@@ -51,7 +51,7 @@ async def test_a_yes_lets_the_request_go_on_and_a_no_is_the_answer(nursery, auto
     assert got.header("x-meshd-reason") == expected
     (seen,) = at.app.requests
     assert seen.headers.get(b"x-up") == b"client"
-    first, _ = at.authorizer.requests
+    first, _ = at.service.requests
     assert (first.method, first.target, first.authority, first.body) == (b"GET", b"/a?b=c", b"example.com", b"")
     assert first.headers.get(b"authorization") == b"Bearer x"
     assert b"cookie" not in first.headers
@@ -63,9 +63,9 @@ async def test_a_yes_lets_the_request_go_on_and_a_no_is_the_answer(nursery, auto
 
 
 async def test_what_no_rule_matches_is_not_asked(nursery, autojump_clock) -> None:
-    at = await start_authorizing(nursery, ext_authz("/admin"), answer(403))
+    at = await with_service(nursery, ext_authz("/admin"), answer(403))
     assert (await at.call(target="/public")).status == 200
-    assert at.authorizer.requests == []
+    assert at.service.requests == []
     assert (await at.call(target="/admin")).status == 403
 
 
@@ -81,10 +81,10 @@ async def test_headers_as_the_provider_lists_them(nursery, autojump_clock) -> No
     told = [(b"x-up", b"a"), (b"x-up", b"b"), (b"x-down", b"d"), (b"x-other", b"o"), (b"content-type", b"text/html")]
     gone = (b"x-envoy-auth-headers-to-remove", b"cookie, Authorization, host")
     yes, no = answer(200, b"", [*told, gone]), answer(403, b"no", [*told, (b"x-no", b"n"), (b"location", b"/l")])
-    at = await start_authorizing(nursery, specification, yes, no)
+    at = await with_service(nursery, specification, yes, no)
     got = await at.call(headers=SENT)
     assert (got.status, got.header("x-down"), got.header("x-other")) == (200, "d", None)
-    asked, (seen,) = at.authorizer.requests[0], at.app.requests
+    asked, (seen,) = at.service.requests[0], at.app.requests
     assert asked.target == b"/check/a?b=c"
     told_it = {name: value for name, value in asked.headers.items() if not name.startswith(b"x-envoy")}
     assert told_it == {b"authorization": b"Bearer x", b"cookie": b"k=v", b"x-extra": b"yes", b"x-a": b"over"}
@@ -112,11 +112,11 @@ async def test_headers_as_the_provider_lists_them(nursery, autojump_clock) -> No
 )
 @pytest.mark.parametrize("fail_open", [False, True])
 async def test_without_an_answer(nursery, autojump_clock, behaviour, why, fail_open) -> None:
-    at = await start_authorizing(nursery, ext_authz(timeout=2.0, fail_open=fail_open, error_status=503))
+    at = await with_service(nursery, ext_authz(timeout=2.0, fail_open=fail_open, error_status=503))
     if behaviour is None:
-        at.authorizer.stop()
+        at.service.stop()
     else:
-        at.authorizer.default = behaviour
+        at.service.default = behaviour
     got = await at.call()
     assert got.at <= 2.0
     counted = 'envoy_cluster_ext_authz_failure_mode_allowed{cluster_name="app"} 1'
@@ -141,49 +141,49 @@ async def test_without_an_answer(nursery, autojump_clock, behaviour, why, fail_o
 )
 @pytest.mark.parametrize("streamed", [False, True])
 async def test_bodies(nursery, autojump_clock, sent, partial, status, seen, told, streamed) -> None:
-    at = await start_authorizing(nursery, ext_authz(max_body_size=10, partial_body=partial))
+    at = await with_service(nursery, ext_authz(max_body_size=10, partial_body=partial))
     how = {"parts": [sent[:5], sent[5:]]} if streamed and sent else {"body": sent}
     assert (await at.call("POST", **how)).status == status
     if status == 200:
-        (asked,), (got,) = at.authorizer.requests, at.app.requests
+        (asked,), (got,) = at.service.requests, at.app.requests
         assert (asked.body, asked.headers.get(b"x-envoy-auth-partial-body"), got.body) == (seen, told, sent)
     else:
-        assert (at.authorizer.requests, at.app.requests) == ([], [])
+        assert (at.service.requests, at.app.requests) == ([], [])
 
 
 async def test_a_question_that_was_lost_with_its_connection_is_asked_again(nursery, autojump_clock) -> None:
-    at = await start_authorizing(nursery, ext_authz(), answer(200), reset(), answer(200), reset(), reset())
+    at = await with_service(nursery, ext_authz(), answer(200), reset(), answer(200), reset(), reset())
     assert [(await at.call("POST", body=b"x")).status for _ in range(3)] == [200, 200, 403]
-    assert at.authorizer.connections == 3
-    assert {each.headers.get(b"x-envoy-attempt-count") for each in at.authorizer.requests} == {b"1"}
+    assert at.service.connections == 3
+    assert {each.headers.get(b"x-envoy-attempt-count") for each in at.service.requests} == {b"1"}
 
 
 async def test_a_client_that_goes_away_ends_the_question(nursery, autojump_clock) -> None:
-    at = await start_authorizing(nursery, ext_authz(), hang())
+    at = await with_service(nursery, ext_authz(), hang())
     connection = await at.rig.network.connect(at.rig.address("virtualInbound"))
     await connection.send(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
     await trio.sleep(1)
-    assert at.authorizer.open == 1
+    assert at.service.open == 1
     connection.abort(ConnectionLost("gone"))
     await trio.sleep(1)
-    assert (at.authorizer.open, at.app.requests) == (0, [])
+    assert (at.service.open, at.app.requests) == (0, [])
     assert active_requests(at.rig.engine) == 0
 
 
 async def test_a_partial_body_lets_the_rest_stream(nursery, autojump_clock) -> None:
-    at = await start_authorizing(nursery, ext_authz(max_body_size=3, partial_body=True))
+    at = await with_service(nursery, ext_authz(max_body_size=3, partial_body=True))
     client = await at.rig.client.connection(at.rig.address("virtualInbound"))
     stream = client.open()
     await stream.send_head(RequestHead(b"POST", b"/", b"x", length=None), b"one", end=False)
     await trio.sleep(1)
-    assert [each.body for each in at.authorizer.requests] == [b"one"]
+    assert [each.body for each in at.service.requests] == [b"one"]
     await stream.send(b" two", end=True)
     assert (await read_answer(stream)).status == 200
     assert at.app.requests[0].body == b"one two"
 
 
 async def test_a_grpc_caller_is_answered_in_its_own_way(nursery, autojump_clock) -> None:
-    at = await start_authorizing(
+    at = await with_service(
         nursery, ext_authz(), answer(403, b"no way", [(b"content-type", b"text/html"), (b"x-y", b"1")])
     )
     got = await at.call("POST", headers=[(b"content-type", b"application/grpc")], http2=True)
@@ -202,7 +202,7 @@ async def test_without_a_route(nursery, autojump_clock, unrouted) -> None:
 
 
 async def test_who_cannot_be_asked_denies(nursery, autojump_clock) -> None:
-    at = await start_authorizing(nursery, ext_authz("/admin", problem="there is no such provider", fail_open=True))
+    at = await with_service(nursery, ext_authz("/admin", problem="there is no such provider", fail_open=True))
     assert (await at.call(target="/public")).status == 200
     got = await at.call(target="/admin")
     assert (got.status, got.body) == (403, b"RBAC: access denied")
@@ -211,11 +211,9 @@ async def test_who_cannot_be_asked_denies(nursery, autojump_clock) -> None:
 
 
 async def test_the_authorizer_gets_all_values_but_no_hidden_or_forged_header(nursery, autojump_clock) -> None:
-    at = await start_authorizing(
-        nursery, ext_authz(request_headers=names("x-*"), hidden_headers=names("x-up")), answer(200)
-    )
+    at = await with_service(nursery, ext_authz(request_headers=names("x-*"), hidden_headers=names("x-up")), answer(200))
     await at.call(headers=[*SENT, (b"x-envoy-auth-partial-body", b"false")])
-    sent = at.authorizer.requests[0].headers
+    sent = at.service.requests[0].headers
     assert [sent.get(each) for each in (b"x-a", b"x-up", b"x-envoy-auth-partial-body")] == [b"1,2", None, None]
 
 
@@ -240,7 +238,7 @@ async def test_a_new_route_after_the_changes_of_the_authorizer(nursery, autojump
 
 @pytest.mark.parametrize("marked", [False, True])
 async def test_the_application_can_learn_of_a_failure(nursery, autojump_clock, marked) -> None:
-    at = await start_authorizing(nursery, ext_authz(fail_open=True, mark_failures=marked), answer(500))
+    at = await with_service(nursery, ext_authz(fail_open=True, mark_failures=marked), answer(500))
     await at.call()
     assert (b"x-envoy-auth-failure-mode-allowed" in at.app.requests[0].headers) == marked
     assert 'envoy_cluster_ext_authz_error{cluster_name="app"} 1' in at.rig.metrics()
@@ -259,9 +257,9 @@ async def test_the_settings_of_an_envoy_filter(nursery, autojump_clock) -> None:
     internal = [(b"x-envoy-auth-headers-to-remove", b"a"), (b"x-meshd-reason", b"inner")]
     log = AccessLog(encoding="JSON", format='{"noted": "%DYNAMIC_METADATA(envoy.filters.http.ext_authz)%"}')
     denial = answer(403, b"no", [*internal, (b"content-type", b"text/html")])
-    at = await start_authorizing(nursery, specification, answer(200, b"", sent), denial, log=log)
+    at = await with_service(nursery, specification, answer(200, b"", sent), denial, log=log)
     await at.call(headers=SENT)
-    assert at.authorizer.requests[0].target == b"/check"
+    assert at.service.requests[0].target == b"/check"
     assert at.app.requests[0].headers.get_all(b"x-up") == [b"client", b"a"]
     assert await at.rig.logs() == [{"noted": '{"x-user":"ann"}'}]
     got = await at.call()

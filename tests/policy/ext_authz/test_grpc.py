@@ -15,18 +15,16 @@ from meshd.protocol.snapshot.listener import FilterChain, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import AccessLog
 from tests.support.builders.snapshots import assemble, cluster
-from tests.support.fakes.backends import Behaviour, answer, hang
+from tests.support.fakes.backends import GRPC, Behaviour, answer, grpc_answer, hang
 from tests.support.mesh.engine import EPOCH, RunningProxy
-from tests.support.mesh.filters import APP, AUTH, AuthorizingProxy, ext_authz, start_authorizing
+from tests.support.mesh.filters import APP, AUTH, ProxyWithService, ext_authz, with_service
 
-GRPC = (b"content-type", b"application/grpc")
 SETTINGS = ext_authz(grpc=True, timeout=2.0, identity="spiffe://cluster.local/ns/default/sa/app")
 
 
 def say(message: Any, status: int = 0) -> Behaviour:
     """A gRPC answer."""
-    data = frame(message.SerializeToString()) if message is not None else b""
-    return answer(200, data, [GRPC], trailers=[(b"grpc-status", b"%d" % status)])
+    return grpc_answer(None if message is None else message.SerializeToString(), status)
 
 
 def yes(**more: Any) -> Any:
@@ -43,16 +41,16 @@ def header(name: str, value: str = "new", action: int = 0, append: bool | None =
     return made
 
 
-def heard(at: AuthorizingProxy) -> Any:
+def heard(at: ProxyWithService) -> Any:
     """What the authorizer was asked last."""
-    return M.CheckRequest.FromString(at.authorizer.requests[-1].body[5:]).attributes
+    return M.CheckRequest.FromString(at.service.requests[-1].body[5:]).attributes
 
 
 async def test_what_is_told_of_a_request(nursery, autojump_clock) -> None:
-    at = await start_authorizing(nursery, attrs.evolve(SETTINGS, max_body_size=4, partial_body=True), say(yes()))
+    at = await with_service(nursery, attrs.evolve(SETTINGS, max_body_size=4, partial_body=True), say(yes()))
     sent = [(b"x-a", b"1"), (b"X-A", b"\xff2"), (b"x-envoy-auth-partial-body", b"lie")]
     assert (await at.call("POST", headers=sent, body=b"hello")).body == b"app"
-    asked = at.authorizer.requests[0]
+    asked = at.service.requests[0]
     assert (asked.target, asked.authority) == (b"/envoy.service.auth.v3.Authorization/Check", b"auth.test")
     assert asked.headers.get(b"grpc-timeout") == b"2000m"
     attributes = heard(at)
@@ -74,7 +72,7 @@ async def test_what_a_yes_changes(nursery, autojump_clock) -> None:
         query_parameters_to_set=[M.QueryParameter(key="b", value="2"), M.QueryParameter(key="z", value="3")],
         query_parameters_to_remove=["d"],
     )
-    at = await start_authorizing(nursery, SETTINGS, say(ok))
+    at = await with_service(nursery, SETTINGS, say(ok))
     old = [(f"old-{each}".encode(), b"old") for each in (0, 1, 2, 3, "j")]
     got = await at.call(target="/a?b=c&d=e&b=f&g", headers=[*old, (b"gone", b"1")])
     (seen,) = at.app.requests
@@ -98,13 +96,13 @@ async def test_what_it_tells_the_log(nursery, autojump_clock) -> None:
     message = yes()
     message.dynamic_metadata.update({"user": "ann", "org": {"id": 7}})
     form = '{"user": "%DYNAMIC_METADATA(envoy.filters.http.ext_authz:user)%"}'
-    at = await start_authorizing(nursery, SETTINGS, say(message), log=AccessLog(encoding="JSON", format=form))
+    at = await with_service(nursery, SETTINGS, say(message), log=AccessLog(encoding="JSON", format=form))
     assert (await at.call()).status == 200
     assert await at.rig.logs() == [{"user": "ann"}]
 
 
 async def test_another_path_host_and_method(nursery, autojump_clock) -> None:
-    at = await start_authorizing(
+    at = await with_service(
         nursery, SETTINGS, say(yes(headers=[header(":path", "/x"), header("host", "h"), header(":method", "PUT")]))
     )
     assert (await at.call()).status == 200
@@ -135,7 +133,7 @@ REFUSED = M.DeniedHttpResponse(
     ],
 )
 async def test_other_answers(nursery, autojump_clock, behaviour, status, body, detail) -> None:
-    at = await start_authorizing(nursery, attrs.evolve(SETTINGS, error_status=503), behaviour)
+    at = await with_service(nursery, attrs.evolve(SETTINGS, error_status=503), behaviour)
     got = await at.call()
     assert (got.status, got.body, got.at <= 2.0) == (status, body, True)
     if body == b"who?":

@@ -25,6 +25,7 @@ from meshd.protocol.snapshot.filters import (
 from meshd.protocol.snapshot.matches import MatchKind, Step, StringMatch
 from meshd.request.exchange import Exchange, HeadFilter
 from tests.support.builders.exchanges import exchange
+from tests.support.builders.snapshots import exact
 from tests.support.builders.tokens import Signer, b64
 
 NOW = 1_800_000_000.0
@@ -230,10 +231,6 @@ def test_weak_private_and_foreign_keys_are_none() -> None:
     assert words(made, bearer(KEY.token())) == (401, "Jwks doesn't have any valid public key")
     only = check(rule(keys=json.dumps({"keys": [{**Signer("RS256").jwk, "alg": "PS256"}]})))
     assert words(only, bearer(Signer("RS256").token())) == (401, MISMATCH)
-
-
-def exact(*values: str) -> tuple[StringMatch, ...]:
-    return tuple(StringMatch(MatchKind.EXACT, value) for value in values)
 
 
 @pytest.mark.parametrize(

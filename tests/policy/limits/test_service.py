@@ -24,12 +24,9 @@ from meshd.protocol.snapshot.filters import (
 from meshd.protocol.snapshot.matches import MatchKind, Step, StringMatch
 from meshd.protocol.snapshot.root import AccessLog
 from tests.support.builders.exchanges import exchange_at
-from tests.support.builders.snapshots import cluster, forward, inbound, route
-from tests.support.fakes.backends import Answer, Behaviour, FakeUpstream, answer, hang
-from tests.support.mesh.engine import RunningProxy
+from tests.support.fakes.backends import GRPC, Behaviour, FakeUpstream, answer, grpc_answer, hang
+from tests.support.mesh.filters import ProxyWithService, with_service
 
-APP, SERVICE = "10.0.0.1:9080", "10.0.0.2:8081"
-GRPC = (b"content-type", b"application/grpc")
 POSTS = AuthorizationRule(operations=(Operation(methods=(StringMatch(MatchKind.EXACT, "POST"),)),))
 SETTINGS = RateLimitService(
     "RateLimit default/shop",
@@ -46,8 +43,7 @@ SETTINGS = RateLimitService(
 
 def say(code: int, *statuses: Any, **more: Any) -> Behaviour:
     """An answer: 1 is OK, 2 OVER_LIMIT."""
-    message = M.RateLimitResponse(overall_code=code, statuses=statuses, **more)
-    return answer(200, frame(message.SerializeToString()), [GRPC], trailers=[(b"grpc-status", b"0")])
+    return grpc_answer(M.RateLimitResponse(overall_code=code, statuses=statuses, **more).SerializeToString())
 
 
 def status(code: int, requests: int, unit: int, left: int, reset: int = 0, name: str = "") -> Any:
@@ -58,69 +54,42 @@ def status(code: int, requests: int, unit: int, left: int, reset: int = 0, name:
     return made
 
 
-@attrs.define
-class Street:
-    """An application whose proxy asks."""
-
-    rig: RunningProxy
-    app: FakeUpstream
-    service: FakeUpstream
-
-    async def call(self, method: str = "GET", **headers: str) -> Answer:
-        """A request from outside."""
-        sent = [(name.replace("_", "-").encode(), value.encode()) for name, value in headers.items()]
-        return await self.rig.client.request(self.rig.address("virtualInbound"), method, "/a?b=c", headers=sent)
-
-    def asked(self) -> list[list[tuple[str, str]]]:
-        """The descriptors of the last question."""
-        message = M.RateLimitRequest.FromString(self.service.requests[-1].body[5:])
-        assert message.domain == "shop"
-        return [[(entry.key, entry.value) for entry in each.entries] for each in message.descriptors]
+def descriptors(service: FakeUpstream) -> list[list[tuple[str, str]]]:
+    """The descriptors of the last request."""
+    message = M.RateLimitRequest.FromString(service.requests[-1].body[5:])
+    assert message.domain == "shop"
+    return [[(entry.key, entry.value) for entry in each.entries] for each in message.descriptors]
 
 
-async def street(nursery: Any, specification: RateLimitService, *script: Behaviour) -> Street:
-    """Whose service answers by a script."""
-    snapshot = inbound(
-        route(forward("app")),
-        permissive=True,
-        filters=(specification,),
-        clusters=["app", cluster("counter", http2=True)],
-        endpoints={"app": [APP], "counter": [SERVICE]},
-    )
+async def start(nursery: Any, specification: RateLimitService, *script: Behaviour) -> ProxyWithService:
     told = "%DYNAMIC_METADATA(envoy.filters.http.ratelimit)%"
     form = json.dumps({"flags": "%RESPONSE_FLAGS%", "detail": "%RESPONSE_CODE_DETAILS%", "told": told})
-    log = AccessLog(encoding="JSON", format=form)
-    rig = await RunningProxy.start(
-        nursery, attrs.evolve(snapshot, telemetry=attrs.evolve(snapshot.telemetry, access_log=log))
-    )
-    found = Street(rig, await rig.upstream(APP, "app"), await rig.upstream(SERVICE, "counter"))
-    found.service.script(*script)
-    return found
+    return await with_service(nursery, specification, *script, log=AccessLog(encoding="JSON", format=form))
 
 
 async def test_what_is_asked(nursery, autojump_clock) -> None:
-    at = await street(nursery, SETTINGS, say(1), say(1))
+    at = await start(nursery, SETTINGS, say(1), say(1))
     assert (await at.call()).body == b"app"
     (question,) = at.service.requests
     expected = (b"/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit", b"counter.test")
     assert (question.target, question.authority) == expected
     assert question.headers.get(b"grpc-timeout") == b"20m"
-    assert at.asked() == [[("generic_key", "all"), ("path", "/a")]]
-    assert (await at.call("POST", x_plan="gold")).status == 200
-    assert at.asked()[1:] == [[("plan", "gold")], [("remote_address", "127.0.0.1")]]
+    assert descriptors(at.service) == [[("generic_key", "all"), ("path", "/a")]]
+    assert (await at.call("POST", headers=[(b"x-plan", b"gold")])).status == 200
+    assert descriptors(at.service)[1:] == [[("plan", "gold")], [("remote_address", "127.0.0.1")]]
 
 
 async def test_nothing_to_ask_about_is_not_asked(nursery, autojump_clock) -> None:
-    at = await street(nursery, attrs.evolve(SETTINGS, descriptors=SETTINGS.descriptors[1:]), say(2))
+    at = await start(nursery, attrs.evolve(SETTINGS, descriptors=SETTINGS.descriptors[1:]), say(2))
     assert (await at.call()).status == 200
     assert at.service.requests == []
-    assert (await at.call(x_plan="free")).status == 429
+    assert (await at.call(headers=[(b"x-plan", b"free")])).status == 429
 
 
 async def test_too_many(nursery, autojump_clock) -> None:
     headers = [M.HeaderValue(key=key, value=value) for key, value in (("X-Why", "plan"), ("content-type", "a/b"))]
     over = say(2, status(2, 10, 2, 0, 33), raw_body=b"slow down", response_headers_to_add=headers)
-    at = await street(nursery, SETTINGS, over)
+    at = await start(nursery, SETTINGS, over)
     got = await at.call()
     assert (got.status, got.body, at.app.requests) == (429, b"slow down", [])
     told = {name: got.headers.get_all(name.encode()) for name in ("x-why", "content-type", "x-envoy-ratelimited")}
@@ -141,13 +110,13 @@ async def test_headers_both_ways_and_what_is_left(nursery, autojump_clock) -> No
     answered = say(1, *statuses, request_headers_to_add=[up], response_headers_to_add=[down])
     with_metadata = M.RateLimitResponse(overall_code=1)
     with_metadata.dynamic_metadata.update({"tier": "gold"})
-    at = await street(
+    at = await start(
         nursery,
         attrs.evolve(SETTINGS, adds_headers=True),
         answered,
         say(1, dynamic_metadata=with_metadata.dynamic_metadata),
     )
-    got = await at.call(x_plan="mine")
+    got = await at.call(headers=[(b"x-plan", b"mine")])
     assert at.app.requests[0].headers.get_all(b"x-plan") == [b"mine", b"told"]
     assert got.header("x-plan") == "down"
     left = [got.header(f"x-ratelimit-{name}") for name in ("limit", "remaining", "reset")]
@@ -171,7 +140,7 @@ async def test_headers_both_ways_and_what_is_left(nursery, autojump_clock) -> No
 async def test_without_an_answer_requests_go_on_or_not(
     nursery, autojump_clock, behaviour: Behaviour, deny: bool, expected: tuple[int, bytes, str]
 ) -> None:
-    at = await street(nursery, attrs.evolve(SETTINGS, failure_deny=deny), behaviour)
+    at = await start(nursery, attrs.evolve(SETTINGS, failure_deny=deny), behaviour)
     began = trio.current_time()
     got = await at.call()
     (logged,) = await at.rig.logs()
@@ -184,7 +153,7 @@ async def test_without_an_answer_requests_go_on_or_not(
 
 async def test_a_dry_run_asks_and_refuses_nobody(nursery, autojump_clock) -> None:
     added = [M.HeaderValue(key="x-new", value="1")]
-    at = await street(
+    at = await start(
         nursery, attrs.evolve(SETTINGS, dry_run=True), say(2), say(1, response_headers_to_add=added), answer(503)
     )
     got = [await at.call() for _ in range(3)]

@@ -4,22 +4,12 @@ from __future__ import annotations
 
 import logging
 import random
-import time
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
 import trio
 
-from meshd.certs.tls.clients import client_tls
 from meshd.net.abc import Connection
-from meshd.net.clients.http import ClientContext
-from meshd.net.clients.redis import RedisClient
-from meshd.net.clients.resp import read_server
-from meshd.net.memory import StaticResolver
-from meshd.net.network import open_socket_network
-from meshd.net.timers import Timers
 from meshd.policy.context import FilterContext
 from meshd.policy.mixer import redisquota
 from meshd.policy.mixer.filter import make_mixer_filter
@@ -31,7 +21,7 @@ from tests.support.builders.documents import problem_lines
 from tests.support.builders.exchanges import exchange
 from tests.support.fakes.backends import RawUpstream
 from tests.support.fakes.redis import bridge, fake_redis, redis_at
-from tests.support.servers.redis import needs_redis, real_redis
+from tests.support.servers.redis import needs_redis, real_redis, redis_client
 
 __all__ = ["bridge"]
 
@@ -153,22 +143,12 @@ async def test_proxies_count_together(mesh: Mesh, bridge: RawUpstream) -> None:
     assert all(workload.sidecar.log for workload in ratings), "each was asked"
 
 
-@asynccontextmanager
-async def real_client(port: int) -> AsyncIterator[RedisClient]:
-    async with open_socket_network() as network, trio.open_nursery() as nursery:
-        deps = ClientContext(network, StaticResolver(), Timers(), random.Random(), time.time, client_tls)
-        client = RedisClient(read_server(f"127.0.0.1:{port}"), deps)
-        client.keep(nursery.start_soon)
-        yield client
-        client.close()
-
-
 @needs_redis
 @pytest.mark.slow
 async def test_windows(tmp_path: Path) -> None:
     """A fixed window gives all back at once, a rolling one in steps."""
     with real_redis(tmp_path) as redis:
-        async with real_client(redis.port) as client:
+        async with redis_client(f"127.0.0.1:{redis.port}") as client:
 
             async def take(limit: MixerLimit, amount: int = 1) -> bool:
                 return await redisquota.consume_quota(client, b"key", limit, amount)

@@ -7,7 +7,7 @@ from typing import Any
 
 import attrs
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from meshd.errors import ConfigError
@@ -26,10 +26,9 @@ from meshd.protocol.snapshot.route import (
     VirtualHost,
     WeightedCluster,
 )
-from tests.support.builders.strategies import snapshots
+from tests.support.builders.strategies import MODERATE, snapshots
 
 NOTHING: dict[str, bytes] = {}
-MODERATE = settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 
 
 def group(number: int, port: int = 80) -> EndpointGroup:

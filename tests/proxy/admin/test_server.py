@@ -17,32 +17,27 @@ from meshd.proxy.admin.server import Admin, health_server, metrics_server
 from meshd.telemetry.metrics.labels import REQUEST_LABELS
 from meshd.telemetry.metrics.prometheus import SLICE_LINES
 from tests.support.builders.pki import REVIEWS, make_ca
-from tests.support.builders.snapshots import cluster, forward, gateway, route
+from tests.support.builders.snapshots import A, cluster, forward, gateway, gateway_to, route
+from tests.support.builders.tls import IdentityHolder
 from tests.support.fakes.backends import answer, hang
 from tests.support.mesh.engine import EPOCH, RunningProxy
 
-A = "10.0.0.1:9080"
 ADMIN = Address("127.0.0.1", 15000)
 IDENTITY = make_ca(not_after=EPOCH + 400 * 86400).issue(REVIEWS, not_before=EPOCH, not_after=EPOCH + 86400)
-
-
-class Known:
-    current = IDENTITY
 
 
 class Console:
     """An engine with its admin port, and what was asked of the process."""
 
     async def start(self, nursery) -> Console:
-        snapshot = gateway(route(forward("c")), clusters=[cluster("c")], endpoints={"c": [A]}, version="v7")
-        self.harness = await RunningProxy.start(nursery, snapshot)
+        self.harness = await RunningProxy.start(nursery, gateway_to(A, version="v7"))
         self.quit = False
         self.level = ""
         self.reason = ""
         engine = self.harness.engine
         admin = Admin(
             engine,
-            Known(),
+            IdentityHolder(IDENTITY),
             wall_clock=lambda: EPOCH + 100,
             quit=self._quit,
             set_level=self._level,

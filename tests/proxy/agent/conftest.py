@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from meshd.net.memory import MemoryNetwork
-from tests.support.mesh.control import RunningAgent, RunningControl, WallClock, make_agent, snapshot
+from tests.support.mesh.control import Launch, RunningAgent, RunningControl, WallClock, make_agent, snapshot
 
 
 @pytest.fixture
@@ -32,9 +32,31 @@ async def control(network: MemoryNetwork, clock: WallClock, tmp_path: Path, nurs
 
 @pytest.fixture
 def launch(network: MemoryNetwork, clock: WallClock, nursery: trio.Nursery) -> Callable[..., RunningAgent]:
-    def launch(**options: object) -> RunningAgent:
+    def launch(control: RunningControl | None = None, /, **options: object) -> RunningAgent:
+        """Start an agent; with ``control``, it has a new token and the roots of this control plane."""
+        if control is not None:
+            options |= {"token": control.token(), "trust_bundle": control.authority.bundle.pem}
         harness = make_agent(network, clock, **options)  # type: ignore[arg-type]
         nursery.start_soon(harness.run)
         return harness
 
     return launch
+
+
+@pytest.fixture
+def start_control(network: MemoryNetwork, clock: WallClock, tmp_path: Path, nursery: trio.Nursery):
+    async def start(**options: object) -> RunningControl:
+        control = RunningControl(network, tmp_path / "control", clock, **options)
+        await control.start(nursery)
+        control.publish(reviews=snapshot("one"))
+        return control
+
+    return start
+
+
+@pytest.fixture
+async def sidecar(control: RunningControl, launch: Launch) -> RunningAgent:
+    """An agent that has joined and has its first configuration."""
+    sidecar = launch(control)
+    await trio.sleep(1)
+    return sidecar

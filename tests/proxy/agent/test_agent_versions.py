@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -19,9 +18,8 @@ from meshd.protocol.snapshot.codec import Codecs
 from meshd.protocol.snapshot.decoder import Encoded
 from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT, Feature
 from meshd.protocol.snapshot.merkle import canonical, digest
-from tests.support.mesh.control import RunningAgent, RunningControl, at_path, fixed_response, mark_of, snapshot
-
-Launch = Callable[..., RunningAgent]
+from tests.support.fakes.connections import receive_body
+from tests.support.mesh.control import Launch, RunningAgent, RunningControl, at_path, fixed_response, mark_of, snapshot
 
 
 def of_the_future(**members: object) -> Encoded:
@@ -45,9 +43,7 @@ def give(control: RunningControl, encoded: Encoded) -> None:
             )
         if path != b"/v1/parts":
             return False
-        asked = b""
-        while piece := await stream.body.receive():
-            asked += piece
+        asked = await receive_body(stream)
         lines = b"".join(encoded.parts[name] + b"\n" for name in json.loads(asked)["digests"])
         return await at_path("/v1/parts", fixed_response(200, lines))(stream)
 
@@ -62,28 +58,26 @@ async def test_what_it_may_do_without_is_left_aside_and_told_once(
     tmp_path: Path,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "state")
+    sidecar = launch(control, state_dir=tmp_path / "state")
     await trio.sleep(1)
     give(control, of_the_future(**{"later?": 1}))
     control.publish(reviews=snapshot("two"))
     await trio.sleep(3)
     control.interfere = None
-    assert "future" in [mark_of(each) for each in harness.applied]
+    assert "future" in [mark_of(each) for each in sidecar.applied]
     records = [record for record in caplog.records if "from a newer release" in record.message]
     assert [record.parts for record in records] == ["Cluster.later"]  # type: ignore[attr-defined]
 
 
 @pytest.mark.slow
 async def test_what_it_may_not_do_without_is_refused_and_the_control_plane_hears_why(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, autojump_clock: MockClock, sidecar: RunningAgent
 ) -> None:
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
-    await trio.sleep(1)
     future = of_the_future(later=1)
     give(control, future)
     control.publish(reviews=snapshot("two"))
     await trio.sleep(3)
-    status = harness.agent.status
+    status = sidecar.agent.status
     assert (status.ready, status.refused) == (True, future.version)
     assert "the release of this proxy does not support a part of the configuration" in status.refused_reason
     assert "unknown field 'later' in Cluster" in status.refused_reason
@@ -94,8 +88,8 @@ async def test_what_it_may_not_do_without_is_refused_and_the_control_plane_hears
     control.interfere = None
     control.publish(reviews=snapshot("three"))
     await trio.sleep(40)
-    assert mark_of(harness.applied[-1]) == "three"
-    assert harness.agent.status.refused == ""
+    assert mark_of(sidecar.applied[-1]) == "three"
+    assert sidecar.agent.status.refused == ""
 
 
 @pytest.mark.slow
@@ -111,7 +105,7 @@ async def test_a_control_plane_is_told_what_it_knows(
 
     monkeypatch.setattr("meshd.proxy.agent.registration.write", write)
     registration = Registration(service="reviews", app_port=9080, service_port=80)
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, registration=registration)
+    sidecar = launch(control, registration=registration)
     await trio.sleep(1)
     assert written[0] == FIRST_FORMAT, "before anything is known of it"
     assert next(iter(control.nodes)).workload.registration.service_port == 80
@@ -124,7 +118,7 @@ async def test_a_control_plane_is_told_what_it_knows(
     written.clear()
     await trio.sleep(15)
     assert written[0] == FIRST_FORMAT, "it may have been replaced by an older one"
-    assert harness.agent.status.problem == ""
+    assert sidecar.agent.status.problem == ""
 
 
 @pytest.mark.slow
@@ -141,10 +135,10 @@ async def test_a_group_is_named_from_the_start_and_only_to_those_who_know_groups
         return register(key, workload, *rest, **named)
 
     monkeypatch.setattr(control.nodes, "register", note)
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, registration=registration)
+    sidecar = launch(control, registration=registration)
     await trio.sleep(1)
     assert seen == [("vms", True)]
-    assert harness.agent.status.ready
+    assert sidecar.agent.status.ready
     refuse = at_path("/v1/registration", fixed_response(400, b'{"code":"bad_request","message":"unknown field"}'))
     accept = at_path(
         "/v1/registration",
@@ -155,16 +149,14 @@ async def test_a_group_is_named_from_the_start_and_only_to_those_who_know_groups
     async def first_release(stream: ServerStream) -> bool:
         if stream.request.path != b"/v1/registration":
             return False
-        body = b""
-        while piece := await stream.body.receive():
-            body += piece
+        body = await receive_body(stream)
         bodies.append(body)
         return await (refuse if b"group" in body else accept)(stream)
 
     control.interfere = first_release
     await trio.sleep(40)
-    assert "does not support WorkloadGroups" in harness.agent.status.problem
+    assert "does not support WorkloadGroups" in sidecar.agent.status.problem
     assert [b'"healthy":false' in body for body in bodies[:3]] == [False, True, True], "nobody is sent to it"
     control.interfere = None
     await trio.sleep(120)
-    assert (seen[-1], harness.agent.status.problem) == (("vms", True), "")
+    assert (seen[-1], sidecar.agent.status.problem) == (("vms", True), "")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from random import Random
 
@@ -15,9 +15,7 @@ from meshd.net.http.abc import ServerStream
 from meshd.net.http.headers import Headers, ResponseHead
 from meshd.protocol.messages.graph import CALLS_HEADER, MAX_REPORT_ROWS, SERVER, SIGNALS_HEADER, TrafficRow
 from meshd.proxy.agent.graph_sender import CallReportSender, ReportedCalls
-from tests.support.mesh.control import RunningAgent, RunningControl
-
-Launch = Callable[..., RunningAgent]
+from tests.support.mesh.control import Launch, RunningAgent, RunningControl
 
 
 class Proxy:
@@ -36,10 +34,10 @@ def reports(control: RunningControl) -> list[float]:
 
 
 async def start(control: RunningControl, launch: Launch, proxy: Proxy) -> RunningAgent:
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
-    harness.agent.call_reports.collect = proxy.collect
+    sidecar = launch(control)
+    sidecar.agent.call_reports.collect = proxy.collect
     await trio.sleep(1)
-    return harness
+    return sidecar
 
 
 @pytest.mark.slow
@@ -73,13 +71,13 @@ async def test_who_leaves_tells_of_its_last_requests(
     control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     """They end after it has left, lest others come to be asked."""
-    harness = await start(control, launch, Proxy(0))
-    harness.scope.cancel()
-    await harness.ended.wait()
-    await harness.agent.leave()
+    sidecar = await start(control, launch, Proxy(0))
+    sidecar.scope.cancel()
+    await sidecar.ended.wait()
+    await sidecar.agent.leave()
     proxy = Proxy()
-    harness.agent.call_reports.collect = proxy.collect
-    await harness.agent.finish()
+    sidecar.agent.call_reports.collect = proxy.collect
+    await sidecar.agent.finish()
     assert not proxy.new
     assert [path for _, path in control.requests[-2:]] == ["/v1/registration", "/v1/signals"]
     assert (len(control.nodes), len(control.api.graph._reports)) == (0, 1)
@@ -117,11 +115,11 @@ async def test_nothing_is_lost_while_nobody_takes_it(
 
     control.interfere = interfere
     proxy = Proxy()
-    harness = await start(control, launch, proxy)
+    sidecar = await start(control, launch, proxy)
     await trio.sleep(60)
     assert len(proxy.new) == 1
     assert len(reports(control)) == (0 if older else pytest.approx(13, abs=3))
-    assert older or harness.agent.status.ready
+    assert older or sidecar.agent.status.ready
     control.interfere = None
     await trio.sleep(20)
     assert not proxy.new
@@ -133,10 +131,10 @@ async def test_calls_are_counted_before_a_control_plane_responds(
 ) -> None:
     """After a restart, the proxy serves with its stored configuration. It also has the names that rules compare."""
     names = b'{"headers":["end-user"]}'
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "proxy")
+    sidecar = launch(control, state_dir=tmp_path / "proxy")
     await trio.sleep(1)
-    harness.agent.call_reports.read_response(Headers.of([(CALLS_HEADER, names)]))
-    await harness.kill()
+    sidecar.agent.call_reports.read_response(Headers.of([(CALLS_HEADER, names)]))
+    await sidecar.kill()
     restarted = launch(load=False, trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "proxy").agent
     found: list[bytes] = []
     restarted.call_reports.on_wanted = found.append  # type: ignore[assignment]

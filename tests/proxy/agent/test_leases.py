@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import pytest
 import trio
 from trio.testing import MockClock
@@ -13,9 +11,7 @@ from meshd.protocol.snapshot.filters import Quota, Quotas
 from meshd.protocol.snapshot.limits import MAX_LEASE_KEYS, Allowance, LeaseReport
 from meshd.proxy.agent.leases import REQUEST_INTERVAL
 from tests.support.builders.snapshots import forward, inbound, route
-from tests.support.mesh.control import RunningAgent, RunningControl
-
-Launch = Callable[..., RunningAgent]
+from tests.support.mesh.control import Launch, RunningAgent, RunningControl
 
 PLANS, MONTHLY = (Allowance(f"Quota default/{name}", 1000, period="month") for name in ("plans", "monthly"))
 
@@ -25,9 +21,9 @@ async def agent(control: RunningControl, launch: Launch) -> RunningAgent:
     filters = (Quotas((Quota(PLANS), Quota(MONTHLY))),)
     found = inbound(route(forward("app")), filters=filters, clusters=["app"], endpoints={"app": ["10.0.0.1:1"]})
     control.publish(reviews=found)
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    sidecar = launch(control)
     await trio.sleep(3)
-    return harness
+    return sidecar
 
 
 def asked(control: RunningControl) -> int:

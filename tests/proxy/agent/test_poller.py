@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -18,6 +17,7 @@ from meshd.protocol.messages.proxy import BundleResponse, CertificateResponse, w
 from meshd.protocol.snapshot import decoder, encoder, merkle
 from tests.support.mesh.control import (
     LOCAL_SECRET,
+    Launch,
     Respond,
     RunningAgent,
     RunningControl,
@@ -29,9 +29,6 @@ from tests.support.mesh.control import (
 )
 
 pytestmark = pytest.mark.slow
-
-
-Launch = Callable[..., RunningAgent]
 
 
 def etag(body: bytes) -> str:
@@ -93,29 +90,31 @@ QUICK = {"truncated JSON", "no end", "no answer", "a redirect", "another mesh's 
     "what", [what if what in QUICK else pytest.param(what, marks=pytest.mark.slow) for what in GARBAGE]
 )
 async def test_garbage_is_refused_as_a_whole(
-    what: str, control: RunningControl, launch: Launch, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+    what: str,
+    control: RunningControl,
+    autojump_clock: MockClock,
+    caplog: pytest.LogCaptureFixture,
+    sidecar: RunningAgent,
 ) -> None:
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
-    await trio.sleep(1)
     control.interfere = at_path("/v1/config", GARBAGE[what])
     # The poll that waits already gets an honest answer; the next ones do not.
     control.publish(reviews=snapshot("two"))
     await trio.sleep(1)
-    good = harness.agent.status.version
+    good = sidecar.agent.status.version
     control.publish(reviews=snapshot("three"))
     control.requests.clear()
     await trio.sleep(180)
-    assert harness.failure is None
-    assert [mark_of(each) for each in harness.applied] == ["one", "two"]
-    assert harness.agent.status.version == good
-    assert harness.agent.status.problem
-    assert harness.agent.status.ready, "what it has is good"
+    assert sidecar.failure is None
+    assert [mark_of(each) for each in sidecar.applied] == ["one", "two"]
+    assert sidecar.agent.status.version == good
+    assert sidecar.agent.status.problem
+    assert sidecar.agent.status.ready, "what it has is good"
     polls = [when for when, path in control.requests if path == "/v1/config"]
     assert 3 <= len(polls) <= 70, "goes on asking, with pauses"
     control.interfere = None
     await trio.sleep(80)
-    assert [mark_of(each) for each in harness.applied] == ["one", "two", "three"]
-    assert harness.agent.status.problem == ""
+    assert [mark_of(each) for each in sidecar.applied] == ["one", "two", "three"]
+    assert sidecar.agent.status.problem == ""
     warnings = [record for record in caplog.records if record.levelname == "WARNING"]
     assert len(warnings) <= 3, "a line for each new problem, not for each try"
 
@@ -135,37 +134,33 @@ async def test_wrong_parts_leave_the_last_good_configuration(
 ) -> None:
     # Then they do not come with the manifest.
     monkeypatch.setattr("meshd.proxy.agent.poller.MAX_INLINE_SIZE", 0)
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    sidecar = launch(control)
     await trio.sleep(1)
     control.interfere = at_path("/v1/parts", parts)
     control.publish(reviews=snapshot("two"))
     await trio.sleep(60)
-    assert harness.failure is None
-    assert [mark_of(each) for each in harness.applied] == ["one"]
+    assert sidecar.failure is None
+    assert [mark_of(each) for each in sidecar.applied] == ["one"]
     control.interfere = None
     await trio.sleep(60)
-    assert [mark_of(each) for each in harness.applied] == ["one", "two"]
+    assert [mark_of(each) for each in sidecar.applied] == ["one", "two"]
 
 
 async def test_unchanged_without_waiting_does_not_keep_us_busy(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, autojump_clock: MockClock, sidecar: RunningAgent
 ) -> None:
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
-    await trio.sleep(1)
-    control.interfere = at_path("/v1/config", fixed_response(304, etag=f'"{harness.agent.status.version}"'))
+    control.interfere = at_path("/v1/config", fixed_response(304, etag=f'"{sidecar.agent.status.version}"'))
     await trio.sleep(40)
     control.requests.clear()
     await trio.sleep(100)
     polls = [path for _, path in control.requests if path == "/v1/config"]
     assert 50 <= len(polls) <= 150, "about one a second"
-    assert harness.failure is None
+    assert sidecar.failure is None
 
 
 async def test_an_older_answer_of_the_same_control_plane_is_refused(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, autojump_clock: MockClock, sidecar: RunningAgent
 ) -> None:
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
-    await trio.sleep(1)
     old = control.publisher.current(next(iter(control.nodes)).scope)
     assert old is not None
     control.publish(reviews=snapshot("two"))
@@ -176,8 +171,8 @@ async def test_an_older_answer_of_the_same_control_plane_is_refused(
     # The poll that waits already gets an honest answer; the next ones do not.
     control.publish(reviews=snapshot("three"))
     await trio.sleep(60)
-    assert [mark_of(each) for each in harness.applied] == ["one", "two", "three"]
-    assert "sent an older configuration than before" in harness.agent.status.problem
+    assert [mark_of(each) for each in sidecar.applied] == ["one", "two", "three"]
+    assert "sent an older configuration than before" in sidecar.agent.status.problem
 
 
 @pytest.mark.parametrize(
@@ -193,10 +188,10 @@ async def test_garbage_for_a_certificate_ends_the_start_with_one_line(
     reply: bytes, control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     control.interfere = at_path("/v1/certificates", fixed_response(200, reply))
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
-    await harness.ended.wait()
-    assert str(harness.failure).startswith("cannot join the mesh at control:15012: ")
-    assert "\n" not in str(harness.failure)
+    sidecar = launch(control)
+    await sidecar.ended.wait()
+    assert str(sidecar.failure).startswith("cannot join the mesh at control:15012: ")
+    assert "\n" not in str(sidecar.failure)
 
 
 async def test_a_certificate_for_another_key_is_refused(
@@ -205,16 +200,14 @@ async def test_a_certificate_for_another_key_is_refused(
     other = control.authority.make_identity(Subject("spiffe://cluster.local/ns/default/sa/reviews"))
     body = write(CertificateResponse(other.chain_pem, other.bundle_pem, "cluster.local", other.spiffe_id))
     control.interfere = at_path("/v1/certificates", fixed_response(200, body))
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
-    await harness.ended.wait()
-    assert "the certificate does not belong to the key in the request" in str(harness.failure)
+    sidecar = launch(control)
+    await sidecar.ended.wait()
+    assert "the certificate does not belong to the key in the request" in str(sidecar.failure)
 
 
 async def test_alien_roots_do_not_replace_ours(
-    control: RunningControl, launch: Launch, clock: WallClock, autojump_clock: MockClock
+    control: RunningControl, clock: WallClock, autojump_clock: MockClock, sidecar: RunningAgent
 ) -> None:
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
-    await trio.sleep(1)
     alien = make_root("cluster.local", clock())
     control.interfere = at_path(
         "/v1/bundle", fixed_response(200, write(BundleResponse("cluster.local", alien.certificate_pem)))
@@ -223,20 +216,20 @@ async def test_alien_roots_do_not_replace_ours(
     control.authority.reload()
     control.publisher.wake()
     await trio.sleep(60)
-    identity = harness.agent.identity.current
+    identity = sidecar.agent.identity.current
     assert identity is not None
     assert identity.bundle_pem.count("BEGIN") == 1
-    assert "another CA" in harness.agent.status.problem
-    assert harness.failure is None
+    assert "another CA" in sidecar.agent.status.problem
+    assert sidecar.failure is None
 
 
 @pytest.mark.slow
 async def test_renewal_that_fails_is_tried_again_and_alarms(
     control: RunningControl, launch: Launch, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, certificate_ttl=3600)
+    sidecar = launch(control, certificate_ttl=3600)
     await trio.sleep(1)
-    first = harness.agent.identity.current
+    first = sidecar.agent.identity.current
     assert first is not None
     control.interfere = at_path("/v1/certificates", fixed_response(500))
     await trio.sleep(2000)
@@ -245,31 +238,31 @@ async def test_renewal_that_fails_is_tried_again_and_alarms(
     assert not [record for record in caplog.records if record.levelname == "ERROR"]
     await trio.sleep(1000)
     assert [record for record in caplog.records if record.levelname == "ERROR" and record.message == "renewal failed"]
-    assert harness.agent.status.certificate == "alarm"
+    assert sidecar.agent.status.certificate == "alarm"
     await trio.sleep(800)
-    assert harness.agent.status.certificate == "expired"
-    assert not harness.agent.status.ready
-    assert harness.failure is None
+    assert sidecar.agent.status.certificate == "expired"
+    assert not sidecar.agent.status.ready
+    assert sidecar.failure is None
     control.interfere = None
     await trio.sleep(120)
-    assert harness.agent.status.certificate == "expired", "an expired certificate and a used token prove nothing"
-    assert "expired" in harness.agent.status.reason or "not valid" in harness.agent.status.reason
+    assert sidecar.agent.status.certificate == "expired", "an expired certificate and a used token prove nothing"
+    assert "expired" in sidecar.agent.status.reason or "not valid" in sidecar.agent.status.reason
 
 
 async def test_a_local_credential_heals_an_expired_certificate(
     control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
-    harness = launch(
+    sidecar = launch(
         token=LOCAL_SECRET, trust_bundle=control.authority.bundle.pem, service_account="reviews", certificate_ttl=600
     )
     await trio.sleep(1)
-    assert harness.agent.status.ready, harness.agent.status
+    assert sidecar.agent.status.ready, sidecar.agent.status
     control.interfere = at_path("/v1/certificates", fixed_response(500))
     await trio.sleep(700)
-    assert harness.agent.status.certificate == "expired"
+    assert sidecar.agent.status.certificate == "expired"
     control.interfere = None
     await trio.sleep(90)
-    assert harness.agent.status.ready
+    assert sidecar.agent.status.ready
 
 
 async def test_a_renewed_token_file_heals_an_expired_certificate(
@@ -279,26 +272,24 @@ async def test_a_renewed_token_file_heals_an_expired_certificate(
     file.write_text(control.token())
     # The command reads the file once, to check it.
     given = {"token": file.read_text(), "token_file": file, "trust_bundle": control.authority.bundle.pem}
-    harness = launch(**given, certificate_ttl=600)
+    sidecar = launch(**given, certificate_ttl=600)
     await trio.sleep(1)
-    assert harness.agent.status.ready, harness.agent.status
+    assert sidecar.agent.status.ready, sidecar.agent.status
     control.interfere = at_path("/v1/certificates", fixed_response(500))
     await trio.sleep(700)
-    assert harness.agent.status.certificate == "expired"
+    assert sidecar.agent.status.certificate == "expired"
     control.interfere = None
     file.unlink()
     await trio.sleep(90)
-    assert harness.agent.status.certificate == "expired", "the first token is used up"
+    assert sidecar.agent.status.certificate == "expired", "the first token is used up"
     file.write_text(f"{control.token()}\n")
     await trio.sleep(90)
-    assert harness.agent.status.ready
+    assert sidecar.agent.status.ready
 
 
 async def test_a_bug_while_reading_does_not_end_the_proxy(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+    control: RunningControl, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, sidecar: RunningAgent
 ) -> None:
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
-    await trio.sleep(1)
 
     def broken(*_: object) -> object:
         raise ZeroDivisionError
@@ -306,20 +297,18 @@ async def test_a_bug_while_reading_does_not_end_the_proxy(
     monkeypatch.setattr(decoder, "decode", broken)
     control.publish(reviews=snapshot("two"))
     await trio.sleep(5)
-    assert harness.failure is None
-    assert "internal error while reading: ZeroDivisionError" in harness.agent.status.problem
+    assert sidecar.failure is None
+    assert "internal error while reading: ZeroDivisionError" in sidecar.agent.status.problem
     monkeypatch.undo()
     await trio.sleep(10)
-    assert [mark_of(each) for each in harness.applied] == ["one", "two"]
+    assert [mark_of(each) for each in sidecar.applied] == ["one", "two"]
 
 
 @pytest.mark.slow
 async def test_cut_at_any_moment_it_comes_back(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, autojump_clock: MockClock, sidecar: RunningAgent
 ) -> None:
     """Every connection is cut after a while that grows by one wire's worth each time."""
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
-    await trio.sleep(1)
     for round_ in range(30):
         control.publish(reviews=snapshot(f"v{round_}"))
         for _ in range(round_):
@@ -327,6 +316,6 @@ async def test_cut_at_any_moment_it_comes_back(
         for wire_ in control.network.wires:  # type: ignore[attr-defined]
             wire_.cut()
         await trio.sleep(3)
-        assert harness.failure is None
-        assert mark_of(harness.applied[-1]) == f"v{round_}"
+        assert sidecar.failure is None
+        assert mark_of(sidecar.applied[-1]) == f"v{round_}"
     assert control.listener.statistics()["connections"] <= 3

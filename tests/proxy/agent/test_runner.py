@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -36,56 +36,59 @@ from meshd.protocol.snapshot.root import SecretRef
 from meshd.proxy.agent.client import IdentityHolder
 from meshd.proxy.upstream.endpoint import ConsecutiveErrors, Ejection
 from tests.support.fakes.authorities import StaticSource
-from tests.support.mesh.control import CONTROL, RunningAgent, RunningControl, WallClock, make_agent, mark_of, snapshot
-
-Launch = Callable[..., RunningAgent]
+from tests.support.mesh.control import (
+    CONTROL,
+    Launch,
+    RunningAgent,
+    RunningControl,
+    WallClock,
+    make_agent,
+    mark_of,
+    snapshot,
+)
 
 
 async def test_joins_with_a_token_and_gets_its_configuration(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, autojump_clock: MockClock, sidecar: RunningAgent
 ) -> None:
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
-    await trio.sleep(1)
-    identity = harness.agent.identity.current
+    identity = sidecar.agent.identity.current
     assert identity is not None
     assert identity.spiffe_id == "spiffe://cluster.local/ns/default/sa/reviews"
-    assert [mark_of(each) for each in harness.applied] == ["one"]
-    status = harness.agent.status
+    assert [mark_of(each) for each in sidecar.applied] == ["one"]
+    status = sidecar.agent.status
     assert status.ready, status.reason
-    assert status.version == harness.applied[0].version
+    assert status.version == sidecar.applied[0].version
     assert status.connected
 
 
 async def test_a_change_is_applied_within_the_waiting_poll(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, autojump_clock: MockClock, sidecar: RunningAgent
 ) -> None:
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
-    await trio.sleep(1)
     before = trio.current_time()
     control.publish(reviews=snapshot("two"))
     await wait_all_tasks_blocked(0.001)
-    assert [mark_of(each) for each in harness.applied] == ["one", "two"]
+    assert [mark_of(each) for each in sidecar.applied] == ["one", "two"]
     assert trio.current_time() - before < 0.1
     await trio.sleep(0.5)
     row = control.nodes.rows(control.api.polling.version_of)[0]
-    assert (row.name, row.status, row.applied) == ("reviews-1", "SYNCED", harness.applied[1].version)
+    assert (row.name, row.status, row.applied) == ("reviews-1", "SYNCED", sidecar.applied[1].version)
 
 
 async def test_knows_the_control_plane_by_the_hash_of_its_root(
     control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
-    harness = launch(token=control.token(), ca_hash=control.authority.pin.upper().replace("SHA256", "sha256"))
+    sidecar = launch(token=control.token(), ca_hash=control.authority.pin.upper().replace("SHA256", "sha256"))
     await trio.sleep(1)
-    assert harness.agent.status.ready
-    assert harness.failure is None
+    assert sidecar.agent.status.ready
+    assert sidecar.failure is None
 
 
 async def test_a_root_with_another_hash_is_refused_before_the_token_is_shown(
     control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
-    harness = launch(token=control.token(), ca_hash="sha256:" + "0" * 64)
-    await harness.ended.wait()
-    assert "does not match the CA hash sha256:000000000000" in str(harness.failure)
+    sidecar = launch(token=control.token(), ca_hash="sha256:" + "0" * 64)
+    await sidecar.ended.wait()
+    assert "does not match the CA hash sha256:000000000000" in str(sidecar.failure)
     assert [path for path, _ in control.counted] == ["/v1/bundle"]
     assert control.tokens.list()[0].state(control.clock()) == "valid"
 
@@ -93,39 +96,39 @@ async def test_a_root_with_another_hash_is_refused_before_the_token_is_shown(
 async def test_without_a_way_to_know_the_control_plane_nothing_is_sent(
     control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
-    harness = launch(token=control.token())
-    await harness.ended.wait()
-    assert "use --trust-bundle FILE or --ca-hash" in str(harness.failure)
+    sidecar = launch(token=control.token())
+    await sidecar.ended.wait()
+    assert "use --trust-bundle FILE or --ca-hash" in str(sidecar.failure)
     assert control.counted == []
 
 
 async def test_without_a_token_says_how_to_get_one(
     control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
-    harness = launch(trust_bundle=control.authority.bundle.pem)
-    await harness.ended.wait()
-    assert isinstance(harness.failure, StartError)
-    assert harness.failure.exit_code == 78
-    assert "meshd token create" in str(harness.failure)
+    sidecar = launch(trust_bundle=control.authority.bundle.pem)
+    await sidecar.ended.wait()
+    assert isinstance(sidecar.failure, StartError)
+    assert sidecar.failure.exit_code == 78
+    assert "meshd token create" in str(sidecar.failure)
 
 
 async def test_a_wrong_token_ends_the_start_with_one_line(
     control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     right = control.token()
-    harness = launch(token=right[:-8] + "AAAAAAAA", trust_bundle=control.authority.bundle.pem)
-    await harness.ended.wait()
-    assert isinstance(harness.failure, StartError)
-    assert "the control plane does not know this join token" in str(harness.failure)
-    assert "\n" not in str(harness.failure)
+    sidecar = launch(token=right[:-8] + "AAAAAAAA", trust_bundle=control.authority.bundle.pem)
+    await sidecar.ended.wait()
+    assert isinstance(sidecar.failure, StartError)
+    assert "the control plane does not know this join token" in str(sidecar.failure)
+    assert "\n" not in str(sidecar.failure)
 
 
 async def test_an_expired_token(control: RunningControl, launch: Launch, autojump_clock: MockClock) -> None:
     token = control.token(ttl=60.0)
     await trio.sleep(61)
-    harness = launch(token=token, trust_bundle=control.authority.bundle.pem)
-    await harness.ended.wait()
-    assert "the join token has expired" in str(harness.failure)
+    sidecar = launch(token=token, trust_bundle=control.authority.bundle.pem)
+    await sidecar.ended.wait()
+    assert "the join token has expired" in str(sidecar.failure)
 
 
 async def test_a_token_works_once(control: RunningControl, launch: Launch, autojump_clock: MockClock) -> None:
@@ -140,9 +143,9 @@ async def test_a_token_works_once(control: RunningControl, launch: Launch, autoj
 
 
 async def test_a_token_for_another_node(control: RunningControl, launch: Launch, autojump_clock: MockClock) -> None:
-    harness = launch(token=control.token(node="reviews-2"), trust_bundle=control.authority.bundle.pem)
-    await harness.ended.wait()
-    assert "the join token is only for the node 'reviews-2'" in str(harness.failure)
+    sidecar = launch(token=control.token(node="reviews-2"), trust_bundle=control.authority.bundle.pem)
+    await sidecar.ended.wait()
+    assert "the join token is only for the node 'reviews-2'" in str(sidecar.failure)
 
 
 @pytest.mark.slow
@@ -171,10 +174,10 @@ async def test_a_lost_answer_does_not_cost_the_token(
         return response
 
     control.issuer.issue = lose_once  # type: ignore[assignment, method-assign]
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    sidecar = launch(control)
     await trio.sleep(3)
-    assert harness.failure is None
-    assert harness.agent.status.ready
+    assert sidecar.failure is None
+    assert sidecar.agent.status.ready
     assert control.issuer.issued == 2
 
 
@@ -182,10 +185,10 @@ async def test_a_control_plane_of_another_ca_is_not_believed(
     control: RunningControl, launch: Launch, clock: WallClock, autojump_clock: MockClock
 ) -> None:
     other = make_root("cluster.local", clock())
-    harness = launch(token=control.token(), trust_bundle=other.certificate_pem)
-    await harness.ended.wait()
-    assert isinstance(harness.failure, StartError)
-    assert "control:15012 is not the control plane of this mesh" in str(harness.failure)
+    sidecar = launch(token=control.token(), trust_bundle=other.certificate_pem)
+    await sidecar.ended.wait()
+    assert isinstance(sidecar.failure, StartError)
+    assert "control:15012 is not the control plane of this mesh" in str(sidecar.failure)
     assert control.counted == []
 
 
@@ -196,13 +199,12 @@ async def test_a_workload_cannot_play_the_control_plane(
     clock: WallClock,
     nursery: trio.Nursery,
     autojump_clock: MockClock,
+    timers: Timers,
 ) -> None:
     """Its certificate is of the right CA, and still not the control plane's."""
     identity = control.authority.make_identity(Subject("spiffe://cluster.local/ns/default/sa/evil"))
     await control.stop()
     holder = IdentityHolder(identity)
-    timers = Timers()
-    nursery.start_soon(timers.run)
     seen: list[object] = []
 
     async def handler(stream: ServerStream) -> None:
@@ -210,71 +212,63 @@ async def test_a_workload_cannot_play_the_control_plane(
 
     secure = make_tls_handshaker(TlsContexts(holder, wall_clock=clock), "cluster.local")
     nursery.start_soon(ApiListener(handler, timers, secure=secure).serve, network.listen(CONTROL))
-    harness = launch(token="meshd1.x", trust_bundle=control.authority.bundle.pem)
-    await harness.ended.wait()
-    assert "expected spiffe://*/ns/meshd-system/sa/control" in str(harness.failure)
+    sidecar = launch(token="meshd1.x", trust_bundle=control.authority.bundle.pem)
+    await sidecar.ended.wait()
+    assert "expected spiffe://*/ns/meshd-system/sa/control" in str(sidecar.failure)
     assert seen == []
 
 
 async def test_a_refused_configuration_is_reported_and_the_old_one_stays(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, autojump_clock: MockClock, sidecar: RunningAgent
 ) -> None:
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
-    await trio.sleep(1)
-    harness.refuse = "port 80 is taken"
+    sidecar.refuse = "port 80 is taken"
     control.publish(reviews=snapshot("bad"))
     await trio.sleep(2)
-    assert [mark_of(each) for each in harness.applied] == ["one"]
+    assert [mark_of(each) for each in sidecar.applied] == ["one"]
     row = control.nodes.rows(control.api.polling.version_of)[0]
     assert (row.status, row.reason) == ("REFUSED", "port 80 is taken")
     polls = len(control.counted)
     await trio.sleep(29)
     assert len(control.counted) - polls < 8, "a refused version is not fetched again and again"
-    harness.refuse = ""
+    sidecar.refuse = ""
     control.publish(reviews=snapshot("good"))
     await trio.sleep(2)
-    assert [mark_of(each) for each in harness.applied] == ["one", "good"]
+    assert [mark_of(each) for each in sidecar.applied] == ["one", "good"]
     assert control.nodes.rows(control.api.polling.version_of)[0].status == "SYNCED"
 
 
 async def test_going_back_to_what_is_applied_clears_the_refusal(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, autojump_clock: MockClock, sidecar: RunningAgent
 ) -> None:
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
-    await trio.sleep(1)
-    harness.refuse = "no"
+    sidecar.refuse = "no"
     control.publish(reviews=snapshot("bad"))
     await trio.sleep(2)
     control.publish(reviews=snapshot("one"))
     await trio.sleep(65)
     row = control.nodes.rows(control.api.polling.version_of)[0]
     assert (row.status, row.reason) == ("SYNCED", "")
-    assert harness.agent.status.refused == ""
+    assert sidecar.agent.status.refused == ""
 
 
 async def test_a_bug_while_applying_is_a_refusal_not_an_end(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, autojump_clock: MockClock, sidecar: RunningAgent
 ) -> None:
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
-    await trio.sleep(1)
-    good, harness.applied = harness.applied, None  # type: ignore[assignment]
+    good, sidecar.applied = sidecar.applied, None  # type: ignore[assignment]
     control.publish(reviews=snapshot("two"))
     await trio.sleep(2)
-    assert harness.failure is None
-    assert harness.agent.status.refused_reason == "internal error: AttributeError"
-    assert harness.agent.status.version == good[0].version
+    assert sidecar.failure is None
+    assert sidecar.agent.status.refused_reason == "internal error: AttributeError"
+    assert sidecar.agent.status.version == good[0].version
 
 
 async def test_a_change_for_others_wakes_nobody_else(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, autojump_clock: MockClock, sidecar: RunningAgent
 ) -> None:
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
-    await trio.sleep(1)
     before = [path for path, _ in control.counted].count("/v1/config")
     control.publish(reviews=snapshot("one"), ratings=snapshot("other"))
     await trio.sleep(5)
     assert [path for path, _ in control.counted].count("/v1/config") == before
-    assert len(harness.applied) == 1
+    assert len(sidecar.applied) == 1
 
 
 @pytest.mark.parametrize(("taken", "fetched"), [(0, 2), (1 << 18, 0)])
@@ -288,7 +282,7 @@ async def test_only_changed_parts_travel(
 ) -> None:
     """With the manifest where the proxy takes them so, else when it asks."""
     monkeypatch.setattr("meshd.proxy.agent.poller.MAX_INLINE_SIZE", taken)
-    launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    launch(control)
     asked: list[str] = []
     real_parts = control.publisher.parts
 
@@ -308,50 +302,36 @@ async def test_only_changed_parts_travel(
 
 @pytest.mark.slow
 async def test_rotation_at_half_life_swaps_the_identity(
-    network: MemoryNetwork,
-    clock: WallClock,
-    tmp_path: Path,
-    nursery: trio.Nursery,
-    launch: Launch,
-    autojump_clock: MockClock,
+    tmp_path: Path, launch: Launch, autojump_clock: MockClock, start_control
 ) -> None:
-    control = RunningControl(network, tmp_path / "control", clock, lifetimes=Lifetimes(default=3600.0))
-    await control.start(nursery)
-    control.publish(reviews=snapshot("one"))
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "agent")
+    control = await start_control(lifetimes=Lifetimes(default=3600.0))
+    sidecar = launch(control, state_dir=tmp_path / "agent")
     await trio.sleep(1)
-    first = harness.agent.identity.current
+    first = sidecar.agent.identity.current
     assert first is not None
     life = first.not_after - first.not_before
     await trio.sleep(life * 0.48 - 180)
-    assert harness.agent.identity.current is first
+    assert sidecar.agent.identity.current is first
     await trio.sleep(life * 0.05)
-    second = harness.agent.identity.current
+    second = sidecar.agent.identity.current
     assert second is not None
     assert second is not first
     assert second.spiffe_id == first.spiffe_id
     assert second.key_pem != first.key_pem
     assert second.not_after > first.not_after
     await trio.sleep(3 * 3600)
-    assert harness.failure is None
-    assert harness.agent.status.ready
+    assert sidecar.failure is None
+    assert sidecar.agent.status.ready
     assert 6 < control.issuer.issued < 11, "about one in half an hour"
     assert control.issuer.refused == 0
 
 
 async def test_a_short_certificate_is_not_renewed_at_once(
-    network: MemoryNetwork,
-    clock: WallClock,
-    tmp_path: Path,
-    nursery: trio.Nursery,
-    launch: Launch,
-    autojump_clock: MockClock,
+    launch: Launch, autojump_clock: MockClock, start_control
 ) -> None:
     """Its first second is long ago, because the control plane allows for clocks that are wrong."""
-    control = RunningControl(network, tmp_path / "control", clock, lifetimes=Lifetimes(default=60.0))
-    await control.start(nursery)
-    control.publish(reviews=snapshot("one"))
-    launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    control = await start_control(lifetimes=Lifetimes(default=60.0))
+    launch(control)
     await trio.sleep(10)
     assert control.issuer.issued == 1
     await trio.sleep(10)
@@ -360,21 +340,19 @@ async def test_a_short_certificate_is_not_renewed_at_once(
 
 @pytest.mark.slow
 async def test_goes_on_with_what_it_has_while_the_control_plane_is_gone(
-    control: RunningControl, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
+    control: RunningControl, nursery: trio.Nursery, autojump_clock: MockClock, sidecar: RunningAgent
 ) -> None:
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
-    await trio.sleep(1)
     await control.stop()
     await trio.sleep(600)
-    assert harness.failure is None
-    assert harness.agent.status.ready
-    assert not harness.agent.status.connected
-    assert "refused" in harness.agent.status.problem
+    assert sidecar.failure is None
+    assert sidecar.agent.status.ready
+    assert not sidecar.agent.status.connected
+    assert "refused" in sidecar.agent.status.problem
     await control.start(nursery)
     control.publish(reviews=snapshot("two"))
     await trio.sleep(20)
-    assert [mark_of(each) for each in harness.applied] == ["one", "two"]
-    assert harness.agent.status.connected
+    assert [mark_of(each) for each in sidecar.applied] == ["one", "two"]
+    assert sidecar.agent.status.connected
 
 
 @pytest.mark.slow
@@ -382,7 +360,7 @@ async def test_starts_from_the_disk_when_no_control_plane_answers(
     control: RunningControl, launch: Launch, tmp_path: Path, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     state = tmp_path / "agent"
-    first = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=state)
+    first = launch(control, state_dir=state)
     await trio.sleep(1)
     await first.kill()
     await control.stop()
@@ -409,7 +387,7 @@ async def test_starts_from_the_disk_when_no_control_plane_answers(
 async def test_the_saved_configuration_is_only_for_a_start_without_a_control_plane(
     control: RunningControl, launch: Launch, tmp_path: Path, autojump_clock: MockClock, current, silent, used
 ) -> None:
-    first = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "agent")
+    first = launch(control, state_dir=tmp_path / "agent")
     await trio.sleep(1)
     await first.kill()
     control.publish(reviews=snapshot(current))
@@ -440,7 +418,7 @@ async def test_a_saved_identity_that_has_expired_is_not_used(
     autojump_clock: MockClock,
 ) -> None:
     state = tmp_path / "agent"
-    first = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=state)
+    first = launch(control, state_dir=state)
     await trio.sleep(1)
     await first.kill()
     await start_a_day_later(control, clock, nursery)
@@ -461,7 +439,7 @@ async def test_a_saved_identity_of_another_mesh_is_left_aside(
     autojump_clock: MockClock,
 ) -> None:
     state = tmp_path / "agent"
-    first = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=state)
+    first = launch(control, state_dir=state)
     await trio.sleep(1)
     await first.kill()
     await control.stop()
@@ -484,18 +462,18 @@ async def test_a_certificate_of_another_ca_is_refused_and_the_agent_says_so(
     keystore = Keystore.open(state)
     keystore.save_identity(mixed)
     keystore.close()
-    harness = launch(state_dir=state)
+    sidecar = launch(state_dir=state)
     await trio.sleep(5)
-    assert harness.failure is None, "a running proxy is not ended by it"
-    assert not harness.agent.status.ready
-    assert "does not accept the certificate of this proxy" in harness.agent.status.problem
+    assert sidecar.failure is None, "a running proxy is not ended by it"
+    assert not sidecar.agent.status.ready
+    assert "does not accept the certificate of this proxy" in sidecar.agent.status.problem
     assert len(control.nodes) == 0
 
 
 async def test_two_processes_do_not_share_a_state_directory(
     control: RunningControl, launch: Launch, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
-    launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "agent")
+    launch(control, state_dir=tmp_path / "agent")
     with pytest.raises(ConfigError, match="another process uses this state directory"):
         launch(state_dir=tmp_path / "agent")
 
@@ -504,15 +482,15 @@ async def test_two_processes_do_not_share_a_state_directory(
 async def test_a_root_that_is_added_reaches_running_agents(
     control: RunningControl, launch: Launch, tmp_path: Path, clock: WallClock, autojump_clock: MockClock
 ) -> None:
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "agent")
+    sidecar = launch(control, state_dir=tmp_path / "agent")
     await trio.sleep(1)
-    before = harness.agent.identity.current
+    before = sidecar.agent.identity.current
     new_root = make_root("cluster.local", clock())
     (control.state / "roots" / "next.pem").write_text(new_root.certificate_pem)
     assert control.authority.reload()
     control.publisher.wake()
     await trio.sleep(3)
-    after = harness.agent.identity.current
+    after = sidecar.agent.identity.current
     assert before is not None
     assert after is not None
     assert after.bundle_pem.count("BEGIN CERTIFICATE") == 2
@@ -527,23 +505,23 @@ async def test_a_root_that_is_added_reaches_running_agents(
         await signing.start(nursery)
         signing.publish(reviews=snapshot("two"))
         await trio.sleep(20)
-        assert [mark_of(each) for each in harness.applied] == ["one", "two"]
-        assert harness.agent.status.connected
+        assert [mark_of(each) for each in sidecar.applied] == ["one", "two"]
+        assert sidecar.agent.status.connected
         nursery.cancel_scope.cancel()
 
 
 @pytest.mark.slow
 async def test_registers_renews_and_leaves(control: RunningControl, launch: Launch, autojump_clock: MockClock) -> None:
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    sidecar = launch(control)
     await trio.sleep(300)
     assert len(control.nodes) == 1
     assert [str(each) for each in documents(control.nodes.workloads)] == [
         "WorkloadEntry default/reviews-1.reviews",
         "Service default/reviews",
     ]
-    harness.scope.cancel()
-    await harness.ended.wait()
-    await harness.agent.leave()
+    sidecar.scope.cancel()
+    await sidecar.ended.wait()
+    await sidecar.agent.leave()
     assert len(control.nodes) == 0
     await trio.sleep(0.1)
     assert documents(control.nodes.workloads) == ()
@@ -556,15 +534,15 @@ async def test_who_ends_before_the_answer_says_goodbye_all_the_same(
     register = control.nodes.register
 
     def register_and_end(*arguments: Any, **more: Any) -> Node:
-        harness.scope.cancel()
+        sidecar.scope.cancel()
         return register(*arguments, **more)
 
     monkeypatch.setattr(control.nodes, "register", register_and_end)
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
-    await harness.ended.wait()
+    sidecar = launch(control)
+    await sidecar.ended.wait()
     await trio.sleep(0.1)
     assert len(control.nodes) == 1
-    await harness.agent.leave()
+    await sidecar.agent.leave()
     assert len(control.nodes) == 0
 
 
@@ -572,9 +550,9 @@ async def test_who_ends_before_the_answer_says_goodbye_all_the_same(
 async def test_a_killed_proxy_is_forgotten_soon(
     control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    sidecar = launch(control)
     await trio.sleep(5)
-    await harness.kill()
+    await sidecar.kill()
     await trio.sleep(11)
     assert len(control.nodes) == 0
 
@@ -587,15 +565,13 @@ def callable_hosts(control: RunningControl) -> list[str]:
 
 @pytest.mark.slow
 async def test_an_unwell_application_gets_no_traffic(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, autojump_clock: MockClock, sidecar: RunningAgent
 ) -> None:
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
-    await trio.sleep(1)
-    harness.agent.set_health(False, "two\nlines")
+    sidecar.agent.set_health(False, "two\nlines")
     await trio.sleep(1)
     assert callable_hosts(control) == []
     assert next(iter(control.nodes)).workload.registration.problem == "two?lines"
-    harness.agent.set_health(True)
+    sidecar.agent.set_health(True)
     await trio.sleep(1)
     assert callable_hosts(control) == ["10.0.0.5"]
 
@@ -604,7 +580,7 @@ async def test_an_unwell_application_gets_no_traffic(
 async def test_registrations_survive_the_control_plane(
     control: RunningControl, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
-    launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    launch(control)
     await trio.sleep(3)
     await control.stop()
     await control.start(nursery)
@@ -625,7 +601,7 @@ async def test_secrets_that_are_the_same_are_not_written_again(
     control: RunningControl, launch: Launch, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
     state = tmp_path / "agent"
-    launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=state)
+    launch(control, state_dir=state)
     await trio.sleep(1)
     saved = [(state / name).stat().st_ino for name in ("secrets.json", "manifest.json")]
     control.publish(reviews=snapshot("two"))
@@ -648,11 +624,11 @@ async def test_secrets_are_fetched_before_they_are_needed(
     await control.start(nursery)
     refs = (SecretRef("kubernetes://web", "v1"), SecretRef("kubernetes://gone", ""), SecretRef("file-root:/x", ""))
     control.publish(reviews=snapshot("one", secrets=refs))
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "agent")
+    sidecar = launch(control, state_dir=tmp_path / "agent")
     await trio.sleep(1)
-    assert harness.agent.secrets["kubernetes://web"].key_pem == "KEY"
-    assert "KEY" not in repr(harness.agent.secrets)
-    await harness.kill()
+    assert sidecar.agent.secrets["kubernetes://web"].key_pem == "KEY"
+    assert "KEY" not in repr(sidecar.agent.secrets)
+    await sidecar.kill()
     again = launch(state_dir=tmp_path / "agent")
     assert again.agent.secrets["kubernetes://web"].key_pem == "KEY"
     stored["kubernetes://web"] = SecretResponse("kubernetes://web", "v2", "CERT2", "KEY2")
@@ -667,7 +643,7 @@ async def test_a_hundred_agents_come_back_spread_over_time(
 ) -> None:
     """After an outage no second sees more than twice the average rate."""
     for index in range(40):
-        launch(token=control.token(), trust_bundle=control.authority.bundle.pem, node=f"n{index}", seed=index)
+        launch(control, node=f"n{index}", seed=index)
     await trio.sleep(5)
     await control.stop()
     arrivals: list[float] = []
@@ -698,10 +674,10 @@ async def test_a_saved_identity_of_another_mesh_heals_with_a_pin_and_a_token(
     keystore = Keystore.open(tmp_path / "agent")
     keystore.save_identity(other.make_identity(Subject("spiffe://cluster.local/ns/default/sa/ratings")))
     keystore.close()
-    harness = launch(state_dir=tmp_path / "agent", token=control.token(), ca_hash=control.authority.pin)
+    sidecar = launch(state_dir=tmp_path / "agent", token=control.token(), ca_hash=control.authority.pin)
     await trio.sleep(5)
-    assert harness.agent.status.ready, harness.agent.status
-    assert harness.agent.status.spiffe_id == "spiffe://cluster.local/ns/default/sa/reviews"
+    assert sidecar.agent.status.ready, sidecar.agent.status
+    assert sidecar.agent.status.spiffe_id == "spiffe://cluster.local/ns/default/sa/reviews"
 
 
 @pytest.mark.slow
@@ -716,10 +692,10 @@ async def test_a_saved_identity_that_does_not_work_and_nothing_to_heal_it(
     keystore = Keystore.open(tmp_path / "agent")
     keystore.save_identity(other.make_identity(Subject("spiffe://cluster.local/ns/default/sa/reviews")))
     keystore.close()
-    harness = launch(state_dir=tmp_path / "agent", token="meshd1.wrong", ca_hash=control.authority.pin)
+    sidecar = launch(state_dir=tmp_path / "agent", token="meshd1.wrong", ca_hash=control.authority.pin)
     await trio.sleep(60)
-    assert harness.failure is None
-    assert "is not the control plane of this mesh" in harness.agent.status.problem
+    assert sidecar.failure is None
+    assert "is not the control plane of this mesh" in sidecar.agent.status.problem
     refused = [status for path, status in control.counted if path == "/v1/certificates"]
     assert 1 <= len(refused) < 30
 
@@ -728,7 +704,7 @@ async def test_a_saved_identity_that_does_not_work_and_nothing_to_heal_it(
 async def test_parts_on_disk_are_those_in_use(
     control: RunningControl, launch: Launch, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "agent")
+    sidecar = launch(control, state_dir=tmp_path / "agent")
     stray = tmp_path / "agent" / "parts" / ("0" * 64)
     stray.write_bytes(b"x")
     for mark in ("one", "two", "three"):
@@ -737,7 +713,7 @@ async def test_parts_on_disk_are_those_in_use(
         published = control.publisher.current(next(iter(control.nodes)).scope)
         assert published is not None
         assert {path.name for path in stray.parent.iterdir()} == set(published.parts)
-    assert len(harness.applied) == 3
+    assert len(sidecar.applied) == 3
 
 
 @pytest.mark.slow
@@ -745,7 +721,7 @@ async def test_a_full_disk_keeps_the_old_whole_until_there_is_room_for_the_new(
     control: RunningControl, launch: Launch, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:
     state = tmp_path / "agent"
-    launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=state)
+    launch(control, state_dir=state)
     control.publish(reviews=snapshot("one"))
     await trio.sleep(2)
 
@@ -776,13 +752,13 @@ async def test_a_clock_that_jumps_ahead_makes_no_storm(
     jump: float, control: RunningControl, network: MemoryNetwork, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     own = WallClock()
-    harness = make_agent(network, own, token=control.token(), trust_bundle=control.authority.bundle.pem)
-    nursery.start_soon(harness.run)
+    sidecar = make_agent(network, own, token=control.token(), trust_bundle=control.authority.bundle.pem)
+    nursery.start_soon(sidecar.run)
     await trio.sleep(60)
     own.skew = jump
     await trio.sleep(3600)
-    assert harness.failure is None
-    assert harness.agent.status.ready
+    assert sidecar.failure is None
+    assert sidecar.agent.status.ready
     assert control.issuer.issued <= 4
 
 
@@ -790,7 +766,7 @@ async def test_a_clock_that_jumps_ahead_makes_no_storm(
 async def test_a_clock_that_is_behind_at_the_start_keeps_what_was_saved(
     control: RunningControl, launch: Launch, tmp_path: Path, clock: WallClock, autojump_clock: MockClock
 ) -> None:
-    first = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "agent")
+    first = launch(control, state_dir=tmp_path / "agent")
     await trio.sleep(1)
     await first.kill()
     clock.skew = -86400.0
@@ -812,7 +788,7 @@ async def test_a_saved_identity_that_expired_and_no_token(
     nursery: trio.Nursery,
     autojump_clock: MockClock,
 ) -> None:
-    first = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "agent")
+    first = launch(control, state_dir=tmp_path / "agent")
     await trio.sleep(1)
     await first.kill()
     await start_a_day_later(control, clock, nursery)
@@ -825,7 +801,7 @@ async def test_a_saved_identity_that_expired_and_no_token(
 async def test_a_saved_configuration_that_is_torn_is_fetched_again(
     control: RunningControl, launch: Launch, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
-    first = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "agent")
+    first = launch(control, state_dir=tmp_path / "agent")
     await trio.sleep(1)
     await first.kill()
     part = next((tmp_path / "agent" / "parts").iterdir())
@@ -864,19 +840,17 @@ async def test_a_saved_configuration_that_cannot_be_applied_is_left_aside(
 
 @pytest.mark.slow
 async def test_leaving_a_control_plane_that_hangs_is_bounded(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, autojump_clock: MockClock, sidecar: RunningAgent
 ) -> None:
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
-    await trio.sleep(1)
-    harness.scope.cancel()
-    await harness.ended.wait()
+    sidecar.scope.cancel()
+    await sidecar.ended.wait()
 
     async def hang(_stream: ServerStream) -> bool:
         await trio.sleep_forever()
 
     control.interfere = hang
     began = trio.current_time()
-    await harness.agent.leave()
+    await sidecar.agent.leave()
     assert trio.current_time() - began <= 2
 
 
@@ -896,9 +870,9 @@ async def test_a_token_of_this_machine_that_appears_later(
     control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     """A control plane of the same user publishes one when it starts."""
-    harness = launch(find_token=control.token, trust_bundle=control.authority.bundle.pem)
+    sidecar = launch(find_token=control.token, trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
-    assert harness.agent.status.ready
+    assert sidecar.agent.status.ready
 
 
 def eject(ledger: EjectedEndpoints, host: str, seconds: float) -> None:
@@ -909,12 +883,12 @@ def eject(ledger: EjectedEndpoints, host: str, seconds: float) -> None:
 async def test_an_ejection_is_told_at_once_and_a_flapping_host_makes_no_chatter(
     control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
-    harness, ledger = launch(token=control.token(), trust_bundle=control.authority.bundle.pem), EjectedEndpoints()
+    sidecar, ledger = launch(control), EjectedEndpoints()
     await trio.sleep(3)
     (node,) = control.nodes
     before = len(control.requests)
     eject(ledger, "10.0.0.1:80", 30)
-    harness.agent.set_report_headers(ledger.headers)
+    sidecar.agent.set_report_headers(ledger.headers)
     await trio.sleep(0.01)
     assert node.ejected(trio.current_time()).hosts == (
         EjectedHost("outbound|80||a", "10.0.0.1:80", "5 errors in a row", 30),
@@ -922,7 +896,7 @@ async def test_an_ejection_is_told_at_once_and_a_flapping_host_makes_no_chatter(
     for _ in range(200):
         await trio.sleep(0.1)
         eject(ledger, "10.0.0.2:80", 0.05)
-        harness.agent.set_report_headers(ledger.headers)
+        sidecar.agent.set_report_headers(ledger.headers)
     assert len(control.requests) - before <= 6, "two renewals, one more for each, and a poll"
     assert [each.seconds for each in node.ejected(trio.current_time()).hosts] == [10]
     ledger.note("outbound|80||a", "10.0.0.1:80", None)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -16,12 +15,11 @@ from meshd.errors import MeshdError, StartError
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
 from meshd.protocol.snapshot.limits import Allowance, LeaseReport
-from tests.support.mesh.control import CONTROL, RunningAgent, RunningControl, WallClock, mark_of, snapshot
+from tests.support.mesh.control import CONTROL, Launch, RunningControl, WallClock, mark_of, snapshot
 
 pytestmark = pytest.mark.slow
 
 
-Launch = Callable[..., RunningAgent]
 SECOND = Address("127.0.0.1", 15112)
 BOTH = {"control": CONTROL, "others": (SECOND,)}
 
@@ -38,10 +36,10 @@ async def second(
 ) -> RunningControl:
     """With the same authority, and a state of its own."""
     state = with_authority_of(control, tmp_path / "second")
-    harness = RunningControl(network, state, clock, listen=SECOND, operators=Address("127.0.0.1", 15114))
-    await harness.start(nursery)
-    harness.publish(reviews=snapshot("one"))
-    return harness
+    sidecar = RunningControl(network, state, clock, listen=SECOND, operators=Address("127.0.0.1", 15114))
+    await sidecar.start(nursery)
+    sidecar.publish(reviews=snapshot("one"))
+    return sidecar
 
 
 def asked(control: RunningControl, path: str) -> int:
@@ -51,15 +49,15 @@ def asked(control: RunningControl, path: str) -> int:
 async def test_each_knows_the_proxy_and_one_is_polled(
     control: RunningControl, second: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, **BOTH)
+    sidecar = launch(control, **BOTH)
     await trio.sleep(40)
-    assert harness.agent.status.ready
+    assert sidecar.agent.status.ready
     assert [len(control.nodes), len(second.nodes)] == [1, 1]
     assert sorted(bool(asked(each, "/v1/config")) for each in (control, second)) == [False, True]
     # Both know what runs, whoever was asked.
     versions = [[node.status.applied for node in each.nodes if node.status] for each in (control, second)]
-    assert versions == [[harness.applied[0].version]] * 2
-    await harness.agent.leave()
+    assert versions == [[sidecar.applied[0].version]] * 2
+    await sidecar.agent.leave()
     assert [len(control.nodes), len(second.nodes)] == [0, 0]
 
 
@@ -67,28 +65,28 @@ async def test_each_hears_at_once_what_runs(
     control: RunningControl, second: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     """Somebody may wait for a change at the control plane that is not polled."""
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, **BOTH)
+    sidecar = launch(control, **BOTH)
     await trio.sleep(40)
     for each in (control, second):
         each.publish(reviews=snapshot("two"))
     await trio.sleep(0.5)
     versions = [node.status.applied for each in (control, second) for node in each.nodes if node.status]
-    assert versions[:1] == [harness.applied[-1].version]
+    assert versions[:1] == [sidecar.applied[-1].version]
     assert versions == versions[:1] * 2
 
 
 async def test_when_one_dies_the_other_is_asked_at_once(
     control: RunningControl, second: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, **BOTH)
+    sidecar = launch(control, **BOTH)
     await trio.sleep(5)
     polled, other = (control, second) if asked(control, "/v1/config") else (second, control)
     await polled.stop()
     await trio.sleep(0.2)
     other.publish(reviews=snapshot("two"))
     await trio.sleep(0.2)
-    assert [mark_of(each) for each in harness.applied] == ["one", "two"]
-    assert harness.agent.status.connected
+    assert [mark_of(each) for each in sidecar.applied] == ["one", "two"]
+    assert sidecar.agent.status.connected
     await trio.sleep(120)
     assert len(other.nodes) == 1
 
@@ -111,41 +109,41 @@ async def test_certificates_are_renewed_by_whoever_is_there(
     )
     await other.start(nursery)
     other.publish(reviews=snapshot("one"))
-    harness = launch(token=first.token(), trust_bundle=first.authority.bundle.pem, **BOTH)
+    sidecar = launch(first, **BOTH)
     await trio.sleep(5)
-    before = harness.agent.identity.current
+    before = sidecar.agent.identity.current
     await first.stop()
     await trio.sleep(500)
-    now = harness.agent.identity.current
+    now = sidecar.agent.identity.current
     assert before is not None
     assert now is not None
     assert now.serial != before.serial
-    assert harness.agent.status.certificate == "fresh"
+    assert sidecar.agent.status.certificate == "fresh"
 
 
 async def test_a_token_is_shown_to_each(
     control: RunningControl, second: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     for knows, name in ((control, "a"), (second, "b"), (control, "c"), (second, "d")):
-        harness = launch(token=knows.token(), trust_bundle=control.authority.bundle.pem, node=name, **BOTH)
+        sidecar = launch(token=knows.token(), trust_bundle=control.authority.bundle.pem, node=name, **BOTH)
         await trio.sleep(5)
-        assert harness.agent.status.ready, harness.agent.status.reason
+        assert sidecar.agent.status.ready, sidecar.agent.status.reason
 
 
 async def test_a_token_that_nobody_knows_is_refused(
     control: RunningControl, second: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     token = f"meshd1.{'0' * 16}.{'x' * 43}"
-    harness = launch(token=token, trust_bundle=control.authority.bundle.pem, **BOTH)
-    await harness.ended.wait()
-    assert isinstance(harness.failure, StartError)
+    sidecar = launch(token=token, trust_bundle=control.authority.bundle.pem, **BOTH)
+    await sidecar.ended.wait()
+    assert isinstance(sidecar.failure, StartError)
 
 
 async def test_proxies_share_them_out(
     control: RunningControl, second: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     for at in range(16):
-        launch(token=control.token(), trust_bundle=control.authority.bundle.pem, node=f"reviews-{at}", **BOTH)
+        launch(control, node=f"reviews-{at}", **BOTH)
     await trio.sleep(5)
     assert 4 <= control.api.polling.waiting <= 12
     assert control.api.polling.waiting + second.api.polling.waiting == 16
@@ -155,23 +153,23 @@ async def test_behind_one_name_may_be_another_each_time(
     control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     """A balancer leads the poll to a control plane that was not told: it is told by the same connection."""
-    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    sidecar = launch(control)
     await trio.sleep(5)
     for node in control.nodes:
         control.nodes.remove(node.key)
     control.publish(reviews=snapshot("two"))
     await trio.sleep(1)
-    assert [mark_of(each) for each in harness.applied] == ["one", "two"]
+    assert [mark_of(each) for each in sidecar.applied] == ["one", "two"]
 
 
 async def test_all_count_at_the_same_one(
     control: RunningControl, second: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     for at, order in enumerate([BOTH, {"control": SECOND, "others": (CONTROL,)}] * 3):
-        harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, node=f"r-{at}", **order)
+        sidecar = launch(control, node=f"r-{at}", **order)
         await trio.sleep(2)
         with suppress(MeshdError):
-            await harness.agent.pool.request_leases(
+            await sidecar.agent.pool.request_leases(
                 Allowance("RateLimit default/x rule 0", 5, 1.0), (LeaseReport("k", "h", 1),)
             )
     assert [asked(each, "/v1/leases") for each in (control, second)] == [6, 0]
@@ -181,7 +179,7 @@ async def test_who_was_restarted_is_asked_again(
     control: RunningControl, second: RunningControl, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     for at in range(8):
-        launch(token=control.token(), trust_bundle=control.authority.bundle.pem, node=f"reviews-{at}", **BOTH)
+        launch(control, node=f"reviews-{at}", **BOTH)
     await trio.sleep(5)
     before = control.api.polling.waiting
     await control.stop()

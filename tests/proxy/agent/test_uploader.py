@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
@@ -18,11 +18,9 @@ from meshd.protocol.messages.recorder import MAX_RECALL_RECORDS
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.telemetry.recorder.json import entries
 from tests.support.builders.snapshots import gateway, route
-from tests.support.mesh.control import LOCAL_SECRET, RunningAgent, RunningControl
+from tests.support.mesh.control import LOCAL_SECRET, Launch, RunningControl
 from tests.support.mesh.control_client import REGISTRATION, Answer, Client, ask_operators, identity_of
 from tests.support.mesh.engine import RunningProxy
-
-Launch = Callable[..., RunningAgent]
 
 
 async def ask(control: RunningControl, request: str, credential: str = LOCAL_SECRET) -> Answer:
@@ -33,7 +31,7 @@ async def ask(control: RunningControl, request: str, credential: str = LOCAL_SEC
 async def test_what_a_proxy_remembers_reaches_who_asks(
     control: RunningControl, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
-    agent = launch(token=control.token(), trust_bundle=control.authority.bundle.pem).agent
+    agent = launch(control).agent
     proxy = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "hi"))))
     await proxy.get("/reviews/0?token=hush", headers=[(b"cookie", b"hush")])
     (entry,) = entries(proxy.engine.deps.recorder)
@@ -57,7 +55,7 @@ async def test_what_a_proxy_remembers_reaches_who_asks(
 async def test_a_proxy_that_does_not_answer_is_counted(
     control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
-    launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    launch(control)
     await trio.sleep(10)
     before = len(control.requests)
     began = trio.current_time()
@@ -79,7 +77,7 @@ async def test_only_an_editor_may_ask_and_only_for_an_id(control: RunningControl
 async def test_an_answer_that_is_too_long_is_cut(
     control: RunningControl, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
-    agent = launch(token=control.token(), trust_bundle=control.authority.bundle.pem).agent
+    agent = launch(control).agent
     proxy = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "hi"))))
     await proxy.get("/" + "a" * 3000)
     (entry,) = entries(proxy.engine.deps.recorder)
@@ -101,7 +99,7 @@ async def ask_for_latest(control: RunningControl, credential: str = LOCAL_SECRET
 
 async def serve(control: RunningControl, launch: Launch, nursery: trio.Nursery) -> RunningProxy:
     """A proxy that has the agent's memory."""
-    agent = launch(token=control.token(), trust_bundle=control.authority.bundle.pem).agent
+    agent = launch(control).agent
     proxy = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "hi"))))
     agent.recall = partial(recorded_requests, None, proxy.engine)
     await trio.sleep(10)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
 from pathlib import Path
 
 import attrs
@@ -26,20 +25,16 @@ from tests.support.fakes.workload_api import FakeKeyring
 from tests.support.mesh.control import (
     TRUST_DOMAIN,
     FakeNodeAgent,
-    RunningAgent,
+    Launch,
     RunningControl,
     WallClock,
     mark_of,
     snapshot,
 )
 
-Launch = Callable[..., RunningAgent]
-
 
 @pytest.fixture
-async def machine(control: RunningControl, clock: WallClock, nursery: trio.Nursery) -> FakeNodeAgent:
-    timers = Timers()
-    nursery.start_soon(timers.run)
+async def machine(control: RunningControl, clock: WallClock, nursery: trio.Nursery, timers: Timers) -> FakeNodeAgent:
     return FakeNodeAgent(control, clock, timers, nursery)
 
 
@@ -47,25 +42,25 @@ async def machine(control: RunningControl, clock: WallClock, nursery: trio.Nurse
 async def test_joins_without_a_token_and_works_with_the_control_plane(
     control: RunningControl, launch: Launch, machine: FakeNodeAgent, autojump_clock: MockClock
 ) -> None:
-    harness = launch(lender=machine.lender, namespace="default", service_account="reviews")
+    sidecar = launch(lender=machine.lender, namespace="default", service_account="reviews")
     await trio.sleep(1)
-    assert harness.agent.status.ready, harness.agent.status.reason
+    assert sidecar.agent.status.ready, sidecar.agent.status.reason
     # Of two identities that it may have it takes the one that it was told to be.
-    assert harness.agent.status.spiffe_id == REVIEWS
-    assert [mark_of(each) for each in harness.applied] == ["one"]
+    assert sidecar.agent.status.spiffe_id == REVIEWS
+    assert [mark_of(each) for each in sidecar.applied] == ["one"]
     control.publish(reviews=snapshot("two"))
     await trio.sleep(1)
-    assert mark_of(harness.applied[-1]) == "two"
+    assert mark_of(sidecar.applied[-1]) == "two"
     assert ("/v1/certificates", 200) not in control.counted
 
 
 async def test_renewals_come_by_themselves(launch: Launch, machine: FakeNodeAgent, autojump_clock: MockClock) -> None:
-    harness = launch(lender=machine.lender)
+    sidecar = launch(lender=machine.lender)
     await trio.sleep(1)
-    first = harness.agent.identity.current
+    first = sidecar.agent.identity.current
     machine.lend(RATINGS, REVIEWS)
     await trio.sleep(1)
-    second = harness.agent.identity.current
+    second = sidecar.agent.identity.current
     assert first is not None
     assert second is not None
     assert second.serial == machine.ring.snapshot.identities[first.spiffe_id].serial
@@ -82,11 +77,11 @@ async def test_an_agent_that_goes_away_takes_nothing_with_it(
     launch: Launch, machine: FakeNodeAgent, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     machine.lend(REVIEWS, ttl=1000)
-    harness = launch(lender=machine.lender)
+    sidecar = launch(lender=machine.lender)
     await trio.sleep(1)
     machine.go()
     await trio.sleep(600)
-    assert harness.agent.status.ready
+    assert sidecar.agent.status.ready
     entries = [(each.levelno, each.message) for each in caplog.records if each.name == "meshd.proxy.agent.workload_api"]
     assert (
         entries
@@ -100,7 +95,7 @@ async def test_an_agent_that_goes_away_takes_nothing_with_it(
     )
     assert machine.calls < 30
     await trio.sleep(600)
-    assert not harness.agent.status.ready
+    assert not sidecar.agent.status.ready
     assert logged(caplog)[-1] == (
         logging.ERROR,
         "the certificate has expired, and the node agent of this machine provides no new one",
@@ -108,7 +103,7 @@ async def test_an_agent_that_goes_away_takes_nothing_with_it(
     machine.away = False
     machine.lend(REVIEWS)
     await trio.sleep(10)
-    assert harness.agent.status.ready
+    assert sidecar.agent.status.ready
 
 
 @pytest.mark.slow
@@ -116,12 +111,12 @@ async def test_an_agent_without_an_identity_for_us_is_asked_again(
     launch: Launch, machine: FakeNodeAgent, autojump_clock: MockClock
 ) -> None:
     machine.ring.change(entries=())
-    harness = launch(lender=machine.lender)
+    sidecar = launch(lender=machine.lender)
     await trio.sleep(60)
-    assert "has no identity for this program: see its log for the details of the program" in harness.agent.status.reason
+    assert "has no identity for this program: see its log for the details of the program" in sidecar.agent.status.reason
     machine.lend(REVIEWS)
     await trio.sleep(60)
-    assert harness.agent.status.ready
+    assert sidecar.agent.status.ready
 
 
 @pytest.mark.slow
@@ -139,14 +134,14 @@ async def test_who_can_join_does_so_when_nothing_fitting_is_lent(
             bundles={TRUST_DOMAIN: TrustBundle.of(TRUST_DOMAIN, foreign.pem)},
             identities={name: foreign.issue(name) for name in (RATINGS, REVIEWS)},
         )
-    harness = launch(
+    sidecar = launch(
         lender=machine.lender,
         token=control.token(),
         trust_bundle=control.authority.bundle.pem,
         service_account="reviews",
     )
     await trio.sleep(1)
-    assert harness.agent.status.ready
+    assert sidecar.agent.status.ready
     assert ("/v1/certificates", 200) in control.counted
 
 
@@ -169,9 +164,9 @@ async def test_which_of_several_is_taken_when_none_is_expected_is_told(
     launch: Launch, machine: FakeNodeAgent, caplog: pytest.LogCaptureFixture, autojump_clock: MockClock
 ) -> None:
     machine.lend(RATINGS, f"{RATINGS}-2")
-    harness = launch(lender=machine.lender, service_account="reviews")
+    sidecar = launch(lender=machine.lender, service_account="reviews")
     await trio.sleep(5)
-    assert harness.agent.status.spiffe_id == RATINGS
+    assert sidecar.agent.status.spiffe_id == RATINGS
     (logged,) = [each for each in caplog.records if "none has the expected name" in each.message]
     assert logged.taken == RATINGS
 
@@ -185,10 +180,10 @@ async def test_whom_the_mesh_has_banned_stays_banned(
     tmp_path: Path,
     autojump_clock: MockClock,
 ) -> None:
-    harness = launch(lender=machine.lender, service_account="reviews", state_dir=tmp_path / "state")
+    sidecar = launch(lender=machine.lender, service_account="reviews", state_dir=tmp_path / "state")
 
     def banned() -> str:
-        current = harness.agent.identity.current
+        current = sidecar.agent.identity.current
         return "" if current is None else current.banned
 
     control.authority.bans.add(Ban(IDENTITY, RATINGS, clock()))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from contextlib import suppress
 
 import attrs
 import pytest
@@ -35,9 +34,10 @@ from meshd.proxy.envoy.context import EnvoySockets, TranslationContext
 from meshd.proxy.envoy.values import duration
 from meshd.proxy.limits import ProxyLimits
 from tests.support.builders.compiled import SIDECAR, compiled
-from tests.support.builders.snapshots import assemble, forward, gateway, route, table
+from tests.support.builders.snapshots import A, assemble, forward, gateway, gateway_to, route, table
 from tests.support.builders.tls import IdentityHolder, openssl_hello, proxy_tls, web_secret
 from tests.support.fakes.backends import RawUpstream, answer, read_answer
+from tests.support.fakes.connections import receive_all, receive_until_closed
 from tests.support.mesh.engine import RunningProxy
 
 PASSTHROUGH = "PassthroughCluster"
@@ -112,9 +112,7 @@ class Programs:
         self.network.on_wire = mark
         connection = await self.network.connect(to)
         self.network.on_wire = None if not captured_from else mark
-        heard = b""
-        while data := await connection.receive():
-            heard += data
+        heard = await receive_all(connection)
         connection.close()
         return heard.decode()
 
@@ -288,7 +286,6 @@ async def test_only_frequent_matches_are_a_loop(share, found):
     assert len(own._recent) <= MAX_OWN_CONNECTIONS + 1
 
 
-A = "10.0.0.1:9080"
 GRACE = 5.0
 LIMITS = ProxyLimits(drain_timeout=GRACE)
 
@@ -357,8 +354,7 @@ async def test_chains_of_one_name_are_told_apart_by_what_they_match(nursery, aut
         connection.close()
 
     await nursery.start(RawUpstream(greet).run, harness.network, Address("10.0.0.2", 1))
-    connection = await harness.network.connect(harness.address())
-    await connection.send(b"\x00you")
+    connection = await harness.connect(b"\x00you")
     assert await connection.receive() == b"bytes for \x00you"
 
 
@@ -383,9 +379,8 @@ async def test_opaque_connections_are_cut(nursery, autojump_clock):
             pass
 
     harness = await RunningProxy.start(nursery, opaque("one", "1"), limits=LIMITS)
-    await nursery.start(RawUpstream(listen).run, harness.network, Address.parse(A))
-    connection = await harness.network.connect(harness.address())
-    await connection.send(b"hello")
+    await harness.raw_upstream(A, listen)
+    connection = await harness.connect(b"hello")
     await trio.testing.wait_all_tasks_blocked()
     harness.apply(http("one", "2"))
     await trio.sleep(GRACE - 0.1)
@@ -422,7 +417,7 @@ async def test_a_policy_that_arrives_during_the_handshake_applies_to_the_first_r
 
     harness = await RunningProxy.start(nursery, detecting("1"), limits=LIMITS)
     await harness.upstream(A, "app")
-    connection = await harness.network.connect(harness.address())
+    connection = await harness.connect()
     # The proxy has read a part of the request, and cannot choose the filter chain yet.
     await connection.send(b"GET")
     await trio.testing.wait_all_tasks_blocked()
@@ -440,9 +435,7 @@ async def say(harness: RunningProxy, address: Address, text: bytes) -> bytes:
     """All that comes back until the other end closes."""
     connection = await harness.network.connect(address)
     await connection.send(text)
-    heard = b""
-    while data := await connection.receive():
-        heard += data
+    heard = await receive_all(connection)
     connection.close()
     return heard
 
@@ -454,8 +447,8 @@ async def served(nursery, answer: bytes, **http: object) -> RunningProxy:
         while await connection.receive():
             await connection.send(answer)
 
-    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}, http=http))
-    await nursery.start(RawUpstream(talk).run, harness.network, Address.parse(A))
+    harness = await RunningProxy.start(nursery, gateway_to(A, http=http))
+    await harness.raw_upstream(A, talk)
     return harness
 
 
@@ -514,14 +507,8 @@ def behind_a_balancer(**more: object) -> Snapshot:
 
 
 async def talk(harness: RunningProxy, data: bytes) -> bytes:
-    connection = await harness.network.connect(harness.address())
-    await connection.send(data)
-    got = b""
-    with suppress(ConnectionLost):
-        while piece := await connection.receive():
-            got += piece
-    connection.close()
-    return got
+    connection = await harness.connect(data)
+    return await receive_until_closed(connection)
 
 
 @pytest.mark.parametrize("version", ["V1", "V2"])
@@ -560,8 +547,7 @@ async def test_a_silent_balancer_is_not_waited_for_long(nursery, autojump_clock)
 async def test_sources_are_the_clients(nursery, autojump_clock):
     harness = await RunningProxy.start(nursery, behind_a_balancer(), limits=ProxyLimits(connections_per_source=1))
     await harness.upstream(A)
-    held = await harness.network.connect(harness.address())
-    await held.send(render("V2", CLIENT, HERE))
+    held = await harness.connect(render("V2", CLIENT, HERE))
     await trio.testing.wait_all_tasks_blocked()
     assert await talk(harness, render("V2", CLIENT, HERE) + GET) == b""
     assert 'reason="source_limit"} 1' in harness.metrics()
@@ -586,8 +572,7 @@ async def test_policies_tell_the_balancer_from_the_client(nursery, autojump_cloc
     allow = Authorization(
         allow=(AuthorizationPolicy("ns[default]-policy[p]", (AuthorizationRule(sources=(source,)),)),)
     )
-    harness = await RunningProxy.start(nursery, behind_a_balancer(filters=(allow,)))
-    await harness.upstream(A)
+    harness = await RunningProxy.start(nursery, behind_a_balancer(filters=(allow,)), backends=[A])
     assert (await talk(harness, render("V1", CLIENT, HERE) + GET)).startswith(b"HTTP/1.1 " + status)
 
 
@@ -651,7 +636,7 @@ async def test_a_handshake_that_does_not_finish_is_refused(nursery, autojump_clo
     tls = DownstreamTls("web", validation="", require_client_certificate=False)
     side = proxy_tls(IdentityHolder(None), {"web": web_secret("shop.example")})
     harness = await RunningProxy.start(nursery, gateway(route(forward("a")), clusters=["a"], tls=tls), tls=side)
-    client = await harness.network.connect(harness.address())
+    client = await harness.connect()
     began = trio.current_time()
     await client.send(openssl_hello("shop.example"))
     with caplog.at_level(logging.INFO):

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-
 import attrs
 import pytest
 import trio
@@ -11,7 +9,6 @@ import trio.testing
 
 from meshd.app.proxy.sources.plain import plain_snapshot
 from meshd.errors import ConnectionLost, MeshdError, ResponseFlag, UpstreamError
-from meshd.net.address import Address
 from meshd.net.http import headers
 from meshd.net.http.abc import ClientConnection, ClientStream
 from meshd.net.http.h1.client import H1ClientConnection
@@ -22,23 +19,26 @@ from meshd.protocol.snapshot.addresses import allocate
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.filters import Fault, FaultAbort
 from meshd.protocol.snapshot.listener import FilterChain, Listener, TcpProxy
-from meshd.protocol.snapshot.matches import Direction, Percent
+from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import AccessLog, Snapshot, Telemetry
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.limits import ProxyLimits
-from tests.support.builders.snapshots import NODE, assemble, cluster, forward, gateway, outbound, route
-from tests.support.fakes.backends import RawUpstream, answer
+from tests.support.builders.snapshots import (
+    ALWAYS,
+    NODE,
+    A,
+    assemble,
+    forward,
+    gateway,
+    gateway_to,
+    outbound,
+    route,
+)
+from tests.support.fakes.backends import answer, upper_case
+from tests.support.fakes.connections import receive_body, receive_until_closed
 from tests.support.mesh.engine import RunningProxy
 
 THERE = "192.0.2.1:443"
-
-
-async def shout(connection, raw):
-    await connection.send(b"220 hello\r\n")
-    while data := await connection.receive():
-        await connection.send(data.upper())
-    await connection.send(b"BYE")
-    await connection.send_eof()
 
 
 def plain() -> Snapshot:
@@ -49,7 +49,7 @@ def plain() -> Snapshot:
 async def started(nursery, snapshot=None, **more) -> RunningProxy:
     names = StaticResolver({"api.example.com": ("192.0.2.1",)})
     harness = await RunningProxy.start(nursery, snapshot or plain(), resolver=names, **more)
-    await nursery.start(RawUpstream(shout).run, harness.network, Address.parse(THERE))
+    await harness.raw_upstream(THERE, upper_case(b"220 hello\r\n"))
     return harness
 
 
@@ -66,13 +66,6 @@ async def connect(
     return head.status, stream
 
 
-async def read(stream: ClientStream) -> bytes:
-    data = b""
-    while not stream.body.ended:
-        data += await stream.body.receive()
-    return data
-
-
 @pytest.mark.parametrize("http2", [False, True], ids=["http1", "http2"])
 @pytest.mark.parametrize("authority", [THERE, "api.example.com:443"])
 async def test_a_tunnel_to_anywhere(nursery, autojump_clock, http2, authority) -> None:
@@ -83,7 +76,7 @@ async def test_a_tunnel_to_anywhere(nursery, autojump_clock, http2, authority) -
     await stream.send(b"abc")
     assert await stream.body.receive() == b"ABC"
     await stream.send(b"", end=True)
-    assert await read(stream) == b"BYE"
+    assert await receive_body(stream) == b"BYE"
     stream.finish()
     await trio.testing.wait_all_tasks_blocked()
     inner, outer = await harness.logs()
@@ -188,7 +181,7 @@ async def test_a_client_that_is_lost_does_not_look_done(nursery, autojump_clock)
         except ConnectionLost:
             ends.append("cut")
 
-    await nursery.start(RawUpstream(behave).run, harness.network, Address.parse(THERE))
+    await harness.raw_upstream(THERE, behave)
     _, stream = await connect(harness, THERE)
     await stream.send(b"half")
     # Longer than it takes to find out that no TLS and no HTTP is spoken.
@@ -221,26 +214,19 @@ async def test_tunnels_count_as_connections(nursery, autojump_clock) -> None:
     assert (await connect(harness, THERE))[0] == 200
 
 
-A = "10.0.0.1:9080"
 GET = b"GET / HTTP/1.1\r\nHost: h\r\n\r\n"
 POST = b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 2\r\n\r\nhi"
 
 
 async def talk(harness: RunningProxy, data: bytes, *, end: bool) -> bytes:
-    connection = await harness.network.connect(harness.address())
-    await connection.send(data)
+    connection = await harness.connect(data)
     if end:
         await connection.send_eof()
-    got = b""
-    with suppress(ConnectionLost), trio.move_on_after(30):
-        while piece := await connection.receive():
-            got += piece
-    connection.close()
-    return got
+    return await receive_until_closed(connection, 30)
 
 
 async def rig_with_backend(nursery):
-    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway_to(A))
 
     async def slow(stream, received):
         await trio.sleep(1)
@@ -259,8 +245,7 @@ async def test_a_client_that_has_said_all_gets_its_answers(nursery, autojump_clo
 
 async def test_a_client_that_has_gone_is_not_waited_for(nursery, autojump_clock):
     harness, _ = await rig_with_backend(nursery)
-    connection = await harness.network.connect(harness.address())
-    await connection.send(GET)
+    connection = await harness.connect(GET)
     await trio.sleep(0.5)
     connection.close()
     await trio.testing.wait_all_tasks_blocked()
@@ -288,7 +273,6 @@ async def test_one_blank_line_before_a_request_is_forgiven_and_more_are_not(nurs
     assert (await talk(harness, b"\r\n\r\n" + GET, end=False)).startswith(b"HTTP/1.1 400")
 
 
-ALWAYS = Percent(1_000_000)
 ENHANCE_YOUR_CALM = 11
 
 
@@ -320,7 +304,7 @@ SWITCH = b"HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: w
 
 async def ask(harness: RunningProxy, upgrade: bytes = b"websocket") -> tuple[int, str]:
     """Over HTTP/2: status and the reason given."""
-    client = await connect_h2(await harness.network.connect(harness.address()), harness.nursery, timers=harness.timers)
+    client = await connect_h2(await harness.connect(), harness.nursery, timers=harness.timers)
     stream = client.open()
     await stream.send_head(RequestHead(b"GET", b"/", b"h", Headers(), upgrade=upgrade), end=False)
     head = await stream.receive_head()
@@ -329,7 +313,7 @@ async def ask(harness: RunningProxy, upgrade: bytes = b"websocket") -> tuple[int
 
 
 async def started_with_upgrades(nursery, reply) -> RunningProxy:
-    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway_to(A))
 
     async def behave(connection, raw) -> None:
         head = await raw.read_head(connection)
@@ -337,7 +321,7 @@ async def started_with_upgrades(nursery, reply) -> RunningProxy:
         await connection.send(reply(headers.websocket_accept(key)))
         await connection.receive()
 
-    await nursery.start(RawUpstream(behave).run, harness.network, Address.parse(A))
+    await harness.raw_upstream(A, behave)
     return harness
 
 
@@ -359,7 +343,7 @@ async def test_over_http2_only_a_server_that_has_understood_says_yes(nursery, au
 
 
 async def test_a_lost_client_of_an_upgrade_does_not_look_done(nursery, autojump_clock) -> None:
-    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway_to(A))
     ends: list[str] = []
 
     async def behave(connection, raw) -> None:
@@ -372,9 +356,10 @@ async def test_a_lost_client_of_an_upgrade_does_not_look_done(nursery, autojump_
         except ConnectionLost:
             ends.append("cut")
 
-    await nursery.start(RawUpstream(behave).run, harness.network, Address.parse(A))
-    connection = await harness.network.connect(harness.address())
-    await connection.send(b"GET / HTTP/1.1\r\nHost: h\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n")
+    await harness.raw_upstream(A, behave)
+    connection = await harness.connect(
+        b"GET / HTTP/1.1\r\nHost: h\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n"
+    )
     assert (await connection.receive()).startswith(b"HTTP/1.1 101 ")
     await connection.send(b"half")
     await trio.testing.wait_all_tasks_blocked()
@@ -385,9 +370,9 @@ async def test_a_lost_client_of_an_upgrade_does_not_look_done(nursery, autojump_
 
 async def test_what_an_http1_client_only_offers_is_ignored(nursery, autojump_clock) -> None:
     """The request goes on without the offer, and the connection lives on."""
-    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway_to(A))
     backend = await harness.upstream(A)
-    connection = await harness.network.connect(harness.address())
+    connection = await harness.connect()
     for _ in range(2):
         await connection.send(b"GET / HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: TLS/1.2\r\n\r\n")
         answer = await connection.receive()
@@ -403,7 +388,5 @@ async def test_an_http2_client_that_demands_another_protocol_is_refused(nursery,
 
 async def test_a_backend_without_rfc_8441_is_told_of(nursery, autojump_clock) -> None:
     """Its HTTP/2 takes no upgrades."""
-    clusters = [cluster("c", http2=True)]
-    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), clusters=clusters, endpoints={"c": [A]}))
-    await harness.upstream(A)
+    harness = await RunningProxy.start(nursery, gateway_to(A, http2=True), backends=[A])
     assert await ask(harness) == (502, "UPE")

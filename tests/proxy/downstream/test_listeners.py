@@ -10,20 +10,15 @@ import trio
 import trio.testing
 
 from meshd.errors import ConnectionLost
-from meshd.net.address import Address
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, HttpManager, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.limits import ProxyLimits
-from tests.support.builders.snapshots import assemble, forward, gateway, route, table
-from tests.support.fakes.backends import FakeClient, RawUpstream, answer
+from tests.support.builders.snapshots import HELLO, A, assemble, gateway, gateway_to, route, table
+from tests.support.fakes.backends import FakeClient, answer
 from tests.support.mesh.engine import RunningProxy
 
-A = "10.0.0.1:9080"
-HELLO = gateway(route(DirectResponse(200, "hi")))
-
-
-BUSY = gateway(route(forward("c")), endpoints={"c": [A]})
+BUSY = gateway_to(A)
 
 
 @pytest.mark.parametrize(
@@ -47,11 +42,11 @@ async def test_beyond_the_limit_clients_wait_and_then_are_refused(nursery, autoj
         asking.start_soon(ask)  # The first one ends in time for it.
         await trio.sleep(2)
         assert len(upstream.requests) == 3
-        refused = await harness.network.connect(harness.address())
+        refused = await harness.connect()
         with suppress(ConnectionLost):
             assert await refused.receive() == b""
         assert trio.current_time() - start == pytest.approx(12.6), "after a second"
-        refused = await harness.network.connect(harness.address())
+        refused = await harness.connect()
         with suppress(ConnectionLost):
             assert await refused.receive() == b""
         assert trio.current_time() - start == pytest.approx(12.6), "at once"
@@ -100,8 +95,7 @@ async def detecting_rig(nursery, listener: Listener):
         await connection.send(b"220 ready")
         raw.received += await connection.receive()
 
-    raw = RawUpstream(greet)
-    await nursery.start(raw.run, harness.network, Address.parse(A))
+    raw = await harness.raw_upstream(A, greet)
     return harness, raw
 
 
@@ -160,8 +154,7 @@ async def test_no_chain_resets(nursery, autojump_clock):
 
 async def test_a_broken_request_is_answered_and_counted(nursery, autojump_clock):
     harness = await RunningProxy.start(nursery, HELLO)
-    connection = await harness.network.connect(harness.address())
-    await connection.send(b"GET / HTTP/1.1\r\nhost: a\r\nhost: b\r\n\r\n")
+    connection = await harness.connect(b"GET / HTTP/1.1\r\nhost: a\r\nhost: b\r\n\r\n")
     got = await connection.receive()
     assert got.startswith(b"HTTP/1.1 400 ")
     assert b"x-meshd-reason: DPE\r\n" in got
@@ -173,14 +166,13 @@ async def test_http_10_is_for_those_who_ask_for_it(nursery, autojump_clock):
         harness = await RunningProxy.start(
             nursery, gateway(route(DirectResponse(200, "hi")), http={"accept_http_10": accept}), network=None
         )
-        connection = await harness.network.connect(harness.address())
-        await connection.send(b"GET / HTTP/1.0\r\nhost: a\r\n\r\n")
+        connection = await harness.connect(b"GET / HTTP/1.0\r\nhost: a\r\n\r\n")
         assert (await connection.receive()).split()[1] == status
 
 
 async def test_an_idle_connection_is_closed_in_time(nursery, autojump_clock):
     harness = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "hi")), http={"idle_timeout": 20.0}))
-    connection = await harness.network.connect(harness.address())
+    connection = await harness.connect()
     start = trio.current_time()
     assert await connection.receive() == b""
     assert trio.current_time() - start == pytest.approx(20.0)

@@ -13,13 +13,11 @@ from meshd.net.http.limits import HttpLimits
 from meshd.net.log_limit import BURST
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.limits import ProxyLimits
 from meshd.telemetry.recorder.json import RecordFilter, render_records
-from tests.support.builders.snapshots import assemble, gateway, route
+from tests.support.builders.snapshots import HELLO, assemble
 from tests.support.mesh.engine import EPOCH, RunningProxy
 
-HELLO = gateway(route(DirectResponse(200, "hi")))
 HEADS = {
     "two hosts": (
         b"GET /a HTTP/1.1\r\nHost: h\r\nHost: h\r\n\r\n",
@@ -45,8 +43,7 @@ def records(harness: RunningProxy) -> list[dict[str, object]]:
 @pytest.mark.parametrize(("head", "status", "asked", "why"), HEADS.values(), ids=HEADS.keys())
 async def test_a_head_that_is_refused_is_told_of(nursery, autojump_clock, head, status, asked, why):
     harness = await RunningProxy.start(nursery, HELLO, http_limits=HttpLimits(header_timeout=3))
-    connection = await harness.network.connect(harness.address())
-    await connection.send(head)
+    connection = await harness.connect(head)
     assert (await connection.receive()).startswith(b"HTTP/1.1 %d " % status)
     connection.close()
     [line] = await harness.logs()
@@ -80,7 +77,7 @@ async def test_of_many_that_find_no_room_the_first_are_told_of(nursery, autojump
     caplog.set_level(logging.INFO)
     harness = await RunningProxy.start(nursery, HELLO, limits=ProxyLimits(connections_per_source=1))
     for _ in range(50):
-        await harness.network.connect(harness.address())
+        await harness.connect()
     await trio.testing.wait_all_tasks_blocked()
     logged = records(harness)
     assert len(logged) == BURST

@@ -18,34 +18,17 @@ from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, 
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import AccessLog
 from tests.support.builders.documents import documents
-from tests.support.builders.snapshots import cluster, tcp
-from tests.support.fakes.backends import RawUpstream
+from tests.support.builders.snapshots import A, cluster, tcp
+from tests.support.fakes.backends import RawUpstream, upper_case
+from tests.support.fakes.connections import receive_all
 from tests.support.fakes.telemetry import samples
 from tests.support.mesh.engine import RunningProxy
 
-A = "10.0.0.1:9080"
 
-
-async def shout(connection, raw):
-    while data := await connection.receive():
-        raw.received += data
-        await connection.send(data.upper())
-    await connection.send(b"BYE")
-    await connection.send_eof()
-
-
-async def started(nursery, behave=shout, **more):
+async def started(nursery, behave=upper_case(), **more):
     harness = await RunningProxy.start(nursery, tcp(("c", 1), endpoints={"c": [A]}, **more))
-    raw = RawUpstream(behave)
-    await nursery.start(raw.run, harness.network, Address.parse(A))
-    return harness, raw, await harness.network.connect(harness.address())
-
-
-async def read_all(connection) -> bytes:
-    got = b""
-    while data := await connection.receive():
-        got += data
-    return got
+    raw = await harness.raw_upstream(A, behave)
+    return harness, raw, await harness.connect()
 
 
 async def test_bytes_go_both_ways_and_a_half_close_passes(nursery, autojump_clock):
@@ -54,7 +37,7 @@ async def test_bytes_go_both_ways_and_a_half_close_passes(nursery, autojump_cloc
     assert await connection.receive() == b"HELLO "
     await connection.send(b"there")
     await connection.send_eof()
-    assert await read_all(connection) == b"THEREBYE"
+    assert await receive_all(connection) == b"THEREBYE"
     await trio.testing.wait_all_tasks_blocked()
     (line,) = await harness.logs()
     assert (line["bytes_received"], line["bytes_sent"]) == (11, 14)
@@ -76,11 +59,10 @@ async def test_a_policy_on_trial_is_counted_and_logged(nursery, autojump_clock):
             telemetry=attrs.evolve(snapshot.telemetry, access_log=log),
         ),
     )
-    raw = RawUpstream(shout)
-    await nursery.start(raw.run, harness.network, Address.parse(A))
-    connection = await harness.network.connect(harness.address())
+    await harness.raw_upstream(A, upper_case())
+    connection = await harness.connect()
     await connection.send_eof()
-    assert await read_all(connection) == b"BYE"
+    assert await receive_all(connection) == b"BYE"
     await trio.testing.wait_all_tasks_blocked()
     await harness.log_writer.flush()
     assert harness.sink.data == b"denied\n"
@@ -109,7 +91,7 @@ async def test_a_server_may_speak_first(nursery, autojump_clock):
 
 async def test_nobody_there_resets_the_client(nursery, autojump_clock):
     harness = await RunningProxy.start(nursery, tcp(("c", 1), endpoints={"c": [A]}))
-    connection = await harness.network.connect(harness.address())
+    connection = await harness.connect()
     with pytest.raises(ConnectionLost):
         await connection.receive()
     await trio.testing.wait_all_tasks_blocked()
@@ -121,11 +103,9 @@ async def test_nobody_there_resets_the_client(nursery, autojump_clock):
 
 async def test_who_cannot_be_reached_is_passed_over(nursery, autojump_clock):
     harness = await RunningProxy.start(nursery, tcp(("c", 1), endpoints={"c": ["10.0.0.2:9080", A]}))
-    raw = RawUpstream(shout)
-    await nursery.start(raw.run, harness.network, Address.parse(A))
+    await harness.raw_upstream(A, upper_case())
     for _ in range(10):
-        connection = await harness.network.connect(harness.address())
-        await connection.send(b"x")
+        connection = await harness.connect(b"x")
         assert await connection.receive() == b"X"
         connection.close()
     await trio.testing.wait_all_tasks_blocked()
@@ -138,12 +118,10 @@ async def test_who_takes_long_is_not_waited_for(nursery, autojump_clock):
     network.silent.update(("10.0.0.2", "10.0.0.3"))
     there = ["10.0.0.2:9080", "10.0.0.3:9080", A]
     harness = await RunningProxy.start(nursery, tcp(("c", 1), endpoints={"c": there}), network=network)
-    raw = RawUpstream(shout)
-    await nursery.start(raw.run, harness.network, Address.parse(A))
+    await harness.raw_upstream(A, upper_case())
     began = trio.current_time()
     for _ in range(6):
-        connection = await harness.network.connect(harness.address())
-        await connection.send(b"x")
+        connection = await harness.connect(b"x")
         assert await connection.receive() == b"X"
         connection.close()
     assert trio.current_time() - began <= 6 * 2
@@ -154,7 +132,7 @@ async def test_who_takes_long_is_not_waited_for(nursery, autojump_clock):
     assert failed == {"10.0.0.2:9080": True, "10.0.0.3:9080": True, A: False}, "they count as what they came to"
     network.silent.add("10.0.0.1")
     began = trio.current_time()
-    connection = await harness.network.connect(harness.address())
+    connection = await harness.connect()
     with pytest.raises(ConnectionLost):
         await connection.receive()
     assert trio.current_time() - began <= 12
@@ -163,7 +141,7 @@ async def test_who_takes_long_is_not_waited_for(nursery, autojump_clock):
 async def test_no_cluster_resets_the_client(nursery, autojump_clock):
     snapshot = tcp(("gone", 1), endpoints={}, more=[cluster("gone")])
     harness = await RunningProxy.start(nursery, snapshot)
-    connection = await harness.network.connect(harness.address())
+    connection = await harness.connect()
     with pytest.raises(ConnectionLost):
         await connection.receive()
     await trio.testing.wait_all_tasks_blocked()
@@ -225,13 +203,13 @@ async def test_a_half_closed_connection_does_not_hang_for_ever(nursery, autojump
 async def test_weights_choose_clusters(nursery, autojump_clock):
     b = "10.0.0.2:9080"
     harness = await RunningProxy.start(nursery, tcp(("c", 1), ("d", 3), endpoints={"c": [A], "d": [b]}))
-    c, d = RawUpstream(shout), RawUpstream(shout)
+    c, d = RawUpstream(upper_case()), RawUpstream(upper_case())
     await nursery.start(c.run, harness.network, Address.parse(A))
     await nursery.start(d.run, harness.network, Address.parse(b))
     for _ in range(100):
-        connection = await harness.network.connect(harness.address())
+        connection = await harness.connect()
         await connection.send_eof()
-        await read_all(connection)
+        await receive_all(connection)
     assert c.connections + d.connections == 100
     assert 60 <= d.connections <= 90
 
@@ -239,12 +217,10 @@ async def test_weights_choose_clusters(nursery, autojump_clock):
 async def test_too_many_connections_overflow(nursery, autojump_clock):
     snapshot = tcp(("c", 1), endpoints={"c": [A]}, more=[cluster("c", max_connections=1)])
     harness = await RunningProxy.start(nursery, snapshot)
-    raw = RawUpstream(shout)
-    await nursery.start(raw.run, harness.network, Address.parse(A))
-    first = await harness.network.connect(harness.address())
-    await first.send(b"x")
+    await harness.raw_upstream(A, upper_case())
+    first = await harness.connect(b"x")
     await first.receive()
-    second = await harness.network.connect(harness.address())
+    second = await harness.connect()
     with pytest.raises(ConnectionLost):
         await second.receive()
     await trio.testing.wait_all_tasks_blocked()
@@ -269,7 +245,7 @@ async def test_a_sidecar_has_no_default_idle_timeout(nursery, autojump_clock, di
     snapshot = tcp(("c", 1), endpoints={"c": [A]}, idle_timeout=0, more=[Cluster("c", limits=limits)])
     listener = attrs.evolve(snapshot.listeners[0], direction=direction)
     harness = await RunningProxy.start(nursery, attrs.evolve(snapshot, listeners=(listener,)))
-    await nursery.start(RawUpstream(shout).run, harness.network, Address.parse(A))
+    await harness.raw_upstream(A, upper_case())
     with trio.move_on_after(9000):
-        await read_all(await harness.network.connect(harness.address()))
+        await receive_all(await harness.connect())
     assert trio.current_time() == seconds

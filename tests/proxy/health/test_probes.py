@@ -29,9 +29,7 @@ async def app(nursery: trio.Nursery) -> FakeUpstream:
 
 
 @pytest.fixture
-async def prober(nursery: trio.Nursery, app: FakeUpstream) -> Prober:
-    timers = Timers()
-    nursery.start_soon(timers.run)
+async def prober(nursery: trio.Nursery, app: FakeUpstream, timers: Timers) -> Prober:
     network = MemoryNetwork()
     await nursery.start(app.run, network, APP)
     return Prober(APP, network, StaticResolver(), timers)
@@ -147,7 +145,7 @@ async def test_a_command_sees_no_setting_of_ours_and_ends_in_time() -> None:
     assert trio.current_time() - began < 60
 
 
-async def test_the_server_sees_a_normal_end_after_a_complete_response(nursery: trio.Nursery) -> None:
+async def test_the_server_sees_a_normal_end_after_a_complete_response(timers: Timers) -> None:
     network = MemoryNetwork()
     listener = network.listen(APP)
     ended = list[bytes]()
@@ -159,8 +157,6 @@ async def test_the_server_sees_a_normal_end_after_a_complete_response(nursery: t
         # A reset raises ConnectionLost here.
         ended.append(await connection.receive())
 
-    timers = Timers()
-    nursery.start_soon(timers.run)
     async with trio.open_nursery() as serving:
         serving.start_soon(serve)
         assert await Prober(APP, network, StaticResolver(), timers).run_probe(Probe("http")) == ""

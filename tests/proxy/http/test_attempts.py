@@ -10,17 +10,15 @@ import trio
 import trio.testing
 
 from meshd.errors import ConnectionLost
-from meshd.net.address import Address
 from meshd.net.http.h2.frames import goaway_frame
 from meshd.net.http.headers import GRPC_TIMEOUT, Headers, RequestHead, read_grpc_timeout, write_grpc_timeout
 from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.proxy.limits import ProxyLimits
-from tests.support.builders.snapshots import cluster, forward, gateway, outbound, route
-from tests.support.fakes.backends import RawUpstream, answer, echo, hang, pieces, read_answer
+from tests.support.builders.snapshots import A, cluster, forward, gateway, gateway_to, outbound, route
+from tests.support.fakes.backends import GRPC, RawUpstream, answer, echo, hang, pieces, read_answer
 from tests.support.fakes.http2 import Peer
 from tests.support.mesh.engine import RunningProxy
 
-A = "10.0.0.1:9080"
 RETRIED = RetryPolicy(attempts=2, on=("5xx",))
 
 
@@ -88,7 +86,7 @@ async def test_another_answer_when_the_time_is_over(nursery, autojump_clock) -> 
 
 
 async def test_strangers_are_not_heard(nursery, autojump_clock) -> None:
-    harness = await RunningProxy.start(nursery, gateway(route(forward("c", timeout=3.0)), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway_to(A, timeout=3.0))
     backend = await harness.upstream(A, behaviour=hang())
     began = autojump_clock.current_time()
     got = await harness.get(headers=[(b"x-envoy-upstream-rq-timeout-ms", b"1000"), (b"x-envoy-max-retries", b"9")])
@@ -103,9 +101,6 @@ async def test_what_a_rate_limit_answers_is_tried_again_only_when_asked(nursery,
     backend = await harness.upstream(A, behaviour=answer(status, headers=[(b"x-envoy-ratelimited", b"true")]))
     assert (await get(harness)).status == status
     assert len(backend.requests) == tries
-
-
-GRPC = (b"content-type", b"application/grpc")
 
 
 @pytest.mark.parametrize(
@@ -137,7 +132,7 @@ async def call(harness: RunningProxy, given: bytes):
 
 
 async def test_the_callers_deadline_is_its_status(nursery, autojump_clock) -> None:
-    harness = await RunningProxy.start(nursery, gateway(route(forward("c", timeout=9.0)), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway_to(A, timeout=9.0))
     backend = await harness.upstream(A, behaviour=hang())
     start = trio.current_time()
     got = await call(harness, b"2S")
@@ -154,7 +149,7 @@ async def test_the_callers_deadline_is_its_status(nursery, autojump_clock) -> No
 
 async def test_a_further_try_has_what_is_left(nursery, autojump_clock) -> None:
     policy = RetryPolicy(attempts=1, on=("unavailable",), base_interval=0.0)
-    harness = await RunningProxy.start(nursery, gateway(route(forward("c", retry=policy)), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway_to(A, retry=policy))
     backend = await harness.upstream(A)
     unavailable = answer(200, b"", [GRPC, (b"grpc-status", b"14")])
 
@@ -170,14 +165,14 @@ async def test_a_further_try_has_what_is_left(nursery, autojump_clock) -> None:
 
 
 async def test_a_deadline_cuts_an_answer_that_has_begun(nursery, autojump_clock) -> None:
-    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway_to(A))
     await harness.upstream(A, behaviour=pieces([b"a"] * 10, gap=1.0))
     with pytest.raises(ConnectionLost):
         await call(harness, b"3S")
 
 
 async def test_others_are_not_asked_how_long_they_wait(nursery, autojump_clock) -> None:
-    harness = await RunningProxy.start(nursery, gateway(route(forward("c", timeout=5.0)), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway_to(A, timeout=5.0))
     backend = await harness.upstream(A)
     got = await harness.get(headers=[(GRPC_TIMEOUT, b"1m")])
     assert got.status == 200
@@ -186,12 +181,6 @@ async def test_others_are_not_asked_how_long_they_wait(nursery, autojump_clock) 
 
 B = "10.0.0.2:9080"
 OK = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"
-
-
-async def serving(harness: RunningProxy, behave) -> RawUpstream:
-    backend = RawUpstream(behave)
-    await harness.nursery.start(backend.run, harness.network, Address.parse(A))
-    return backend
 
 
 def closing_after(answers: int, after: float = 0.0):
@@ -220,9 +209,9 @@ def closing_after(answers: int, after: float = 0.0):
 async def test_a_connection_that_ends_between_two_requests(
     nursery, autojump_clock, method, answers, after, statuses, connections
 ):
-    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
-    backend = await serving(harness, closing_after(answers, after))
-    assert [(await harness.client.request(harness.address(), method, "/")).status for _ in range(3)] == statuses
+    harness = await RunningProxy.start(nursery, gateway_to(A))
+    backend = await harness.raw_upstream(A, closing_after(answers, after))
+    assert [(await harness.request(method, "/")).status for _ in range(3)] == statuses
     assert backend.connections == connections
     assert harness.engine.upstreams["c"].usage.connections <= 1
 
@@ -239,15 +228,14 @@ async def test_a_stream_beyond_the_server_s_last_is_sent_again(nursery, autojump
             await peer.wait_for(h2.events.RequestReceived, 3)
             await connection.send(goaway_frame(1, 0))
 
-    snapshot = gateway(route(forward("c")), clusters=[cluster("c", http2=True)], endpoints={"c": [A]})
-    harness = await RunningProxy.start(nursery, snapshot)
-    backend = await serving(harness, behave)
+    harness = await RunningProxy.start(nursery, gateway_to(A, http2=True))
+    backend = await harness.raw_upstream(A, behave)
     assert [(await harness.client.post(harness.address(), "/", b"order")).status for _ in range(3)] == [200, 200, 200]
     assert backend.connections == 3
 
 
 def gone(harness: RunningProxy) -> None:
-    harness.apply(gateway(route(forward("c")), endpoints={"c": [B]}, version="2"))
+    harness.apply(gateway_to(B, version="2"))
 
 
 def left_alone(harness: RunningProxy) -> None:
@@ -260,7 +248,7 @@ def left_alone(harness: RunningProxy) -> None:
 async def test_who_stands_in_line_at_a_host_that_leaves_goes_to_another(
     nursery, autojump_clock, leave: Callable[[RunningProxy], None]
 ):
-    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway_to(A))
     harness.network.silent.add("10.0.0.1")
     await harness.upstream(B)
     answers = []
@@ -272,7 +260,7 @@ async def test_who_stands_in_line_at_a_host_that_leaves_goes_to_another(
         asking.start_soon(ask)
         asking.start_soon(ask)
         await trio.sleep(1)
-        harness.apply(gateway(route(forward("c")), endpoints={"c": [A, B]}, version="1b"))
+        harness.apply(gateway_to(A, B, version="1b"))
         leave(harness)
     assert [got.status for got in answers] == [200, 200]
     assert answers[1].at < 1.1
@@ -281,13 +269,11 @@ async def test_who_stands_in_line_at_a_host_that_leaves_goes_to_another(
 
 async def test_a_long_body_that_no_server_has_been_given_can_go_to_another(nursery, autojump_clock):
     retry = RetryPolicy(attempts=5, on=("connect-failure",))
-    snapshot = gateway(route(forward("c", retry=retry)), endpoints={"c": [A, B]})
+    snapshot = gateway_to(A, B, retry=retry)
     harness = await RunningProxy.start(nursery, snapshot, limits=ProxyLimits(replay_bytes=4))
     backend = await harness.upstream(B)
     for _ in range(5):
-        client = await harness.client.connection(harness.address())
-        stream = client.open()
-        await stream.send_head(RequestHead(b"POST", b"/", b"x", length=10), b"12345", end=False)
+        stream = await harness.begin(RequestHead(b"POST", b"/", b"x", length=10), b"12345", end=False)
         await trio.sleep(1)
         await stream.send(b"67890", end=True)
         assert (await read_answer(stream)).status == 200
@@ -307,8 +293,7 @@ async def test_a_long_body_that_no_server_has_been_given_can_go_to_another(nurse
 )
 async def test_retries_are_a_share_of_what_is_under_way(nursery, autojump_clock, budget, under_way, tries):
     retry = RetryPolicy(attempts=2, on=("5xx",))
-    snapshot = gateway(route(forward("c", retry=retry)), clusters=[cluster("c", **budget)], endpoints={"c": [A]})
-    harness = await RunningProxy.start(nursery, snapshot)
+    harness = await RunningProxy.start(nursery, gateway_to(A, retry=retry, **budget))
     backend = await harness.upstream(A, behaviour=hang())
     async with trio.open_nursery() as others:
         for _ in range(under_way):
@@ -346,8 +331,7 @@ async def test_a_budget_may_look_back(nursery, autojump_clock):
 async def test_a_proxy_that_does_not_reach_its_application_is_as_good_as_unreachable(
     nursery, autojump_clock, reason, statuses
 ):
-    snapshot = gateway(route(forward("c", retry=RetryPolicy())), endpoints={"c": [A, B]})
-    harness = await RunningProxy.start(nursery, snapshot)
+    harness = await RunningProxy.start(nursery, gateway_to(A, B, retry=RetryPolicy()))
     await harness.upstream(A, behaviour=answer(503, headers=[(b"x-meshd-reason", reason)]))
     await harness.upstream(B)
     assert {(await harness.client.post(harness.address(), "/", b"order")).status for _ in range(20)} == statuses
@@ -358,7 +342,7 @@ async def test_a_proxy_that_does_not_reach_its_application_is_as_good_as_unreach
 
 async def test_a_body_is_sent_again_to_a_server_that_answers_while_it_reads(nursery, autojump_clock):
     retry = RetryPolicy(attempts=1, on=("5xx",))
-    harness = await RunningProxy.start(nursery, gateway(route(forward("c", retry=retry)), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway_to(A, retry=retry))
     backend = await harness.upstream(A, behaviour=echo())
     backend.script(answer(503))
     sent = bytes(range(256)) * 1000

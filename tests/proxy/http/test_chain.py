@@ -12,18 +12,15 @@ from meshd.net.address import Address
 from meshd.net.http.body import EMPTY_BODY
 from meshd.net.http.headers import RequestHead, ResponseHead
 from meshd.protocol.snapshot.filters import Fault, FaultAbort, FaultDelay
-from meshd.protocol.snapshot.matches import Direction, Percent
+from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.http import chain as chains
 from meshd.proxy.http.replies import ClientGone
 from meshd.proxy.http.request import ProxyExchange
 from meshd.request.exchange import ConnectionInfo, NamedFilter, Reply, Response
-from tests.support.builders.snapshots import forward, gateway, route
+from tests.support.builders.snapshots import ALWAYS, A, forward, gateway, route
 from tests.support.fakes.backends import answer
 from tests.support.mesh.engine import RunningProxy
-
-A = "10.0.0.1:9080"
-ALWAYS = Percent(1_000_000)
 
 
 def compile_chain(filters, last):
@@ -204,9 +201,7 @@ async def test_a_client_that_leaves_during_a_delay(nursery, autojump_clock):
     fault = Fault(delay=FaultDelay(100.0, ALWAYS))
     harness = await RunningProxy.start(nursery, gateway(route(forward("c"), filters=(fault,)), endpoints={"c": [A]}))
     backend = await harness.upstream(A)
-    client = await harness.client.connection(harness.address())
-    stream = client.open()
-    await stream.send_head(RequestHead(b"GET", b"/", b"x"), end=True)
+    stream = await harness.begin(RequestHead(b"GET", b"/", b"x"), end=True)
     await trio.sleep(5)
     stream.abort(ConnectionLost("bye"))
     await trio.testing.wait_all_tasks_blocked()

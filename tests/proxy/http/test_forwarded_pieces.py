@@ -16,7 +16,7 @@ from meshd.internals.clock import PollingClock
 from meshd.net.address import Address
 from meshd.proxy.addresses import Binding, Bindings
 from tests.support.builders.snapshots import forward, gateway, route, tcp
-from tests.support.fakes.connections import open_network
+from tests.support.fakes.connections import open_sockets
 from tests.support.mesh.engine import RunningProxy
 
 PIECES = 50
@@ -71,7 +71,7 @@ def run(talk, configure=lambda endpoints: gateway(route(forward("c")), endpoints
 
     async def main(peers: Peers) -> dict:
         async with trio.open_nursery() as nursery:
-            network = await open_network("sockets-epoll", nursery)
+            network = await open_sockets(nursery)
             snapshot = configure({"c": [f"127.0.0.1:{peers.listener.getsockname()[1]}"]})
             bindings = Bindings(ports=((80, Binding(Address("127.0.0.1", 0))),))
             harness = await RunningProxy.start(nursery, snapshot, network=network, bindings=bindings)

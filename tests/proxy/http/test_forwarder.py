@@ -11,7 +11,6 @@ import trio
 import trio.testing
 
 from meshd.errors import ConnectionLost, MeshdError, UpstreamError
-from meshd.net.address import Address
 from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.memory import MemoryNetwork, StaticResolver
@@ -20,11 +19,22 @@ from meshd.protocol.snapshot.filters import Fault, FaultAbort
 from meshd.protocol.snapshot.matches import HeaderOperations, Percent
 from meshd.protocol.snapshot.route import DirectResponse, Redirect, RetryPolicy, Rewrite, RouteMatch, WeightedCluster
 from meshd.proxy.limits import ProxyLimits
-from tests.support.builders.snapshots import PASSTHROUGH, assemble, cluster, forward, gateway, outbound, route
-from tests.support.fakes.backends import RawUpstream, answer, early, echo, hang, pieces, read_answer, reset
+from tests.support.builders.snapshots import (
+    PASSTHROUGH,
+    A,
+    B,
+    C,
+    assemble,
+    cluster,
+    forward,
+    gateway,
+    gateway_to,
+    outbound,
+    route,
+)
+from tests.support.fakes.backends import answer, early, echo, hang, pieces, read_answer, reset
 from tests.support.mesh.engine import RunningProxy, active_requests
 
-A, B, C = "10.0.0.1:9080", "10.0.0.2:9080", "10.0.0.3:9080"
 RETRY = RetryPolicy(attempts=2, on=("5xx", "connect-failure", "refused-stream"))
 RESET = b"upstream connect error or disconnect/reset before headers. "
 
@@ -49,9 +59,7 @@ async def test_a_request_goes_up_and_its_answer_comes_down(nursery, autojump_clo
 @pytest.mark.parametrize("up", [False, True], ids=["to-h1", "to-h2"])
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 async def test_all_four_combinations_of_protocols(nursery, autojump_clock, down, up):
-    harness = await RunningProxy.start(
-        nursery, gateway(route(forward("c")), clusters=[cluster("c", http2=up)], endpoints={"c": [A]})
-    )
+    harness = await RunningProxy.start(nursery, gateway_to(A, http2=up))
     backend = await harness.upstream(A, behaviour=echo([(b"x-app", b"1")]))
     body = b"x" * 200_000
     for _ in range(3):
@@ -65,13 +73,9 @@ async def test_all_four_combinations_of_protocols(nursery, autojump_clock, down,
 
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 async def test_trailers_pass_both_ways(nursery, autojump_clock, down):
-    harness = await RunningProxy.start(
-        nursery, gateway(route(forward("c")), clusters=[cluster("c", http2=True)], endpoints={"c": [A]})
-    )
+    harness = await RunningProxy.start(nursery, gateway_to(A, http2=True))
     backend = await harness.upstream(A, behaviour=answer(200, b"data", trailers=[(b"x-sum", b"abc")]))
-    got = await harness.client.request(
-        harness.address(), "POST", "/", parts=[b"one", b"two"], trailers=[(b"x-check", b"1")], http2=down
-    )
+    got = await harness.request("POST", "/", parts=[b"one", b"two"], trailers=[(b"x-check", b"1")], http2=down)
     assert (got.body, got.trailers and got.trailers.get(b"x-sum")) == (b"data", b"abc")
     seen = backend.requests[0]
     assert (seen.body, seen.trailers and seen.trailers.get(b"x-check")) == (b"onetwo", b"1")
@@ -79,13 +83,11 @@ async def test_trailers_pass_both_ways(nursery, autojump_clock, down):
 
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 async def test_an_upload_loses_trailers_that_belong_into_the_head(nursery, autojump_clock, down):
-    harness = await RunningProxy.start(
-        nursery, gateway(route(forward("c")), clusters=[cluster("c")], endpoints={"c": [A]})
-    )
+    harness = await RunningProxy.start(nursery, gateway_to(A))
     backend = await harness.upstream(A, behaviour=answer(200, b"data"))
     names = (b"content-type", b"content-encoding", b"content-range", b"forwarded", b"x-forwarded-for", b"x-envoy-a")
     trailers = [(name, b"1") for name in (*names, b"content_type", b"x-real-ip", b"x-sum")]
-    got = await harness.client.request(harness.address(), "POST", "/", parts=[b"one"], trailers=trailers, http2=down)
+    got = await harness.request("POST", "/", parts=[b"one"], trailers=trailers, http2=down)
     [seen] = backend.requests
     assert (got.status, seen.body, list(seen.trailers.items())) == (200, b"one", [(b"x-sum", b"1")])
 
@@ -93,9 +95,7 @@ async def test_an_upload_loses_trailers_that_belong_into_the_head(nursery, autoj
 async def test_a_response_streams_as_it_is_made(nursery, autojump_clock):
     harness = await RunningProxy.start(nursery, simple())
     await harness.upstream(A, behaviour=pieces([b"a", b"b", b"c"], gap=1.0))
-    client = await harness.client.connection(harness.address())
-    stream = client.open()
-    await stream.send_head(RequestHead(b"GET", b"/", b"x"), end=True)
+    stream = await harness.begin(RequestHead(b"GET", b"/", b"x"), end=True)
     await stream.receive_head()
     times = []
     while not stream.body.ended:
@@ -120,9 +120,7 @@ async def test_a_slow_reader_holds_the_backend_back(nursery, autojump_clock):
             sent += 10_000
 
     await harness.upstream(A, behaviour=endless)
-    client = await harness.client.connection(harness.address())
-    stream = client.open()
-    await stream.send_head(RequestHead(b"GET", b"/", b"x"), end=True)
+    stream = await harness.begin(RequestHead(b"GET", b"/", b"x"), end=True)
     await stream.receive_head()
     await trio.testing.wait_all_tasks_blocked()
     assert sent < 600_000
@@ -165,7 +163,7 @@ async def test_a_refused_connection_is_503_uf(nursery, autojump_clock):
 async def test_a_connect_timeout_is_503_uf_in_time(nursery, autojump_clock):
     network = MemoryNetwork()
     network.silent.add("10.0.0.1")
-    snapshot = gateway(route(forward("c")), clusters=[cluster("c", connect_timeout=7.0)], endpoints={"c": [A]})
+    snapshot = gateway_to(A, connect_timeout=7.0)
     harness = await RunningProxy.start(nursery, snapshot, network=network)
     start = trio.current_time()
     got = await harness.get()
@@ -213,7 +211,7 @@ async def test_a_broken_answer_is_502(nursery, autojump_clock):
         await connection.send(b"HELLO?\r\n\r\n")
 
     harness = await RunningProxy.start(nursery, simple())
-    await nursery.start(RawUpstream(nonsense).run, harness.network, Address.parse(A))
+    await harness.raw_upstream(A, nonsense)
     got = await harness.get()
     assert (got.status, got.body) == (502, RESET + b"reset reason: protocol error")
     assert (await harness.logs())[0]["response_flags"] == "UPE"
@@ -231,8 +229,7 @@ async def test_a_reset_before_the_answer_is_503_uc(nursery, autojump_clock):
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 @pytest.mark.parametrize(("up", "flag"), [(False, "UPE"), (True, "UR")], ids=["to-h1", "to-h2"])
 async def test_a_cut_answer_never_looks_whole(nursery, autojump_clock, length, down, up, flag):
-    spoken = [cluster("c", http2=up)]
-    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), clusters=spoken, endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway_to(A, http2=up))
     await harness.upstream(A, behaviour=pieces([b"half"], length=length, cut=True, gap=0.1))
     with pytest.raises(MeshdError):
         await harness.get(http2=down)
@@ -259,7 +256,7 @@ async def test_what_a_proxy_further_inside_explains_is_not_for_strangers(nursery
 
 
 async def test_a_retry_goes_to_another_host(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, gateway(route(forward("c", retry=RETRY)), endpoints={"c": [A, B]}))
+    harness = await RunningProxy.start(nursery, gateway_to(A, B, retry=RETRY))
     bad, good = await harness.upstream(A, "bad", answer(503)), await harness.upstream(B, "good")
     for _ in range(20):
         got = await harness.get()
@@ -305,7 +302,7 @@ async def test_a_body_is_replayed(nursery, autojump_clock, down):
     backend = await harness.upstream(A)
     backend.script(answer(503), answer(503))
     parts = [b"one ", b"two ", b"three"]
-    got = await harness.client.request(harness.address(), "PUT", "/", parts=parts, http2=down)
+    got = await harness.request("PUT", "/", parts=parts, http2=down)
     assert got.status == 200
     assert [r.body for r in backend.requests] == [b"one two three"] * 3
 
@@ -314,9 +311,7 @@ async def test_past_the_bound_a_body_is_not_replayed(nursery, autojump_clock):
     harness = await RunningProxy.start(nursery, simple(retry=RETRY), limits=ProxyLimits(replay_bytes=10))
     backend = await harness.upstream(A)
     backend.script(answer(503, b"no"))
-    client = await harness.client.connection(harness.address())
-    stream = client.open()
-    await stream.send_head(RequestHead(b"PUT", b"/", b"x", length=11), b"12345", end=False)
+    stream = await harness.begin(RequestHead(b"PUT", b"/", b"x", length=11), b"12345", end=False)
     await trio.sleep(1)
     await stream.send(b"67890!", end=True)
     got = await read_answer(stream)
@@ -329,9 +324,7 @@ async def test_a_try_that_answers_early_leaves_the_rest_of_the_body_to_the_next(
     harness = await RunningProxy.start(nursery, simple(retry=RETRY))
     backend = await harness.upstream(A)
     backend.script(early(503))
-    client = await harness.client.connection(harness.address())
-    stream = client.open()
-    await stream.send_head(RequestHead(b"PUT", b"/", b"x", length=None), b"first ", end=False)
+    stream = await harness.begin(RequestHead(b"PUT", b"/", b"x", length=None), b"first ", end=False)
     await trio.sleep(5)
     await stream.send(b"second", end=True)
     got = await read_answer(stream)
@@ -360,8 +353,7 @@ async def test_a_call_without_a_status_counts_as_its_client_understands_it(nurse
 
 
 async def test_too_many_concurrent_retries_are_refused(nursery, autojump_clock):
-    snapshot = gateway(route(forward("c", retry=RETRY)), clusters=[cluster("c", max_retries=0)], endpoints={"c": [A]})
-    harness = await RunningProxy.start(nursery, snapshot)
+    harness = await RunningProxy.start(nursery, gateway_to(A, retry=RETRY, max_retries=0))
     backend = await harness.upstream(A, behaviour=answer(503, b"no"))
     got = await harness.get()
     assert (got.status, got.body, len(backend.requests)) == (503, b"no", 1)
@@ -453,9 +445,7 @@ async def test_the_time_of_a_try_begins_when_the_request_is_complete(nursery, au
     policy = RetryPolicy(attempts=1, on=("5xx",), per_try_timeout=2.0)
     harness = await RunningProxy.start(nursery, simple(retry=policy))
     backend = await harness.upstream(A, behaviour=hang())
-    client = await harness.client.connection(harness.address())
-    stream = client.open()
-    await stream.send_head(RequestHead(b"PUT", b"/", b"x", length=None), b"first ", end=False)
+    stream = await harness.begin(RequestHead(b"PUT", b"/", b"x", length=None), b"first ", end=False)
     await trio.sleep(5)
     await stream.send(b"second", end=True)
     start = trio.current_time()
@@ -534,9 +524,7 @@ async def test_a_backend_that_never_comes_to_its_answer_is_given_up(nursery, aut
 async def test_an_early_answer_to_an_upload_arrives(nursery, autojump_clock, down):
     harness = await RunningProxy.start(nursery, simple())
     await harness.upstream(A, behaviour=early(413, b"too much"))
-    client = await harness.client.connection(harness.address(), http2=down)
-    stream = client.open()
-    await stream.send_head(RequestHead(b"POST", b"/", b"x", length=None), b"a" * 1000, end=False)
+    stream = await harness.begin(RequestHead(b"POST", b"/", b"x", length=None), b"a" * 1000, end=False, http2=down)
     got = await read_answer(stream)
     stream.finish()
     assert (got.status, got.body) == (413, b"too much")
@@ -554,10 +542,8 @@ async def test_an_early_answer_ends_an_upload_that_waits_for_its_backend(nursery
         await trio.sleep_forever()
 
     harness = await RunningProxy.start(nursery, simple())
-    await nursery.start(RawUpstream(behave).run, harness.network, Address.parse(A))
-    client = await harness.client.connection(harness.address(), http2=True)
-    stream = client.open()
-    await stream.send_head(RequestHead(b"PUT", b"/", b"x", length=9_000_000), end=False)
+    await harness.raw_upstream(A, behave)
+    stream = await harness.begin(RequestHead(b"PUT", b"/", b"x", length=9_000_000), end=False, http2=True)
     while trio.current_time() < 1:
         await stream.send(bytes(16_000))
     await trio.sleep(1)
@@ -569,12 +555,9 @@ async def test_an_early_answer_ends_an_upload_that_waits_for_its_backend(nursery
 
 
 async def test_both_directions_at_once(nursery, autojump_clock):
-    snapshot = gateway(route(forward("c")), clusters=[cluster("c", http2=True)], endpoints={"c": [A]})
-    harness = await RunningProxy.start(nursery, snapshot)
+    harness = await RunningProxy.start(nursery, gateway_to(A, http2=True))
     await harness.upstream(A, behaviour=echo())
-    client = await harness.client.connection(harness.address(), http2=True)
-    stream = client.open()
-    await stream.send_head(RequestHead(b"POST", b"/", b"x", length=None), b"1", end=False)
+    stream = await harness.begin(RequestHead(b"POST", b"/", b"x", length=None), b"1", end=False, http2=True)
     await stream.receive_head()
     values = []
     for word in (b"2", b"3", b"4"):
@@ -606,7 +589,7 @@ async def test_a_client_that_breaks_off_its_upload_breaks_off_the_backend_s(nurs
 async def test_broken_chunks_are_answered_and_reach_no_backend_whole(nursery, autojump_clock, later):
     harness = await RunningProxy.start(nursery, simple())
     backend = await harness.upstream(A)
-    connection = await harness.network.connect(harness.address())
+    connection = await harness.connect()
     head = b"POST / HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n"
     if later:
         await connection.send(head + b"5\r\nhello\r\n")
@@ -624,8 +607,7 @@ async def test_broken_chunks_are_answered_and_reach_no_backend_whole(nursery, au
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 @pytest.mark.parametrize("up", [False, True], ids=["to-h1", "to-h2"])
 async def test_a_client_that_leaves_frees_the_backend(nursery, autojump_clock, down, up):
-    snapshot = gateway(route(forward("c")), clusters=[cluster("c", http2=up)], endpoints={"c": [A]})
-    harness = await RunningProxy.start(nursery, snapshot)
+    harness = await RunningProxy.start(nursery, gateway_to(A, http2=up))
     gone = trio.Event()
 
     async def wait(stream, received):
@@ -634,9 +616,7 @@ async def test_a_client_that_leaves_frees_the_backend(nursery, autojump_clock, d
         raise ConnectionLost("gone")
 
     await harness.upstream(A, behaviour=wait)
-    client = await harness.client.connection(harness.address(), http2=down)
-    stream = client.open()
-    await stream.send_head(RequestHead(b"GET", b"/", b"x"), end=True)
+    stream = await harness.begin(RequestHead(b"GET", b"/", b"x"), end=True, http2=down)
     await trio.testing.wait_all_tasks_blocked()
     stream.abort(ConnectionLost("bye"))
     with trio.fail_after(1):
@@ -651,9 +631,7 @@ async def test_a_client_that_leaves_while_a_connection_is_made(nursery, autojump
     network = MemoryNetwork()
     network.silent.add("10.0.0.1")
     harness = await RunningProxy.start(nursery, simple(), network=network)
-    client = await harness.client.connection(harness.address())
-    stream = client.open()
-    await stream.send_head(RequestHead(b"GET", b"/", b"x"), end=True)
+    stream = await harness.begin(RequestHead(b"GET", b"/", b"x"), end=True)
     await trio.testing.wait_all_tasks_blocked()
     stream.abort(ConnectionLost("bye"))
     await trio.testing.wait_all_tasks_blocked()
@@ -706,12 +684,7 @@ async def test_weights(nursery, autojump_clock):
 
 
 async def test_round_robin_over_hosts(nursery, autojump_clock):
-    snapshot = gateway(
-        route(forward("c")),
-        clusters=[cluster("c", balancing=Balancing.ROUND_ROBIN)],
-        endpoints={"c": [A, B, C]},
-    )
-    harness = await RunningProxy.start(nursery, snapshot)
+    harness = await RunningProxy.start(nursery, gateway_to(A, B, C, balancing=Balancing.ROUND_ROBIN))
     for address in (A, B, C):
         await harness.upstream(address, address)
     names = [(await harness.get()).body for _ in range(6)]
@@ -740,11 +713,7 @@ async def test_an_unknown_host_is_passed_through_to_where_it_says(nursery, autoj
 async def test_dns_clusters_follow_their_names_and_keep_the_last_good_answer(nursery, autojump_clock):
     names = {"db.example": ("10.0.0.1",)}
     resolver = StaticResolver(names)
-    snapshot = gateway(
-        route(forward("c")),
-        clusters=[cluster("c", discovery=Discovery.DNS)],
-        endpoints={"c": ["db.example:9080"]},
-    )
+    snapshot = gateway_to("db.example:9080", discovery=Discovery.DNS)
     harness = await RunningProxy.start(nursery, snapshot, resolver=resolver, limits=ProxyLimits(dns_refresh=60.0))
     await harness.upstream(A, "a")
     await harness.upstream(B, "b")
@@ -783,9 +752,10 @@ async def test_a_websocket_is_a_tunnel(nursery, autojump_clock):
         await connection.send_eof()
 
     harness = await RunningProxy.start(nursery, simple(timeout=5.0))
-    await nursery.start(RawUpstream(shake).run, harness.network, Address.parse(A))
-    connection = await harness.network.connect(harness.address())
-    await connection.send(b"GET /ws HTTP/1.1\r\nhost: x\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\r\n")
+    await harness.raw_upstream(A, shake)
+    connection = await harness.connect(
+        b"GET /ws HTTP/1.1\r\nhost: x\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\r\n"
+    )
     got = b""
     while not got.endswith(b"hello"):
         got += await connection.receive()
@@ -798,10 +768,8 @@ async def test_a_websocket_is_a_tunnel(nursery, autojump_clock):
 
 
 async def test_an_upgrade_that_is_not_allowed_is_403(nursery, autojump_clock):
-    harness = await RunningProxy.start(
-        nursery, gateway(route(forward("c")), endpoints={"c": [A]}, http={"upgrades": ()})
-    )
-    client = H1ClientConnection(await harness.network.connect(harness.address()))
+    harness = await RunningProxy.start(nursery, gateway_to(A, http={"upgrades": ()}))
+    client = H1ClientConnection(await harness.connect())
     stream = client.open()
     await stream.send_head(RequestHead(b"GET", b"/", b"x", Headers(), upgrade=b"websocket"), end=False)
     got = await stream.receive_head()
@@ -839,9 +807,7 @@ async def test_destinations_are_bounded(nursery, autojump_clock):
 
 
 async def test_a_name_is_looked_up_again_soon_after_a_failure(nursery, autojump_clock):
-    snapshot = gateway(
-        route(forward("c")), clusters=[cluster("c", discovery=Discovery.DNS)], endpoints={"c": ["db.example:9080"]}
-    )
+    snapshot = gateway_to("db.example:9080", discovery=Discovery.DNS)
     asked: list[float] = []
 
     class Broken:
@@ -860,10 +826,8 @@ async def test_a_name_is_looked_up_again_soon_after_a_failure(nursery, autojump_
     [(b"OPTIONS * HTTP/1.1", b"404"), (b"CONNECT example.com:443 HTTP/1.1", b"403"), (b"TRACE / HTTP/1.1", b"200")],
 )
 async def test_unusual_requests_are_answered(nursery, autojump_clock, line, status):
-    harness = await RunningProxy.start(nursery, simple())
-    await harness.upstream(A)
-    connection = await harness.network.connect(harness.address())
-    await connection.send(line + b"\r\nhost: example.com:443\r\n\r\n")
+    harness = await RunningProxy.start(nursery, simple(), backends=[A])
+    connection = await harness.connect(line + b"\r\nhost: example.com:443\r\n\r\n")
     assert (await connection.receive()).split()[1] == status
     assert "meshd_bugs_total 0" in harness.metrics()
 
@@ -872,8 +836,7 @@ async def test_nobody_is_asked_to_connect_for_others_unless_it_is_allowed(nurser
     everything = route(forward("c"), match=RouteMatch())
     harness = await RunningProxy.start(nursery, gateway(everything, endpoints={"c": [A]}))
     backend = await harness.upstream(A)
-    connection = await harness.network.connect(harness.address())
-    await connection.send(b"CONNECT example.com:443 HTTP/1.1\r\nhost: example.com:443\r\n\r\n")
+    connection = await harness.connect(b"CONNECT example.com:443 HTTP/1.1\r\nhost: example.com:443\r\n\r\n")
     assert (await connection.receive()).split()[1] == b"403"
     assert not backend.requests
 
@@ -893,7 +856,7 @@ async def test_a_grpc_server_that_is_spoken_to_in_http1_is_suspected(nursery, au
 
 async def test_a_complete_name_is_the_same_name(nursery, autojump_clock):
     """Routes, policies and backends know one form of it."""
-    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), endpoints={"c": ["10.0.0.1:80"]}))
+    harness = await RunningProxy.start(nursery, gateway_to("10.0.0.1:80"))
     backend = await harness.upstream("10.0.0.1:80")
     for host in ("shop.example", "shop.example.", "shop.example.:80"):
         assert (await harness.get(host=host)).status == 200
@@ -917,10 +880,7 @@ async def test_refusals_of_filters_have_the_headers_of_the_route(nursery, autoju
 @pytest.mark.parametrize("trailers", [False, True], ids=["head", "trailers"])
 async def test_the_proxy_keeps_the_load_that_an_endpoint_reports(nursery, autojump_clock, trailers):
     utilization = BackendUtilization(stabilization=0.0)
-    snapshot = gateway(
-        route(forward("c")), clusters=[cluster("c", http2=trailers, utilization=utilization)], endpoints={"c": [A]}
-    )
-    harness = await RunningProxy.start(nursery, snapshot)
+    harness = await RunningProxy.start(nursery, gateway_to(A, http2=trailers, utilization=utilization))
     grpc, status = (b"content-type", b"application/grpc"), (b"grpc-status", b"0")
     report = (b"endpoint-load-metrics", b"TEXT application_utilization=0.5,rps_fractional=10")
     behaviour = answer(200, b"m", [grpc], trailers=[status, report]) if trailers else answer(200, b"", [report])
@@ -979,8 +939,7 @@ async def send_after_continue(stream, informed) -> None:
 
 async def test_a_client_that_does_not_wait_needs_no_permission(nursery, autojump_clock):
     harness, backend = await start(nursery, answer(201))
-    connection = await harness.network.connect(harness.address())
-    await connection.send(WAITING + b"hello")
+    connection = await harness.connect(WAITING + b"hello")
     assert (await connection.receive()).startswith(b"HTTP/1.1 201 ")
     assert bytes(backend.requests[0].body) == b"hello"
 
@@ -988,8 +947,7 @@ async def test_a_client_that_does_not_wait_needs_no_permission(nursery, autojump
 async def test_another_attempt_also_leaves_the_decision_to_the_server(nursery, autojump_clock):
     harness, backend = await start(nursery, answer(201), retry=RetryPolicy(attempts=1, on=("5xx",)))
     backend.script(early(503))
-    connection = await harness.network.connect(harness.address())
-    await connection.send(WAITING)
+    connection = await harness.connect(WAITING)
     assert await connection.receive() == b"HTTP/1.1 100 Continue\r\n\r\n"
     await connection.send(b"hello")
     assert (await connection.receive()).startswith(b"HTTP/1.1 201 ")

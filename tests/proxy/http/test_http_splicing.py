@@ -16,9 +16,9 @@ from meshd.net.address import Address
 from meshd.net.http.h1 import server
 from meshd.net.tcp import CHUNK
 from meshd.proxy.addresses import Binding, Bindings
-from tests.support.builders.snapshots import forward, gateway, route
+from tests.support.builders.snapshots import gateway_to
 from tests.support.fakes.backends import RawUpstream
-from tests.support.fakes.connections import open_network, until
+from tests.support.fakes.connections import open_sockets, until
 from tests.support.mesh.engine import RunningProxy
 
 MIB = 1024 * 1024
@@ -46,10 +46,10 @@ def opened():
 
 async def started(nursery, behave, opened) -> tuple[RunningProxy, Connection]:
     """A gateway before a backend that speaks bytes, and a connection to it."""
-    network = await open_network("sockets-epoll", nursery)
+    network = await open_sockets(nursery)
     address = await nursery.start(RawUpstream(behave).run, network, ANY)
     ports = ((80, Binding(ANY)),)
-    snapshot = gateway(route(forward("c")), endpoints={"c": [str(address)]})
+    snapshot = gateway_to(str(address))
     harness = await RunningProxy.start(nursery, snapshot, network=network, bindings=Bindings(ports=ports))
     opened.append(await network.connect(harness.address()))
     return harness, opened[0]

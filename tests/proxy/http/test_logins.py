@@ -16,7 +16,7 @@ from meshd.protocol.snapshot.route import Mirror, RetryPolicy
 from meshd.proxy.addresses import Binding, Bindings
 from meshd.proxy.http.logins import CHALLENGE_TIMEOUT, MAX_LOGINS
 from tests.support.builders.pki import RATINGS, REVIEWS
-from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, inbound, outbound, route
+from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, gateway_to, inbound, outbound, route
 from tests.support.builders.tls import SNI, IdentityHolder, issue, mesh_client, proxy_tls
 from tests.support.fakes.backends import FakeClient, answer
 from tests.support.fakes.intranet import FROM_PROXY, REFUSED, Intranet, User
@@ -42,7 +42,7 @@ class Setup:
 
 
 async def one_gateway(nursery, snapshot=None, addresses=(A,)):
-    harness = await RunningProxy.start(nursery, snapshot or gateway(route(forward("c")), endpoints={"c": addresses}))
+    harness = await RunningProxy.start(nursery, snapshot or gateway_to(*addresses))
     servers = [await harness.upstream(address, behaviour=Intranet()) for address in addresses]
     return Setup(nursery, [harness], harness.address(), servers)
 
@@ -119,19 +119,19 @@ async def test_a_client_stays_at_the_server_of_its_login(nursery, autojump_clock
 
 
 async def test_a_login_survives_a_new_configuration_but_not_the_removal_of_its_server(nursery, autojump_clock):
-    setup = await one_gateway(nursery, gateway(route(forward("c")), endpoints={"c": [A]}), (A, B))
+    setup = await one_gateway(nursery, gateway_to(A), (A, B))
     alice = await setup.user("alice")
     assert await alice.login() == ALICE
-    setup.proxies[0].apply(gateway(route(forward("c")), endpoints={"c": [A, B]}, version="2"))
+    setup.proxies[0].apply(gateway_to(A, B, version="2"))
     assert [await alice.get() for _ in range(4)] == [ALICE] * 4
-    setup.proxies[0].apply(gateway(route(forward("c")), endpoints={"c": [B]}, version="3"))
+    setup.proxies[0].apply(gateway_to(B, version="3"))
     assert [await alice.get(), await alice.login(), await alice.get()] == [REFUSED, ALICE, ALICE]
     assert setup.servers[0].open == 0
 
 
 async def test_a_retry_logs_in_on_a_private_connection(nursery, autojump_clock):
     retry = RetryPolicy(attempts=2, on=("5xx",))
-    setup = await one_gateway(nursery, gateway(route(forward("c", retry=retry)), endpoints={"c": [A]}))
+    setup = await one_gateway(nursery, gateway_to(A, retry=retry))
     setup.servers[0].script(answer(503))
     alice, stranger = await setup.user("alice"), await setup.user("stranger")
     assert [await alice.finish_login(step="ticket"), await stranger.get(), await alice.get()] == [ALICE, REFUSED, ALICE]

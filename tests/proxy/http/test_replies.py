@@ -13,7 +13,7 @@ import trio
 from meshd.errors import ConnectionLost, DeadlineExceeded, Denied, ProtocolError, ResponseFlag, UpstreamError
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.filters import Authorization, Cors, Fault, FaultAbort
-from meshd.protocol.snapshot.matches import MatchKind, Percent, StringMatch
+from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import DirectResponse, Origin, Redirect, VirtualHost
 from meshd.proxy.downstream.context import OVERLOADED
@@ -28,7 +28,7 @@ from meshd.proxy.http.replies import (
     render,
 )
 from meshd.request.exchange import Reply
-from tests.support.builders.snapshots import PASSTHROUGH, cluster, forward, outbound, route
+from tests.support.builders.snapshots import ALWAYS, PASSTHROUGH, cluster, forward, outbound, route
 from tests.support.fakes.backends import Answer, hang, reset
 from tests.support.mesh.engine import RunningProxy
 
@@ -157,7 +157,6 @@ PACKAGE = Path(__file__).parents[3] / "meshd"
 APP = "10.0.0.1:9080"
 RULE = Origin("VirtualService default/shop", 2)
 DB = "data.default.svc.cluster.local"
-ALWAYS = Percent(1_000_000)
 
 
 def service(port: int, **more: object) -> Cluster:

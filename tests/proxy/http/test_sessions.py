@@ -11,7 +11,7 @@ from meshd.net.memory import StaticResolver
 from meshd.protocol.snapshot.cluster import Discovery
 from meshd.protocol.snapshot.matches import Percent
 from meshd.protocol.snapshot.route import Mirror, RetryPolicy, Rewrite, Session, WeightedCluster
-from tests.support.builders.snapshots import PASSTHROUGH, cluster, forward, gateway, route
+from tests.support.builders.snapshots import PASSTHROUGH, cluster, forward, gateway, gateway_to, route
 from tests.support.fakes.backends import answer, reset
 from tests.support.mesh.engine import RunningProxy
 
@@ -24,10 +24,7 @@ def keeping(session: Session = COOKIE, hosts: list[str] = ADDRESSES, **more: obj
 
 
 async def started(nursery, snapshot, **more: object) -> RunningProxy:
-    harness = await RunningProxy.start(nursery, snapshot, **more)
-    for address in ADDRESSES:
-        await harness.upstream(address)
-    return harness
+    return await RunningProxy.start(nursery, snapshot, backends=ADDRESSES, **more)
 
 
 def token(address: str) -> bytes:
@@ -107,10 +104,7 @@ async def test_a_connection_that_was_ending_anyway_ends_no_session(nursery, auto
 
 
 async def test_a_host_that_is_seen_in_two_protocols_is_sick_in_both(nursery, autojump_clock):
-    clusters = [cluster("c", client_protocol=True)]
-    harness = await started(
-        nursery, gateway(route(forward("c", session=COOKIE)), clusters=clusters, endpoints={"c": ADDRESSES})
-    )
+    harness = await started(nursery, gateway_to(*ADDRESSES, session=COOKIE, client_protocol=True))
     assert (await by_cookie(harness, token(ADDRESSES[0]), http2=True)).body.decode() == ADDRESSES[0]
     upstream = harness.engine.upstreams["c"]
     next(iter(upstream.hosts.values())).healthy = False

@@ -11,11 +11,10 @@ from meshd.net.http.headers import Headers, RequestHead
 from meshd.protocol.snapshot.matches import Percent
 from meshd.protocol.snapshot.route import Mirror, Rewrite
 from meshd.proxy.http import subrequests
-from tests.support.builders.snapshots import cluster, forward, gateway, route
+from tests.support.builders.snapshots import A, B, C, cluster, forward, gateway, route
 from tests.support.fakes.backends import answer, early, hang, read_answer, reset
 from tests.support.mesh.engine import RunningProxy, active_requests
 
-A, B, C = "10.0.0.1:9080", "10.0.0.2:9080", "10.0.0.3:9080"
 ALL = Percent(1_000_000)
 
 
@@ -88,8 +87,7 @@ async def test_nobody_waits_for_a_copy(nursery, autojump_clock, behaviour, outco
 
 
 async def test_a_route_s_timeout_is_its_mirrors_too(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, copying(timeout=2.0))
-    await harness.upstream(A)
+    harness = await RunningProxy.start(nursery, copying(timeout=2.0), backends=[A])
     await harness.upstream(B, behaviour=hang())
     await harness.get()
     await trio.sleep(2.5)
@@ -101,9 +99,7 @@ async def test_a_body_is_copied_as_it_comes(nursery, autojump_clock, monkeypatch
     monkeypatch.setattr(subrequests, "MAX_COPY_BACKLOG", 500_000)
     harness = await RunningProxy.start(nursery, copying(clusters=[cluster("b", http2=True)]))
     real, mirror = await harness.upstream(A), await harness.upstream(B)
-    client = await harness.client.connection(harness.address(), http2=http2)
-    stream = client.open()
-    await stream.send_head(RequestHead(b"POST", b"/", b"x", length=None), b"one", end=False)
+    stream = await harness.begin(RequestHead(b"POST", b"/", b"x", length=None), b"one", end=False, http2=http2)
     await trio.sleep(1)
     assert [each.at for each in (*real.requests, *mirror.requests)] == [0.0, 0.0]
     for _ in range(12):
@@ -136,11 +132,9 @@ async def test_a_copy_that_cannot_keep_up_is_given_up(nursery, autojump_clock, m
 
 
 async def test_a_request_that_breaks_off_is_no_whole_copy(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, copying())
-    await harness.upstream(A)
+    harness = await RunningProxy.start(nursery, copying(), backends=[A])
     mirror = await harness.upstream(B)
-    connection = await harness.network.connect(harness.address())
-    await connection.send(b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n")
+    connection = await harness.connect(b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n")
     await trio.sleep(1)
     connection.close()
     await trio.sleep(1)
@@ -150,11 +144,10 @@ async def test_a_request_that_breaks_off_is_no_whole_copy(nursery, autojump_cloc
 
 
 async def test_an_early_answer_ends_the_copy_and_not_the_request(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, copying())
-    await harness.upstream(A)
+    harness = await RunningProxy.start(nursery, copying(), backends=[A])
     await harness.upstream(B, behaviour=early())
     parts = [b"x" * 100_000] * 10
-    assert (await harness.client.request(harness.address(), "POST", "/", parts=parts)).status == 200
+    assert (await harness.request("POST", "/", parts=parts)).status == 200
     await trio.testing.wait_all_tasks_blocked()
     assert outcomes(harness) == {"answered": 1}
 
@@ -176,8 +169,7 @@ async def test_limits_drop_copies_and_nothing_else(nursery, autojump_clock, monk
 
 
 async def test_a_drain_does_not_wait_for_copies(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, copying())
-    await harness.upstream(A)
+    harness = await RunningProxy.start(nursery, copying(), backends=[A])
     mirror = await harness.upstream(B, behaviour=hang())
     await harness.get()
     await trio.testing.wait_all_tasks_blocked()

@@ -14,12 +14,11 @@ from meshd.protocol.snapshot.matches import Percent
 from meshd.protocol.snapshot.route import Mirror, RetryPolicy, Session
 from meshd.proxy.limits import ProxyLimits
 from meshd.request.exchange import TOO_LARGE
-from tests.support.builders.snapshots import forward, gateway, route
+from tests.support.builders.snapshots import A, forward, gateway, gateway_to, route
 from tests.support.fakes.backends import answer, echo
 from tests.support.fakes.telemetry import samples
 from tests.support.mesh.engine import RunningProxy
 
-A = "10.0.0.1:9080"
 HEAD = b"POST / HTTP/1.1\r\nHost: example.com\r\n"
 MOST = 1000
 
@@ -59,9 +58,7 @@ BACKEND = gateway(route(forward("a")), clusters=["a"], endpoints={"a": [A]}, fil
 async def test_a_body_in_pieces_is_held_with_its_trailers(nursery, autojump_clock, seen, http2, trailers):
     harness = await RunningProxy.start(nursery, BACKEND)
     backend = await harness.upstream(A)
-    got = await harness.client.request(
-        harness.address(), "POST", "/", parts=[b"a", b"b", b"c"], trailers=trailers, http2=http2
-    )
+    got = await harness.request("POST", "/", parts=[b"a", b"b", b"c"], trailers=trailers, http2=http2)
     assert (got.status, seen) == (200, [b"abc"])
     (received,) = backend.requests
     assert (received.body, received.whole) == (b"abc", True)
@@ -73,7 +70,7 @@ async def test_another_filter_may_hold_more(nursery, autojump_clock, seen):
     harness = await RunningProxy.start(nursery, BACKEND)
     backend = await harness.upstream(A)
     parts = [b"x" * 600] * 5
-    got = await harness.client.request(harness.address(), "POST", "/", parts=parts)
+    got = await harness.request("POST", "/", parts=parts)
     assert (got.status, seen) == (200, [None, b"x" * 3000])
     assert backend.requests[0].body == b"x" * 3000
 
@@ -81,8 +78,7 @@ async def test_another_filter_may_hold_more(nursery, autojump_clock, seen):
 async def test_a_body_that_comes_too_slowly_is_408(nursery, autojump_clock, seen):
     harness = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=60))
     backend = await harness.upstream(A)
-    connection = await harness.network.connect(harness.address())
-    await connection.send(HEAD + b"Content-Length: 10\r\n\r\nx")
+    connection = await harness.connect(HEAD + b"Content-Length: 10\r\n\r\nx")
     assert (await connection.receive()).startswith(b"HTTP/1.1 408 ")
     assert trio.current_time() == pytest.approx(60)
     assert (backend.requests, seen) == ([], [])
@@ -91,8 +87,7 @@ async def test_a_body_that_comes_too_slowly_is_408(nursery, autojump_clock, seen
 async def test_a_client_that_breaks_off_reaches_nobody(nursery, autojump_clock, seen):
     harness = await RunningProxy.start(nursery, BACKEND)
     backend = await harness.upstream(A, behaviour=answer())
-    connection = await harness.network.connect(harness.address())
-    await connection.send(HEAD + b"Content-Length: 10\r\n\r\nx")
+    connection = await harness.connect(HEAD + b"Content-Length: 10\r\n\r\nx")
     await trio.sleep(1)
     connection.close()
     await trio.sleep(1)
@@ -102,10 +97,8 @@ async def test_a_client_that_breaks_off_reaches_nobody(nursery, autojump_clock, 
 
 
 async def test_a_broken_body_is_400(nursery, autojump_clock, seen):
-    harness = await RunningProxy.start(nursery, BACKEND)
-    await harness.upstream(A)
-    connection = await harness.network.connect(harness.address())
-    await connection.send(HEAD + b"Transfer-Encoding: chunked\r\n\r\n")
+    harness = await RunningProxy.start(nursery, BACKEND, backends=[A])
+    connection = await harness.connect(HEAD + b"Transfer-Encoding: chunked\r\n\r\n")
     await trio.sleep(1)
     await connection.send(b"no number\r\n")
     assert (await connection.receive()).startswith(b"HTTP/1.1 400 ")
@@ -130,7 +123,7 @@ async def test_a_call(nursery, autojump_clock, more) -> None:
     harness = await RunningProxy.start(nursery, gateway(route(forward("c", **more)), endpoints={"c": [A]}))
     await harness.upstream(A, behaviour=answer(200, HELLO * 3, GRPC, trailers=[(b"grpc-status", b"0")]))
     for parts in (None, [HELLO[:3], HELLO[3:], HELLO]):
-        got = await harness.client.request(harness.address(), "POST", "/s/m", headers=GRPC, body=HELLO, parts=parts)
+        got = await harness.request("POST", "/s/m", headers=GRPC, body=HELLO, parts=parts)
         assert got.body == HELLO * 3
     assert counted(harness) == (4, 6)
     [(labels, _)] = samples(harness.registry, "istio_request_messages_total")
@@ -139,7 +132,7 @@ async def test_a_call(nursery, autojump_clock, more) -> None:
 
 async def test_what_is_sent_again_counts_once(nursery, autojump_clock) -> None:
     policy = RetryPolicy(attempts=1, on=("unavailable",), base_interval=0.0)
-    harness = await RunningProxy.start(nursery, gateway(route(forward("c", retry=policy)), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway_to(A, retry=policy))
     backend = await harness.upstream(A)
     backend.script(answer(200, b"", [*GRPC, (b"grpc-status", b"14")]), answer(200, HELLO, GRPC))
     await harness.client.post(harness.address(), "/s/m", HELLO, headers=GRPC)
@@ -148,11 +141,9 @@ async def test_what_is_sent_again_counts_once(nursery, autojump_clock) -> None:
 
 
 async def test_a_stream_is_counted_while_it_lasts(nursery, autojump_clock) -> None:
-    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway_to(A))
     await harness.upstream(A, behaviour=echo(GRPC))
-    client = await harness.client.connection(harness.address())
-    stream = client.open()
-    await stream.send_head(RequestHead(b"POST", b"/s/m", b"a", Headers.of(GRPC), length=None), end=False)
+    stream = await harness.begin(RequestHead(b"POST", b"/s/m", b"a", Headers.of(GRPC), length=None), end=False)
     await stream.receive_head()
     for number in range(1, 4):
         await stream.send(HELLO)
@@ -164,7 +155,6 @@ async def test_a_stream_is_counted_while_it_lasts(nursery, autojump_clock) -> No
 
 
 async def test_other_requests_have_no_messages(nursery, autojump_clock) -> None:
-    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
-    await harness.upstream(A)
+    harness = await RunningProxy.start(nursery, gateway_to(A), backends=[A])
     await harness.client.post(harness.address(), "/", HELLO)
     assert "istio_request_messages_total{" not in harness.metrics()

@@ -5,7 +5,6 @@ from __future__ import annotations
 from functools import partial
 from pathlib import Path
 
-import attrs
 import pytest
 import trio
 
@@ -23,6 +22,7 @@ from meshd.proxy.tls.handshakes import TlsKeys
 from meshd.proxy.tls.provider import MeshTls
 from tests.support.builders.pki import DAY, HOUR, make_ca, make_crl
 from tests.support.builders.snapshots import cluster, forward, gateway, route
+from tests.support.builders.tls import FakeSecret, IdentityHolder
 from tests.support.fakes.backends import FakeUpstream, read_answer
 from tests.support.mesh.engine import EPOCH, RunningProxy
 
@@ -36,19 +36,6 @@ def web(*names: str, ca=CA, begin: float = EPOCH - HOUR) -> Identity:
 
 
 SERVERS = {"good": web(), "expired": web(begin=EPOCH - 2 * DAY), "other": web("other.example.com"), "revoked": web()}
-
-
-@attrs.frozen
-class FakeSecret:
-    certificate_pem: str = ""
-    key_pem: str = ""
-    ca_pem: str = ""
-    crl_pem: str = ""
-
-
-@attrs.define
-class Nobody:
-    current: Identity | None = None
 
 
 def clock() -> float:
@@ -71,7 +58,7 @@ class Outside:
         self, server: str = "good", *, client_roots: str = "", mode: TlsMode = TlsMode.SIMPLE, **tls: object
     ) -> None:
         """``tls``: as ``UpstreamTls``; the names of files are those in ``directory``."""
-        contexts = TlsContexts(Nobody(), wall_clock=clock)
+        contexts = TlsContexts(IdentityHolder(), wall_clock=clock)
         shown = Credential(SERVERS[server].chain_pem, SERVERS[server].key_pem)
         context = gateway_server(
             contexts,
@@ -91,7 +78,7 @@ class Outside:
         }
         one = cluster("c", service=HOST, tls=UpstreamTls(mode, **files))
         snapshot = gateway(route(forward("c")), clusters=[one], endpoints={"c": [str(address)]}, port=0)
-        keys = TlsKeys(contexts, Nobody(), self.secrets, lambda path: Path(path).read_text())
+        keys = TlsKeys(contexts, IdentityHolder(), self.secrets, lambda path: Path(path).read_text())
         self.harness = await RunningProxy.start(self.nursery, snapshot, network=self.network, tls=MeshTls(lambda: keys))
 
     async def get(self, host: str = HOST):
@@ -189,7 +176,7 @@ async def test_a_secret_that_is_renewed_counts_for_new_connections(outside) -> N
 
 async def test_a_pair_of_files_of_which_only_one_is_replaced(outside) -> None:
     """Programs replace a certificate and its key one after the other. Until both fit, the old pair stays in use."""
-    contexts = TlsContexts(Nobody(), wall_clock=clock)
+    contexts = TlsContexts(IdentityHolder(), wall_clock=clock)
     outside.secrets = FileSecrets({}, partial(certificate_problem, contexts))  # type: ignore[assignment]
     first, second = (web("client", ca=OTHER) for _ in range(2))
     certificate, key = (outside.directory / name for name in ("client.crt", "client.key"))
@@ -214,7 +201,7 @@ async def test_a_pair_of_files_of_which_only_one_is_replaced(outside) -> None:
 
 
 async def test_revocation_lists_stay_in_use_while_their_file_is_written(outside) -> None:
-    outside.secrets = FileSecrets({}, partial(certificate_problem, TlsContexts(Nobody(), wall_clock=clock)))  # type: ignore[assignment]
+    outside.secrets = FileSecrets({}, partial(certificate_problem, TlsContexts(IdentityHolder(), wall_clock=clock)))  # type: ignore[assignment]
     lists = outside.directory / "crl"
     valid = lists.read_text()
     await outside.start("revoked", ca_certificates="ca", revocations="crl")

@@ -6,21 +6,18 @@ import pytest
 import trio
 import trio.testing
 
-from meshd.net.address import Address
 from meshd.net.proxy_protocol import parse
 from meshd.protocol.snapshot.cluster import Discovery
 from meshd.protocol.snapshot.filters import Fault, FaultDelay
 from meshd.protocol.snapshot.matches import Percent
 from meshd.protocol.snapshot.route import RetryPolicy
-from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, outbound, route, tcp
-from tests.support.fakes.backends import RawUpstream, answer, hang
+from tests.support.builders.snapshots import A, B, cluster, endpoint, forward, gateway, gateway_to, outbound, route, tcp
+from tests.support.fakes.backends import answer, hang
 from tests.support.mesh.engine import RunningProxy
-
-A, B = "10.0.0.1:9080", "10.0.0.2:9080"
 
 
 def limited(*addresses: str, **limits: object):
-    return gateway(route(forward("c")), clusters=[cluster("c", **limits)], endpoints={"c": addresses or [A]})
+    return gateway_to(*(addresses or [A]), **limits)
 
 
 async def together(harness: RunningProxy, count: int) -> list:
@@ -275,10 +272,7 @@ async def test_those_in_line_fail_together_when_nobody_listens(nursery, autojump
 
 
 async def test_nothing_is_left_of_aborted_requests(nursery, autojump_clock):
-    snapshot = gateway(
-        route(forward("c", timeout=1.0)), clusters=[cluster("c", max_connections=3)], endpoints={"c": [A]}
-    )
-    harness = await RunningProxy.start(nursery, snapshot)
+    harness = await RunningProxy.start(nursery, gateway_to(A, timeout=1.0, max_connections=3))
     backend = await harness.upstream(A, behaviour=hang())
     answers = await together(harness, 10)
     assert {got.status for got in answers} == {504}
@@ -312,7 +306,7 @@ async def test_what_may_be_asked_twice_survives_an_http2_connection_that_breaks(
     got = []
 
     async def ask(method: str) -> None:
-        got.append((method, (await harness.client.request(harness.address(), method, "/")).status))
+        got.append((method, (await harness.request(method, "/")).status))
 
     async with trio.open_nursery() as asking:
         for method in ("GET", "POST"):
@@ -376,7 +370,7 @@ class Backend:
 async def started(nursery, snapshot) -> tuple[RunningProxy, Backend]:
     harness = await RunningProxy.start(nursery, snapshot)
     backend = Backend()
-    await nursery.start(RawUpstream(backend).run, harness.network, Address.parse(A))
+    await harness.raw_upstream(A, backend)
     return harness, backend
 
 
@@ -387,9 +381,9 @@ async def ask(connection) -> str:
 
 @pytest.mark.parametrize("version", ["V1", "V2"])
 async def test_pools_are_not_mixed(nursery, autojump_clock, version) -> None:
-    snapshot = gateway(route(forward("c")), clusters=[cluster("c", proxy_protocol=version)], endpoints={"c": [A]})
+    snapshot = gateway_to(A, proxy_protocol=version)
     harness, backend = await started(nursery, snapshot)
-    one, two = [await harness.network.connect(harness.address()) for _ in range(2)]
+    one, two = [await harness.connect() for _ in range(2)]
     assert await ask(one) == f"{one.local} 80 1"
     assert await ask(one) == f"{one.local} 80 2", "a client's own connection is used again"
     assert await ask(two) == f"{two.local} 80 1"
@@ -409,7 +403,7 @@ async def test_pools_are_not_mixed(nursery, autojump_clock, version) -> None:
 async def test_bytes_are_introduced_too(nursery, autojump_clock) -> None:
     clusters = [cluster("c", proxy_protocol="V1")]
     harness, backend = await started(nursery, tcp(("c", 1), endpoints={"c": [A]}, more=clusters))
-    connection = await harness.network.connect(harness.address())
+    connection = await harness.connect()
     assert await ask(connection) == f"{connection.local} 80 1"
     assert backend.connections == [str(connection.local)]
     assert len(harness.engine.upstreams["c"].hosts) == 1
@@ -417,14 +411,10 @@ async def test_bytes_are_introduced_too(nursery, autojump_clock) -> None:
 
 async def test_a_failed_host_is_avoided(nursery, autojump_clock) -> None:
     retry = RetryPolicy(attempts=1, on=("connect-failure",))
-    snapshot = gateway(
-        route(forward("c", retry=retry)),
-        clusters=[cluster("c", proxy_protocol="V2")],
-        endpoints={"c": [endpoint(A), endpoint(B)]},
-    )
+    snapshot = gateway_to(endpoint(A), endpoint(B), retry=retry, proxy_protocol="V2")
     harness, _ = await started(nursery, snapshot)
     for _ in range(10):
-        connection = await harness.network.connect(harness.address())
+        connection = await harness.connect()
         assert (await ask(connection)).startswith(str(connection.local))
         connection.close()
 
@@ -441,9 +431,8 @@ async def test_a_cluster_that_has_left_keeps_no_connection(nursery, autojump_clo
         await connection.send(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok")
         await connection.receive()
 
-    await nursery.start(RawUpstream(behave).run, harness.network, Address.parse(A))
-    connection = await harness.network.connect(harness.address())
-    await connection.send(b"GET / HTTP/1.1\r\nhost: %b\r\n\r\n" % A.encode())
+    await harness.raw_upstream(A, behave)
+    connection = await harness.connect(b"GET / HTTP/1.1\r\nhost: %b\r\n\r\n" % A.encode())
     await trio.sleep(1)
     upstream = harness.engine.upstreams["c"]
     harness.apply(gateway(route(forward("d")), endpoints={"d": [B]}, version="2"))
@@ -455,11 +444,10 @@ async def test_a_cluster_that_has_left_keeps_no_connection(nursery, autojump_clo
 
 async def test_an_endpoint_that_stays_keeps_its_clients_connections(nursery, autojump_clock) -> None:
     def snapshot(*endpoints: str, version: str):
-        clusters = [cluster("c", proxy_protocol="V1")]
-        return gateway(route(forward("c")), clusters=clusters, endpoints={"c": endpoints}, version=version)
+        return gateway_to(*endpoints, proxy_protocol="V1", version=version)
 
     harness, backend = await started(nursery, snapshot(A, version="1"))
-    connection = await harness.network.connect(harness.address())
+    connection = await harness.connect()
     assert (await ask(connection)).endswith(" 1")
     harness.apply(snapshot(A, B, version="2"))
     harness.apply(snapshot(A, version="3"))

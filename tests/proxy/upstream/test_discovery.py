@@ -12,7 +12,7 @@ from meshd.protocol.snapshot.cluster import Discovery
 from meshd.protocol.snapshot.matches import Direction
 from meshd.proxy.upstream.discovery import workload_name
 from meshd.request.exchange import ConnectionInfo
-from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, outbound, route
+from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, gateway_to, outbound, route
 from tests.support.fakes.backends import FakeUpstream, answer
 from tests.support.fakes.connections import FakeNameService
 from tests.support.mesh.engine import RunningProxy
@@ -31,8 +31,7 @@ class Names:
 async def rig_with(
     nursery: trio.Nursery, names: object, endpoints: tuple[str, ...] = ("api:80",), **more: object
 ) -> RunningProxy:
-    clusters = [cluster("c", discovery=Discovery.DNS, **more)]
-    snapshot = gateway(route(forward("c")), clusters=clusters, endpoints={"c": list(endpoints)})
+    snapshot = gateway_to(*endpoints, discovery=Discovery.DNS, **more)
     return await RunningProxy.start(nursery, snapshot, resolver=names)
 
 

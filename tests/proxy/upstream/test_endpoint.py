@@ -12,12 +12,9 @@ from meshd.errors import ConnectionLost, DeadlineExceeded, ResponseFlag, Upstrea
 from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.proxy.http.replies import ClientGone
 from meshd.proxy.upstream.endpoint import Host, NoResponse, Outcomes, no_response_reason
-from tests.support.builders.snapshots import cluster, forward, gateway, route, tcp
-from tests.support.fakes.backends import Behaviour, answer, hang, pieces, reset
+from tests.support.builders.snapshots import A, gateway_to, tcp
+from tests.support.fakes.backends import GRPC, Behaviour, answer, hang, pieces, reset
 from tests.support.mesh.engine import RunningProxy
-
-A = "10.0.0.1:9080"
-GRPC = (b"content-type", b"application/grpc")
 
 
 def counted(harness: RunningProxy) -> list[tuple[int, int, int]]:
@@ -63,8 +60,7 @@ def test_a_grpc_status_counts_as_the_http_status_it_stands_for() -> None:
 )
 @pytest.mark.parametrize("http2", [False, True])
 async def test_each_try_is_told_once(nursery, autojump_clock, behaviour: Behaviour, expected, http2: bool) -> None:
-    snapshot = gateway(route(forward("c", timeout=1.0)), clusters=[cluster("c", http2=http2)], endpoints={"c": [A]})
-    harness = await RunningProxy.start(nursery, snapshot)
+    harness = await RunningProxy.start(nursery, gateway_to(A, timeout=1.0, http2=http2))
     await harness.upstream(A, behaviour=behaviour)
     with contextlib.suppress(ConnectionLost):
         await harness.get()
@@ -73,7 +69,7 @@ async def test_each_try_is_told_once(nursery, autojump_clock, behaviour: Behavio
 
 async def test_tries_are_told_one_by_one(nursery, autojump_clock) -> None:
     retry = RetryPolicy(attempts=3, on=("5xx",), per_try_timeout=1.0)
-    harness = await RunningProxy.start(nursery, gateway(route(forward("c", retry=retry)), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway_to(A, retry=retry))
     backend = await harness.upstream(A)
     backend.script(answer(503), hang(), reset())
     assert (await harness.get()).status == 200
@@ -81,16 +77,15 @@ async def test_tries_are_told_one_by_one(nursery, autojump_clock) -> None:
 
 
 async def test_a_host_that_cannot_be_reached_has_failed_each_that_waited(nursery, autojump_clock) -> None:
-    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway_to(A))
     assert (await harness.get()).status == 503
     assert counted(harness) == [(0, 1, 0)]
 
 
 async def test_a_client_that_leaves_is_not_the_hosts_failure(nursery, autojump_clock) -> None:
-    harness = await RunningProxy.start(nursery, gateway(route(forward("c", timeout=9.0)), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway_to(A, timeout=9.0))
     await harness.upstream(A, behaviour=hang())
-    connection = await harness.network.connect(harness.address())
-    await connection.send(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n")
+    connection = await harness.connect(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n")
     await trio.testing.wait_all_tasks_blocked()
     connection.close()
     await trio.testing.wait_all_tasks_blocked()
@@ -115,8 +110,7 @@ async def test_a_client_that_leaves_is_not_the_hosts_failure(nursery, autojump_c
 async def test_a_call_is_told_when_its_status_is_known(
     nursery, autojump_clock, behaviour: Behaviour, expected: tuple[int, int, int]
 ) -> None:
-    snapshot = gateway(route(forward("c", timeout=5.0)), clusters=[cluster("c", http2=True)], endpoints={"c": [A]})
-    harness = await RunningProxy.start(nursery, snapshot)
+    harness = await RunningProxy.start(nursery, gateway_to(A, timeout=5.0, http2=True))
     await harness.upstream(A, behaviour=behaviour)
     with contextlib.suppress(ConnectionLost, UpstreamError):
         await harness.client.post(harness.address(), "/s/m", b"x", headers=[GRPC], http2=True)
@@ -125,12 +119,12 @@ async def test_a_call_is_told_when_its_status_is_known(
 
 async def test_a_byte_stream_goes_well_when_it_is_opened(nursery, autojump_clock) -> None:
     harness = await RunningProxy.start(nursery, tcp(("c", 1), endpoints={"c": [A]}))
-    connection = await harness.network.connect(harness.address())
+    connection = await harness.connect()
     with pytest.raises(ConnectionLost):
         await connection.receive()
     assert counted(harness) == [(0, 1, 0)]
     await harness.upstream(A)
-    connection = await harness.network.connect(harness.address())
+    connection = await harness.connect()
     await trio.testing.wait_all_tasks_blocked()
     assert counted(harness) == [(1, 1, 0)]
     outcomes = next(iter(harness.engine.upstreams["c"].hosts.values())).outcomes

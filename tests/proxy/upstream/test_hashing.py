@@ -22,7 +22,7 @@ from meshd.proxy.upstream.balancer import RequestSource
 from meshd.proxy.upstream.endpoint import Host
 from meshd.proxy.upstream.hashing import ConsistentHashBalancer, Table, make_table
 from tests.support.builders.exchanges import gateway_exchange, request
-from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, route, tcp
+from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, gateway_to, route, tcp
 from tests.support.fakes.backends import RawUpstream, answer
 from tests.support.mesh.engine import RunningProxy
 
@@ -43,15 +43,11 @@ def table_of(kind: HashTable, names: tuple[str, ...], weights: tuple[int, ...], 
 
 
 def hashed(hashing: Hashing | None, *, retry: RetryPolicy | None = None, version: str = "1") -> Snapshot:
-    clusters = [cluster("c", hashing=hashing)]
-    return gateway(route(forward("c", retry=retry)), clusters=clusters, endpoints={"c": HOSTS}, version=version)
+    return gateway_to(*HOSTS, retry=retry, hashing=hashing, version=version)
 
 
 async def started(nursery, snapshot: Snapshot) -> RunningProxy:
-    harness = await RunningProxy.start(nursery, snapshot)
-    for host in HOSTS:
-        await harness.upstream(host)
-    return harness
+    return await RunningProxy.start(nursery, snapshot, backends=HOSTS)
 
 
 @pytest.mark.parametrize(
@@ -97,9 +93,13 @@ async def test_a_cookie_is_given_once_and_leads_back(nursery, autojump_clock) ->
 async def test_destinations_of_one_route_have_one_key(nursery, autojump_clock) -> None:
     """As Istio's: both want a header hashed, so it is hashed twice, whichever of the two a request goes to."""
     hashing = Hashing(header="x-user", size=64)
-    clusters = [cluster("c", hashing=hashing), cluster("d", hashing=hashing)]
     harness = await started(
-        nursery, gateway(route(forward("c", "d")), clusters=clusters, endpoints={"c": HOSTS, "d": HOSTS})
+        nursery,
+        gateway(
+            route(forward("c", "d")),
+            clusters=[cluster("c", hashing=hashing), cluster("d", hashing=hashing)],
+            endpoints={"c": HOSTS, "d": HOSTS},
+        ),
     )
     balancer = ConsistentHashBalancer([(100, [(1, [Host(endpoint(host)) for host in HOSTS])])], hashing, lambda: 0.0)
     for user in ("1", "2", "3", "4", "5"):
@@ -141,7 +141,7 @@ async def test_bytes_go_by_their_source(nursery, autojump_clock) -> None:
         await nursery.start(RawUpstream(name).run, harness.network, harness.address().parse(host))
     served = set()
     for _ in range(10):
-        connection = await harness.network.connect(harness.address())
+        connection = await harness.connect()
         served.add(await connection.receive())
         connection.close()
     assert len(served) == 1
@@ -151,8 +151,7 @@ async def test_names_are_hashed_by_their_addresses(nursery, autojump_clock) -> N
     addresses = [host.partition(":")[0] for host in HOSTS]
 
     def snapshot(hashing: Hashing | None, version: str) -> Snapshot:
-        clusters = [cluster("c", discovery=Discovery.DNS, hashing=hashing)]
-        return gateway(route(forward("c")), clusters=clusters, endpoints={"c": ["web:9080"]}, version=version)
+        return gateway_to("web:9080", discovery=Discovery.DNS, hashing=hashing, version=version)
 
     harness = await RunningProxy.start(nursery, snapshot(None, "1"), resolver=StaticResolver({"web": tuple(addresses)}))
     for host in HOSTS:
@@ -237,8 +236,7 @@ async def test_tables_are_made_beside_the_traffic(nursery, autojump_clock, monke
     before = {at: (await harness.get(headers=[(b"x-user", b"%d" % at)])).body.decode() for at in range(20)}
     assert upstream.next_balancer is None
     more = [f"10.0.{at}.1:9080" for at in range(100, 250)]
-    clusters = [cluster("c", hashing=Hashing(header="x-user", table=HashTable.RING))]
-    harness.apply(gateway(route(forward("c")), clusters=clusters, endpoints={"c": HOSTS[1:] + more}, version="2"))
+    harness.apply(gateway_to(*HOSTS[1:] + more, hashing=Hashing(header="x-user", table=HashTable.RING), version="2"))
     assert upstream.next_balancer is not None
     for at, host in before.items():
         asker = RequestSource(gateway_exchange(request(x_user=str(at))), ())
@@ -283,8 +281,7 @@ async def test_whoever_is_called_need_not_wait_for_the_tables_of_others(nursery,
 
 async def test_hosts_may_change_before_there_is_a_first_table(nursery, autojump_clock) -> None:
     harness = await started(nursery, hashed(Hashing(header="x-user")))
-    clusters = [cluster("c", hashing=Hashing(header="x-user"))]
-    harness.apply(gateway(route(forward("c")), clusters=clusters, endpoints={"c": HOSTS[:2]}, version="2"))
+    harness.apply(gateway_to(*HOSTS[:2], hashing=Hashing(header="x-user"), version="2"))
     assert (await harness.get()).body.decode() in HOSTS[:2]
     harness.apply(hashed(None, version="3"))
     assert (await harness.get()).status == 200

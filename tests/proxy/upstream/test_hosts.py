@@ -217,9 +217,7 @@ def anything(rng: random.Random, version: int) -> Snapshot:
 )
 async def test_requests_go_to_who_is_there_and_well(nursery, autojump_clock, seed: int) -> None:
     rng = random.Random(seed)
-    harness = await RunningProxy.start(nursery, anything(rng, 0))
-    for host in HOSTS:
-        await harness.upstream(host)
+    harness = await RunningProxy.start(nursery, anything(rng, 0), backends=HOSTS)
     for step in range(1, 40):
         upstream = harness.engine.upstreams["c"]
         match rng.randrange(6):
@@ -243,8 +241,9 @@ PLACES = {"c": [endpoint(HERE, locality="r/a"), endpoint(THERE, locality="r/b", 
 
 async def test_requests_go_elsewhere_while_the_first_choice_is_ejected(nursery, autojump_clock) -> None:
     ejecting = OutlierDetection(consecutive_5xx=2, max_ejection_percent=100)
-    clusters = [cluster("c", outlier_detection=ejecting)]
-    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), clusters=clusters, endpoints=PLACES))
+    harness = await RunningProxy.start(
+        nursery, gateway(route(forward("c")), clusters=[cluster("c", outlier_detection=ejecting)], endpoints=PLACES)
+    )
     ill, well = await harness.upstream(HERE, behaviour=answer(500)), await harness.upstream(THERE)
     assert [(await harness.get()).status for _ in range(4)] == [500, 500, 200, 200]
     assert (len(ill.requests), len(well.requests)) == (2, 2)

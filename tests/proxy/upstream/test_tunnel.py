@@ -7,22 +7,14 @@ import trio
 
 from meshd.app.proxy.sources.plain import plain_snapshot
 from meshd.errors import ConnectionLost
-from meshd.net.address import Address
 from meshd.net.http.headers import ResponseHead
 from meshd.protocol.snapshot.cluster import Tunnel
 from tests.support.builders.snapshots import NODE, cluster, tcp
-from tests.support.fakes.backends import RawUpstream
+from tests.support.fakes.backends import upper_case
+from tests.support.fakes.connections import receive_all
 from tests.support.mesh.engine import RunningProxy
 
 PROXY, THERE = "10.0.0.8:15001", "192.0.2.1:5432"
-
-
-async def shout(connection, raw):
-    await connection.send(b"hello ")
-    while data := await connection.receive():
-        await connection.send(data.upper())
-    await connection.send(b" BYE")
-    await connection.send_eof()
 
 
 def through(tunnel: Tunnel, **more: object):
@@ -30,20 +22,16 @@ def through(tunnel: Tunnel, **more: object):
 
 
 async def talk(harness: RunningProxy) -> bytes:
-    connection = await harness.network.connect(harness.address())
-    await connection.send(b"abc")
+    connection = await harness.connect(b"abc")
     await connection.send_eof()
-    data = b""
-    while more := await connection.receive():
-        data += more
-    return data
+    return await receive_all(connection)
 
 
 @pytest.mark.parametrize("http2", [False, True], ids=["http1", "http2"])
 async def test_a_tunnel(nursery, autojump_clock, http2) -> None:
     harness = await RunningProxy.start(nursery, through(Tunnel(THERE), http2=http2))
     other = await RunningProxy.start(nursery, plain_snapshot(None, NODE), network=harness.network.machine("10.0.0.8"))
-    await nursery.start(RawUpstream(shout).run, harness.network, Address.parse(THERE))
+    await harness.raw_upstream(THERE, upper_case(b"hello ", b" BYE"))
     assert other.address("virtualOutbound").port == 15001
     assert await talk(harness) == b"hello ABC BYE"
 

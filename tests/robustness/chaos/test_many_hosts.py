@@ -7,7 +7,7 @@ import trio
 
 from meshd.protocol.snapshot.cluster import OutlierDetection
 from meshd.protocol.snapshot.root import Snapshot
-from tests.support.builders.snapshots import cluster, forward, gateway, route
+from tests.support.builders.snapshots import gateway_to
 from tests.support.counting import calls
 from tests.support.fakes.backends import answer
 from tests.support.mesh.engine import RunningProxy
@@ -17,7 +17,7 @@ WATCHED = {"outlier_detection": OutlierDetection()}
 
 def hosts(count: int, first: int, **settings: object) -> Snapshot:
     there = [f"10.0.{at // 250}.{at % 250}:80" for at in range(first, first + count)]
-    return gateway(route(forward("c")), clusters=[cluster("c", **settings)], endpoints={"c": there}, version=str(first))
+    return gateway_to(*there, version=str(first), **settings)
 
 
 def calls_of_a_change(harness: RunningProxy, count: int) -> int:

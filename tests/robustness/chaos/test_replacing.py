@@ -11,7 +11,7 @@ from meshd.net.memory import StaticResolver
 from meshd.protocol.snapshot.cluster import Discovery
 from meshd.protocol.snapshot.route import RetryPolicy
 from tests.robustness.chaos.fleet import PROTOCOLS, Fleet, Server
-from tests.support.builders.snapshots import cluster, forward, gateway, route
+from tests.support.builders.snapshots import gateway_to
 from tests.support.mesh.engine import RunningProxy
 
 
@@ -51,8 +51,7 @@ async def test_three_versions_follow_each_other(nursery, autojump_clock, protoco
 
 async def test_a_name_that_fails_and_changes_under_load(nursery, autojump_clock) -> None:
     names = StaticResolver({"api": ["10.0.0.1"]})
-    clusters = [cluster("c", discovery=Discovery.DNS)]
-    snapshot = gateway(route(forward("c", retry=RetryPolicy())), clusters=clusters, endpoints={"c": ["api:80"]})
+    snapshot = gateway_to("api:80", retry=RetryPolicy(), discovery=Discovery.DNS)
     rig = await RunningProxy.start(nursery, snapshot, resolver=names)
     old, new = await rig.upstream("10.0.0.1:80"), await rig.upstream("10.0.0.2:80")
     answers = Counter()

@@ -19,7 +19,6 @@ from meshd.certs.x509.crypto import LocalKeyMaker
 from meshd.errors import DeadlineExceeded
 from meshd.internals.scheduler import seeded_scheduler
 from meshd.net.address import Address
-from meshd.net.http.headers import Headers, ResponseHead
 from meshd.protocol.messages.health import Line
 from meshd.proxy.agent.node import NodeAgent
 from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
@@ -30,11 +29,13 @@ from meshd.testing.workloads import Machines, WorkloadSpec
 from tests.robustness.failed_parts.etcd import EtcdCluster
 from tests.support.builders.pki import DAY, make_ca
 from tests.support.builders.tokens import Signer
-from tests.support.fakes.backends import FakeUpstream, answer
+from tests.support.fakes.backends import FakeUpstream, answer, grpc_answer
 from tests.support.fakes.redis import fake_redis
 
 FAULTS = ("dead", "hung", "cut off")
 DEADLINE = 30
+WITHIN_LIMIT = b"\x08\x01"
+"""The response ``OK`` of a rate limit service."""
 API_PORT = 15012
 POLICIES = """
 apiVersion: v1
@@ -318,22 +319,13 @@ def start_etcd(world, monkeypatch):
     return cluster, members, {"store": Path("etcd://etcd-1:2379,etcd-2:2379"), "state_key": key}
 
 
-async def allow_call(stream, _received) -> None:
-    """The response ``OK`` of a rate limit service."""
-    await stream.respond(
-        ResponseHead(200, Headers.of([(b"content-type", b"application/grpc")]), length=None), end=False
-    )
-    await stream.send(b"\0\0\0\0\2\x08\x01")
-    await stream.send_trailers(Headers.of([(b"grpc-status", b"0")]))
-
-
 async def start_dependencies(world) -> list[Part]:
     """Start the services of the policies, and a mesh whose requests use all of them except Redis."""
     signer = Signer()
     servers = {
         "authorizer.example": world.server("authorizer.example", 80, answer(200)),
         "collector.example": world.server("collector.example", 80, answer(200, b"")),
-        "limits.example": world.server("limits.example", 81, allow_call),
+        "limits.example": world.server("limits.example", 81, grpc_answer(WITHIN_LIMIT)),
         "issuer.example": world.server("issuer.example", 80, answer(200, signer.jwks.encode())),
         "redis.example": world.server("redis.example", 6379, make=lambda: fake_redis(None)),
     }

@@ -15,7 +15,7 @@ from meshd.net.address import Address
 from meshd.net.clients.http import ClientContext
 from meshd.net.memory import MemoryNetwork, StaticResolver, Wire
 from meshd.net.timers import Timers
-from tests.support.builders.pki import make_ca
+from tests.support.builders.pki import make_ca, tls_server
 from tests.support.fakes.backends import Behaviour, FakeUpstream, RawUpstream
 
 FIRST, SECOND, STRANGER = "10.0.0.1", "10.0.0.2", "10.0.0.3"
@@ -51,10 +51,7 @@ class SourceNetwork:
     def _tls_context(self, alpn: tuple[str, ...]) -> ssl.SSLContext:
         ca = make_ca()
         identity, self.roots = ca.issue(None, dns=("source",)), ca.pem
-        file = self.directory / "server.pem"
-        file.write_text(identity.chain_pem + identity.key_pem)
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        context.load_cert_chain(file)
+        context = tls_server(identity)
         context.set_alpn_protocols(alpn)
         return context
 

@@ -12,6 +12,8 @@ from __future__ import annotations
 
 import datetime
 import ipaddress
+import ssl
+import tempfile
 import time
 from collections.abc import Sequence
 from pathlib import Path
@@ -246,3 +248,16 @@ def machine_certificate(
 
 
 MACHINE_ROOT = machine_certificate("machines", ca=True)
+
+
+def load_identity(context: ssl.SSLContext, identity: Identity) -> ssl.SSLContext:
+    """The standard library reads a certificate only from a file."""
+    with tempfile.NamedTemporaryFile("w") as file:
+        file.write(identity.chain_pem + identity.key_pem)
+        file.flush()
+        context.load_cert_chain(file.name)
+    return context
+
+
+def tls_server(identity: Identity) -> ssl.SSLContext:
+    return load_identity(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), identity)

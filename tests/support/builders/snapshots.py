@@ -14,7 +14,7 @@ from meshd.protocol.snapshot.cluster import (
     EndpointGroup,
     Peer,
 )
-from meshd.protocol.snapshot.filters import FilterSpec
+from meshd.protocol.snapshot.filters import AuthorizationPolicy, AuthorizationRule, FilterSpec
 from meshd.protocol.snapshot.listener import (
     DownstreamTls,
     FilterChain,
@@ -23,7 +23,7 @@ from meshd.protocol.snapshot.listener import (
     Listener,
     TcpProxy,
 )
-from meshd.protocol.snapshot.matches import Direction, MatchKind, StringMatch
+from meshd.protocol.snapshot.matches import Direction, MatchKind, Percent, StringMatch
 from meshd.protocol.snapshot.root import AccessLog, Snapshot, Telemetry
 from meshd.protocol.snapshot.route import (
     DirectResponse,
@@ -36,6 +36,9 @@ from meshd.protocol.snapshot.route import (
     WeightedCluster,
 )
 
+A, B, C = "10.0.0.1:9080", "10.0.0.2:9080", "10.0.0.3:9080"
+"""The usual addresses of backends."""
+ALWAYS = Percent(1_000_000)
 ISTIO_ALPN = ("istio", "istio-peer-exchange", "istio-http/1.0", "istio-http/1.1", "istio-h2")
 NODE = Peer("gw", "istio-system", "gw", "1", "gw", "1", "Kubernetes")
 OPEN_TLS = DownstreamTls("kubernetes://open", validation="", require_client_certificate=False)
@@ -100,6 +103,22 @@ def gateway(
     )
     listener = Listener(f"0.0.0.0_{port}", port, Direction.GATEWAY, (FilterChain("http", http=manager, tls=tls),))
     return assemble((listener,), (table(*routes),), clusters, endpoints, version=version)
+
+
+def gateway_to(*addresses: str | Endpoint, **settings: object) -> Snapshot:
+    """A gateway that sends all requests to the cluster ``c``. Each setting goes to the gateway, route or cluster."""
+    of_gateway = {name: settings.pop(name) for name in ("filters", "tls", "version", "http") if name in settings}
+    of_route = {name: settings.pop(name) for name in ("retry", "timeout", "session") if name in settings}
+    everything = route(forward("c", **of_route))
+    return gateway(everything, clusters=[cluster("c", **settings)], endpoints={"c": addresses}, **of_gateway)
+
+
+def with_access_log(snapshot: Snapshot, log: AccessLog) -> Snapshot:
+    return attrs.evolve(snapshot, telemetry=attrs.evolve(snapshot.telemetry, access_log=log))
+
+
+def exact(*values: str, ignore_case: bool = False) -> tuple[StringMatch, ...]:
+    return tuple(StringMatch(MatchKind.EXACT, value, ignore_case) for value in values)
 
 
 def outbound(
@@ -179,6 +198,7 @@ def assemble(
     )
 
 
+HELLO = gateway(route(DirectResponse(200, "hi")))
 MUTUAL = DownstreamTls(trust_domains=("cluster.local",))
 PASSTHROUGH = Cluster("PassthroughCluster", Discovery.ORIGINAL_DESTINATION)
 
@@ -192,3 +212,7 @@ def https_chain(name: str, *hosts: str, tls: DownstreamTls | None = OPEN_TLS) ->
 OPEN_CHAIN = https_chain("open", "*.example.com", "shop.example.org")
 LOCKED_CHAIN = https_chain("locked", "admin.example.com", tls=LOCKED_TLS)
 HTTPS_LISTENER = Listener("0.0.0.0_443", 443, Direction.GATEWAY, (OPEN_CHAIN, LOCKED_CHAIN, PASSTHROUGH_CHAIN))
+
+
+def policy(*rules: AuthorizationRule, name: str = "ns[default]-policy[p]") -> AuthorizationPolicy:
+    return AuthorizationPolicy(name, rules)

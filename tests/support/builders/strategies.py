@@ -7,6 +7,7 @@ import types
 import typing
 
 import attrs
+from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 
 from meshd.protocol.snapshot.codec import hints_of
@@ -15,6 +16,7 @@ from meshd.protocol.snapshot.root import Snapshot
 TEXT = st.text(st.characters(codec="utf-8", categories=("L", "N", "P", "S", "Zs")), max_size=12)
 NAMES = st.text("abcz019.|-_ é*", min_size=1, max_size=16)
 FLOATS = st.floats(min_value=0, max_value=1e9, allow_nan=False) | st.integers(0, 10**6)
+MODERATE = settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 
 
 def values(kind: typing.Any) -> st.SearchStrategy[typing.Any]:

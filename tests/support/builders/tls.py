@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ssl
+from contextlib import suppress
 from pathlib import Path
 
 import attrs
@@ -39,15 +40,15 @@ def issue(spiffe_id: str | None, ca=CA, **more: object) -> Identity:
 
 @attrs.define
 class IdentityHolder:
-    """An identity source; also what secrets a gateway has."""
+    """An identity source that a test sets."""
 
-    current: Identity | None
+    current: Identity | None = None
 
 
 @attrs.frozen
 class FakeSecret:
-    certificate_pem: str
-    key_pem: str
+    certificate_pem: str = ""
+    key_pem: str = ""
     ca_pem: str = ""
     crl_pem: str = ""
 
@@ -186,3 +187,15 @@ PEERS = {
     "node agent": issue("spiffe://cluster.local/meshd/node/one"),
 }
 PEER_CONTEXTS = {name: each and mesh_client(each) for name, each in PEERS.items()}
+
+
+def handshake_sync(client: ssl.SSLContext, server: ssl.SSLContext, hostname: str | None = None) -> ssl.SSLObject:
+    """The server's end after a handshake without Trio. Raises the error of the end that fails first."""
+    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+    ends = (client.wrap_bio(down, up, server_hostname=hostname), server.wrap_bio(up, down, server_side=True))
+    for end in ends * 3:
+        with suppress(ssl.SSLWantReadError):
+            end.do_handshake()
+    for end in ends:
+        end.do_handshake()
+    return ends[1]

@@ -23,6 +23,7 @@ import trio
 from meshd.errors import ConnectionLost, MeshdError
 from meshd.net.abc import Connection, Network
 from meshd.net.address import Address
+from meshd.net.grpc.wire import frame
 from meshd.net.http.abc import ClientConnection, ClientStream, ServerStream
 from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.h2.client import connect_h2
@@ -31,7 +32,9 @@ from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.server import serve_connection
 from meshd.net.timers import Timers
 from meshd.net.tls.connection import Verify, wrap_client, wrap_server
+from tests.support.fakes.connections import receive_body
 
+GRPC = (b"content-type", b"application/grpc")
 Items = Iterable[tuple[bytes, bytes]]
 
 
@@ -80,6 +83,10 @@ def answer(
             await stream.respond(head, data, end=True)
 
     return behave
+
+
+def grpc_answer(message: bytes | None, status: int = 0) -> Behaviour:
+    return answer(200, b"" if message is None else frame(message), [GRPC], trailers=[(b"grpc-status", b"%d" % status)])
 
 
 def echo(headers: Items = ()) -> Behaviour:
@@ -246,6 +253,21 @@ class FakeUpstream:
         await behaviour(stream, received)
 
 
+def upper_case(greeting: bytes = b"", farewell: bytes = b"BYE") -> Callable[[Connection, RawUpstream], Awaitable[None]]:
+    """For a ``RawUpstream``: send everything back in capitals."""
+
+    async def behave(connection: Connection, upstream: RawUpstream) -> None:
+        if greeting:
+            await connection.send(greeting)
+        while data := await connection.receive():
+            upstream.received += data
+            await connection.send(data.upper())
+        await connection.send(farewell)
+        await connection.send_eof()
+
+    return behave
+
+
 class RawUpstream:
     """A backend that speaks bytes: ``behave`` gets each connection. ``received`` is everything that came."""
 
@@ -399,7 +421,5 @@ class FakeClient:
 async def read_answer(stream: ClientStream) -> Answer:
     """The response of a stream, to its end."""
     head = await stream.receive_head()
-    body = b""
-    while not stream.body.ended:
-        body += await stream.body.receive()
+    body = await receive_body(stream)
     return Answer(head.status, head.headers, body, stream.body.trailers, trio.current_time())

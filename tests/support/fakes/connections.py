@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+import math
+from collections.abc import Awaitable, Callable
+from contextlib import closing, suppress
 
 import trio
 
-from meshd.certs.tls.contexts import mesh_context
+from meshd.certs.tls.contexts import TlsSettings, mesh_context
 from meshd.errors import ConnectionLost
 from meshd.net.abc import Connection, Network
 from meshd.net.address import Address
+from meshd.net.http.abc import ClientStream, ServerStream
 from meshd.net.memory import MemoryNetwork
 from meshd.net.network import SocketNetwork
 from meshd.net.poller import EdgePoller, LevelPoller
@@ -34,6 +36,17 @@ async def open_network(kind: str, nursery: trio.Nursery) -> Network:
     return SocketNetwork(poller)
 
 
+open_sockets = functools.partial(open_network, "sockets-epoll")
+
+
+async def connected_pair(network: Network) -> Pair:
+    listener = network.listen(LOOPBACK)
+    client = await network.connect(listener.address)
+    server = await listener.accept()
+    listener.close()
+    return client, server
+
+
 class Pairs:
     """Makes pairs, client's end first, and closes them all."""
 
@@ -43,27 +56,15 @@ class Pairs:
         self.made: list[Connection] = []
 
     async def __call__(self) -> Pair:
-        listener = self.network.listen(LOOPBACK)
-        client = await self.network.connect(listener.address)
-        server = await listener.accept()
-        listener.close()
+        client, server = await connected_pair(self.network)
         self.made += [client, server]
         if self.kind == "tls":
-            client, server = await self._wrap(client, server)
+            contexts = tls_contexts()
+            client, server = await both(
+                lambda: wrap_client(client, contexts[0]), lambda: wrap_server(server, contexts[1])
+            )
+            self.made += [client, server]
         return client, server
-
-    async def _wrap(self, client: Connection, server: Connection) -> Pair:
-        ends: dict[str, Connection] = {}
-
-        async def wrap(name: str, operation: Callable[[], Awaitable[Connection]]) -> None:
-            ends[name] = await operation()
-
-        client_context, server_context = tls_contexts()
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(wrap, "client", functools.partial(wrap_client, client, client_context))
-            nursery.start_soon(wrap, "server", functools.partial(wrap_server, server, server_context))
-        self.made += ends.values()
-        return ends["client"], ends["server"]
 
     def close(self) -> None:
         """Close everything that was made."""
@@ -72,10 +73,12 @@ class Pairs:
 
 
 @functools.cache
-def tls_contexts():
+def tls_contexts(settings: TlsSettings = TlsSettings()):
     """The client's and the server's."""
     ca = make_ca()
-    return mesh_context(ca.issue(RATINGS), server=False), mesh_context(ca.issue(REVIEWS), server=True)
+    return mesh_context(ca.issue(RATINGS), settings, server=False), mesh_context(
+        ca.issue(REVIEWS), settings, server=True
+    )
 
 
 async def until(condition: Callable[[], bool]) -> None:
@@ -104,54 +107,20 @@ async def receive_all(connection: Connection) -> bytes:
     return b"".join(pieces)
 
 
-class StreamAdapter(trio.abc.HalfCloseableStream):
-    """A ``Connection`` as one of Trio's streams, so that Trio's own conformance tests can judge it."""
-
-    def __init__(self, connection: Connection) -> None:
-        self.connection = connection
-
-    async def send_all(self, data: bytes) -> None:
-        with _as_trio():
-            await self.connection.send(bytes(data))
-        await trio.lowlevel.checkpoint()
-
-    async def wait_send_all_might_not_block(self) -> None:
-        await trio.lowlevel.checkpoint()
-        with _as_trio():
-            await self.connection.send(b"")
-
-    async def receive_some(self, max_bytes: int | None = None) -> bytes:
-        if not isinstance(max_bytes, int | None):
-            raise TypeError
-        if max_bytes is not None and max_bytes < 1:
-            raise ValueError
-        with _as_trio():
-            data = await self.connection.receive()
-        if max_bytes is not None and len(data) > max_bytes:
-            self.connection.unread(data[max_bytes:])
-            data = data[:max_bytes]
-        try:
-            await trio.lowlevel.checkpoint()
-        except BaseException:
-            self.connection.unread(data)
-            raise
-        return data
-
-    async def send_eof(self) -> None:
-        with _as_trio():
-            await self.connection.send_eof()
-        await trio.lowlevel.checkpoint()
-
-    async def aclose(self) -> None:
-        await self.connection.aclose()
+async def receive_until_closed(connection: Connection, seconds: float = math.inf) -> bytes:
+    """Everything up to the end of the stream, a reset or the time limit. Closes the connection."""
+    data = b""
+    with closing(connection), suppress(ConnectionLost), trio.move_on_after(seconds):
+        while piece := await connection.receive():
+            data += piece
+    return data
 
 
-@contextmanager
-def _as_trio() -> Iterator[None]:
-    try:
-        yield
-    except ConnectionLost as error:
-        raise trio.BrokenResourceError from error
+async def receive_body(stream: ClientStream | ServerStream) -> bytes:
+    pieces = []
+    while not stream.body.ended:
+        pieces.append(await stream.body.receive())
+    return b"".join(pieces)
 
 
 async def outcome(operation: Awaitable[object]) -> object:

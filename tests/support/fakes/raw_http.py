@@ -16,6 +16,7 @@ import trio
 from meshd.errors import ConnectionLost
 from meshd.net.abc import Connection
 from tests.support.fakes.backends import RawUpstream
+from tests.support.fakes.connections import receive_until_closed
 from tests.support.mesh.engine import RunningProxy
 
 REQUEST_LINE = re.compile(rb"([A-Z-]+) ((?:/|\*)[!-\"$-~]*) HTTP/1\.1")
@@ -211,16 +212,9 @@ def frames(attack: H2Request) -> bytes:
 
 async def send_http2(harness: RunningProxy, sent: bytes, connection: Connection | None = None) -> list[int | str]:
     """What comes back on a connection of its own: a status, ``reset``, or ``goaway``, until it is silent or closed."""
-    connection = connection or await harness.network.connect(harness.address())
+    connection = connection or await harness.connect()
     await connection.send(PREFACE + frame(SETTINGS, 0, 0) + sent)
-    got = b""
-    with trio.move_on_after(20):
-        try:
-            while piece := await connection.receive():
-                got += piece
-        except ConnectionLost:
-            pass
-    connection.close()
+    got = await receive_until_closed(connection, 20)
     found: list[int | str] = []
     decoder = hpack.Decoder()
     while len(got) >= 9:
@@ -241,8 +235,7 @@ async def send_http1(
     rig: RunningProxy, sent: bytes, connection: Connection | None = None, *, rate: int = 0, end: bool = False
 ) -> tuple[list[int], bytes]:
     """Send and read until the gateway closes or falls silent; the statuses (1xx left out) and all bytes."""
-    connection = connection or await rig.network.connect(rig.address())
-    got = b""
+    connection = connection or await rig.connect()
     async with trio.open_nursery() as nursery:
 
         async def send() -> None:
@@ -255,14 +248,8 @@ async def send_http1(
                 pass
 
         nursery.start_soon(send)
-        with trio.move_on_after(PATIENCE):
-            try:
-                while piece := await connection.receive():
-                    got += piece
-            except ConnectionLost:
-                pass
+        got = await receive_until_closed(connection, PATIENCE)
         nursery.cancel_scope.cancel()
-    connection.close()
     return statuses_of(got), got
 
 

@@ -281,3 +281,7 @@ class FakeSink:
 def samples(registry: Registry, name: str) -> list[tuple[dict[str, str], float]]:
     families = text_string_to_metric_families(b"".join(registry.render()).decode())
     return [(s.labels, s.value) for family in families for s in family.samples if s.name == name]
+
+
+def page(registry: Registry) -> str:
+    return b"".join(registry.render()).decode()

@@ -376,3 +376,7 @@ def at_path(path: str, respond: Respond) -> Interfere:
         return True
 
     return interfere
+
+
+Launch = Callable[..., RunningAgent]
+"""The fixture ``launch``."""

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import json
 import random
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 
 import attrs
 import trio
 
+from meshd.net.abc import Connection
 from meshd.net.address import Address
+from meshd.net.http.abc import ClientStream
+from meshd.net.http.headers import RequestHead
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
 from meshd.protocol.snapshot.root import Snapshot
@@ -19,7 +22,7 @@ from meshd.proxy.engine import Engine
 from meshd.proxy.limits import Memory, ProxyLimits
 from meshd.telemetry.logs.writer import LogWriter
 from meshd.telemetry.metrics.prometheus import Registry
-from tests.support.fakes.backends import Behaviour, FakeClient, FakeUpstream
+from tests.support.fakes.backends import Answer, Behaviour, FakeClient, FakeUpstream, RawUpstream
 
 EPOCH = 1_800_000_000.0
 MIB = 1024 * 1024
@@ -102,14 +105,17 @@ class RunningProxy:
         snapshot: Snapshot | None = None,
         *,
         network: MemoryNetwork | None = None,
+        backends: Iterable[str] = (),
         **deps: object,
     ) -> RunningProxy:
-        """A running engine with ``snapshot`` applied."""
+        """A running engine with ``snapshot`` applied. ``backends`` respond with their addresses."""
         harness = cls(nursery, network or MemoryNetwork(), **deps)
         nursery.start_soon(harness.timers.run)
         await nursery.start(harness.engine.run)
         if snapshot is not None:
             harness.apply(snapshot)
+        for address in backends:
+            await harness.upstream(address)
         return harness
 
     def apply(self, snapshot: Snapshot) -> None:
@@ -124,6 +130,12 @@ class RunningProxy:
         await self.nursery.start(fake.run, more.pop("network", self.network), Address.parse(address))
         return fake
 
+    async def raw_upstream(self, address: str, behave: Callable[..., Awaitable[None]]) -> RawUpstream:
+        """A backend at ``ip:port`` that gives each connection to ``behave``."""
+        fake = RawUpstream(behave)
+        await self.nursery.start(fake.run, self.network, Address.parse(address))
+        return fake
+
     def address(self, name: str = "0.0.0.0_80") -> Address:
         """Where to reach a listener from here."""
         bound = self.engine.addresses[name]
@@ -133,10 +145,31 @@ class RunningProxy:
         """A GET through the gateway."""
         return await self.client.get(self.address(), target, **more)
 
+    async def request(self, method: str, target: str, **more: object) -> Answer:
+        return await self.client.request(self.address(), method, target, **more)
+
+    async def connect(self, data: bytes = b"") -> Connection:
+        """A new connection to the gateway, on which ``data`` was sent."""
+        connection = await self.network.connect(self.address())
+        if data:
+            await connection.send(data)
+        return connection
+
+    async def begin(self, head: RequestHead, body: bytes = b"", *, end: bool, http2: bool = False) -> ClientStream:
+        """Send the start of a request to the gateway."""
+        stream = (await self.client.connection(self.address(), http2=http2)).open()
+        await stream.send_head(head, body, end=end)
+        return stream
+
     async def logs(self) -> list[Mapping[str, object]]:
         """The access log so far."""
         await self.log_writer.flush()
         return [json.loads(line) for line in self.sink.data.decode().splitlines()]
+
+    def sample(self, series: str) -> float:
+        """The value of a series on the metrics page; 0 if it is missing."""
+        lines = self.metrics().splitlines()
+        return next((float(line.split()[-1]) for line in lines if line.startswith(f"{series} ")), 0)
 
     def metrics(self) -> str:
         """The metrics page."""

@@ -18,14 +18,15 @@ from meshd.protocol.snapshot.filters import (
     Operation,
     RateLimit,
     RateLimits,
+    RateLimitService,
 )
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.protocol.snapshot.root import AccessLog, Snapshot
 from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.protocol.snapshot.tracing import Collector, Form, Tracing
 from meshd.request.filter_state import FilterStateStore
-from tests.support.builders.snapshots import cluster, forward, gateway, inbound, outbound, route
-from tests.support.fakes.backends import Answer, FakeUpstream
+from tests.support.builders.snapshots import cluster, forward, gateway, inbound, outbound, route, with_access_log
+from tests.support.fakes.backends import Answer, Behaviour, FakeUpstream
 from tests.support.fakes.telemetry import ReceivedSpan, received
 from tests.support.mesh.engine import RunningProxy
 
@@ -42,36 +43,31 @@ def ext_authz(path: str = "/", **more: object) -> ExternalAuthorization:
     return ExternalAuthorization("opa", policies, cluster="auth", host="auth.test", **more)  # type: ignore[arg-type]
 
 
-class AuthorizingProxy:
-    """An application whose proxy asks an authorizer."""
+@attrs.frozen
+class ProxyWithService:
+    """An application whose sidecar asks a service about each request."""
 
-    def __init__(self, rig: RunningProxy, app: FakeUpstream, authorizer: FakeUpstream) -> None:
-        self.rig, self.app, self.authorizer = rig, app, authorizer
+    rig: RunningProxy
+    app: FakeUpstream
+    service: FakeUpstream
 
     async def call(self, method: str = "GET", target: str = "/a?b=c", **more: object) -> Answer:
-        """A request from outside."""
         return await self.rig.client.request(self.rig.address("virtualInbound"), method, target, **more)
 
 
-async def start_authorizing(
+async def with_service(
     nursery: trio.Nursery,
-    specification: ExternalAuthorization,
-    *script: object,
+    spec: ExternalAuthorization | RateLimitService,
+    *script: Behaviour,
     log: AccessLog = AccessLog(encoding="JSON"),
-) -> AuthorizingProxy:
-    """Whose authorizer answers by a script."""
-    snapshot = inbound(
-        route(forward("app")),
-        permissive=True,
-        filters=(specification,),
-        clusters=["app", cluster("auth", http2=specification.grpc)],
-        endpoints={"app": [APP], "auth": [AUTH]},
-    )
-    rig = await RunningProxy.start(
-        nursery, attrs.evolve(snapshot, telemetry=attrs.evolve(snapshot.telemetry, access_log=log))
-    )
-    found = AuthorizingProxy(rig, await rig.upstream(APP, "app"), await rig.upstream(AUTH, "auth"))
-    found.authorizer.script(*script)  # type: ignore[arg-type]
+) -> ProxyWithService:
+    """The service responds with the behaviours of ``script``."""
+    clusters = ["app", cluster(spec.cluster, http2=isinstance(spec, RateLimitService) or spec.grpc)]
+    endpoints = {"app": [APP], spec.cluster: [AUTH]}
+    snapshot = inbound(route(forward("app")), permissive=True, filters=(spec,), clusters=clusters, endpoints=endpoints)
+    rig = await RunningProxy.start(nursery, with_access_log(snapshot, log))
+    found = ProxyWithService(rig, await rig.upstream(APP, "app"), await rig.upstream(AUTH, spec.cluster))
+    found.service.script(*script)
     return found
 
 

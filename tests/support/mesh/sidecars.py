@@ -15,7 +15,6 @@ from meshd.certs.tls.contexts import TlsContexts
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.network import SocketNetwork
-from meshd.net.poller import EdgePoller
 from meshd.protocol.snapshot.cluster import Endpoint, Peer, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterChainMatch, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
@@ -48,12 +47,6 @@ class LoopbackMesh:
         web = self.ca.issue(dns=["localhost"], ips=[LOOPBACK])
         self.web = FakeSecret(web.chain_pem, web.key_pem, self.ca.root_pem)
         self.secrets = {WEB: self.web}
-
-    @classmethod
-    async def open(cls, nursery: trio.Nursery) -> LoopbackMesh:
-        poller = EdgePoller()
-        await nursery.start(poller.run)
-        return cls(nursery, SocketNetwork(poller))
 
     async def proxy(self, snapshot: Snapshot, spiffe_id: str = "") -> RunningProxy:
         """A proxy whose listeners are all on ports of their own: ``harness.address(name)``."""

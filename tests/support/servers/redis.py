@@ -3,15 +3,25 @@
 from __future__ import annotations
 
 import contextlib
+import random
 import shutil
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 import attrs
 import pytest
+import trio
 
+from meshd.certs.tls.clients import client_tls
+from meshd.net.clients.http import ClientContext
+from meshd.net.clients.redis import RedisClient
+from meshd.net.clients.resp import read_server
+from meshd.net.memory import StaticResolver
+from meshd.net.network import open_socket_network
+from meshd.net.timers import Timers
 from tests.support.system.ports import free_port
 from tests.support.system.programs import PATIENCE
 
@@ -60,3 +70,14 @@ def real_redis(folder: Path, *options: str) -> Iterator[RealRedis]:
         yield server
     finally:
         server.stop()
+
+
+@asynccontextmanager
+async def redis_client(url: str, logins: Path | None = None) -> AsyncIterator[RedisClient]:
+    resolver = StaticResolver({"localhost": ("127.0.0.1",)})
+    async with open_socket_network() as network, trio.open_nursery() as nursery:
+        context = ClientContext(network, resolver, Timers(), random.Random(), time.time, client_tls)
+        client = RedisClient(read_server(url), context, logins=str(logins or ""))
+        client.keep(nursery.start_soon)
+        yield client
+        client.close()

@@ -62,11 +62,9 @@ class Street:
         await trio.sleep(2)
         return [message_of(each.body) for each in self.collector.requests]
 
-    def count(self, outcome: str) -> int:
+    def count(self, outcome: str) -> float:
         """Logs that came to something."""
-        line = f'meshd_collected_logs_total{{provider="otel",outcome="{outcome}"}} '
-        found = (each.removeprefix(line) for each in self.rig.metrics().splitlines() if each.startswith(line))
-        return int(next(found, 0))
+        return self.rig.sample(f'meshd_collected_logs_total{{provider="otel",outcome="{outcome}"}}')
 
 
 def message_of(body: bytes) -> bytes:

@@ -27,12 +27,9 @@ from tests.support.mesh.filters import COLLECTOR, TracingProxy, tracing
 pytestmark = pytest.mark.slow
 
 
-def metric(street: TracingProxy, outcome: str) -> int:
+def metric(street: TracingProxy, outcome: str) -> float:
     """Spans that came to something."""
-    line = f'meshd_spans_total{{provider="otel",outcome="{outcome}"}} '
-    return next(
-        (int(each.removeprefix(line)) for each in street.rig.metrics().splitlines() if each.startswith(line)), 0
-    )
+    return street.rig.sample(f'meshd_spans_total{{provider="otel",outcome="{outcome}"}}')
 
 
 async def test_spans_wait_a_moment_for_company(nursery, autojump_clock) -> None:

@@ -29,6 +29,7 @@ from meshd.telemetry.metrics.prometheus import Registry
 from meshd.telemetry.observers import ObserverContext
 from meshd.telemetry.registry import log_exchanges
 from tests.support.builders.exchanges import finished, opaque, refused
+from tests.support.mesh.engine import ListSink
 
 NOW, WALL = 104.0256, 1_700_000_000.0256
 
@@ -206,22 +207,6 @@ def test_a_line_is_one_line_and_json_is_json(exchange: Exchange) -> None:
     assert list(found) == list(JSON_FORMAT)
 
 
-class ListSink:
-    """Keeps what is written."""
-
-    def __init__(self) -> None:
-        self.data: list[bytes] = []
-
-    async def write(self, data: bytes) -> None:
-        self.data.append(data)
-
-    def reopen(self) -> None:
-        pass
-
-    def close(self) -> None:
-        pass
-
-
 def test_a_format_stays_as_long_as_configurations_want_it() -> None:
     store = FilterStateStore()
     claims = [store.claim() for _ in range(3)]
@@ -243,4 +228,4 @@ async def test_the_logger_hands_lines_to_the_writer() -> None:
     logger = AccessLogger(compile_format(AccessLog(format="%START_TIME% %RESPONSE_CODE%")), writer, lambda: WALL)
     logger.observe(finished(), NOW)
     await writer.flush()
-    assert sink.data == [b"2023-11-14T22:13:16.000Z 200\n"]
+    assert sink.data == b"2023-11-14T22:13:16.000Z 200\n"

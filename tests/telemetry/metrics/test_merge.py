@@ -9,10 +9,7 @@ from hypothesis import strategies as st
 from meshd.errors import ConfigError
 from meshd.telemetry.metrics.merge import SLICE_SERIES, Totals, WorkerMetrics
 from meshd.telemetry.metrics.prometheus import Registry
-
-
-def page(registry: Registry) -> str:
-    return b"".join(registry.render()).decode()
+from tests.support.fakes.telemetry import page
 
 
 def tell(tally: WorkerMetrics, totals: Totals, process: int) -> None:

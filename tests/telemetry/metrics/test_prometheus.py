@@ -10,10 +10,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from meshd.errors import ConfigError
 from meshd.telemetry.metrics.merge import Totals, WorkerMetrics
 from meshd.telemetry.metrics.prometheus import MILLISECOND_BUCKETS, SLICE_LINES, Registry, bound_text, number
-
-
-def page(registry: Registry) -> str:
-    return b"".join(registry.render()).decode()
+from tests.support.fakes.telemetry import page
 
 
 def samples(registry: Registry) -> dict[tuple[str, tuple[tuple[str, str], ...]], float]:

@@ -7,11 +7,9 @@ import re
 import attrs
 
 from meshd.protocol.snapshot.route import RetryPolicy
-from tests.support.builders.snapshots import forward, gateway, route
+from tests.support.builders.snapshots import A, forward, gateway, route
 from tests.support.fakes.backends import answer, hang
 from tests.support.mesh.engine import RunningProxy
-
-A = "10.0.0.1:9080"
 
 
 def numbers(harness: RunningProxy) -> dict[str, float]:

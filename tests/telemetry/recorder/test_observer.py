@@ -32,11 +32,9 @@ from meshd.telemetry.recorder.json import (
 )
 from meshd.telemetry.recorder.observer import MAX_FIELD_SIZE, MAX_TEXT_SIZE, RECORD_OVERHEAD, Recorder
 from tests.support.builders.exchanges import finished, opaque, refused, tell
-from tests.support.builders.snapshots import cluster, forward, gateway, route
+from tests.support.builders.snapshots import A, B, cluster, forward, gateway, route
 from tests.support.fakes.backends import answer
 from tests.support.mesh.engine import EPOCH, RunningProxy
-
-A, B = "10.0.0.1:9080", "10.0.0.2:9080"
 
 
 def remembering(most: int, wall_clock: Callable[[], float] = lambda: EPOCH) -> Recorder:

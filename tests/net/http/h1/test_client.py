@@ -17,6 +17,8 @@ from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.limits import HttpLimits
 from meshd.net.memory import memory_pair
 from tests.net.http.heads import BAD_RESPONSES
+from tests.net.http.servers import receive_response
+from tests.support.fakes.connections import receive_body
 
 GET = RequestHead(b"GET", b"/x", b"h")
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
@@ -39,18 +41,6 @@ class Server:
         await self.end.send(data)
         if end:
             await self.end.send_eof()
-
-
-async def read(stream: ClientStream) -> bytes:
-    body = b""
-    while not stream.body.ended:
-        body += await stream.body.receive()
-    return body
-
-
-async def answer_of(stream: ClientStream) -> bytes:
-    await stream.receive_head()
-    return await read(stream)
 
 
 @pytest.mark.parametrize(
@@ -110,7 +100,7 @@ async def test_exchanges_on_one_connection(chunk: int) -> None:
         )
         head = await stream.receive_head()
         assert (head.status, head.length) == (200, 2 if number else None)
-        assert await read(stream) == b"ok"
+        assert await receive_body(stream) == b"ok"
         assert (stream.body.trailers is not None) == (number == 0)
         stream.finish()
         stream.finish()
@@ -174,7 +164,7 @@ async def test_a_body_until_close() -> None:
     stream = await server.ask()
     await server.answer(b"HTTP/1.0 200 OK\r\n\r\nabc", end=True)
     assert (await stream.receive_head()).version == "HTTP/1.0"
-    assert await read(stream) == b"abc"
+    assert await receive_body(stream) == b"abc"
     stream.finish()
     assert server.client.is_closed()
 
@@ -212,7 +202,7 @@ async def test_cut_at_every_byte_is_never_whole(raw: bytes) -> None:
         stream = await server.ask()
         await server.answer(raw[:cut], end=True)
         with pytest.raises((UpstreamError, ConnectionLost)) as lost:
-            await answer_of(stream)
+            await receive_response(stream)
         if isinstance(lost.value, UpstreamError):
             expected = ResponseFlag.UPSTREAM_PROTOCOL_ERROR if cut else ResponseFlag.UPSTREAM_TERMINATION
             assert lost.value.flag is expected
@@ -241,7 +231,7 @@ async def test_what_follows_a_response_ends_the_connection() -> None:
     stream = await server.ask()
     await server.answer(OK + OK)
     await stream.receive_head()
-    assert await read(stream) == b"ok"
+    assert await receive_body(stream) == b"ok"
     stream.finish()
     assert server.client.is_closed()
 
@@ -252,7 +242,7 @@ async def test_what_comes_while_idle_ends_the_connection(unasked: bytes | None) 
     stream = await server.ask()
     await server.answer(OK)
     await stream.receive_head()
-    await read(stream)
+    await receive_body(stream)
     stream.finish()
     assert server.client.is_available()
     if unasked is None:
@@ -275,7 +265,7 @@ async def test_not_reused(answer: bytes, ended: bool) -> None:
     await stream.send_head(RequestHead(b"POST", b"/", b"h", length=0 if ended else 3), end=ended)
     await server.answer(answer)
     await stream.receive_head()
-    await read(stream)
+    await receive_body(stream)
     stream.finish()
     assert server.client.is_closed()
 
@@ -301,12 +291,12 @@ async def test_an_abort_that_comes_late_spares_the_next_exchange() -> None:
     server = Server()
     first = await server.ask()
     await server.answer(OK)
-    assert await answer_of(first) == b"ok"
+    assert await receive_response(first) == b"ok"
     first.finish()
     second = await server.ask()
     first.abort(DeadlineExceeded("route timeout"))
     await server.answer(OK)
-    assert await answer_of(second) == b"ok"
+    assert await receive_response(second) == b"ok"
 
 
 async def test_abort_and_close_end_waits() -> None:
@@ -367,7 +357,7 @@ async def test_an_upgrade_is_a_tunnel(chunk: int) -> None:
     assert received == b"\x81\x05hello"
     await stream.send(b"bye", end=True)
     await server.answer(b"!", end=True)
-    assert await read(stream) == b"!"
+    assert await receive_body(stream) == b"!"
     stream.finish()
     assert server.client.is_closed()
 
@@ -377,12 +367,12 @@ async def test_connect_is_a_tunnel_when_agreed() -> None:
     stream = await server.ask(RequestHead(b"CONNECT", b"", b"h:1"))
     await server.answer(b"HTTP/1.1 200 Connected\r\n\r\nraw", end=True)
     assert (await stream.receive_head()).status == 200
-    assert await read(stream) == b"raw"
+    assert await receive_body(stream) == b"raw"
     server = Server()
     stream = await server.ask(RequestHead(b"CONNECT", b"", b"h:1"))
     await server.answer(b"HTTP/1.1 403 No\r\nContent-Length: 2\r\n\r\nno")
     assert (await stream.receive_head()).length == 2
-    assert await read(stream) == b"no"
+    assert await receive_body(stream) == b"no"
 
 
 @asynccontextmanager
@@ -418,7 +408,7 @@ async def test_cancelled_anywhere_the_connection_is_not_reused() -> None:
             async with cancelled_after(waits) as scope:
                 await stream.send_head(GET, end=True)
                 await stream.receive_head()
-                assert await read(stream) == b"hello"
+                assert await receive_body(stream) == b"hello"
         whole = not scope.cancelled_caught
         stream.finish()
         assert server.client.is_available() == whole
@@ -446,7 +436,7 @@ async def test_an_answer_before_all_was_sent_counts_though_the_server_has_gone()
         nursery.start_soon(refuse)
         stream = server.client.open()
         await stream.send_head(head, body, end=True)
-        answer, data = await stream.receive_head(), await read(stream)
+        answer, data = await stream.receive_head(), await receive_body(stream)
         stream.finish()
     assert (answer.status, data) == (413, b"no")
     assert server.client.is_closed()

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import ssl
-
 import pytest
 import trio
 
-from meshd.certs.tls.contexts import TlsSettings, mesh_context
+from meshd.certs.tls.contexts import TlsSettings
 from meshd.errors import ConnectionLost
 from meshd.net.abc import Connection
 from meshd.net.address import Address
@@ -15,10 +13,8 @@ from meshd.net.http.abc import ServerStream
 from meshd.net.http.h1 import half_close
 from meshd.net.http.headers import ResponseHead
 from meshd.net.http.server import serve_connection
-from meshd.net.network import SocketNetwork
-from meshd.net.poller import EdgePoller
 from meshd.net.tls.connection import wrap_client, wrap_server
-from tests.support.builders.pki import RATINGS, REVIEWS, make_ca
+from tests.support.fakes.connections import receive_all, tls_contexts
 
 GET = b"GET / HTTP/1.1\r\nHost: h\r\n\r\n"
 MESH = TlsSettings(alpn=("http/1.1",))
@@ -54,21 +50,8 @@ class Server:
             await stream.respond(ResponseHead(200, length=2), b"ok", end=True)
 
 
-@pytest.fixture
-async def network(nursery: trio.Nursery) -> SocketNetwork:
-    poller = EdgePoller()
-    await nursery.start(poller.run)
-    return SocketNetwork(poller)
-
-
-@pytest.fixture(scope="module")
-def contexts() -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    ca = make_ca()
-    return mesh_context(ca.issue(REVIEWS), MESH, server=True), mesh_context(ca.issue(RATINGS), MESH, server=False)
-
-
 @pytest.fixture(params=["plain", "tls"])
-async def served(request, network, nursery, timers, contexts, monkeypatch) -> tuple[Server, Connection]:
+async def served(request, network, nursery, timers, monkeypatch) -> tuple[Server, Connection]:
     """A server, and its client, who has asked."""
     monkeypatch.setattr(half_close, "FIRST_PROBE_DELAY", WAIT)
     server, listener = Server(), network.listen(Address("127.0.0.1", 0))
@@ -77,13 +60,13 @@ async def served(request, network, nursery, timers, contexts, monkeypatch) -> tu
         connection: Connection = await listener.accept()
         listener.close()
         if request.param == "tls":
-            connection = await wrap_server(connection, contexts[0])
+            connection = await wrap_server(connection, tls_contexts(MESH)[1])
         await serve_connection(connection, server.handle, timers=timers)
 
     nursery.start_soon(serve)
     client: Connection = await network.connect(listener.address)
     if request.param == "tls":
-        client = await wrap_client(client, contexts[1])
+        client = await wrap_client(client, tls_contexts(MESH)[0])
     return server, client
 
 
@@ -97,9 +80,7 @@ async def test_who_still_listens_gets_a_whole_answer(served: tuple[Server, Conne
     await client.send_eof()
     await trio.sleep(10 * WAIT)
     server.answer.set()
-    answer = b""
-    while data := await client.receive():
-        answer += data
+    answer = await receive_all(client)
     assert not server.gone
     if begun:
         assert answer.lstrip(b"0") == b"3\r\ntwo\r\n0\r\n\r\n"

@@ -9,13 +9,15 @@ import trio
 from trio.testing import MockClock
 
 from meshd.errors import ConnectionLost, DeadlineExceeded, MeshdError, ProtocolError, ResponseFlag, UpstreamError
-from meshd.net.http.h2.client import H2ClientConnection, H2ClientStream, connect_h2
+from meshd.net.http.h2.client import H2ClientConnection, connect_h2
 from meshd.net.http.h2.frames import goaway_frame
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.http.limits import HttpLimits
 from meshd.net.memory import memory_pair
 from meshd.net.timers import Timers
 from meshd.units import KIB
+from tests.net.http.servers import receive_response
+from tests.support.fakes.connections import receive_body
 from tests.support.fakes.http2 import Peer
 
 GET = RequestHead(b"GET", b"/x", b"h")
@@ -34,13 +36,6 @@ def connect(timers: Timers, nursery: trio.Nursery):
         return await connect_h2(client, nursery, timers=timers, limits=limits), peer
 
     return begin
-
-
-async def read(stream: H2ClientStream) -> bytes:
-    body = b""
-    while not stream.body.ended:
-        body += await stream.body.receive()
-    return body
 
 
 async def answer(peer: Peer, stream_id: int, *fields: tuple[bytes, bytes], data: bytes = b"", end: bool = True) -> None:
@@ -80,7 +75,7 @@ async def test_exchanges_at_once(connect, chunk: int) -> None:
         head = await stream.receive_head()
         assert (head.status, head.length, head.version) == (200, 1, "HTTP/2")
         assert list(head.headers.items()) == [(b"c", b"d")]
-        assert await read(stream) == expected
+        assert await receive_body(stream) == expected
         stream.finish()
         stream.finish()
     assert peer.head(3) == {b":method": b"GET", b":path": b"/1", b":scheme": b"http", b":authority": b"h", b"a": b"b"}
@@ -205,7 +200,7 @@ async def test_an_early_answer_then_a_reset_stays_good(connect) -> None:
     with pytest.raises(UpstreamError):
         await stream.send(b"more")
     assert (await stream.receive_head()).status == 200
-    assert await read(stream) == b"no"
+    assert await receive_body(stream) == b"no"
     stream.finish()
 
 
@@ -225,15 +220,10 @@ async def test_bad_responses(connect, fields, data: bytes, end: bool) -> None:
     await stream.send_head(GET, end=True)
     await answer(peer, 1, *fields, data=data, end=end)
     with pytest.raises(MeshdError) as lost:
-        await receive_all(stream)
+        await receive_response(stream)
     if isinstance(lost.value, ProtocolError):
         assert lost.value.status == 502
     stream.finish()
-
-
-async def receive_all(stream: H2ClientStream) -> bytes:
-    await stream.receive_head()
-    return await read(stream)
 
 
 async def test_goaway_lets_streams_below_its_mark_finish(connect) -> None:
@@ -248,7 +238,7 @@ async def test_goaway_lets_streams_below_its_mark_finish(connect) -> None:
     assert not refused.value.sent
     assert not client.is_available()
     await answer(peer, 1, data=b"ok")
-    assert await receive_all(below) == b"ok"
+    assert await receive_response(below) == b"ok"
     above.finish()
     below.finish()
     assert client.is_closed()
@@ -309,7 +299,7 @@ async def test_abort_resets_one_stream_only(connect) -> None:
     reset = await peer.wait_for(h2.events.StreamReset, 1)
     assert reset.error_code == 8
     await answer(peer, 3, data=b"ok")
-    assert await receive_all(other) == b"ok"
+    assert await receive_response(other) == b"ok"
     aborted.finish()
     other.finish()
     assert client.is_available()
@@ -382,7 +372,7 @@ async def test_a_response_of_no_body(connect) -> None:
     await answer(peer, 1, (b"content-length", b"10"))
     head = await stream.receive_head()
     assert head.length == 10
-    assert await read(stream) == b""
+    assert await receive_body(stream) == b""
     stream.finish()
 
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
-from functools import partial
 from pathlib import Path
 
 import pytest
@@ -13,11 +11,11 @@ from meshd.errors import ConnectionLost
 from meshd.net.address import Address
 from meshd.net.http.h2.client import connect_h2
 from meshd.net.http.headers import RequestHead
-from meshd.net.http.server import serve_connection
 from meshd.net.network import SocketNetwork
-from meshd.net.poller import EdgePoller
 from meshd.net.timers import Timers
-from tests.net.http.servers import echo
+from tests.net.http.servers import echo, listen
+from tests.support.fakes.connections import receive_body
+from tests.support.servers.web import find
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -32,36 +30,10 @@ http {{
 """
 
 
-def program(name: str) -> str:
-    """Where it is; the test is skipped when it is not installed."""
-    found = shutil.which(name, path="/usr/local/bin:/usr/bin:/usr/sbin:/bin")
-    if found is None:
-        pytest.skip(f"{name} is not installed")
-    return found
-
-
-@pytest.fixture
-async def network(nursery: trio.Nursery) -> SocketNetwork:
-    poller = EdgePoller()
-    await nursery.start(poller.run)
-    return SocketNetwork(poller)
-
-
 @pytest.fixture
 async def url(network: SocketNetwork, nursery: trio.Nursery, timers: Timers) -> str:
     """Where requests are echoed."""
-    listener = network.listen(Address("127.0.0.1", 0))
-
-    async def accept() -> None:
-        try:
-            while True:
-                connection = await listener.accept()
-                nursery.start_soon(partial(serve_connection, connection, echo, timers=timers))
-        finally:
-            listener.close()
-
-    nursery.start_soon(accept)
-    return f"http://{listener.address}/x"
+    return f"http://{await listen(network, nursery, timers, echo)}/x"
 
 
 async def run(*command: str) -> str:
@@ -74,7 +46,7 @@ async def run(*command: str) -> str:
 async def test_curl(url: str, tmp_path: Path) -> None:
     body = tmp_path / "body"
     body.write_bytes(b"0123456789" * 100_000)
-    curl = (program("curl"), "-sS", "--max-time", "30", "--http2-prior-knowledge")
+    curl = (find("curl"), "-sS", "--max-time", "30", "--http2-prior-knowledge")
     assert (await run(*curl, "-w", "%{http_version}", url)).endswith("|2")
     assert "x-large=" + "v" * 40_000 in await run(*curl, "-H", "x-large: " + "v" * 40_000, url)
     assert (await run(*curl, "--data-binary", f"@{body}", url)).endswith("0123456789" * 100_000)
@@ -99,7 +71,7 @@ async def test_curl(url: str, tmp_path: Path) -> None:
 async def test_nghttp(url: str, tmp_path: Path, options: tuple[str, ...]) -> None:
     body = tmp_path / "body"
     body.write_bytes(b"0123456789" * 20_000)
-    nghttp = (program("nghttp"), "-v", "-n", "-t", "30", "-m", "20", *options)
+    nghttp = (find("nghttp"), "-v", "-n", "-t", "30", "-m", "20", *options)
     for more in ((), ("-d", str(body))):
         if more or "--trailer" not in options:
             output = await run(*nghttp, *more, url)
@@ -108,18 +80,18 @@ async def test_nghttp(url: str, tmp_path: Path, options: tuple[str, ...]) -> Non
 
 
 async def test_h2load(url: str) -> None:
-    output = await run(program("h2load"), "-n", "3000", "-c", "5", "-m", "50", url)
+    output = await run(find("h2load"), "-n", "3000", "-c", "5", "-m", "50", url)
     assert "3000 succeeded, 0 failed, 0 errored" in output
 
 
 async def test_nginx(network: SocketNetwork, nursery: trio.Nursery, timers: Timers, tmp_path: Path) -> None:
-    program("nginx")
+    find("nginx")
     probe = network.listen(Address("127.0.0.1", 0))
     address = probe.address
     probe.close()
     (tmp_path / "file").write_bytes(b"x" * 300_000)
     (tmp_path / "nginx.conf").write_text(NGINX.format(folder=tmp_path, port=address.port))
-    server = await nursery.start(trio.run_process, [program("nginx"), "-c", str(tmp_path / "nginx.conf")])
+    server = await nursery.start(trio.run_process, [find("nginx"), "-c", str(tmp_path / "nginx.conf")])
     try:
         with trio.fail_after(30):
             while True:
@@ -133,9 +105,7 @@ async def test_nginx(network: SocketNetwork, nursery: trio.Nursery, timers: Time
                 stream = client.open()
                 await stream.send_head(RequestHead(b"GET", b"/file", b"h"), end=True)
                 head = await stream.receive_head()
-                size = 0
-                while not stream.body.ended:
-                    size += len(await stream.body.receive())
+                size = len(await receive_body(stream))
                 assert (head.status, size) == (200, 300_000)
                 assert stream.body.trailers is not None
                 stream.finish()

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from meshd.errors import ProtocolError
@@ -20,6 +20,7 @@ from meshd.net.http.h2.heads import (
 )
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.limits import HttpLimits
+from tests.support.builders.strategies import MODERATE
 
 LIMITS = HttpLimits()
 GET = RequestHead(b"GET", b"/", b"h")
@@ -254,7 +255,6 @@ def test_what_would_be_read_as_another_request_is_not_written(head: RequestHead)
 # A field of an earlier request means the same as a new one.
 
 
-MODERATE = settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 READER_LIMITS = HttpLimits(max_uri=50)
 # As a decoder gives them: a field that repeats is the same object.
 FIELDS = [

@@ -6,7 +6,7 @@ import hpack
 import hpack.exceptions
 import pytest
 from hpack import HeaderTuple, NeverIndexedHeaderTuple
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from meshd.net.http.h2.frames import COMPRESSION_ERROR, H2Error
@@ -15,8 +15,8 @@ from meshd.net.http.h2.hpack import TABLE_SIZE, HpackDecoder, HpackEncoder, enco
 from meshd.net.http.headers import Headers
 from meshd.net.http.limits import HttpLimits
 from tests.net.http.h2.codecs import listed
+from tests.support.builders.strategies import MODERATE
 
-MODERATE = settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 Pair = tuple[bytes, bytes]
 
 NAMES = st.sampled_from([b":path", b"a", b"accept", b"cookie", b"authorization", b"x-request-id", b"x" * 200])

@@ -22,7 +22,7 @@ from meshd.net.http.limits import HttpLimits
 from meshd.net.memory import memory_pair
 from meshd.net.timers import Timers
 from meshd.units import KIB
-from tests.net.http.servers import Serve, Served, echo
+from tests.net.http.servers import Serve, Served, echo, ok
 from tests.support.fakes.http2 import POST, REQUEST, Peer
 
 
@@ -39,10 +39,6 @@ def connect(serve: Serve, nursery: trio.Nursery):
         return peer, served
 
     return begin
-
-
-async def ok(stream: ServerStream) -> None:
-    await stream.respond(ResponseHead(200, length=2), b"ok", end=True)
 
 
 @pytest.mark.parametrize("chunk", [1, 10, 64 * KIB])

@@ -13,7 +13,6 @@ from meshd.protocol.snapshot.filters import (
     AccessList,
     AccessLists,
     Authorization,
-    AuthorizationPolicy,
     AuthorizationRule,
     Condition,
     Cors,
@@ -31,7 +30,7 @@ from meshd.protocol.snapshot.filters import (
     WatchedPolicy,
 )
 from meshd.protocol.snapshot.limits import Allowance
-from meshd.protocol.snapshot.matches import HeaderOperations, MatchKind, Percent, StringMatch
+from meshd.protocol.snapshot.matches import HeaderOperations, Percent
 from meshd.protocol.snapshot.route import DirectResponse, Route, RouteMatch, RouteTable, VirtualHost
 from meshd.proxy.envoy.filters.chain import (
     HTTP_WRITERS,
@@ -44,6 +43,7 @@ from meshd.proxy.envoy.filters.chain import (
 from meshd.proxy.envoy.filters.rbac import ConnectionOrigin
 from meshd.proxy.envoy.routes.tables import route_configuration
 from meshd.proxy.envoy.values import Json
+from tests.support.builders.snapshots import exact, policy
 from tests.support.servers.envoy import fail_if_omitted
 
 HALF = Percent(500_000)
@@ -52,14 +52,6 @@ EDITED = HeaderRule(
     "HeaderPolicy default/a", 0, request=HeaderOperations(remove=("x-a",), add=(("x-b", "%PROTOCOL%"),))
 )
 ABORT = Fault(abort=FaultAbort(HALF, http_status=500))
-
-
-def policy(*rules: AuthorizationRule, name: str = "ns[default]-policy[p]") -> AuthorizationPolicy:
-    return AuthorizationPolicy(name, rules)
-
-
-def exact(value: str) -> tuple[StringMatch, ...]:
-    return (StringMatch(MatchKind.EXACT, value),)
 
 
 def table(*filters: FilterSpec) -> RouteTable:

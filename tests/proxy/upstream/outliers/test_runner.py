@@ -13,11 +13,9 @@ from meshd.errors import ConnectionLost
 from meshd.net.memory import StaticResolver
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, OutlierDetection
 from meshd.proxy.limits import ProxyLimits
-from tests.support.builders.snapshots import cluster, forward, gateway, route, tcp
+from tests.support.builders.snapshots import A, B, C, cluster, forward, gateway, gateway_to, route, tcp
 from tests.support.fakes.backends import answer, pieces, reset
 from tests.support.mesh.engine import RunningProxy
-
-A, B, C = "10.0.0.1:9080", "10.0.0.2:9080", "10.0.0.3:9080"
 
 
 def watched(*addresses: str, more: Mapping[str, object] | None = None, **settings: object):
@@ -115,7 +113,7 @@ async def test_a_gateway_of_bytes_leaves_out_who_cannot_be_reached(nursery, auto
     )
     await harness.upstream(B)
     for _ in range(20):
-        connection = await harness.network.connect(harness.address())
+        connection = await harness.connect()
         await trio.testing.wait_all_tasks_blocked()
         connection.close()
     assert out(harness) == [A]
@@ -133,7 +131,7 @@ async def test_a_new_configuration_keeps_what_is_known_unless_the_rule_is_anothe
     assert out(harness) == []
     assert 'meshd_outlier_ejected_hosts{cluster="c"} 0' in harness.metrics()
     counted = sum(host.outcomes.requests for host in harness.engine.upstreams["c"].hosts.values())
-    harness.apply(gateway(route(forward("c")), clusters=["c"], endpoints={"c": [A, B]}))
+    harness.apply(gateway_to(A, B))
     assert harness.engine.upstreams["c"].outliers is None
     assert sum(host.outcomes.requests for host in harness.engine.upstreams["c"].hosts.values()) == counted == 20
 
