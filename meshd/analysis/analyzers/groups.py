@@ -187,7 +187,8 @@ class Resources:
         mesh = self._mesh
         if not self._changing:
             return mesh
-        # Nearly every check reads the settings, so an analysis starts again when they change.
+        # Nearly every check reads the settings, so an analysis starts again when they change. The two mappings
+        # have a cell for each key, and ``update`` fills them.
         constants = {"config": mesh.config, "backends": self._backends, "by_host": self._by_host}
         self._inputs = {name: Input(self.dataflow, getattr(mesh, name)) for name in MESH_FIELDS}
         return TrackedMesh(self._inputs | {name: Input(None, value) for name, value in constants.items()})

@@ -81,15 +81,15 @@ def service_view(
     return None if gateway is None else _view_of(describe_gateway(config, gateway, index_proxies(nodes)), host)
 
 
-def _view_of(found: Description, host: str) -> ServiceView:
-    rules = (AppliedResource(each.resource, each.file, (CALLERS,)) for each in found.destinations)
-    policies = (*found.authentications, *found.policies)
+def _view_of(description: Description, host: str) -> ServiceView:
+    rules = (AppliedResource(each.resource, each.file, (CALLERS,)) for each in description.destinations)
+    policies = (*description.authentications, *description.policies)
     return ServiceView(
         host=host,
-        namespace=found.namespace,
-        ports=tuple(_served_port(each) for each in found.ports),
-        endpoints=found.endpoints,
-        routes=found.routes,
+        namespace=description.namespace,
+        ports=tuple(_served_port(each) for each in description.ports),
+        endpoints=description.endpoints,
+        routes=description.routes,
         policies=(
             *rules,
             *(
@@ -97,12 +97,12 @@ def _view_of(found: Description, host: str) -> ServiceView:
                 for each in policies
             ),
         ),
-        kind=found.kind,
-        file=found.file,
-        surprises=found.surprises,
-        workloads=found.workloads,
-        destinations=found.destinations,
-        mutual_tls=found.mutual_tls,
+        kind=description.kind,
+        file=description.file,
+        surprises=description.surprises,
+        workloads=description.workloads,
+        destinations=description.destinations,
+        mutual_tls=description.mutual_tls,
     )
 
 

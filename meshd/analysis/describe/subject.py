@@ -48,12 +48,12 @@ MAX_COMPARED_LENGTH = 80
 
 def find_service(config: MeshConfiguration, name: str, namespace: str) -> Service | None:
     """A service by a name that callers in a namespace use for it, or by ``namespace/name``."""
-    space, slash, bare = name.partition("/")
-    viewer, wanted = (space, bare) if slash else (namespace, name)
+    prefix, slash, bare = name.partition("/")
+    viewer, wanted = (prefix, bare) if slash else (namespace, name)
     wanted = wanted.lower().removesuffix(".")
-    fitting = [host for host in config.mesh.by_host if wanted in service_aliases(host, viewer)]
+    matching = [host for host in config.mesh.by_host if wanted in service_aliases(host, viewer)]
     # A service of the own namespace has priority over an external host that consists of one word.
-    found = (config.mesh.service(host, viewer) or config.mesh.by_host[host][0] for host in sorted(fitting, key=len))
+    found = (config.mesh.service(host, viewer) or config.mesh.by_host[host][0] for host in sorted(matching, key=len))
     return next(found, None)
 
 
@@ -69,13 +69,13 @@ def find_workload(config: MeshConfiguration, name: str, namespace: str) -> Known
     described = [each for each in config.pods.everything if each.document is not None]
     if (identity := without_spiffe(name)) != name:
         return next((each for each in described if f"{each.namespace}/{account_of(each)}" == identity), None)
-    space, slash, bare = name.partition("/")
+    prefix, slash, bare = name.partition("/")
     wanted = bare if slash else name
     for each in described:
-        if each.namespace == (space if slash else namespace) and each.name == wanted:
+        if each.namespace == (prefix if slash else namespace) and each.name == wanted:
             return each
     for each in described:
-        in_namespace = each.namespace == (space if slash else namespace)
+        in_namespace = each.namespace == (prefix if slash else namespace)
         if (in_namespace and each.name.startswith(f"{wanted}.")) or _proxy_name(each) == wanted:
             return each
     # reviews-v1.default
@@ -85,16 +85,13 @@ def find_workload(config: MeshConfiguration, name: str, namespace: str) -> Known
 
 
 def _proxy_name(workload: KnownWorkload) -> str:
-    """The entry of a registered sidecar.
-
-    Its name consists of node and service account; ``proxy-status`` shows node and namespace.
-    """
+    """The name of a registered sidecar in ``proxy-status``: its entry ``NODE.ACCOUNT`` becomes ``NODE.NAMESPACE``."""
     return f"{workload.name.rpartition('.')[0]}.{workload.namespace}"
 
 
 def find_gateway(config: MeshConfiguration, name: str, namespace: str) -> ProxyAttributes | None:
     """A running gateway, by its own name or its name in ``proxy-status``, in any namespace if the name is unique."""
-    space, slash, bare = name.partition("/")
+    prefix, slash, bare = name.partition("/")
     wanted = bare if slash else name
     candidates = [
         each
@@ -102,7 +99,7 @@ def find_gateway(config: MeshConfiguration, name: str, namespace: str) -> ProxyA
         if each.kind == GATEWAY and (wanted == each.name or wanted.startswith(f"{each.name}."))
     ]
     for each in candidates:
-        if each.namespace == (space if slash else namespace) or wanted.endswith(f".{each.namespace}"):
+        if each.namespace == (prefix if slash else namespace) or wanted.endswith(f".{each.namespace}"):
             return each
     return candidates[0] if not slash and len({each.namespace for each in candidates}) == 1 else None
 
@@ -177,12 +174,12 @@ def describe(
     return attrs.evolve(found, findings=_related_findings(findings, found))
 
 
-def _related_findings(findings: Iterable[Finding], found: Description) -> tuple[dict[str, str], ...]:
-    hosts = found.services if found.kind in {"workload", "gateway"} else (found.name,)
-    resources = {f"{found.kind} {found.name}", *found.resources}
+def _related_findings(findings: Iterable[Finding], description: Description) -> tuple[dict[str, str], ...]:
+    hosts = description.services if description.kind in {"workload", "gateway"} else (description.name,)
+    resources = {f"{description.kind} {description.name}", *description.resources}
     resources |= {f"Service {each.partition('.')[2].partition('.')[0]}/{each.partition('.')[0]}" for each in hosts}
-    about = [each for each in findings if each.resource in resources]
-    return tuple(each.to_json() for each in sorted(about, key=lambda each: each.sort_key))
+    related = [each for each in findings if each.resource in resources]
+    return tuple(each.to_json() for each in sorted(related, key=lambda each: each.sort_key))
 
 
 def describe_service(config: MeshConfiguration, service: Service, nodes: RunningProxies) -> Description:
@@ -241,30 +238,30 @@ def _service_source(config: MeshConfiguration, service: Service) -> tuple[str, s
 
 def _mtls_lines(config: MeshConfiguration, service: Service, subjects: Sequence[PolicySubject]) -> tuple[MtlsLine, ...]:
     ports = {each.app_port for each in backends(config, service)}
-    ports = ports or {port.target if isinstance(port.target, int) else port.number for port in service.ports}
+    ports = ports or {port.target_number for port in service.ports}
     lines = (line for each in subjects for line in policies.mtls_lines(config, each, sorted(ports)))
     return tuple(dict.fromkeys(lines))
 
 
 def _service_warnings(
-    config: MeshConfiguration, service: Service, found: Description, subjects: Sequence[PolicySubject]
+    config: MeshConfiguration, service: Service, description: Description, subjects: Sequence[PolicySubject]
 ) -> Iterator[str]:
-    if not found.workloads:
+    if not description.workloads:
         unhealthy_reason = config.mesh.health_problems.get((service.host, service.namespace), "")
         if config.complete or unhealthy_reason:
             yield f"the service has no available workload{f' ({unhealthy_reason})' if unhealthy_reason else ''}: calls get 503"
         elif service.selector:
             yield f"no known workload has its labels {', '.join(f'{key}={value}' for key, value in service.selector)}"
-    elif all(each.trouble for each in found.workloads):
+    elif all(each.trouble for each in description.workloads):
         yield "none of its workloads is healthy"
     yield from _denial_warnings(config, subjects)
-    for rule in found.destinations:
+    for rule in description.destinations:
         for subset in rule.subsets:
-            if not subset.workloads and found.workloads:
+            if not subset.workloads and description.workloads:
                 labels = ", ".join(f"{key}={value}" for key, value in subset.labels.items())
                 yield f"the subset {subset.name} of {rule.resource} ({labels}) has no workload: calls to it get 503"
-    without = [each.name for each in found.workloads if not each.sidecar]
-    if without and not service.external and policies.is_strict(found.mutual_tls):
+    without = [each.name for each in description.workloads if not each.sidecar]
+    if without and not service.external and policies.is_strict(description.mutual_tls):
         yield f"mutual TLS is required, but {', '.join(without)} has no sidecar for it"
 
 
@@ -282,7 +279,7 @@ def _describe_workload(config: MeshConfiguration, known: KnownWorkload, nodes: R
         if each.selector and each.namespace == known.namespace and selects(each.selector, known.labels)
     ]
     app_port = known.annotations.get(APP_PORT, "")
-    targets = {port.target if isinstance(port.target, int) else port.number for each in services for port in each.ports}
+    targets = {port.target_number for each in services for port in each.ports}
     ports = {int(app_port)} if app_port.isdigit() else targets
     notes = [] if services or not config.complete else ["no service selects it"]
     return Description(

@@ -104,11 +104,11 @@ def _has_host(rule: NamedResource[VirtualService], host: VirtualHost) -> bool:
 
 
 def _omitted_rules_of(
-    rule: NamedResource[VirtualService], origins: Origins, present: set[tuple[str, int]], place: MatchContext
+    rule: NamedResource[VirtualService], origins: Origins, present: set[tuple[str, int]], context: MatchContext
 ) -> Iterator[OmittedRule]:
     for position, (resource, index) in enumerate(origins):
         if (resource, index) not in present:
-            reason = _omitted_reason(rule.resource.http[position], rule.namespace, place)
+            reason = _omitted_reason(rule.resource.http[position], rule.namespace, context)
             yield OmittedRule(
                 str(rule), position, DecisionStep("route", index, matched=False, because=reason, resource=resource)
             )
@@ -120,19 +120,19 @@ def _omitted_reason(http: HTTPRoute, owner: str, place: MatchContext) -> str:
     return "no request can match it: an earlier rule matches everything, or it has no action"
 
 
-def _is_for_other_proxies(http: HTTPRoute, owner: str, place: MatchContext) -> bool:
-    return bool(http.match) and not any(match_applies(each, owner, place) for each in http.match)
+def _is_for_other_proxies(http: HTTPRoute, owner: str, context: MatchContext) -> bool:
+    return bool(http.match) and not any(match_applies(each, owner, context) for each in http.match)
 
 
-def _mismatches(matches: Iterable[HTTPMatchRequest], place: MatchContext) -> Iterator[str]:
+def _mismatches(matches: Iterable[HTTPMatchRequest], context: MatchContext) -> Iterator[str]:
     for match in matches:
-        labels = dict(place.labels)
-        if match.port and match.port != place.port:
-            yield f"port {match.port}, but this is {place.port}"
+        labels = dict(context.labels)
+        if match.port and match.port != context.port:
+            yield f"port {match.port}, but this is {context.port}"
         elif match.gateways:
-            yield f"gateways {', '.join(match.gateways)}, but this is {' or '.join(place.gateways)}"
-        elif match.sourceNamespace not in {"", place.namespace}:
-            yield f"sourceNamespace {match.sourceNamespace}, but this is {place.namespace}"
+            yield f"gateways {', '.join(match.gateways)}, but this is {' or '.join(context.gateways)}"
+        elif match.sourceNamespace not in {"", context.namespace}:
+            yield f"sourceNamespace {match.sourceNamespace}, but this is {context.namespace}"
         else:
             mismatched = [(key, value) for key, value in match.sourceLabels.items() if labels.get(key) != value]
             yield ", ".join(

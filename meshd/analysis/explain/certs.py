@@ -118,10 +118,10 @@ def _missing_reason(config: MeshConfiguration, scope: ProxyAttributes, name: str
 
     If the resources contain no others of this namespace, they may be kept elsewhere.
     """
-    place = split_secret_name(name, scope.namespace)
-    if place is None:
+    secret_key = split_secret_name(name, scope.namespace)
+    if secret_key is None:
         return ""
-    namespace, plain = place
+    namespace, plain = secret_key
     if "/" in namespace:
         # The conversion of the Gateway API writes this for references that can never have a target.
         return f"its CA certificates would be in a {namespace.partition('/')[2]}, but proxies read them only from ConfigMaps"

@@ -27,7 +27,7 @@ from meshd.config.kinds.networking.entries import WorkloadEntry
 from meshd.config.kinds.registry import GATEWAY_API
 from meshd.config.model.discovery.kubernetes import KnownWorkload, WorkloadInventory, known_workload, service_account_of
 from meshd.config.model.discovery.services import Service, Source
-from meshd.config.model.discovery.workloads import selects
+from meshd.config.model.discovery.workloads import TLS_MODE, selects
 from meshd.config.model.gateway_api import infrastructure
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
@@ -306,9 +306,6 @@ class MeshConfiguration:
         return bool(workloads) and not self.workloads_of(
             service, self.subset_labels(service, cluster.subset, scope) or ()
         )
-
-
-TLS_MODE: Final = "security.istio.io/tlsMode"
 
 
 def account_of(workload: KnownWorkload) -> str:

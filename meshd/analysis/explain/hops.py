@@ -18,7 +18,7 @@ import attrs
 
 from meshd.analysis.explain.causes import accepts_mtls, plaintext_reason, with_responsible_resources
 from meshd.analysis.explain.certs import assumed_certificate, with_unusable_certificates
-from meshd.analysis.explain.config import TLS_MODE, MeshConfiguration, account_of, address_of, no_sidecar_reason
+from meshd.analysis.explain.config import MeshConfiguration, account_of, address_of, no_sidecar_reason
 from meshd.analysis.explain.decision import (
     SERVED_VERDICTS,
     ConnectionSecurity,
@@ -53,7 +53,7 @@ from meshd.analysis.explain.routing import accept_connection, decide_http_reques
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.model.discovery.kubernetes import KnownWorkload
 from meshd.config.model.discovery.services import Port, Service, Source
-from meshd.config.model.discovery.workloads import Backend
+from meshd.config.model.discovery.workloads import TLS_MODE, Backend
 from meshd.config.model.proxy import ProxyAttributes, peer_of
 from meshd.net.address import Address
 from meshd.protocol.snapshot.cluster import Cluster, Peer, TlsMode
@@ -76,11 +76,11 @@ def decide(
     """
     steps: list[Step] = []
     decision, accepted = accept_connection(snapshot, mode, call, Decision(), steps.append)
-    passed_on = False
+    forwards_tls = False
     if accepted is not None:
         if accepted.chain.tcp is not None:
             decision = _decide_tcp(accepted.chain.tcp, decision, steps.append)
-            passed_on = call.tls is not Tls.PLAINTEXT and accepted.chain.tls is None
+            forwards_tls = call.tls is not Tls.PLAINTEXT and accepted.chain.tls is None
         else:
             decision, exchange = decide_http_request(snapshot, call, accepted, decision, steps.append)
             if accepted.chain.http is not None and accepted.chain.http.route_by_port:
@@ -91,7 +91,7 @@ def decide(
             decision = select_endpoints(snapshot, info, decision, steps.append, endpoints_known)
             decision = send_to_named_host(snapshot, mode, call, decision, steps.append)
             decision = with_missing_mirrors(snapshot, decision)
-        if passed_on and decision.mtls.mode == "disable":
+        if forwards_tls and decision.mtls.mode == "disable":
             client_mode = "mutual" if call.tls is Tls.MTLS else "simple"
             decision = attrs.evolve(
                 decision, mtls=ConnectionSecurity(client_mode, "the proxy forwards the client's own TLS unchanged")
@@ -135,10 +135,7 @@ MAX_HOPS: Final = 5
 """A client, an egress gateway, an east-west gateway, a server: a longer path is a loop."""
 
 MAX_CHECKED_SERVERS: Final = 50
-"""The most different workloads behind one service that are checked.
-
-They mostly differ only in their version.
-"""
+"""The maximum number of checked workloads of one service. They usually differ only in their version."""
 
 
 @attrs.frozen
@@ -174,16 +171,16 @@ def decide_hop(config: MeshConfiguration, proxy: DecidingProxy, call: Call) -> H
     return found if proxy.mode is Direction.INBOUND else _with_automatic_tls(config, found)
 
 
-def _with_automatic_tls(config: MeshConfiguration, found: Hop) -> Hop:
+def _with_automatic_tls(config: MeshConfiguration, hop: Hop) -> Hop:
     """Sets automatic TLS for endpoints that no resource lists, as their future workloads will accept it."""
-    cluster, decision = config.cluster(found.view.scope, found.decision.cluster), found.decision
+    cluster, decision = config.cluster(hop.view.scope, hop.decision.cluster), hop.decision
     if cluster is None or cluster.tls is None or cluster.tls.mode is not TlsMode.AUTO or decision.endpoints:
-        return found
-    service = config.service(cluster, found.view.scope)
-    servers = _servers(config, found, cluster, service) if service is not None else []
+        return hop
+    service = config.service(cluster, hop.view.scope)
+    servers = _servers(config, hop, cluster, service) if service is not None else []
     if not servers or any(accepts_mtls(config, each) for each in servers):
-        return found
-    return attrs.evolve(found, decision=attrs.evolve(decision, mtls=plaintext_reason(config, servers[0])))
+        return hop
+    return attrs.evolve(hop, decision=attrs.evolve(decision, mtls=plaintext_reason(config, servers[0])))
 
 
 def trace_hops(config: MeshConfiguration, proxy: DecidingProxy, call: Call, *, further: bool = True) -> tuple[Hop, ...]:
@@ -304,7 +301,7 @@ def _gateways_behind(config: MeshConfiguration, service: Service, port: Port) ->
     """
     if not service.selector or not is_gateway(config, dict(service.selector)):
         return []
-    number = port.target if isinstance(port.target, int) else port.number
+    number = port.target_number
     proxies = gateway_behind_service(config, service)
     return [
         Server(service.name, service.namespace, proxies.labels, proxies.account, "", number, sidecar=True, gateway=True)
@@ -367,18 +364,20 @@ def _forwarded_call(config: MeshConfiguration, last: Hop, cluster: Cluster, serv
     """The call as the last proxy forwards it."""
     call, decision, tls = last.call, last.decision, cluster.tls
     automatic = tls is not None and tls.mode is TlsMode.AUTO
-    mesh = decision.mtls.mode == "mutual" and tls is not None and tls.mode in {TlsMode.AUTO, TlsMode.ISTIO_MUTUAL}
-    mesh = mesh and (not automatic or accepts_mtls(config, server))
+    uses_mesh_tls = (
+        decision.mtls.mode == "mutual" and tls is not None and tls.mode in {TlsMode.AUTO, TlsMode.ISTIO_MUTUAL}
+    )
+    uses_mesh_tls = uses_mesh_tls and (not automatic or accepts_mtls(config, server))
     plain = tls is None or automatic or decision.mtls.mode == "disable"
-    secured = Tls.MTLS if mesh else Tls.PLAINTEXT if plain else Tls.TLS
-    kept = cluster.follows_clients and call.protocol is Protocol.HTTP2
-    read = Protocol.HTTP2 if cluster.http2 or kept else Protocol.HTTP
-    protocol = Protocol.TCP if call.protocol is Protocol.TCP else read
-    offered = () if secured is Tls.PLAINTEXT else (MESH_ALPN if mesh else WEB_ALPN)[protocol]
-    passed_on = not decision.route_config and call.tls is not Tls.PLAINTEXT and secured is Tls.PLAINTEXT
-    if passed_on:
+    security = Tls.MTLS if uses_mesh_tls else Tls.PLAINTEXT if plain else Tls.TLS
+    keeps_http2 = cluster.follows_clients and call.protocol is Protocol.HTTP2
+    http_version = Protocol.HTTP2 if cluster.http2 or keeps_http2 else Protocol.HTTP
+    protocol = Protocol.TCP if call.protocol is Protocol.TCP else http_version
+    offered = () if security is Tls.PLAINTEXT else (MESH_ALPN if uses_mesh_tls else WEB_ALPN)[protocol]
+    forwards_tls = not decision.route_config and call.tls is not Tls.PLAINTEXT and security is Tls.PLAINTEXT
+    if forwards_tls:
         # The proxy only forwards the client's own TLS, so the server sees the client's handshake.
-        secured, offered = call.tls, call.alpn
+        security, offered = call.tls, call.alpn
     return attrs.evolve(
         call,
         authority=decision.rewritten.host or call.authority,
@@ -387,12 +386,12 @@ def _forwarded_call(config: MeshConfiguration, last: Hop, cluster: Cluster, serv
         address=server.address,
         port=server.port if mode is Direction.INBOUND else server.port or cluster.port,
         protocol=protocol,
-        tls=secured,
-        sni=call.sni if passed_on else "" if secured is Tls.PLAINTEXT else _server_name(cluster, call, decision),
+        tls=security,
+        sni=call.sni if forwards_tls else "" if security is Tls.PLAINTEXT else _server_name(cluster, call, decision),
         alpn=offered,
-        peer=last.view.scope.identity if mesh else call.peer if passed_on else "",
+        peer=last.view.scope.identity if uses_mesh_tls else call.peer if forwards_tls else "",
         client=last.view.scope.address,
-        caller=_peer_metadata(last.view.scope) if mesh else None,
+        caller=_peer_metadata(last.view.scope) if uses_mesh_tls else None,
     )
 
 
@@ -457,7 +456,7 @@ class Explanation:
 
     @property
     def served(self) -> bool:
-        """Whether the result matches the intention of the configuration."""
+        """Whether the call is forwarded, or gets a configured redirect or response."""
         return self.verdict in SERVED_VERDICTS
 
     def to_json(self) -> dict[str, Any]:

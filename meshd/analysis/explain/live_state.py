@@ -87,14 +87,14 @@ def _identity(scope: ProxyAttributes) -> tuple[str, str, str]:
     return scope.kind, scope.namespace, scope.service_account
 
 
-def _is_of_cluster(each: EjectedHost, decision: Decision, *, is_deciding: bool) -> bool:
+def _is_of_cluster(host: EjectedHost, decision: Decision, *, is_deciding: bool) -> bool:
     """Whether an endpoint belongs to the decision's cluster.
 
     Other proxies may have it in the cluster of another subset.
     """
-    if is_deciding or each.cluster == decision.cluster:
-        return each.cluster == decision.cluster
-    return each.host in decision.endpoints and _cluster_host(each.cluster) == _cluster_host(decision.cluster)
+    if is_deciding or host.cluster == decision.cluster:
+        return host.cluster == decision.cluster
+    return host.host in decision.endpoints and _cluster_host(host.cluster) == _cluster_host(decision.cluster)
 
 
 def _cluster_host(cluster: str) -> str:

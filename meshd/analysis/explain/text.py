@@ -177,12 +177,12 @@ def _format_table(lines: list[Line], style: TextStyle) -> list[str]:
 def _format_row(line: Line, label: int, width: int, style: TextStyle) -> str:
     text = line.text.ljust(width) if line.file else line.text
     row = f" {line.mark or ' '} {line.label.ljust(label)}  {text}"
-    place = f"  {line.file}" if line.file else ""
+    location = f"  {line.file}" if line.file else ""
     if line.mark == "-":
-        return style.paint(f"{row}{place}".rstrip(), DIM)
+        return style.paint(f"{row}{location}".rstrip(), DIM)
     if line.mark == ">":
-        return f"{style.paint(row.rstrip() if not place else row, BOLD)}{place}"
-    return f"{row}{place}".rstrip()
+        return f"{style.paint(row.rstrip() if not location else row, BOLD)}{location}"
+    return f"{row}{location}".rstrip()
 
 
 def _hop_lines(hop: Hop, *, verbose: bool) -> Iterator[Line]:
@@ -254,8 +254,8 @@ def _upstream_lines(decision: Decision, call: Call, *, verbose: bool) -> Iterato
         yield Line("limits", _limits_text(decision.limits.breakers()))
     for index, each in enumerate(decision.preferences):
         shown = first_names(each.endpoints, 100 if verbose else 3)
-        place = f" in {printable(each.locality)}" if each.locality else ""
-        text = f"{shown}{place}: {printable(each.because)}"
+        location = f" in {printable(each.locality)}" if each.locality else ""
+        text = f"{shown}{location}: {printable(each.because)}"
         yield Line("" if index else "endpoints", text, mark="" if each.used else "-")
     for address, network in decision.gateways:
         yield Line("gateway", f"{address} is a gateway to the network {printable(network)}, and forwards mutual TLS")

@@ -37,15 +37,15 @@ def downgrade_external_references(
     without_gateway: set[str] = set()
     for finding in sorted(findings, key=lambda each: each.code != NOT_FOUND.code):
         kind = finding.missing.kind if finding.missing else None
-        place = _likely_location(finding, namespaces, skipped)
+        location = _likely_location(finding, namespaces, skipped)
         if skipped and (finding.code in _WITHOUT_TARGET or kind is MissingKind.WORKLOAD):
-            place = _SKIPPED
-        if place and kind is MissingKind.GATEWAY:
+            location = _SKIPPED
+        if location and kind is MissingKind.GATEWAY:
             without_gateway.add(finding.resource)
         if finding.code == _NOT_ON_GATEWAY and finding.resource in without_gateway:
             continue
-        if place:
-            yield attrs.evolve(finding, level=Level.INFO, message=f"{finding.message}; but {place} may have it")
+        if location:
+            yield attrs.evolve(finding, level=Level.INFO, message=f"{finding.message}; but {location} may have it")
         else:
             yield finding
 

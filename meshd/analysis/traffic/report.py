@@ -65,8 +65,8 @@ def _effect_lines(affected: Iterable[AffectedCalls]) -> Iterator[str]:
         count = sum(each.count for each in group)
         share = f"{first.effect.percent:.3g} % ({count:,})" if first.effect.percent < 100 else f"{count:,}"
         rule = first.effect.rule
-        place = f" ({rule.file})" if rule is not None and rule.file else ""
-        reason = f", {rule.resource}{place}" if rule is not None else ""
+        location = f" ({rule.file})" if rule is not None and rule.file else ""
+        reason = f", {rule.resource}{location}" if rule is not None else ""
         condition = f", {first.assumed}" if first.assumed else ""
         example = next((each.calls.example for each in group if each.calls.example), "")
         shown = f" [{example}]" if example else ""

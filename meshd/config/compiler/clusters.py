@@ -99,10 +99,10 @@ def connection_limits(
     return ConnectionLimits(**{name: value for name, value in found.items() if value is not None})  # type: ignore[arg-type]
 
 
-def keepalive(pool: ConnectionPoolSettings | None, mesh: TcpKeepalive | None = None) -> tuple[int, int, int]:
+def keepalive(pool: ConnectionPoolSettings | None, default: TcpKeepalive | None = None) -> tuple[int, int, int]:
     """The TCP keepalive settings. Each field of the pool has priority over that of the mesh."""
     of_pool = pool.tcp.tcpKeepalive if pool is not None and pool.tcp is not None else None
-    settings = [each for each in (of_pool, mesh) if each is not None]
+    settings = [each for each in (of_pool, default) if each is not None]
     # The kernel only supports whole seconds.
     return (
         int(next((each.time for each in settings if each.time), 0)),

@@ -91,15 +91,15 @@ class StaticOutbound:
         return tuple(EndpointGroup(name, ()) for name in self.refused)
 
 
-def complete_outbound(mesh: Mesh, frame: StaticOutbound, flow: MeshDataflow) -> SnapshotHalf:
+def complete_outbound(mesh: Mesh, outbound: StaticOutbound, flow: MeshDataflow) -> SnapshotHalf:
     """The whole outbound side."""
-    routed = frame.routed
+    routed = outbound.routed
     if routed is None or len(routed) <= MAX_SELECTED_CLUSTERS:
-        groups = flow.call(_endpoints, mesh, (frame.shared_view, routed), flow)
+        groups = flow.call(_endpoints, mesh, (outbound.shared_view, routed), flow)
     else:
-        every = flow.call(_endpoints, mesh, (frame.shared_view, None), flow)
+        every = flow.call(_endpoints, mesh, (outbound.shared_view, None), flow)
         groups = tuple([each for each in every if each.cluster in routed])
-    return frame.half.with_destinations(frame.clusters(mesh.health_problems), frame.endpoints(groups))
+    return outbound.half.with_destinations(outbound.clusters(mesh.health_problems), outbound.endpoints(groups))
 
 
 def _position(groups: Sequence[EndpointGroup], cluster: str) -> int | None:

@@ -197,8 +197,8 @@ class BoundRules:
             bound = virtual_services(self.view.mesh, self.view.scope.namespace, placed.name, among)
             pairs = ((host, place) for place, each in enumerate(bound) for host in each.hosts)
             gateway_rules = self._by_gateway[placed.name] = _GatewayRules(bound, NameIndex(pairs))
-        places = {place for _, host in placed.hosts for place in gateway_rules.by_host.overlapping(host)}
-        return tuple(gateway_rules.bound[place] for place in sorted(places))
+        positions = {place for _, host in placed.hosts for place in gateway_rules.by_host.overlapping(host)}
+        return tuple(gateway_rules.bound[place] for place in sorted(positions))
 
 
 @attrs.frozen

@@ -67,7 +67,7 @@ class InboundPort:
     http2: bool = False
     """Whether to use HTTP/2 to the application, whatever the protocol is."""
     any_version: bool = False
-    """Whether it is HTTP, and clients know the version."""
+    """Whether it is HTTP, and the proxy uses the HTTP version of each client."""
 
     @property
     def cluster(self) -> str:
@@ -102,7 +102,7 @@ def served_ports(view: ProxyView, sidecar: NamedResource[Sidecar] | None) -> tup
 
 
 def _service_ports(view: ProxyView, sidecar: Sidecar | None) -> dict[int, InboundPort]:
-    """If several services have the port, the oldest one decides the protocol (Istio)."""
+    """The ports of the workload's services. If several services have a port, the oldest one decides the protocol (Istio)."""
     scope = view.scope
     pool = sidecar.inboundConnectionPool if sidecar is not None else None
     found: dict[int, InboundPort] = {}
@@ -212,11 +212,7 @@ class InboundPolicies:
 
 @attrs.frozen
 class _ChainType:
-    """One type of connection.
-
-    It consists of TLS or not, the result of ALPN or protocol detection, the protocol, and whether mesh mTLS ends
-    here.
-    """
+    """The connections that one filter chain gets, and whether it ends the mesh's mTLS."""
 
     transport: str
     alpn: tuple[str, ...]
@@ -275,7 +271,7 @@ class ChainBuilder:
         effective = effective_mtls_mode(self.inbound_policies.policies, self.scope.namespace, self.scope.labels, port)
         mode = effective.mode
         if served.tls is not None and mode is _DISABLE:
-            return (self._terminating(served, port),)
+            return (self._ingress_tls_chain(served, port),)
         chain_types = (
             SNIFFED_CHAINS if served.protocol is Protocol.AUTO else HTTP_CHAINS if served.protocol.http else TCP_CHAINS
         )
@@ -287,7 +283,7 @@ class ChainBuilder:
             return chains
         return tuple(attrs.evolve(each, strict=str(effective.policy)) for each in chains)
 
-    def _terminating(self, served: InboundPort, port: int) -> FilterChain:
+    def _ingress_tls_chain(self, served: InboundPort, port: int) -> FilterChain:
         """TLS with the settings of a Sidecar's ingress listener: its own certificates, and no mesh mTLS."""
         assert served.tls is not None
         http = served.protocol.http
@@ -354,42 +350,42 @@ def compile_inbound(
     served = served_ports(view, sidecar)
     builder = ChainBuilder(inbound_policies, scope, connection_settings)
     # A policy may name ports that no service has; they are passed through, with the mTLS mode of this policy.
-    set_ports = sorted(
+    policy_ports = sorted(
         {*ports_with_mode(inbound_policies.policies, scope.namespace, scope.labels), *dict(inbound_policies.by_port)}
     )
-    passed = [number for number in set_ports if number not in {each.port for each in served}]
+    passthrough_ports = [number for number in policy_ports if number not in {each.port for each in served}]
     virtual = Listener(
         name=names.VIRTUAL_INBOUND,
         port=connection_settings.inbound_port,
         direction=Direction.INBOUND,
         chains=(
             *(chain for each in served if not each.bound for chain in builder.chains(each, each.port)),
-            *(chain for number in (*passed, 0) for chain in builder.chains(PASSTHROUGH_PORT, number)),
+            *(chain for number in (*passthrough_ports, 0) for chain in builder.chains(PASSTHROUGH_PORT, number)),
             _black_hole_chain(connection_settings.inbound_port),
         ),
         detection_timeout=connection_settings.detection_timeout,
         default_destination_port=default_destination_port(served, scope.app_ports),
     )
     bound_listeners = tuple(_own_listener(each, builder) for each in served if each.bound)
-    readable = [each for each in (*served, PASSTHROUGH_PORT) if each.protocol.http or each.protocol is Protocol.AUTO]
+    http_ports = [each for each in (*served, PASSTHROUGH_PORT) if each.protocol.http or each.protocol is Protocol.AUTO]
     return SnapshotPart(
         listeners=(virtual, *bound_listeners),
-        tables=tuple(_table(each, config.defaultInboundHttpRetryPolicy) for each in readable),
+        tables=tuple(_table(each, config.defaultInboundHttpRetryPolicy) for each in http_ports),
         clusters=(*(_cluster(each, config.connectTimeout) for each in served), _passthrough_cluster()),
         endpoints=tuple(_endpoints(served)),
     )
 
 
-def _own_listener(served: InboundPort, builder: ChainBuilder) -> Listener:
+def _own_listener(inbound_port: InboundPort, builder: ChainBuilder) -> Listener:
     """A port with a socket of its own (``captureMode: NONE``)."""
     return Listener(
-        name=served.tcp_chain,
-        port=served.port,
+        name=inbound_port.tcp_chain,
+        port=inbound_port.port,
         direction=Direction.INBOUND,
-        chains=builder.chains(served, served.port),
-        host="" if served.bind == ANY_ADDRESS else served.bind,
+        chains=builder.chains(inbound_port, inbound_port.port),
+        host="" if inbound_port.bind == ANY_ADDRESS else inbound_port.bind,
         detection_timeout=builder.connection_settings.detection_timeout,
-        default_destination_port=served.port,
+        default_destination_port=inbound_port.port,
     )
 
 
@@ -399,39 +395,39 @@ def _black_hole_chain(port: int) -> FilterChain:
     return FilterChain(names.INBOUND_BLACK_HOLE, match, tcp=TcpProxy(((names.BLACK_HOLE, 1),)))
 
 
-def _table(served: InboundPort, retry_policy: HTTPRetry | None) -> RouteTable:
-    retry = inbound_retry_policy(retry_policy, grpc=served.protocol.grpc)
-    forward = Forward((WeightedCluster(served.cluster),), retry=retry)
+def _table(inbound_port: InboundPort, retry_policy: HTTPRetry | None) -> RouteTable:
+    retry = inbound_retry_policy(retry_policy, grpc=inbound_port.protocol.grpc)
+    forward = Forward((WeightedCluster(inbound_port.cluster),), retry=retry)
     host = VirtualHost(
-        name=f"inbound|http|{served.service_port}",
+        name=f"inbound|http|{inbound_port.service_port}",
         domains=("*",),
         routes=(Route(names.DEFAULT_ROUTE, RouteMatch(), forward),),
-        service=served.service,
+        service=inbound_port.service,
     )
-    return RouteTable(served.cluster, (host,))
+    return RouteTable(inbound_port.cluster, (host,))
 
 
-def _cluster(served: InboundPort, connect_timeout: float) -> Cluster:
-    discovery = Discovery.ENDPOINTS if is_ip(served.host) or served.host.startswith(UNIX) else Discovery.DNS
-    http2 = served.http2 or served.protocol.http2
-    undeclared = served.protocol is Protocol.AUTO or served.any_version
-    client_protocol = keeps_protocol(served.pool) or (undeclared and not http2)
+def _cluster(inbound_port: InboundPort, connect_timeout: float) -> Cluster:
+    discovery = Discovery.ENDPOINTS if is_ip(inbound_port.host) or inbound_port.host.startswith(UNIX) else Discovery.DNS
+    http2 = inbound_port.http2 or inbound_port.protocol.http2
+    undeclared = inbound_port.protocol is Protocol.AUTO or inbound_port.any_version
+    client_protocol = keeps_protocol(inbound_port.pool) or (undeclared and not http2)
     return Cluster(
-        served.cluster,
+        inbound_port.cluster,
         discovery,
-        port=served.port,
+        port=inbound_port.port,
         http2=http2 and not client_protocol,
         client_protocol=client_protocol,
-        limits=connection_limits(served.pool, connect_timeout),
-        pings=ping_settings(served.pool),
+        limits=connection_limits(inbound_port.pool, connect_timeout),
+        pings=ping_settings(inbound_port.pool),
     )
 
 
 def _endpoints(served: Iterable[InboundPort]) -> Iterable[EndpointGroup]:
     """The address of the application. Unix sockets are not supported yet, so such a port has no endpoints."""
     for each in served:
-        reached = () if each.host.startswith(UNIX) else (Endpoint(each.host, each.app_port),)
-        yield EndpointGroup(each.cluster, reached)
+        endpoints = () if each.host.startswith(UNIX) else (Endpoint(each.host, each.app_port),)
+        yield EndpointGroup(each.cluster, endpoints)
 
 
 def _passthrough_cluster() -> Cluster:

@@ -267,8 +267,8 @@ class _Builder:
     ) -> tuple[FilterChain, ...]:
         number = port.number if service.port(port.number) else service.only_port or port.number
         cluster = names.outbound_cluster(number, "", service.host)
-        places = sorted(set(self.rules.overlapping(service.host)))
-        rules = tuple(self.view.bind(egress.rules[at].rule, port.number) for at in places)
+        positions = sorted(set(self.rules.overlapping(service.host)))
+        rules = tuple(self.view.bind(egress.rules[at].rule, port.number) for at in positions)
         ranges = (range_,) if range_ else ()
         # With an address of its own, the service is identified; otherwise only the server name identifies it.
         shared = bool(range_) or not (host or NO_ADDRESS not in service.addresses_at(port.number))

@@ -16,6 +16,7 @@ from typing import Any, Final, TypeVar
 import attrs
 
 from meshd.config.compiler import refusals
+from meshd.config.compiler.clusters import ExtraClusters
 from meshd.config.compiler.names import by_cluster, by_name
 from meshd.config.compiler.outbound import secrets_of
 from meshd.config.compiler.providers import service_cluster
@@ -40,7 +41,7 @@ from meshd.config.model.patches.versions import is_older_copy
 from meshd.config.model.providers import find_service
 from meshd.config.model.unsupported.parts import Chains, Clusters, Routes
 from meshd.errors import ConfigError
-from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
+from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.envoy import EnvoyPatch
 from meshd.protocol.snapshot.filters import (
     Authorization,
@@ -296,12 +297,12 @@ class _Patcher:
         self._direction = direction
         # Proxies with different identities share their outbound configuration.
         self._identity = "" if direction is Direction.OUTBOUND else view.scope.identity
-        self._of_chains = [
+        self._chain_patches = [
             (each, refusals.chain_test(snapshot, each.patch.traffic))
             for each in patches
             if isinstance(each.patch.traffic, Chains) and each.patch.apply_to in _CHAIN_PARTS
         ]
-        self._clusters: dict[str, tuple[tuple[Cluster, ...], tuple[EndpointGroup, ...]]] = {}
+        self._clusters: dict[str, ExtraClusters] = {}
         self._variants: dict[str, dict[tuple[str, str], Settings]] = {}
         self._disabling: dict[str, dict[str, Patch]] = {}
         self._built: dict[tuple[_InsertedFilter, str], tuple[FilterSpec, ...]] = {}
@@ -331,12 +332,12 @@ class _Patcher:
     def _for_any_chain(self, ports: set[int]) -> list[TranslatedPatch]:
         """The patches with no other condition than a port. Explicit proxy ports also use tables without a listener."""
         wanted = [Chains(port, tcp=False) for port in (0, *ports)]
-        return [each for each, _ in self._of_chains if each.patch.traffic in wanted]
+        return [each for each, _ in self._chain_patches if each.patch.traffic in wanted]
 
     def _for_chain(self, listener: Listener, chain: FilterChain) -> list[TranslatedPatch]:
         return [
             each
-            for each, test in self._of_chains
+            for each, test in self._chain_patches
             if test(listener, chain)
             and (each.patch.apply_to != "HTTP_FILTER" or each.patch.network_filter in ("", MANAGER))
         ]
@@ -385,8 +386,8 @@ class _Patcher:
         name = entry.insertion.name
         filter_variants = (
             FilterVariant(key, self._build(entry, key, each))
-            for (of, key), each in sorted(variants.items())
-            if of == name
+            for (filter_name, key), each in sorted(variants.items())
+            if filter_name == name
         )
         return InsertedFilter(
             name, entry.patch.resource, entry.patch.index, position, self._build(entry, "", ()), tuple(filter_variants)
@@ -418,7 +419,7 @@ class _Patcher:
         host: str,
     ) -> Route:
         origin = route.origin
-        places = dict(
+        part_names = dict(
             zip(ROUTE_PARTS, (f"{host} {origin.resource} {origin.rule} {origin.match}", host, table), strict=True)
         )
         candidates, patches = patches, []
@@ -432,8 +433,8 @@ class _Patcher:
             route = attrs.evolve(route, variants=(*route.variants, (_BUILT_IN_PREFIX + name, DISABLED)))
         for entry, position in inserted:
             name = entry.insertion.name
-            settings = _settings_for(entry.insertion, patches, places)
-            key = "; ".join(place for _, place in settings)
+            settings = _settings_for(entry.insertion, patches, part_names)
+            key = "; ".join(part_name for _, part_name in settings)
             if self._direction is Direction.OUTBOUND:
                 if filters := self._build(entry, key, settings):
                     new = InsertedFilter(name, entry.patch.resource, entry.patch.index, position, filters)
@@ -474,7 +475,7 @@ class _Patcher:
             levels=level_settings,
             route_values=tuple(each for each, _ in settings if isinstance(each, RouteValue)),
             route_key=next(
-                (place for each, place in settings if isinstance(each, RouteSetting) and each.translator), ""
+                (part_name for each, part_name in settings if isinstance(each, RouteSetting) and each.translator), ""
             ),
             unsupported_filters=tuple(
                 each.name for each in _effects(self._patches) if isinstance(each, Insertion) and each.translator is None
@@ -490,19 +491,17 @@ class _Patcher:
             found = ServiceCluster(wanted.host or name, name, (), (wanted.cluster,), (wanted.endpoints,))
         else:
             found = _service_cluster(self._view, wanted)
-        self._clusters[found.cluster] = (found.clusters, found.endpoints)
+        self._clusters[found.cluster] = ExtraClusters(found.clusters, found.endpoints)
         return found
 
 
-def _with_clusters(
-    snapshot: Snapshot, added: Collection[tuple[tuple[Cluster, ...], tuple[EndpointGroup, ...]]], view: ProxyView
-) -> Snapshot:
-    clusters = [each for found, _ in added for each in found]
+def _with_clusters(snapshot: Snapshot, added: Collection[ExtraClusters], view: ProxyView) -> Snapshot:
+    clusters = [each for extra in added for each in extra.clusters]
     secrets = secret_refs(secrets_of(clusters), view.scope.namespace, view.mesh.secrets)
     return attrs.evolve(
         snapshot,
         clusters=by_name((*clusters, *snapshot.clusters)),
-        endpoints=by_cluster((*(each for _, found in added for each in found), *snapshot.endpoints)),
+        endpoints=by_cluster((*(each for extra in added for each in extra.endpoints), *snapshot.endpoints)),
         secrets=tuple(sorted({*secrets, *snapshot.secrets}, key=lambda each: each.name)),
     )
 
@@ -514,14 +513,14 @@ def with_named_clusters(snapshot: Snapshot, patches: Iterable[EnvoyPatch], view:
     """
     text = " ".join(each.value for each in patches)
     if _CLUSTER_HEADER.search(text):
-        added = [(view.clusters(each), view.endpoints(each)) for each in view.services.values()]
+        added = [ExtraClusters(view.clusters(each), view.endpoints(each)) for each in view.services.values()]
     else:
         added = []
         for name in sorted(set(_OUTBOUND_CLUSTER.findall(text))):
             # Envoy treats a missing cluster as a failure of its service.
             with suppress(ConfigError):
                 found = _service_cluster(view, name)
-                added.append((found.clusters, found.endpoints))
+                added.append(ExtraClusters(found.clusters, found.endpoints))
     return _with_clusters(snapshot, added, view) if added else snapshot
 
 
@@ -584,14 +583,14 @@ def _separate_hosts(
         yield from (attrs.evolve(host, name=name, domains=(domain,)) for domain, name in with_port.items())
 
 
-def _settings_for(insertion: Insertion, patches: list[TranslatedPatch], places: dict[str, str]) -> Settings:
+def _settings_for(insertion: Insertion, patches: list[TranslatedPatch], part_names: dict[str, str]) -> Settings:
     """A later entry of ``typed_per_filter_config`` replaces an earlier one of the same part."""
     translator = insertion.translator
     found: dict[object, tuple[RouteSetting | RouteValue, str]] = {}
     for each in patches:
         part = each.patch.apply_to
-        place = places[part] if translator is not None and translator.counts else ""
-        name = f"{each.patch.resource} {each.patch.index} {place}".rstrip()
+        part_name = part_names[part] if translator is not None and translator.counts else ""
+        name = f"{each.patch.resource} {each.patch.index} {part_name}".rstrip()
         for effect in each.effects:
             if isinstance(effect, RouteSetting) and effect.name == insertion.name:
                 found[part] = (effect, name)

@@ -79,7 +79,7 @@ class _OwnPart:
     """The mesh as the proxy's cluster sees it."""
     shared_view: SharedView | None
     """How the proxy sees other workloads; None for a gateway, which shares nothing with other proxies."""
-    frame: StaticOutbound | None
+    static_outbound: StaticOutbound | None
     """The clusters of a gateway, which ``half`` does not have."""
     sending: Tracing | None
     """How the proxy traces the requests that it sends."""
@@ -144,16 +144,16 @@ def _with_pods(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) -> Snapsh
 
 
 def _gateway_destinations(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) -> SnapshotHalf:
-    frame = flow.call(_compile_own_part, flow.mesh, scope, flow).frame
-    assert frame is not None
-    return complete_outbound(mesh, frame, flow)
+    static_outbound = flow.call(_compile_own_part, flow.mesh, scope, flow).static_outbound
+    assert static_outbound is not None
+    return complete_outbound(mesh, static_outbound, flow)
 
 
 def _compile_shared(
     mesh: Mesh, shared_view: SharedView, tracing: Tracing | None, changes: _Changes, flow: MeshDataflow
 ) -> SnapshotHalf:
-    frame = flow.call(_compile_static_outbound, mesh, shared_view, tracing, changes, flow)
-    return complete_outbound(ProxyView(mesh, shared_view.scope, flow, shared_view).outbound_mesh, frame, flow)
+    static_outbound = flow.call(_compile_static_outbound, mesh, shared_view, tracing, changes, flow)
+    return complete_outbound(ProxyView(mesh, shared_view.scope, flow, shared_view).outbound_mesh, static_outbound, flow)
 
 
 def _compile_static_outbound(
@@ -230,16 +230,16 @@ def _compile_own_part(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) ->
         unknown = (each for each in outbound if each.selection.traffic == UNKNOWN_HOSTS)
         refused = refused_clusters(snapshot, received)
         snapshot = refuse_traffic(snapshot, (*received, *unknown), view.targets)
-    snapshot, frame = add_tracing_to_snapshot(view, snapshot, sending, receiving), None
+    snapshot, static_outbound = add_tracing_to_snapshot(view, snapshot, sending, receiving), None
     if view.is_gateway:
         destinations = SnapshotHalf(Snapshot(clusters=snapshot.clusters, endpoints=snapshot.endpoints), place=scope)
-        frame = StaticOutbound(destinations, view.shared_view, refused, routed)
+        static_outbound = StaticOutbound(destinations, view.shared_view, refused, routed)
         snapshot = attrs.evolve(snapshot, clusters=(), endpoints=())
     return _OwnPart(
         SnapshotHalf(snapshot, OwnPlace(scope) if view.is_gateway else None),
         view.mesh,
         None if view.is_gateway else view.shared_view,
-        frame,
+        static_outbound,
         None if sending is None else sending.specification,
         checks,
         outbound,
@@ -298,9 +298,9 @@ def _compile_policies(
 ) -> tuple[InboundPolicies, CompiledAuthorizers]:
     """Authorization and rate limits, for HTTP requests and for TCP connections, and the external authorizer."""
     scope, mesh = view.scope, view.mesh
-    place = (scope.namespace, scope.labels, mesh.root_namespace)
-    policies = authz.policies_for(mesh.authorization_policies, *place)
-    rules = rules_for(mesh.request_authentications, *place)
+    workload = (scope.namespace, scope.labels, mesh.root_namespace)
+    policies = authz.policies_for(mesh.authorization_policies, *workload)
+    rules = rules_for(mesh.request_authentications, *workload)
     rules = (
         tuple(dict.fromkeys((*rules, *(rule for each in attached for rule in each.token_rules)))) if attached else rules
     )

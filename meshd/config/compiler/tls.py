@@ -244,16 +244,19 @@ def downstream_tls(
 
 
 def _istio_mutual_tls(
-    settings: ServerTLSSettings, trust_domains: tuple[str, ...], alpn: tuple[str, ...], mesh: ConnectionSettings
+    settings: ServerTLSSettings,
+    trust_domains: tuple[str, ...],
+    alpn: tuple[str, ...],
+    connection_settings: ConnectionSettings,
 ) -> DownstreamTls:
     """The settings for ISTIO_MUTUAL."""
     return DownstreamTls(
         WORKLOAD_CERTIFICATE,
         MESH_ROOTS,
         alpn=alpn,
-        minimum_version=VERSIONS.get(settings.minProtocolVersion, mesh.mesh_min_version),
+        minimum_version=VERSIONS.get(settings.minProtocolVersion, connection_settings.mesh_min_version),
         maximum_version=VERSIONS.get(settings.maxProtocolVersion, "TLSv1_3"),
-        cipher_suites=settings.cipherSuites or mesh.mesh_ciphers,
+        cipher_suites=settings.cipherSuites or connection_settings.mesh_ciphers,
         trust_domains=trust_domains,
         subject_alt_names=settings.subjectAltNames,
         revocations=revocation_list_file(settings.caCrl) if settings.caCrl else "",

@@ -55,7 +55,13 @@ from meshd.config.compiler.routes.http import (
 from meshd.config.compiler.routes.matches import MatchContext
 from meshd.config.compiler.routes.missing import KnownService, known_service
 from meshd.config.compiler.tls import plaintext_reason
-from meshd.config.compiler.visibility import imported_mesh, scope_for, services_of_gateway, services_of_sidecar
+from meshd.config.compiler.visibility import (
+    VisibleServices,
+    imported_mesh,
+    scope_for,
+    services_of_gateway,
+    services_of_sidecar,
+)
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.networking.destination_rule import DestinationRule, LoadBalancerSettings
@@ -201,8 +207,8 @@ def targets_of(mesh: Mesh, scope: ProxyAttributes) -> tuple[Target, ...]:
     return mesh.serving.targets(scope)
 
 
-def _place_of(mesh: Mesh, namespace: str, address: str) -> tuple[str, str]:
-    return mesh.serving.place_of(namespace, address)
+def _locality_and_node(mesh: Mesh, namespace: str, address: str) -> tuple[str, str]:
+    return mesh.serving.locality_and_node(namespace, address)
 
 
 # The data for one compilation: one mesh, as one proxy sees it.
@@ -280,7 +286,7 @@ class ProxyView:
         return None if self.is_gateway else self.flow.call(scope_for, self.mesh, self.own_sidecar, self.scope.namespace)
 
     @cached_property
-    def _visible(self) -> tuple[dict[str, Service], dict[str, str]]:
+    def _visible(self) -> VisibleServices:
         if self.is_gateway:
             return self.flow.call(services_of_gateway, self.mesh, self.scope.namespace)
         return self.flow.call(services_of_sidecar, self.mesh, self.own_sidecar, self.scope.namespace, self.flow)
@@ -288,12 +294,12 @@ class ProxyView:
     @cached_property
     def services(self) -> dict[str, Service]:
         """The services that the proxy sees, by host. Shared, so it must not be changed."""
-        return self._visible[0]
+        return self._visible.services
 
     @cached_property
     def aliases(self) -> dict[str, str]:
         """The target of each ``ExternalName``, by host. Aliases without an existing target have no listener."""
-        return self._visible[1]
+        return self._visible.aliases
 
     @cached_property
     def targets(self) -> tuple[Target, ...]:
@@ -489,9 +495,9 @@ class ProxyView:
         if self.shared is not None and self.shared.viewer is not None:
             return self.shared.viewer
         labels = dict(self.scope.labels)
-        known = self.flow.call(_place_of, self.mesh, self.scope.namespace, self.scope.address)
-        here = split_locality(locality_of(labels) or known[0])
-        return ProxyLocality(here, with_locality(labels, here, labels.get(NODE, "") or known[1]))
+        locality, node = self.flow.call(_locality_and_node, self.mesh, self.scope.namespace, self.scope.address)
+        here = split_locality(locality_of(labels) or locality)
+        return ProxyLocality(here, with_locality(labels, here, labels.get(NODE, "") or node))
 
     @cached_property
     def _zones(self) -> Zones:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from functools import cached_property
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import attrs
 
@@ -113,22 +113,30 @@ def _imported_fields(mesh: Mesh, is_imported: _IsImported, flow: MeshDataflow) -
     }
 
 
+class VisibleServices(NamedTuple):
+    """The services that a proxy sees, and the target of each alias among them, both by host."""
+
+    services: dict[str, Service]
+    aliases: dict[str, str]
+
+
 def services_of_sidecar(
     mesh: Mesh, sidecar: NamedResource[Sidecar] | None, namespace: str, flow: MeshDataflow
-) -> tuple[dict[str, Service], dict[str, str]]:
-    """Services by host, and the target of each alias among them."""
+) -> VisibleServices:
+    """The services that a sidecar sees."""
     return _with_aliases(flow.call(scope_for, mesh, sidecar, namespace).services)
 
 
-def services_of_gateway(mesh: Mesh, namespace: str) -> tuple[dict[str, Service], dict[str, str]]:
+def services_of_gateway(mesh: Mesh, namespace: str) -> VisibleServices:
     """The same for a gateway."""
     return _with_aliases(mesh.visible_services(namespace))
 
 
-def _with_aliases(listed: Iterable[Service]) -> tuple[dict[str, Service], dict[str, str]]:
-    """Services by host, together with the targets of their aliases."""
+def _with_aliases(listed: Iterable[Service]) -> VisibleServices:
     services = {each.host: each for each in listed}
-    return services, {each.host: _alias_target(each, services) for each in services.values() if each.alias}
+    return VisibleServices(
+        services, {each.host: _alias_target(each, services) for each in services.values() if each.alias}
+    )
 
 
 def _alias_target(alias: Service, services: Mapping[str, Service]) -> str:

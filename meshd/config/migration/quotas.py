@@ -37,7 +37,9 @@ class Dimension:
     value: str | None = None
     """"" means an unknown value that is the same for all of its requests."""
     by: str = ""
+    """The attribute's name in a RateLimit."""
     attribute: str = ""
+    """Its name in Mixer."""
 
 
 @attrs.frozen
@@ -50,7 +52,7 @@ class Rate:
 
     @classmethod
     def of(cls, amount: int, seconds: float) -> Rate:
-        """The unit with a whole number, else the longest one, rounded down.
+        """The rate in the shortest unit that gives a whole number of requests, else per hour and rounded down.
 
         Raises:
             NotConvertible: A RateLimit does not support the rate.
@@ -68,8 +70,8 @@ class Rate:
             raise NotConvertible("it allows less than one request per hour")
         return cls(requests, "hour", amount)
 
-    def written(self) -> dict[str, Any]:
-        """``burst``, if it is not the default."""
+    def to_spec(self) -> dict[str, Any]:
+        """The fields of a limit, without a ``burst`` that is the default."""
         found = {"requests": self.requests, "per": self.per}
         return found if self.burst == self.requests else {**found, "burst": self.burst}
 
@@ -78,7 +80,7 @@ class Rate:
 class QuotaTarget:
     """Workloads whose requests use a quota, and the amount for each request."""
 
-    place: SelectedWorkloads
+    selection: SelectedWorkloads
     charge: int
 
 
@@ -98,9 +100,9 @@ def quota_targets(mixer: Mixer, quota: str, namespace: str, workloads: MeshWorkl
                     raise NotConvertible(f"QuotaSpec {spec.namespace}/{spec.name} charges only some requests")
                 amount += taken
         for service in binding.resource.services if amount else ():
-            place = _bound_workloads(service, binding.namespace, namespace, workloads)
-            charges[place] = charges.get(place, 0) + amount
-    return tuple(QuotaTarget(place, charge) for place, charge in charges.items())
+            selection = _bound_workloads(service, binding.namespace, namespace, workloads)
+            charges[selection] = charges.get(selection, 0) + amount
+    return tuple(QuotaTarget(selection, charge) for selection, charge in charges.items())
 
 
 def _bound_workloads(
@@ -112,18 +114,18 @@ def _bound_workloads(
     return workloads.of_service(name, rest.partition(".")[0] or service.namespace or namespace)
 
 
-def narrow_conditions(clauses: Clauses, place: SelectedWorkloads) -> Clauses:
+def narrow_conditions(clauses: Clauses, selection: SelectedWorkloads) -> Clauses:
     """The remaining conditions of a rule's match for a known called workload.
 
     Raises:
         NotConvertible: A condition needs unknown data of the workload.
     """
-    labels = dict(place.labels)
+    labels = dict(selection.labels)
     found = []
     for clause in clauses:
         rest = []
         for condition in clause:
-            known = _evaluate_at_server(condition, labels, place.namespace)
+            known = _evaluate_at_server(condition, labels, selection.namespace)
             if known is None:
                 rest.append(condition)
             elif not known:
@@ -149,7 +151,7 @@ def _evaluate_at_server(condition: Condition, labels: Mapping[str, str], namespa
     return tests[condition.comparison] is condition.holds
 
 
-def dimension(node: Node, place: SelectedWorkloads) -> Dimension:
+def dimension(node: Node, selection: SelectedWorkloads) -> Dimension:
     """The value of an expression at a workload.
 
     Raises:
@@ -161,14 +163,14 @@ def dimension(node: Node, place: SelectedWorkloads) -> Dimension:
     if isinstance(node, Call) and node.name == "|":
         first = attribute_of(node.arguments[0])
         if first.startswith("destination.labels["):
-            value = dict(place.labels).get(first[len("destination.labels[") : -1])
+            value = dict(selection.labels).get(first[len("destination.labels[") : -1])
             return Dimension(value or "")
         # Requests without a value share one limit, whatever their default value is.
-        return dimension(node.arguments[0], place)
+        return dimension(node.arguments[0], selection)
     name = attribute_of(node)
     if name.startswith("destination."):
         key = name.removeprefix("destination.labels[").removesuffix("]")
-        return Dimension(dict(place.labels).get(key, ""))
+        return Dimension(dict(selection.labels).get(key, ""))
     if name.startswith("request.headers["):
         return Dimension(by=name, attribute=name)
     if name in COUNTING_ATTRIBUTES:
@@ -177,7 +179,7 @@ def dimension(node: Node, place: SelectedWorkloads) -> Dimension:
 
 
 def limits_of(
-    settings: MemQuota, instance: HandlerOrInstance, bound: QuotaTarget, clause: Clause
+    settings: MemQuota, instance: HandlerOrInstance, target: QuotaTarget, clause: Clause
 ) -> list[dict[str, Any]]:
     """The ``limits`` for one workload.
 
@@ -185,7 +187,7 @@ def limits_of(
         NotConvertible: A RateLimit cannot express them.
     """
     assert isinstance(instance.settings, QuotaInstance)
-    dimensions = {name: dimension(parse(text), bound.place) for name, text in instance.settings.dimensions.items()}
+    dimensions = {name: dimension(parse(text), target.selection) for name, text in instance.settings.dimensions.items()}
     by = sorted({each.by for each in dimensions.values() if each.by})
     found = []
     others: list[Condition] = []
@@ -193,9 +195,9 @@ def limits_of(
         conditions = _request_conditions(dimensions, wanted)
         if conditions is None:
             continue
-        if amount % bound.charge:
+        if amount % target.charge:
             raise NotConvertible("each request uses several units, and the amount is not a multiple of that")
-        limit = Rate.of(amount // bound.charge, seconds).written()
+        limit = Rate.of(amount // target.charge, seconds).to_spec()
         if by:
             limit["by"] = [*by]
         found.append({**limit, **rule_of([*sorted(clause, key=str), *conditions, *others])})

@@ -250,26 +250,26 @@ class RuleConverter:
         rules: dict[SelectedWorkloads, list[dict[str, Any]]] = {}
         notes = [(ConversionEffect.NOTE, OTHER_TEXT.format(old_text))]
         for clause in sorted(clauses, key=lambda each: sorted(map(str, each))):
-            place, conditions = selected_workloads(sorted(clause, key=str), rule.namespace, self._workloads)
-            place, conditions = convert_caller_labels(conditions, place, self._workloads)
+            selection, conditions = selected_workloads(sorted(clause, key=str), rule.namespace, self._workloads)
+            selection, conditions = convert_caller_labels(conditions, selection, self._workloads)
             found = rule_of(conditions)
             accounts = [", ".join(condition.values) for condition in conditions if condition.attribute == ACCOUNT]
             notes += [
                 (ConversionEffect.NOTE, f"callers are identified by their service account: {each}") for each in accounts
             ]
-            if needs_http(conditions) and not _is_gateway(place):
-                ports = self._workloads.opaque_ports(place)
+            if needs_http(conditions) and not _is_gateway(selection):
+                ports = self._workloads.opaque_ports(selection)
                 if ports is None:
                     notes.append((ConversionEffect.DIFFERS, NOT_HTTP))
                 found = exclude_tcp_ports(found, ports or ())
-            if place.reason:
-                notes.append((ConversionEffect.DIFFERS, place.reason))
-            rules.setdefault(place, []).append(found)
+            if selection.reason:
+                notes.append((ConversionEffect.DIFFERS, selection.reason))
+            rules.setdefault(selection, []).append(found)
         documents = tuple(
-            place.policy(SECURITY, "AuthorizationPolicy", rule.name, {"action": "DENY", "rules": each})
-            for place, each in rules.items()
+            selection.policy(SECURITY, "AuthorizationPolicy", rule.name, {"action": "DENY", "rules": each})
+            for selection, each in rules.items()
         )
-        if any(_is_gateway(place) for place in rules):
+        if any(_is_gateway(selection) for selection in rules):
             notes.append((ConversionEffect.NOTE, "the gateway itself refuses the requests, not the workload behind it"))
         return ConvertedResources(documents, tuple(notes))
 
@@ -291,12 +291,12 @@ class RuleConverter:
         spec |= {"url": settings.providerUrl, "refresh": format_duration(settings.refreshInterval)}
         found = []
         for clause in clauses:
-            place, conditions = selected_workloads(sorted(clause, key=str), rule.namespace, self._workloads)
+            selection, conditions = selected_workloads(sorted(clause, key=str), rule.namespace, self._workloads)
             if conditions:
                 raise NotConvertible(
                     "its list is loaded from a URL, and an AccessList with a URL applies to every request of a workload"
                 )
-            found.append(place.policy(MESHD, "AccessList", rule.name, spec))
+            found.append(selection.policy(MESHD, "AccessList", rule.name, spec))
         differences = [
             "before the list is loaded, an AccessList refuses requests with 403 or allows them, instead of 503"
         ]
@@ -314,15 +314,15 @@ class RuleConverter:
             reason = f"no QuotaSpecBinding charges requests for {instance.name}, so it limits nothing"
             return ConvertedResources(notes=((ConversionEffect.NOTE, reason),))
         for bound in bounds:
-            remaining = narrow_conditions(clauses, bound.place)
+            remaining = narrow_conditions(clauses, bound.selection)
             if not remaining:
                 continue
             if len(remaining) > 1:
                 raise NotConvertible("its match has alternatives, and each would have a separate limit")
             limits = limits_of(settings, instance, bound, remaining[0])
-            found.append(bound.place.policy(MESHD, "RateLimit", rule.name, {"limits": limits}))
-            if bound.place.reason:
-                notes.append((ConversionEffect.DIFFERS, bound.place.reason))
+            found.append(bound.selection.policy(MESHD, "RateLimit", rule.name, {"limits": limits}))
+            if bound.selection.reason:
+                notes.append((ConversionEffect.DIFFERS, bound.selection.reason))
         evenly = "the limit recovers continuously, request by request, instead of completely after its duration"
         return ConvertedResources(tuple(found), (*notes, (ConversionEffect.DIFFERS, evenly)) if found else ())
 
@@ -334,16 +334,16 @@ class RuleConverter:
         }
         changes = {"headers": {side: each for side, each in edits.items() if each}}
         changes["rewrite"] = rewrite_of(resource.requestHeaderOperations)
-        places: dict[SelectedWorkloads, list[Clause]] = {}
+        selections: dict[SelectedWorkloads, list[Clause]] = {}
         for clause in clauses:
-            place, conditions = selected_workloads(sorted(clause, key=str), rule.namespace, self._workloads)
-            places.setdefault(place, []).append(frozenset(conditions))
+            selection, conditions = selected_workloads(sorted(clause, key=str), rule.namespace, self._workloads)
+            selections.setdefault(selection, []).append(frozenset(conditions))
         found = []
-        for place, rest in places.items():
+        for selection, rest in selections.items():
             match = matches_of(disjunction(tuple(rest)))
             rule_of_place = {name: each for name, each in {"match": match, **changes}.items() if each}
             spec = {"rules": [rule_of_place]}
-            found.append(place.policy(MESHD, "HeaderPolicy", rule.name, spec))
+            found.append(selection.policy(MESHD, "HeaderPolicy", rule.name, spec))
         early = "policies see the changed headers; Mixer changed them after all policies"
         notes = [(ConversionEffect.NOTE, early)] if edits["request"] or changes["rewrite"] else []
         if "uriRegexRewrite" in changes["rewrite"]:
@@ -361,8 +361,8 @@ def _is_inbound(clause: Clause) -> bool:
     )
 
 
-def _is_gateway(place: SelectedWorkloads) -> bool:
-    return any(key == "istio" for key, _ in place.labels)
+def _is_gateway(selection: SelectedWorkloads) -> bool:
+    return any(key == "istio" for key, _ in selection.labels)
 
 
 def _list_condition(settings: api.ListChecker, instance: HandlerOrInstance) -> Condition:

@@ -38,7 +38,7 @@ JWT_FIELDS: Final = frozenset({"issuer", "audiences", "jwksUri", "jwks", "jwtHea
 class Target:
     """Workloads, and the ports of them to which a policy applies; () means all."""
 
-    place: SelectedWorkloads
+    selection: SelectedWorkloads
     ports: tuple[int, ...] = ()
 
 
@@ -55,8 +55,8 @@ def convert_policy(name: str, namespace: str, spec: Mapping[str, Any], workloads
         mtls: dict[str, Any] = {"mtls": mode}
         if target.ports:
             mtls = {"portLevelMtls": {str(port): mode for port in target.ports}}
-        notes = ((ConversionEffect.DIFFERS, target.place.reason),) if target.place.reason else ()
-        found += ConvertedResources((target.place.policy(SECURITY, "PeerAuthentication", name, mtls),), notes)
+        notes = ((ConversionEffect.DIFFERS, target.selection.reason),) if target.selection.reason else ()
+        found += ConvertedResources((target.selection.policy(SECURITY, "PeerAuthentication", name, mtls),), notes)
         if spec.get("origins"):
             found += _tokens(name, spec, target, workloads)
     return found
@@ -77,11 +77,11 @@ def _targets(spec: Mapping[str, Any], namespace: str, workloads: MeshWorkloads) 
     if not spec.get("targets"):
         yield Target(SelectedWorkloads(namespace))
     for target in spec.get("targets") or ():
-        place = workloads.of_service(target["name"], namespace)
+        selection = workloads.of_service(target["name"], namespace)
         numbers = [port.get("number") for port in target.get("ports") or ()]
         if None in numbers:
             raise NotConvertible("it refers to a port by its name")
-        yield Target(place, tuple(workloads.workload_port(target["name"], namespace, number) for number in numbers))
+        yield Target(selection, tuple(workloads.workload_port(target["name"], namespace, number) for number in numbers))
 
 
 def _tokens(name: str, spec: Mapping[str, Any], target: Target, workloads: MeshWorkloads) -> ConvertedResources:
@@ -97,7 +97,7 @@ def _tokens(name: str, spec: Mapping[str, Any], target: Target, workloads: MeshW
             rule["fromParams"] = jwt["jwtParams"]
         rules.append({**rule, "forwardOriginalToken": True})
         operations += [*map(_operation, jwt.get("triggerRules") or [{}])]
-    documents = [target.place.policy(SECURITY, "RequestAuthentication", name, {"jwtRules": rules})]
+    documents = [target.selection.policy(SECURITY, "RequestAuthentication", name, {"jwtRules": rules})]
     notes = []
     if any(operations):
         notes.append(
@@ -110,10 +110,12 @@ def _tokens(name: str, spec: Mapping[str, Any], target: Target, workloads: MeshW
         ports = {"ports": [str(port) for port in target.ports]}
         if target.ports:
             denials = [{**needed, "to": [{"operation": {**each, **ports}}]} for each in listed or [{}]]
-        opaque = workloads.opaque_ports(target.place)
+        opaque = workloads.opaque_ports(target.selection)
         denials = [exclude_tcp_ports(each, opaque or ()) for each in denials]
         documents.append(
-            target.place.policy(SECURITY, "AuthorizationPolicy", f"{name}-token", {"action": "DENY", "rules": denials})
+            target.selection.policy(
+                SECURITY, "AuthorizationPolicy", f"{name}-token", {"action": "DENY", "rules": denials}
+            )
         )
         notes.append((ConversionEffect.DIFFERS, "a request without a token gets 403 instead of 401"))
     return ConvertedResources(tuple(documents), tuple(notes))
@@ -160,20 +162,20 @@ class Scope:
     """The workloads for which roles are enabled."""
 
     everywhere: bool = False
-    places: tuple[SelectedWorkloads, ...] = ()
+    selections: tuple[SelectedWorkloads, ...] = ()
     """The listed places. With ``everywhere``, these are the exceptions."""
 
-    def within(self, place: SelectedWorkloads) -> Iterator[SelectedWorkloads]:
+    def within(self, selection: SelectedWorkloads) -> Iterator[SelectedWorkloads]:
         """Those of some workloads for which roles are enabled."""
-        near = [each for each in self.places if each.namespace == place.namespace]
+        near = [each for each in self.selections if each.namespace == selection.namespace]
         if self.everywhere:
-            if not any(set(each.labels) <= set(place.labels) for each in near):
-                yield place
+            if not any(set(each.labels) <= set(selection.labels) for each in near):
+                yield selection
             return
         for each in near:
-            labels = {**dict(each.labels), **dict(place.labels)}
+            labels = {**dict(each.labels), **dict(selection.labels)}
             if all(labels[key] == value for key, value in each.labels):
-                yield attrs.evolve(place, labels=tuple(sorted(labels.items())))
+                yield attrs.evolve(selection, labels=tuple(sorted(labels.items())))
 
 
 def scope_of(spec: Mapping[str, Any], workloads: MeshWorkloads) -> Scope:
@@ -189,9 +191,9 @@ def scope_of(spec: Mapping[str, Any], workloads: MeshWorkloads) -> Scope:
         raise NotConvertible(f"{mode!r} is not a valid mode: use {', '.join(MODES)}")
     side = {"ON_WITH_INCLUSION": "inclusion", "ON_WITH_EXCLUSION": "exclusion"}.get(mode, "")
     target = spec.get(side) or {}
-    places = [SelectedWorkloads(namespace) for namespace in target.get("namespaces") or ()]
-    places += [_workloads_of_host(host, "", workloads) for host in target.get("services") or ()]
-    return Scope(mode in {"ON", "ON_WITH_EXCLUSION"}, tuple(places))
+    selections = [SelectedWorkloads(namespace) for namespace in target.get("namespaces") or ()]
+    selections += [_workloads_of_host(host, "", workloads) for host in target.get("services") or ()]
+    return Scope(mode in {"ON", "ON_WITH_EXCLUSION"}, tuple(selections))
 
 
 def deny_callers_without_role(name: str, scope: Scope, workloads: MeshWorkloads) -> Iterator[PlainResource]:
@@ -200,11 +202,11 @@ def deny_callers_without_role(name: str, scope: Scope, workloads: MeshWorkloads)
         yield SelectedWorkloads(workloads.root_namespace).policy(
             SECURITY, "AuthorizationPolicy", f"{name}-roles-only", {}
         )
-    for place in scope.places:
-        suffix = "-".join(value for _, value in place.labels)
+    for selection in scope.selections:
+        suffix = "-".join(value for _, value in selection.labels)
         what = "no-roles" if scope.everywhere else "roles-only"
         spec: dict[str, Any] = {"rules": [{}]} if scope.everywhere else {}
-        yield place.policy(SECURITY, "AuthorizationPolicy", "-".join(filter(None, (name, what, suffix))), spec)
+        yield selection.policy(SECURITY, "AuthorizationPolicy", "-".join(filter(None, (name, what, suffix))), spec)
 
 
 def convert_binding(
@@ -224,19 +226,19 @@ def convert_binding(
     subjects = [_subject(each) for each in spec.get("subjects") or ()]
     for rule in rules:
         for wanted, operation, when in _role_operations(rule, binding.namespace, workloads):
-            places = list(dict.fromkeys(scope.within(wanted)))
-            if not places:
+            selections = list(dict.fromkeys(scope.within(wanted)))
+            if not selections:
                 note = f"roles are not enabled for {_describe_workloads(wanted)}, so it has no effect there"
                 notes.append((ConversionEffect.NOTE, note))
-            for place in places:
-                found.setdefault(place, []).extend(
+            for selection in selections:
+                found.setdefault(selection, []).extend(
                     written_rule(source, operation, [*conditions, *when]) for source, conditions in subjects
                 )
             if wanted.reason:
                 notes.append((ConversionEffect.DIFFERS, wanted.reason))
     documents = []
-    for at, (place, allowed) in enumerate(found.items()):
-        document = place.policy(
+    for at, (selection, allowed) in enumerate(found.items()):
+        document = selection.policy(
             SECURITY, "AuthorizationPolicy", name if not at else f"{name}-{at + 1}", {"rules": allowed}
         )
         if spec.get("mode") == "PERMISSIVE":
@@ -245,9 +247,9 @@ def convert_binding(
     return ConvertedResources(tuple(documents), tuple(dict.fromkeys(notes)))
 
 
-def _describe_workloads(place: SelectedWorkloads) -> str:
-    labels = ", ".join(f"{key}={value}" for key, value in place.labels)
-    return f"{labels} of namespace {place.namespace}" if labels else f"namespace {place.namespace}"
+def _describe_workloads(selection: SelectedWorkloads) -> str:
+    labels = ", ".join(f"{key}={value}" for key, value in selection.labels)
+    return f"{labels} of namespace {selection.namespace}" if labels else f"namespace {selection.namespace}"
 
 
 def _role_operations(
@@ -270,9 +272,9 @@ def _role_operations(
         else:
             raise NotConvertible(f"an AuthorizationPolicy does not support a condition on {key}")
     for host in rule.get("services") or ("*",):
-        place = _workloads_of_host(host, namespace, workloads)
+        selection = _workloads_of_host(host, namespace, workloads)
         for chosen in product(*labels):
-            yield attrs.evolve(place, labels=tuple(sorted({*place.labels, *chosen}))), operation, when
+            yield attrs.evolve(selection, labels=tuple(sorted({*selection.labels, *chosen}))), operation, when
 
 
 def _workloads_of_host(host: str, namespace: str, workloads: MeshWorkloads) -> SelectedWorkloads:

@@ -62,14 +62,14 @@ class MeshWorkloads:
                 return port.target
         return number
 
-    def opaque_ports(self, place: SelectedWorkloads) -> tuple[int, ...] | None:
+    def opaque_ports(self, selection: SelectedWorkloads) -> tuple[int, ...] | None:
         """Ports of these workloads without HTTP; None if no service of them is known."""
-        wanted = set(place.labels)
-        everywhere = place.namespace == self.root_namespace
+        wanted = set(selection.labels)
+        everywhere = selection.namespace == self.root_namespace
         found = [
             service
             for service in self.services
-            if (everywhere or service.namespace == place.namespace)
+            if (everywhere or service.namespace == selection.namespace)
             and service.selector
             and (wanted <= set(service.selector) or set(service.selector) <= wanted)
         ]
@@ -120,7 +120,7 @@ def selected_workloads(
 
 
 def convert_caller_labels(
-    conditions: tuple[Condition, ...], place: SelectedWorkloads, workloads: MeshWorkloads
+    conditions: tuple[Condition, ...], selection: SelectedWorkloads, workloads: MeshWorkloads
 ) -> tuple[SelectedWorkloads, tuple[Condition, ...]]:
     """Converts labels of callers: to the ingress gateway itself, which knows its own requests, or to service accounts.
 
@@ -129,12 +129,12 @@ def convert_caller_labels(
     """
     labelled = [condition for condition in conditions if condition.attribute.startswith("source.labels")]
     if not labelled:
-        return place, conditions
+        return selection, conditions
     key, value = GATEWAY
     rest = tuple(condition for condition in conditions if condition not in labelled)
     if labelled != [Condition(f"source.labels[{key}]", Comparison.EQUAL, (value,))]:
-        return place, (*rest, _caller_accounts(labelled, workloads))
-    if place != SelectedWorkloads(workloads.root_namespace) or any(
+        return selection, (*rest, _caller_accounts(labelled, workloads))
+    if selection != SelectedWorkloads(workloads.root_namespace) or any(
         condition.attribute.startswith("source.") for condition in rest
     ):
         raise NotConvertible(

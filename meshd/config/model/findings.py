@@ -46,8 +46,8 @@ class Finding:
         """A sort key: errors first, then by position."""
         origin = self.origin
         # Plain tuples are faster, because attrs creates two tuples for every comparison of origins.
-        place = (origin.file, origin.line, origin.column)
-        return (_ORDER[self.level], place, self.code, self.resource, self.path, self.message)
+        location = (origin.file, origin.line, origin.column)
+        return (_ORDER[self.level], location, self.code, self.resource, self.path, self.message)
 
     def __str__(self) -> str:
         head = f"{self.level.lower()} {self.code}"

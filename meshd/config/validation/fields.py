@@ -384,12 +384,12 @@ def check_response_status(status: int, path: Path) -> Iterator[Problem]:
 
 def check_socket_path(address: str, path: Path) -> Iterator[Problem]:
     """``unix://`` with the absolute path of a file, or with an abstract name (``@...``)."""
-    place = address.removeprefix("unix://")
-    if place.startswith("@"):
+    socket_path = address.removeprefix("unix://")
+    if socket_path.startswith("@"):
         return
-    if not place.startswith("/"):
+    if not socket_path.startswith("/"):
         yield error(path, f'"{address}" is not an absolute socket path')
-    elif place.endswith("/"):
+    elif socket_path.endswith("/"):
         yield error(path, f'"{address}" is a directory: write the path of the socket')
 
 

@@ -258,13 +258,13 @@ def _check_providers(providers: Sequence[ExtensionProvider], path: Path) -> Iter
                 )
 
 
-def _check_log_format(form: AccessLog, path: Path, field: str = "logFormat") -> Iterator[Problem]:
-    fault = log_format_error(form)
+def _check_log_format(log: AccessLog, path: Path, field: str = "logFormat") -> Iterator[Problem]:
+    fault = log_format_error(log)
     if not fault:
         return
     effect = "log lines use Istio's default format instead"
-    if usable_layout(form):
-        effect = f"log lines have - for {', '.join(f'%{name}%' for name in unknown_operators(form.layout))}"
+    if usable_layout(log):
+        effect = f"log lines have - for {', '.join(f'%{name}%' for name in unknown_operators(log.layout))}"
     yield not_supported((*path, field), f"{fault}; {effect}")
 
 

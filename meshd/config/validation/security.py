@@ -63,16 +63,16 @@ def validate_request_authentication(document: Document) -> Iterator[Problem]:
 
 def _check_shared_locations(rules: Sequence[JWTRule], path: Path) -> Iterator[Problem]:
     """Warnings for rules whose tokens no request can send, because a required rule uses the same places."""
-    places = [_token_locations(rule) for rule in rules]
+    locations = [_token_locations(rule) for rule in rules]
     required = Counter(
         place
-        for rule, rule_places in zip(rules, places, strict=True)
+        for rule, rule_places in zip(rules, locations, strict=True)
         if rule.presence is Presence.REQUIRED
         for place in rule_places
     )
     for index, rule in enumerate(rules):
         itself = int(rule.presence is Presence.REQUIRED)
-        if all(required[place] > itself for place in places[index]):
+        if all(required[place] > itself for place in locations[index]):
             reason = (
                 "requests cannot have this token and also the required one of another rule, because both rules use the "
                 "same places: set different fromHeaders, fromParams or fromCookies"

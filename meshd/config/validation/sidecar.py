@@ -26,7 +26,7 @@ from meshd.config.validation.virtual_service import check_destination
 from meshd.config.yaml.document import Document, Path
 
 _LOCAL = ("", "127.0.0.1", "0.0.0.0", "::1", "::")  # noqa: S104  Istio's forms; nothing is bound here
-PORT_OF_THE_PROXY = "MD0081"
+RESERVED_PORT = "MD0081"
 _NOT_IN_SIDECARS = ("subjectAltNames", "httpsRedirect", "credentialName", "credentialNames", "tlsCertificates")
 
 
@@ -59,7 +59,7 @@ def _check_not_proxy_port(listener: IstioIngressListener | IstioEgressListener, 
     port = listener.port
     if port is not None and port.number in PROXY_PORTS and listener.captureMode is CaptureMode.NONE:
         reason = f"the proxy itself listens on port {port.number}, so it ignores this listener: use another port"
-        yield warning((*path, "port", "number"), reason, code=PORT_OF_THE_PROXY)
+        yield warning((*path, "port", "number"), reason, code=RESERVED_PORT)
 
 
 def _check_bind(bind: str, path: Path) -> Iterator[Problem]:
@@ -173,10 +173,10 @@ def _check_egress_hosts(hosts: Sequence[str], path: Path, namespace: str) -> Ite
     for index, text in enumerate(hosts):
         here = (*path, index)
         yield from fields.check_scoped_host(text, here, sidecar=True)
-        space, slash, name = text.partition("/")
-        if not slash or space.startswith("~"):
+        host_namespace, slash, name = text.partition("/")
+        if not slash or host_namespace.startswith("~"):
             continue
-        seen_hosts = seen.setdefault(namespace if space == "." else space, set())
+        seen_hosts = seen.setdefault(namespace if host_namespace == "." else host_namespace, set())
         if seen_hosts and (name in seen_hosts or "*" in seen_hosts or name == "*"):
             yield warning(here, f'"{text}" is here twice, or another entry includes it', at_value=True)
         seen_hosts.add(name)

@@ -98,7 +98,7 @@ def _check_override(override: MetricsOverrides, path: Path) -> Iterator[Problem]
 
 
 def _check_metric_selector(match: MetricSelector, path: Path) -> Iterator[Problem]:
-    """It must name one metric that exists."""
+    """A selector must name one metric that exists."""
     if match.customMetric == "":
         yield error((*path, "customMetric"), "the name of the metric is empty")
     yield from fields.check_exclusive(match, path, "metric", "customMetric")

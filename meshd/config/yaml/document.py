@@ -142,6 +142,11 @@ class Document:
         return Key(group, self.kind, self.namespace, self.name)
 
     @property
+    def qualified_name(self) -> str:
+        """``NAMESPACE/NAME``."""
+        return f"{self.namespace}/{self.name}"
+
+    @property
     def age_key(self) -> tuple[str, str, str]:
         """A sort key: objects with a creation timestamp first, the oldest first, then by name and namespace.
 

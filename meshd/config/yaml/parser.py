@@ -123,10 +123,10 @@ def _explain_error(error: yaml.YAMLError, text: str, first_line: int) -> tuple[t
         if context_mark is not None and context_mark.line != line:
             message += f" that begins in line {first_line + context_mark.line + 1}"
     lines = text.split("\n")
-    here = lines[line] if line < len(lines) else ""
+    source_line = lines[line] if line < len(lines) else ""
     # The parser often notices an omission only in the next line.
     before = lines[line - 1] if 0 < line <= len(lines) else ""
-    return (first_line + line + 1, column + 1), message, _hint(here, before, column, f"{problem} {context}")
+    return (first_line + line + 1, column + 1), message, _hint(source_line, before, column, f"{problem} {context}")
 
 
 def is_template(text: str, line: int) -> bool:

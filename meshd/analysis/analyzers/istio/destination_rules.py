@@ -13,6 +13,7 @@ from meshd.config.kinds.networking.destination_rule import ClientTLSmode, Client
 from meshd.config.kinds.problems import Level, Problem
 from meshd.config.model.codes import Code
 from meshd.config.model.discovery.kubernetes import KnownWorkload, labels_text
+from meshd.config.model.discovery.localities import NODE, ZONE
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.hosts import is_wildcard
 from meshd.config.yaml.document import Document, Path
@@ -54,14 +55,12 @@ SUBSET_OF_OTHERS: Final = Code(
 )
 
 
-ZONE: Final = "topology.kubernetes.io/zone"
 NODE_LABELS: Final = (
     "topology.kubernetes.io/region",
     ZONE,
     "topology.istio.io/subzone",
 )
 """Labels that a pod gets from its node."""
-HOSTNAME: Final = "kubernetes.io/hostname"
 
 
 @analyzer(
@@ -119,7 +118,7 @@ def _empty_subset_problem(subset: Subset, path: Path, *, needed: bool) -> Proble
 
 def _candidate_pod_labels(context: AnalyzerContext, labels: Mapping[str, str]) -> Iterator[Mapping[str, str]]:
     """The labels of the pods in any namespace that may have these labels."""
-    pod_labels = {key: value for key, value in labels.items() if key not in (*NODE_LABELS, HOSTNAME)}
+    pod_labels = {key: value for key, value in labels.items() if key not in (*NODE_LABELS, NODE)}
     for workload in context.pods.select(pod_labels):
         if workload.document is not None and workload.document.kind == "Pod":
             yield _with_node_labels(context, workload)
@@ -159,10 +158,10 @@ def _with_node_labels(context: AnalyzerContext, workload: KnownWorkload) -> Mapp
     if not name or not isinstance(name, str):
         return workload.labels
     node = context.nodes.get(name)
-    place = node.labels if node is not None else {}
+    node_labels = node.labels if node is not None else {}
     # A subzone has no meaning without a zone.
-    keys = NODE_LABELS if place.get(ZONE) else NODE_LABELS[:1]
-    return {**workload.labels, **{key: place[key] for key in keys if place.get(key)}, HOSTNAME: name}
+    keys = NODE_LABELS if node_labels.get(ZONE) else NODE_LABELS[:1]
+    return {**workload.labels, **{key: node_labels[key] for key in keys if node_labels.get(key)}, NODE: name}
 
 
 @analyzer(

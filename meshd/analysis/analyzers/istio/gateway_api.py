@@ -17,6 +17,7 @@ from meshd.config.kinds.security import AuthorizationPolicy, RequestAuthenticati
 from meshd.config.kinds.telemetry import Telemetry
 from meshd.config.model.codes import Code
 from meshd.config.model.discovery.kubernetes import known_workload
+from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
 from meshd.config.model.resource import target_refs
 from meshd.config.yaml.document import Document
 
@@ -55,8 +56,6 @@ OLD_DEFINITION: Final = Code(
 BETA_KINDS: Final = frozenset({"Gateway", "GatewayClass", "HTTPRoute", "ReferenceGrant"})
 STABLE_KINDS: Final = frozenset({"Gateway", "GatewayClass", "HTTPRoute", "GRPCRoute"})
 
-GATEWAY_NAME: Final = "gateway.networking.k8s.io/gateway-name"
-"""Label of the pods that belong to a Gateway of the Gateway API."""
 BUNDLE_VERSION: Final = "gateway.networking.k8s.io/bundle-version"
 
 MIN_CRD_VERSIONS: Final = {

@@ -187,22 +187,22 @@ def credential_names(tls: ServerTLSSettings, path: Path) -> Iterator[tuple[Path,
     yield from with_paths(tls.credentialNames, *path, "credentialNames")
 
 
-def _check_secret(context: AnalyzerContext, place: Path, namespace: str, name: str) -> Iterator[Problem]:
+def _check_secret(context: AnalyzerContext, path: Path, namespace: str, name: str) -> Iterator[Problem]:
     secret = context.secrets.get((namespace, name))
     if secret is not None:
-        yield from unusable_credential(context, place, namespace, name)
+        yield from unusable_credential(context, path, namespace, name)
     elif not context.has("Secret", "", namespace, name):
         message = (
             f'there is no Secret "{name}" in namespace {namespace}, where the gateway reads it: TLS handshakes fail'
         )
-        yield NOT_FOUND.problem(place, message, at_value=True, missing=MissingTarget(MissingKind.SECRET, name))
+        yield NOT_FOUND.problem(path, message, at_value=True, missing=MissingTarget(MissingKind.SECRET, name))
 
 
-def unusable_credential(context: AnalyzerContext, place: Path, namespace: str, name: str) -> Iterator[Problem]:
+def unusable_credential(context: AnalyzerContext, path: Path, namespace: str, name: str) -> Iterator[Problem]:
     """The reason why a gateway cannot use the certificate of an existing Secret."""
     reason = secret_problem(context.secrets[namespace, name], context.now)
     if reason:
-        yield BAD_CREDENTIAL.problem(place, f"the Secret {namespace}/{name} is not usable: {reason}", at_value=True)
+        yield BAD_CREDENTIAL.problem(path, f"the Secret {namespace}/{name} is not usable: {reason}", at_value=True)
 
 
 @analyzer("gateway.CertificateAnalyzer", "Gateways of one workload do not share a certificate", SAME_CERTIFICATE)

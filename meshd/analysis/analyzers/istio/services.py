@@ -25,7 +25,7 @@ from meshd.config.model.discovery.kubernetes import PROXY, KnownWorkload, known_
 from meshd.config.model.discovery.services import HEADLESS, Protocol, protocol_of
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.findings import Finding
-from meshd.config.model.hosts import DOMAIN
+from meshd.config.model.hosts import service_host
 from meshd.config.yaml.document import Document, Path
 
 SEVERAL_PROTOCOLS: Final = Code(
@@ -97,7 +97,8 @@ CONFLICTING_PROTOCOL: Final = Code(
 PROXY_USER: Final = 1337
 """The user of the sidecar. The sidecar does not capture traffic of processes with this user ID."""
 
-WAYPOINT: Final = ("gateway.istio.io/managed", "istio.io-mesh-controller")
+MANAGED_LABEL: Final = "gateway.istio.io/managed"
+WAYPOINT_CONTROLLER: Final = "istio.io-mesh-controller"
 
 
 @analyzer(
@@ -110,7 +111,7 @@ WAYPOINT: Final = ("gateway.istio.io/managed", "istio.io-mesh-controller")
 def check_service_association(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds Services that use the ports of one Deployment in contradictory ways."""
     workload = known_workload(document)
-    if workload is None or document.labels.get(WAYPOINT[0]) == WAYPOINT[1] or not in_mesh(workload, context):
+    if workload is None or document.labels.get(MANAGED_LABEL) == WAYPOINT_CONTROLLER or not in_mesh(workload, context):
         return
     own = selecting_services(context, workload)
     yield from _check_port_protocols(document, own)
@@ -134,7 +135,7 @@ def _check_port_protocols(document: Document, services: list[Document]) -> Itera
     ports: dict[int, dict[str, list[str]]] = {}
     for service in services:
         for port in service.resource.ports:
-            ports.setdefault(port.port, {}).setdefault(port.protocol or "TCP", []).append(_qualified_name(service))
+            ports.setdefault(port.port, {}).setdefault(port.protocol or "TCP", []).append(service.qualified_name)
     for number, protocols in sorted(ports.items()):
         if len(protocols) > 1:
             names = ", ".join(sorted({name for each in protocols.values() for name in each}))
@@ -150,7 +151,7 @@ def _check_target_ports(document: Document, services: list[Document]) -> Iterato
     for service in services:
         for port in service.resource.ports:
             target = str(port.targetPort or port.port)
-            targets.setdefault(target, {})[port.port] = _qualified_name(service)
+            targets.setdefault(target, {})[port.port] = service.qualified_name
     for target, ports in sorted(targets.items()):
         if len(ports) > 1:
             names = ", ".join(sorted(ports.values()))
@@ -160,10 +161,6 @@ def _check_target_ports(document: Document, services: list[Document]) -> Iterato
                 f"the Services {names} forward different ports ({numbers}) to target port {target} of "
                 f"{document.name}: a sidecar can distinguish them only by the port number",
             )
-
-
-def _qualified_name(document: Document) -> str:
-    return f"{document.namespace}/{document.name}"
 
 
 @analyzer("deployment.ApplicationUIDAnalyzer", "no application runs as the user of the sidecar", RESERVED_USER)
@@ -179,10 +176,10 @@ def check_application_user(_context: AnalyzerContext, document: Document) -> Ite
     paths = list(_reserved_uid_uses(workload))
     if paths:
         # All containers need the same correction, so they share one finding.
-        place, _ = paths[0]
+        path, _ = paths[0]
         names = ", ".join(name for _, name in paths)
         yield RESERVED_USER.problem(
-            place,
+            path,
             f"{names} runs as user {PROXY_USER}, the user of the sidecar, so its traffic would bypass the mesh",
             at_value=True,
         )
@@ -195,8 +192,8 @@ def _reserved_uid_uses(workload: KnownWorkload) -> Iterator[tuple[Path, str]]:
         if not isinstance(container, Map) or container.get("name") in {PROXY, "istio-operator"}:
             continue
         if look_up(container, "securityContext", "runAsUser") == PROXY_USER:
-            place = (*workload.path, "containers", index, "securityContext", "runAsUser")
-            yield place, f'the container "{container.get("name")}"'
+            path = (*workload.path, "containers", index, "securityContext", "runAsUser")
+            yield path, f'the container "{container.get("name")}"'
 
 
 def is_control_plane(document: Document) -> bool:
@@ -204,13 +201,12 @@ def is_control_plane(document: Document) -> bool:
     return "istio" in document.labels or document.labels.get("release") == "istio"
 
 
-MANAGED_LABEL: Final = "gateway.istio.io/managed"
 CONTROLLERS: Final = frozenset({f"istio.io-{kind}-controller" for kind in ("gateway", "mesh", "eastwest")})
 """Controllers that create the Services of Gateways of the Gateway API. Users do not name these ports."""
 
 
 OTHER_PROTOCOLS: Final = frozenset({"http_proxy", "udp"})
-"""Protocols that a port name may have, but that are no separate protocol here."""
+"""Protocols that a port name may declare, although ``protocol_of`` does not know them."""
 
 
 @analyzer(
@@ -313,7 +309,7 @@ def conflicting_protocols(context: AnalyzerContext) -> Iterable[Finding]:
 
 
 def _conflict_problem(claims: list[_Claim], host: str, number: int) -> Problem:
-    names = ", ".join(sorted({_qualified_name(claim.document) for claim in claims}))
+    names = ", ".join(sorted({claim.document.qualified_name for claim in claims}))
     protocol_names = ", ".join(sorted({claim.protocol or "none" for claim in claims}))
     return CONFLICTING_PROTOCOL.problem(
         ("metadata", "name"),
@@ -351,7 +347,7 @@ def check_mesh_networks(context: AnalyzerContext) -> Iterable[Finding]:
 def inconsistent_services(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds services that differ between clusters, so that the result of a call depends on the cluster of the caller."""
     config = context.mesh.config
-    if is_local(f"{document.name}.{document.namespace}.svc.{DOMAIN}", config.serviceSettings):
+    if is_local(service_host(document.name, document.namespace), config.serviceSettings):
         return  # Callers always use the service of their own cluster.
     others = {each.cluster: _service_differences(document.resource, each.resource) for each in document.elsewhere}
     differing = {name: found for name, found in others.items() if found}

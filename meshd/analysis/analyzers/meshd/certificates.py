@@ -22,6 +22,7 @@ from meshd.analysis.analyzers.istio.gateways import (
 )
 from meshd.analysis.analyzers.istio.virtual_services import gateway_key
 from meshd.certs.x509.parser import certificates_of, fault_of_roots
+from meshd.config.compiler.tls import CLIENT_MODES
 from meshd.config.kinds.fields import UntypedResource, grouped, look_up, look_up_list
 from meshd.config.kinds.gateway_api.gateway import Gateway as KubernetesGateway
 from meshd.config.kinds.gateway_api.gateway import GatewayTLSConfig, ListenerSet
@@ -101,7 +102,6 @@ RENEWAL_ANNOTATION: Final = "cert-manager.io/certificate-name"
 """The annotation of Secrets whose certificate a program renews."""
 
 TERMINATING_MODES: Final = frozenset({ServerTLSmode.SIMPLE, ServerTLSmode.MUTUAL, ServerTLSmode.OPTIONAL_MUTUAL})
-MUTUAL_MODES: Final = frozenset({ServerTLSmode.MUTUAL, ServerTLSmode.OPTIONAL_MUTUAL})
 
 
 def _parse_certificates(pem: str) -> list[tuple[str, CertificateFields]]:
@@ -310,13 +310,13 @@ def _check_server(
         yield from unusable
         if not unusable:
             found.append((place, lookup.of_secret(secret)))
-        if tls.mode in MUTUAL_MODES and not tls.caCertCredentialName:
+        if tls.mode in CLIENT_MODES and not tls.caCertCredentialName:
             yield from _check_authorities(lookup, place, name, namespaces)
-    if tls.caCertCredentialName and tls.mode in MUTUAL_MODES:
+    if tls.caCertCredentialName and tls.mode in CLIENT_MODES:
         yield from _check_authorities(lookup, (*path, "caCertCredentialName"), tls.caCertCredentialName, namespaces)
     if not named:
         found += _file_key_pairs(lookup, path, tls)
-        if tls.caCertificates and tls.mode in MUTUAL_MODES:
+        if tls.caCertificates and tls.mode in CLIENT_MODES:
             text = lookup.context.read_file(tls.caCertificates)
             yield from lookup.bundle((*path, "caCertificates"), f"the file {tls.caCertificates}", text)
     yield from _server_problems(lookup, found, hosts)

@@ -98,13 +98,13 @@ def check_routes(context: AnalyzerContext, document: Document) -> Iterator[Probl
 
 
 def _check_parents(
-    context: AnalyzerContext, document: Document, places: tuple[GatewayListener, ...]
+    context: AnalyzerContext, document: Document, listeners: tuple[GatewayListener, ...]
 ) -> Iterator[Problem]:
     for index, parent in enumerate(document.resource.parentRefs):
         namespace = parent.namespace or document.namespace
         reason = ""
         if is_gateway_parent(parent):
-            reason = _unattached_reason(context, document, parent, places)
+            reason = _unattached_reason(context, document, parent, listeners)
         elif is_service_parent(parent) and parent.kind == "Service" and _knows_services(context, namespace):
             host = service_host(parent.name, namespace)
             if host not in context.mesh.by_host:
@@ -121,7 +121,7 @@ def _check_parents(
 
 
 def _unattached_reason(
-    context: AnalyzerContext, document: Document, parent: ParentReference, places: tuple[GatewayListener, ...]
+    context: AnalyzerContext, document: Document, parent: ParentReference, listeners: tuple[GatewayListener, ...]
 ) -> str:
     """Why a route matches no listener of a Gateway or ListenerSet; "" if it matches one, or if this is unknown."""
     key = Key(GATEWAY_API, parent.kind, parent.namespace or document.namespace, parent.name)
@@ -131,17 +131,17 @@ def _unattached_reason(
         return f"there is no {key}" if has_others and key not in context.unreadable_keys else ""
     if parent.kind == "Gateway" and context.by_key[key].resource.gatewayClassName == WAYPOINT_CLASS:
         return f"{key} is a waypoint, which takes only routes whose parent is a Service or a ServiceEntry, as in Istio"
-    listeners_of_parent = [place for place in places if place.owner.key == key]
-    accepting = [place for place in listeners_of_parent if place.takes(document, parent)]
+    listeners_of_parent = [listener for listener in listeners if listener.owner.key == key]
+    accepting = [listener for listener in listeners_of_parent if listener.takes(document, parent)]
     hostnames = getattr(document.resource, "hostnames", ())
-    if not listeners_of_parent or any(any(place.hosts_of(hostnames)) for place in accepting):
+    if not listeners_of_parent or any(any(listener.hosts_of(hostnames)) for listener in accepting):
         return ""  # Another finding reports the problems of the listeners.
     if accepting:
         return f"no listener of {key} has any of its hostnames"
-    named = [place for place in listeners_of_parent if parent.sectionName in {None, "", place.listener.name}]
+    named = [listener for listener in listeners_of_parent if parent.sectionName in {None, "", listener.listener.name}]
     if not named:
         return f'{key} has no listener "{parent.sectionName}"'
-    if all(place.namespaces is not None and document.namespace not in place.namespaces for place in named):
+    if all(listener.namespaces is not None and document.namespace not in listener.namespaces for listener in named):
         return f"no listener of {key} accepts routes of the namespace {document.namespace}"
     return f"no listener of {key} accepts a {document.kind}{f' at port {parent.port}' if parent.port else ''}"
 
@@ -215,7 +215,7 @@ def _knows_services(context: AnalyzerContext, namespace: str) -> bool:
 def check_listeners(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds Gateways and listeners that no gateway serves."""
     classes = {document.name: document.resource for document in context.all(GatewayClass)}
-    served = {(place.owner.key, place.index) for place in context.derived(_served_listeners)}
+    served = {(listener.owner.key, listener.index) for listener in context.derived(_served_listeners)}
     for document in context.all(Gateway):
         yield from findings_of(document, _check_gateway(context, document, classes, served))
     for document in context.all(ListenerSet):

@@ -24,6 +24,7 @@ from meshd.analysis.analyzers.meshd.routes.shadowing import (
     covered_matches_of_route,
 )
 from meshd.analysis.analyzers.meshd.visibility import gateway_names
+from meshd.config.compiler.servers import PLAIN_HTTP
 from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.networking.proxies import Gateway, Server, ServerTLSmode
 from meshd.config.kinds.networking.virtual_service import VirtualService
@@ -68,9 +69,6 @@ SHADOWED_AT_GATEWAY: Final = Code(
 )
 
 
-HTTP_PROTOCOLS: Final = frozenset({"HTTP", "HTTP2", "GRPC", "GRPC-WEB"})
-
-
 class RuleType(Enum):
     """The type of a VirtualService's rules that a port uses."""
 
@@ -82,7 +80,7 @@ class RuleType(Enum):
 def rule_type_of(server: Server) -> RuleType | None:
     """The type of rules that a gateway's server uses; None if it uses none."""
     protocol = server.port.protocol.upper()
-    if protocol in HTTP_PROTOCOLS:
+    if protocol in PLAIN_HTTP:
         return RuleType.HTTP
     mode = server.tls.mode if server.tls is not None else ServerTLSmode.PASSTHROUGH
     if mode is ServerTLSmode.AUTO_PASSTHROUGH:
@@ -301,7 +299,7 @@ def _check_host_rules(
                     _shadowed_rule_problem(gateway, host, index, [place for place in covers if place is not None])
                 )
             if route.delegate is None:
-                owner = f"{document.namespace}/{document.name}"
+                owner = document.qualified_name
                 pending += [(match, MatchPosition(index, -1, owner)) for match in matches]
         for match, place in pending:
             (last if match.everything else earlier).add(match, place)
@@ -356,7 +354,7 @@ def _check_port_rules(gateway: str, port: int, rule_type: RuleType, documents: l
             if matches and all(covers):
                 others = sorted({place.owner for place in covers if place is not None})
                 problems.append(_shadowed_connection_problem(gateway, port, (rule_type.value, index), others))
-            pending += [(match, MatchPosition(index, -1, f"{document.namespace}/{document.name}")) for match in matches]
+            pending += [(match, MatchPosition(index, -1, document.qualified_name)) for match in matches]
         for match, place in pending:
             earlier.add(match, place)
         yield from findings_of(document, problems)

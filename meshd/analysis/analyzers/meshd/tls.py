@@ -217,9 +217,7 @@ def _policy_by_service(context: AnalyzerContext) -> dict[tuple[str, str], str]:
         reach = ports_of_policy(context, document)
         for _, served in reach.ports if reach is not None else ():
             if served.port.protocol.tls:
-                found.setdefault(
-                    (served.service.namespace, served.service.name), f"{document.namespace}/{document.name}"
-                )
+                found.setdefault((served.service.namespace, served.service.name), document.qualified_name)
     return found
 
 

@@ -11,15 +11,13 @@ from typing import Any
 
 import attrs
 
-from meshd.config.kinds.networking.virtual_service import HeaderOperations, VirtualService
+from meshd.config.kinds.networking.virtual_service import HeaderOperations
 from meshd.config.model.ambient import Binding
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.hosts import MESH, address_literals, covers, domains, resolve
 from meshd.config.model.mesh import Mesh
-from meshd.config.model.resource import NamedResource
+from meshd.config.model.routing.delegates import Rule
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
-
-Rule = NamedResource[VirtualService]
 
 
 @attrs.frozen

@@ -94,16 +94,16 @@ def _with_cluster(
 
 
 def _with_provider_settings(
-    authorization: ExternalAuthorization, authorizer: Authorizer, access: ServiceCluster
+    authorization: ExternalAuthorization, authorizer: Authorizer, cluster: ServiceCluster
 ) -> ExternalAuthorization:
     """The filter with the settings of the provider."""
     body = authorizer.includeRequestBodyInCheck
     is_http = isinstance(authorizer, EnvoyExternalAuthorizationHttpProvider)
     authorization = attrs.evolve(
         authorization,
-        cluster=access.cluster,
-        host=access.host,
-        own_ports=access.own_ports,
+        cluster=cluster.cluster,
+        host=cluster.host,
+        own_ports=cluster.own_ports,
         grpc=not is_http,
         timeout=authorizer.timeout or DEFAULT_TIMEOUT,
         fail_open=authorizer.failOpen,

@@ -331,19 +331,19 @@ def source_labels(rule: NamedResource[VirtualService]) -> tuple[str, ...]:
 
 
 def compile_routes(
-    rule: NamedResource[VirtualService], place: MatchContext, destinations: Destinations
+    rule: NamedResource[VirtualService], context: MatchContext, destinations: Destinations
 ) -> tuple[Route, ...]:
     """The routes of a VirtualService for one port of one proxy, in order, up to the first that matches everything.
 
     The result is empty if none of its rules applies to this proxy and port: then the host is served as if it had no
     VirtualService (Istio).
     """
-    bound = BoundVirtualService(rule, place, destinations)
+    bound = BoundVirtualService(rule, context, destinations)
     found: list[Route] = []
     for index, http in enumerate(rule.resource.http):
         resource, number = rule.http_origins[index] if rule.http_origins else (str(rule), index)
         for at, match in enumerate(http.match or (None,)):
-            if match is not None and not match_applies(match, rule.namespace, place):
+            if match is not None and not match_applies(match, rule.namespace, context):
                 continue
             compared = match if rule.accepts_unsupported else enforceable_match(http, match)
             route = _route(http, compared, bound)

@@ -36,30 +36,33 @@ SourceMatchFields = HTTPMatchRequest | TLSMatchAttributes | L4MatchAttributes
 """The matches of http, tls and tcp rules, which have the same fields for the port and the source."""
 
 
-def match_applies(match: SourceMatchFields, owner: str, place: MatchContext) -> bool:
+def match_applies(match: SourceMatchFields, owner: str, context: MatchContext) -> bool:
     """Whether a match applies to this proxy and port. If it names gateways, only they count."""
-    if match.port and match.port != place.port:
+    if match.port and match.port != context.port:
         return False
     if match.gateways:
-        return any(gateway_name(name, owner) in place.gateways for name in match.gateways)
-    return _is_source(match, place)
+        return any(gateway_name(name, owner) in context.gateways for name in match.gateways)
+    return _is_source(match, context)
 
 
-def connection_match_applies(match: SourceMatchFields, owner: str, place: MatchContext) -> bool:
+def connection_match_applies(match: SourceMatchFields, owner: str, context: MatchContext) -> bool:
     """Whether a match of a tls or tcp rule applies.
 
     Unlike in http rules, the gateways are checked in addition to the other fields, and for a gateway the labels of
     the proxy do not count.
     """
-    if match.port not in {0, place.port}:
+    if match.port not in {0, context.port}:
         return False
-    if match.gateways and not any(gateway_name(name, owner) in place.gateways for name in match.gateways):
+    if match.gateways and not any(gateway_name(name, owner) in context.gateways for name in match.gateways):
         return False
-    return place.gateways != (MESH,) or _is_source(match, place)
+    return context.gateways != (MESH,) or _is_source(match, context)
 
 
-def _is_source(match: SourceMatchFields, place: MatchContext) -> bool:
-    return selects(match.sourceLabels.items(), dict(place.labels)) and match.sourceNamespace in {"", place.namespace}
+def _is_source(match: SourceMatchFields, context: MatchContext) -> bool:
+    return selects(match.sourceLabels.items(), dict(context.labels)) and match.sourceNamespace in {
+        "",
+        context.namespace,
+    }
 
 
 def string_match(match: ApiMatch, *, ignore_case: bool = False) -> StringMatch:
@@ -104,7 +107,7 @@ def route_match(match: HTTPMatchRequest, *, tokens: bool = False) -> RouteMatch 
 
 
 def _claim(name: str, match: ApiMatch, *, invert: bool) -> HeaderMatch:
-    """The name of a claim, for both notations."""
+    """The condition for a claim. Its name gets the form ``[a][b]``, also if the rule has ``.a.b``."""
     path = "".join(f"[{part}]" for part in claim_path(name[len(CLAIM_PREFIX) :]))
     return HeaderMatch(path, string_match(match), invert=invert)
 

@@ -36,8 +36,8 @@ def overlay(base: Any, other: Any) -> Any:
 def written_settings(document: Document) -> dict[str, Any]:
     """The settings of an IstioOperator as plain data, by the key of the ConfigMap."""
     found = {
-        name: reduce(overlay, (thaw(document.resource.get(*place)) for place in places))
-        for name, places in SETTINGS_PATHS.items()
+        name: reduce(overlay, (thaw(document.resource.get(*prefix)) for prefix in prefixes))
+        for name, prefixes in SETTINGS_PATHS.items()
     }
     if isinstance(networks := found["meshNetworks"], dict) and networks:
         # The Helm value has only the content of the field ``networks``.
@@ -58,12 +58,12 @@ def read_settings(document: Document) -> tuple[ConfigMap, list[Problem]]:
 
 def written_path(document: Document, path: Path) -> Path:
     """The path in an IstioOperator for a path in the ConfigMap."""
-    places, rest = SETTINGS_PATHS[str(path[1])], path[2 if path[1] == "mesh" else 3 :]
+    prefixes, rest = SETTINGS_PATHS[str(path[1])], path[2 if path[1] == "mesh" else 3 :]
     for length in range(len(rest), -1, -1):
-        for place in reversed(places):
-            if document.has((*place, *rest[:length])):
-                return (*place, *rest)
-    return (*places[-1], *rest)
+        for prefix in reversed(prefixes):
+            if document.has((*prefix, *rest[:length])):
+                return (*prefix, *rest)
+    return (*prefixes[-1], *rest)
 
 
 def is_for_mesh(document: Document) -> bool:

@@ -381,10 +381,10 @@ def with_target_ports(service: Service, document: Document) -> Document:
     return attrs.evolve(document, resource=completed(listed))
 
 
-def _rows_of(service: Service, part: EndpointSlice, pods: Pods) -> Iterator[_EndpointRow]:
-    cluster = part.cluster or pods.home
+def _rows_of(service: Service, endpoint_slice: EndpointSlice, pods: Pods) -> Iterator[_EndpointRow]:
+    cluster = endpoint_slice.cluster or pods.home
     labels = Map({CLUSTER: cluster}) if cluster else Map[str, str]()
-    for endpoint in part.endpoints:
+    for endpoint in endpoint_slice.endpoints:
         conditions = endpoint.conditions or _NO_CONDITIONS
         ready = conditions.ready is not False
         terminating = not ready and conditions.terminating is True and conditions.serving is not False
@@ -393,13 +393,13 @@ def _rows_of(service: Service, part: EndpointSlice, pods: Pods) -> Iterator[_End
             continue
         row = _EndpointRow(
             "",
-            part.ports,
+            endpoint_slice.ports,
             endpoint.hostname,
             f"/{endpoint.zone}" if endpoint.zone else "",
             endpoint.nodeName,
             pod,
             terminating,
-            part.cluster,
+            endpoint_slice.cluster,
             labels,
             unready=not ready,
         )

@@ -77,13 +77,13 @@ def merge_locality_labels(labels: Mapping[str, str], known: Mapping[str, str]) -
     return {**known, **labels} if labels.keys() <= _LOCALITY_LABELS else labels
 
 
-def matches_locality(place: Parts, rule: str) -> bool:
+def matches_locality(locality: Parts, rule: str) -> bool:
     """Whether a locality matches that of a rule: ``us-west/*`` and ``us-west`` match all zones of the region."""
     region, zone, subzone = split_locality(rule)
-    return region in {"*", place[0]} and zone in {"*", "", place[1]} and subzone in {"*", "", place[2]}
+    return region in {"*", locality[0]} and zone in {"*", "", locality[1]} and subzone in {"*", "", locality[2]}
 
 
-def with_locality(labels: Mapping[str, str], place: Parts, node: str = "") -> Mapping[str, str]:
+def with_locality(labels: Mapping[str, str], locality: Parts, node: str = "") -> Mapping[str, str]:
     """The labels of a workload, with its locality if that is known."""
-    known = zip((REGION, ZONE, SUBZONE, NODE), (*place, node), strict=True)
+    known = zip((REGION, ZONE, SUBZONE, NODE), (*locality, node), strict=True)
     return {**labels, **{name: value for name, value in known if value}}

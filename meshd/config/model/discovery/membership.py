@@ -98,7 +98,7 @@ class ProxyServiceIndex:
         found.update(index.by_address.get((namespace, address), ()) if address else ())
         return sorted(found, key=lambda each: (each.age_key[0], each.host, each.age_key, each.export_to))
 
-    def place_of(self, namespace: str, address: str) -> tuple[str, str]:
+    def locality_and_node(self, namespace: str, address: str) -> tuple[str, str]:
         """The locality and the node of the workload with an address, as far as documents contain them."""
         found = ("", "")
         for service in self.candidates(namespace, (), address):

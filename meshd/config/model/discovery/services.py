@@ -189,6 +189,11 @@ class Port:
         """Whether the proxy uses HTTP/2 to the servers. For a port with protocol detection, its name may declare this."""
         return self.protocol.http2 or (self.protocol is Protocol.AUTO and protocol_of(0, self.name).http2)
 
+    @property
+    def target_number(self) -> int:
+        """The target port, or the port itself if the target is a name."""
+        return self.target if isinstance(self.target, int) else self.number
+
 
 class Source(StrEnum):
     """How the proxy gets the endpoints of a service."""

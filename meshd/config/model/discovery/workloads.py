@@ -236,14 +236,10 @@ def backends_of_names(service: Service, hosts: Iterable[str]) -> Backends:
     return tuple(
         (
             port.number,
-            tuple(Backend(name, _target_port(port), _target_port(port), namespace=service.namespace) for name in names),
+            tuple(Backend(name, port.target_number, port.target_number, namespace=service.namespace) for name in names),
         )
         for port in service.ports
     )
-
-
-def _target_port(port: Port) -> int:
-    return port.target if isinstance(port.target, int) else port.number
 
 
 def merge_backends(parts: Iterable[Backends]) -> Backends:
@@ -262,9 +258,9 @@ def uses_plaintext(backend: Backend) -> bool:
 
 def without_excluded(backends: Backends, closed: Iterable[Workload]) -> Backends:
     """The backends without those that these entries close (``EXCLUDED_FROM``)."""
-    places = {(each.address, each.app_port) for each in closed}
+    addresses = {(each.address, each.app_port) for each in closed}
     return tuple(
-        (number, tuple(each for each in listed if not (uses_plaintext(each) and (each.host, each.port) in places)))
+        (number, tuple(each for each in listed if not (uses_plaintext(each) and (each.host, each.port) in addresses)))
         for number, listed in backends
     )
 

@@ -103,7 +103,7 @@ def listeners_of(
     kinds: Mapping[str, Sequence[Document]], namespaces: Sequence[Document], used: Iterable[str]
 ) -> tuple[GatewayListener, ...]:
     """The listeners that are served; the arguments are those of ``parents_of``."""
-    return tuple(place for place in parents_of(kinds, namespaces, used) if place.usable)
+    return tuple(listener for listener in parents_of(kinds, namespaces, used) if listener.usable)
 
 
 def parents_of(
@@ -134,11 +134,11 @@ def _secrets(listeners: Iterable[GatewayListener], root: str) -> frozenset[tuple
     These are the Secrets of the Gateway's own namespace and of the root namespace.
     """
     found: set[tuple[str, str]] = set()
-    for place in listeners:
-        names = [place.certificate]
-        if place.tls is not None:
-            names += [place.tls.credentialName, *place.tls.credentialNames]
-            names += single_secrets(place.tls.caCertCredentialName)
-        for namespace in (place.gateway.namespace, root):
+    for listener in listeners:
+        names = [listener.certificate]
+        if listener.tls is not None:
+            names += [listener.tls.credentialName, *listener.tls.credentialNames]
+            names += single_secrets(listener.tls.caCertCredentialName)
+        for namespace in (listener.gateway.namespace, root):
             found.update((namespace, name) for name in names if name.startswith(CREDENTIAL))
     return frozenset(found)

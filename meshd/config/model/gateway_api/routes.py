@@ -60,11 +60,11 @@ def merge_host_rules(*group: HostRules) -> NamedResource[VirtualService]:
     spec = VirtualService((first.host,), (first.gateway,), http=tuple(rule.http for rule in rules))
     # This is Istio's name. It decides the order of VirtualServices of equal age: those for one port come before
     # those for all.
-    place = "~".join((first.route.namespace, *((str(first.port),) if first.port else ()), first.host))
+    prefix = "~".join((first.route.namespace, *((str(first.port),) if first.port else ()), first.host))
     return NamedResource.of(
         first.route,
         spec,
-        age_key=(first.route.age_key[0], place, first.route.namespace),
+        age_key=(first.route.age_key[0], prefix, first.route.namespace),
         export_to=first.export_to,
         gateway_api=True,
         http_origins=tuple(rule.origin for rule in rules),
@@ -82,15 +82,19 @@ def parent_key(route: Document, parent: ParentReference) -> Key:
     return Key(parent.group, parent.kind, parent.namespace or route.namespace, parent.name)
 
 
-def attached_listeners(route: Document, places: Iterable[GatewayListener]) -> tuple[GatewayListener, ...]:
+def attached_listeners(route: Document, listeners: Iterable[GatewayListener]) -> tuple[GatewayListener, ...]:
     """The listeners that a route is attached to, each once."""
     parents = grouped((parent_key(route, each), each) for each in route.resource.parentRefs)
     anywhere = route.resource.useDefaultGateways is DefaultScope.ALL
     return tuple(
-        place
-        for place in places
-        if any(place.takes(route, parent) for parent in parents.get(place.owner.key, ()))
-        or (anywhere and is_default_gateway(place.owner) and place.takes(route, ParentReference(place.owner.name)))
+        listener
+        for listener in listeners
+        if any(listener.takes(route, parent) for parent in parents.get(listener.owner.key, ()))
+        or (
+            anywhere
+            and is_default_gateway(listener.owner)
+            and listener.takes(route, ParentReference(listener.owner.name))
+        )
     )
 
 
@@ -99,47 +103,47 @@ def is_default_gateway(gateway: Document) -> bool:
     return gateway.kind == "Gateway" and gateway.resource.defaultScope is DefaultScope.ALL
 
 
-def gateway_http_rules(route: Document, places: Iterable[GatewayListener], backends: Backends) -> list[HostRules]:
+def gateway_http_rules(route: Document, listeners: Iterable[GatewayListener], backends: Backends) -> list[HostRules]:
     """The rules of an HTTPRoute or a GRPCRoute for each listener and host."""
-    attached = attached_listeners(route, places)
+    attached = attached_listeners(route, listeners)
     rules = http_rules(route, backends) if attached else ()
     return [
-        HostRules(route, host, place.bound, rules)
-        for place in (attached if rules else ())
-        for host in dict.fromkeys(place.hosts_of(route.resource.hostnames))
+        HostRules(route, host, listener.bound, rules)
+        for listener in (attached if rules else ())
+        for host in dict.fromkeys(listener.hosts_of(route.resource.hostnames))
     ]
 
 
-def isolated_hosts(places: Iterable[GatewayListener], served: Sequence[HostRules]) -> list[HostRules]:
+def isolated_hosts(listeners: Iterable[GatewayListener], served: Sequence[HostRules]) -> list[HostRules]:
     """The hosts of listeners that have no routes, and whose requests a less specific listener must not get."""
-    isolated = [place for place in places if place.listener.protocol == "HTTP" and place.is_isolated]
+    isolated = [listener for listener in listeners if listener.listener.protocol == "HTTP" and listener.is_isolated]
     hosts = grouped((each.gateway, each.host) for each in served) if isolated else {}
     return [
-        HostRules(place.owner, place.host, place.bound)
-        for place in isolated
-        if not any(covers(host, place.host) for host in hosts.get(place.bound, ()))
+        HostRules(listener.owner, listener.host, listener.bound)
+        for listener in isolated
+        if not any(covers(host, listener.host) for host in hosts.get(listener.bound, ()))
     ]
 
 
 def gateway_tcp_virtual_services(
-    route: Document, places: Iterable[GatewayListener], backends: Backends
+    route: Document, listeners: Iterable[GatewayListener], backends: Backends
 ) -> list[NamedResource[VirtualService]]:
     """The VirtualServices of gateways for a TLSRoute or a TCPRoute."""
-    specs = (_gateway_tcp_service(route, place, backends) for place in attached_listeners(route, places))
+    specs = (_gateway_tcp_service(route, listener, backends) for listener in attached_listeners(route, listeners))
     return [NamedResource.of(route, spec, gateway_api=True) for spec in specs if spec is not None]
 
 
-def _gateway_tcp_service(document: Document, place: GatewayListener, backends: Backends) -> VirtualService | None:
+def _gateway_tcp_service(document: Document, listener: GatewayListener, backends: Backends) -> VirtualService | None:
     hosts = ["*"]
     if document.kind == "TLSRoute":
-        found = (narrower_host(place.host, host) for host in place.hosts_of(document.resource.hostnames))
+        found = (narrower_host(listener.host, host) for host in listener.hosts_of(document.resource.hostnames))
         hosts = [host for host in found if host is not None]
     if not hosts:
         return None
     targets = backends.streams(document)
-    empty = VirtualService(tuple(hosts), (place.bound,))
-    tls = place.tls
-    if place.listener.protocol == "TLS" and tls is not None and tls.mode is ServerTLSmode.PASSTHROUGH:
+    empty = VirtualService(tuple(hosts), (listener.bound,))
+    tls = listener.tls
+    if listener.listener.protocol == "TLS" and tls is not None and tls.mode is ServerTLSmode.PASSTHROUGH:
         match = (TLSMatchAttributes(tuple(hosts)),)
         return attrs.evolve(empty, tls=tuple(TLSRoute(match, each) for each in targets))
     return attrs.evolve(empty, tcp=tuple(TCPRoute((), each) for each in targets))

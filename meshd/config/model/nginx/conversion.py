@@ -262,14 +262,16 @@ def _https_server(host: str, tls: ServerTLSSettings) -> Server:
 
 
 def _virtual_service(
-    name: str, host: Host, gateway: NamedResource[Gateway], rules: list[Rule], passed: Destination | None
+    name: str, host: Host, gateway: NamedResource[Gateway], rules: list[Rule], destination: Destination | None
 ) -> NamedResource[VirtualService]:
     document = host.ingresses[0].annotations.document
     spec = VirtualService(
         (name,),
         (f"{NAMESPACE}/{gateway.name}",),
         http=tuple(rule.http for rule in rules),
-        tls=(TLSRoute((TLSMatchAttributes(sniHosts=(name,)),), (RouteDestination(passed),)),) if passed else (),
+        tls=(TLSRoute((TLSMatchAttributes(sniHosts=(name,)),), (RouteDestination(destination),)),)
+        if destination
+        else (),
     )
     return NamedResource.of(
         document,

@@ -82,7 +82,7 @@ def _has_certificate(document: Document) -> tuple[str, bool]:
     """An item of ``Secrets``."""
     secret = document.resource
     found = any(key in secret.data or key in secret.stringData for key in ("tls.crt", "cert"))
-    return f"{document.namespace}/{document.name}", found
+    return document.qualified_name, found
 
 
 def _selector(spec: IngressNginxController, config: MeshConfig) -> Map[str, str]:

@@ -38,7 +38,7 @@ class Location:
 
     settings: Settings
     rule: int
-    where: Path
+    field_path: Path
     path: str
     kind: str
     destination: Destination | None
@@ -84,13 +84,13 @@ def collect_hosts(ingresses: Iterable[Settings], services: Services) -> dict[str
                 host.ingresses.append(settings)
             if location is None:
                 continue
-            if location.where == ("spec", "defaultBackend"):
+            if location.field_path == ("spec", "defaultBackend"):
                 defaults.append((name, location))
             elif (
                 host.locations.setdefault((location.path, location.kind == "Exact"), location).settings is not settings
             ):
                 settings.annotations.add(
-                    UnsupportedPart(location.where, "a path that an older Ingress also has", protects=False)
+                    UnsupportedPart(location.field_path, "a path that an older Ingress also has", protects=False)
                 )
     for name, location in defaults:
         hosts[name].locations.setdefault(("/", False), location)
@@ -101,11 +101,11 @@ def _locations(settings: Settings, services: Services) -> Iterator[tuple[str, Lo
     """The paths with their hosts; None for a rule itself."""
     document = settings.annotations.document
 
-    def destination(backend: Any, where: Path) -> Destination | None:
+    def destination(backend: Any, field_path: Path) -> Destination | None:
         name, port = look_up(backend, "service", "name"), look_up(backend, "service", "port")
         host = service_host(str(name), document.namespace)
         if name is None:
-            settings.annotations.add(UnsupportedPart(where, "a path without backend.service", protects=False))
+            settings.annotations.add(UnsupportedPart(field_path, "a path without backend.service", protects=False))
             return None
         return services.destination(host, look_up(port, "number") or look_up(port, "name"))
 
@@ -118,12 +118,15 @@ def _locations(settings: Settings, services: Services) -> Iterator[tuple[str, Lo
         if settings.canary is None:
             yield name, None
         for at, each in enumerate(look_up_list(rule, "http", "paths")):
-            where: Path = ("spec", "rules", index, "http", "paths", at)
+            field_path: Path = ("spec", "rules", index, "http", "paths", at)
             path, kind = str(look_up(each, "path") or "/"), str(look_up(each, "pathType"))
-            yield name, Location(settings, index, where, path, kind, destination(look_up(each, "backend"), where))
+            yield (
+                name,
+                Location(settings, index, field_path, path, kind, destination(look_up(each, "backend"), field_path)),
+            )
         if default is not None:
-            where = ("spec", "defaultBackend")
-            yield name, Location(settings, index, where, "/", "Prefix", destination(default, where))
+            field_path = ("spec", "defaultBackend")
+            yield name, Location(settings, index, field_path, "/", "Prefix", destination(default, field_path))
 
 
 def _add_canary(host: Host | None, canary: Location | None) -> None:
@@ -132,7 +135,9 @@ def _add_canary(host: Host | None, canary: Location | None) -> None:
     main = None if host is None else host.locations.get(key)
     if host is None or main is None or main.canary is not None:
         annotations.add(
-            UnsupportedPart(canary.where, "a canary without a main Ingress of its own for this path", protects=False)
+            UnsupportedPart(
+                canary.field_path, "a canary without a main Ingress of its own for this path", protects=False
+            )
         )
         return
     host.locations[key] = attrs.evolve(main, canary=canary)
@@ -151,7 +156,7 @@ class Match:
 def ordered_matches(host: Host, of_snippets: Iterable[OwnLocation]) -> list[Match]:
     """The conditions of the Ingresses and of the locations in server snippets, in nginx's order."""
     snippet_matches = [Match(_own_condition(each), each) for each in ordered_locations(of_snippets)]
-    others = [Match(*each) for each in _ingress_matches(host)]
+    others = _ingress_matches(host)
     paths = {each.uri.exact or each.uri.prefix for each in snippet_matches}
     matches = [*snippet_matches, *(each for each in others if not (each.adds_slash and each.uri.exact in paths))]
     is_regex = any(each.is_regex for each in host.locations.values())
@@ -196,8 +201,8 @@ def _own_condition(location: OwnLocation) -> StringMatch:
     return StringMatch(exact=location.path) if location.modifier == "=" else StringMatch(prefix=location.path)
 
 
-def _ingress_matches(host: Host) -> list[tuple[StringMatch, Location, bool]]:
-    """The conditions with their locations in order. True marks nginx's redirect from ``/a`` to the location ``/a/``."""
+def _ingress_matches(host: Host) -> list[Match]:
+    """The conditions of the Ingresses' paths, in nginx's order."""
     found: dict[tuple[str, bool], Location] = {key: each for key, each in host.locations.items() if key[1]}
     for (path, exact), location in host.locations.items():
         if not exact and location.kind == "Prefix" and path != "/" and not location.is_regex:
@@ -208,14 +213,14 @@ def _ingress_matches(host: Host) -> list[tuple[StringMatch, Location, bool]]:
     if any(each.is_regex for each in host.locations.values()):
         by_text = sorted(found.items(), key=lambda each: (len(each[0][0].encode()), each[0][0]), reverse=True)
         matches = ((_regex(path, location), location) for (path, _), location in by_text)
-        return [(match, location, False) for match, location in matches if match is not None]
+        return [Match(match, location) for match, location in matches if match is not None]
     paths = {path for path, _ in found}
     slashes = {path[:-1]: each for (path, _), each in found.items() if path.endswith("/") and path[:-1] not in paths}
     prefixes = sorted((path for path, exact in found if not exact), key=len, reverse=True)
     return [
-        *((StringMatch(exact=path), each, False) for (path, exact), each in found.items() if exact),
-        *((StringMatch(exact=path), each, True) for path, each in slashes.items() if path),
-        *((StringMatch(prefix=path), found[path, False], False) for path in prefixes),
+        *(Match(StringMatch(exact=path), each) for (path, exact), each in found.items() if exact),
+        *(Match(StringMatch(exact=path), each, adds_slash=True) for path, each in slashes.items() if path),
+        *(Match(StringMatch(prefix=path), found[path, False]) for path in prefixes),
     ]
 
 
@@ -229,7 +234,7 @@ def _regex(path: str, location: Location) -> StringMatch | None:
     annotations = location.settings.annotations
     what = "a path that is not a supported regular expression"
     annotations.add(
-        UnsupportedPart((*location.where, "path"), what, instead="a valid expression of PCRE"),
+        UnsupportedPart((*location.field_path, "path"), what, instead="a valid expression of PCRE"),
         RefusalScope.PATHS,
     )
     # Otherwise a shorter path, perhaps without protection, would get the requests.

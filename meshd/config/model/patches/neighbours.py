@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import lru_cache
+from typing import NamedTuple
 
 from meshd.config.kinds.fields import Map, look_up_map, look_up_text
 from meshd.config.kinds.registry import NETWORKING
@@ -41,6 +42,12 @@ def may_overlap(some: Iterable[Workloads], others: Iterable[Workloads]) -> bool:
     )
 
 
+class _Insertion(NamedTuple):
+    patch: Patch
+    namespace: str
+    workloads: list[Workloads]
+
+
 @lru_cache(maxsize=1)
 def without_known_neighbour(targets: Targets) -> frozenset[tuple[str, int]]:
     """The resource and index of each patch whose neighbour is not Istio's, and not added at a known position.
@@ -49,20 +56,22 @@ def without_known_neighbour(targets: Targets) -> frozenset[tuple[str, int]]:
     The cache serves all resources of one mesh.
     """
     root = targets.config.rootNamespace
-    placed: list[tuple[Patch, str, list[Workloads]]] = []
-    waiting: dict[str, list[tuple[Patch, str, list[Workloads]]]] = {}
+    placed: list[_Insertion] = []
+    waiting: dict[str, list[_Insertion]] = {}
     for document in targets.kind("EnvoyFilter", NETWORKING):
         workloads = [each.workloads for each in targets.select(document, ALL_DIRECTIONS, Chains())]
         for patch in filter(_inserts_filter, patches_of(document)):
             name = neighbour_of(patch)
             group = waiting.setdefault(name, []) if name and name not in ISTIO_NAMES else placed
-            group.append((patch, document.namespace, workloads))
+            group.append(_Insertion(patch, document.namespace, workloads))
     while placed:
         patch, namespace, workloads = placed.pop()
         name = current_name(look_up_text(field(patch.value, "name")))
         for each in waiting.pop(name, ()):
-            meets = namespace in (root, each[1]) and patch.directions & each[0].directions
-            (placed if meets and may_overlap(workloads, each[2]) else waiting.setdefault(name, [])).append(each)
+            is_visible = namespace in (root, each.namespace) and patch.directions & each.patch.directions
+            (placed if is_visible and may_overlap(workloads, each.workloads) else waiting.setdefault(name, [])).append(
+                each
+            )
     return frozenset((patch.resource, patch.index) for group in waiting.values() for patch, _, _ in group)
 
 

@@ -37,7 +37,8 @@ ISTIO_FILTERS: Final[tuple[tuple[str, type | None, str], ...]] = (
     ("istio.stats", None, "router"),
     (ROUTER, None, "router"),
 )
-"""Istio's HTTP filters: the name, the filter of meshd without which it is missing, and the position before it."""
+"""Istio's HTTP filters: the name, the type of meshd's filter (None if Istio always has the filter), and the position
+of a filter that is inserted before it."""
 ISTIO_NAMES: Final = frozenset(name for name, _, _ in ISTIO_FILTERS)
 _OLD_NAMES: Final = {
     "envoy.http_connection_manager": MANAGER,
@@ -68,8 +69,9 @@ class Patch:
     apply_to: str
     operation: str
     value: Any
-    """``patch.value`` as frozen plain data, and the next field is ``match`` in the same form."""
+    """``patch.value`` as frozen plain data."""
     match: Any
+    """Also frozen plain data."""
     directions: frozenset[Direction]
     traffic: Traffic
     filter_class: str = ""

@@ -100,10 +100,10 @@ def merge_matches(
         return delegate_matches or root
     found: list[HTTPMatchRequest] = []
     for match in delegate_matches:
-        fitting = [_merged_match(outer, match) for outer in root if not contradicts(outer, match)]
-        if not fitting:
+        matching = [_merged_match(outer, match) for outer in root if not contradicts(outer, match)]
+        if not matching:
             return None
-        found += fitting
+        found += matching
     return tuple(found)
 
 

@@ -16,6 +16,7 @@ from typing import Final
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
 from meshd.analysis.analyzers.fields import with_paths
 from meshd.analysis.analyzers.meshd.routes.regex import has_bare_dot, split_regex
+from meshd.config.compiler.routes.http import HOST_NAMES
 from meshd.config.kinds.fields import Duration, Percent
 from meshd.config.kinds.networking.destination_rule import ConnectionPoolSettings, DestinationRule
 from meshd.config.kinds.networking.virtual_service import (
@@ -122,8 +123,6 @@ HOP_HEADERS: Final = frozenset(
     {"connection", "content-length", "keep-alive", "proxy-connection", "te", "transfer-encoding", "upgrade"}
 )
 """Headers that each proxy writes for its own connection."""
-
-HOST_NAMES: Final = frozenset({"host", ":authority"})
 
 
 @analyzer(

@@ -168,23 +168,27 @@ def _not_served(reason: str, message: str) -> tuple[Condition, ...]:
     return rejected_condition(reason, message), Condition("Programmed", reason, message, holds=False)
 
 
-def accepted_condition(places: Iterable[GatewayListener], route: Document, parent: ParentReference) -> Condition:
+def accepted_condition(listeners: Iterable[GatewayListener], route: Document, parent: ParentReference) -> Condition:
     """The condition of a route for one parent. It is accepted if any listener of the parent accepts it."""
-    reason = min((not_attached_reason(place, route, parent) for place in places), key=REASON_ORDER.index)
+    reason = min((not_attached_reason(listener, route, parent) for listener in listeners), key=REASON_ORDER.index)
     if not reason:
         return Condition("Accepted", "Accepted", "the route is in force")
     return rejected_condition(reason, MESSAGES[reason].format(kind=route.kind, namespace=route.namespace))
 
 
-def not_attached_reason(place: GatewayListener, route: Document, parent: ParentReference) -> str:
+def not_attached_reason(listener: GatewayListener, route: Document, parent: ParentReference) -> str:
     """The reason why a route is not attached to a listener; "" if it is attached."""
-    if parent.port not in {None, place.listener.port} or parent.sectionName not in {None, "", place.listener.name}:
+    if parent.port not in {None, listener.listener.port} or parent.sectionName not in {
+        None,
+        "",
+        listener.listener.name,
+    }:
         return NO_PARENT
     hostnames = getattr(route.resource, "hostnames", ()) or ("*",)
-    if not any(overlaps(place.host, host) for host in hostnames):
+    if not any(overlaps(listener.host, host) for host in hostnames):
         return NO_HOSTNAME
-    allowed = place.namespaces is None or route.namespace in place.namespaces
-    return "" if allowed and route.kind in accepted_kinds(place.listener) else NOT_ALLOWED
+    allowed = listener.namespaces is None or route.namespace in listener.namespaces
+    return "" if allowed and route.kind in accepted_kinds(listener.listener) else NOT_ALLOWED
 
 
 # Checks of the references of routes: whether the target exists, and whether the reference is permitted.
@@ -316,13 +320,13 @@ class _Evaluator:
         self._labels = {each.name: each.labels for each in others.get("Namespace", ())}
         self._sets = kinds.get("ListenerSet", ())
         self._grants = Grants(kinds.get("ReferenceGrant", ()))
-        self._places: dict[Key, list[GatewayListener]] = {}
-        for place in parents_of(kinds, others.get("Namespace", ())):
-            owner = place.owner
+        self._listeners_by_parent: dict[Key, list[GatewayListener]] = {}
+        for listener in parents_of(kinds, others.get("Namespace", ())):
+            owner = listener.owner
             # Istio does not report listeners of a ListenerSet that cannot be served.
-            fault = listener_fault(place.listener, owner, place.gateway, self._grants, mesh.secrets)
-            if owner.kind != "ListenerSet" or (place.usable and fault is None):
-                self._places.setdefault(owner.key, []).append(place)
+            fault = listener_fault(listener.listener, owner, listener.gateway, self._grants, mesh.secrets)
+            if owner.kind != "ListenerSet" or (listener.usable and fault is None):
+                self._listeners_by_parent.setdefault(owner.key, []).append(listener)
         self._routes = [each for kind in ROUTE_KINDS for each in kinds.get(kind, ())]
         self._references = References(mesh.by_host, self._grants)
 
@@ -393,7 +397,7 @@ class _Evaluator:
         return (reference.group, reference.kind) == ("", "ConfigMap") and (namespace, reference.name) in known
 
     def _listeners(self, owner: Document, gateway: Document) -> list[ListenerResult]:
-        places = {each.index: each for each in self._places.get(owner.key, ())}
+        listeners = {each.index: each for each in self._listeners_by_parent.get(owner.key, ())}
         conflicts = merge_listener_sets(gateway, self._sets, self._labels).conflicts
         served = self._proxies.of(gateway).running
         return [
@@ -403,17 +407,17 @@ class _Evaluator:
                 conflict=conflicts.get((owner.key, index), ""),
                 in_listener_set=owner is not gateway,
                 served=served,
-                routes=sum(self._is_attached(route, places.get(index)) for route in self._routes),
+                routes=sum(self._is_attached(route, listeners.get(index)) for route in self._routes),
             )
             for index, listener in enumerate(owner.resource.listeners)
         ]
 
     @staticmethod
-    def _is_attached(route: Document, place: GatewayListener | None) -> bool:
-        return place is not None and any(
-            parent.name == place.owner.name
-            and parent_key(route, parent) == place.owner.key
-            and not not_attached_reason(place, route, parent)
+    def _is_attached(route: Document, listener: GatewayListener | None) -> bool:
+        return listener is not None and any(
+            parent.name == listener.owner.name
+            and parent_key(route, parent) == listener.owner.key
+            and not not_attached_reason(listener, route, parent)
             for parent in route.resource.parentRefs
         )
 
@@ -451,8 +455,8 @@ class _Evaluator:
         for parent in route.resource.parentRefs:
             accepted = self._accepts(route, parent) if is_gateway_parent(parent) else None
             if accepted is not None and accepted.holds:
-                place = self._places[parent_key(route, parent)][0]
-                yield place.gateway.namespace, place.gateway.name
+                listener = self._listeners_by_parent[parent_key(route, parent)][0]
+                yield listener.gateway.namespace, listener.gateway.name
 
     def _accepts(self, route: Document, parent: ParentReference) -> Condition | None:
         """The status for one parent; None if the parent does not belong to meshd."""
@@ -463,10 +467,10 @@ class _Evaluator:
             if (namespace, parent.name) in entries if parent.kind == "ServiceEntry" else host in self._mesh.by_host:
                 return Condition("Accepted", "Accepted", "the sidecars of callers apply it")
             return rejected_condition(NO_PARENT, f"there is no {parent.kind} {namespace}/{parent.name}")
-        places = self._places.get(parent_key(route, parent), ())
-        if not places or (places[0].gateway.namespace, places[0].gateway.name) not in self._gateways:
+        listeners = self._listeners_by_parent.get(parent_key(route, parent), ())
+        if not listeners or (listeners[0].gateway.namespace, listeners[0].gateway.name) not in self._gateways:
             return None
-        return accepted_condition(places, route, parent)
+        return accepted_condition(listeners, route, parent)
 
 
 def _has_own_entry(document: Document, field: str) -> bool:

@@ -158,26 +158,26 @@ class _RequirementTable:
                 message.refuse(name, "without requirements")
         if message.has("requires_any"):
             return self._one_of(message.message("requires_any").messages("requirements"))
-        if _is_exception(message):
+        if _allows_missing(message):
             return self._one_of((message,))
         parts = message.message("requires_all").messages("requirements")
         return self._index(TokenRequirement(parts=tuple(map(self.add, parts))))
 
     def _one_of(self, messages: tuple[Message, ...]) -> int:
-        exceptions = [each for each in messages if _is_exception(each)]
+        exemptions = [each for each in messages if _allows_missing(each)]
         choice = TokenRequirement(
-            parts=tuple(self.add(each) for each in messages if each not in exceptions),
+            parts=tuple(self.add(each) for each in messages if each not in exemptions),
             one_of=True,
-            allow_missing=any(each.has("allow_missing") for each in exceptions),
-            allow_failed=any(each.has("allow_missing_or_failed") for each in exceptions),
+            allow_missing=any(each.has("allow_missing") for each in exemptions),
+            allow_failed=any(each.has("allow_missing_or_failed") for each in exemptions),
         )
-        if choice.parts or not exceptions:
+        if choice.parts or not exemptions:
             return self._index(choice)
-        # An exception alone applies to the tokens of all providers, in each of their places.
-        by_place: dict[object, list[int]] = {}
+        # ``allow_missing`` alone applies to the tokens of all providers, in each of their locations.
+        by_location: dict[object, list[int]] = {}
         for provider in self._defined.values():
-            by_place.setdefault(tuple(rule_token_locations(provider.rule)), []).append(self._token_of(provider))
-        parts = (self._index(attrs.evolve(choice, parts=tuple(each))) for each in by_place.values())
+            by_location.setdefault(tuple(rule_token_locations(provider.rule)), []).append(self._token_of(provider))
+        parts = (self._index(attrs.evolve(choice, parts=tuple(each))) for each in by_location.values())
         return self._index(TokenRequirement(parts=tuple(parts)))
 
     def _named_provider(self, message: Message) -> TokenProvider:
@@ -193,12 +193,12 @@ class _RequirementTable:
         return self.requirements.setdefault(requirement, len(self.requirements))
 
 
-def _is_exception(message: Message) -> bool:
+def _allows_missing(message: Message) -> bool:
     return message.message("allow_missing").present or message.message("allow_missing_or_failed").present
 
 
 def _read_route(config: Message) -> tuple[str] | str:
-    """The name is in a tuple, because it could be equal to ``DISABLED``."""
+    """``DISABLED``, or the name of a requirement. The name is in a tuple, because it could be equal to ``DISABLED``."""
     return DISABLED if config.flag("disabled") else (config.text("requirement_name"),)
 
 

@@ -48,34 +48,36 @@ Actions = tuple[tuple[RateLimitAction, ...], ...]
 
 
 def _action(message: Message) -> RateLimitAction:
-    if (each := message.message("request_headers")).present:
-        path, optional = (each.text("header_name").lower(),), each.flag("skip_if_absent")
-        return RateLimitAction(each.text("descriptor_key"), ActionSource.HEADER, path=path, optional=optional)
-    if (each := message.message("query_parameters")).present:
-        path, optional = (each.text("query_parameter_name"),), each.flag("skip_if_absent")
-        return RateLimitAction(each.text("descriptor_key"), ActionSource.PARAMETER, path=path, optional=optional)
+    if (action := message.message("request_headers")).present:
+        path, optional = (action.text("header_name").lower(),), action.flag("skip_if_absent")
+        return RateLimitAction(action.text("descriptor_key"), ActionSource.HEADER, path=path, optional=optional)
+    if (action := message.message("query_parameters")).present:
+        path, optional = (action.text("query_parameter_name"),), action.flag("skip_if_absent")
+        return RateLimitAction(action.text("descriptor_key"), ActionSource.PARAMETER, path=path, optional=optional)
     if message.message("remote_address").present:
         return RateLimitAction("remote_address", ActionSource.ADDRESS)
-    if (each := message.message("masked_remote_address")).present:
+    if (action := message.message("masked_remote_address")).present:
         lengths = (
-            each.integer("v4_prefix_mask_len", 32, maximum=32),
-            each.integer("v6_prefix_mask_len", 128, maximum=128),
+            action.integer("v4_prefix_mask_len", 32, maximum=32),
+            action.integer("v6_prefix_mask_len", 128, maximum=128),
         )
         return RateLimitAction("masked_remote_address", ActionSource.ADDRESS, prefix_lengths=lengths)
-    if (each := message.message("generic_key")).present:
-        return _constant(each, "generic_key")
-    if (each := message.message("header_value_match")).present:
-        return _constant(each, "header_match", RouteMatch(headers=tuple(header_matches(each.messages("headers")))))
-    if (each := message.message("query_parameter_value_match")).present:
-        return _constant(each, "query_match", RouteMatch(query=tuple(query_matches(each.messages("query_parameters")))))
-    if (each := message.message("metadata")).present:
-        each.only("source", "DYNAMIC")
+    if (action := message.message("generic_key")).present:
+        return _constant(action, "generic_key")
+    if (action := message.message("header_value_match")).present:
+        return _constant(action, "header_match", RouteMatch(headers=tuple(header_matches(action.messages("headers")))))
+    if (action := message.message("query_parameter_value_match")).present:
+        return _constant(
+            action, "query_match", RouteMatch(query=tuple(query_matches(action.messages("query_parameters"))))
+        )
+    if (action := message.message("metadata")).present:
+        action.only("source", "DYNAMIC")
         return RateLimitAction(
-            each.text("descriptor_key"),
+            action.text("descriptor_key"),
             ActionSource.METADATA,
-            each.text("default_value"),
-            metadata_path(each.message("metadata_key"), "key"),
-            each.flag("skip_if_absent"),
+            action.text("default_value"),
+            metadata_path(action.message("metadata_key"), "key"),
+            action.flag("skip_if_absent"),
         )
     return message.refuse_unread("actions")
 
@@ -109,16 +111,16 @@ HOST_ACTIONS: Final = SettingsTranslator(_read_host, "`rate_limits`")
 ROUTE_ACTIONS: Final = SettingsTranslator(_read_route, "`route.rate_limits`")
 
 
-def _actions_at(site: Site, stage: int, of_host: str) -> Actions:
-    """The actions of the route and its virtual host. ``of_host`` is the value of ``vh_rate_limits``."""
+def _actions_at(site: Site, stage: int, host_option: str) -> Actions:
+    """The actions of the route and its virtual host. ``host_option`` is the value of ``vh_rate_limits``."""
     levels: dict[str, list[tuple[int, tuple[RateLimitAction, ...]]]] = {"HTTP_ROUTE": [], "VIRTUAL_HOST": []}
     for each in site.route_values:
         assert isinstance(each.value, tuple)
         levels[each.level] += each.value
     found = levels["HTTP_ROUTE"]
-    if of_host == "INCLUDE" or (of_host == "OVERRIDE" and not found):
+    if host_option == "INCLUDE" or (host_option == "OVERRIDE" and not found):
         found += levels["VIRTUAL_HOST"]
-    return tuple(actions for its_stage, actions in found if its_stage == stage)
+    return tuple(actions for entry_stage, actions in found if entry_stage == stage)
 
 
 def _host_option(config: Message) -> str:
@@ -143,7 +145,7 @@ def _adds_headers(config: Message) -> bool:
 class _LocalSettings:
     limit: LocalRateLimit
     stage: int
-    of_host: str
+    host_option: str
 
 
 def _read_local(config: Message) -> _LocalSettings:
@@ -185,7 +187,7 @@ def _build_local(settings: _LocalSettings, site: Site) -> Iterator[LocalRateLimi
     settings = site.route or settings
     limit = settings.limit
     if limit.buckets and limit.enabled.per_million:
-        actions = limit.actions or _actions_at(site, settings.stage, settings.of_host)
+        actions = limit.actions or _actions_at(site, settings.stage, settings.host_option)
         yield attrs.evolve(limit, resource=site.resource, scope=f"{site.patch} {site.route_key}", actions=actions)
 
 
@@ -213,7 +215,7 @@ class _GlobalSettings:
 
 @attrs.frozen
 class _GlobalRouteSettings:
-    of_host: str = "OVERRIDE"
+    host_option: str = "OVERRIDE"
     actions: Actions = ()
     domain: str = ""
 
@@ -253,7 +255,7 @@ def _read_global_route(config: Message) -> _GlobalRouteSettings:
 
 def _build_global(settings: _GlobalSettings, site: Site) -> Iterator[GlobalRateLimit]:
     route, limit = site.route or _GlobalRouteSettings(), settings.limit
-    actions = route.actions or limit.actions or _actions_at(site, settings.stage, route.of_host)
+    actions = route.actions or limit.actions or _actions_at(site, settings.stage, route.host_option)
     service = attrs.evolve(limit.service, resource=site.resource, domain=route.domain or limit.service.domain)
     try:
         cluster = site.cluster(settings.service.cluster)
