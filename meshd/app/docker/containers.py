@@ -89,6 +89,7 @@ class Container:
     """As in ``8080/tcp``."""
     published: tuple[int, ...] = ()
     """Its ports that Docker publishes to other machines."""
+    published_ipv6: tuple[int, ...] = ()
     endpoints: frozenset[str] = frozenset()
     """Each connection to a network has a new ID, also if it gets the same address."""
     mounts: Mapping[str, str] = attrs.field(factory=dict)
@@ -119,6 +120,7 @@ class Container:
             networks=networks_of(plain),
             exposed=tuple(sorted(config.get("ExposedPorts") or ())),
             published=tuple(_published_ports(network.get("Ports") or {})),
+            published_ipv6=tuple(_published_ports(network.get("Ports") or {}, only_ipv6=True)),
             endpoints=frozenset(each.get("EndpointID", "") for each in (network.get("Networks") or {}).values()),
             mounts={each["Destination"]: each.get("Source", "") for each in plain.get("Mounts") or ()},
             volumes_from=tuple(host.get("VolumesFrom") or ()),
@@ -248,9 +250,10 @@ class ContainerWorkload:
         return tuple(ports[:MAX_CONTAINER_PORTS])
 
 
-def _published_ports(bindings: Mapping[str, Iterable[Summary] | None]) -> Iterator[int]:
+def _published_ports(bindings: Mapping[str, Iterable[Summary] | None], *, only_ipv6: bool = False) -> Iterator[int]:
     for port, addresses in sorted(bindings.items()):
-        if any(not each.get("HostIp", "").startswith(("127.", "::1")) for each in addresses or ()):
+        hosts = (each.get("HostIp", "") for each in addresses or ())
+        if any(not each.startswith(("127.", "::1")) for each in hosts if ":" in each or not only_ipv6):
             yield int(port.partition("/")[0])
 
 

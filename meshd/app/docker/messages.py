@@ -2,7 +2,7 @@
 
 The proxy gets its ``ProxyPlan`` in a variable. It then connects to the agent at an abstract Unix socket in the network
 namespace of the container. It receives its listening sockets, and then a ``ContainerState`` after each change. It
-sends one empty message when it is ready, or ``FORWARDS_PORTS``, and another one when this changes.
+sends its ``InboundPorts`` when it is ready, and after each change.
 A proxy may be older than its agent, so it ignores unknown members.
 """
 
@@ -16,8 +16,8 @@ from meshd.protocol.messages.proxy import ContainerPort
 
 PLAN_VARIABLE: Final = "MESHD_PROXY_PLAN"
 AGENT_SOCKET: Final = "\0meshd-agent"
-FORWARDS_PORTS: Final = b"f"
-"""A Sidecar resource leads a port to another address, so callers may use a port at which no program listens."""
+MAX_PORT_EXCEPTIONS: Final = 128
+MAX_INBOUND_PORTS_SIZE: Final = 8 * MAX_PORT_EXCEPTIONS
 PROXY_USER: Final = 1337
 """The connections of this user are not captured. Source: Istio."""
 OUTBOUND_PORT: Final = 15001
@@ -58,6 +58,34 @@ class ProxyPlan:
 
 
 @attrs.frozen(kw_only=True)
+class InboundPorts:
+    """What the configuration of a sidecar says about the ports of its container."""
+
+    are_forwarded: bool = False
+    """A Sidecar resource leads a port to another address, so callers may use a port at which no program listens."""
+    are_plaintext: bool = False
+    """A PeerAuthentication has the mode DISABLE."""
+    exceptions: tuple[int, ...] = ()
+    """The ports for which the opposite of ``are_plaintext`` holds."""
+
+    def accepts_mtls(self, port: int) -> bool:
+        """Whether other sidecars use mutual TLS for a port."""
+        return self.are_plaintext == (port in self.exceptions)
+
+    def encode(self) -> bytes:
+        """The message. It is empty for the defaults, as that of an earlier release."""
+        words = (b"f" * self.are_forwarded, b"p" * self.are_plaintext, *(b"%d" % each for each in self.exceptions))
+        return b" ".join(filter(None, words))
+
+    @classmethod
+    def decode(cls, data: bytes) -> InboundPorts:
+        """Read a message."""
+        words = data.split()
+        ports = tuple(int(each) for each in words if each.isdigit())
+        return cls(are_forwarded=b"f" in words, are_plaintext=b"p" in words, exceptions=ports)
+
+
+@attrs.frozen(kw_only=True)
 class Peer:
     """A labelled container of the same engine, as one proxy sees it."""
 
@@ -80,6 +108,7 @@ class Peer:
     """Its ports, also while it is unhealthy."""
     finds_ports: bool = False
     excluded_ports: tuple[int, ...] = ()
+    inbound: InboundPorts = InboundPorts()
     is_starting: bool = False
     """Whether it may soon have more ports."""
     is_stopping: bool = False

@@ -292,6 +292,7 @@ class ContainerNetwork:
                 address=Address(peer.addresses[0], wanted.port) if ":" in wanted.host else wanted,
                 registered=registered_address(peer, wanted.port),
                 is_stopping=peer.is_stopping,
+                accepts_mtls=peer.inbound.accepts_mtls(wanted.port),
             )
             put_or_reset(self._instances, wanted, instance, MAX_CACHED_PORTS)
         return self._instances[wanted]

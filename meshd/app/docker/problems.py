@@ -46,6 +46,8 @@ class MachineState:
     docker_filters_ipv6: bool = True
     """Docker before 27 has no rules for IPv6 by default."""
     docker_uses_nftables: bool = False
+    has_ipv6: bool = False
+    """Whether visitors can reach the machine by IPv6."""
 
 
 def is_open(failure: Failure, plan: Plan) -> bool:
@@ -140,6 +142,17 @@ def _find_early_gaps(early: list[Container], plan: Plan, machine: MachineState) 
         if ports := sorted(set(container.published) - set(plan.sidecars[container.id].excluded_inbound)):
             hint = f"use {HOST} instead, or the agent of the Debian package"
             yield f"{container.name}: its published port {ports[0]} is open {when}: {hint}"
+
+
+def find_hidden_visitors(plan: Plan, machine: MachineState) -> Iterator[str]:
+    """The published ports at which docker-proxy connects in the place of IPv6 visitors."""
+    for container in (plan.members[each] for each in plan.sidecars if machine.has_ipv6):
+        if container.published_ipv6 and not (container.has_ipv6 and machine.docker_filters_ipv6):
+            port = container.published_ipv6[0]
+            yield (
+                f"{container.name}: IPv6 visitors of its port {port} get a private address of Docker, and pass rules "
+                f'for private ranges: publish it only by IPv4, as in "0.0.0.0:{port}:{port}"'
+            )
 
 
 def _list_names(members: Iterable[Container]) -> str:

@@ -32,6 +32,8 @@ from meshd.net.address import Address
 from meshd.net.handover import BoundSocket, Channel, receive_sockets
 from meshd.net.network import SocketNetwork
 from meshd.protocol.messages.proxy import read
+from meshd.protocol.snapshot.chains import VIRTUAL_INBOUND
+from meshd.protocol.snapshot.names import BLACK_HOLE
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.config import CompiledSnapshot
 from meshd.units import MIB, SECONDS
@@ -130,16 +132,25 @@ class ContainerProxy:
         with suppress(ConnectionLost, trio.ClosedResourceError):
             while self._channel is channel:
                 config = self._current_config()
-                message = messages.FORWARDS_PORTS if config and forwards_ports(config.snapshot) else b""
+                message = inbound_ports(config.snapshot).encode() if config else b""
                 if message != sent:
                     await channel.send(sent := message)
                 await trio.sleep(REPORT_INTERVAL)
 
 
-def forwards_ports(snapshot: Snapshot) -> bool:
-    """Whether an inbound port leads to another address than the one that the caller used."""
-    inbound = (each for each in snapshot.clusters if each.name.startswith("inbound|"))
-    return not all(each.captured_port and each.name == f"inbound|{each.port}||" for each in inbound)
+def inbound_ports(snapshot: Snapshot) -> messages.InboundPorts:
+    """What the agent and other sidecars must know. Their configuration has only the ports of services."""
+    clusters = (each for each in snapshot.clusters if each.name.startswith("inbound|"))
+    chains = [chain for each in snapshot.listeners if each.name == VIRTUAL_INBOUND for chain in each.chains]
+    # The port 0 stands for all others.
+    with_tls = {each.match.destination_port for each in chains if each.tls is not None}
+    serving = (each for each in chains if each.tcp is None or BLACK_HOLE not in dict(each.tcp.clusters))
+    plaintext = {each.match.destination_port for each in serving} - with_tls
+    return messages.InboundPorts(
+        are_forwarded=not all(each.captured_port and each.name == f"inbound|{each.port}||" for each in clusters),
+        are_plaintext=0 in plaintext,
+        exceptions=tuple(sorted(with_tls if 0 in plaintext else plaintext)[: messages.MAX_PORT_EXCEPTIONS]),
+    )
 
 
 def _is_tunnel(address: Address) -> bool:

@@ -170,7 +170,7 @@ class ProxyLink:
     on_ready: Callable[[], None] = lambda: None
     sockets: Sequence[BoundSocket] = ()
     """The sockets for a new sidecar."""
-    forwards_ports: bool = attrs.field(default=False, init=False)
+    inbound: messages.InboundPorts = attrs.field(factory=messages.InboundPorts, init=False)
     _ready_channel: Channel | None = attrs.field(default=None, init=False)
     _state: ContainerState | None = attrs.field(default=None, init=False)
     _changed: trio.Event = attrs.field(factory=trio.Event, init=False)
@@ -224,14 +224,14 @@ class ProxyLink:
         async def wait_closed() -> None:
             with suppress(ConnectionLost):
                 while (message := await channel.receive()) is not None:
-                    self.forwards_ports = message.data == messages.FORWARDS_PORTS
+                    self.inbound = messages.InboundPorts.decode(message.data)
                     self._ready_channel = channel
                     self.on_ready()
             if self._ready_channel is channel:
                 self._ready_channel = None
             nursery.cancel_scope.cancel()
 
-        with closing(Channel(sock, max_size=len(messages.FORWARDS_PORTS))) as channel:
+        with closing(Channel(sock, max_size=messages.MAX_INBOUND_PORTS_SIZE)) as channel:
             if channel.peer_user != messages.PROXY_USER:
                 return
             async with trio.open_nursery() as nursery:

@@ -330,7 +330,7 @@ class CapturedContainer:
 
     def open_ports(self) -> list[int]:
         """The ports that need no ``check_port``; 0 stands for all."""
-        if self._link.forwards_ports:
+        if self._link.inbound.are_forwarded:
             return [0]
         listening = [] if self.is_stopping else sorted(each for each in self._listening if each not in PROXY_PORTS)
         return [*listening[:MAX_CONTAINER_PORTS], *self.workload.excluded_inbound]
@@ -359,6 +359,7 @@ class CapturedContainer:
             service_ports=ports,
             finds_ports=self.workload.finds_ports and len(ports) < MAX_CONTAINER_PORTS,
             excluded_ports=self.workload.excluded_inbound,
+            inbound=self._link.inbound,
             is_starting=self._is_new and self.workload.finds_ports and not self._known_ports,
             is_stopping=self.is_stopping,
             has_closed_ports=self._has_listened and self._listening.isdisjoint(ports),

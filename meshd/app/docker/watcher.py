@@ -27,6 +27,7 @@ from urllib.parse import quote
 import attrs
 import trio
 
+from meshd.app.capture.kernel import has_ipv6
 from meshd.app.docker import kernel, plan, problems, rules
 from meshd.app.docker.containers import COMPOSE_PROJECT, INJECT, ROLE, Container, Summary, name_of
 from meshd.app.docker.engine import refusal_of
@@ -252,6 +253,7 @@ class EngineWatcher:
         self._hold = plan.wanted_hold(wanted, interfaces, list(self._failures.values()), self._hold)
         self._plan_warnings = (
             *problems.find_gaps(state, wanted, self._machine),
+            *problems.find_hidden_visitors(wanted, self._machine),
             *problems.find_unused_labels(state, wanted),
             *find_missing_dependencies(state),
         )
@@ -276,6 +278,7 @@ class EngineWatcher:
             filters_ipv6=kernel.filters_bridges("ip6tables"),
             docker_filters_ipv6=filters_ipv6,
             docker_uses_nftables=uses_nftables,
+            has_ipv6=has_ipv6(),
         )
         untested = "Docker Desktop is not tested: check that a container without the label cannot get past STRICT"
         self._engine_warnings = (untested,) if "Docker Desktop" in info.get("OperatingSystem", "") else ()

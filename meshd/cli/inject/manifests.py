@@ -94,6 +94,6 @@ def _inject_pod(
         warn(f"{document['kind']} {object_at(document, 'metadata', 'name')} gets no sidecar: {reason}")
         return dict(pod)
     name = object_at(document, "metadata", "name") or ""
-    for warning in injection_warnings(pod):
+    for warning in injection_warnings(pod, is_tproxy=sidecar.defaults_to_tproxy(pod)):
         warn(f"{document['kind']} {name}: {warning}")
     return inject(pod, sidecar, str(name))

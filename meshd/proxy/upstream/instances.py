@@ -44,6 +44,7 @@ class Instance:
     registered: Address
     """Its address among the endpoints of the service."""
     is_stopping: bool = False
+    accepts_mtls: bool = True
     _last: InstanceHost | None = attrs.field(default=None, init=False)
     _service_authority: bytes | None = attrs.field(default=None, init=False)
 
@@ -82,7 +83,7 @@ class Instance:
             host = self._new_host(member.endpoint)
         else:
             # A PeerAuthentication may disable mutual TLS for the whole service.
-            mtls = not members or any(each.endpoint.mtls for each in members)
+            mtls = any(each.endpoint.mtls for each in members) if members else self.accepts_mtls
             host = self._new_host(Endpoint("", 0, mtls=mtls, identity=self.identity))
         host.retired = upstream.retired
         # The balancer does not get this host, and the next change of the endpoints removes it.
@@ -97,10 +98,10 @@ class Instance:
             service_namespace=namespace,
             port=self.address.port,
             client_protocol=True,
-            tls=UpstreamTls(TlsMode.ISTIO_MUTUAL),
+            tls=UpstreamTls(TlsMode.ISTIO_MUTUAL) if self.accepts_mtls else None,
         )
         upstream = Upstream(cluster, routed.connector, lambda: 0.0)
-        host = self._new_host(Endpoint("", 0, mtls=True, identity=self.identity))
+        host = self._new_host(Endpoint("", 0, mtls=self.accepts_mtls, identity=self.identity))
         # No configuration has this upstream, so its connections must end with their call.
         upstream.retired = host.retired = True
         return InstanceHost(upstream, host)

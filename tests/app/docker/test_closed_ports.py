@@ -9,7 +9,8 @@ import sys
 import pytest
 
 from meshd.app.docker.closed_ports import Neighbours
-from meshd.app.docker.program import forwards_ports
+from meshd.app.docker.messages import InboundPorts
+from meshd.app.docker.program import inbound_ports
 from meshd.app.docker.syn_queue import Verdict
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
@@ -41,7 +42,21 @@ def test_a_sidecar_resource_can_lead_a_closed_port_to_the_application(endpoint, 
     ingress = f"[{{port: {{number: 80, name: a, protocol: TCP}}, defaultEndpoint: '{endpoint}'}}]"
     text = f"{{apiVersion: networking.istio.io/v1, kind: Sidecar, metadata: {{name: a}}, spec: {{ingress: {ingress}}}}}"
     snapshot = compile_snapshot(Mesh.of(documents(text)), ProxyAttributes(app_host=CALLED_HOST))
-    assert forwards_ports(with_original_destinations(snapshot)) is expected
+    assert inbound_ports(with_original_destinations(snapshot)).are_forwarded is expected
+
+
+@pytest.mark.parametrize("mode", ["STRICT", "PERMISSIVE", "DISABLE"])
+@pytest.mark.parametrize("port_mode", ["STRICT", "DISABLE"])
+def test_only_the_mode_disable_makes_other_ports_plaintext(mode, port_mode):
+    text = f"""
+apiVersion: security.istio.io/v1
+kind: PeerAuthentication
+metadata: {{name: a}}
+spec: {{selector: {{matchLabels: {{a: b}}}}, mtls: {{mode: {mode}}}, portLevelMtls: {{81: {{mode: {port_mode}}}}}}}
+"""
+    snapshot = compile_snapshot(Mesh.of(documents(text)), ProxyAttributes(labels=(("a", "b"),), app_host=CALLED_HOST))
+    ports = InboundPorts.decode(inbound_ports(snapshot).encode())
+    assert (ports.accepts_mtls(40000), ports.accepts_mtls(81)) == (mode != "DISABLE", port_mode != "DISABLE")
 
 
 SCRIPT = """

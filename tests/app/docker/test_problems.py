@@ -49,6 +49,14 @@ def test_each_gap_has_a_warning(fields, machine, expected):
     assert says(problems.find_gaps(state, make_plan(state), attrs.evolve(MACHINE, **machine)), expected)
 
 
+@pytest.mark.parametrize(
+    ("ports", "has_ipv6", "expected"), [((25,), True, "0.0.0.0:25:25"), ((25,), False, ""), ((), True, "")]
+)
+def test_ipv6_visitors_behind_docker_proxy_have_a_warning(ports, has_ipv6, expected):
+    plan = make_plan(state_of(container("mail", published=(25,), published_ipv6=ports)))
+    assert says(problems.find_hidden_visitors(plan, MachineState(has_ipv6=has_ipv6)), expected)
+
+
 def test_the_agent_of_the_package_has_no_gap_at_boot():
     state = state_of(container("db", network="back", starts_at_boot=True, published=(80,)), project=None)
     assert not list(problems.find_gaps(state, make_plan(state), MACHINE))

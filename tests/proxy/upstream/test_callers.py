@@ -11,6 +11,7 @@ from meshd.net.memory import MemoryNetwork
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.proxy.upstream import views
 from meshd.proxy.upstream.inbound import CALLED_HOST, with_original_destinations, with_original_sources
+from tests.support.fakes.backends import FakeClient
 from tests.support.mesh.engine import RunningProxy
 
 APPLICATION = Address("10.0.0.5", 80)
@@ -30,13 +31,13 @@ class Callers:
 
     def _redirect(self, wire):
         if wire.client.peer.port == 15006:
-            wire.captured_from, wire.server.peer = APPLICATION, Address(self._caller, 40000)
+            wire.captured_from, wire.server.peer = APPLICATION, Address(self.caller, 40000)
         else:
             self.sources.append(wire.client.local.host)
 
     async def call(self, *callers, header=""):
         for caller in callers:
-            self._caller = caller
+            self.caller = caller
             connection = await self.harness.network.connect(self.harness.address("virtualInbound"))
             await connection.send(f"GET / HTTP/1.1\r\nhost: app\r\n{header}\r\n".encode())
             assert (await connection.receive()).startswith(b"HTTP/1.1 200")
@@ -52,6 +53,16 @@ async def test_two_addresses_never_share_a_connection(nursery, autojump_clock, h
     callers = await Callers().start(nursery, protocol, host)
     await callers.call(*["10.0.0.9", "198.51.100.7"] * 2, header=header)
     assert callers.sources == ["10.0.0.9", "198.51.100.7"] * repeats
+
+
+@pytest.mark.parametrize("protocol", ["http2", ""])
+async def test_two_addresses_never_share_an_http2_connection(nursery, autojump_clock, protocol):
+    callers = await Callers().start(nursery, protocol)
+    for caller in ["10.0.0.9", "198.51.100.7"] * 2:
+        callers.caller = caller
+        client = FakeClient(callers.harness.network, nursery)
+        assert (await client.get(callers.harness.address("virtualInbound"), http2=True)).status == 200
+    assert callers.sources == ["10.0.0.9", "198.51.100.7"]
 
 
 @pytest.mark.parametrize("caller", ["127.0.0.1", "::1", "2001:db8::7", "254.0.0.1", "0.0.0.1"])

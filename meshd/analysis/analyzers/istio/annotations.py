@@ -31,6 +31,7 @@ from meshd.control.kubernetes.injection.annotations import (
     unused_settings,
 )
 from meshd.errors import ConfigError
+from meshd.protocol.messages import ambient
 
 MISPLACED: Final = Code(
     "IST0107",
@@ -304,14 +305,17 @@ def invalid_annotations(_context: AnalyzerContext, document: Document) -> Iterat
 
 @analyzer("meshd.PodAnnotations", "annotations of pods have the effect that they have in Istio", NOT_SUPPORTED, INVALID)
 @for_each(*WORKLOAD_KINDS)
-def unused_annotations(_context: AnalyzerContext, document: Document) -> Iterator[Problem]:
+def unused_annotations(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds annotations of pods and pod templates that do not have their effect of Istio."""
     workload = known_workload(document)
     if workload is None or not workload.annotations:
         return
     path: Path = (*workload.path[:-1], "metadata", "annotations")
+    config, namespace = context.mesh.config, context.namespaces.get(workload.namespace)
+    is_ambient = config.ambientOnSidecars and ambient.is_ambient(workload.labels, namespace.labels if namespace else {})
+    is_tproxy = is_ambient or config.defaultConfig.interceptionMode == "TPROXY"
     try:
-        settings = tuple(unused_settings(workload.annotations))
+        settings = tuple(unused_settings(workload.annotations, is_tproxy=is_tproxy))
     except ConfigError as error:
         # For a Pod, ``invalid_annotations`` reports this.
         if not workload.is_pod:

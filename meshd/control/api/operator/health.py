@@ -151,6 +151,18 @@ def check_etcd_members(problems: Mapping[str, str]) -> Iterator[Line]:
         yield Line(CONTROL, OK, f"etcd has {len(problems)} members")
 
 
+def check_closed_services(mesh: Mesh) -> Iterator[Line]:
+    """Name the TCP services whose address would refuse connections without the mesh."""
+    closed = (
+        f"{host}: {reason}"
+        for (host, _), reason in sorted(mesh.health_problems.items())
+        if any(each.addresses and not port.protocol.http for each in mesh.by_host.get(host, ()) for port in each.ports)
+    )
+    text = "some TCP services have no ready workload; `connect` still succeeds, so clients do not try their next host"
+    hint = "repair the workloads; for failover, give clients one Service that selects all of them"
+    yield from report(PROXIES, WARNING, text, closed, hint)
+
+
 def check_outages(nodes: Iterable[Node]) -> Iterator[Line]:
     """Report the services and the processes that proxies cannot use."""
     found: dict[str, dict[str, list[tuple[str, str]]]] = {}
@@ -239,6 +251,8 @@ class Health:
                 *traffic,
             )
             changed = trio.current_time() < self._changed_at + RESTART_PERIOD
+            if isinstance(mesh := context.publisher.mesh, Mesh) and not changed:
+                lines += tuple(label(Check.PROXIES, check_closed_services(mesh)))
             return HealthResponse(
                 context.wall_clock(), lines, tuple(self._reported_messages()), restarted=restarted, changed=changed
             )

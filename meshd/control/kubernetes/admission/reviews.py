@@ -70,7 +70,9 @@ def admit_pod(request: AdmissionRequest, sidecar: Sidecar) -> bytes:
         if injection_skip_reason(request.object, request.namespace, ambient=sidecar.replaces_ztunnel(request.object)):
             return request.answer()
         injected = inject(request.object, sidecar, namespace=request.namespace)
-        warnings = injection_warnings(request.object, sidecar.user)
+        warnings = injection_warnings(
+            request.object, sidecar.user, is_tproxy=sidecar.defaults_to_tproxy(request.object)
+        )
     except ConfigError as error:
         return request.refuse(f"no sidecar can be injected: {error}")
     patch = [

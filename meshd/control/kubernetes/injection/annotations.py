@@ -289,8 +289,10 @@ def named_objects(annotations: Annotations, name: str) -> list[dict[str, Any]]:
     return objects
 
 
-def unused_settings(annotations: Annotations) -> Iterator[tuple[str, str]]:
+def unused_settings(annotations: Annotations, *, is_tproxy: bool = False) -> Iterator[tuple[str, str]]:
     """Yield each annotation that does not have its effect of Istio, and a sentence about it.
+
+    ``is_tproxy``: whether the pod has this mode without an annotation.
 
     Raises:
         ConfigError: a value is invalid.
@@ -303,9 +305,14 @@ def unused_settings(annotations: Annotations) -> Iterator[tuple[str, str]]:
             yield TEMPLATES, f"meshd has no template {template}, so the pod gets the usual proxy"
     if IMAGE in annotations and not proxy_image(annotations, ""):
         yield IMAGE, "it is not an image of meshd, so the proxy has the image of the mesh"
-    if proxy_settings(annotations, {}).mode == "TPROXY" and envoy_image(annotations, ENVOY_IMAGE):
-        name = INTERCEPTION if INTERCEPTION in annotations else CONFIG
-        yield name, "a pod with Envoy uses REDIRECT instead of TPROXY, so the application sees all callers as 127.0.0.6"
+    mode = proxy_settings(annotations, {}, mode="TPROXY" if is_tproxy else "REDIRECT").mode
+    if mode == "TPROXY" and not is_gateway(annotations):
+        effect = "the application sees all callers as 127.0.0.6"
+        if envoy_image(annotations, ENVOY_IMAGE):
+            name = next(each for each in (INTERCEPTION, CONFIG, ENVOY) if each in annotations)
+            yield name, f"a pod with Envoy uses REDIRECT instead of TPROXY, so {effect}"
+        elif proxy_image(annotations, ""):
+            yield IMAGE, f"if this image is of a release without TPROXY, {effect}: remove the annotation"
     config = _proxy_config(annotations)
     for field in config:
         if field not in USED_FIELDS:

@@ -139,6 +139,10 @@ class Sidecar:
         """Whether a pod gets its sidecar because it runs in ambient mode."""
         return self.ambient and is_ambient_pod(pod, self.namespace_labels)
 
+    def defaults_to_tproxy(self, pod: Mapping[str, Any]) -> bool:
+        """Whether a pod has this interception mode without an annotation."""
+        return self.is_tproxy or self.replaces_ztunnel(pod)
+
 
 def inject(pod: Mapping[str, Any], sidecar: Sidecar, workload: str = "", namespace: str = "") -> dict[str, Any]:
     """Return the pod (or pod template) with its proxy.
@@ -188,14 +192,18 @@ def _concurrency(sidecar: Sidecar, namespace: str, labels: Mapping[str, str]) ->
     return next(matching, 1)
 
 
-def injection_warnings(pod: Mapping[str, Any], proxy_user: ProxyUser = ProxyUser()) -> list[str]:
+def injection_warnings(
+    pod: Mapping[str, Any], proxy_user: ProxyUser = ProxyUser(), *, is_tproxy: bool = False
+) -> list[str]:
     """Return the settings of a pod that do not have the effect that its author expects.
 
     Raises:
         ConfigError: an annotation is invalid.
     """
     annotations, spec = object_at(pod, "metadata", "annotations"), object_at(pod, "spec")
-    warnings = [f"the annotation {name}: {problem}" for name, problem in unused_settings(annotations)]
+    warnings = [
+        f"the annotation {name}: {problem}" for name, problem in unused_settings(annotations, is_tproxy=is_tproxy)
+    ]
     if is_gateway(annotations):
         return warnings
     proxy_context = object_at(proxy_user.without_assigned(find_container(spec, PROXY)), "securityContext")
@@ -259,7 +267,9 @@ def _sidecar_containers(pod: Mapping[str, Any], proxy: dict[str, Any], sidecar: 
         flags += ["-m", "TPROXY"] if settings.mode == "TPROXY" else []
         flags += ["--dns"] if settings.captures_dns else []
         if _capture_mode(annotations, sidecar) == "init":
-            capture = [merge_container(_init_container(proxy, flags), find_container(spec, INIT))]
+            # The pod may name the image of an earlier release, which refuses to install these rules.
+            image = {"image": sidecar.image} if settings.mode == "TPROXY" else {}
+            capture = [merge_container(_init_container(proxy | image, flags), find_container(spec, INIT))]
         elif native:
             proxy["args"] = [*proxy["args"], _node_capture(flags)]
         else:

@@ -130,10 +130,13 @@ def _add_to_cache(cache: dict[bytes, Cached], text: bytes, known: Cached) -> Non
 
 
 def _name_of(line: bytes) -> _Name:
-    end, size = 0, len(line)
-    while end < size and line[end] != _COLON:
-        end += 1
-    written = line[:end] if end < size else b""
+    end = 0
+    try:
+        while line[end] != _COLON:
+            end += 1
+    except IndexError:
+        end = 0
+    written = line[:end]
     name = _NAMES.get(written)
     if name is None:
         name = _Name(written)

@@ -219,3 +219,19 @@ async def test_the_control_plane_ends_the_connections_of_a_removed_root(
     await mesh.sleep(150)
     assert "does not accept the certificate" in page.proxy.status.problem
     assert mesh.control.nodes == ()
+
+
+async def test_a_tcp_service_without_a_ready_workload_has_a_warning(mesh: Mesh) -> None:
+    mesh.apply("""
+apiVersion: v1
+kind: Service
+metadata: {name: db}
+spec: {clusterIP: 10.96.0.9, selector: {app: db}, ports: [{port: 5432, name: tcp}]}
+---
+apiVersion: networking.istio.io/v1
+kind: WorkloadEntry
+metadata: {name: db-0, annotations: {proxy.istio.io/health-checks-enabled: "true"}}
+spec: {address: 10.0.1.1, labels: {app: db}}
+""")
+    await mesh.sleep(60)
+    await expect(mesh, "warning", "`connect` still succeeds", "one Service")
