@@ -218,7 +218,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 @pytest.fixture
 def console() -> Iterator[Console]:
     """A fake console of a control plane, on loopback."""
-    with Console.running() as server:
+    with Console() as server:
         yield server
 
 

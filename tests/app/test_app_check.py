@@ -7,17 +7,15 @@ from __future__ import annotations
 
 import shutil
 import signal
-import threading
 import time
 from collections.abc import Iterator
-from http.client import HTTPConnection
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.support.builders.pki import DAY, key_to_pem, make_ca
+from tests.support.system.http import application, fetch
 from tests.support.system.machines import ONLY_ADMIN, JoinedMachines, check, expect, expect_green, open_machines
 from tests.support.system.ports import free_port
 from tests.support.system.programs import Waiting, answering, finished, running_forked
@@ -66,33 +64,20 @@ def test_a_ban_and_a_removed_root(machines: JoinedMachines) -> None:
     assert [line["state"] for line in check(machines.joined)] == ["warning"]
 
 
-class Failing(BaseHTTPRequestHandler):
-    def do_GET(self) -> None:
-        self.send_error(500)
-
-    def log_message(self, *_: object, **__: object) -> None:
-        """Nothing is logged."""
-
-
 @pytest.mark.long
 def test_an_application_that_fails_and_a_sidecar_that_crashes(machines: JoinedMachines) -> None:
     machines.start_control()
     machines.join()
     inbound = free_port()
-    with ThreadingHTTPServer(("127.0.0.1", 0), Failing) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
+    with application(status=500) as server:
         sidecar = machines.start_sidecar("--upstream", f":{server.server_port}", inbound=inbound)
         waiting = Waiting()
         while not check(machines.control) or not (found := check(machines.joined)):
             for _ in range(5):
-                connection = HTTPConnection("127.0.0.1", inbound)
-                connection.request("GET", "/", headers={"host": "reviews"})
-                connection.getresponse().read()
-                connection.close()
+                fetch(f"http://127.0.0.1:{inbound}/", host="reviews")
             waiting.pause()
         assert "the application of sidecar default/reviews" in str(found)
         expect(machines.control, "error", "requests to 1 service fail", "meshd tap --mesh")
-        server.shutdown()
     for home in (machines.joined, machines.control):
         expect(home, "error", "no application listens at", "the ")
     sidecar.signal(signal.SIGKILL)

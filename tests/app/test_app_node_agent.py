@@ -7,7 +7,6 @@ import http.server
 import os
 import signal
 import ssl
-import threading
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
@@ -22,6 +21,7 @@ from meshd.net.network import open_socket_network
 from meshd.net.timers import Timers
 from tests.support.builders.pki import RATINGS, REVIEWS
 from tests.support.mesh.control import FakeNodeAgent, RunningControl, snapshot
+from tests.support.system.http import Handler, ThreadedServer
 from tests.support.system.programs import MAX_SIDECAR_KIB, finished, resident_kib, running
 
 pytestmark = pytest.mark.slow
@@ -58,12 +58,9 @@ async def machine(tmp_path: Path, nursery: trio.Nursery) -> AsyncIterator[FakeNo
 
 @pytest.fixture
 def app() -> Iterator[int]:
-    """An application's port: whoever asks for a file gets 404."""
-    server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), http.server.BaseHTTPRequestHandler)
-    threading.Thread(target=server.serve_forever, daemon=True).start()
-    yield server.server_address[1]
-    server.shutdown()
-    server.server_close()
+    """An application's port: each request gets the status 501."""
+    with ThreadedServer(Handler) as server:
+        yield server.server_port
 
 
 async def away(function: Callable[[], T]) -> T:

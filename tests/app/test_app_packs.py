@@ -9,14 +9,13 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack
-from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
 from tests.support.builders.packed import filler, resource, route, service
+from tests.support.system.http import ThreadedServer, get, status_and_text
 from tests.support.system.ports import free_port
 from tests.support.system.programs import PATIENCE, finished, running, until
 
@@ -42,23 +41,15 @@ class Application(BaseHTTPRequestHandler):
 
 @pytest.fixture
 def application() -> Iterator[ThreadingHTTPServer]:
-    with ThreadingHTTPServer(("127.0.0.1", 0), Application) as server:
+    with ThreadedServer(Application) as server:
         server.waiting, server.released = threading.Event(), threading.Event()
-        threading.Thread(target=server.serve_forever, daemon=True).start()
         yield server
         server.released.set()
-        server.shutdown()
 
 
 def call(port: int, host: str) -> tuple[int, str]:
     """By a new connection, so by either worker."""
-    connection = HTTPConnection("127.0.0.1", port, timeout=PATIENCE)
-    try:
-        connection.request("GET", "/", headers={"Host": host})
-        response = connection.getresponse()
-        return response.status, response.read().decode()
-    finally:
-        connection.close()
+    return status_and_text(f"http://127.0.0.1:{port}/", host=host)
 
 
 def apply_rules(home: Path, value: str) -> None:
@@ -115,8 +106,7 @@ def test_a_sidecar_calls_services_from_its_packs(tmp_path: Path, application, wo
 
         admin = first.wait_for(r"INFO ready .*admin=(\S+)")[1]
         for page in ("config_dump", "clusters?format=json"):
-            with build_opener(ProxyHandler({})).open(f"http://{admin}/{page}", timeout=PATIENCE) as response:
-                assert "filler10" in str(json.load(response))
+            assert "filler10" in str(json.loads(get(f"http://{admin}/{page}")))
 
         second = stack.enter_context(running(tmp_path, *sidecar, "--takeover"))
         second.wait_for("INFO ready")

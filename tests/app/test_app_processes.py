@@ -8,22 +8,23 @@ import signal
 import socket
 import subprocess
 import sys
-import urllib.request
 from pathlib import Path
 from urllib.error import HTTPError
 
 import pytest
 
+from tests.support.system.http import fetch, get
 from tests.support.system.programs import (
     MAX_SIDECAR_KIB,
+    NO_SERVERS,
     answering,
     finished_forked,
+    replace_file,
     resident_kib,
     running,
     running_forked,
 )
 
-QUIET = ("--admin", "off", "--health", "off", "--stats", "off")
 PLAIN = ("sidecar", "--upstream", ":1", "--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0")
 
 HEAVY = {"yaml", "cryptography", "pydantic", "rich", "httpx2", "opentelemetry", "asyncio", "watchfiles"}
@@ -47,19 +48,6 @@ def taken() -> object:
         yield server.getsockname()[1]
 
 
-def get(url: str) -> str:
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with opener.open(url, timeout=60) as answer:
-        return str(answer.read(), "utf-8")
-
-
-def put(file: Path, text: str) -> None:
-    """Change a file as editors do: whoever watches it never finds half of it."""
-    new = file.with_name(f".{file.name}.new")
-    new.write_text(text)
-    new.replace(file)
-
-
 def one_line(text: str) -> str:
     assert "Traceback" not in text
     lines = [line for line in text.splitlines() if line.startswith("meshd: ")]
@@ -70,7 +58,7 @@ def one_line(text: str) -> str:
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 def test_a_plain_sidecar_is_small(tmp_path: Path) -> None:
-    with running(tmp_path, *PLAIN, *QUIET, python=("-X", "importtime")) as program:
+    with running(tmp_path, *PLAIN, *NO_SERVERS, python=("-X", "importtime")) as program:
         program.wait_for(r"INFO ready")
         loaded = {line.rpartition("|")[2].strip() for line in program.text.splitlines() if "|" in line}
         assert "meshd.proxy.engine" in loaded, "the look at what is imported works"
@@ -91,7 +79,7 @@ def test_a_plain_sidecar_says_so_and_lets_through(tmp_path: Path) -> None:
         assert app.stdout is not None
         port = int(app.stdout.readline())
         arguments = ("sidecar", "--upstream", f":{port}", "--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0")
-        with running(tmp_path, *arguments, *QUIET) as program:
+        with running(tmp_path, *arguments, *NO_SERVERS) as program:
             inbound = program.wait_for(r"virtualInbound=(\S+)")[1]
             assert program.text.count("this is a plain proxy, without mutual TLS or policies") == 1
             assert get(f"http://{inbound}/hello") == "hello"
@@ -135,7 +123,7 @@ def test_a_port_that_was_asked_for_is_had_or_refused(tmp_path: Path, taken: int,
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 @pytest.mark.slow
 def test_signals_stop_it(tmp_path: Path, number: int) -> None:
-    with running_forked(tmp_path, *PLAIN, *QUIET) as program:
+    with running_forked(tmp_path, *PLAIN, *NO_SERVERS) as program:
         program.wait_for("INFO ready")
         program.signal(number)
         assert program.wait() == 0
@@ -148,15 +136,13 @@ def test_the_admin_interface_can_stop_it(tmp_path: Path) -> None:
         program.wait_for('"message": "ready"')
         where = program.wait_for(r'"admin": "(\S+)"')[1]
         assert "meshd_build_info" in get(f"http://{where}/stats/prometheus")
-        request = urllib.request.Request(f"http://{where}/quitquitquit", method="POST")
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=60) as answer:
-            assert answer.status == 200
+        assert fetch(f"http://{where}/quitquitquit", "POST").status == 200
         assert program.wait() == 0
 
 
 @pytest.mark.slow
 def test_logs_and_access_logs_as_json(tmp_path: Path) -> None:
-    with running_forked(tmp_path, *PLAIN, *QUIET, "--log-format", "json") as program:
+    with running_forked(tmp_path, *PLAIN, *NO_SERVERS, "--log-format", "json") as program:
         where = program.wait_for(r'"virtualInbound": "(\S+)"')[1]
         with pytest.raises(OSError, match="503"):
             get(f"http://{where}/")
@@ -168,7 +154,7 @@ def test_logs_and_access_logs_as_json(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_a_second_signal_stops_it_at_once(tmp_path: Path) -> None:
-    with running_forked(tmp_path, *PLAIN, *QUIET, "--drain-timeout", "600") as program:
+    with running_forked(tmp_path, *PLAIN, *NO_SERVERS, "--drain-timeout", "600") as program:
         outbound = program.wait_for(r"virtualOutbound=127\.0\.0\.1:(\d+)")[1]
         with (
             socket.create_server(("127.0.0.1", 0)) as silent,
@@ -188,17 +174,19 @@ def test_a_second_signal_stops_it_at_once(tmp_path: Path) -> None:
 def test_a_gateway_from_one_file(tmp_path: Path) -> None:
     config = tmp_path / "ingress.yaml"
     config.write_text(INGRESS.replace("TEXT", "one"))
-    with running_forked(tmp_path, "gateway", "--config", str(config), "--port", "8080=127.0.0.1:0", *QUIET) as program:
+    with running_forked(
+        tmp_path, "gateway", "--config", str(config), "--port", "8080=127.0.0.1:0", *NO_SERVERS
+    ) as program:
         where = program.wait_for(r"listeners=0\.0\.0\.0_8080=(\S+)")[1]
         assert get(f"http://{where}/") == "one"
 
-        put(config, INGRESS.replace("TEXT", "two").replace("directResponse", "directRespons"))
+        replace_file(config, INGRESS.replace("TEXT", "two").replace("directResponse", "directRespons"))
         program.signal(signal.SIGHUP)
         program.wait_for(r"ERROR .*ingress\.yaml:\d+:5: error \w+ VirtualService default/answer: .*directResponse")
         assert get(f"http://{where}/") == "one", "a document that is broken changes nothing"
 
         # Istio's pages mean a gateway by the label app, which is its name.
-        put(config, INGRESS.replace("TEXT", "three") + NOT_THERE)
+        replace_file(config, INGRESS.replace("TEXT", "three") + NOT_THERE)
         program.signal(signal.SIGHUP)
         program.wait_for(r"(?s)configuration applied.*configuration applied")
         assert get(f"http://{where}/") == "three"
@@ -227,20 +215,17 @@ def test_a_sidecar_from_one_file(tmp_path: Path) -> None:
     """Without a control plane there is no certificate, and it is ready all the same; ``--bind`` has a port of its own."""
     config = tmp_path / "mesh.yaml"
     (tmp_path / "ingress.yaml").write_text(INGRESS.replace("TEXT", "hello"))
-    gateway = ("gateway", "--config", str(tmp_path / "ingress.yaml"), "--port", "8080=127.0.0.1:0", *QUIET)
+    gateway = ("gateway", "--config", str(tmp_path / "ingress.yaml"), "--port", "8080=127.0.0.1:0", *NO_SERVERS)
     with running_forked(tmp_path, *gateway) as backend:
         port = backend.wait_for(r"listeners=0\.0\.0\.0_8080=127\.0\.0\.1:(\d+)")[1]
-        put(config, SERVICE.replace("PORT", port))
+        replace_file(config, SERVICE.replace("PORT", port))
         flags = ("--config", str(config), "--bind", "hello.example:80=127.0.0.1:0")
-        with running_forked(tmp_path, *PLAIN, *flags, *QUIET) as program:
+        with running_forked(tmp_path, *PLAIN, *flags, *NO_SERVERS) as program:
             program.wait_for("INFO ready")
             bound = program.wait_for(r"bind_hello\.example_80=(\S+)")[1]
             outbound = program.wait_for(r"virtualOutbound=(\S+)")[1]
             assert get(f"http://{bound}/") == "hello"
-            request = urllib.request.Request("http://hello.example/")
-            request.set_proxy(outbound, "http")
-            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=60) as answer:
-                assert answer.read() == b"hello"
+            assert get("http://hello.example/", proxy=outbound) == "hello"
 
 
 @pytest.mark.slow
@@ -265,7 +250,9 @@ def test_a_gateway_needs_something_to_do(tmp_path: Path) -> None:
 def test_unusable_configuration(tmp_path: Path, content: str, message: str) -> None:
     config = tmp_path / "ingress.yaml"
     config.write_text(content)
-    code, text = finished_forked(tmp_path, "gateway", "--config", str(config), "--port", "8080=127.0.0.1:0", *QUIET)
+    code, text = finished_forked(
+        tmp_path, "gateway", "--config", str(config), "--port", "8080=127.0.0.1:0", *NO_SERVERS
+    )
     assert code == 65
     assert message in text
     assert str(config) in text
@@ -274,7 +261,7 @@ def test_unusable_configuration(tmp_path: Path, content: str, message: str) -> N
 
 @pytest.mark.slow
 def test_configuration_that_is_not_there(tmp_path: Path) -> None:
-    code, text = finished_forked(tmp_path, "gateway", "--config", str(tmp_path / "none.yaml"), *QUIET)
+    code, text = finished_forked(tmp_path, "gateway", "--config", str(tmp_path / "none.yaml"), *NO_SERVERS)
     assert code == 65
     assert "none.yaml" in text
     one_line(text)
@@ -284,7 +271,7 @@ def test_configuration_that_is_not_there(tmp_path: Path) -> None:
 def test_a_gateway_port_that_is_taken(tmp_path: Path, taken: int) -> None:
     config = tmp_path / "ingress.yaml"
     config.write_text(INGRESS)
-    arguments = ("gateway", "--config", str(config), *QUIET)
+    arguments = ("gateway", "--config", str(config), *NO_SERVERS)
     code, text = finished_forked(tmp_path, *arguments, "--port", f"8080=127.0.0.1:{taken}")
     assert code == 78
     assert f"127.0.0.1:{taken}: address already in use" in one_line(text)

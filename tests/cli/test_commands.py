@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
 import sys
 from collections.abc import Iterator
 from typing import Any
@@ -13,6 +12,7 @@ from typer.testing import CliRunner
 
 from meshd.cli.classes import first_sentence
 from meshd.cli.commands import ALIASES, COMMANDS, GROUPS, build_application
+from tests.support.system.programs import run_command
 from tools.reference.cli import overview
 
 runner = CliRunner(env={"COLUMNS": "80", "TERMINAL_WIDTH": "80"})
@@ -99,5 +99,5 @@ def test_a_list_of_commands_loads_none_of_them(arguments: list[str]) -> None:
         "atexit.register(lambda: print(sorted(each for each in sys.modules if each in {'trio', 'yaml', 'rich'})))\n"
         f"sys.argv = ['meshd', *{arguments}]\nfrom meshd.cli.main import main\nmain()\n"
     )
-    found = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
+    found = run_command([sys.executable, "-c", code])
     assert found.stdout.splitlines()[-1] == "[]"

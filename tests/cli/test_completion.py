@@ -12,6 +12,7 @@ import pytest
 from meshd.cli import completion
 from meshd.cli.commands import ALIASES, COMMANDS
 from meshd.cli.completion import SCRIPTS, completions
+from tests.support.system.programs import run_command
 
 
 def names(*words: str) -> list[str]:
@@ -72,7 +73,7 @@ def test_shells_can_read_their_scripts(shell: str, tmp_path: Path) -> None:
     if shutil.which(shell) is None:
         pytest.skip(f"needs {shell}")
     (tmp_path / "script").write_text(SCRIPTS[shell])
-    done = subprocess.run([shell, "-n", str(tmp_path / "script")], capture_output=True, text=True, check=False)
+    done = run_command([shell, "-n", str(tmp_path / "script")])
     assert (done.returncode, done.stderr) == (0, "")
 
 

@@ -7,16 +7,13 @@ from pathlib import Path
 
 import pytest
 import yaml
-from typer.testing import CliRunner
 
-from meshd.cli.commands import build_application
 from tests.support.builders.configurations import MIXER_SERVICES, mixer_denial
-
-app = build_application(["convert", "analyze"])
+from tests.support.system.commands import invoke
 
 
 def run(*arguments: str, given: str = "") -> tuple[int, str, str]:
-    result = CliRunner().invoke(app, arguments, input=given)
+    result = invoke(*arguments, input=given)
     assert result.exception is None or isinstance(result.exception, SystemExit), result.exception
     return result.exit_code, result.stdout, result.stderr
 

@@ -6,7 +6,6 @@ import json
 import os
 import re
 import shutil
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -16,8 +15,9 @@ import typer
 import yaml
 
 from meshd.cli.commands import build_application
+from tests.support.system.paths import EXAMPLES
+from tests.support.system.programs import run_command
 
-EXAMPLES = Path(__file__).parents[2] / "examples"
 NOMAD = os.environ.get("MESHD_NOMAD") or shutil.which("nomad") or ""
 JOBS = sorted((EXAMPLES / "nomad").glob("*.nomad.hcl"))
 
@@ -69,7 +69,7 @@ def test_there_are_some() -> None:
 @pytest.mark.skipif(not NOMAD, reason="needs nomad")
 @pytest.mark.parametrize("job", JOBS, ids=lambda path: path.name)
 def test_nomad_reads_the_jobs(job: Path) -> None:
-    process = subprocess.run([NOMAD, "job", "run", "-output", str(job)], capture_output=True, text=True, check=False)
+    process = run_command([NOMAD, "job", "run", "-output", str(job)])
     assert process.returncode == 0, process.stderr
     read = json.loads(process.stdout)["Job"]
     assert read["ID"] in {"meshd-control", "hello"}

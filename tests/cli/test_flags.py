@@ -10,16 +10,16 @@ from typing import Any
 
 import pytest
 import typer
-from typer.testing import CliRunner
 
 from meshd import __version__
 from meshd.cli.commands import ALIASES, COMMANDS, build_application
 from meshd.cli.options import parsers
 from meshd.net.address import Address
+from tests.support.system.commands import invoke
+from tests.support.system.programs import run_command
 
 app = build_application()
 
-runner = CliRunner()
 HEAVY = ["meshd.config.kinds.registry", "meshd.config.compiler", "meshd.analysis.analyzers"]
 
 
@@ -49,7 +49,7 @@ def test_every_flag_has_its_variable_and_help(path: tuple[str, ...], command: An
 @pytest.mark.slow
 def test_a_variable_is_a_flag(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("MESHD_SIDECAR_ADMIN", "nonsense:x")
-    result = runner.invoke(app, ["sidecar", "--upstream", ":1"])
+    result = invoke("sidecar", "--upstream", ":1")
     assert result.exit_code == 2
     assert "'nonsense:x' is no address" in result.output
 
@@ -122,7 +122,7 @@ def test_limits_of_the_variable_and_of_flags_work_together(monkeypatch: pytest.M
     ],
 )
 def test_mistakes_are_explained(arguments: list[str], message: str) -> None:
-    result = runner.invoke(app, arguments)
+    result = invoke(*arguments)
     assert result.exit_code == 2
     assert message in result.output
     assert "Traceback" not in result.output
@@ -143,10 +143,10 @@ def test_where_others_reach_a_sidecar_needs_no_port(text: str, found: Address) -
 
 
 def test_version() -> None:
-    assert runner.invoke(app, ["version", "--short"]).output == f"{__version__}\n"
-    assert runner.invoke(app, ["--version"]).output == f"meshd {__version__}\n"
-    assert f'"meshd": "{__version__}"' in runner.invoke(app, ["version", "-o", "json"]).output
-    assert f"meshd: {__version__}" in runner.invoke(app, ["version", "-o", "yaml"]).output
+    assert invoke("version", "--short").output == f"{__version__}\n"
+    assert invoke("--version").output == f"meshd {__version__}\n"
+    assert f'"meshd": "{__version__}"' in invoke("version", "-o", "json").output
+    assert f"meshd: {__version__}" in invoke("version", "-o", "yaml").output
 
 
 @pytest.mark.slow
@@ -196,15 +196,15 @@ def test_a_secret_from_a_file(tmp_path: Path) -> None:
 @pytest.mark.parametrize("command", ["apply", "diff"])
 def test_files_need_no_flag(command: str) -> None:
     for arguments in (["/nonexistent/a.yaml"], ["-f", "/nonexistent/a.yaml"]):
-        assert "/nonexistent/a.yaml: it cannot be read" in str(runner.invoke(app, [command, *arguments]).exception)
+        assert "/nonexistent/a.yaml: it cannot be read" in str(invoke(command, *arguments).exception)
 
 
 def test_what_follows_an_application_is_its_own() -> None:
     """As with ``env`` and ``nohup``, with two dashes before it or without."""
     for dashes in ([], ["--"]):
-        result = runner.invoke(app, ["run", "--service", "nightly", *dashes, "no-such-program", "-s", "--upstream"])
+        result = invoke("run", "--service", "nightly", *dashes, "no-such-program", "-s", "--upstream")
         assert str(result.exception) == "no-such-program: there is no such program"
-    result = runner.invoke(app, ["run", "--service", "nightly", "curl -s http://hello/"])
+    result = invoke("run", "--service", "nightly", "curl -s http://hello/")
     assert "remove the quotes" in str(result.exception)
 
 
@@ -215,12 +215,7 @@ def test_commands_have_istioctls_short_names() -> None:
 
 @pytest.mark.slow
 def test_errors_are_one_line_and_have_their_code(tmp_path: Path) -> None:
-    result = subprocess.run(
-        [sys.executable, "-m", "meshd", "token", "list", "--state", str(tmp_path)],
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    result = run_command([sys.executable, "-m", "meshd", "token", "list", "--state", str(tmp_path)])
     assert result.returncode == 78
     assert result.stdout == ""
     assert (

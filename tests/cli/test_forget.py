@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from typer.testing import CliRunner
 
-from meshd.cli.commands import build_application
 from meshd.errors import MeshdError
 from meshd.protocol.messages.proxy import ForgetResponse
+from tests.support.system.commands import invoke
 
 
 def test_forget_removes_the_others_if_one_name_is_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -20,7 +19,7 @@ def test_forget_removes_the_others_if_one_name_is_unknown(monkeypatch: pytest.Mo
         return ForgetResponse(f"{name}.default.svc.cluster.local", (f"{name}.vm.80.default",))
 
     monkeypatch.setattr("meshd.cli.forget.forget_name", forget)
-    result = CliRunner().invoke(build_application(["forget"]), ["forget", "one", "nobody", "two", "one"])
+    result = invoke("forget", "one", "nobody", "two", "one")
     assert asked == ["default/one", "default/nobody", "default/two"]
     assert str(result.exception) == "nobody is not a stopped service or proxy"
     assert result.stderr.count("is removed") == 4

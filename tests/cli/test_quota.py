@@ -6,13 +6,12 @@ import json
 from pathlib import Path
 
 import pytest
-from typer.testing import CliRunner
 
-from meshd.cli.commands import build_application
 from meshd.errors import ConfigError, StartError
 from meshd.protocol.messages.proxy import read, write
 from meshd.protocol.messages.quota import Consumption, QuotaRequest, QuotaRow, QuotasResponse
 from tests.support.fakes.console import Console
+from tests.support.system.commands import invoke
 from tests.support.system.programs import environment
 
 
@@ -26,7 +25,7 @@ from tests.support.system.programs import environment
     ],
 )
 def test_what_is_missing_is_said(arguments: tuple[str, ...], needs: str) -> None:
-    result = CliRunner().invoke(build_application(["quota", "version"]), ["quota", *arguments])
+    result = invoke("quota", *arguments)
     assert result.exit_code == 2
     assert needs in " ".join(result.output.split())
 
@@ -38,9 +37,7 @@ def console(console: Console, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
 
 
 def quota(console: Console, *arguments: str):
-    return CliRunner().invoke(
-        build_application(["quota"]), ["quota", "default/plans", "--control", console.url, *arguments]
-    )
+    return invoke("quota", "default/plans", "--control", console.url, *arguments)
 
 
 @pytest.mark.parametrize(("consumers", "hint"), [(1, False), (250, True)])

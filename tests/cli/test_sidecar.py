@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 import typer
-from typer.testing import CliRunner
 
 from meshd.app.settings import GatewaySettings, ListenAddress, SidecarSettings
 from meshd.cli.commands import build_application
 from meshd.cli.options.shared import ProxyFlags
 from meshd.net.address import Address
+from tests.support.system.commands import invoke
 
 app = build_application()
 
@@ -41,7 +41,7 @@ def test_the_port_offset_0_keeps_the_default_ports_fixed() -> None:
 
 @pytest.mark.parametrize("text", ["-1000", "5", "99", "50001", "1e3", "many", "9" * 5000], ids=lambda text: text[:8])
 def test_a_port_offset_outside_of_the_range_is_refused(text: str) -> None:
-    result = CliRunner().invoke(app, ["sidecar", "--upstream", ":1"], env={"MESHD_SIDECAR_PORT_OFFSET": text})
+    result = invoke("sidecar", "--upstream", ":1", env={"MESHD_SIDECAR_PORT_OFFSET": text})
     assert result.exit_code == 2
     assert "expected 0, or a number from 100 to 50000" in result.output
 
@@ -71,6 +71,6 @@ def test_each_bind_can_have_its_own_variable(name: str, monkeypatch: pytest.Monk
 )
 def test_a_mistake_in_the_variable_of_a_bind_is_explained(value: str, message: str) -> None:
     variables = {"MESHD_SIDECAR_BIND": "db:1=:2", "MESHD_SIDECAR_BIND_DB": value}
-    result = CliRunner().invoke(app, ["sidecar", "--upstream", ":1"], env=variables)
+    result = invoke("sidecar", "--upstream", ":1", env=variables)
     assert result.exit_code == 2
     assert message in result.output

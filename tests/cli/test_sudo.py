@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import pwd
-import subprocess
 import sys
 from pathlib import Path
 
@@ -13,6 +12,7 @@ import pytest
 from meshd.cli.clients import control
 from meshd.cli.commands import COMMANDS
 from meshd.cli.sudo import HOME, OPERATOR_COMMANDS, RUNTIME, SYSTEMD_MARKER, ServiceUser, find_service_user
+from tests.support.system.programs import run_command
 
 MESHD = pwd.struct_passwd(("meshd", "x", 990, 991, "", str(HOME), "/usr/sbin/nologin"))
 
@@ -109,7 +109,7 @@ def test_it_opens_all_files_and_creates_those_of_the_service(tmp_path: Path) -> 
     (private / "route.yaml").write_text("kind: Gateway")
     (private / "route.yaml").chmod(0o600)
     command = [sys.executable, "-c", SCRIPT, str(home), str(private), str(nobody.pw_uid), str(nobody.pw_gid)]
-    found = subprocess.run(command, capture_output=True, text=True, check=False)
+    found = run_command(command)
     assert found.stderr == ""
     uid = nobody.pw_uid
     assert found.stdout.split("\n")[:-1] == ["kind: Gateway"] * 2 + [f"{uid} {uid} {home}", "not root any more"]

@@ -9,11 +9,8 @@ from xml.etree import ElementTree
 
 import pytest
 from click.testing import Result
-from typer.testing import CliRunner
 
-from meshd.cli.commands import build_application
-
-app = build_application()
+from tests.support.system.commands import invoke
 
 EXAMPLES = Path(__file__).parents[2] / "examples" / "testing"
 PASSES = "- {name: it is there, from: page, call: GET http://page/, expect: {status: 200}}\n"
@@ -29,7 +26,7 @@ def cases(tmp_path: Path, *lines: str, name: str = "cases.yaml") -> Path:
 
 
 def run(*arguments: object) -> Result:
-    return CliRunner().invoke(app, ["test", *map(str, arguments)])
+    return invoke("test", *arguments)
 
 
 @pytest.mark.slow

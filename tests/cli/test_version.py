@@ -5,36 +5,33 @@ from __future__ import annotations
 import json
 
 import yaml
-from typer.testing import CliRunner
 
 import meshd.net.http.headers
 from meshd import __version__
-from meshd.cli.commands import build_application
 from meshd.protocol.snapshot.formats import FORMAT
-
-app = build_application()
+from tests.support.system.commands import invoke
 
 
 def test_programs_get_one_object() -> None:
     for output, load in (("json", json.loads), ("yaml", yaml.safe_load)):
-        result = CliRunner().invoke(app, ["version", "-o", output])
+        result = invoke("version", "-o", output)
         assert result.exit_code == 0
         assert load(result.stdout)["meshd"] == __version__
 
 
 def test_people_get_a_line() -> None:
-    result = CliRunner().invoke(app, ["version"])
+    result = invoke("version")
     assert result.stdout.startswith(f"meshd {__version__} (Python ")
-    assert CliRunner().invoke(app, ["version", "--short"]).stdout == f"{__version__}\n"
+    assert invoke("version", "--short").stdout == f"{__version__}\n"
 
 
 def test_it_says_which_form_runs() -> None:
     compiled = not meshd.net.http.headers.__file__.endswith(".py")
-    result = CliRunner().invoke(app, ["version", "-o", "json"])
+    result = invoke("version", "-o", "json")
     assert json.loads(result.stdout)["compiled"] is compiled
     assert json.loads(result.stdout)["format"] == FORMAT
     text = "compiled to C" if compiled else "plain Python"
-    lines = CliRunner().invoke(app, ["version"]).stdout.splitlines()
+    lines = invoke("version").stdout.splitlines()
     assert f"request path: {text}" in lines
     reason = json.loads(result.stdout)["not_compiled_because"]
     assert (reason is None) is compiled

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import re
-import subprocess
 from pathlib import Path
 
 import pytest
 
 from tests.support.system.paths import DOCS
+from tests.support.system.programs import run_command
 
 SAVED = re.compile(
     r"[Ss]ave this as \*\*(?P<file>[^*]+)\*\*.*?\n\n```yaml[^\n]*\n(?P<text>.*?)^```$", re.MULTILINE | re.DOTALL
@@ -38,5 +38,5 @@ def test_an_example_works(
         file.parent.mkdir(exist_ok=True)
         file.write_text(saved["text"])
     [line] = re.findall(rf"^{re.escape(command)}.*$", text, re.MULTILINE)
-    result = subprocess.run(line, shell=True, cwd=tmp_path, env=place, capture_output=True, text=True, check=False)
+    result = run_command(line, shell=True, cwd=tmp_path, env=place)
     assert [each for each in expected if each not in result.stdout] == [], result.stdout + result.stderr

@@ -9,7 +9,7 @@ import pytest
 
 from meshd.app.control.backup.archive import unpack
 from meshd.control.kubernetes.definitions.resources import DEFINED_KINDS, definition
-from tests.support.servers.etcd import etcd, needs_etcd
+from tests.support.servers.etcd import Etcd, needs_etcd
 from tests.support.servers.kubernetes import kubernetes, needs_kubernetes
 from tests.support.system.programs import finished_forked, running_forked, until
 
@@ -58,7 +58,7 @@ def contents(path: Path):
 def test_etcd(tmp_path):
     (tmp_path / "key").write_bytes(base64.b64encode(bytes(32)))
     (tmp_path / "secret.yaml").write_text(SECRET)
-    with etcd(tmp_path / "etcd") as server:
+    with Etcd(tmp_path / "etcd") as server:
         flags = ("--store", f"etcd://127.0.0.1:{server.port}", "--state-key", "key")
         with running_forked(tmp_path, "control", *flags, *QUIET) as control:
             control.wait_for("INFO serving")

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.servers.consul import PROGRAM, consul, needs_consul
+from tests.support.servers.consul import PROGRAM, ConsulAgent, needs_consul
 from tests.support.system.pages import play, steps
 from tests.support.system.paths import DOCS
 from tests.support.system.ports import free_port
@@ -53,7 +53,7 @@ def test_callers_do_not_bypass_a_stopped_sidecar(tmp_path: Path) -> None:
             response = connection.getresponse()
             return f"{response.status} {response.getheader('x-meshd-reason')}"
 
-    with consul(tmp_path) as agent:
+    with ConsulAgent(tmp_path) as agent:
         agent.register("hello", application)
         places = ("--listen", "127.0.0.1:0", "--console", "off")
         with (

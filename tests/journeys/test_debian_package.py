@@ -6,7 +6,6 @@ running units, and records the other commands. The program is a small one, becau
 
 from __future__ import annotations
 
-import subprocess
 from pathlib import Path
 
 import attrs
@@ -17,6 +16,7 @@ from tests.support.system.debian import (
     packages,  # noqa: F401
     reason_against_dpkg,
 )
+from tests.support.system.programs import run_command
 from tools.artefacts import deb
 
 COPY = """
@@ -94,7 +94,7 @@ def test_the_life_of_an_installation(packages: Path, tmp_path: Path) -> None:  #
     (debs / "systemctl").write_text(SYSTEMCTL)
     (debs / "steps").write_text(STEPS)
     command = ["unshare", "--mount", "--pid", "--fork", "--propagation", "private", "sh", "-euc", COPY, copy, debs]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    done = run_command(command)
     assert done.returncode == 0, done.stdout + done.stderr
     _, first, upgrade, again, remove, purge = done.stdout.split("= ")
     old, new = (f"{version}-{RELEASE.commit[:12]}" for version in ("0.2.0rc1", "0.2.0"))

@@ -11,14 +11,13 @@ import pytest
 from tests.support.servers.kubernetes import SERVICES, control_account, kubernetes, needs_kubernetes
 from tests.support.system.http import text_or_status
 from tests.support.system.ports import free_port
-from tests.support.system.programs import running, until
+from tests.support.system.programs import QUIET, running, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.timeout(300), needs_kubernetes]
 
 PODS = "/api/v1/namespaces/default/pods"
 LABELS = {"app": "hello", "security.istio.io/tlsMode": "istio"}
 INJECTED = ("--label", "kubernetes.io/hostname=worker", "--label", "service.istio.io/workload-name=hello")
-QUIET = ("--admin", "off", "--health", "off", "--stats", "off", "--access-log", "off")
 
 
 def test_a_workload_is_deleted_while_the_control_plane_is_down(tmp_path: Path) -> None:

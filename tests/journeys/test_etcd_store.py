@@ -6,15 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.servers.etcd import etcd, needs_etcd
+from tests.support.servers.etcd import Etcd, needs_etcd
 from tests.support.system.http import text_or_status
 from tests.support.system.ports import free_port
-from tests.support.system.programs import answering, finished, running, until
+from tests.support.system.programs import QUIET, answering, finished, running, until
 
 pytestmark = pytest.mark.slow
-
-
-QUIET = ("--admin", "off", "--health", "off", "--stats", "off", "--access-log", "off")
 
 
 @needs_etcd
@@ -25,7 +22,7 @@ def test_what_is_applied_at_one_is_live_at_the_other(tmp_path: Path) -> None:
     for home in (one, other):
         home.mkdir()
         (home / "door.yaml").write_text(answering(80).replace("TEXT", f"said at {home.name}"))
-    with etcd(tmp_path / "etcd") as server:
+    with Etcd(tmp_path / "etcd") as server:
         store = f"etcd://127.0.0.1:{server.port}/shop"
         control = ("control", "--store", store, "--listen", "127.0.0.1:0", "--console", "off")
         with running(one, *control) as first, running(other, *control) as second:

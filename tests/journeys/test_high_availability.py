@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.servers.etcd import etcd, needs_etcd
+from tests.support.servers.etcd import Etcd, needs_etcd
 from tests.support.system.pages import run, start, stop
 from tests.support.system.paths import DOCS
 from tests.support.system.programs import answering
@@ -49,7 +49,7 @@ def control(text: str, place: dict[str, str], directory: Path) -> Iterator[None]
 def test_start_backup_and_restore(place: dict[str, str], tmp_path: Path) -> None:
     (tmp_path / "mesh").mkdir()
     (tmp_path / "mesh" / "door.yaml").write_text(answering(80))
-    with etcd(tmp_path / "etcd") as server:
+    with Etcd(tmp_path / "etcd") as server:
         run(command("(umask 077", server.port), None, place, tmp_path)
         with control(replica(server.port), place, tmp_path):
             run(command("meshd apply -f mesh/", server.port), None, place, tmp_path)
@@ -71,7 +71,7 @@ def test_an_empty_etcd_gets_everything_again(place: dict[str, str], tmp_path: Pa
     [copy] = re.findall(r"^COPY=.*?(?=^```)", TEXT, re.MULTILINE | re.DOTALL)
     (tmp_path / "mesh").mkdir()
     (tmp_path / "mesh" / "door.yaml").write_text(answering(80))
-    with etcd(tmp_path / "etcd") as server:
+    with Etcd(tmp_path / "etcd") as server:
         run(command("(umask 077", server.port), None, place, tmp_path)
         with control(replica(server.port), place, tmp_path):
             run("meshd apply -f mesh/\n", None, place, tmp_path)

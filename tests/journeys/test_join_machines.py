@@ -11,7 +11,6 @@ import re
 import shlex
 import shutil
 import subprocess
-import time
 
 import pytest
 
@@ -20,7 +19,7 @@ from meshd.net.address import Address
 from tests.support.system.machines import MACHINE_STEP, NetworkMachine
 from tests.support.system.namespaces import reason_against
 from tests.support.system.paths import DOCS, ROOT
-from tests.support.system.programs import PATIENCE, until
+from tests.support.system.programs import run_command, until
 
 CALL = "curl --silent --max-time 10 --proxy http://127.0.0.1:15001 http://reviews/"
 GREETING = "Greetings, spiffe://cluster.local/ns/default/sa/shop!"
@@ -95,7 +94,7 @@ def registered(first: NetworkMachine) -> set[str]:
 
 def answers(machine: NetworkMachine, many: int) -> list[str]:
     command = machine.namespace.command("sh", "-c", f"for i in $(seq {many}); do {CALL}; done")
-    said = subprocess.run(command, env=machine.environment, capture_output=True, text=True, check=False)
+    said = run_command(command, env=machine.environment)
     return said.stdout.splitlines()
 
 
@@ -133,10 +132,7 @@ def test_the_mesh_survives_its_network(machines: tuple[NetworkMachine, NetworkMa
 
     # The cable is out: the second machine leaves by its lease, and is back as soon as it is heard.
     second.namespace.run("iptables", "-I", "INPUT", "-i", "mesh0", "-j", "DROP")
-    deadline = time.monotonic() + PATIENCE
-    while registered(first) != {"shop"}:
-        assert time.monotonic() < deadline
-        time.sleep(0.5)
+    until(lambda: registered(first) == {"shop"})
     assert answers(first, 1) != [GREETING]
     second.namespace.run("iptables", "-F", "INPUT")
     first.namespace.run("iptables", "-F", "INPUT")

@@ -24,18 +24,17 @@ from tests.support.servers.kubernetes import (
     needs_kubernetes,
     try_create,
 )
+from tests.support.system.paths import ROOT
 from tests.support.system.ports import free_port
-from tests.support.system.programs import Program, running, until
+from tests.support.system.programs import QUIET, Program, running, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400), needs_kubernetes]
 
-ROOT = Path(__file__).parents[2]
 API = "/apis/gateway.networking.k8s.io/v1"
 HERE = f"{API}/namespaces/default"
 SERVICES = "/api/v1/namespaces/default/services"
 DEPLOYMENTS = "/apis/apps/v1/namespaces/default/deployments"
 INSTALLED = {"Namespace", "ServiceAccount", "ClusterRole", "ClusterRoleBinding", "Role", "RoleBinding"}
-QUIET = ("--admin", "off", "--health", "off", "--stats", "off", "--access-log", "off")
 
 
 def install(cluster: Cluster) -> Path:

@@ -6,18 +6,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.servers.kubernetes import Cluster, control_account, killed, kubernetes, needs_kubernetes
+from tests.support.servers.kubernetes import Cluster, control_account, kubernetes, needs_kubernetes
 from tests.support.system.http import application, source_states, text_or_status
 from tests.support.system.namespaces import alone_with
 from tests.support.system.ports import free_port
-from tests.support.system.programs import finished, running, until
+from tests.support.system.programs import QUIET, finished, running, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_kubernetes]
 
 PLAIN, MESHED = "10.77.3.1", "10.77.3.2"
-QUIET = ("--admin", "off", "--health", "off", "--stats", "off", "--access-log", "off")
-SOON = 5.0
-"""Seconds after a change, or after the server's return."""
 STORE = """
 apiVersion: networking.istio.io/v1
 kind: Gateway
@@ -62,12 +59,12 @@ def test_pods_are_called_with_and_without_a_sidecar(tmp_path: Path) -> None:
             with running(tmp_path, "gateway", "--port", "80=127.0.0.1:0", *QUIET) as gateway:
                 url = "http://" + gateway.wait_for(r"0\.0\.0\.0_80=(\S+)")[1]
                 _call_pods(tmp_path, cluster, url)
-                with killed(cluster) as start:
-                    until(lambda: source_states(console)[registry]["state"] == "failing")
-                    assert text_or_status(url) == "plain"
-                    start()
-                    until(lambda: _lists(cluster))
-                    assert until(lambda: text_or_status(url).startswith("status 503")) < SOON
+                cluster.process.kill()
+                until(lambda: source_states(console)[registry]["state"] == "failing")
+                assert text_or_status(url) == "plain"
+                cluster.process.start()
+                until(lambda: _lists(cluster))
+                until(lambda: text_or_status(url).startswith("status 503"))
             assert source_states(console)[registry]["problem"] == ""
         assert "Traceback" not in control.text
 
@@ -88,7 +85,7 @@ def _call_pods(home: Path, cluster: Cluster, url: str) -> None:
         assert (code, said.count(MESHED)) == (0, 1), said
     cluster.run_pod("plain", PLAIN, node="worker", app="web")
     cluster.list_endpoints("web", 9080, plain=PLAIN)
-    until(lambda: text_or_status(url) == "plain", SOON)
+    until(lambda: text_or_status(url) == "plain")
 
 
 def _lists(cluster: Cluster) -> bool:

@@ -17,7 +17,7 @@ import pytest
 import yaml
 
 from tests.support.servers.kubernetes import kubernetes, needs_kubernetes
-from tests.support.system.http import text_or_status
+from tests.support.system.http import fetch, text_or_status
 from tests.support.system.machines import STATE, ReplicaMachine
 from tests.support.system.ports import free_port
 from tests.support.system.programs import QUIET, environment, finished, running, until
@@ -173,18 +173,7 @@ def see_the_whole_mesh_at_each_control_plane(mesh):
     for pod in (one, other):
         until(lambda pod=pod: statuses(pod) == {"shop": "SYNCED", "stock": "SYNCED"})
     port = other.console.rpartition(":")[2]
-    call = (
-        "curl",
-        "-s",
-        "-o",
-        "/dev/null",
-        "-w",
-        "%{http_code}",
-        "-H",
-        f"host: stock:{port}",
-        f"127.0.0.1:{outbound}/",
-    )
-    until(lambda: subprocess.run(call, capture_output=True, check=False).stdout == b"200")
+    until(lambda: fetch(f"http://127.0.0.1:{outbound}/", host=f"stock:{port}").status == 200, ignoring=OSError)
     for pod in (one, other):
         assert "2 proxies" in finished(pod.home, "check")[1]
         assert f"outbound|{port}||stock" in pod.run("proxy-config", "routes", "shop", "-o", "json")

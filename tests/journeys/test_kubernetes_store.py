@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
-from urllib.error import HTTPError
 
 import pytest
 import yaml
@@ -16,7 +15,6 @@ from tests.support.servers.kubernetes import (
     Cluster,
     apply_file,
     control_account,
-    killed,
     kubernetes,
     needs_kubernetes,
     try_create,
@@ -56,24 +54,15 @@ def test_what_is_applied_to_a_cluster_is_live(tmp_path: Path) -> None:
                 _live(cluster, url)
                 _services(cluster, tmp_path)
                 _operators(cluster, tmp_path, url)
-                with killed(cluster) as start:
-                    until(lambda: source_states(console)["kubernetes"]["state"] == "failing")
-                    assert text_or_status(url) == "second"
-                    start()
-                    until(lambda: _answers(cluster))
-                    cluster.ask("DELETE", f"{ISTIO}/virtualservices/answer")
-                    until(lambda: text_or_status(url) == "status 404")
-                    assert source_states(console)["kubernetes"]["state"] == "working"
+                cluster.process.kill()
+                until(lambda: source_states(console)["kubernetes"]["state"] == "failing")
+                assert text_or_status(url) == "second"
+                cluster.process.start()
+                cluster.ask("DELETE", f"{ISTIO}/virtualservices/answer")
+                until(lambda: text_or_status(url) == "status 404")
+                assert source_states(console)["kubernetes"]["state"] == "working"
             assert control.stop() == 0
         assert "Traceback" not in control.text
-
-
-def _answers(cluster: Cluster) -> bool:
-    try:
-        cluster.ask("GET", f"{ISTIO}/virtualservices")
-    except (OSError, HTTPError):
-        return False
-    return True
 
 
 def _live(cluster: Cluster, url: str) -> None:

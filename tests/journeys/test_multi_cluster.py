@@ -10,35 +10,29 @@ import base64
 import json
 import os
 import re
-import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from urllib.error import HTTPError
-from urllib.request import ProxyHandler, build_opener
 
 import attrs
 import pytest
 import yaml
 
-from tests.support.servers.kubernetes import Cluster, killed, kubernetes, needs_kubernetes
+from tests.support.servers.kubernetes import Cluster, kubernetes, needs_kubernetes
 from tests.support.system.http import application, source_states, text_or_status
 from tests.support.system.namespaces import alone_with
+from tests.support.system.paths import ROOT
 from tests.support.system.ports import free_port
-from tests.support.system.programs import environment, finished, running, until
+from tests.support.system.programs import QUIET, environment, finished, output_of, running, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), needs_kubernetes]
 
-ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs" / "operate" / "multi-cluster.md"
-QUIET = ("--admin", "off", "--health", "off", "--stats", "off", "--access-log", "off")
 TLS = {"security.istio.io/tlsMode": "istio"}
 NETWORK, REGION = "topology.istio.io/network", "topology.kubernetes.io/region"
 NETS = {"east": "10.77.1", "west": "10.77.2"}
 SYSTEM = "/api/v1/namespaces/meshd-system"
-SOON = 10.0
-"""Seconds until a change in one cluster is a configuration in the other, on a busy machine."""
 HERE, THERE, GATEWAY = 3, 4, 9
 """The last numbers of addresses."""
 
@@ -122,16 +116,7 @@ class Shell:
         """What a block of the page says."""
         environ = environment(self.home) | {"KUBECONFIG": str(self.home / "kubeconfig"), "PYTHONPATH": str(ROOT)}
         environ["PATH"] = f"{self.home / 'bin'}:{os.environ['PATH']}"
-        done = subprocess.run(
-            ["bash", "-euo", "pipefail", "-c", text],
-            cwd=self.home,
-            env=environ,
-            capture_output=True,
-            text=True,
-            check=False,
-        )
-        assert done.returncode == 0, f"{text}\n{done.stdout}{done.stderr}"
-        return done.stdout
+        return output_of(["bash", "-euo", "pipefail", "-c", text], cwd=self.home, env=environ)
 
 
 @contextmanager
@@ -199,18 +184,9 @@ def client(one: Side, *more: str) -> Iterator[Callable[[], str]]:
     """Whoever calls ``hello`` from a cluster, and what is answered."""
     port = free_port()
     outbound = ("--outbound", f"127.0.0.1:{port}", "--service", "client", "--label", f"{REGION}={one.name}", *QUIET)
-    proxy = build_opener(ProxyHandler({"http": f"http://127.0.0.1:{port}"}))
-
-    def call() -> str:
-        try:
-            with proxy.open("http://hello/", timeout=60) as answer:
-                return str(answer.read(), "utf-8")
-        except HTTPError as error:
-            return f"status {error.code}"
-
     with running(one.home, "sidecar", *outbound, *more) as sidecar:
         sidecar.wait_for("ready")
-        yield call
+        yield lambda: text_or_status("http://hello/", proxy=f"127.0.0.1:{port}")
 
 
 @pytest.mark.timeout(600)
@@ -240,7 +216,7 @@ def test_two_clusters_are_one_mesh(tmp_path: Path) -> None:
         west.cluster.list_endpoints("hello", 8080, there=west.at(THERE))
         call = stack.enter_context(client(east))
         with west.gateway("meshd-eastwest", f"--port=15443={west.at(GATEWAY)}:15443"):
-            until(lambda: call() == "there", SOON)
+            until(lambda: call() == "there")
             with east.gateway("meshd-gateway", "--port=80=127.0.0.1:8080"):
                 forwarded, asked = call_it.split("sleep 1\n")
                 assert "port-forward" in forwarded
@@ -250,8 +226,8 @@ def test_two_clusters_are_one_mesh(tmp_path: Path) -> None:
             _servers_die(east, west, call, stack)
         assert call().startswith("status 503"), "there is no other way than by the gateway"
         shell.run("kubectl --context east -n meshd-system delete secret istio-remote-secret-west")
-        until(lambda: "cluster west" not in source_states(east.console), SOON)
-        until(lambda: west.at(GATEWAY) not in endpoints(east), SOON)
+        until(lambda: "cluster west" not in source_states(east.console))
+        until(lambda: west.at(GATEWAY) not in endpoints(east))
 
 
 def endpoints(one: Side) -> str:
@@ -282,37 +258,26 @@ def _fail_over(east: Side, call: Callable[[], str]) -> None:
     near_first(east)
     with east.pod("here", HERE):
         east.cluster.list_endpoints("hello", 8080, here=east.at(HERE))
-        until(lambda: call() == "here", SOON)
+        until(lambda: call() == "here")
         assert {call() for _ in range(20)} == {"here"}
         east.cluster.list_endpoints("hello", 8080)
-        until(lambda: call() == "there", SOON)
+        until(lambda: call() == "there")
 
 
 def _servers_die(east: Side, west: Side, call: Callable[[], str], stack: ExitStack) -> None:
     """What they have said last stays in force; what has changed meanwhile is known soon after they are back."""
-    start = stack.enter_context(killed(west.cluster))
+    west.cluster.process.kill()
     until(lambda: source_states(east.console)["cluster west"]["state"] == "failing")
     assert call() == "there"
-    start()
-    until(lambda: answers(west))
+    west.cluster.process.start()
     west.cluster.list_endpoints("hello", 8080)
-    until(lambda: call().startswith("status 503"), SOON)
+    until(lambda: call().startswith("status 503"))
     assert source_states(east.console)["cluster west"]["problem"] == ""
     # The one that has the configuration, and the Secret that leads to the other.
-    start = stack.enter_context(killed(east.cluster))
+    east.cluster.process.kill()
     west.cluster.list_endpoints("hello", 8080, there=west.at(THERE))
-    until(lambda: call() == "there", SOON)
-    start()
-    until(lambda: answers(east))
+    until(lambda: call() == "there")
+    east.cluster.process.start()
     east.cluster.ask("DELETE", "/apis/networking.istio.io/v1/namespaces/default/destinationrules/hello")
-    until(lambda: "DestinationRule" not in finished(east.home, "get", "dr")[1], SOON)
+    until(lambda: "DestinationRule" not in finished(east.home, "get", "dr")[1])
     assert call() == "there"
-
-
-def answers(one: Side) -> bool:
-    """Whether an API server can be asked again."""
-    try:
-        one.cluster.ask("GET", "/apis/networking.istio.io/v1/namespaces/default/destinationrules")
-    except (OSError, HTTPError):
-        return False
-    return True

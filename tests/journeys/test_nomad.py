@@ -7,7 +7,6 @@ import os
 import re
 import shlex
 import shutil
-import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -20,7 +19,7 @@ from tests.support.system.machines import NetworkMachine
 from tests.support.system.namespaces import make, reason_against, unmake
 from tests.support.system.pages import STEP, start, stop
 from tests.support.system.paths import DOCS, ROOT
-from tests.support.system.programs import until
+from tests.support.system.programs import run_command, until
 
 NOMAD = os.environ.get("MESHD_NOMAD") or shutil.which("nomad") or ""
 REASON = reason_against(rules=False) or ("" if NOMAD else "needs nomad")
@@ -89,9 +88,7 @@ def mesh(machine: NetworkMachine) -> Iterator[NetworkMachine]:
 
 def output(machine: NetworkMachine, command: str) -> str:
     words = machine.namespace.command("sh", "-c", command)
-    return subprocess.run(
-        words, env=machine.environment, cwd=machine.home, capture_output=True, text=True, check=False
-    ).stdout
+    return run_command(words, env=machine.environment, cwd=machine.home).stdout
 
 
 def call(host: str) -> str:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import os
-from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
 
+from tests.support.system.http import fetch
 from tests.support.system.ports import free_port
 from tests.support.system.programs import answering, running_forked, until
 
@@ -24,12 +24,8 @@ RULE = "from meshd.policy import Answer\n\ndef adapter(request):\n    %s\n"
 
 
 def fetched(port: int, headers: dict[str, str]) -> tuple[int, bytes]:
-    connection = HTTPConnection("127.0.0.1", port, timeout=60)
-    connection.request("GET", "/", headers=headers)
-    answer = connection.getresponse()
-    found = answer.status, answer.read()
-    connection.close()
-    return found
+    response = fetch(f"http://127.0.0.1:{port}/", **headers)
+    return response.status, response.text.encode()
 
 
 @pytest.mark.parametrize("workers", ["1", "2"])

@@ -5,66 +5,29 @@ from __future__ import annotations
 import contextlib
 import json
 import socket
-import subprocess
-import sys
 import threading
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
-from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
-from tests.support.servers.etcd import Etcd, etcd, needs_etcd
+from tests.support.servers.etcd import Etcd, needs_etcd
+from tests.support.system.http import Load, application
 from tests.support.system.machines import STATE, ReplicaMachine
 from tests.support.system.ports import free_port
 from tests.support.system.programs import QUIET, Program, finished, running, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_etcd]
 
-APPLICATION = """
-from http.server import BaseHTTPRequestHandler, HTTPServer
-class Hello(BaseHTTPRequestHandler):
-    def do_GET(self):
-        self.send_response(200); self.send_header("content-length", "2"); self.end_headers(); self.wfile.write(b"ok")
-    def log_message(self, *_): pass
-HTTPServer(("127.0.0.1", int(__import__("sys").argv[1])), Hello).serve_forever()
-"""
-
 
 @pytest.fixture
 def sites(tmp_path: Path) -> Iterator[tuple[ReplicaMachine, ReplicaMachine, Etcd]]:
     key = tmp_path / "state.key"
     key.write_text("a2V5IG9mIHRlc3RzLCBhIGtleSBvZiB0ZXN0cywgYSE=\n")
-    with etcd(tmp_path / "etcd") as server:
+    with Etcd(tmp_path / "etcd") as server:
         yield ReplicaMachine(tmp_path / "one", server, key), ReplicaMachine(tmp_path / "other", server, key), server
-
-
-class Load:
-    """Calls through a proxy, one after the other, until it is told to stop."""
-
-    def __init__(self, proxy: int) -> None:
-        self.answers: list[str] = []
-        self._opener = build_opener(ProxyHandler({"http": f"http://127.0.0.1:{proxy}"}))
-        self._stop = threading.Event()
-        self._thread = threading.Thread(target=self._run)
-        self._thread.start()
-
-    def _run(self) -> None:
-        while not self._stop.wait(0.02):
-            self.answers.append(self.call())
-
-    def call(self) -> str:
-        try:
-            with self._opener.open("http://hello/", timeout=60) as answer:
-                return str(answer.read(), "utf-8")
-        except OSError as error:
-            return str(error)
-
-    def stop(self) -> None:
-        self._stop.set()
-        self._thread.join()
 
 
 def proxy(
@@ -79,24 +42,21 @@ def proxy(
 
 def test_one_is_killed_and_nobody_notices(sites: tuple[ReplicaMachine, ReplicaMachine, Etcd], tmp_path: Path) -> None:
     one, other, _ = sites
-    application, inbound, outbound, late = (free_port() for _ in range(4))
+    app_port, inbound, outbound, late = (free_port() for _ in range(4))
     with ExitStack() as stack:
-        served = subprocess.Popen([sys.executable, "-c", APPLICATION, str(application)])
-        stack.callback(served.wait)
-        stack.callback(served.kill)
+        stack.enter_context(application(port=app_port))
         first = one.start(stack)
         both = (one, other)
         # While only the first one runs, it is the one that signs.
-        hello = ("--upstream", f":{application}", "--inbound", f"127.0.0.1:{inbound}", "--service", "hello")
+        hello = ("--upstream", f":{app_port}", "--inbound", f"127.0.0.1:{inbound}", "--service", "hello")
         hello += ("--outbound", f"127.0.0.1:{free_port()}")
         proxy(stack, tmp_path / "hello", both, one.token("hello"), *hello)
         other.start(stack)
         calling = ("--service", "client", "--outbound", f"127.0.0.1:{outbound}")
         proxy(stack, tmp_path / "client", both, other.token("client"), *calling)
-        load = Load(outbound)
-        stack.callback(load.stop)
-        until(lambda: "ok" in load.answers)
-        del load.answers[:]
+        load = stack.enter_context(Load(f"127.0.0.1:{outbound}", "http://hello/", keep=False))
+        load.wait_for(1)
+        load.failed.clear()
         time.sleep(1)
         first.process.kill()
         first.wait()
@@ -104,15 +64,14 @@ def test_one_is_killed_and_nobody_notices(sites: tuple[ReplicaMachine, ReplicaMa
         proxy(
             stack, tmp_path / "late", both, other.token("late"), "--service", "late", "--outbound", f"127.0.0.1:{late}"
         )
-        third = Load(late)
-        stack.callback(third.stop)
-        until(lambda: "ok" in third.answers)
+        third = stack.enter_context(Load(f"127.0.0.1:{late}", "http://hello/", keep=False))
+        third.wait_for(1)
         # It comes back with what it had, and with what has happened meanwhile.
         one.start(stack)
         assert "late" in finished(one.home, "token", "list")[1]
-        until(lambda: len(load.answers) > 100)
+        until(lambda: len(load.good) > 100)
         load.stop()
-        assert set(load.answers) == {"ok"}
+        assert (load.failed, {each.text for each in load.good}) == ([], {"ok"})
 
 
 class Cable:
@@ -160,16 +119,14 @@ def test_one_without_the_etcd_loses_nobody_his_certificate(
     one, other, server = sites
     cable = Cable(server.port)
     one.command = tuple(each.replace(f":{server.port}/", f":{cable.port}/") for each in one.command)
-    application, outbound = free_port(), free_port()
+    app_port, outbound = free_port(), free_port()
     with ExitStack() as stack:
-        served = subprocess.Popen([sys.executable, "-c", APPLICATION, str(application)])
-        stack.callback(served.wait)
-        stack.callback(served.kill)
+        stack.enter_context(application(port=app_port))
         stack.callback(cable.pull)
         for site in (one, other):
             site.command += ("--certificate-ttl", "8s")
             site.start(stack)
-        hello = ("--upstream", f":{application}", "--inbound", f"127.0.0.1:{free_port()}", "--service", "hello")
+        hello = ("--upstream", f":{app_port}", "--inbound", f"127.0.0.1:{free_port()}", "--service", "hello")
         proxies = [
             proxy(stack, tmp_path / name, (one, other), one.token(name), *flags)
             for name, flags in (
@@ -177,10 +134,9 @@ def test_one_without_the_etcd_loses_nobody_his_certificate(
                 ("client", ("--service", "client", "--outbound", f"127.0.0.1:{outbound}")),
             )
         ]
-        load = Load(outbound)
-        stack.callback(load.stop)
-        until(lambda: "ok" in load.answers)
-        del load.answers[:]
+        load = stack.enter_context(Load(f"127.0.0.1:{outbound}", "http://hello/", keep=False))
+        load.wait_for(1)
+        load.failed.clear()
         cable.pull()
         before = [program.text.count("certificate obtained") for program in proxies]
         until(
@@ -189,7 +145,7 @@ def test_one_without_the_etcd_loses_nobody_his_certificate(
             )
         )
         load.stop()
-        assert set(load.answers) == {"ok"}, [program.text for program in proxies]
+        assert (load.failed, {each.text for each in load.good}) == ([], {"ok"}), [program.text for program in proxies]
         assert one.ask("meshd1.0123456789abcdef.x")[0] == 503
 
 

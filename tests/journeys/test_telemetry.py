@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 import sys
-import urllib.request
 from pathlib import Path
 
 import attrs
@@ -23,6 +22,7 @@ from meshd.testing import Mesh
 from tests.support.builders.documents import documents, problem_lines
 from tests.support.builders.snapshots import gateway, route
 from tests.support.mesh.engine import RunningProxy
+from tests.support.system.http import get
 from tests.support.system.pages import example
 from tests.support.system.programs import answering, running
 
@@ -194,10 +194,9 @@ def test_several_processes_count_and_log_as_one(tmp_path: Path) -> None:
     )
     with running(tmp_path, "gateway", "--config", "mesh.yaml", *flags) as program:
         ready = program.wait_for(r"INFO ready .*listeners=0\.0\.0\.0_80=(\S+) admin=(\S+)")
-        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         for number in range(20):
-            opener.open(f"http://{ready[1]}/{number % 2}", timeout=60).close()
-        page = opener.open(f"http://{ready[2]}/stats/prometheus", timeout=60).read().decode()
+            get(f"http://{ready[1]}/{number % 2}")
+        page = get(f"http://{ready[2]}/stats/prometheus")
         counts = [
             line.rpartition(" ")[2] for line in page.splitlines() if re.match(r'istio_requests_total.*path="/', line)
         ]

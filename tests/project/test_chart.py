@@ -13,6 +13,7 @@ from meshd import __version__
 from meshd.control.kubernetes.injection.pod import Sidecar, inject
 from meshd.control.kubernetes.injection.resources import DEFAULT_RESOURCES, parse_resources
 from tests.kubernetes.node import blocks
+from tests.support.system.programs import run_command
 from tests.support.system.releases import ROOT, unpack
 from tools import chart
 
@@ -163,7 +164,7 @@ def test_a_control_plane_can_look_after_another_cluster() -> None:
 
 
 def test_helm_finds_no_mistake() -> None:
-    done = subprocess.run([chart.HELM, "lint", "--strict", chart.CHART], capture_output=True, text=True, check=False)
+    done = run_command([chart.HELM, "lint", "--strict", chart.CHART])
     assert done.returncode == 0, done.stdout
 
 

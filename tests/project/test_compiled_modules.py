@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[2]
+from tests.support.system.paths import ROOT
+
 HOOK = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["hatch"]["build"]["hooks"]["custom"]
 MODULES = HOOK["modules"]
 WITHOUT_EFFECT = {"len", "find", "rfind", "index", "start", "end"}

@@ -6,7 +6,6 @@ import base64
 import json
 import re
 import shutil
-import subprocess
 from collections.abc import Iterator
 from contextlib import closing
 from functools import cache
@@ -32,7 +31,7 @@ from tests.support.builders.corpus import corpus_path
 from tests.support.servers.kubernetes import Cluster, kubernetes, needs_kubernetes
 from tests.support.system.pages import USER_PAGES, yaml_blocks
 from tests.support.system.paths import ROOT
-from tests.support.system.programs import until
+from tests.support.system.programs import output_of, until
 from tools.chart import CHART
 from tools.crds import DIRECTORY, files
 
@@ -180,11 +179,7 @@ def run(cluster: Cluster, *command: str | Path, text: str = "") -> str:
     """Run kubectl or helm with a home directory of its own."""
     program = shutil.which(command[0]) or pytest.skip(f"needs {command[0]}")
     environment = {"HOME": str(cluster.directory), "KUBECONFIG": str(cluster.kubeconfig())}
-    done = subprocess.run(
-        [program, *command[1:]], input=text, env=environment, capture_output=True, text=True, check=False
-    )
-    assert done.returncode == 0, done.stderr
-    return done.stdout
+    return output_of([program, *command[1:]], input=text, env=environment)
 
 
 def names_in(cluster: Cluster) -> set[str]:

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[2]
+from tests.support.system.paths import ROOT
+
 NAME = re.compile(r"(?:meshd|istio)_[a-z_]+")
 
 

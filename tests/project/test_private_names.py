@@ -6,13 +6,12 @@ import ast
 import functools
 import importlib
 import re
-from pathlib import Path
 
 import pytest
 
 from meshd.internals.switch import NAMES
+from tests.support.system.paths import ROOT
 
-ROOT = Path(__file__).parents[2]
 INTERNALS = ROOT / "meshd" / "internals"
 # The methods of named tuples, and os._exit.
 DOCUMENTED = {"_asdict", "_field_defaults", "_fields", "_make", "_replace", "_exit"}

@@ -10,12 +10,12 @@ from __future__ import annotations
 import importlib
 import re
 from collections.abc import Iterator
-from pathlib import Path
 from re import _constants, _parser
 
 import pytest
 
-ROOT = Path(__file__).parents[2]
+from tests.support.system.paths import ROOT
+
 POSSESSIVE = re.compile(r"[*+?}]\+")
 SAFE = (_constants.ATOMIC_GROUP, _constants.IN, _constants.ANY, _constants.LITERAL, _constants.NOT_LITERAL)
 

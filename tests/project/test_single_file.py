@@ -12,6 +12,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.support.system.programs import run_command
 from tools.artefacts import bootstrap, single_file
 
 BOOTSTRAP = """
@@ -35,9 +36,7 @@ def program(tmp_path: Path) -> Path:
 
 
 def run(program: Path, **environ: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [sys.executable, "-S", program], env=environ, capture_output=True, text=True, check=False, cwd=program.parent
-    )
+    return run_command([sys.executable, "-S", program], env=environ, cwd=program.parent)
 
 
 def test_the_home_directory_is_the_first_choice(program: Path, tmp_path: Path) -> None:

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import threading
 from functools import partial
-from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from http.server import SimpleHTTPRequestHandler
 from pathlib import Path
 
 import pytest
 
 from tests.support.system.browser import chromium
+from tests.support.system.http import ThreadedServer
 from tests.support.system.programs import PATIENCE
 from tools.manual import ROOT, adapted, build
 
@@ -34,13 +34,9 @@ def test_a_broken_link_stops_the_build(tmp_path: Path) -> None:
 def test_search_finds_a_page_from_files_and_from_a_server(tmp_path: Path) -> None:
     build(ROOT / "docs", tmp_path)
     handler = partial(SimpleHTTPRequestHandler, directory=tmp_path)
-    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server, chromium() as browser:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        try:
-            for site in (tmp_path.as_uri(), f"http://127.0.0.1:{server.server_port}"):
-                read(browser, site)
-        finally:
-            server.shutdown()
+    with ThreadedServer(handler) as server, chromium() as browser:
+        for site in (tmp_path.as_uri(), server.url):
+            read(browser, site)
 
 
 def read(browser, site):

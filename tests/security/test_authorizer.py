@@ -7,37 +7,19 @@ from typing import Any
 import pytest
 import trio
 
+from tests.support.builders.configurations import CUSTOM, PROVIDER, SITE, authorization
 from tests.support.builders.envoy import RBAC, access, path, policy, stored, typed
 from tests.support.builders.envoy_filters import authorizer, envoy_filter, inserted, security
 from tests.support.builders.tokens import Signer
 from tests.support.fakes.backends import answer, reset
-from tests.support.mesh.proxies import GATEWAY, LOGIN_CLUSTER, SIDECAR, mesh_config, start_proxy
+from tests.support.mesh.proxies import GATEWAY, LOGIN_CLUSTER, SIDECAR, start_proxy
 
-PROVIDER = mesh_config("extensionProviders: [{name: login, envoyExtAuthzHttp: {service: login.test, port: 80}}]")
-SITE = """
-{apiVersion: networking.istio.io/v1, kind: Gateway, metadata: {name: site},
- spec: {selector: {istio: ingressgateway}, servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}]}}
----
-{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: site},
- spec: {hosts: ["*"], gateways: [site], http: [{route: [{destination: {host: web}}]}]}}
----
-"""
-OPERATIONS = [{"hosts": ["secret.test"]}, {"paths": ["/admin"]}, {"methods": ["DELETE"]}]
 CHECKED = [
     *({"host": each} for each in ("secret.test", "secret.test:80", "SECRET.test", "secret.test.")),
     *({"target": each} for each in ("/admin", "/admin?a", "/x/../admin", "/%61dmin", "/x\\..\\admin")),
     {"method": "DELETE"},
     {"method": "POST", "headers": {"x-http-method-override": "DELETE"}},
 ]
-
-
-def authorization(action: str, *operations: Any, **spec: Any) -> str:
-    rules = [{"to": [{"operation": each} for each in operations]}]
-    spec = {"action": action, "rules": rules, **spec}
-    return security("AuthorizationPolicy", spec, name=action.lower(), namespace="istio-system")
-
-
-CUSTOM = authorization("CUSTOM", *OPERATIONS, provider={"name": "login"})
 
 
 @pytest.mark.parametrize("attributes", [SIDECAR, GATEWAY], ids=["sidecar", "gateway"])

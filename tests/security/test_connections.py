@@ -16,7 +16,7 @@ from meshd.certs.tls.contexts import TlsContexts
 from meshd.net.address import Address
 from meshd.proxy.limits import ProxyLimits
 from tests.security.proxies import STRICT
-from tests.security.test_authorizer import CUSTOM, PROVIDER, SITE, authorization
+from tests.support.builders.configurations import CUSTOM, PROVIDER, SITE, authorization
 from tests.support.builders.envoy import typed
 from tests.support.builders.envoy_filters import envoy_filter, inserted, resource, security
 from tests.support.builders.pki import RATINGS

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 import trio
 
-from tests.security.test_authorizer import SITE, authorization
+from tests.support.builders.configurations import SITE, authorization
 from tests.support.builders.envoy_filters import security
 from tests.support.builders.pki import RATINGS
 from tests.support.builders.tls import PEER_CONTEXTS

@@ -11,7 +11,7 @@ from cryptography import x509
 
 from meshd.certs.spiffe.federation import write_banned, write_federated_roots
 from tests.security.proxies import STRICT
-from tests.security.test_authorizer import SITE
+from tests.support.builders.configurations import SITE
 from tests.support.builders.envoy_filters import security
 from tests.support.builders.pki import RATINGS, make_crl
 from tests.support.builders.tls import (

@@ -9,13 +9,24 @@ second step may cost little more than twice the first: that is what tells
 from __future__ import annotations
 
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.registry import ANALYZERS
-from tests.analysis.analyzers.meshd.cases import context_of, policy, rule, service, virtual_service, workload
+from meshd.config.compiler.dataflow import MeshDataflow
+from meshd.config.compiler.snapshot import compile_snapshot
+from meshd.config.documents.directory import DirectoryStore
+from meshd.config.documents.merge import EffectiveSourceSet, MergeResult, apply_source_set, combine_sources
+from meshd.config.documents.offline import load
+from meshd.config.documents.version import compare_documents
+from meshd.config.model.mesh import MeshBuilder
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.yaml.loader import Loader
+from meshd.protocol.snapshot import encoder
+from tests.analysis.analyzers.cases import context_of, policy, rule, service, virtual_service, workload
 from tests.support.builders.resources import document
 from tests.support.counting import calls
 
@@ -157,3 +168,91 @@ def test_growth(shape: Callable[[int], list[str]]) -> None:
         if large - middle > MOST * (middle - small) + TRIFLE:
             too_much.append(f"{analysis.name}: {small}, {middle}, {large}")
     assert not too_much, "\n".join(too_much)
+
+
+SIZES = (6, 12, 24)
+
+
+class ControlSteps:
+    """A control plane's way from its files to one proxy, without the waiting."""
+
+    def __init__(self, directory: Path) -> None:
+        self.store = DirectoryStore([directory], Loader(), wall_clock=lambda: float("inf"))
+        self.settled = EffectiveSourceSet()
+        self.merged = MergeResult()
+        self.builder, self.flow = MeshBuilder(), MeshDataflow()
+
+    def turn(self) -> None:
+        """What follows every change."""
+        self.settled = apply_source_set(self.settled.good, self.store.read())
+        merged = combine_sources([self.settled])
+        documents, _ = compare_documents(self.merged.documents, merged.documents)
+        self.merged = MergeResult(documents, merged.findings)
+        snapshot = compile_snapshot(self.builder.build(documents), ProxyAttributes(namespace="n0"), self.flow)
+        encoder.encode(snapshot, self.flow.encoded)
+
+
+def written(directory: Path, size: int) -> list[Path]:
+    """A folder with a file for each document."""
+    directory.mkdir()
+    files = []
+    for number, text in enumerate(mesh(size)):
+        files.append(directory / f"{number}.yaml")
+        files[-1].write_text(text)
+    return files
+
+
+def check(work: dict[str, list[int]]) -> None:
+    """The second doubling costs little more than twice the first."""
+    too_much = {
+        name: (small, middle, large)
+        for name, (small, middle, large) in work.items()
+        if large - middle > MOST * (middle - small) + TRIFLE
+    }
+    assert not too_much
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _warm(tmp_path_factory: pytest.TempPathFactory) -> None:
+    """What is made once in a process belongs to no size."""
+    directory = tmp_path_factory.mktemp("first") / "1"
+    written(directory, 1)
+    ControlSteps(directory).turn()
+    load([directory])
+
+
+@pytest.mark.slow
+def test_the_life_of_a_store(tmp_path: Path) -> None:
+    work: dict[str, list[int]] = {"start": [], "one edit": [], "all are broken": [], "all are gone": []}
+    for size in SIZES:
+        files = written(tmp_path / str(size), size)
+        life = ControlSteps(tmp_path / str(size))
+        work["start"].append(calls(life.turn))
+        files[3].write_text(files[3].read_text().replace("prefix: /a", "prefix: /b"))
+        work["one edit"].append(calls(life.turn))
+        documents = life.merged.documents
+        for file in files:
+            file.write_text("kind: [")
+        work["all are broken"].append(calls(life.turn))
+        assert life.merged.documents == documents
+        for file in files:
+            file.unlink()
+        work["all are gone"].append(calls(life.turn))
+        assert life.merged.documents == ()
+    check(work)
+
+
+@pytest.mark.slow
+def test_reading_once(tmp_path: Path) -> None:
+    work: dict[str, list[int]] = {"directory": [], "each file named": [], "one file": [], "nothing in them": []}
+    for size in SIZES:
+        files = written(tmp_path / str(size), size)
+        work["directory"].append(calls(lambda files=files: load([files[0].parent])))
+        work["each file named"].append(calls(lambda files=files: load(files)))
+        whole = tmp_path / f"{size}.yaml"
+        whole.write_text("---\n".join(file.read_text() for file in files))
+        work["one file"].append(calls(lambda whole=whole: load([whole])))
+        for file in files:
+            file.write_text("# nothing\n")
+        work["nothing in them"].append(calls(lambda files=files: load(files)))
+    check(work)

@@ -10,10 +10,8 @@ import pytest
 from meshd.config.documents.source import read_entries
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
-from meshd.config.yaml.loader import Loader
 from tests.support.builders.corpus import corpus_path
-
-LOADER = Loader()
+from tests.support.builders.documents import LOADER
 
 TESTDATA = "istio/pkg/config/analysis/analyzers/testdata"
 

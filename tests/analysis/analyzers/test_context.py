@@ -5,7 +5,7 @@ from __future__ import annotations
 from meshd.config.kinds.networking.proxies import Gateway
 from meshd.config.kinds.registry import NETWORKING
 from meshd.config.model.discovery.kubernetes import labels_text
-from tests.analysis.analyzers.istio.cases import context_of, deployment, istio, join, pod
+from tests.analysis.analyzers.cases import deployment, istio, join, loaded_context, pod
 
 GATEWAY = istio("Gateway", "g", "{servers: [{port: {number: 80, name: a, protocol: HTTP}, hosts: ['*']}]}")
 REFUSED = GATEWAY.replace("number: 80", "number: 0").replace("name: g,", "name: bad,")
@@ -13,7 +13,7 @@ UNREADABLE = GATEWAY.replace("servers", "servants").replace("name: g,", "name: w
 
 
 def test_documents_by_kind() -> None:
-    found = context_of(join(GATEWAY, REFUSED, UNREADABLE, deployment("d", "a: b")))
+    found = loaded_context(join(GATEWAY, REFUSED, UNREADABLE, deployment("d", "a: b")))
     assert [each.name for each in found.all(Gateway)] == ["g", "bad"]
     assert [each.name for each in found.kind("Gateway", NETWORKING)] == ["g", "bad"]
     assert [each.name for each in found.unreadable] == ["worse"]
@@ -22,7 +22,7 @@ def test_documents_by_kind() -> None:
 
 
 def test_what_is_refused_is_there_and_part_of_no_mesh() -> None:
-    found = context_of(join(GATEWAY, REFUSED, UNREADABLE))
+    found = loaded_context(join(GATEWAY, REFUSED, UNREADABLE))
     assert [owned.name for owned in found.mesh.gateways] == ["g"]
     assert all(found.has("Gateway", NETWORKING, "default", name) for name in ("g", "bad", "worse"))
     assert not found.has("Gateway", NETWORKING, "default", "none")
@@ -37,7 +37,7 @@ kind: CronJob
 metadata: {name: c}
 spec: {jobTemplate: {spec: {template: {metadata: {labels: {a: b}}, spec: {containers: []}}}}}
 """
-    found = context_of(join(pod("p", "a: b"), deployment("d", "a: b, c: d"), entry, cron)).pods
+    found = loaded_context(join(pod("p", "a: b"), deployment("d", "a: b, c: d"), entry, cron)).pods
 
     def names(selector: dict[str, str], namespace: str | None = None) -> set[str]:
         return {known.name for known in found.select(selector, namespace)}
@@ -53,12 +53,12 @@ spec: {jobTemplate: {spec: {template: {metadata: {labels: {a: b}}, spec: {contai
 
 def test_an_ingress_gateway_that_is_written_takes_the_place_of_the_usual_one() -> None:
     own = deployment("mine", "istio: ingressgateway", namespace="edge")
-    assert [known.name for known in context_of(own).pods.select({"istio": "ingressgateway"})] == ["mine"]
+    assert [known.name for known in loaded_context(own).pods.select({"istio": "ingressgateway"})] == ["mine"]
 
 
 def test_pods_of_any_shape() -> None:
     for spec in ("containers: x", "containers: [1, {}]", "initContainers: {}"):
-        [known] = [each for each in context_of(pod("p", spec=spec)).pods.everything if each.document is not None]
+        [known] = [each for each in loaded_context(pod("p", spec=spec)).pods.everything if each.document is not None]
         assert not known.has_proxy
 
 

@@ -14,7 +14,7 @@ from meshd.analysis.analyzers.registry import ALL_ANALYZERS, CODES, MODULES, run
 from meshd.config.kinds.problems import IRRELEVANT_KIND, KIND_NOT_SUPPORTED, LARGE_TABLE, NO_OBJECT, SYNTAX_ERROR
 from meshd.config.model import codes
 from meshd.config.model.findings import Finding
-from tests.analysis.analyzers.groups import ISTIO_ANALYZERS
+from tests.analysis.analyzers.cases import ISTIO_ANALYZERS
 from tests.support.builders.corpus import corpus_path
 from tests.support.builders.documents import LOADER
 from tests.support.builders.resources import document

@@ -8,13 +8,12 @@ import shlex
 from pathlib import Path
 
 import pytest
-from typer.testing import CliRunner
 
 from meshd.analysis.explain.hops import explain
 from meshd.analysis.explain.request import ExplainRequest
 from meshd.analysis.explain.text import explanation_text
-from meshd.cli.commands import build_application
 from tests.support.builders.analysis import configuration, explained
+from tests.support.system.commands import invoke
 
 RULES = """
 apiVersion: networking.istio.io/v1
@@ -143,8 +142,6 @@ spec:
     assert found.hops[0].decision.to_json()["limits"]["max_pending_requests"] == 2
 
 
-app = build_application()
-
 FOLDER = Path(__file__).parents[2] / "golden" / "explain"
 RULE = re.compile(r"^-{10,}$\n?", re.MULTILINE)
 STORIES = sorted(FOLDER.glob("*.txt"))
@@ -156,7 +153,7 @@ def tell(path: Path, directory: Path, monkeypatch: pytest.MonkeyPatch, *more: st
     (directory / "mesh.yaml").write_text(config)
     monkeypatch.chdir(directory)
     arguments = shlex.split(command.removeprefix("$ meshd "))
-    result = CliRunner().invoke(app, [*arguments, *more])
+    result = invoke(*arguments, *more)
     assert result.exception is None or isinstance(result.exception, SystemExit), result.exception
     return command.strip(), expected.strip(), result.output.strip(), result.exit_code
 

@@ -10,10 +10,9 @@ import pytest
 from meshd.analysis.repository.content import read_content
 from meshd.analysis.repository.files import Outcome
 from meshd.config.kinds.problems import Level
-from meshd.config.yaml.loader import Loader
+from tests.support.builders.documents import LOADER
 from tests.support.builders.repositories import CHART, GIT, OVERLAYS, ROUTE, SERVICE, found, write
 
-LOADER = Loader()
 BROKEN = "apiVersion: security.istio.io/v1\nkind: AuthorizationPolicy\nmetadata: {name: shop}\nspec: {acton: DENY}\n"
 STACK = "Resources:\n  Files:\n    Properties: {BucketName: !Ref Name}\n"
 OF_MESH = (ROUTE, BROKEN, f"{ROUTE}a: [", ROUTE.replace("[shop]", "\n  - {{ .Host }}"), ROUTE + "sops: {mac: a}\n")

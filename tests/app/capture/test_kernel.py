@@ -3,21 +3,18 @@
 from __future__ import annotations
 
 import os
-import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
 import attrs
 import pytest
-from typer.testing import CliRunner
 
 from meshd.app.capture.kernel import Machine, describe, has_ipv6, install_rules, remove_rules, run_program
-from meshd.cli.commands import build_application
 from meshd.errors import StartError
 from meshd.proxy.capture.iptables import CaptureConfig, Mode
+from tests.support.system.commands import invoke
 from tests.support.system.namespaces import Namespace, namespace
-
-app = build_application()
+from tests.support.system.programs import run_command
 
 __all__ = ["namespace"]
 
@@ -106,7 +103,7 @@ def test_a_failure_says_what_the_program_said() -> None:
 
 
 def test_a_dry_run_prints_what_iptables_restore_takes() -> None:
-    result = CliRunner().invoke(app, ["capture", "install", "--dry-run", "--no-ipv6", "--inbound-ports", "80,443"])
+    result = invoke("capture", "install", "--dry-run", "--no-ipv6", "--inbound-ports", "80,443")
 
     assert result.exit_code == 0
     assert result.stdout.startswith("# iptables-restore --noflush\n* nat\n-N ISTIO_INBOUND\n")
@@ -116,8 +113,8 @@ def test_a_dry_run_prints_what_iptables_restore_takes() -> None:
 
 def test_questions_for_names_are_those_to_the_servers_of_the_machine() -> None:
     arguments = ["capture", "install", "-n", "--no-ipv6", "--dns", "--dns-servers"]
-    one = CliRunner().invoke(app, [*arguments, "10.0.0.2"]).stdout
-    every = CliRunner().invoke(app, [*arguments, "*"]).stdout
+    one = invoke(*arguments, "10.0.0.2").stdout
+    every = invoke(*arguments, "*").stdout
 
     assert "--dport 53 -d 10.0.0.2/32 -j REDIRECT --to-port 15053" in one
     assert "-p udp --dport 53 -j REDIRECT --to-port 15053" in every
@@ -170,5 +167,5 @@ def rules(namespace: Namespace) -> list[str]:
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="only others than root are refused")
 def test_others_than_root_are_told_so() -> None:
-    result = subprocess.run(["meshd", "capture", "remove"], capture_output=True, text=True, check=False)
+    result = run_command(["meshd", "capture", "remove"])
     assert result.returncode == 78

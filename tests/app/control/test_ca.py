@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import http.client
 import json
-import threading
 import time
 from collections.abc import Iterator
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
@@ -15,7 +12,16 @@ import pytest
 from meshd.certs.x509.crypto import describe, key_to_pem
 from tests.support.builders.pki import TestCa, make_ca
 from tests.support.fakes.authorities import FakeVault
-from tests.support.system.programs import NO_SERVERS, Program, ca_hash, control_arguments, finished, running
+from tests.support.system.http import Handler, Load, ThreadedServer
+from tests.support.system.programs import (
+    NO_SERVERS,
+    Program,
+    ca_hash,
+    control_arguments,
+    finished,
+    outbound_address,
+    running,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -27,20 +33,8 @@ spec: {host: reviews, trafficPolicy: {connectionPool: {http: {maxRequestsPerConn
 """
 
 
-class Server(ThreadingHTTPServer):
-    """On loopback, at a free port."""
-
-    daemon_threads = True
-    vault = FakeVault(time.time)
-
-    def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), Handler)
-        threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
-
-
-class Handler(BaseHTTPRequestHandler):
+class VaultHandler(Handler):
     protocol_version = "HTTP/1.1"
-    server: Server
 
     def do_GET(self) -> None:
         self.reply(200, b"ok")
@@ -51,21 +45,12 @@ class Handler(BaseHTTPRequestHandler):
         status, answer = self.server.vault.answer("POST", self.path, headers, body)
         self.reply(status, json.dumps(answer).encode())
 
-    def reply(self, status: int, body: bytes) -> None:
-        self.send_response(status)
-        self.send_header("content-length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def log_message(self, format: str, *arguments: object) -> None:
-        pass
-
 
 @pytest.fixture
-def server() -> Iterator[Server]:
-    with Server() as found:
+def server() -> Iterator[ThreadedServer]:
+    with ThreadedServer(VaultHandler) as found:
+        found.vault = FakeVault(time.time)
         yield found
-        found.shutdown()
 
 
 def sidecar(home: Path, service: str, port: int) -> Program:
@@ -73,30 +58,9 @@ def sidecar(home: Path, service: str, port: int) -> Program:
     return Program(home, "sidecar", "--upstream", f":{port}", "--service", service, *where, *NO_SERVERS, forked=True)
 
 
-class Caller(threading.Thread):
-    """Calls reviews through a sidecar, again and again; each call is a new handshake between the sidecars."""
-
-    def __init__(self, page: Program) -> None:
-        super().__init__()
-        port = page.wait_for(r"virtualOutbound=127\.0\.0\.1:(\d+)")[1]
-        self.connection = http.client.HTTPConnection("127.0.0.1", int(port), timeout=60)
-        self.answers: list[tuple[int, str]] = []
-        self.ended = False
-
-    def run(self) -> None:
-        while not self.ended:
-            self.connection.request("GET", "/", headers={"host": "reviews"})
-            answer = self.connection.getresponse()
-            answer.read()
-            self.answers.append((answer.status, answer.headers.get("x-meshd-reason", "")))
-            # Each handshake costs milliseconds, and the test takes as long as certificates live.
-            time.sleep(0.05)
-        self.connection.close()
-
-
 @pytest.mark.long
 @pytest.mark.timeout(300)
-def test_another_root_and_no_request_fails(tmp_path: Path, server: Server) -> None:
+def test_another_root_and_no_request_fails(tmp_path: Path, server: ThreadedServer) -> None:
     (tmp_path / "store").mkdir()
     (tmp_path / "store" / "rule.yaml").write_text(EACH_SHAKES_HANDS)
     with running(tmp_path, *control_arguments(tmp_path), "--certificate-ttl", "30s") as control:
@@ -105,24 +69,21 @@ def test_another_root_and_no_request_fails(tmp_path: Path, server: Server) -> No
         try:
             for each in (reviews, page):
                 each.wait_for("INFO ready")
-            caller = Caller(page)
             time.sleep(1)
-            caller.start()
-            code, text = finished(tmp_path, "ca", "rotate", "--all")
-            assert (code, "the control plane takes the other steps" in text) == (0, True), text
-            control.wait_for("the signing CA has changed")
-            control.wait_for("an old root is no longer trusted")
-            time.sleep(2)
-            caller.ended = True
-            caller.join()
+            # Each call is a new handshake, which costs milliseconds.
+            with Load(outbound_address(page), pause=0.05, host="reviews") as load:
+                code, text = finished(tmp_path, "ca", "rotate", "--all")
+                assert (code, "the control plane takes the other steps" in text) == (0, True), text
+                control.wait_for("the signing CA has changed")
+                control.wait_for("an old root is no longer trusted")
+                time.sleep(2)
         finally:
-            caller.ended = True
             for each in (page, reviews):
                 each.stop()
         (root,) = json.loads(finished(tmp_path, "ca", "show", "-o", "json")[1])["roots"]
     assert root["hash"] != old
-    assert len(caller.answers) > 100
-    assert set(caller.answers) == {(200, "")}
+    assert len(load.good) > 100
+    assert (load.failed, load.header_values("x-meshd-reason")) == ([], {""})
 
 
 def put(directory: Path, ca: TestCa, root: TestCa) -> None:
@@ -132,7 +93,7 @@ def put(directory: Path, ca: TestCa, root: TestCa) -> None:
         (directory / f"{name}.pem").write_text(text)
 
 
-def test_files_of_ones_own_are_replaced(tmp_path: Path, server: Server) -> None:
+def test_files_of_ones_own_are_replaced(tmp_path: Path, server: ThreadedServer) -> None:
     for name in ("store", "cacerts"):
         (tmp_path / name).mkdir()
     first, second = make_ca("first"), make_ca("second")
@@ -154,7 +115,7 @@ def test_files_of_ones_own_are_replaced(tmp_path: Path, server: Server) -> None:
         assert control.stop() == 0
 
 
-def test_vault(tmp_path: Path, server: Server) -> None:
+def test_vault(tmp_path: Path, server: ThreadedServer) -> None:
     (tmp_path / "store").mkdir()
     (tmp_path / "token").write_text("hvs.given\n")
     flags = ("--vault", f"http://127.0.0.1:{server.server_port}/pki", "--vault-login", "token:token")

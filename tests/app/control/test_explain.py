@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import json
-import time
-import urllib.error
-import urllib.request
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
@@ -23,7 +20,9 @@ from meshd.config.yaml.document import Document
 from meshd.control.api.requests import Refusal
 from meshd.errors import ConfigError, StartError
 from tests.support.builders.documents import documents
-from tests.support.system.programs import PATIENCE, environment, finished, running
+from tests.support.mesh.control_client import run_now
+from tests.support.system.http import fetch
+from tests.support.system.programs import environment, finished, running, until
 
 T = TypeVar("T")
 
@@ -41,12 +40,8 @@ spec:
 CALL = {"url": "http://reviews.example/", "from": "default/web"}
 
 
-async def at_once(function: Callable[[], T], /) -> T:
-    return function()
-
-
 def explainer(present: list[tuple[Document, ...]]) -> Explainer:
-    return Explainer(lambda: present[-1], at_once)
+    return Explainer(lambda: present[-1], run_now)
 
 
 async def ask(explainer: Explainer, said: object) -> Any:
@@ -111,7 +106,7 @@ async def test_it_knows_the_clients_and_gateways_that_run() -> None:
     labels = (("istio", "ingressgateway"),)
     edge = ProxyAttributes("gateway", "edges", "edge", "edge-1", labels)
     running = [client, edge]
-    asked = Explainer(lambda: present, at_once, lambda: tuple(running))
+    asked = Explainer(lambda: present, run_now, lambda: tuple(running))
     present = documents(f"{MESH}\n---\n{EDGE}")
     calls = [CALL, {"url": "http://a.example/", "through": "ingressgateway"}]
     text = {"verbose": False, "colour": False}
@@ -191,14 +186,7 @@ def test_many_calls_go_in_portions() -> None:
 
 
 def wait_ready(url: str) -> None:
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    deadline = time.monotonic() + PATIENCE
-    while True:
-        try:
-            return opener.open(url, timeout=PATIENCE).close()
-        except urllib.error.HTTPError:
-            assert time.monotonic() < deadline
-            time.sleep(0.02)
+    until(lambda: fetch(url).status == 200)
 
 
 @pytest.mark.slow

@@ -10,8 +10,6 @@ import json
 import shutil
 import socket
 import socketserver
-import threading
-import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -21,7 +19,8 @@ import pytest
 
 from tests.app.demo.visitor import Browser, processes_in
 from tests.support.servers.prometheus import Prometheus, needs_prometheus, real_prometheus
-from tests.support.system.programs import PATIENCE, running
+from tests.support.system.http import ThreadedServer
+from tests.support.system.programs import PATIENCE, running, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_prometheus]
 
@@ -56,8 +55,7 @@ class Thrice(socketserver.StreamRequestHandler):
 @contextmanager
 def echo(home: Path) -> Iterator[int]:
     """A service that speaks TCP in the demo's mesh, which calls itself: the port at which it does."""
-    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Thrice) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
+    with ThreadedServer(Thrice) as server:
         (home / "d" / "store" / "echo.yaml").write_text(ECHO)
         (home / "run").mkdir(exist_ok=True)
         shutil.copy(home / "d" / "run" / "control.json", home / "run" / "control.json")
@@ -71,20 +69,11 @@ def echo(home: Path) -> Iterator[int]:
             )
             yield int(sidecar.wait_for(r"ready .*bind_echo_9000=127\.0\.0\.1:(\d+)")[1])
             sidecar.stop()
-        server.shutdown()
 
 
 def first_answer(port: int) -> None:
     """Wait until the service is called: its sidecar is ready before everybody has heard of it."""
-    deadline = time.monotonic() + PATIENCE
-    while True:
-        try:
-            assert call(port) == b"hello" * 3
-        except ConnectionError:
-            assert time.monotonic() < deadline
-            time.sleep(0.05)
-        else:
-            return
+    assert until(lambda: call(port), ignoring=ConnectionError) == b"hello" * 3
 
 
 def call(port: int) -> bytes:

@@ -8,13 +8,12 @@ import re
 import signal
 import sys
 import time
-import urllib.error
-import urllib.request
 from pathlib import Path
 
 import pytest
 
 from tests.app.demo.visitor import Demo
+from tests.support.system.http import get
 
 pytestmark = [
     pytest.mark.slow,
@@ -36,11 +35,9 @@ PROXIES = 8
 
 def look(url: str) -> str:
     """A page; "" when there is none."""
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     try:
-        with opener.open(url, timeout=60) as answer:
-            return str(answer.read(), "utf-8")
-    except (urllib.error.URLError, OSError):
+        return get(url)
+    except OSError:
         return ""
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -10,7 +9,7 @@ import pytest
 
 from tests.app.demo.visitor import Browser, Demo, process_of
 from tests.support.system.http import status_and_text
-from tests.support.system.programs import PATIENCE, finished, running
+from tests.support.system.programs import finished, running, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
@@ -25,10 +24,7 @@ def test_only_calls_of_before_are_allowed(demo: Demo, url: str, store: Path, tmp
     ratings = f"http://{command[command.index('--outbound') + 1]}/ratings/0"
     assert status_and_text(ratings, host="ratings:9080")[0] == 200
     (store / "policies.yaml").write_text(policies)
-    deadline = time.monotonic() + PATIENCE
-    while status_and_text(ratings, host="ratings:9080")[0] != 403:
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
+    until(lambda: status_and_text(ratings, host="ratings:9080")[0] == 403)
     browser = Browser(url)
     pages = [browser.look() for _ in range(PAGES)]
     assert {page.reviews: page.stars for page in pages} == {

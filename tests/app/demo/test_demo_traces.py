@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import threading
 import time
-import urllib.request
 from collections import defaultdict
 from collections.abc import Iterator
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
 
 from tests.support.fakes.telemetry import ReceivedSpan, read_otlp
+from tests.support.system.http import Handler, ThreadedServer, get
 from tests.support.system.programs import Waiting
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
@@ -43,22 +41,13 @@ def collector() -> Iterator[tuple[int, list[ReceivedSpan]]]:
     """An OTLP receiver: its port, and what it has heard."""
     told: list[ReceivedSpan] = []
 
-    class Receiver(BaseHTTPRequestHandler):
+    class Receiver(Handler):
         def do_POST(self) -> None:
             told.extend(read_otlp(self.rfile.read(int(self.headers["content-length"]))))
-            self.send_response(200)
-            self.send_header("content-length", "0")
-            self.end_headers()
+            self.reply()
 
-        def log_message(self, format: str, *args: object) -> None: ...
-
-    server = ThreadingHTTPServer(("127.0.0.1", 0), Receiver)
-    thread = threading.Thread(target=server.serve_forever)
-    thread.start()
-    yield server.server_port, told
-    server.shutdown()
-    thread.join()
-    server.server_close()
+    with ThreadedServer(Receiver) as server:
+        yield server.server_port, told
 
 
 EVERYWHERE = {"istio-ingressgateway.istio-system", "productpage.default", "details.default", "reviews.default"}
@@ -78,16 +67,14 @@ def complete(spans: list[ReceivedSpan]) -> bool:
 def test_a_page_is_one_trace(url: str, store: Path, collector: tuple[int, list[ReceivedSpan]]) -> None:
     port, told = collector
     (store / "traces.yaml").write_text(TRACES % port)
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     waiting = Waiting()
     # Each proxy gets the configuration at its own time.
     while len({span.tags["node_id"] for span in list(told) if "node_id" in span.tags}) < PROXIES:
-        opener.open(url, timeout=60).close()
+        get(url)
         waiting.pause("not all proxies send spans")
-    opener.addheaders = [("user-agent", "counted")]
     waiting = Waiting()
     for _ in range(PAGES):
-        opener.open(url, timeout=60).close()
+        get(url, user_agent="counted")
     traces: dict[str, list[ReceivedSpan]] = {}
     # Proxies tell of their spans each in its own time.
     while not (len(traces) >= PAGES and all(map(complete, traces.values())) and "ratings.default" in seen(traces)):

@@ -2,22 +2,18 @@
 
 from __future__ import annotations
 
-import http.client
 import re
 import sys
-import threading
 import time
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Self
 
 import pytest
 
 from tests.support.servers.envoy import envoy_path
-from tests.support.system.http import app, call_hello, get
+from tests.support.system.http import Load, app, call_hello, get
 from tests.support.system.programs import (
     FREE_PORTS,
-    PATIENCE,
     QUIET,
     finished,
     outbound_address,
@@ -64,50 +60,6 @@ spec:
 """
 
 
-class Load:
-    """Calls of ``hello`` one after the other, from some threads that keep their connections."""
-
-    def __init__(self, proxy: str, threads: int = 3) -> None:
-        self.good = 0
-        self.versions: set[str] = set()
-        """Of the routes that have answered."""
-        self.failed: list[str] = []
-        self._proxy = proxy
-        self._stop = threading.Event()
-        self._threads = [threading.Thread(target=self._run) for _ in range(threads)]
-
-    def _run(self) -> None:
-        connection = http.client.HTTPConnection(self._proxy, timeout=PATIENCE)
-        while not self._stop.is_set():
-            try:
-                connection.request("GET", "/", headers={"host": "hello"})
-                answer = connection.getresponse()
-                body = answer.read()
-                if answer.status != 200:
-                    self.failed.append(f"{answer.status} {body!r}")
-                self.versions.add(answer.headers.get("x-version", ""))
-                self.good += 1
-            except (OSError, http.client.HTTPException) as error:
-                connection.close()
-                self.failed.append(repr(error))
-        connection.close()
-
-    def go_on(self) -> None:
-        """Until some more requests have been answered."""
-        before = self.good
-        until(lambda: self.good > before + 20)
-
-    def __enter__(self) -> Self:
-        for thread in self._threads:
-            thread.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._stop.set()
-        for thread in self._threads:
-            thread.join()
-
-
 @pytest.mark.parametrize("carried", ["server", pytest.param("client", marks=pytest.mark.long)])
 def test_a_mesh_with_an_envoy(tmp_path: Path, app: int, carried: str) -> None:
     store = tmp_path / "store"
@@ -143,17 +95,17 @@ def test_a_mesh_with_an_envoy(tmp_path: Path, app: int, carried: str) -> None:
         until(lambda: call_hello(proxy) == (200, "Hello, spiffe://cluster.local/ns/default/sa/client!", "1"))
         assert call_hello(proxy, "/secret")[0] == 403
         assert call_hello(other)[:2] == (403, "RBAC: access denied")
-        with Load(proxy) as load:
+        with Load(proxy, threads=3, pause=0, host="hello") as load:
             for number in "234":
                 replace_file(store / "route.yaml", ROUTE.replace("NUMBER", number))
-                until(lambda wanted=number: wanted in load.versions)
+                until(lambda wanted=number: wanted in load.header_values("x-version"))
             reported = client.text.count("configuration applied")
             again = mesh.enter_context(running(tmp_path, *hello))
             again.wait_for("INFO ready")
             until(lambda: client.text.count("configuration applied") > reported)
-            load.go_on()
+            load.wait_for(20)
             assert server.stop() == 0
-            load.go_on()
+            load.wait_for(20)
         assert load.failed == []
         # The first certificates have ended by now.
         time.sleep(max(0.0, began + TTL + 1 - time.monotonic()))

@@ -6,10 +6,9 @@ import hashlib
 import io
 import json
 import tarfile
-import threading
 import time
 from collections.abc import Iterator
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from http.server import BaseHTTPRequestHandler
 from random import Random
 
 import pytest
@@ -26,6 +25,7 @@ from meshd.net.poller import EdgePoller
 from meshd.net.timers import Timers
 from meshd.proxy.envoy.patches.extensions import WasmModule
 from tests.app.envoy.wasm import plugin
+from tests.support.system.http import ThreadedServer
 
 
 def sha256(data: bytes) -> str:
@@ -75,10 +75,8 @@ class Handler(BaseHTTPRequestHandler):
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[str]:
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as running:
-        threading.Thread(target=running.serve_forever, args=(0.01,)).start()
+    with ThreadedServer(Handler) as running:
         yield f"127.0.0.1:{running.server_port}"
-        running.shutdown()
 
 
 @pytest.mark.parametrize(

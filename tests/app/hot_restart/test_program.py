@@ -28,7 +28,7 @@ from meshd.app.settings import ListenAddress
 from meshd.errors import StartError
 from meshd.net.address import Address
 from meshd.net.handover import Channel
-from tests.support.system.programs import PATIENCE
+from tests.support.system.programs import PATIENCE, eventually
 
 WHO = ProcessIdentity("gateway", "default", "door")
 
@@ -75,12 +75,6 @@ class Host:
         self.calls.append("reload")
 
 
-async def until(condition: Callable[[], object]) -> None:
-    with trio.fail_after(30):
-        while not condition():  # noqa: ASYNC110 - other "processes" set no events of ours
-            await trio.sleep(0.001)
-
-
 async def greet(address: Address | None) -> str:
     assert address is not None
     with trio.fail_after(30):
@@ -115,7 +109,7 @@ async def start(nursery: trio.Nursery, environ: dict[str, str]) -> Start:
             ended.set()
 
         nursery.start_soon(process)
-        await until(lambda: host.address)
+        await eventually(lambda: host.address)
         return host, ended
 
     return start
@@ -160,7 +154,7 @@ async def test_a_successor_that_ends_before_its_time(start: Start, environ: dict
     async with open_dependencies() as deps, trio.open_nursery() as nursery:
         host = Host("new")
         nursery.start_soon(RestartableProgram(host, WHO, takeover=True, environ=environ).run, deps)
-        await until(lambda: host.address)
+        await eventually(lambda: host.address)
         with pytest.raises(StartError, match="another process is already taking over from"):
             await hot_restart_takeover.find(handover_socket_directory(environ), WHO)
         nursery.cancel_scope.cancel()
@@ -197,7 +191,7 @@ async def greeted(directory: Path, greeting: Greeting) -> None:
 async def test_who_cannot_hand_over_is_told_of(tmp_path: Path, protocol: int, successor: bool, message: str) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(greeted, tmp_path / "t", Greeting(WHO, protocol, "9.9", 7, successor))
-        await until(lambda: list((tmp_path / "t").glob("*.sock")))
+        await eventually(lambda: list((tmp_path / "t").glob("*.sock")))
         with pytest.raises(StartError, match=message):
             await hot_restart_takeover.find(tmp_path / "t", WHO)
 
@@ -205,7 +199,7 @@ async def test_who_cannot_hand_over_is_told_of(tmp_path: Path, protocol: int, su
 async def test_a_process_that_gives_nothing(tmp_path: Path) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(greeted, tmp_path / "t", Greeting(WHO, PROTOCOL, "9.9", 7))
-        await until(lambda: list((tmp_path / "t").glob("*.sock")))
+        await eventually(lambda: list((tmp_path / "t").glob("*.sock")))
         found = await hot_restart_takeover.find(tmp_path / "t", WHO)
         assert found is not None
         async with open_dependencies() as deps:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import subprocess
 import sys
 
 import pytest
@@ -12,6 +11,7 @@ import trio
 
 from meshd import __version__
 from meshd.app.process.crash import describe_cause
+from tests.support.system.programs import run_command
 
 
 def test_the_first_line_names_the_cause_inside_of_groups():
@@ -40,7 +40,7 @@ def test_a_broken_library_gets_a_report(library, arguments, program, tmp_path):
     (tmp_path / f"{library}.py").write_text("raise ValueError('two\\nlines')")
     variables = os.environ | dict.fromkeys(("HOME", "XDG_STATE_HOME", "MESHD_RUNTIME_DIR"), str(tmp_path))
     command = [sys.executable, "-m", *arguments.split()]
-    done = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True, check=False)
+    done = run_command(command, cwd=tmp_path, env=variables)
     first, second, *_, version, libraries = done.stderr.splitlines()
     assert first == f"meshd: {program} has failed with an unexpected ValueError in the library {library}: two lines"
     assert "Traceback" in second

@@ -11,7 +11,7 @@ import pytest
 
 from tests.app.gateways import addresses_of, gateway_arguments
 from tests.support.system.http import get
-from tests.support.system.programs import answering, environment, finished, running_forked
+from tests.support.system.programs import answering, environment, finished, run_command, running_forked
 
 pytestmark = pytest.mark.slow
 
@@ -35,7 +35,7 @@ def test_a_control_plane_reports_its_store_and_changed_variables(tmp_path):
     def reload_as_systemd(**variables):
         variables |= environment(tmp_path) | {"MAINPID": pid}
         command = [sys.executable, "-m", "meshd", "reload", pid]
-        return subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
+        return run_command(command, env=variables)
 
     (tmp_path / "store").mkdir()
     addresses = ("--listen", "127.0.0.1:0", "--console", "127.0.0.1:0")

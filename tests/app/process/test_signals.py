@@ -6,7 +6,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -14,7 +13,7 @@ import pytest
 
 from meshd.app.demo.launcher import stops_demo
 from meshd.app.process.signals import Effect, RedirectedStreams, effect_of, handled_signals, name_of
-from tests.support.system.programs import PATIENCE
+from tests.support.system.programs import PATIENCE, run_command, until
 
 PROGRAM = """
 import trio
@@ -124,10 +123,7 @@ def process(tmp_path: Path) -> Iterator[subprocess.Popen[bytes]]:
 
 
 def wait_for(log: Path, text: str) -> None:
-    deadline = time.monotonic() + PATIENCE
-    while text not in (log.read_text() if log.exists() else ""):
-        assert time.monotonic() < deadline, f"no {text!r} in {log.read_text() if log.exists() else log}"
-        time.sleep(0.01)
+    until(lambda: text in log.read_text(), f"no {text!r} in {log}", ignoring=FileNotFoundError)
 
 
 @pytest.mark.slow
@@ -183,7 +179,7 @@ report_signals()
 for number in (signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM, signal.SIGTERM):
     os.kill(os.getpid(), number)
 """
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
+    done = run_command([sys.executable, "-c", code])
     assert (done.stderr, done.returncode) == ("meshd: ended by SIGTERM\n", -signal.SIGTERM)
 
 

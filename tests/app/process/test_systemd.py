@@ -9,7 +9,6 @@ import shutil
 import socket
 import subprocess
 import sys
-import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -22,7 +21,8 @@ from meshd.app.process.systemd import Notifier, Service, log_unclaimed, take_act
 from meshd.errors import StartError
 from meshd.net.address import Address
 from meshd.net.handover import TransferableResources
-from tests.support.system.programs import PATIENCE, answering, environment
+from tests.support.system.http import get
+from tests.support.system.programs import PATIENCE, answering, environment, run_command
 
 QUIET = ("--admin", "off", "--stats", "off", "--health", "off")
 
@@ -222,7 +222,7 @@ def test_the_units_are_right_and_safe(tmp_path: Path) -> None:
     for unit in services:
         assert "Type=notify\n" in unit.read_text()
         verify = ["systemd-analyze", "verify", "--man=no", str(unit)]
-        done = subprocess.run(verify, capture_output=True, text=True, check=False)
+        done = run_command(verify)
         assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
         # The agent of a machine looks at the programs of all users, which only root may.
         most = {"meshd-agent.service": 30, "meshd-docker.service": 40}.get(unit.name, 15)
@@ -277,9 +277,7 @@ def test_connections_wait_while_the_service_restarts(tmp_path: Path, listener: s
             )
 
         def ask() -> bytes:
-            opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-            with opener.open(f"http://127.0.0.1:{port}/", timeout=PATIENCE) as answer:
-                return bytes(answer.read())
+            return get(f"http://127.0.0.1:{port}/").encode()
 
         for text in ("one", "two"):
             with socket.create_connection(("127.0.0.1", port), timeout=PATIENCE) as early:

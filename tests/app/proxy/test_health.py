@@ -26,7 +26,7 @@ PROBE = Probe("http", port=9080, period=5, failures=2)
 
 
 @attrs.define(eq=False)
-class Harness:
+class ProbedApp:
     """An application that may be there or not, and what is told of it, with the second it was told in."""
 
     nursery: trio.Nursery
@@ -53,14 +53,14 @@ class Harness:
 
 
 @pytest.fixture
-async def harness(nursery: trio.Nursery) -> Harness:
+async def harness(nursery: trio.Nursery) -> ProbedApp:
     timers = Timers()
     nursery.start_soon(timers.run)
     deps = ProcessDependencies(MemoryNetwork().machine("10.0.0.1"), timers, random.Random(1), lambda: 0.0)
-    return Harness(nursery, deps, Application(APP))
+    return ProbedApp(nursery, deps, Application(APP))
 
 
-async def test_an_application_that_comes_goes_and_comes_back(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_an_application_that_comes_goes_and_comes_back(harness: ProbedApp, autojump_clock: MockClock) -> None:
     assert isinstance(harness.world.network, MemoryMachine)
     harness.world = attrs.evolve(harness.world, listens=harness.world.network.listens)
     harness.begin()
@@ -75,7 +75,7 @@ async def test_an_application_that_comes_goes_and_comes_back(harness: Harness, a
 
 @pytest.mark.parametrize(("host", "connections"), [("localhost", 0), ("app", 1)])
 async def test_an_application_by_its_name(
-    harness: Harness, autojump_clock: MockClock, host: str, connections: int
+    harness: ProbedApp, autojump_clock: MockClock, host: str, connections: int
 ) -> None:
     """In a container it is `app`, and on a laptop `localhost`; neither is an address."""
     assert isinstance(harness.world.network, MemoryMachine)
@@ -92,7 +92,7 @@ async def test_an_application_by_its_name(
 
 
 async def test_an_application_at_the_other_loopback_address(
-    harness: Harness, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+    harness: ProbedApp, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     assert isinstance(harness.world.network, MemoryMachine)
     harness.world = attrs.evolve(harness.world, listens=harness.world.network.listens)
@@ -103,7 +103,7 @@ async def test_an_application_at_the_other_loopback_address(
     assert "but a program listens at 127.0.0.1:9080" in str([vars(record) for record in caplog.records])
 
 
-async def test_where_nobody_can_tell_it_is_asked_now_and_then(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_where_nobody_can_tell_it_is_asked_now_and_then(harness: ProbedApp, autojump_clock: MockClock) -> None:
     await harness.start_app()
     harness.begin()
     await trio.sleep(10 * CONNECT_INTERVAL - 1)
@@ -111,7 +111,9 @@ async def test_where_nobody_can_tell_it_is_asked_now_and_then(harness: Harness, 
     assert harness.told == [(0, True, "")]
 
 
-async def test_a_probe_must_succeed_first_and_decides_from_then_on(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_a_probe_must_succeed_first_and_decides_from_then_on(
+    harness: ProbedApp, autojump_clock: MockClock
+) -> None:
     await harness.start_app()
     harness.subject.expect_probe()
     harness.begin()
@@ -130,7 +132,9 @@ async def test_a_probe_must_succeed_first_and_decides_from_then_on(harness: Harn
     }
 
 
-async def test_a_group_without_a_probe_and_one_that_is_added_later(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_a_group_without_a_probe_and_one_that_is_added_later(
+    harness: ProbedApp, autojump_clock: MockClock
+) -> None:
     await harness.start_app()
     # A plain proxy until there is a control plane, which knows the group.
     harness.apply(None)
@@ -149,7 +153,7 @@ async def test_a_group_without_a_probe_and_one_that_is_added_later(harness: Harn
 
 
 async def test_a_command_is_run_only_if_the_user_has_said_so(
-    harness: Harness, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+    harness: ProbedApp, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     await harness.start_app()
     harness.begin()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
@@ -15,15 +14,16 @@ from meshd.net.abc import Listener
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
 from meshd.net.timers import Timers
+from tests.support.system.http import fetch
 from tests.support.system.ports import free_port
-from tests.support.system.programs import PATIENCE, finished, running, until
+from tests.support.system.programs import finished, running, until
 
 ADDRESS = Address("127.0.0.1", 15001)
 REQUEST = b"GET / HTTP/1.1\r\nhost: reviews\r\n\r\n"
 QUIET = ("--admin", "off", "--stats", "off")
 
 
-class Harness:
+class WatchedPorts:
     def __init__(self, nursery: trio.Nursery) -> None:
         self.network, timers = MemoryNetwork(), Timers()
         self.reserved: dict[Address, Listener] = {ADDRESS: self.network.listen(ADDRESS)}
@@ -43,11 +43,11 @@ class Harness:
 
 
 @pytest.fixture
-async def harness(nursery: trio.Nursery) -> Harness:
-    return Harness(nursery)
+async def harness(nursery: trio.Nursery) -> WatchedPorts:
+    return WatchedPorts(nursery)
 
 
-async def test_a_request_gets_the_reason_after_a_short_wait(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_a_request_gets_the_reason_after_a_short_wait(harness: WatchedPorts, autojump_clock: MockClock) -> None:
     response = await harness.send(REQUEST)
     assert trio.current_time() == pytest.approx(START_DELAY, abs=0.1)
     assert response.startswith(b"HTTP/1.1 503")
@@ -55,14 +55,16 @@ async def test_a_request_gets_the_reason_after_a_short_wait(harness: Harness, au
     assert b"\r\nconnection: close\r\n" in response
 
 
-async def test_a_client_that_waits_for_the_server_is_disconnected(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_a_client_that_waits_for_the_server_is_disconnected(
+    harness: WatchedPorts, autojump_clock: MockClock
+) -> None:
     assert await harness.send(b"") == b""
     assert trio.current_time() == pytest.approx(START_DELAY + CONNECTION_TIMEOUT)
 
 
 @pytest.mark.parametrize("after", [1, 60])
 async def test_the_engine_gets_the_port_and_its_waiting_connections(
-    harness: Harness, autojump_clock: MockClock, after: float
+    harness: WatchedPorts, autojump_clock: MockClock, after: float
 ) -> None:
     await trio.sleep(after)
     early = await harness.network.connect(ADDRESS) if after < START_DELAY else None
@@ -74,13 +76,8 @@ async def test_the_engine_gets_the_port_and_its_waiting_connections(
 
 
 def get(port: int, path: str = "/") -> tuple[int, str, str]:
-    connection = HTTPConnection("127.0.0.1", port, timeout=PATIENCE)
-    try:
-        connection.request("GET", path, headers={"host": "hello"})
-        response = connection.getresponse()
-        return response.status, response.getheader("x-meshd-reason", ""), response.read().decode()
-    finally:
-        connection.close()
+    response = fetch(f"http://127.0.0.1:{port}{path}", host="hello")
+    return response.status, response.headers.get("x-meshd-reason", ""), response.text
 
 
 @pytest.mark.slow

@@ -21,7 +21,6 @@ from meshd.errors import ConfigError
 from meshd.net.address import Address
 from meshd.proxy.addresses import Binding, Bindings
 from meshd.proxy.upstream.endpoint import ConsecutiveErrors
-from tests.app.workers.test_program import answering, working
 
 IDENTITY = Identity("spiffe://a/ns/b/sa/c", "chain\n", "key\n", "bundle\n", 1.5, 2.0, "ff")
 BINDINGS = Bindings(
@@ -83,19 +82,3 @@ def test_the_newest_of_all_come_first() -> None:
     merged = merge_recordings([page(7, d=4.0, a=1.0), page(0), page(2, c=3.0, b=2.0)], limit=3)
     assert merged["recorded"] == 9
     assert [(each["id"], each["worker"]) for each in merged["requests"]] == [("d", 1), ("c", 3), ("b", 3)]
-
-
-async def test_a_worker_tells_what_it_remembers() -> None:
-    async with working() as boss:
-        await boss.give_socket()
-        await boss.configure(answering("one", "v1"))
-        await boss.confirm(1)
-        await boss.get()
-        await boss.say(messages.AdminRequest(1, "/requests?status=200"))
-        report, reported = await boss.hear()
-        assert report == messages.Page(1)
-        (record,) = json.loads(reported)["requests"]
-        assert (record["status"], record["version"]) == (200, "v1")
-        await boss.say(messages.AdminRequest(2, "/requests?status=503"))
-        _, reported = await boss.hear()
-        assert json.loads(reported) == {"recorded": 1, "requests": []}

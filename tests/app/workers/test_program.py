@@ -261,3 +261,19 @@ def test_it_loads_no_more_than_it_needs() -> None:
     assert {"yaml", "cryptography", "typer", "asyncio"}.isdisjoint(loaded)
     rooms = {name.split(".")[1] for name in loaded if name.startswith("meshd.")}
     assert rooms.isdisjoint({"agent", "api", "control", "cli", "explain"})
+
+
+async def test_a_worker_tells_what_it_remembers() -> None:
+    async with working() as boss:
+        await boss.give_socket()
+        await boss.configure(answering("one", "v1"))
+        await boss.confirm(1)
+        await boss.get()
+        await boss.say(messages.AdminRequest(1, "/requests?status=200"))
+        report, reported = await boss.hear()
+        assert report == messages.Page(1)
+        (record,) = json.loads(reported)["requests"]
+        assert (record["status"], record["version"]) == (200, "v1")
+        await boss.say(messages.AdminRequest(2, "/requests?status=503"))
+        _, reported = await boss.hear()
+        assert json.loads(reported) == {"recorded": 1, "requests": []}

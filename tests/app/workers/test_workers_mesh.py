@@ -2,25 +2,22 @@
 
 from __future__ import annotations
 
-import subprocess
 import sys
 import time
-import urllib.error
-import urllib.request
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.support.system.ports import free_port
-from tests.support.system.programs import PATIENCE, Program, finished, running, until
+from tests.support.system.http import app, call_hello
+from tests.support.system.programs import finished, outbound_address, running, until
+
+__all__ = ["app"]
 
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(sys.platform != "linux", reason="only Linux shares connections out among processes"),
 ]
 
-ROOT = Path(__file__).parents[3]
 HELLO = '"service":"hello.default.svc.cluster.local"'
 TTL = 20
 """Seconds that a certificate lives; it is renewed at half of that."""
@@ -36,28 +33,9 @@ spec:
 """
 
 
-@pytest.fixture
-def app() -> Iterator[int]:
-    port = free_port()
-    with subprocess.Popen([sys.executable, str(ROOT / "examples" / "quickstart" / "hello.py"), str(port)]) as process:
-        yield port
-        process.kill()
-
-
 def call(proxy: str) -> tuple[int, str]:
     """By a connection of its own, so by either worker."""
-    request = urllib.request.Request("http://hello/")
-    request.set_proxy(proxy, "http")
-    try:
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=PATIENCE) as answer:
-            return answer.status, str(answer.read(), "utf-8").strip()
-    except urllib.error.HTTPError as error:
-        return error.code, str(error.read(), "utf-8")
-
-
-def outbound(program: Program) -> str:
-    program.wait_for("INFO ready")
-    return program.wait_for(r"virtualOutbound=(\S+)")[1]
+    return call_hello(proxy)[:2]
 
 
 @pytest.mark.long
@@ -73,7 +51,7 @@ def test_a_mesh_of_workers(tmp_path: Path, app: int) -> None:
         with running(tmp_path, *hello) as server, running(tmp_path, *sidecar, "--service", "client") as client:
             server.wait_for("INFO ready")
             began = time.monotonic()
-            proxy = outbound(client)
+            proxy = outbound_address(client)
             until(lambda: call(proxy) == expected)
             assert {call(proxy) for _ in range(20)} == {expected}, "both workers of both have certificates"
             time.sleep(max(0.0, began + TTL + 1 - time.monotonic()))

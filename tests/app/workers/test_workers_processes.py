@@ -10,25 +10,21 @@ import select
 import signal
 import socket
 import sys
-import threading
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
-from typing import Self
 
 import pytest
 
 from meshd.app.process.resources import processors
-from tests.support.system.http import get
+from tests.support.system.http import Load, get
 from tests.support.system.programs import PATIENCE, Program, answering, finished_forked, running_forked, until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux shares connections out among processes")
 
 QUIET = ("--health", "off", "--stats", "off")
 ADMIN = ("--admin", "127.0.0.1:0")
-PAUSE = 0.02
-"""Seconds between two requests of a client. Without a pause, clients use the processors that the proxy needs."""
 
 
 HELLO = answering(8080).replace("TEXT", "hello")
@@ -65,47 +61,6 @@ def alive(pid: int) -> bool:
 def metric(admin: str, name: str) -> float:
     page = get(f"http://{admin}/stats/prometheus")
     return sum(float(line.rpartition(" ")[2]) for line in page.splitlines() if re.match(rf"{name}(\{{| )", line))
-
-
-class Load:
-    """Requests one after the other, from some threads; each by a connection of its own unless ``keep``."""
-
-    def __init__(self, address: str, *, keep: bool = False, threads: int = 4) -> None:
-        self.address = address
-        self.keep = keep
-        self.good = 0
-        self.failed: list[str] = []
-        self._lock = threading.Lock()
-        self._stop = threading.Event()
-        self._threads = [threading.Thread(target=self._run) for _ in range(threads)]
-
-    def _run(self) -> None:
-        connection = http.client.HTTPConnection(self.address, timeout=PATIENCE)
-        while not self._stop.is_set():
-            try:
-                connection.request("GET", "/")
-                answer = connection.getresponse()
-                body = answer.read()
-                with self._lock:
-                    self.good += body.startswith(b"hello")
-                if not self.keep:
-                    connection.close()
-            except (OSError, http.client.HTTPException) as error:
-                connection.close()
-                with self._lock:
-                    self.failed.append(repr(error))
-            self._stop.wait(PAUSE)
-        connection.close()
-
-    def __enter__(self) -> Self:
-        for thread in self._threads:
-            thread.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._stop.set()
-        for thread in self._threads:
-            thread.join()
 
 
 @pytest.mark.slow
@@ -154,8 +109,8 @@ def test_the_configuration_says_how_many_there_are(tmp_path: Path) -> None:
 def test_a_killed_worker_takes_only_its_own_connections_along(tmp_path: Path) -> None:
     with gateway(tmp_path, "--access-log", "off") as (program, address, admin):
         first, second = workers_of(program)
-        with Load(address) as load:
-            until(lambda: load.good > 100, what="traffic")
+        with Load(address, keep=False, threads=4) as load:
+            load.wait_for(100)
             counted = metric(admin, "istio_requests_total")
             os.kill(first, signal.SIGKILL)
             program.wait_for(r"a worker has ended; a new process replaces it worker=\d reason=SIGKILL")
@@ -163,8 +118,7 @@ def test_a_killed_worker_takes_only_its_own_connections_along(tmp_path: Path) ->
             assert get(f"http://{admin}/ready") == "LIVE\n", "the other one serves meanwhile"
             assert metric(admin, "istio_requests_total") >= counted, "counters never go back"
             until(lambda: metric(admin, "meshd_workers") == 2, what="a successor that serves")
-            good = load.good
-            until(lambda: load.good > good + 100, what="traffic again")
+            load.wait_for(100)
         # Each of four clients has one connection at a time; those that waited in the queue were served.
         assert len(load.failed) <= 4, load.failed
         assert second in workers_of(program)
@@ -177,13 +131,13 @@ def test_reloads_fail_no_request(tmp_path: Path) -> None:
     with gateway(tmp_path, "--access-log", "off") as (program, address, _):
         config = tmp_path / "ingress.yaml"
         text = config.read_text()
-        with Load(address, keep=True) as load:
+        with Load(address, threads=4) as load:
             for number in range(10):
                 config.write_text(text.replace("hello", f"hello {number}"))
                 program.signal(signal.SIGHUP)
                 until(lambda: get(f"http://{address}/") == f"hello {number}", what="the new answer")  # noqa: B023
         assert load.failed == []
-        assert load.good > 10
+        assert sum(each.text.startswith("hello") for each in load.good) > 10
         config.write_text(text.replace("directResponse", "directRespons"))
         program.signal(signal.SIGHUP)
         program.wait_for(r"ERROR .*directResponse")

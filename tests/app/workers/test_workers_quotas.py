@@ -16,7 +16,8 @@ import attrs
 import pytest
 
 from meshd.control.quotas.counters import QUOTAS_FILE, read_rows
-from tests.support.system.programs import PATIENCE, Program, Waiting, answering, finished, running, until
+from tests.support.system.http import fetch
+from tests.support.system.programs import PATIENCE, QUIET, Program, Waiting, answering, finished, running, until
 
 pytestmark = [
     pytest.mark.slow,
@@ -40,7 +41,6 @@ PACE = 4
 """Requests of a client in a second."""
 CLIENTS = (8, 3, 1, 1)
 """Of each proxy."""
-QUIET = ("--admin", "off", "--health", "off", "--stats", "off", "--access-log", "off")
 
 
 @attrs.define
@@ -78,9 +78,7 @@ class Load:
 
 def get(address: str) -> int:
     """By a connection of its own, so by either worker."""
-    with closing(http.client.HTTPConnection(address, timeout=PATIENCE)) as connection:
-        connection.request("GET", "/", headers={"x-api-key": "alice"})
-        return connection.getresponse().status
+    return fetch(f"http://{address}/", x_api_key="alice").status
 
 
 def wait_until_stored(state: Path, used: int) -> None:

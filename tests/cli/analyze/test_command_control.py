@@ -6,27 +6,16 @@ import json
 from pathlib import Path
 
 import pytest
-from typer.testing import CliRunner
 
-from meshd.cli.commands import build_application
-from tests.support.builders.repositories import LOST, SNIFFED_SERVICE
+from tests.support.builders.repositories import LOST, SNIFFED_SERVICE, run_analyze
 from tests.support.fakes.console import Console
 from tests.support.system.programs import environment, finished, running
-
-app = build_application()
-runner = CliRunner()
 
 
 @pytest.fixture(autouse=True)
 def nobody_here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """No control plane of whoever runs the tests."""
     monkeypatch.setenv("MESHD_RUNTIME_DIR", environment(tmp_path)["MESHD_RUNTIME_DIR"])
-
-
-def run(*arguments: object) -> tuple[int, str]:
-    result = runner.invoke(app, ["analyze", *(str(each) for each in arguments)])
-    assert result.exception is None or isinstance(result.exception, SystemExit), result.exception
-    return result.exit_code, result.output
 
 
 @pytest.fixture
@@ -41,7 +30,7 @@ def folder(tmp_path: Path) -> Path:
 @pytest.fixture
 def found(folder: Path, console: Console) -> str:
     """The console has found what an analysis of the files finds."""
-    output = run(folder, "-o", "json")[1]
+    output = run_analyze(folder, "-o", "json")[1]
     console.answers["/debug/findings"] = (200, output.encode())
     return output
 
@@ -49,13 +38,13 @@ def found(folder: Path, console: Console) -> str:
 @pytest.mark.parametrize("form", ["json", "yaml", "log"])
 def test_the_same_forms(folder: Path, console: Console, found: str, form: str) -> None:
     assert json.loads(found)
-    assert run("--control", console.url, "-o", form) == run(folder, "-o", form)
-    assert run("--control", console.url, "-o", form)[0] == 1
+    assert run_analyze("--control", console.url, "-o", form) == run_analyze(folder, "-o", form)
+    assert run_analyze("--control", console.url, "-o", form)[0] == 1
 
 
 def test_for_people(folder: Path, console: Console, found: str) -> None:
-    code, output = run("--control", console.url)
-    expected = run(folder)[1].splitlines()
+    code, output = run_analyze("--control", console.url)
+    expected = run_analyze(folder)[1].splitlines()
     where = f"the configuration of the control plane's console at {console.address}"
     assert (code, output.splitlines()) == (1, [*expected[:-1], f"1 error, 1 info in {where}."])
 
@@ -72,7 +61,7 @@ def test_for_people(folder: Path, console: Console, found: str) -> None:
 )
 def test_the_same_choice(folder: Path, console: Console, found: str, flags: tuple[str, ...]) -> None:
     del found
-    assert run("--control", console.url, "-o", "json", *flags) == run(folder, "-o", "json", *flags)
+    assert run_analyze("--control", console.url, "-o", "json", *flags) == run_analyze(folder, "-o", "json", *flags)
 
 
 def test_a_code_of_a_newer_release(console: Console) -> None:
@@ -85,9 +74,9 @@ def test_a_code_of_a_newer_release(console: Console) -> None:
         "documentationUrl": "https://example.com/md9999",
     }
     console.answers["/debug/findings"] = (200, json.dumps([row]).encode())
-    code, output = run("--control", console.url, "-o", "json")
+    code, output = run_analyze("--control", console.url, "-o", "json")
     assert (code, json.loads(output)) == (0, [row])
-    assert run("--control", console.url, "--failure-threshold", "Warning")[0] == 1
+    assert run_analyze("--control", console.url, "--failure-threshold", "Warning")[0] == 1
 
 
 @pytest.mark.parametrize(
@@ -102,7 +91,7 @@ def test_a_code_of_a_newer_release(console: Console) -> None:
     ],
 )
 def test_what_does_not_go_together(console: Console, flags: tuple[str, ...], message: str) -> None:
-    code, output = run("--control", console.url, *flags)
+    code, output = run_analyze("--control", console.url, *flags)
     assert code == 2
     assert message in " ".join(output.split())
 

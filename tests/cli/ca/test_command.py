@@ -7,16 +7,15 @@ import time
 from pathlib import Path
 
 import pytest
-from typer.testing import CliRunner
 
 from meshd.app.control.ca import FileSource
 from meshd.app.control.settings import CaFiles
-from meshd.cli.commands import build_application
 from meshd.control.ca.authority import open_authority
 from meshd.control.ca.signing.roots import Roots, root_id
 from meshd.control.ca.signing.rotation import RotationRefused
 from tests.support.builders.pki import key_to_pem, make_ca
 from tests.support.fakes.authorities import StaticSource
+from tests.support.system.commands import invoke
 
 
 @pytest.fixture
@@ -26,7 +25,7 @@ def state(tmp_path: Path) -> Path:
 
 
 def run(*arguments: str, state: Path) -> str:
-    result = CliRunner().invoke(build_application(["ca"]), ["ca", *arguments, "--state", str(state)])
+    result = invoke("ca", *arguments, "--state", state)
     if isinstance(result.exception, RotationRefused):
         raise result.exception
     assert result.exit_code == 0, result.output
@@ -53,7 +52,7 @@ def test_another_root_step_by_step(state: Path) -> None:
 
 def test_one_step_is_named(state: Path) -> None:
     for arguments in (["rotate"], ["rotate", "prepare", "--all"], ["rotate", "sideways"]):
-        result = CliRunner().invoke(build_application(["ca"]), ["ca", *arguments, "--state", str(state)])
+        result = invoke("ca", *arguments, "--state", state)
         assert result.exit_code == 2
         assert "prepare, activate, forget" in result.output
 

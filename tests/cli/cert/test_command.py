@@ -9,18 +9,15 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from typer.testing import CliRunner
 
 from meshd.certs.storage import Keystore
-from meshd.cli.commands import build_application
 from meshd.control.audit import AuditLog
 from meshd.control.ca.authority import open_authority
 from meshd.errors import StartError
 from tests.support.builders.pki import RATINGS, REVIEWS, make_ca
 from tests.support.fakes.console import Console
+from tests.support.system.commands import invoke
 
-app = build_application(["cert"])
-runner = CliRunner()
 CA = make_ca()
 
 
@@ -42,12 +39,10 @@ def files(tmp_path: Path) -> Path:
 
 
 def test_show(files: Path) -> None:
-    result = runner.invoke(app, ["cert", "show", str(files / "chain.pem")])
+    result = invoke("cert", "show", files / "chain.pem")
     assert result.exit_code == 0
     assert result.stdout.startswith(f"{REVIEWS}\n  valid ")
-    (shown,) = json.loads(
-        runner.invoke(app, ["cert", "show", "-", "-o", "json"], input=(files / "chain.pem").read_text()).stdout
-    )
+    (shown,) = json.loads(invoke("cert", "show", "-", "-o", "json", input=(files / "chain.pem").read_text()).stdout)
     assert (shown["spiffe_id"], shown["authority"], shown["key"]) == (REVIEWS, False, "P-256")
 
 
@@ -71,7 +66,7 @@ def test_show(files: Path) -> None:
 )
 def test_verify(files: Path, monkeypatch: pytest.MonkeyPatch, arguments: list[str], code: int, message: str) -> None:
     monkeypatch.chdir(files)
-    result = runner.invoke(app, ["cert", "verify", *arguments])
+    result = invoke("cert", "verify", *arguments)
     assert result.exit_code == code
     assert message in result.output
 
@@ -82,15 +77,15 @@ def test_a_web_server_is_believed_as_by_any_program_of_this_machine(
     monkeypatch.setenv("SSL_CERT_FILE", str(files / "roots.pem"))
     (files / "web.pem").write_text(CA.issue(dns=["www.example.com"]).chain_pem)
     for host, code in (("www.example.com", 0), ("example.com", 1)):
-        assert runner.invoke(app, ["cert", "verify", str(files / "web.pem"), "--name", host]).exit_code == code
+        assert invoke("cert", "verify", files / "web.pem", "--name", host).exit_code == code
 
 
 def test_a_hash_stands_for_a_root_that_is_there(files: Path) -> None:
     both = files / "both.pem"
     both.write_text((files / "chain.pem").read_text() + CA.pem)
-    (root,) = json.loads(runner.invoke(app, ["cert", "show", str(files / "roots.pem"), "-o", "json"]).stdout)
-    assert runner.invoke(app, ["cert", "verify", str(both), "--ca-hash", root["pin"]]).exit_code == 0
-    result = runner.invoke(app, ["cert", "verify", str(files / "chain.pem"), "--ca-hash", root["pin"]])
+    (root,) = json.loads(invoke("cert", "show", files / "roots.pem", "-o", "json").stdout)
+    assert invoke("cert", "verify", both, "--ca-hash", root["pin"]).exit_code == 0
+    result = invoke("cert", "verify", files / "chain.pem", "--ca-hash", root["pin"])
     assert isinstance(result.exception, StartError)
     assert result.exception.exit_code == 2
     assert "give the root certificate itself" in str(result.exception)
@@ -98,7 +93,7 @@ def test_a_hash_stands_for_a_root_that_is_there(files: Path) -> None:
 
 @pytest.mark.parametrize(("target", "code"), [("nothing.pem", 2), ("/etc/hostname", 1), ("127.0.0.1:0", 2)])
 def test_what_cannot_be_looked_at(target: str, code: int) -> None:
-    result = runner.invoke(app, ["cert", "show", target])
+    result = invoke("cert", "show", target)
     assert isinstance(result.exception, StartError)
     assert result.exception.exit_code == code
 
@@ -107,9 +102,9 @@ def test_a_proxys_directory_is_a_certificate_and_says_whom_it_trusts(home: Path)
     state = home / "sidecar" / "default.reviews"
     store = Keystore.open(state)
     store.save_identity(CA.issue(REVIEWS))
-    assert runner.invoke(app, ["cert", "show", str(state)]).stdout.startswith(REVIEWS)
-    assert "is a directory" in str(runner.invoke(app, ["cert", "show", str(home)]).exception)
-    result = runner.invoke(app, ["cert", "explain", "127.0.0.1:1", "-o", "json"])
+    assert invoke("cert", "show", state).stdout.startswith(REVIEWS)
+    assert "is a directory" in str(invoke("cert", "show", home).exception)
+    result = invoke("cert", "explain", "127.0.0.1:1", "-o", "json")
     store.close()
     answer = json.loads(result.stdout)
     assert (result.exit_code, answer["as"], answer["faults"][0]["code"]) == (1, REVIEWS, "unreachable")
@@ -120,24 +115,24 @@ def test_ban_and_unban_need_no_running_control_plane(home: Path) -> None:
     audit = AuditLog(home / "control" / "audit.log", time.time)
     audit.write("certificate_issued", identity=REVIEWS, serial="ab12", not_after=time.time() + 60, node="vm7")
     audit.close()
-    result = runner.invoke(app, ["cert", "ban", "default/reviews", "--reason", "stolen\nat night"])
+    result = invoke("cert", "ban", "default/reviews", "--reason", "stolen\nat night")
     assert f"identity {REVIEWS} is banned; certificates that are still valid: 1" in result.output
-    assert "the audit log has no certificate" in runner.invoke(app, ["cert", "ban", "--node", "vm8"]).output
-    assert runner.invoke(app, ["cert", "ban", "--node", "vm7"]).exit_code == 0
+    assert "the audit log has no certificate" in invoke("cert", "ban", "--node", "vm8").output
+    assert invoke("cert", "ban", "--node", "vm7").exit_code == 0
     assert authority.reload()
     assert authority.bundle.banned == f"{REVIEWS}\nserial ab12"
-    rows = json.loads(runner.invoke(app, ["cert", "banned", "-o", "json"]).stdout)
+    rows = json.loads(invoke("cert", "banned", "-o", "json").stdout)
     assert [(row["kind"], row["name"]) for row in rows] == [
         ("identity", REVIEWS),
         ("node", "vm8"),
         ("node", "vm7"),
     ]
     assert rows[0]["reason"] == "stolen at night"
-    assert runner.invoke(app, ["cert", "unban", REVIEWS]).exit_code == 0
-    again = runner.invoke(app, ["cert", "unban", REVIEWS]).exception
+    assert invoke("cert", "unban", REVIEWS).exit_code == 0
+    again = invoke("cert", "unban", REVIEWS).exception
     assert isinstance(again, StartError)
     assert again.exit_code == 1
-    assert runner.invoke(app, ["cert", "ban"]).exit_code == 2
+    assert invoke("cert", "ban").exit_code == 2
 
 
 @pytest.fixture
@@ -147,20 +142,20 @@ def server(files: Path) -> Iterator[str]:
     (files / "server.pem").write_text(mine.chain_pem + mine.key_pem)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(files / "server.pem")
-    with Console.running() as console:
+    with Console() as console:
         console.socket = context.wrap_socket(console.socket, server_side=True)
         yield str(console.address)
 
 
 def test_a_server_is_as_good_as_a_file(files: Path, server: str) -> None:
-    assert runner.invoke(app, ["cert", "show", server]).stdout.startswith(REVIEWS)
-    result = runner.invoke(app, ["cert", "verify", server, "--trust-bundle", str(files / "roots.pem")])
+    assert invoke("cert", "show", server).stdout.startswith(REVIEWS)
+    result = invoke("cert", "verify", server, "--trust-bundle", files / "roots.pem")
     assert (result.exit_code, result.stdout.split()[0]) == (0, REVIEWS)
 
 
 def test_a_server_without_tls_is_named() -> None:
-    with Console.running() as console:
-        result = runner.invoke(app, ["cert", "show", str(console.address)])
+    with Console() as console:
+        result = invoke("cert", "show", console.address)
         assert "shows no certificate: the server uses plain HTTP at this port" in str(result.exception)
 
 
@@ -169,7 +164,7 @@ def test_a_handshake_as_a_sidecar(files: Path, server: str) -> None:
     """It waits for a second whether the server has taken our certificate."""
     (files / "mine.pem").write_text((mine := CA.issue(RATINGS)).chain_pem + mine.key_pem)
     given = ["--cert", str(files / "mine.pem"), "--trust-bundle", str(files / "roots.pem"), "-o", "json"]
-    result = runner.invoke(app, ["cert", "explain", server, *given])
+    result = invoke("cert", "explain", server, *given)
     assert (result.exit_code, json.loads(result.stdout)["as"]) == (0, RATINGS), result.output
-    result = runner.invoke(app, ["cert", "explain", server, *given, "--id", RATINGS])
+    result = invoke("cert", "explain", server, *given, "--id", RATINGS)
     assert (result.exit_code, json.loads(result.stdout)["faults"][0]["code"]) == (1, "other-identity")

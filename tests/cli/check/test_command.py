@@ -7,20 +7,19 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from typer.testing import CliRunner
 
 from meshd.cli.check import mesh
 from meshd.cli.check.command import nagios_report
-from meshd.cli.commands import build_application
 from meshd.errors import MeshdError
 from meshd.protocol.messages.health import Line
+from tests.support.system.commands import invoke
 
 
 def test_no_mesh_is_not_well(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("MESHD_RUNTIME_DIR", "XDG_CONFIG_HOME", "XDG_STATE_HOME", "HOME"):
         monkeypatch.setenv(name, str(tmp_path))
     for arguments in ([], ["-o", "json"]):
-        result = CliRunner().invoke(build_application(["check"]), ["check", *arguments])
+        result = invoke("check", *arguments)
         assert result.exit_code == 1
         assert "start one with `meshd control`" in result.stdout
     (line,) = json.loads(result.stdout)
@@ -39,7 +38,7 @@ WARNED = (
 )
 def test_monitoring_can_count_warnings(monkeypatch: pytest.MonkeyPatch, arguments: list[str], code: int) -> None:
     monkeypatch.setattr(mesh, "check_mesh", lambda _control, _now: iter(WARNED))
-    result = CliRunner().invoke(build_application(["check"]), ["check", *arguments])
+    result = invoke("check", *arguments)
     assert (result.exit_code, SOON in result.stdout) == (code, True)
 
 
@@ -60,5 +59,5 @@ def test_a_check_that_cannot_run_is_unknown_for_nagios(monkeypatch: pytest.Monke
         raise MeshdError("the credential\nhas expired")
 
     monkeypatch.setattr(mesh, "check_mesh", check)
-    result = CliRunner().invoke(build_application(["check"]), ["check", "-o", "nagios"])
+    result = invoke("check", "-o", "nagios")
     assert (result.exit_code, result.stdout) == (3, "MESHD UNKNOWN - the credential has expired\n")

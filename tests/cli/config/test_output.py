@@ -8,10 +8,9 @@ from pathlib import Path
 import pytest
 import typer
 import yaml
-from typer.testing import CliRunner
 
-from meshd.cli.commands import build_application
 from meshd.cli.config.output import parse_selection
+from tests.support.system.commands import invoke
 from tests.support.system.programs import finished, running
 
 ROUTE = """\
@@ -50,7 +49,7 @@ def test_objects_are_named_in_either_way(typed: str, names: dict[str, list[str]]
     "arguments", [("delete",), ("delete", "vs"), ("delete", "--all"), ("delete", "vs", "a", "-l", "x")]
 )
 def test_what_would_delete_too_much_is_no_wish(arguments: tuple[str, ...]) -> None:
-    result = CliRunner().invoke(build_application(["delete", "version"]), arguments)
+    result = invoke(*arguments)
     assert result.exit_code == 2
 
 

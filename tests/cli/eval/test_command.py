@@ -5,9 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from typer.testing import CliRunner
 
-from meshd.cli.commands import build_application
+from tests.support.system.commands import invoke
 
 
 @pytest.mark.parametrize(
@@ -22,7 +21,5 @@ from meshd.cli.commands import build_application
 def test_eval_has_the_flags_of_all_commands(flag: str, arguments: list[str], printed: str, tmp_path: Path) -> None:
     (tmp_path / "request.yaml").write_text("request.headers: {user: anna}\n")
     expression = 'request.headers["user"] | "nobody"'
-    result = CliRunner().invoke(
-        build_application(["eval"]), ["eval", expression, flag, str(tmp_path / "request.yaml"), *arguments]
-    )
+    result = invoke("eval", expression, flag, tmp_path / "request.yaml", *arguments)
     assert result.output == printed

@@ -8,13 +8,11 @@ from typing import Any
 
 import pytest
 import yaml
-from typer.testing import CliRunner, Result
+from typer.testing import Result
 
-from meshd.cli.commands import build_application
 from meshd.errors import StartError
 from tests.support.builders.analysis import DEFAULT_ADDRESS, PROXY_ADDRESS, simulation_cases
-
-app = build_application()
+from tests.support.system.commands import invoke
 
 MESH = """
 apiVersion: v1
@@ -53,7 +51,7 @@ def config(tmp_path: Path) -> Path:
 
 
 def run(*arguments: object, stdin: str = "") -> Result:
-    return CliRunner().invoke(app, ["explain", *map(str, arguments)], input=stdin)
+    return invoke("explain", *arguments, input=stdin)
 
 
 def explained(*arguments: object) -> dict[str, Any]:
@@ -237,9 +235,7 @@ def test_nothing_that_can_be_used_is_exit_code_65(config: Path) -> None:
     config.write_text(BROKEN)
     for path in (config, config.parent / "nowhere.yaml"):
         with pytest.raises(StartError) as raised:
-            CliRunner().invoke(
-                app, ["explain", "GET", "http://reviews:9080/", "--config", str(path)], catch_exceptions=False
-            )
+            invoke("explain", "GET", "http://reviews:9080/", "--config", path, catch_exceptions=False)
         assert raised.value.exit_code == 65
 
 
@@ -314,7 +310,7 @@ def test_mesh_settings_need_files(config: Path) -> None:
 def test_without_a_control_plane_it_says_so(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("MESHD_RUNTIME_DIR", str(tmp_path))
     with pytest.raises(StartError, match="no running control plane on this machine") as raised:
-        CliRunner().invoke(app, ["explain", "GET", "http://reviews/"], catch_exceptions=False)
+        invoke("explain", "GET", "http://reviews/", catch_exceptions=False)
     assert raised.value.exit_code == 69
 
 

@@ -5,9 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from typer.testing import CliRunner
 
-from meshd.cli.commands import build_application
+from tests.support.system.commands import invoke
 
 MESH = """
 apiVersion: v1
@@ -30,7 +29,7 @@ CALL = ("GET", "http://reviews:9080/", "--from", "default/reviews")
 
 def run(folder: Path, *arguments: str, action: str = "DENY") -> tuple[int, str]:
     (folder / "mesh.yaml").write_text(MESH % action)
-    result = CliRunner().invoke(build_application(), [*arguments])
+    result = invoke(*arguments)
     return result.exit_code, " ".join(result.output.split())
 
 

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from typer.testing import CliRunner
 
-from meshd.cli.commands import build_application
 from meshd.cli.top import command, load
+from tests.support.system.commands import invoke
 
 
 def test_every_order_can_be_asked_for() -> None:
@@ -24,6 +23,6 @@ def test_every_order_can_be_asked_for() -> None:
     ],
 )
 def test_what_cannot_be_meant_is_said(arguments: tuple[str, ...], needs: str) -> None:
-    result = CliRunner().invoke(build_application(["graph", "top"]), [*arguments])
+    result = invoke(*arguments)
     assert result.exit_code == 2
     assert needs in " ".join(result.output.replace("│", " ").split())

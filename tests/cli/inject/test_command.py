@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 import typer
 import yaml
-from typer.testing import CliRunner
 
 from meshd.cli.commands import build_application
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.mesh.proxy_config import ProxyConfig
 from meshd.config.model.settings import concurrency_values
 from meshd.control.kubernetes.injection.pod import Sidecar, inject
+from tests.support.system.commands import invoke
 
 FILE = """
 apiVersion: apps/v1
@@ -43,7 +43,7 @@ FLAGS = ("--proxy-image", "meshd:1", "--ca-hash", "sha256:ab")
 
 def test_whatever_makes_pods_gets_sidecars(tmp_path: Path) -> None:
     (tmp_path / "shop.yaml").write_text(FILE)
-    result = CliRunner().invoke(build_application(), ["inject", "-f", str(tmp_path / "shop.yaml"), *FLAGS])
+    result = invoke("inject", "-f", tmp_path / "shop.yaml", *FLAGS)
     assert result.exit_code == 0, result.output
     deployment, listed, pod = yaml.safe_load_all(result.stdout)
     job, service = listed["items"]
@@ -96,7 +96,7 @@ def test_what_the_manifests_tell_the_control_plane() -> None:
 @pytest.mark.parametrize(("text", "words"), [("a: [", "shop.yaml: while parsing"), ("kind: Pod", "has no list")])
 def test_a_file_that_cannot_be_used(tmp_path: Path, text: str, words: str) -> None:
     (tmp_path / "shop.yaml").write_text(text)
-    result = CliRunner().invoke(build_application(), ["inject", "-f", str(tmp_path / "shop.yaml"), *FLAGS])
+    result = invoke("inject", "-f", tmp_path / "shop.yaml", *FLAGS)
     assert result.exit_code != 0
     assert words in str(result.exception)
 
@@ -104,7 +104,7 @@ def test_a_file_that_cannot_be_used(tmp_path: Path, text: str, words: str) -> No
 def test_a_pod_can_leave_ambient_mode() -> None:
     text = FILE.replace("labels: {app: web}", "labels: {istio.io/dataplane-mode: none}")
     for flags, injected in (((), True), (("--ambient-on-sidecars",), False)):
-        result = CliRunner().invoke(build_application(), ["inject", "-f", "-", *FLAGS, *flags], input=text)
+        result = invoke("inject", "-f", "-", *FLAGS, *flags, input=text)
         assert ("initContainers" in next(yaml.safe_load_all(result.stdout))["spec"]["template"]["spec"]) is injected
 
 

@@ -11,7 +11,7 @@ from typer.testing import CliRunner
 from meshd.cli.options.shared import expand_flag_groups
 
 
-class Place(NamedTuple):
+class HostOptions(NamedTuple):
     host: Annotated[str, typer.Option("--host", help="Which machine.")]
     port: Annotated[int, typer.Option("--port", help="Which door.")] = 80
 
@@ -24,7 +24,7 @@ app = typer.Typer(context_settings={"auto_envvar_prefix": "SAY"}, rich_markup_mo
 def say(
     *,
     what: Annotated[str, typer.Argument()] = "hello",
-    place: Place,
+    place: HostOptions,
     loud: Annotated[bool, typer.Option("--loud", help="Be heard.")] = False,
 ) -> None:
     """Say something."""

@@ -6,15 +6,13 @@ import json
 from pathlib import Path
 
 import pytest
-from typer.testing import CliRunner, Result
+from typer.testing import Result
 
-from meshd.cli.commands import build_application
 from meshd.errors import StartError
 from meshd.telemetry.calls.file import write_calls
 from tests.support.builders.exchanges import recorded_calls
 from tests.support.builders.traffic import GET, SERVICES, policy
-
-app = build_application({"diff"})
+from tests.support.system.commands import invoke
 
 
 @pytest.fixture
@@ -26,7 +24,7 @@ def files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def run(*arguments: str) -> Result:
-    return CliRunner().invoke(app, ["diff", *arguments])
+    return invoke("diff", *arguments)
 
 
 @pytest.mark.usefixtures("files")

@@ -6,15 +6,12 @@ import json
 from pathlib import Path
 
 import pytest
-from typer.testing import CliRunner, Result
 
-from meshd.cli.commands import build_application
 from meshd.cli.propose import rollout
 from meshd.errors import StartError
 from meshd.protocol.messages.evaluation import TrafficResponse
 from tests.support.builders.traffic import INBOUND, LOGGED_HOST, LOGGED_MESH, LOGGED_PAGE, OUTBOUND, TEXT_LINE
-
-app = build_application({"propose", "diff"})
+from tests.support.system.commands import invoke
 
 
 @pytest.fixture(autouse=True)
@@ -24,10 +21,6 @@ def files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     delete = INBOUND | {"method": "DELETE", "downstream_remote_address": "10.9.9.9:1"}
     lines = [*map(json.dumps, (INBOUND, OUTBOUND, delete)), "a line of the proxy itself", TEXT_LINE]
     Path("access.log").write_text("\n".join(lines))
-
-
-def run(*arguments: str) -> Result:
-    return CliRunner().invoke(app, list(arguments))
 
 
 POLICY = f"""\
@@ -44,7 +37,7 @@ spec:
 
 
 def test_an_access_log_of_istio() -> None:
-    found = run("propose", "policies", "-f", "mesh.yaml", "--from-log", "access.log")
+    found = invoke("propose", "policies", "-f", "mesh.yaml", "--from-log", "access.log")
     assert found.exit_code == 0
     assert found.stdout.startswith(POLICY)
     assert "name: allow-nothing" in found.stdout
@@ -52,7 +45,7 @@ def test_an_access_log_of_istio() -> None:
 
 
 def test_unused_lines_of_a_comparison() -> None:
-    found = run("diff", "-f", "mesh.yaml", "--current", "mesh.yaml", "--traffic", "access.log", "-o", "json")
+    found = invoke("diff", "-f", "mesh.yaml", "--current", "mesh.yaml", "--traffic", "access.log", "-o", "json")
     notes = json.loads(found.stdout)["notes"]
     assert notes[1] == "1 lines are left out: they are not entries of an access log; the first one is access.log:4"
     assert found.stderr.splitlines() == [f"meshd: {note}" for note in notes]
@@ -61,14 +54,14 @@ def test_unused_lines_of_a_comparison() -> None:
 
 @pytest.mark.parametrize("name", ["reviews.shop", "shop/reviews", LOGGED_HOST])
 def test_one_service(name: str) -> None:
-    assert run("propose", "policies", name, "-f", "mesh.yaml", "--from-log", "access.log").stdout == POLICY
+    assert invoke("propose", "policies", name, "-f", "mesh.yaml", "--from-log", "access.log").stdout == POLICY
 
 
 def test_a_proposal_changes_nothing_for_its_calls() -> None:
     Path("policies.yaml").write_text(
-        run("propose", "policies", "shop", "-f", "mesh.yaml", "--from-log", "access.log").stdout
+        invoke("propose", "policies", "shop", "-f", "mesh.yaml", "--from-log", "access.log").stdout
     )
-    found = run("diff", "-f", "policies.yaml", "--current", "mesh.yaml", "--traffic", "access.log")
+    found = invoke("diff", "-f", "policies.yaml", "--current", "mesh.yaml", "--traffic", "access.log")
     assert (found.exit_code, found.stdout.splitlines()[-1]) == (0, "Nothing changes for them.")
 
 
@@ -82,21 +75,21 @@ def test_a_proposal_changes_nothing_for_its_calls() -> None:
     ],
 )
 def test_unusable_input(arguments: list[str], message: str) -> None:
-    found = run("propose", "policies", *arguments)
+    found = invoke("propose", "policies", *arguments)
     assert isinstance(found.exception, StartError)
     assert message in str(found.exception)
 
 
 def test_missing_flags() -> None:
-    assert "give the files with the services" in run("propose", "policies", "--from-log", "access.log").output
-    assert "give recorded calls in a file or an access log" in run("propose", "policies", "-f", "mesh.yaml").output
+    assert "give the files with the services" in invoke("propose", "policies", "--from-log", "access.log").output
+    assert "give recorded calls in a file or an access log" in invoke("propose", "policies", "-f", "mesh.yaml").output
 
 
 @pytest.mark.parametrize("failing", [0, 3])
 def test_the_status_of_policies_in_dry_run(monkeypatch: pytest.MonkeyPatch, failing: int) -> None:
     found = TrafficResponse("3 calls would be refused", '{"failing": 3}', failing)
     monkeypatch.setattr(rollout, "evaluate_dry_run", lambda control: found)
-    shown = run("propose", "status")
+    shown = invoke("propose", "status")
     assert shown.exit_code == (3 if failing else 0)
     assert shown.stdout == "3 calls would be refused\nTo enforce the policies: meshd propose enforce\n"
-    assert json.loads(run("propose", "status", "-o", "json").stdout) == {"failing": 3}
+    assert json.loads(invoke("propose", "status", "-o", "json").stdout) == {"failing": 3}

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from typer.testing import CliRunner
 
-from meshd.cli.commands import build_application
+from tests.support.system.commands import invoke
 
 
 @pytest.mark.parametrize(
@@ -18,6 +17,6 @@ from meshd.cli.commands import build_application
     ],
 )
 def test_what_cannot_be_meant_is_said(arguments: tuple[str, ...], needs: str) -> None:
-    result = CliRunner().invoke(build_application(["tap", "why"]), [*arguments])
+    result = invoke(*arguments)
     assert result.exit_code == 2
     assert needs in " ".join(result.output.split())

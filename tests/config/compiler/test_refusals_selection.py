@@ -18,9 +18,9 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import DirectResponse
-from tests.security.test_authorizer import CUSTOM, PROVIDER
-from tests.security.test_authorizer import SITE as PLAIN_SITE
 from tests.support.builders.compiled import REVIEWS_SIDECAR, compile_for, is_refused
+from tests.support.builders.configurations import CUSTOM, PROVIDER
+from tests.support.builders.configurations import SITE as PLAIN_SITE
 from tests.support.builders.documents import documents
 from tests.support.builders.envoy_filters import (
     ACCEPTED,

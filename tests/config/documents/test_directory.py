@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import subprocess
 import sys
 import textwrap
 from collections.abc import Callable
@@ -16,6 +15,7 @@ from meshd.config.documents.source import SourceSet
 from meshd.config.yaml.loader import Loader
 from meshd.config.yaml.parser import Limits
 from tests.support.builders.documents import load_paths
+from tests.support.system.programs import run_command
 
 
 def namespace(name: str) -> str:
@@ -306,14 +306,7 @@ def test_what_may_not_be_read(tmp_path: Path) -> None:
     (root / "closed").chmod(0)
     environment = {**os.environ, "PYTHONPATH": str(Path(__file__).parents[3])}
     try:
-        result = subprocess.run(
-            [sys.executable, "-c", textwrap.dedent(UNREADABLE)],
-            capture_output=True,
-            text=True,
-            check=False,
-            env=environment,
-            cwd=root,  # inherited, so that the folders above need not be open to everybody
-        )
+        result = run_command([sys.executable, "-c", textwrap.dedent(UNREADABLE)], env=environment, cwd=root)
     finally:
         (root / "closed").chmod(0o755)
     assert result.stderr == ""

@@ -9,9 +9,8 @@ import pytest
 from meshd.config.documents import edits
 from meshd.config.documents.edits import ParsedText, parse_edited
 from meshd.config.documents.source import Entry, read_entries
-from meshd.config.yaml.loader import Loader
+from tests.support.builders.documents import LOADER
 
-LOADER = Loader()
 ENTRY = "apiVersion: networking.istio.io/v1\nkind: WorkloadEntry\nmetadata:\n  name: {}\nspec:\n  address: 10.0.0.1\n"
 SETTINGS = (
     "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: istio, namespace: istio-system}\ndata:\n  mesh: |\n    typo: 1\n"

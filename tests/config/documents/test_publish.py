@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import pytest
 import yaml
-from typer.testing import CliRunner
 
-from meshd.cli.commands import build_application
 from meshd.config.documents.publish import (
     Destination,
     Site,
@@ -19,13 +17,14 @@ from meshd.config.documents.publish import (
 from meshd.config.documents.source import read_entries
 from meshd.config.yaml.loader import Loader
 from meshd.errors import ConfigError
+from tests.support.system.commands import invoke
 
 ACME = ("--acme", "you@example.com")
 
 
 def print_yaml(*sites, flags=()):
     words = [word for site in sites for word in ("--publish", site)]
-    return CliRunner().invoke(build_application(["gateway"]), ["gateway", *words, *flags, "--print-yaml"])
+    return invoke("gateway", *words, *flags, "--print-yaml")
 
 
 def specs(text, kind):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from pathlib import Path
 
 import pytest
 
@@ -18,6 +17,7 @@ from meshd.config.documents.text import (
 )
 from meshd.config.yaml.loader import Loader
 from tests.support.builders.documents import load_paths
+from tests.support.system.paths import EXAMPLES
 
 BLOCK = """\
 # Of the shop.
@@ -113,9 +113,6 @@ def test_what_is_no_secret_stays() -> None:
     assert without_secrets(service) is service
     assert not is_hidden(service)
     assert without_secrets({"kind": "Secret", "data": "broken"})["data"] == "(hidden)"
-
-
-EXAMPLES = Path(__file__).parents[3] / "examples"
 
 
 def test_every_example_is_the_same_when_it_is_read_again() -> None:

@@ -14,8 +14,14 @@ from meshd.config.migration.results import ConversionEffect
 from meshd.config.validation.registry import validate
 from meshd.config.yaml.loader import Loader
 from meshd.testing import Mesh
-from tests.policy.mixer.test_filter import DOOR
-from tests.support.builders.configurations import MIXER_ADAPTERS, MIXER_RULE, converted, converted_yaml, mixer_denial
+from tests.support.builders.configurations import (
+    MIXER_ADAPTERS,
+    MIXER_RULE,
+    PRODUCTPAGE_INGRESS,
+    converted,
+    converted_yaml,
+    mixer_denial,
+)
 from tests.support.builders.corpus import corpus_path
 
 pytestmark = pytest.mark.slow
@@ -98,7 +104,7 @@ async def test_who_comes_by_the_gateway_is_refused_there(mesh: Mesh) -> None:
     mesh.service("productpage")
     mesh.service("reviews")
     gateway = mesh.gateway()
-    mesh.apply(DOOR)
+    mesh.apply(PRODUCTPAGE_INGRESS)
     match = '(source.labels["istio"] | "") == "ingressgateway" && (request.headers["user"] | "") == "john"'
     document = mixer_denial(match).replace("metadata: {", "metadata: {namespace: istio-system, ")
     conversion = converted(document)

@@ -21,11 +21,9 @@ from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.problems import Level
 from meshd.config.kinds.registry import FOREIGN_KINDS
 from meshd.config.model.mesh import Mesh
-from meshd.config.yaml.loader import Loader
 from tests.config.strategies import SHAPES, WORDS
 from tests.support.builders.corpus import ROOT
-
-LOADER = Loader()
+from tests.support.builders.documents import LOADER
 
 WRITTEN = """\
 apiVersion: networking.istio.io/v1

@@ -37,7 +37,7 @@ class Publisher:
 
 
 @attrs.define
-class Harness:
+class RunningFederation:
     domains: FederatedDomains
     publisher: Publisher
     told: list[FederatedTrust]
@@ -48,20 +48,22 @@ class Harness:
 
 
 @pytest.fixture
-def make(tmp_path: Path, nursery: trio.Nursery) -> Callable[..., Harness]:
-    def make(**ids: str) -> Harness:
+def make(tmp_path: Path, nursery: trio.Nursery) -> Callable[..., RunningFederation]:
+    def make(**ids: str) -> RunningFederation:
         publisher, reported = Publisher(), list[FederatedTrust]()
         endpoint_ids = {name.replace("_", "."): spiffe_id for name, spiffe_id in ids.items()}
         domains = FederatedDomains(
             tmp_path / "domains", "cluster.local", endpoint_ids, publisher.fetch, reported.append
         )
         nursery.start_soon(domains.run)
-        return Harness(domains, publisher, reported)
+        return RunningFederation(domains, publisher, reported)
 
     return make
 
 
-async def test_roots_that_are_given_count_at_once(autojump_clock: object, make: Callable[..., Harness]) -> None:
+async def test_roots_that_are_given_count_at_once(
+    autojump_clock: object, make: Callable[..., RunningFederation]
+) -> None:
     harness = make()
     harness.domains.adopt(
         (GIVEN, CertificateData(pem=SECOND.pem, trustDomains=("other.example",)), CertificateData(OWN.pem))
@@ -73,7 +75,7 @@ async def test_roots_that_are_given_count_at_once(autojump_clock: object, make: 
 
 
 async def test_a_published_bundle_is_kept_fresh(
-    autojump_clock: object, make: Callable[..., Harness], caplog: pytest.LogCaptureFixture
+    autojump_clock: object, make: Callable[..., RunningFederation], caplog: pytest.LogCaptureFixture
 ) -> None:
     harness = make()
     harness.domains.adopt((PUBLISHED,))
@@ -109,7 +111,7 @@ async def test_a_published_bundle_is_kept_fresh(
 
 
 async def test_an_endpoint_proves_itself_by_the_roots_that_it_published(
-    autojump_clock: object, make: Callable[..., Harness]
+    autojump_clock: object, make: Callable[..., RunningFederation]
 ) -> None:
     """SPIFFE Federation, section 5.2.2.4."""
     server = "spiffe://other.example/bundles"
@@ -123,7 +125,7 @@ async def test_an_endpoint_proves_itself_by_the_roots_that_it_published(
 
 
 async def test_an_endpoint_that_nobody_can_judge_is_not_asked(
-    autojump_clock: object, make: Callable[..., Harness], caplog
+    autojump_clock: object, make: Callable[..., RunningFederation], caplog
 ) -> None:
     harness = make(other_example="spiffe://other.example/bundles")
     harness.domains.adopt((PUBLISHED,))

@@ -24,7 +24,7 @@ def browser() -> Iterator[Browser]:
 @pytest.fixture
 def control() -> Iterator[FakeControl]:
     """A control plane of the mesh ``failing``, until a test says otherwise."""
-    with FakeControl.running(answers("failing")) as running:
+    with FakeControl(answers("failing")) as running:
         yield running
 
 

@@ -9,9 +9,7 @@ from __future__ import annotations
 import json
 import sys
 import threading
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from contextlib import suppress
 from typing import Any
 
 import attrs
@@ -28,41 +26,23 @@ from meshd.protocol.messages.proxy import write
 from tests.control.console.meshes import FINDINGS, MESHES, NODES, REQUESTS
 from tests.support.builders.analysis import HOST as REVIEWS
 from tests.support.builders.analysis import described_configuration
+from tests.support.system.http import Handler, ThreadedServer
 
 WORLD = described_configuration()
 
 
-class FakeControl(ThreadingHTTPServer):
+class FakeControl(ThreadedServer):
     """Answers ``answers`` by path, without the query: a status and a value that becomes JSON."""
 
-    daemon_threads = True
-
     def __init__(self, answers: dict[str, tuple[int, Any]]) -> None:
-        super().__init__(("127.0.0.1", 0), Handler)
+        super().__init__(ConsoleHandler)
         self.answers = answers
         self.credential = ""
         """Without which nobody is told anything; "" for none."""
         self.asked: list[tuple[str, str, Any]] = []
 
-    @property
-    def url(self) -> str:
-        return f"http://127.0.0.1:{self.server_port}"
 
-    @classmethod
-    @contextmanager
-    def running(cls, answers: dict[str, tuple[int, Any]]) -> Iterator[FakeControl]:
-        """Serves until the block ends."""
-        with cls(answers) as server:
-            thread = threading.Thread(target=server.serve_forever, args=(0.01,))
-            thread.start()
-            try:
-                yield server
-            finally:
-                server.shutdown()
-                thread.join()
-
-
-class Handler(BaseHTTPRequestHandler):
+class ConsoleHandler(Handler):
     protocol_version = "HTTP/1.1"
     server: FakeControl
 
@@ -91,15 +71,7 @@ class Handler(BaseHTTPRequestHandler):
 
     def send(self, answer: Response) -> None:
         with suppress(ConnectionError):
-            self.send_response(answer.status)
-            for name, value in answer.headers:
-                self.send_header(name.decode(), value.decode())
-            self.send_header("content-length", str(len(answer.body)))
-            self.end_headers()
-            self.wfile.write(answer.body)
-
-    def log_message(self, format: str, *arguments: object) -> None:
-        pass
+            self.reply(answer.status, answer.body, ((name.decode(), value.decode()) for name, value in answer.headers))
 
 
 def answers(mesh: str = "bookinfo") -> dict[str, tuple[int, Any]]:
@@ -127,6 +99,6 @@ def explained(body: Any) -> Any:
 
 
 if __name__ == "__main__":
-    with FakeControl.running(answers(*sys.argv[1:2])) as control:
+    with FakeControl(answers(*sys.argv[1:2])) as control:
         print(control.url, flush=True)  # noqa: T201 - for whoever wants to look
         threading.Event().wait()

@@ -23,7 +23,7 @@ PICTURES = {
 def main() -> None:
     """Each is a page of the mesh ``failing``."""
     PLACE.mkdir(exist_ok=True)
-    with sync_playwright() as playwright, FakeControl.running(answers("failing")) as control:
+    with sync_playwright() as playwright, FakeControl(answers("failing")) as control:
         # Tests have a path that tries to be HTML.
         plain = json.dumps(REQUESTS).replace("<i>0</i>", "reviews/0")
         control.answers["/debug/requests"] = (200, json.loads(plain))

@@ -116,7 +116,7 @@ async def test_a_missing_right_is_named(
 
 
 @attrs.define
-class Harness:
+class RunningWriter:
     """A writer whose objects are one class."""
 
     cluster: Cluster
@@ -134,7 +134,7 @@ class Harness:
 
 async def test_a_status_is_written_once(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
     there = {"metadata": {"name": "meshd", "generation": 1, "resourceVersion": "x"}, "spec": {}}
-    harness = Harness(Cluster({PATH: there}))
+    harness = RunningWriter(Cluster({PATH: there}))
     nursery.start_soon(harness.writer().run)
     await trio.sleep(60)
     assert harness.cluster.writes.count(PATH) == 1
@@ -153,7 +153,7 @@ async def test_a_field_that_an_older_definition_drops_is_not_written_again(
                 value = {**value, "status": kept}
             return await super().exchange(method, path, value)
 
-    harness = Harness(
+    harness = RunningWriter(
         Older({PATH: {"metadata": {"name": "meshd", "generation": 1, "resourceVersion": "x"}, "spec": {}}})
     )
     harness.features = ("Gateway",)
@@ -166,7 +166,7 @@ async def test_what_was_judged_of_an_older_object_is_not_written(
     nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     there = {"metadata": {"name": "meshd", "generation": 2, "resourceVersion": "x"}, "spec": {}}
-    harness = Harness(Cluster({PATH: there}))
+    harness = RunningWriter(Cluster({PATH: there}))
     nursery.start_soon(harness.writer().run)
     await trio.sleep(30)
     assert PATH not in harness.cluster.writes
@@ -179,7 +179,7 @@ async def test_a_missing_right_to_write_is_named_once(
     nursery: trio.Nursery, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     there = {"metadata": {"name": "meshd", "generation": 1, "resourceVersion": "x"}, "spec": {}}
-    harness = Harness(Cluster({PATH: there}, refuse={"gatewayclasses": 403}))
+    harness = RunningWriter(Cluster({PATH: there}, refuse={"gatewayclasses": 403}))
     nursery.start_soon(harness.writer().run)
     await trio.sleep(60)
     assert caplog.text.count('grant "get" on gatewayclasses and "update" on gatewayclasses/status') == 1

@@ -17,7 +17,7 @@ from meshd.control.peers.kubernetes import GROUP, POD_START_PERIOD, LeaseRoster
 from meshd.control.peers.table import Peer
 from meshd.net.clients.etcd import EtcdClient
 from meshd.net.clients.service import Service
-from tests.support.servers.etcd import etcd, needs_etcd
+from tests.support.servers.etcd import Etcd, needs_etcd
 from tests.support.servers.kubernetes import PODS, kubernetes, needs_kubernetes
 
 FIRST, SECOND = Peer("a:15012", "10.0.0.1:15012", ("root",)), Peer("Host_B/2:15012")
@@ -56,7 +56,7 @@ async def test_a_directory(tmp_path) -> None:
 @pytest.mark.slow
 @needs_etcd
 async def test_etcd(tmp_path) -> None:
-    with etcd(tmp_path) as server:
+    with Etcd(tmp_path) as server:
         async with open_dependencies() as deps:
             with closing(EtcdClient([Service("etcd", f"{server.url}/v3/")], None, client_context(deps))) as client:
                 await check_roster(EtcdRoster(client, "peers/"), second := EtcdRoster(client, "peers/"))

@@ -23,9 +23,9 @@ from tests.support.mesh.control_client import (
     Client,
     counting,
     identity_of,
-    join,
     lease,
     lease_request,
+    registered_client,
 )
 
 SECRET = "sk_live_4eC39HqLyjWDarjtT1zdp7dc"
@@ -40,7 +40,7 @@ async def control(tmp_path: Path, nursery: trio.Nursery) -> RunningControl:
 
 
 async def test_two_proxies_share_one_quota(control: RunningControl) -> None:
-    one, two = await join(control), await join(control, node="two")
+    one, two = await registered_client(control), await registered_client(control, node="two")
     assert (await lease(one, wanted=60, needed=60))["granted"] == 60
     # The holder has the same name, but is another proxy's.
     assert (await lease(two, "two", wanted=60, needed=60))["granted"] == 40
@@ -48,7 +48,7 @@ async def test_two_proxies_share_one_quota(control: RunningControl) -> None:
 
 
 async def test_a_proxy_gets_only_what_its_own_configuration_names(control: RunningControl) -> None:
-    other = await join(control, "ratings")
+    other = await registered_client(control, "ratings")
     body = lease_request({"key": "a", "holder": "1", "wanted": 1})
     (reply,) = (await other.ask("POST", "/v1/leases", body, meshd_node="one")).json["replies"]
     assert reply == {"refused": "the configuration of one has no shared limit 'Quota default/plans'"}
@@ -59,7 +59,7 @@ async def test_a_proxy_gets_only_what_its_own_configuration_names(control: Runni
 
 
 async def test_a_quota_that_has_just_changed_is_counted_as_it_is_now(control: RunningControl) -> None:
-    client = await join(control)
+    client = await registered_client(control)
     await lease(client, used=50)
     control.publish(reviews=counting(attrs.evolve(PLANS, allowance=attrs.evolve(PLANS.allowance, amount=60))))
     assert (await lease(client, used=50, wanted=20, needed=20))["granted"] == 10
@@ -78,7 +78,7 @@ async def test_a_quota_that_has_just_changed_is_counted_as_it_is_now(control: Ru
     ],
 )
 async def test_nonsense_is_refused_with_its_place(control: RunningControl, content: dict[str, object]) -> None:
-    client = await join(control)
+    client = await registered_client(control)
     answer = await client.ask(
         "POST", "/v1/leases", lease_request({"key": "a", "holder": "1", **content}), meshd_node="one"
     )
@@ -103,7 +103,7 @@ async def reported(
 
 
 async def test_operators_see_who_has_used_how_much(control: RunningControl, autojump_clock: MockClock) -> None:
-    client = await join(control)
+    client = await registered_client(control)
     name = "sk_l~" + "0" * 20
     for key, used in (("alice", 7), ("bob", 9), (name, 8)):
         await client.ask(
@@ -122,7 +122,7 @@ async def test_operators_see_who_has_used_how_much(control: RunningControl, auto
 
 @pytest.mark.parametrize(("more", "shown"), [({}, 100), ({"all": True}, 130)])
 async def test_all_consumers_are_listed_on_request(control: RunningControl, more: dict[str, bool], shown: int) -> None:
-    client = await join(control)
+    client = await registered_client(control)
     for first in range(0, 130, 10):
         asks = ({"key": f"customer-{n}", "holder": "1", "used": 1 + n // 2} for n in range(first, first + 10))
         await client.ask("POST", "/v1/leases", lease_request(*asks), meshd_node="one")
@@ -132,7 +132,7 @@ async def test_all_consumers_are_listed_on_request(control: RunningControl, more
 
 
 async def test_a_consumer_is_found_by_the_whole_secret(control: RunningControl) -> None:
-    client = await join(control)
+    client = await registered_client(control)
     key = consumer_name(BY, [SECRET.encode()])
     await client.ask("POST", "/v1/leases", lease_request({"key": key, "holder": "1", "used": 3}), meshd_node="one")
     (row,) = (await reported(control, "POST", "/v1/quotas", {"name": "default/plans", "consumer": [SECRET]})).json[
@@ -143,7 +143,7 @@ async def test_a_consumer_is_found_by_the_whole_secret(control: RunningControl) 
 
 
 async def test_an_editor_lets_a_consumer_begin_anew(control: RunningControl) -> None:
-    client = await join(control)
+    client = await registered_client(control)
     await lease(client, used=100)
     body = {"name": "default/plans", "consumer": ["a"]}
     assert (await reported(control, "POST", "/v1/quotas/reset", body)).code == "not_admin"

@@ -19,7 +19,7 @@ from meshd.control.replicas.state import Encryption, StateFiles, StateStore
 from meshd.control.replicas.sync import StateCopy, initialize_copy, read_mark
 from meshd.control.replicas.transactions import Replica
 from meshd.errors import IdentityError
-from tests.control.replicas.fake_etcd import FakeClient, FakeEtcd
+from tests.support.fakes.etcd import FakeClient, FakeEtcd
 from tests.support.mesh.control import WallClock
 
 WEB = "spiffe://cluster.local/ns/default/sa/web"

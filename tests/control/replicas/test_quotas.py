@@ -8,7 +8,7 @@ from meshd.control.quotas.leases import Accounts
 from meshd.control.replicas.quotas import QuotaUsageSync
 from meshd.control.replicas.state import Encryption, StateStore
 from meshd.protocol.snapshot.limits import Allowance, LeaseReport
-from tests.control.replicas.fake_etcd import FakeClient, FakeEtcd
+from tests.support.fakes.etcd import FakeClient, FakeEtcd
 
 DAILY = Allowance("Quota default/daily", 100, period="day")
 NOON = 1_767_268_800.0

@@ -18,9 +18,9 @@ from meshd.control.replicas.agreement import SharedStateUnavailable
 from meshd.net.address import Address
 from meshd.net.clients.etcd import Compare, EtcdClient
 from meshd.net.clients.service import ServiceError
-from tests.control.replicas.fake_etcd import FakeEtcd
 from tests.control.replicas.nodes import WEB, ReplicaNode, until_agreed
-from tests.support.servers.etcd import Etcd, cluster, etcd, needs_etcd
+from tests.support.fakes.etcd import FakeEtcd
+from tests.support.servers.etcd import Etcd, cluster, needs_etcd
 
 pytestmark = [pytest.mark.slow, needs_etcd]
 
@@ -38,7 +38,7 @@ def real(path: Path, context: ProcessDependencies, *servers: Etcd) -> ReplicaNod
 
 
 async def test_keys_leases_and_watches(tmp_path: Path) -> None:
-    with etcd(tmp_path) as server:
+    with Etcd(tmp_path) as server:
         async with open_dependencies() as context:
             client = client_of(context, server)
             lease = await client.grant(1)
@@ -64,7 +64,7 @@ async def test_keys_leases_and_watches(tmp_path: Path) -> None:
 
 
 async def test_control_planes_agree_whatever_becomes_of_their_etcd(tmp_path: Path) -> None:
-    with etcd(tmp_path / "etcd") as server:
+    with Etcd(tmp_path / "etcd") as server:
         async with open_dependencies() as context, trio.open_nursery() as nursery:
             one = await real(tmp_path / "one", context, server).start(nursery)
             other = await real(tmp_path / "other", context, server).start(nursery)
@@ -123,7 +123,7 @@ async def test_an_etcd_that_asks_for_a_password(tmp_path: Path) -> None:
     def named(text: str) -> str:
         return b64encode(text.encode()).decode()
 
-    with etcd(tmp_path / "etcd") as server:
+    with Etcd(tmp_path / "etcd") as server:
         for name in ("root", "meshd"):
             server.ask("auth/user/add", {"name": name, "password": f"{name}'s"})
             server.ask("auth/role/add", {"name": name})
@@ -148,7 +148,7 @@ async def test_tokens_become_old_when_users_change(tmp_path: Path) -> None:
     for command in (("genrsa", "-out", "key", "2048"), ("rsa", "-in", "key", "-pubout", "-out", "public")):
         await trio.run_process(("openssl", *command), cwd=tmp_path, capture_stderr=True)
     tokens = f"jwt,pub-key={tmp_path}/public,priv-key={tmp_path}/key,sign-method=RS256,ttl=10m"
-    with etcd(tmp_path / "etcd", "--auth-token", tokens) as server:
+    with Etcd(tmp_path / "etcd", "--auth-token", tokens) as server:
         async with open_dependencies() as context:
             client = client_of(context, server, login=("root", "pass"))
             assert await client.get("a") == (None, 1), "authentication is not enabled yet"

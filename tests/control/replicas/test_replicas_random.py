@@ -10,8 +10,8 @@ import pytest
 import trio
 
 from meshd.control.replicas.agreement import SharedStateUnavailable
-from tests.control.replicas.fake_etcd import FakeEtcd
 from tests.control.replicas.nodes import WEB, ReplicaNode
+from tests.support.fakes.etcd import FakeEtcd
 
 pytestmark = pytest.mark.slow
 STEPS = 150
@@ -31,7 +31,7 @@ EVENTS = (
 )
 
 
-class World:
+class RandomReplicas:
     """What happens, and what is known to have happened."""
 
     def __init__(self, path: Path, seed: int) -> None:
@@ -104,7 +104,7 @@ class World:
 async def test_whatever_happens(
     tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, seed: int
 ) -> None:
-    context = World(tmp_path, seed)
+    context = RandomReplicas(tmp_path, seed)
     for number in range(3):
         context.planes.append(await ReplicaNode(context.etcd, tmp_path / str(number)).start(nursery))
     for _ in range(STEPS):

@@ -19,9 +19,8 @@ from meshd.control.replicas import receipts
 from meshd.control.replicas.agreement import SharedStateUnavailable
 from meshd.control.replicas.state import Encryption
 from meshd.errors import ConfigError
-from tests.control.replicas.fake_etcd import FakeEtcd
 from tests.control.replicas.nodes import SEAL, WEB, ReplicaNode
-from tests.control.replicas.nodes import ReplicaNode as ControlNode  # noqa: F401 - moved
+from tests.support.fakes.etcd import FakeEtcd
 
 
 @pytest.fixture

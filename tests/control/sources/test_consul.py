@@ -29,7 +29,7 @@ NAME = f"consul://{ADDRESS}"
 
 
 @attrs.define(eq=False)
-class Harness:
+class RunningSource:
     """A source, who runs it, and what is in force of it."""
 
     supervisor: Supervisor
@@ -60,7 +60,7 @@ async def _serve(nursery: trio.Nursery) -> tuple[Consul, ClientContext]:
 
 
 @pytest.fixture
-async def harness(nursery: trio.Nursery) -> Harness:
+async def harness(nursery: trio.Nursery) -> RunningSource:
     consul, context = await _serve(nursery)
     merged: list[MergeResult] = []
 
@@ -75,10 +75,10 @@ async def harness(nursery: trio.Nursery) -> Harness:
     nursery.start_soon(ingest.run)
     nursery.start_soon(supervisor.run)
     await trio.sleep(2)
-    return Harness(supervisor, consul, merged)
+    return RunningSource(supervisor, consul, merged)
 
 
-async def test_instances_come_fall_ill_and_go(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_instances_come_fall_ill_and_go(harness: RunningSource, autojump_clock: MockClock) -> None:
     assert harness.called == {"reviews-1", "reviews-2"}
     assert harness.state == (State.WORKING, "")
     before = {each.name: each for each in harness.merged[-1].documents}
@@ -92,7 +92,7 @@ async def test_instances_come_fall_ill_and_go(harness: Harness, autojump_clock: 
     assert harness.called == {"ratings-1"}
 
 
-async def test_questions_wait_and_nothing_is_read_in_vain(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_questions_wait_and_nothing_is_read_in_vain(harness: RunningSource, autojump_clock: MockClock) -> None:
     await trio.sleep(sources_consul.RESYNC_INTERVAL / 2)
     asked = len(harness.consul.upstream.requests)
     await trio.sleep(2 * sources_consul.RESYNC_INTERVAL)
@@ -101,7 +101,7 @@ async def test_questions_wait_and_nothing_is_read_in_vain(harness: Harness, auto
 
 
 @pytest.mark.slow
-async def test_a_busy_catalog_is_read_now_and_then(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_a_busy_catalog_is_read_now_and_then(harness: RunningSource, autojump_clock: MockClock) -> None:
     asked = len(harness.consul.asked("catalog/services?index"))
     for _ in range(1000):
         harness.consul.tell()
@@ -109,7 +109,7 @@ async def test_a_busy_catalog_is_read_now_and_then(harness: Harness, autojump_cl
     assert len(harness.consul.asked("catalog/services?index")) - asked < 60
 
 
-async def test_a_short_absence_is_not_worth_a_word(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_a_short_absence_is_not_worth_a_word(harness: RunningSource, autojump_clock: MockClock) -> None:
     harness.consul.upstream.stop()
     await trio.sleep(OUTAGE_GRACE_PERIOD / 2)
     await harness.consul.start()
@@ -120,7 +120,7 @@ async def test_a_short_absence_is_not_worth_a_word(harness: Harness, autojump_cl
 
 
 @pytest.mark.slow
-async def test_a_long_absence_is_told_and_changes_nothing(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_a_long_absence_is_told_and_changes_nothing(harness: RunningSource, autojump_clock: MockClock) -> None:
     harness.consul.upstream.stop()
     await trio.sleep(600)
     state, problem = harness.state
@@ -135,7 +135,7 @@ async def test_a_long_absence_is_told_and_changes_nothing(harness: Harness, auto
 
 
 async def test_servers_that_begin_anew_take_nothing_away_before_their_agents_return(
-    harness: Harness, autojump_clock: MockClock
+    harness: RunningSource, autojump_clock: MockClock
 ) -> None:
     harness.consul.upstream.stop()
     await trio.sleep(1)
@@ -155,7 +155,7 @@ async def test_servers_that_begin_anew_take_nothing_away_before_their_agents_ret
     assert harness.state == (State.WORKING, "")
 
 
-async def test_it_is_noticed_whoever_asks_first(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_it_is_noticed_whoever_asks_first(harness: RunningSource, autojump_clock: MockClock) -> None:
     await trio.sleep(sources_consul.RESYNC_INTERVAL - 3)
     harness.consul.index, harness.consul.services = 3, {"consul": {}}
     await trio.sleep(5)
@@ -163,7 +163,7 @@ async def test_it_is_noticed_whoever_asks_first(harness: Harness, autojump_clock
     assert "servers have lost data" in harness.state[1]
 
 
-async def test_servers_without_a_leader_are_not_believed(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_servers_without_a_leader_are_not_believed(harness: RunningSource, autojump_clock: MockClock) -> None:
     harness.consul.headers = [(b"x-consul-knownleader", b"false")]
     harness.consul.remove("reviews")
     await trio.sleep(5)
@@ -173,7 +173,9 @@ async def test_servers_without_a_leader_are_not_believed(harness: Harness, autoj
     assert harness.called == set()
 
 
-async def test_a_token_that_is_taken_back_takes_no_service_with_it(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_a_token_that_is_taken_back_takes_no_service_with_it(
+    harness: RunningSource, autojump_clock: MockClock
+) -> None:
     harness.consul.refuse = {"": (403, "ACL not found")}
     harness.consul.tell()
     await trio.sleep(2)
@@ -181,7 +183,7 @@ async def test_a_token_that_is_taken_back_takes_no_service_with_it(harness: Harn
     assert harness.called == {"reviews-1", "reviews-2"}
 
 
-async def test_a_token_that_sees_nothing_removes_nothing(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_a_token_that_sees_nothing_removes_nothing(harness: RunningSource, autojump_clock: MockClock) -> None:
     harness.consul.hide("")
     await trio.sleep(5)
     assert harness.called == {"reviews-1", "reviews-2"}
@@ -201,7 +203,7 @@ async def test_a_token_that_sees_nothing_removes_nothing(harness: Harness, autoj
 
 @pytest.mark.parametrize("marked", [True, False])
 async def test_services_that_the_token_cannot_see_stay(
-    harness: Harness, marked: bool, autojump_clock: MockClock
+    harness: RunningSource, marked: bool, autojump_clock: MockClock
 ) -> None:
     """Consul does not mark incomplete responses to requests without a token."""
     harness.consul.put("consul", 1)
@@ -224,7 +226,7 @@ async def test_services_that_the_token_cannot_see_stay(
 
 
 async def test_nodes_that_the_token_cannot_see_keep_their_instances(
-    harness: Harness, autojump_clock: MockClock
+    harness: RunningSource, autojump_clock: MockClock
 ) -> None:
     harness.consul.hidden_instances = {"reviews-2"}
     harness.consul.tell()
@@ -233,7 +235,7 @@ async def test_nodes_that_the_token_cannot_see_keep_their_instances(
     assert "the token has no right to read all instances of reviews: give it" in harness.state[1]
 
 
-async def test_a_token_for_some_services_notices_their_end(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_a_token_for_some_services_notices_their_end(harness: RunningSource, autojump_clock: MockClock) -> None:
     harness.consul.put("secret", 1)
     harness.consul.hide("secret")
     harness.consul.put("ratings", 1)
@@ -284,7 +286,7 @@ async def test_a_new_credential_is_used_at_once(nursery: trio.Nursery, autojump_
 
 
 async def test_a_server_that_forgets_the_time_is_not_asked_without_end(
-    harness: Harness, autojump_clock: MockClock
+    harness: RunningSource, autojump_clock: MockClock
 ) -> None:
     """Older releases have answered 0, which would not wait."""
     harness.consul.index = -1
@@ -294,7 +296,7 @@ async def test_a_server_that_forgets_the_time_is_not_asked_without_end(
     assert len(harness.consul.upstream.requests) - asked < 120
 
 
-async def test_a_changed_check_reads_only_its_service(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_a_changed_check_reads_only_its_service(harness: RunningSource, autojump_clock: MockClock) -> None:
     consul = harness.consul
     consul.put("ratings", 1)
     await trio.sleep(5)

@@ -29,7 +29,7 @@ from meshd.net.timers import Timers
 from tests.support.builders.pki import make_ca
 from tests.support.fakes.backends import FakeClient
 from tests.support.fakes.registries import ADDRESS, Consul
-from tests.support.servers.consul import PROGRAM, ConsulAgent, consul, needs_consul
+from tests.support.servers.consul import PROGRAM, ConsulAgent, needs_consul
 from tests.support.system.ports import free_port
 
 pytestmark = [pytest.mark.slow, needs_consul]
@@ -98,7 +98,7 @@ def follow(nursery: trio.Nursery) -> Follow:
 
 @pytest.fixture
 def agent(tmp_path: Path) -> Iterator[ConsulAgent]:
-    with consul(tmp_path) as made:
+    with ConsulAgent(tmp_path) as made:
         yield made
 
 
@@ -154,7 +154,7 @@ async def test_servers_that_have_lost_everything(agent: ConsulAgent, follow: Fol
 
 
 async def test_a_token_and_none(tmp_path: Path, follow: Follow, monkeypatch: pytest.MonkeyPatch) -> None:
-    with consul(tmp_path, token=MASTER, **_access_lists()) as agent:
+    with ConsulAgent(tmp_path, token=MASTER, **_access_lists()) as agent:
         agent.register("reviews", 9080)
         without = follow(agent.url)
         file = tmp_path / "token"
@@ -173,7 +173,7 @@ async def test_the_agent_in_memory_answers_alike(tmp_path: Path, nursery: trio.N
     network = MemoryNetwork()
     fake = Consul(network, nursery)
     await fake.start()
-    with consul(tmp_path, token=MASTER, **_access_lists()) as agent:
+    with ConsulAgent(tmp_path, token=MASTER, **_access_lists()) as agent:
         for service, number in (("reviews", 80), ("reviews", 81), ("ratings", 80)):
             agent.register(service, 9000 + number)
             fake.put(service, number)
@@ -237,7 +237,7 @@ async def test_tls_with_a_certificate_of_ours(tmp_path: Path, follow: Follow) ->
         "verify_incoming_https": True,
         "ports": {"https": port},
     }
-    with consul(tmp_path, **settings) as agent:
+    with ConsulAgent(tmp_path, **settings) as agent:
         agent.register("reviews", 9080)
         trust = f"?tls=true&ca-file={tmp_path}/ca.pem"
         proof = f"&cert-file={tmp_path}/client.pem&key-file={tmp_path}/client.key"

@@ -43,7 +43,7 @@ class Registry:
             raise end
 
 
-class Harness:
+class RunningSupervisor:
     def __init__(self, nursery: trio.Nursery, *sources: Registry) -> None:
         began = trio.current_time()
         self.published: list[SourceSet] = []
@@ -65,7 +65,7 @@ async def test_one_fails_and_the_others_do_not_notice(
     caplog.set_level(logging.INFO)
     lost = ConnectionLost("consul at 127.0.0.1:8500 hung up")
     bad, good = Registry("consul", lost, OSError("no route"), lost, silent=True), Registry("files")
-    harness = Harness(nursery, bad, good)
+    harness = RunningSupervisor(nursery, bad, good)
     assert harness.status("consul") == SourceStatus("consul", State.WAITING, START)
     await trio.sleep(1.01)
     assert harness.status("consul") == SourceStatus("consul", State.FAILING, START + 1, problem=str(lost), failures=1)
@@ -82,7 +82,7 @@ async def test_one_fails_and_the_others_do_not_notice(
 
 
 async def test_it_keeps_what_it_had(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
-    harness = Harness(nursery, Registry("consul", ConnectionLost("gone")))
+    harness = RunningSupervisor(nursery, Registry("consul", ConnectionLost("gone")))
     await trio.sleep(1.01)
     assert harness.status("consul").state is State.FAILING
     assert harness.status("consul").objects == 2
@@ -94,7 +94,7 @@ async def test_a_bug_is_told_as_one_and_tried_again(
     end: Exception | None, autojump_clock: MockClock, nursery: trio.Nursery, caplog: pytest.LogCaptureFixture
 ) -> None:
     bad, good = Registry("consul", end), Registry("files")
-    harness = Harness(nursery, bad, good)
+    harness = RunningSupervisor(nursery, bad, good)
     await trio.sleep(1.01)
     assert harness.status("consul").state is State.FAILING
     assert BUG in harness.status("consul").problem
@@ -107,7 +107,7 @@ async def test_a_bug_is_told_as_one_and_tried_again(
 async def test_a_group_of_expected_errors_is_expected(
     autojump_clock: MockClock, nursery: trio.Nursery, caplog: pytest.LogCaptureFixture
 ) -> None:
-    harness = Harness(nursery, Registry("consul", ExceptionGroup("", [ConnectionLost("x")])))
+    harness = RunningSupervisor(nursery, Registry("consul", ExceptionGroup("", [ConnectionLost("x")])))
     await trio.sleep(1.01)
     assert harness.status("consul").problem == "x"
     assert caplog.records[0].exc_info is None
@@ -117,7 +117,7 @@ async def test_the_pauses_grow_and_begin_anew_after_a_good_time(
     autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
     bad = Registry("consul", *(ConnectionLost("x") for _ in range(9)))
-    Harness(nursery, bad)
+    RunningSupervisor(nursery, bad)
     await trio.sleep(300)
     waits = [later - earlier - 1 for earlier, later in zip(bad.runs, bad.runs[1:], strict=False)]
     for wait, whole in zip(waits, (1, 2, 4, 5, 5, 5, 5, 5, 5), strict=True):
@@ -130,7 +130,7 @@ async def test_what_it_could_not_read_is_its_problem(autojump_clock: MockClock, 
             publish(SourceSet(self.name, findings=(Finding(CANNOT_BE_READ, Level.ERROR, "cannot be read: gone"),)))
             await trio.sleep_forever()
 
-    harness = Harness(nursery, Half("files"))
+    harness = RunningSupervisor(nursery, Half("files"))
     await trio.sleep(1)
     assert harness.status("files") == SourceStatus(
         "files", State.WORKING, START, problem="error MD0007: cannot be read: gone", has_worked=True

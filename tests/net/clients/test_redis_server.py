@@ -13,13 +13,13 @@ import trustme
 from meshd.net.clients.redis import RedisClient, Script
 from meshd.net.clients.resp import Command, RedisErrorReply, RedisReply
 from meshd.net.clients.service import ServiceError
-from tests.support.servers.redis import needs_redis, real_redis, redis_client
+from tests.support.servers.redis import RealRedis, needs_redis, redis_client
 
 pytestmark = [needs_redis, pytest.mark.slow]
 
 
 async def test_what_it_answers(tmp_path: Path) -> None:
-    with real_redis(tmp_path) as redis:
+    with RealRedis(tmp_path) as redis:
         async with redis_client(f"localhost:{redis.port}/3") as client:
             large = "a" * 50_000
             answers = await client.execute(("SET", "a", large), ("GET", "a"), ("GET", "b"), ("HGET", "a", 1), within=5)
@@ -36,7 +36,7 @@ async def test_what_it_answers(tmp_path: Path) -> None:
 
 
 async def test_passwords(tmp_path: Path) -> None:
-    with real_redis(tmp_path, "--requirepass", "open sesame", *["--user", "anna", "on", ">pw", "~*", "+@all"]) as redis:
+    with RealRedis(tmp_path, "--requirepass", "open sesame", *["--user", "anna", "on", ">pw", "~*", "+@all"]) as redis:
         where, logins = f"localhost:{redis.port}", tmp_path / "logins"
         async with redis_client(where, logins) as client:
             with pytest.raises(ServiceError, match=r"cannot read the passwords of Redis: No such file"):
@@ -63,9 +63,9 @@ async def test_tls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     credential.write_to_path(tmp_path / "own.pem")
     own = str(tmp_path / "own.pem")
     files = ("--tls-cert-file", own, "--tls-key-file", own, "--tls-ca-cert-file", str(tmp_path / "ca.pem"))
-    with real_redis(tmp_path) as port_only:
+    with RealRedis(tmp_path) as port_only:
         port = port_only.port
-    with real_redis(tmp_path, "--port", "0", "--tls-port", str(port), "--tls-auth-clients", "no", *files):
+    with RealRedis(tmp_path, "--port", "0", "--tls-port", str(port), "--tls-auth-clients", "no", *files):
         async with redis_client(f"rediss://localhost:{port}") as client:
             with pytest.raises(ServiceError, match="certificate"):
                 await client.execute(("GET", "a"), within=5)
@@ -78,7 +78,7 @@ async def test_tls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def test_one_that_goes_and_comes_back(tmp_path: Path) -> None:
-    with real_redis(tmp_path) as redis:
+    with RealRedis(tmp_path) as redis:
         async with redis_client(f"localhost:{redis.port}") as client:
             assert await client.execute(("SET", "a", "1"), within=5) == (b"OK",)
             redis.stop()
@@ -93,7 +93,7 @@ async def test_a_program_that_is_held_up_hears_the_answer(tmp_path: Path) -> Non
     async def hold_up() -> None:
         time.sleep(0.1)  # noqa: ASYNC251 - that is what it does
 
-    with real_redis(tmp_path) as redis:
+    with RealRedis(tmp_path) as redis:
         async with redis_client(f"localhost:{redis.port}") as client:
             assert await client.execute(("GET", "a"), within=5) == (None,)
             for _ in range(5):
@@ -112,7 +112,7 @@ async def persist(client: RedisClient, command: Command) -> tuple[RedisReply, ..
 
 async def test_a_failover(tmp_path: Path) -> None:
     write = Script("return redis.call('INCR', KEYS[1])")
-    with real_redis(tmp_path) as redis:
+    with RealRedis(tmp_path) as redis:
         async with redis_client(f"localhost:{redis.port}") as client:
             assert await client.evaluate(write, ("a",), within=5) == 1
             # Nothing listens at this port of this machine.

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from meshd.testing import Mesh
+from tests.support.builders.configurations import PRODUCTPAGE_INGRESS
 from tests.support.builders.corpus import corpus_path
 from tests.support.builders.documents import problem_lines
-from tests.support.builders.resources import HTTP_GATEWAY
 
 pytestmark = pytest.mark.slow
 
@@ -46,7 +46,7 @@ async def test_white_lists(mesh: Mesh, form: str) -> None:
 async def test_white_lists_of_addresses(mesh: Mesh) -> None:
     await bookinfo(mesh, "mixer-rule-deny-ip.yaml")
     gateway = mesh.gateway()
-    mesh.apply(DOOR)
+    mesh.apply(PRODUCTPAGE_INGRESS)
     refused = await gateway.call("GET", "http://shop.example/")
     assert refused.status == 403
     assert b"is not whitelisted" in refused.body
@@ -56,7 +56,7 @@ async def test_white_lists_of_addresses(mesh: Mesh) -> None:
 async def test_denials_of_who_comes_by_the_gateway(mesh: Mesh) -> None:
     await bookinfo(mesh, "mixer-rule-ingress-denial.yaml")
     gateway = mesh.gateway()
-    mesh.apply(DOOR)
+    mesh.apply(PRODUCTPAGE_INGRESS)
     statuses = [
         (await gateway.call("GET", "http://shop.example/", headers={"x-user": who})).status for who in ("john", "anna")
     ]
@@ -78,19 +78,6 @@ async def test_quotas(mesh: Mesh) -> None:
     await mesh.sleep(5.2)
     assert [await ask("productpage") for _ in range(3)] == [200, 200, 429]
 
-
-DOOR = (
-    HTTP_GATEWAY
-    + """---
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: door}
-spec:
-  hosts: ["*"]
-  gateways: [door]
-  http: [{route: [{destination: {host: productpage}}]}]
-"""
-)
 
 RULE = """
 apiVersion: config.istio.io/v1alpha2

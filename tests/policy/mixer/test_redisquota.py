@@ -21,7 +21,7 @@ from tests.support.builders.documents import problem_lines
 from tests.support.builders.exchanges import exchange
 from tests.support.fakes.backends import RawUpstream
 from tests.support.fakes.redis import bridge, fake_redis, redis_at
-from tests.support.servers.redis import needs_redis, real_redis, redis_client
+from tests.support.servers.redis import RealRedis, needs_redis, redis_client
 
 __all__ = ["bridge"]
 
@@ -147,7 +147,7 @@ async def test_proxies_count_together(mesh: Mesh, bridge: RawUpstream) -> None:
 @pytest.mark.slow
 async def test_windows(tmp_path: Path) -> None:
     """A fixed window gives all back at once, a rolling one in steps."""
-    with real_redis(tmp_path) as redis:
+    with RealRedis(tmp_path) as redis:
         async with redis_client(f"127.0.0.1:{redis.port}") as client:
 
             async def take(limit: MixerLimit, amount: int = 1) -> bool:

@@ -16,20 +16,13 @@ from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
 from meshd.protocol.snapshot.cluster import Cluster, Discovery
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.envoy.listeners import is_capturing, matched_chains
-from tests.support.builders.compiled import compiled
-from tests.support.builders.configurations import GOLDEN_SNAPSHOTS, SECTION_BREAK, scope_of
+from tests.support.builders.configurations import GOLDEN_SNAPSHOTS, golden_snapshot
 
 BOUND = 31006
 """Where listeners are really bound."""
 PROTOCOLS = ((), ("http/1.1",), ("h2c",), ("istio-http/1.1", "istio"), ("istio",), ("h2", "http/1.1"), ("smtp",))
 CASES = ("inbound-permissive", "inbound-strict-but-one-port", "egress-proxy", "gateway-tls", "connection-rules")
-
-
-def snapshot_of(name: str) -> Snapshot:
-    configuration, scope, _ = SECTION_BREAK.split((GOLDEN_SNAPSHOTS / f"{name}.yaml").read_text())
-    return compiled(configuration, scope_of(scope))
 
 
 def connections(listener: Listener) -> Iterator[ConnectionProperties]:
@@ -54,7 +47,7 @@ def chosen(listener: Listener, properties: ConnectionProperties, clusters: dict[
 
 @pytest.mark.parametrize("case", CASES)
 def test_the_same_chain_is_taken(case: str) -> None:
-    snapshot = snapshot_of(case)
+    snapshot = golden_snapshot(case)
     clusters = {each.name: each for each in snapshot.clusters}
     for listener in snapshot.listeners:
         if not listener.bound:

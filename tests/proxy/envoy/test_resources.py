@@ -11,9 +11,8 @@ from typing import Any
 import pytest
 
 from meshd.proxy.envoy.resources import LISTENERS, Translator
-from tests.proxy.envoy.test_listeners import snapshot_of
 from tests.support.builders.compiled import compiled
-from tests.support.builders.configurations import LOG_PROVIDERS, LOGGING_SIDECAR
+from tests.support.builders.configurations import LOG_PROVIDERS, LOGGING_SIDECAR, golden_snapshot
 from tests.support.servers.envoy import envoy_path, static_bootstrap, translated
 
 
@@ -29,7 +28,7 @@ def values(found: Any, name: str) -> Iterator[Any]:
 
 @pytest.mark.parametrize("case", ["egress-proxy", "gateway-tls", "gateway-hosts", "subsets-and-weights"])
 def test_everything_that_is_asked_for_is_there(case: str) -> None:
-    found = translated(snapshot_of(case), "/run/x")
+    found = translated(golden_snapshot(case), "/run/x")
     listeners = json.loads(found.others[LISTENERS].body)
     routes = {name for kind, name in found.others if kind == "routes"}
     assert routes == set(values(listeners, "route_config_name"))
@@ -38,7 +37,7 @@ def test_everything_that_is_asked_for_is_there(case: str) -> None:
 
 
 def test_what_stays_the_same_is_not_written_again() -> None:
-    snapshot, translator = snapshot_of("subsets-and-weights"), Translator()
+    snapshot, translator = golden_snapshot("subsets-and-weights"), Translator()
     first, second = (translated(snapshot, "/run/x", translator) for _ in range(2))
     assert all(second.clusters[each.name] is first.clusters[each.name] for each in snapshot.clusters)
 
@@ -46,7 +45,7 @@ def test_what_stays_the_same_is_not_written_again() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("case", ["egress-proxy", "gateway-tls", "inbound-permissive", "actions", "logs"])
 def test_envoy_takes_it(case: str, tmp_path: Path) -> None:
-    snapshot = compiled(LOG_PROVIDERS, LOGGING_SIDECAR) if case == "logs" else snapshot_of(case)
+    snapshot = compiled(LOG_PROVIDERS, LOGGING_SIDECAR) if case == "logs" else golden_snapshot(case)
     file = tmp_path / "envoy.json"
     file.write_text(json.dumps(static_bootstrap(translated(snapshot, str(tmp_path)), str(tmp_path))))
     command = [envoy_path(), "--mode", "validate", "-c", str(file), "-l", "error"]

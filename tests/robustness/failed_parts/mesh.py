@@ -26,10 +26,10 @@ from meshd.testing.config import MemoryStore
 from meshd.testing.machines import START_TIME, Clocks, Process, unplugged, wires_of
 from meshd.testing.processes import ControlProcess
 from meshd.testing.workloads import Machines, WorkloadSpec
-from tests.robustness.failed_parts.etcd import EtcdCluster
 from tests.support.builders.pki import DAY, make_ca
 from tests.support.builders.tokens import Signer
 from tests.support.fakes.backends import FakeUpstream, answer, grpc_answer
+from tests.support.fakes.etcd import EtcdCluster
 from tests.support.fakes.redis import fake_redis
 
 FAULTS = ("dead", "hung", "cut off")

@@ -4,14 +4,20 @@ from __future__ import annotations
 
 import json
 import re
+from typing import Any
 
 import yaml
 
 from meshd.config.migration.converter import Conversion, Text, convert
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
+from meshd.protocol.snapshot.root import Snapshot
+from tests.support.builders.compiled import compiled
 from tests.support.builders.corpus import corpus_path
 from tests.support.builders.documents import documents, files
+from tests.support.builders.envoy_filters import security
+from tests.support.builders.resources import HTTP_GATEWAY
+from tests.support.mesh.proxies import mesh_config
 from tests.support.system.paths import GOLDEN
 
 GOLDEN_SNAPSHOTS = GOLDEN / "compile"
@@ -174,3 +180,42 @@ clusters:
 users:
 - {name: u, user: {tokenFile: /run/token}}
 """
+
+
+def golden_snapshot(name: str) -> Snapshot:
+    configuration, scope, _ = SECTION_BREAK.split((GOLDEN_SNAPSHOTS / f"{name}.yaml").read_text())
+    return compiled(configuration, scope_of(scope))
+
+
+PRODUCTPAGE_INGRESS = (
+    HTTP_GATEWAY
+    + """---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: door}
+spec:
+  hosts: ["*"]
+  gateways: [door]
+  http: [{route: [{destination: {host: productpage}}]}]
+"""
+)
+
+PROVIDER = mesh_config("extensionProviders: [{name: login, envoyExtAuthzHttp: {service: login.test, port: 80}}]")
+SITE = """
+{apiVersion: networking.istio.io/v1, kind: Gateway, metadata: {name: site},
+ spec: {selector: {istio: ingressgateway}, servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}]}}
+---
+{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: site},
+ spec: {hosts: ["*"], gateways: [site], http: [{route: [{destination: {host: web}}]}]}}
+---
+"""
+OPERATIONS = [{"hosts": ["secret.test"]}, {"paths": ["/admin"]}, {"methods": ["DELETE"]}]
+
+
+def authorization(action: str, *operations: Any, **spec: Any) -> str:
+    rules = [{"to": [{"operation": each} for each in operations]}]
+    spec = {"action": action, "rules": rules, **spec}
+    return security("AuthorizationPolicy", spec, name=action.lower(), namespace="istio-system")
+
+
+CUSTOM = authorization("CUSTOM", *OPERATIONS, provider={"name": "login"})

@@ -6,9 +6,7 @@ import json
 from collections.abc import Mapping
 from pathlib import Path
 
-from typer.testing import CliRunner
-
-from meshd.cli.commands import build_application
+from tests.support.system.commands import invoke
 
 SERVICE = """\
 apiVersion: v1
@@ -60,10 +58,6 @@ def found(root: Path, *flags: str) -> list[str]:
     ]
 
 
-app = build_application()
-
-runner = CliRunner()
-
 ROUTE_TEMPLATE = """\
 apiVersion: networking.istio.io/v1
 kind: VirtualService
@@ -89,7 +83,7 @@ LOST = ROUTE_TEMPLATE.format(host="shopp", namespace="default", annotations="")
 
 
 def run_analyze(*arguments: object, stdin: str | None = None) -> tuple[int, str]:
-    result = runner.invoke(app, ["analyze", *(str(each) for each in arguments)], input=stdin)
+    result = invoke("analyze", *arguments, input=stdin)
     assert result.exception is None or isinstance(result.exception, SystemExit), result.exception
     return result.exit_code, result.output
 

@@ -14,7 +14,7 @@ from meshd.net.abc import Connection
 from meshd.net.address import Address
 from meshd.testing import Mesh
 from tests.support.fakes.backends import RawUpstream
-from tests.support.servers.redis import real_redis
+from tests.support.servers.redis import RealRedis
 
 REDIS_HOST = "redis-release-master"
 """What the samples call it."""
@@ -83,7 +83,7 @@ async def redis_at(mesh: Mesh, upstream: RawUpstream) -> AsyncIterator[None]:
 @pytest.fixture
 def bridge(tmp_path: Path) -> Iterator[RawUpstream]:
     """A real redis-server inside the mesh. Whoever asks it is answered before virtual time goes on."""
-    with real_redis(tmp_path) as redis:
+    with RealRedis(tmp_path) as redis:
 
         async def serve(connection: Connection, _: RawUpstream) -> None:
             with socket.create_connection(("127.0.0.1", redis.port)) as real:

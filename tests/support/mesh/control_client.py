@@ -122,7 +122,7 @@ def counting(*quotas: Quota) -> Snapshot:
     )
 
 
-async def join(control: RunningControl, account: str = "reviews", node: str = "one") -> Client:
+async def registered_client(control: RunningControl, account: str = "reviews", node: str = "one") -> Client:
     client = Client(control, identity_of(control, account))
     assert (await client.ask("PUT", "/v1/registration", REGISTRATION, meshd_node=node)).status == 200
     return client

@@ -9,33 +9,28 @@ from __future__ import annotations
 import json
 import os
 import shutil
-import signal
 import ssl
-import subprocess
-import threading
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
-from urllib.error import HTTPError, URLError
-from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
+from urllib.error import HTTPError
 
 import attrs
 import pytest
 import yaml
 
 from meshd.control.kubernetes.definitions.resources import DEFINED_KINDS, definition
+from tests.support.servers.etcd import ETCD, Etcd
+from tests.support.system.http import get
 from tests.support.system.paths import ROOT
 from tests.support.system.ports import free_port
-from tests.support.system.programs import until
+from tests.support.system.programs import ServerProcess, output_of, until
 
 API_SERVER = os.environ.get("MESHD_KUBE_APISERVER") or shutil.which("kube-apiserver") or ""
-ETCD = shutil.which("etcd") or ""
 needs_kubernetes = pytest.mark.skipif(not API_SERVER or not ETCD, reason="needs kube-apiserver and etcd")
 
-PATIENCE = 120.0
 ADMIN = "administrator"
 PODS = "/api/v1/namespaces/default/pods"
 
@@ -59,6 +54,7 @@ class Cluster:
 
     server: str
     directory: Path
+    process: ServerProcess
 
     @property
     def authority(self) -> Path:
@@ -82,18 +78,10 @@ class Cluster:
 
     def ask(self, method: str, path: str, body: object = None, token: str = ADMIN) -> Any:
         """What the server answers; its errors are raised."""
-        request = Request(
-            f"{self.server}{path}",
-            None if body is None else json.dumps(body).encode(),
-            {
-                "authorization": f"Bearer {token}",
-                "content-type": "application/merge-patch+json" if method == "PATCH" else "application/json",
-            },
-            method=method,
-        )
-        context = ssl.create_default_context(cafile=str(self.authority))
-        with build_opener(ProxyHandler({}), HTTPSHandler(context=context)).open(request, timeout=60) as answer:
-            return json.loads(answer.read())
+        content_type = "application/merge-patch+json" if method == "PATCH" else "application/json"
+        headers = {"authorization": f"Bearer {token}", "content-type": content_type}
+        tls = ssl.create_default_context(cafile=str(self.authority))
+        return json.loads(get(f"{self.server}{path}", method, body, tls=tls, **headers))
 
     def create(self, path: str, name: str, **fields: object) -> Any:
         """Make an object, its namespace being in the path."""
@@ -170,21 +158,12 @@ def kubernetes(directory: Path, *options: str, address: str = "127.0.0.1") -> It
         options: More flags for the API server.
         address: Where the API server listens.
     """
-    store, peer, port = free_port(), free_port(), free_port()
-    subprocess.run(["openssl", "genrsa", "-out", "sa.key", "2048"], cwd=directory, check=True, capture_output=True)
-    subprocess.run(
-        ["openssl", "rsa", "-in", "sa.key", "-pubout", "-out", "sa.pub"], cwd=directory, check=True, capture_output=True
-    )
+    store, port = Etcd(directory / "etcd"), free_port()
+    output_of(["openssl", "genrsa", "-out", "sa.key", "2048"], cwd=directory)
+    output_of(["openssl", "rsa", "-in", "sa.key", "-pubout", "-out", "sa.pub"], cwd=directory)
     (directory / "tokens.csv").write_text(f'{ADMIN},{ADMIN},1,"system:masters"\n')
-    etcd = [
-        *(ETCD, "--data-dir", "etcd", "--log-level", "error"),
-        *("--listen-client-urls", f"http://127.0.0.1:{store}", "--advertise-client-urls", f"http://127.0.0.1:{store}"),
-        *("--listen-peer-urls", f"http://127.0.0.1:{peer}"),
-        *("--initial-advertise-peer-urls", f"http://127.0.0.1:{peer}"),
-        *("--initial-cluster", f"default=http://127.0.0.1:{peer}"),
-    ]
     server = [
-        *(API_SERVER, f"--etcd-servers=http://127.0.0.1:{store}", f"--secure-port={port}", f"--bind-address={address}"),
+        *(API_SERVER, f"--etcd-servers={store.url}", f"--secure-port={port}", f"--bind-address={address}"),
         *("--service-account-issuer=https://kubernetes.default.svc", "--service-account-key-file=sa.pub"),
         *("--service-account-signing-key-file=sa.key", "--cert-dir=certs", "--token-auth-file=tokens.csv"),
         *(
@@ -195,32 +174,12 @@ def kubernetes(directory: Path, *options: str, address: str = "127.0.0.1") -> It
         ),
         *options,
     ]
-    programs: list[subprocess.Popen[bytes]] = []
-    try:
-        for name, command in (("etcd", etcd), ("api-server", server)):
-            with (directory / f"{name}.log").open("wb") as log:
-                programs.append(subprocess.Popen(command, cwd=directory, stdout=log, stderr=log))
-        cluster = Cluster(f"https://{address}:{port}", directory)
-        _wait(cluster, programs)
+    process = ServerProcess(
+        server, directory / "api-server.log", lambda: cluster.ask("GET", "/api/v1/namespaces/default")
+    )
+    cluster = Cluster(f"https://{address}:{port}", directory, process)
+    with store, process:
         yield cluster
-    finally:
-        for program in reversed(programs):
-            program.kill()
-            program.wait()
-
-
-def _wait(cluster: Cluster, programs: list[subprocess.Popen[bytes]]) -> None:
-    deadline = time.monotonic() + PATIENCE
-    while True:
-        try:
-            cluster.ask("GET", "/api/v1/namespaces/default")
-        except (HTTPError, URLError, OSError) as error:
-            why = str(error)
-        else:
-            return
-        if time.monotonic() > deadline or any(program.poll() is not None for program in programs):
-            raise RuntimeError(f"the API server does not answer, see its log in {cluster.directory}: {why}")
-        time.sleep(0.2)
 
 
 MANIFESTS = ROOT / "examples" / "kubernetes"
@@ -249,29 +208,6 @@ def control_account(cluster: Cluster) -> Path:
     apply_file(cluster, MANIFESTS / "access.yaml")
     made = cluster.ask("POST", f"{PLACES['ServiceAccount']}/control/token", {"spec": {}})
     return cluster.kubeconfig(made["status"]["token"])
-
-
-@contextmanager
-def killed(cluster: Cluster) -> Iterator[Callable[[], subprocess.Popen[bytes]]]:
-    """The API server ends without a word; what the block gets starts it again, and that one ends with the block."""
-    port = f"--secure-port={cluster.server.rpartition(':')[2]}"
-    children = Path(f"/proc/self/task/{threading.get_native_id()}/children").read_text(encoding="ascii").split()
-    commands = {int(pid): Path(f"/proc/{pid}/cmdline").read_text(encoding="utf-8").split("\0")[:-1] for pid in children}
-    (pid,) = (pid for pid, command in commands.items() if port in command)
-    os.kill(pid, signal.SIGKILL)
-    started: list[subprocess.Popen[bytes]] = []
-
-    def start() -> subprocess.Popen[bytes]:
-        with (cluster.directory / "api-server-again.log").open("wb") as log:
-            started.append(subprocess.Popen(commands[pid], cwd=cluster.directory, stdout=log, stderr=log))
-        return started[-1]
-
-    try:
-        yield start
-    finally:
-        for program in started:
-            program.kill()
-            program.wait()
 
 
 def try_create(cluster: Cluster, path: str, value: object) -> bool:

@@ -1,4 +1,4 @@
-"""A Prometheus of a test's own: on a free port of loopback, in a directory of its own, ended by its process."""
+"""A real Prometheus on a free port of loopback."""
 
 from __future__ import annotations
 
@@ -6,10 +6,8 @@ import contextlib
 import json
 import math
 import shutil
-import subprocess
 import time
 import urllib.parse
-import urllib.request
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
@@ -19,8 +17,9 @@ from typing import Any
 import attrs
 import pytest
 
+from tests.support.system.http import get
 from tests.support.system.ports import free_port
-from tests.support.system.programs import PATIENCE
+from tests.support.system.programs import PATIENCE, ServerProcess
 
 PROGRAM = shutil.which("prometheus")
 needs_prometheus = pytest.mark.skipif(PROGRAM is None, reason="there is no prometheus on PATH")
@@ -68,10 +67,7 @@ class Prometheus:
             time.sleep(0.05)
 
     def _get(self, what: str, asked: Mapping[str, str]) -> dict[str, Any]:
-        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with opener.open(f"{self.url}/api/v1/{what}?{urllib.parse.urlencode(asked)}", timeout=PATIENCE) as answer:
-            found: dict[str, Any] = json.load(answer)["data"]
-            return found
+        return json.loads(get(f"{self.url}/api/v1/{what}?{urllib.parse.urlencode(asked)}"))["data"]
 
 
 def _seconds(time_text: str) -> float:
@@ -88,24 +84,6 @@ def real_prometheus(folder: Path, files: Sequence[Path]) -> Iterator[Prometheus]
     folder.mkdir()
     (folder / "prometheus.yml").write_text(CONFIGURATION % json.dumps([str(file) for file in files]))
     address = f"127.0.0.1:{free_port()}"
-    with (folder / "log").open("wb") as log:
-        process = subprocess.Popen(
-            [
-                str(PROGRAM),
-                f"--config.file={folder / 'prometheus.yml'}",
-                f"--storage.tsdb.path={folder / 'data'}",
-                f"--web.listen-address={address}",
-            ],
-            stdout=log,
-            stderr=log,
-        )
-    try:
-        until = time.monotonic() + PATIENCE
-        while b"Server is ready" not in (folder / "log").read_bytes():
-            assert process.poll() is None, (folder / "log").read_text()
-            assert time.monotonic() < until, "it does not start"
-            time.sleep(0.02)
+    command = [PROGRAM, "--config.file=prometheus.yml", "--storage.tsdb.path=data", f"--web.listen-address={address}"]
+    with ServerProcess(command, folder / "log", lambda: b"Server is ready" in (folder / "log").read_bytes()):
         yield Prometheus(f"http://{address}")
-    finally:
-        process.terminate()
-        process.wait(PATIENCE)

@@ -15,6 +15,7 @@ from packaging.requirements import Requirement
 
 from tests.support.system.containers import container
 from tests.support.system.paths import ROOT
+from tests.support.system.programs import run_command
 from tools.artefacts import deb
 from tools.artefacts.source import Release
 
@@ -141,7 +142,7 @@ def boot(tmp_path: Path, steps: str, **versions: str) -> tuple[list[str], str]:
     shutil.copy(ROOT / "examples/quickstart/hello.py", files)
     with container() as enter:
         command = ["unshare", "--net", *enter, "sh", "-euc", BOOT, str(copy), str(files)]
-        booted = subprocess.run(command, capture_output=True, text=True, check=False)
+        booted = run_command(command)
     logs = booted.stderr + "".join(path.read_text() for name in ("errors", "journal") for path in files.glob(name))
     assert booted.returncode == 0, logs
     assert "Traceback" not in logs

@@ -7,7 +7,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from http.client import HTTPMessage
+from http.client import HTTPConnection, HTTPException, HTTPMessage
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, Self
 from urllib.error import HTTPError, URLError
@@ -130,3 +130,59 @@ def until_connected(condition: Callable[[], object]) -> None:
 def source_states(console: str) -> dict[str, Any]:
     """How the control plane's sources are, by name."""
     return {each["name"]: each for each in json.loads(text_or_status(f"{console}/debug/sources"))}
+
+
+class Load:
+    """Threads that send one request after the other during a ``with`` block. With ``keep``, they keep their connections."""
+
+    def __init__(
+        self,
+        address: str,
+        target: str = "/",
+        *,
+        keep: bool = True,
+        threads: int = 1,
+        pause: float = 0.02,
+        **headers: str,
+    ) -> None:
+        self.good: list[Response] = []
+        self.failed: list[Response | Exception] = []
+        self._stop = threading.Event()
+        arguments = (address, target, headers, keep, pause)
+        self._threads = [threading.Thread(target=self._run, args=arguments) for _ in range(threads)]
+
+    def _run(self, address: str, target: str, headers: dict[str, str], keep: bool, pause: float) -> None:
+        connection = HTTPConnection(address, timeout=PATIENCE)
+        while not self._stop.wait(pause):
+            try:
+                connection.request("GET", target, headers=headers)
+                received = connection.getresponse()
+                response = Response(received.status, received.headers, received.read().decode())
+                (self.good if response.status == 200 else self.failed).append(response)
+            except (OSError, HTTPException) as error:
+                connection.close()
+                self.failed.append(error)
+            if not keep:
+                connection.close()
+        connection.close()
+
+    def header_values(self, name: str) -> set[str]:
+        return {each.headers.get(name, "") for each in self.good}
+
+    def wait_for(self, count: int) -> None:
+        """Wait for this number of further good responses."""
+        before = len(self.good)
+        until(lambda: len(self.good) >= before + count)
+
+    def stop(self) -> None:
+        self._stop.set()
+        for thread in self._threads:
+            thread.join()
+
+    def __enter__(self) -> Self:
+        for thread in self._threads:
+            thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()

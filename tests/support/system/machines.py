@@ -18,14 +18,13 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
-from urllib.error import HTTPError
-from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 
 import attrs
 import pytest
 
 from meshd.certs.x509.crypto import make_key_and_request
 from tests.support.servers.etcd import Etcd
+from tests.support.system.http import status_and_text
 from tests.support.system.namespaces import PATH, Namespace, connect, make, reason_against, unmake
 from tests.support.system.pages import run, start
 from tests.support.system.paths import ROOT
@@ -129,15 +128,9 @@ class ReplicaMachine:
 
     def ask(self, token: str) -> tuple[int, str]:
         """Ask for a certificate, as a proxy does that has a token."""
-        request = Request(f"{self.url}/v1/certificates", json.dumps({"csr": make_key_and_request().csr_pem}).encode())
-        request.add_header("authorization", f"Bearer {token}")
-        request.add_header("content-type", "application/json")
-        context = ssl._create_unverified_context()
-        try:
-            with build_opener(ProxyHandler({}), HTTPSHandler(context=context)).open(request, timeout=60) as answer:
-                return answer.status, answer.read().decode()
-        except HTTPError as error:
-            return error.code, error.read().decode()
+        body, tls = {"csr": make_key_and_request().csr_pem}, ssl._create_unverified_context()
+        headers = {"authorization": f"Bearer {token}", "content-type": "application/json"}
+        return status_and_text(f"{self.url}/v1/certificates", "POST", body, tls=tls, **headers)
 
 
 @attrs.define

@@ -14,6 +14,8 @@ from contextlib import contextmanager
 import attrs
 import pytest
 
+from tests.support.system.programs import run_command
+
 NEW_NETWORK = 0x40000000
 """``CLONE_NEWNET`` of ``sched.h``."""
 PATH = f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin"
@@ -55,9 +57,7 @@ class Namespace:
 
 
 def _run(command: Sequence[str]) -> str:
-    done = subprocess.run(
-        command, capture_output=True, text=True, check=False, timeout=60, env={**os.environ, "PATH": PATH}
-    )
+    done = run_command(command, timeout=60, env={**os.environ, "PATH": PATH})
     assert done.returncode == 0, f"{' '.join(command)}: {done.stderr or done.stdout}"
     return done.stdout + done.stderr
 

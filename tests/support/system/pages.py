@@ -17,7 +17,7 @@ import pytest
 from tests.support.system.forked_commands import script
 from tests.support.system.paths import DOCS, ROOT
 from tests.support.system.ports import free_port
-from tests.support.system.programs import PATIENCE, Waiting
+from tests.support.system.programs import PATIENCE, Waiting, run_command
 
 STEP = re.compile(
     r"^(?:[^\n]*\b[Ss]ave this as \*\*(?P<file>[^*]+)\*\*[^\n]*\n\n|[^\n]*\bIn \*\*(?P<changed>[^*]+)\*\*[^\n]*\n\n)?"
@@ -104,16 +104,7 @@ def run(command: str, expected: str | None, environment: dict[str, str], directo
     """Run a command until it succeeds with the expected output. A reader, too, repeats a command that came too early."""
     waiting = Waiting()
     while True:
-        result = subprocess.run(
-            command,
-            shell=True,
-            cwd=directory,
-            env=environment,
-            capture_output=True,
-            text=True,
-            check=False,
-            timeout=120,
-        )
+        result = run_command(command, shell=True, cwd=directory, env=environment, timeout=120)
         if result.returncode == 0 and (expected is None or result.stdout.rstrip() == expected.rstrip()):
             return
         waiting.pause(f"{command}printed {result.stdout!r} {result.stderr!r}, not {expected!r}")

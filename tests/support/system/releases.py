@@ -13,6 +13,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
+from tests.support.system.programs import run_command
 from tools.artefacts.archives import Member, files_below, tar
 
 ROOT = Path(__file__).parents[3]
@@ -41,7 +42,7 @@ def unpack(commit: str, directory: Path, *paths: str) -> None:
         pytest.skip("git is not installed: the earlier release cannot be taken from the history")
     tar = directory / "package.tar"
     command = ["git", "-C", str(ROOT), "archive", "--format=tar", "-o", str(tar), commit, *paths]
-    result = subprocess.run(command, check=False, capture_output=True, text=True)
+    result = run_command(command)
     if result.returncode != 0:
         pytest.skip(f"this clone does not contain the commit {commit}: {result.stderr.strip()}")
     # Python's own function needs a filter since 3.12, and has none in 3.11.2.

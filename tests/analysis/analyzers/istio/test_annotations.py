@@ -10,7 +10,7 @@ from meshd.analysis.analyzers.istio.annotations import (
     invalid_annotations,
     value_problem,
 )
-from tests.analysis.analyzers.istio.cases import ask, deployment, join, namespace, pod, service, summaries
+from tests.analysis.analyzers.cases import deployment, join, namespace, pod, service, sorted_findings, summaries
 
 
 def on_pod(annotation: str, labels: str = "") -> str:
@@ -19,7 +19,7 @@ def on_pod(annotation: str, labels: str = "") -> str:
 
 def test_unknown() -> None:
     source = service("s", "{port: 80, name: http}", metadata="annotations: {networking.istio.io/exportsTo: x, mine: z}")
-    [finding] = ask(invalid_annotations, source)
+    [finding] = sorted_findings(invalid_annotations, source)
     assert (finding.code, finding.resource) == ("IST0108", "Service default/s")
     assert '"networking.istio.io/exportsTo"' in finding.message
 

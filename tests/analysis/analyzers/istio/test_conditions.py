@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.istio.conditions import check_conditions
-from tests.analysis.analyzers.istio.cases import ask, istio, service, summaries
+from tests.analysis.analyzers.cases import istio, service, sorted_findings, summaries
 
 STATUS = "status: {conditions: [{type: %s, status: '%s', reason: R, message: why}]}\n"
 POLICY = istio("AuthorizationPolicy", "p", "{}")
@@ -29,7 +29,7 @@ HTTP_ROUTE = "apiVersion: gateway.networking.k8s.io/v1\nkind: %s\nmetadata: {nam
     ],
 )
 def test_conditions(source: str, kind: str, status: str, expected: int) -> None:
-    found = ask(check_conditions, source + STATUS % (kind, status))
+    found = sorted_findings(check_conditions, source + STATUS % (kind, status))
     assert [each.code for each in found] == ["IST0171"] * expected
     assert all("R" in each.message and "why" in each.message for each in found)
 

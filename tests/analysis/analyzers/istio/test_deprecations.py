@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from meshd.analysis.analyzers.istio.deprecations import check_lightstep, deprecated_fields
-from tests.analysis.analyzers.istio.cases import istio, join, mesh, summaries
+from tests.analysis.analyzers.cases import istio, join, mesh, summaries
 
 FAULT = "{hosts: [a.b.c], http: [{fault: {delay: {%s, fixedDelay: 1s}}, route: [{destination: {host: a.b.c}}]}]}"
 

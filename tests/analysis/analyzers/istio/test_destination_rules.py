@@ -6,7 +6,7 @@ import pytest
 
 from meshd.analysis.analyzers.istio.destination_rules import unselected_subsets, unverified_server_certificates
 from meshd.config.kinds.problems import Level
-from tests.analysis.analyzers.istio.cases import ask, deployment, istio, join, pod, service, summaries
+from tests.analysis.analyzers.cases import deployment, istio, join, pod, service, sorted_findings, summaries
 
 SHOP = service("shop", "{port: 80, name: http}", selector="app: shop")
 RULE = istio("DestinationRule", "r", "{host: shop, subsets: [{name: v1, labels: {version: v1}}]}")
@@ -60,9 +60,11 @@ def test_only_a_subset_that_gets_requests_is_an_error(route: str, level: Level) 
     """Before a canary release, the subset of the new version exists, and the new version does not run yet."""
     rules = istio("VirtualService", "v", f"{{hosts: [shop], http: [{{route: {route}}}]}}") if route else ""
     source = join(RULE, SHOP, pod("p", "app: shop"), *filter(None, [rules]))
-    (found,) = ask(unselected_subsets, source, complete=False)
+    (found,) = sorted_findings(unselected_subsets, source, complete=False)
     assert (found.code, found.level) == ("IST0173", level)
-    assert [each.level for each in ask(unselected_subsets, source)] == [Level.ERROR], "for files, as in Istio"
+    assert [each.level for each in sorted_findings(unselected_subsets, source)] == [Level.ERROR], (
+        "for files, as in Istio"
+    )
 
 
 def test_a_running_mesh_waits_for_its_workloads() -> None:

@@ -10,7 +10,7 @@ from meshd.analysis.analyzers.istio.envoy_filters import (
     check_route_caches,
     check_tls_patches,
 )
-from tests.analysis.analyzers.istio.cases import ask, istio, join, summaries
+from tests.analysis.analyzers.cases import istio, join, sorted_findings, summaries
 
 
 def patch(operation: str, target: str, *, value: str = "{name: a}", match: str = "") -> str:
@@ -42,7 +42,7 @@ def envoy_filter(name: str, *inner: str, priority: int = 0) -> str:
     ],
 )
 def test_operations(operation: str, target: str, code: str | None) -> None:
-    found = [each.code for each in ask(check_patches, envoy_filter("f", patch(operation, target)))]
+    found = [each.code for each in sorted_findings(check_patches, envoy_filter("f", patch(operation, target)))]
     assert found == ([code] if code else [])
 
 
@@ -57,7 +57,7 @@ VERSION = "proxy: {proxyVersion: '^1.11.*'}"
 @pytest.mark.parametrize(("version", "codes"), [("^1.11.*", ["MD0168"]), ("^1.2[0-9].*", ["MD0168"]), ("^1[.].*", [])])
 def test_a_patch_for_some_releases(version: str, codes: list[str]) -> None:
     some = patch("MERGE", "CLUSTER", value="{connect_timeout: 1s}", match=f"proxy: {{proxyVersion: '{version}'}}")
-    assert [each.code for each in ask(check_proxy_versions, envoy_filter("f", some))] == codes
+    assert [each.code for each in sorted_findings(check_proxy_versions, envoy_filter("f", some))] == codes
 
 
 def test_a_filter_that_another_changes_for_some_versions() -> None:

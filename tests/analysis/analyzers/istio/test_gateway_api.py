@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.istio.gateway_api import check_crd_versions, check_selectors, outdated_crds
-from tests.analysis.analyzers.istio.cases import ask, istio, join, pod, summaries
+from tests.analysis.analyzers.cases import istio, join, pod, sorted_findings, summaries
 
 GATEWAY = pod("g", "gateway.networking.k8s.io/gateway-name: bookinfo, app: a")
 SPECS = {
@@ -22,7 +22,7 @@ def test_selectors_of_policies(kind: str) -> None:
         return istio(kind, "p", f"{{{SPECS[kind] % inner}}}", **others)
 
     chosen = policy("selector: {matchLabels: {app: a}}")
-    [finding] = ask(check_selectors, join(GATEWAY, chosen))
+    [finding] = sorted_findings(check_selectors, join(GATEWAY, chosen))
     assert (finding.code, finding.resource) == ("IST0166", f"{kind} default/p")
     assert "bookinfo" in finding.message
     assert summaries(check_selectors, join(GATEWAY, policy("selector: {matchLabels: {app: b}}"))) == []
@@ -56,7 +56,7 @@ def crd(name: str, version: str) -> str:
     ],
 )
 def test_releases_of_definitions(name: str, version: str, expected: int) -> None:
-    assert [each.code for each in ask(outdated_crds, crd(name, version))] == ["IST0176"] * expected
+    assert [each.code for each in sorted_findings(outdated_crds, crd(name, version))] == ["IST0176"] * expected
 
 
 @pytest.mark.parametrize(
@@ -77,5 +77,5 @@ def test_versions_that_are_served(kind: str, served: str, expected: list[str]) -
         "apiVersion: apiextensions.k8s.io/v1\nkind: CustomResourceDefinition\nmetadata: {name: x}\n"
         f"spec: {{group: gateway.networking.k8s.io, names: {{kind: {kind}}}, versions: [{listed}]}}\n"
     )
-    assert sorted(each.code for each in ask(check_crd_versions, source)) == expected
-    assert ask(check_crd_versions, source.replace("gateway.networking.k8s.io", "example.com")) == []
+    assert sorted(each.code for each in sorted_findings(check_crd_versions, source)) == expected
+    assert sorted_findings(check_crd_versions, source.replace("gateway.networking.k8s.io", "example.com")) == []

@@ -14,7 +14,7 @@ from meshd.analysis.analyzers.istio.gateways import (
     conflicting_gateways,
     duplicate_certificates,
 )
-from tests.analysis.analyzers.istio.cases import ask, deployment, istio, join, pod, service, summaries
+from tests.analysis.analyzers.cases import deployment, istio, join, pod, service, sorted_findings, summaries
 
 MINE = "gate: mine"
 AT = "{name: p%d, number: %d, protocol: HTTP}"
@@ -33,7 +33,7 @@ POD = pod("gate", MINE)
 
 
 def test_a_gateway_without_a_workload() -> None:
-    [finding] = ask(check_workload_ports, gateway("g"))
+    [finding] = sorted_findings(check_workload_ports, gateway("g"))
     assert (finding.code, finding.message) == (
         "IST0101",
         "no workload has the labels gate=mine, so no gateway serves this Gateway resource",
@@ -130,7 +130,7 @@ def test_every_namespace_with_such_a_gateway_needs_the_secret(material: tuple[by
     certificate, key = material
     here = secret("cert", **{"tls.crt": certificate, "tls.key": key})
     both = join(HTTPS, POD, POD.replace("namespace: default", "namespace: other"))
-    [finding] = ask(check_credentials, join(both, here), now=NOW)
+    [finding] = sorted_findings(check_credentials, join(both, here), now=NOW)
     assert 'no Secret "cert" in namespace other' in finding.message
     there = here.replace("namespace: default", "namespace: other")
     assert summaries(check_credentials, join(both, here, there), now=NOW) == []
@@ -152,12 +152,12 @@ def test_secrets_that_are_of_no_use(material: tuple[bytes, bytes]) -> None:
         "cannot be read": {"tls.crt": b"nonsense", "tls.key": key},
     }
     for why, data in cases.items():
-        [finding] = ask(check_credentials, join(HTTPS, POD, secret("cert", **data)), now=NOW)
+        [finding] = sorted_findings(check_credentials, join(HTTPS, POD, secret("cert", **data)), now=NOW)
         assert finding.code == "IST0161"
         assert why in finding.message
     whole = secret("cert", **{"tls.crt": certificate, "tls.key": key})
     for year, why in ((3100, "has expired"), (1990, "is not valid yet")):
-        [finding] = ask(check_credentials, join(HTTPS, POD, whole), now=datetime(year, 1, 1, tzinfo=UTC))
+        [finding] = sorted_findings(check_credentials, join(HTTPS, POD, whole), now=datetime(year, 1, 1, tzinfo=UTC))
         assert why in finding.message
     assert summaries(check_credentials, join(HTTPS, POD, whole)) == []
 
@@ -222,7 +222,7 @@ def test_gateways_at_addresses_of_their_own() -> None:
 
 def test_gateways_conflict_across_namespaces() -> None:
     source = join(gateway("one"), gateway("two", ns="other"))
-    assert [each.message.partition(":")[0] for each in ask(conflicting_gateways, source)] == [
+    assert [each.message.partition(":")[0] for each in sorted_findings(conflicting_gateways, source)] == [
         "overlaps with other/two",
         "overlaps with default/one",
     ]
@@ -243,4 +243,4 @@ def test_a_gateway_does_not_conflict_with_itself() -> None:
     ],
 )
 def test_servers_for_plain_http_are_merged(other: str, level: str) -> None:
-    assert [each.level for each in ask(conflicting_gateways, join(gateway("one"), other))] == [level, level]
+    assert [each.level for each in sorted_findings(conflicting_gateways, join(gateway("one"), other))] == [level, level]

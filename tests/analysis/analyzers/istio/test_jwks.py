@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from meshd.analysis.analyzers.istio.jwks import unrestricted_jwks_fetches
-from tests.analysis.analyzers.istio.cases import ask, deployment, istio, join, summaries
+from tests.analysis.analyzers.cases import deployment, istio, join, sorted_findings, summaries
 
 AUTHENTICATION = istio("RequestAuthentication", "r", "{jwtRules: [{issuer: x, jwksUri: 'https://a.b.c/k'}]}")
 
@@ -16,7 +16,7 @@ def istiod(environment: str = "") -> str:
 
 
 def test_where_keys_may_be_fetched() -> None:
-    [finding] = ask(unrestricted_jwks_fetches, join(istiod(), AUTHENTICATION))
+    [finding] = sorted_findings(unrestricted_jwks_fetches, join(istiod(), AUTHENTICATION))
     assert (finding.code, finding.resource) == ("IST0175", "Deployment istio-system/istiod")
     assert "default/r" in finding.message
     blocked = "{name: BLOCKED_CIDRS_IN_JWKS_URIS, value: 10.0.0.0/8}"
@@ -31,5 +31,5 @@ def test_where_keys_may_be_fetched() -> None:
 
 def test_many_policies_are_counted() -> None:
     many = [AUTHENTICATION.replace("name: r,", f"name: r{number},") for number in range(7)]
-    [finding] = ask(unrestricted_jwks_fetches, join(istiod(), *many))
+    [finding] = sorted_findings(unrestricted_jwks_fetches, join(istiod(), *many))
     assert "and 2 more" in finding.message

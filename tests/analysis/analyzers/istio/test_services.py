@@ -12,7 +12,17 @@ from meshd.analysis.analyzers.istio.services import (
     conflicting_protocols,
     missing_addresses,
 )
-from tests.analysis.analyzers.istio.cases import ask, deployment, istio, join, mesh, namespace, pod, service, summaries
+from tests.analysis.analyzers.cases import (
+    deployment,
+    istio,
+    join,
+    mesh,
+    namespace,
+    pod,
+    service,
+    sorted_findings,
+    summaries,
+)
 
 APP = deployment("d", "app: a, version: v1")
 
@@ -25,7 +35,7 @@ def test_one_port_with_two_protocols() -> None:
         service("three", "{port: 80, protocol: UDP}", selector="app: other"),
         service("four", "{port: 80, protocol: UDP}", selector="app: a", namespace="elsewhere"),
     )
-    [finding] = ask(check_service_association, source)
+    [finding] = sorted_findings(check_service_association, source)
     assert (finding.code, finding.resource, finding.origin.line) == ("IST0116", "Deployment default/d", 3)
     assert "default/one, default/two" in finding.message
     assert "three" not in finding.message
@@ -38,7 +48,7 @@ def test_one_target_port_from_two_ports() -> None:
         service("two", "{port: 81, targetPort: 8080}", selector="app: a"),
         service("three", "{port: 82}", selector="app: a"),
     )
-    [finding] = ask(check_service_association, source)
+    [finding] = sorted_findings(check_service_association, source)
     assert finding.code == "IST0137"
     assert "80, 81" in finding.message
 
@@ -81,7 +91,7 @@ def test_the_proxys_user() -> None:
         f"containers: [{{name: a, image: a}}, {{name: b, image: b, {AS_PROXY}}}, {{name: c, image: c, {AS_PROXY}}}]"
     )
     source = join(pod("p", spec=AS_PROXY), pod("q", spec=containers), deployment("d", "a: b", spec=containers))
-    found = ask(check_application_user, source)
+    found = sorted_findings(check_application_user, source)
     assert [(each.code, each.resource) for each in found] == [
         ("IST0144", "Pod default/p"),
         ("IST0144", "Pod default/q"),
@@ -210,7 +220,7 @@ def test_addresses_are_given_or_allocated() -> None:
 )
 def test_protocols(one: str, two: str, conflict: bool) -> None:
     source = join(entry("one", "HTTP", others=one), entry("two", "tcp", others=two, where="there"))
-    found = ask(conflicting_protocols, source)
+    found = sorted_findings(conflicting_protocols, source)
     expected = ["ServiceEntry default/one", "ServiceEntry there/two"] if conflict else []
     assert [each.resource for each in found] == expected
     assert all(each.code == "IST0177" and "HTTP, TCP" in each.message for each in found)

@@ -13,7 +13,7 @@ from meshd.analysis.analyzers.istio.virtual_services import (
     hosts_without_gateway,
 )
 from meshd.analysis.analyzers.meshd.gateways import hosts_without_routes
-from tests.analysis.analyzers.istio.cases import ask, deployment, istio, join, pod, service, summaries
+from tests.analysis.analyzers.cases import deployment, istio, join, pod, service, sorted_findings, summaries
 
 
 def route(
@@ -54,7 +54,7 @@ def test_destinations(destination: str, known: str, expected: list[str]) -> None
     ],
 )
 def test_what_was_meant(host: str, hint: str) -> None:
-    [finding] = ask(check_destination_hosts, join(route(f"host: {host}"), SHOP))
+    [finding] = sorted_findings(check_destination_hosts, join(route(f"host: {host}"), SHOP))
     assert hint in finding.message
 
 
@@ -128,7 +128,7 @@ GATED = route("host: shop", others=", gateways: [g]")
 def test_a_gateway_passes_subsets_by() -> None:
     v2 = deployment("d", "app: shop, version: v2")
     shop = service("shop", "{port: 80}", selector="app: shop")
-    found = ask(check_destination_hosts, join(GATED, SIDECARS, RULE, shop, v2))
+    found = sorted_findings(check_destination_hosts, join(GATED, SIDECARS, RULE, shop, v2))
     assert [(each.code, each.resource) for each in found] == [("IST0140", "VirtualService default/v")]
     only = deployment("d", "app: shop, version: v1")
     assert summaries(check_destination_hosts, join(GATED, SIDECARS, RULE, shop, only)) == []
@@ -170,7 +170,7 @@ def gateway(hosts: str, ns: str = "default", selector: str = "a: b") -> str:
 )
 def test_gateways(name: str, hosts: str, expected: list[str]) -> None:
     source = join(route("host: shop", others=f", gateways: [{name}]"), gateway(hosts))
-    assert sorted(each.code for each in ask(check_gateways, source)) == expected
+    assert sorted(each.code for each in sorted_findings(check_gateways, source)) == expected
 
 
 def test_a_virtual_service_that_is_broken_is_not_missing_at_its_gateway() -> None:
@@ -195,7 +195,7 @@ def test_gateways_of_the_gateway_api(listener: str, expected: list[str]) -> None
         f"spec: {{gatewayClassName: istio, listeners: [{{name: l, port: 80, protocol: HTTP, {listener}}}]}}\n"
     )
     source = join(route("host: shop", others=", gateways: [g]"), other)
-    assert [each.code for each in ask(check_gateways, source)] == expected
+    assert [each.code for each in sorted_findings(check_gateways, source)] == expected
 
 
 def test_single_hosts_that_no_gateway_serves() -> None:
@@ -232,7 +232,7 @@ def test_single_hosts_that_no_gateway_serves() -> None:
     ],
 )
 def test_conflicting_hosts(one: dict[str, str], two: dict[str, str], conflict: bool) -> None:
-    found = ask(
+    found = sorted_findings(
         conflicting_hosts, join(route("host: x.y.z", name="one", **one), route("host: x.y.z", name="two", **two))
     )
     assert [each.code for each in found] == (["IST0109"] * 2 if conflict else [])
@@ -241,7 +241,7 @@ def test_conflicting_hosts(one: dict[str, str], two: dict[str, str], conflict: b
 def test_a_conflict_is_told_once_of_each() -> None:
     both = "a.example.com, b.example.com"
     source = join(route("host: x.y.z", name="one", hosts=both), route("host: x.y.z", name="two", hosts=both))
-    assert [each.resource for each in ask(conflicting_hosts, source)] == [
+    assert [each.resource for each in sorted_findings(conflicting_hosts, source)] == [
         "VirtualService default/one",
         "VirtualService default/two",
     ]
@@ -295,7 +295,7 @@ HIDDEN = service(
 
 @pytest.mark.parametrize("host", ["vault.b.svc.cluster.local", "vault"])
 def test_a_host_that_exists_but_is_not_visible(host: str) -> None:
-    [finding] = ask(check_destination_hosts, join(route(f"host: {host}"), HIDDEN))
+    [finding] = sorted_findings(check_destination_hosts, join(route(f"host: {host}"), HIDDEN))
     assert "did you mean" not in finding.message
     assert (
         "vault.b.svc.cluster.local exists in the namespace b, but it is not visible in the namespace" in finding.message
@@ -310,11 +310,11 @@ def test_a_service_entry_that_is_not_exported() -> None:
     entry = (
         f"apiVersion: networking.istio.io/v1\nkind: ServiceEntry\nmetadata: {{name: e, namespace: b}}\nspec: {spec}\n"
     )
-    [finding] = ask(check_destination_hosts, join(route("host: api.example.com"), entry))
+    [finding] = sorted_findings(check_destination_hosts, join(route("host: api.example.com"), entry))
     assert 'exportTo of its ServiceEntry contains only "."' in finding.message
 
 
 def test_a_missing_mirror_loses_copies() -> None:
     spec = "{hosts: [shop], http: [{route: [{destination: {host: shop}}], mirror: {host: nobody}}]}"
-    [finding] = ask(check_destination_hosts, join(istio("VirtualService", "v", spec), SHOP))
+    [finding] = sorted_findings(check_destination_hosts, join(istio("VirtualService", "v", spec), SHOP))
     assert finding.message.endswith("the proxy cannot mirror requests to it, so the copies are lost")

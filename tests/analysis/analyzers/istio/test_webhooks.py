@@ -6,7 +6,7 @@ import pytest
 
 from meshd.analysis.analyzers.istio.webhooks import check_external_control_plane, check_injectors, selector_matches
 from meshd.config.kinds.fields import freeze
-from tests.analysis.analyzers.istio.cases import ask, join, service, summaries
+from tests.analysis.analyzers.cases import join, service, sorted_findings, summaries
 
 ISTIOD = service("istiod", "{port: 443}", namespace="istio-system")
 
@@ -40,7 +40,7 @@ def test_one_injector_for_one_pod() -> None:
 
 
 def test_two_injectors_for_one_pod() -> None:
-    found = ask(check_injectors, join(ISTIOD, webhook("one", LEGACY), webhook("two", CANARY)))
+    found = sorted_findings(check_injectors, join(ISTIOD, webhook("one", LEGACY), webhook("two", CANARY)))
     assert [(each.code, each.resource) for each in found] == [
         ("IST0139", "MutatingWebhookConfiguration one"),
         ("IST0139", "MutatingWebhookConfiguration two"),
@@ -62,7 +62,7 @@ def test_webhooks_of_others_are_nobodys_business() -> None:
 
 
 def test_the_service_behind() -> None:
-    [finding] = ask(check_injectors, webhook("one"))
+    [finding] = sorted_findings(check_injectors, webhook("one"))
     assert "istio-system/istiod" in finding.message
     assert summaries(check_injectors, webhook("one", client="url: 'https://a.example.com'")) == []
 
@@ -98,7 +98,7 @@ def test_whose_address_is_looked_at(kind: str, name: str, expected: int) -> None
 )
 def test_addresses(client: str, code: str | None) -> None:
     source = webhook("istio-sidecar-injector", client=client)
-    assert [each.code for each in ask(check_external_control_plane, source)] == ([code] if code else [])
+    assert [each.code for each in sorted_findings(check_external_control_plane, source)] == ([code] if code else [])
 
 
 LABELS = {"a": "b", "c": ""}

@@ -10,7 +10,7 @@ from meshd.analysis.analyzers.meshd.authz import (
     requests_on_tcp,
     skipped_authorizers,
 )
-from tests.analysis.analyzers.meshd.cases import codes, lines, policy, service, workload
+from tests.analysis.analyzers.cases import assert_needs_all, codes, lines, policy, service, workload
 
 A = workload("a", "app: a")
 
@@ -196,3 +196,7 @@ data: {mesh: '{extensionProviders: [{name: web, envoyExtAuthzHttp: {}}, {name: a
 def test_connections_that_pass_unasked(rules: str, provider: str, expected: list[str]) -> None:
     asking = authorization(rules, "CUSTOM", f", provider: {{name: {provider}}}")
     assert codes(skipped_authorizers, asking, PROVIDERS, A, BOTH) == expected
+
+
+def test_requests_on_tcp_with_an_unreadable_document() -> None:
+    assert_needs_all("AuthorizationPolicy", requests_on_tcp, authorization(HTTP_RULE), A, BOTH)

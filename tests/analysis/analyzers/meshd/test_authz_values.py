@@ -14,7 +14,7 @@ from meshd.analysis.analyzers.meshd.authz_values import (
 )
 from meshd.config.kinds.mesh.config import NormalizationType
 from meshd.net.http.paths import normalizer
-from tests.analysis.analyzers.meshd.cases import codes, lines, policy
+from tests.analysis.analyzers.cases import codes, lines, policy
 
 
 def operation(fields: str, action: str = "ALLOW") -> str:

@@ -17,7 +17,7 @@ from meshd.analysis.analyzers.meshd.certificates import (
     check_listener_certificates,
 )
 from meshd.analysis.analyzers.registry import analyze
-from tests.analysis.analyzers.meshd.cases import context_of, rule
+from tests.analysis.analyzers.cases import context_of, rule
 from tests.support.builders.pki import DAY, TestCa, make_ca
 
 NOW = 1_800_000_000.0

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.meshd.certificates import unused_credentials
-from tests.analysis.analyzers.meshd.cases import codes, lines
+from tests.analysis.analyzers.cases import assert_needs_all, codes, lines
 from tests.support.builders.resources import document
 
 
@@ -74,3 +74,7 @@ def test_a_certificate_that_nobody_names() -> None:
 )
 def test_certificates_that_may_be_used(documents: tuple[str, ...]) -> None:
     assert codes(unused_credentials, *documents) == []
+
+
+def test_unused_credentials_with_an_unreadable_document() -> None:
+    assert_needs_all("Gateway", unused_credentials, GATEWAY, secret("used"), secret("other"))

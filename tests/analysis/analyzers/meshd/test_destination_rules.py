@@ -10,7 +10,7 @@ from meshd.analysis.analyzers.meshd.destination_rules import (
     overridden_destination_rules,
     unused_subsets,
 )
-from tests.analysis.analyzers.meshd.cases import lines, rule, service, virtual_service, workload
+from tests.analysis.analyzers.cases import assert_needs_all, lines, rule, service, virtual_service, workload
 from tests.support.builders.resources import document
 
 POLICY = "trafficPolicy: {loadBalancer: {simple: RANDOM}}"
@@ -151,7 +151,7 @@ def test_subsets_that_are_seen(others: tuple[str, ...]) -> None:
 
 def test_hosts_that_are_not_seen_are_another_finding() -> None:
     hidden = service(
-        "a", "{name: http, port: 80}", namespace="other", extra=', annotations: {networking.istio.io/exportTo: "."}'
+        "a", "{name: http, port: 80}", namespace="other", metadata='annotations: {networking.istio.io/exportTo: "."}'
     )
     assert lines(invisible_subsets, TO_OTHER, hidden, rule(f"{{{HOST}, subsets: [{V1}]}}", namespace="other")) == []
 
@@ -174,3 +174,17 @@ def test_what_is_lost_is_named() -> None:
 )
 def test_nothing_is_lost(policy: str) -> None:
     assert lines(check_port_inheritance, rule(f"{{host: a, trafficPolicy: {{{policy}}}}}")) == []
+
+
+def test_unused_subsets_with_an_unreadable_document() -> None:
+    assert_needs_all("VirtualService", unused_subsets, virtual_service(TO_V1), RULE)
+
+
+def test_invisible_subsets_with_an_unreadable_document() -> None:
+    assert_needs_all(
+        "DestinationRule",
+        invisible_subsets,
+        TO_OTHER,
+        SERVICE,
+        rule(f"{{{HOST}, subsets: [{V1}], exportTo: [.]}}", namespace="other"),
+    )

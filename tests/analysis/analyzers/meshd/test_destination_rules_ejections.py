@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.meshd.destination_rules import ineffective_outlier_detection
-from tests.analysis.analyzers.meshd.cases import lines
+from tests.analysis.analyzers.cases import lines
 
 CART = """
 apiVersion: networking.istio.io/v1

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.meshd.gateways import check_bindings, hosts_without_routes, shadowed_gateway_rules
-from tests.analysis.analyzers.meshd.cases import codes, lines, service, virtual_service
+from tests.analysis.analyzers.cases import assert_needs_all, codes, lines, service, virtual_service
 from tests.support.builders.resources import document
 
 TO = "route: [{destination: {host: a}}]"
@@ -166,3 +166,7 @@ def test_two_that_take_everything() -> None:
 )
 def test_rules_that_leave_each_other_alone(others: tuple[str, ...]) -> None:
     assert lines(shadowed_gateway_rules, *others) == []
+
+
+def test_hosts_without_routes_with_an_unreadable_document() -> None:
+    assert_needs_all("VirtualService", hosts_without_routes, gateway(f"{HTTP}, hosts: [b.example]"))

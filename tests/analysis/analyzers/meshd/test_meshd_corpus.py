@@ -10,7 +10,7 @@ from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.registry import run
 from meshd.config.documents.source import read_entries
 from meshd.config.kinds.problems import Level
-from tests.analysis.analyzers.groups import MESHD_ANALYZERS
+from tests.analysis.analyzers.cases import MESHD_ANALYZERS
 from tests.support.builders.corpus import corpus_path
 from tests.support.builders.documents import LOADER
 

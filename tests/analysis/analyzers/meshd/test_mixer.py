@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from meshd.analysis.analyzers.meshd.mixer import ineffective_mixer_actions, invalid_mixer_adapters
 from meshd.config.model.mixer.descriptors import Variety
-from tests.analysis.analyzers.meshd.cases import lines
+from tests.analysis.analyzers.cases import lines
 from tests.support.builders.mixer import settings, template
 
 OF = """

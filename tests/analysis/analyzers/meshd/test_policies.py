@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.meshd.policies import check_selectors, duplicate_peer_authentications
-from tests.analysis.analyzers.meshd.cases import lines, policy, rule, workload
+from tests.analysis.analyzers.cases import assert_needs_all, lines, policy, rule, workload
 from tests.support.builders.resources import document
 
 MATCH = "selector: {matchLabels: {app: a}}"
@@ -79,3 +79,7 @@ def test_one_of_a_scope() -> None:
     )
     assert len(found) == 1
     assert found[0].startswith("MD0051 8:18 this has no effect: PeerAuthentication default/a (f.yaml:1:1)")
+
+
+def test_check_selectors_with_an_unreadable_document() -> None:
+    assert_needs_all("Deployment", check_selectors, KINDS[0], OTHER)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.meshd.policies import policies_without_workloads
-from tests.analysis.analyzers.istio.cases import istio, join, pod, service, summaries
+from tests.analysis.analyzers.cases import istio, join, pod, service, summaries
 
 SHOP = pod("p", "app: shop, version: v1")
 SPECS = {

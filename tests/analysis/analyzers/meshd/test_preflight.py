@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.meshd.preflight import refused_preflights
-from tests.analysis.analyzers.meshd.cases import findings, policy, service, virtual_service
+from tests.analysis.analyzers.cases import findings, policy, service, virtual_service
 
 TOKEN = 'from: [{source: {requestPrincipals: ["*"]}}]'
 API = service("api", "{name: http, port: 80}", selector="app: api")

@@ -10,7 +10,7 @@ from meshd.analysis.analyzers.meshd.gateways import (
     shadowed_connection_rules,
 )
 from meshd.analysis.analyzers.meshd.services import shared_tcp_ports
-from tests.analysis.analyzers.meshd.cases import context_of, findings, service, virtual_service, workload
+from tests.analysis.analyzers.cases import context_of, findings, service, virtual_service, workload
 
 TCP = "{name: tcp, port: 5432}"
 TWO = (service("db", TCP), service("other", TCP))

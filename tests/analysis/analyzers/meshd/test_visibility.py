@@ -6,11 +6,11 @@ import pytest
 
 from meshd.analysis.analyzers.meshd.services import services_without_endpoints
 from meshd.analysis.analyzers.meshd.visibility import check_wildcard_hosts, invisible_hosts
-from tests.analysis.analyzers.meshd.cases import lines, service, virtual_service, workload
+from tests.analysis.analyzers.cases import assert_needs_all, lines, service, virtual_service, workload
 from tests.support.builders.resources import document
 
 PORT = "{name: http, port: 80}"
-HIDDEN = service("a", PORT, namespace="other", extra=', annotations: {networking.istio.io/exportTo: "."}')
+HIDDEN = service("a", PORT, namespace="other", metadata='annotations: {networking.istio.io/exportTo: "."}')
 TO = "route: [{destination: {host: a.other.svc.cluster.local}}]"
 MINE = "name: x, namespace: mine"
 GATEWAY = document(
@@ -125,3 +125,7 @@ spec: {template: {metadata: {labels: {app: a}}}}
 )
 def test_services_that_have_workloads_or_nobody_knows(documents: tuple[str, ...]) -> None:
     assert lines(services_without_endpoints, *documents) == []
+
+
+def test_services_without_endpoints_with_an_unreadable_document() -> None:
+    assert_needs_all("Pod", services_without_endpoints, TO_A, LOST, workload("b", "app: b"))

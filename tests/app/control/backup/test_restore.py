@@ -23,8 +23,8 @@ from meshd.app.control.preflight import LOCK_FILE, DirectoryUse
 from meshd.app.control.replication import run_command
 from meshd.certs.x509.ca_keys import make_root
 from meshd.errors import ConfigError, StartError
-from tests.control.replicas.fake_etcd import FakeEtcd
 from tests.support.fakes.disk import record_flushes
+from tests.support.fakes.etcd import FakeEtcd
 from tests.support.fakes.process import memory_dependencies
 
 CONTROL_ENV = "etc/meshd/control.env"

@@ -16,7 +16,7 @@ from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.control.store.etcd import MAX_VALUE_SIZE
 from meshd.errors import ConfigError
 from meshd.net.clients.service import ServiceError
-from tests.control.replicas.fake_etcd import FakeEtcd
+from tests.support.fakes.etcd import FakeEtcd
 from tests.support.fakes.objects import FakeCluster
 from tests.support.fakes.process import memory_dependencies
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
@@ -14,12 +14,13 @@ from meshd.app.proxy.sources.files import StaticFeed
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.root import Snapshot
+from tests.support.system.programs import eventually
 
 INGRESS = Path(__file__).parents[4] / "examples" / "gateway" / "ingress.yaml"
 SCOPE = ProxyAttributes(kind="gateway", labels=(("istio", "ingressgateway"),))
 
 
-class Harness:
+class WatchedFolder:
     def __init__(self, folder: Path) -> None:
         self.file = folder / "ingress.yaml"
         shutil.copy(INGRESS, self.file)
@@ -36,8 +37,8 @@ class Harness:
 
 
 @pytest.fixture
-async def harness(tmp_path: Path) -> AsyncIterator[Harness]:
-    made = Harness(tmp_path)
+async def harness(tmp_path: Path) -> AsyncIterator[WatchedFolder]:
+    made = WatchedFolder(tmp_path)
     made.feed.begin()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(made.feed.run)
@@ -45,13 +46,7 @@ async def harness(tmp_path: Path) -> AsyncIterator[Harness]:
         nursery.cancel_scope.cancel()
 
 
-async def until(true: Callable[[], bool]) -> None:
-    with trio.fail_after(60):
-        while not true():  # noqa: ASYNC110 - nothing tells of it, and a look costs nothing
-            await trio.sleep(0.01)
-
-
-async def test_only_what_changes_is_compiled(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_only_what_changes_is_compiled(harness: WatchedFolder, monkeypatch: pytest.MonkeyPatch) -> None:
     compiled: list[object] = []
     real = files.compile_snapshot
 
@@ -63,26 +58,26 @@ async def test_only_what_changes_is_compiled(harness: Harness, monkeypatch: pyte
     reads: list[object] = []
     accept = files.SourceMerger.flush
     monkeypatch.setattr(files.SourceMerger, "flush", lambda ingest: (accept(ingest), reads.append(ingest)))
-    await until(lambda: len(reads) == 1)
+    await eventually(lambda: len(reads) == 1)
     text = harness.file.read_text()
     harness.file.write_text(text.replace("kind: VirtualService", "kind: VirtualService # a comment"))
-    await until(lambda: len(reads) == 2)
+    await eventually(lambda: len(reads) == 2)
     assert (len(harness.applied), compiled) == (1, [])
     assert "80" in text
     harness.file.write_text(text.replace("number: 80", "number: 8081"))
-    await until(lambda: len(harness.applied) == 2)
+    await eventually(lambda: len(harness.applied) == 2)
     assert len(compiled) == 1
 
 
-async def test_what_could_not_be_run_is_tried_again_when_asked(harness: Harness) -> None:
+async def test_what_could_not_be_run_is_tried_again_when_asked(harness: WatchedFolder) -> None:
     mesh = harness.feed.secrets.mesh
     harness.refuse = True
     harness.file.write_text(harness.file.read_text().replace("number: 80", "number: 8081"))
-    await until(lambda: harness.refusals == 1)
+    await eventually(lambda: harness.refusals == 1)
     assert harness.feed.secrets.mesh is mesh
     harness.refuse = False
     harness.feed.reload()
-    await until(lambda: len(harness.applied) == 2)
+    await eventually(lambda: len(harness.applied) == 2)
 
 
 @pytest.mark.parametrize("text", ["", "kind: VirtualService\nspec: [", None])
@@ -90,7 +85,7 @@ async def test_what_is_broken_right_after_the_start_changes_nothing(
     tmp_path: Path, text: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An editor may write while a proxy starts, so that its first look finds a file half written."""
-    made = Harness(tmp_path)
+    made = WatchedFolder(tmp_path)
     made.feed.wall_clock = lambda: made.file.stat().st_mtime
     made.feed.begin()
     good = made.file.read_text()
@@ -100,10 +95,10 @@ async def test_what_is_broken_right_after_the_start_changes_nothing(
     monkeypatch.setattr(files.SourceMerger, "flush", lambda ingest: (flush(ingest), looks.append(ingest)))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(made.feed.run)
-        await until(lambda: bool(looks))
+        await eventually(lambda: bool(looks))
         assert len(made.applied) == 1
         made.file.write_text(good.replace("number: 80", "number: 8081"))
-        await until(lambda: len(made.applied) == 2)
+        await eventually(lambda: len(made.applied) == 2)
         nursery.cancel_scope.cancel()
 
 

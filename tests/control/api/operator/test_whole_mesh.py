@@ -20,7 +20,16 @@ from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
 from meshd.protocol.messages.proxy import CONTROL_PATH
 from tests.support.mesh.control import CONTROL, RunningControl, WallClock
-from tests.support.mesh.control_client import PLANS, REGISTRATION, Client, counting, identity_of, join, lease, run_now
+from tests.support.mesh.control_client import (
+    PLANS,
+    REGISTRATION,
+    Client,
+    counting,
+    identity_of,
+    lease,
+    registered_client,
+    run_now,
+)
 
 pytestmark = pytest.mark.slow
 PLANS_NAME = "default/plans"
@@ -83,7 +92,10 @@ async def pair(tmp_path, nursery, autojump_clock):
     assert other.exchange.not_ready()
     await trio.sleep(RENEW_INTERVAL + 1)
     assert not other.exchange.not_ready()
-    one.proxy, other.proxy = await join(one.control, "reviews", "left"), await join(other.control, "ratings", "right")
+    one.proxy, other.proxy = (
+        await registered_client(one.control, "reviews", "left"),
+        await registered_client(other.control, "ratings", "right"),
+    )
     await trio.sleep(1)
     return one, other
 

@@ -31,7 +31,7 @@ HERE = Address("10.0.0.1", 8200)
 
 
 @attrs.define(eq=False)
-class Place:
+class StateAndVault:
     """A control plane's state directory, and Vault."""
 
     state: Path
@@ -50,7 +50,7 @@ class Place:
 
 
 @pytest.fixture
-async def place(tmp_path: Path, nursery: trio.Nursery) -> Place:
+async def place(tmp_path: Path, nursery: trio.Nursery) -> StateAndVault:
     base = time.time() - trio.current_time()
 
     def clock() -> float:
@@ -62,10 +62,12 @@ async def place(tmp_path: Path, nursery: trio.Nursery) -> Place:
     vault = FakeVault(clock)
     await nursery.start(FakeUpstream("vault", vault.behave).run, network, HERE)
     resolver = StaticResolver({"vault": (HERE.host,)})
-    return Place(tmp_path, vault, ClientContext(network, resolver, timers, random.Random(1), clock, client_tls), clock)
+    return StateAndVault(
+        tmp_path, vault, ClientContext(network, resolver, timers, random.Random(1), clock, client_tls), clock
+    )
 
 
-async def test_it_signs_an_intermediate_for_a_key_that_stays_here(place: Place) -> None:
+async def test_it_signs_an_intermediate_for_a_key_that_stays_here(place: StateAndVault) -> None:
     renewal, _ = place.renewal()
     await renewal.begin()
     (signed,) = place.vault.signed
@@ -81,7 +83,7 @@ async def test_it_signs_an_intermediate_for_a_key_that_stays_here(place: Place) 
 @pytest.mark.parametrize(
     "method", ["approle:mesh:FILE", "approle@approle:mesh:FILE", "kubernetes:mesh:FILE", "token:TOKEN"]
 )
-async def test_ways_to_log_in(place: Place, tmp_path: Path, method: str) -> None:
+async def test_ways_to_log_in(place: StateAndVault, tmp_path: Path, method: str) -> None:
     (tmp_path / "secret").write_text("s3cret\n")
     (tmp_path / "token").write_text("hvs.given\n")
     text = method.replace("FILE", str(tmp_path / "secret")).replace("TOKEN", str(tmp_path / "token"))
@@ -90,7 +92,7 @@ async def test_ways_to_log_in(place: Place, tmp_path: Path, method: str) -> None
 
 
 async def test_a_server_that_does_not_know_the_new_token_yet(
-    place: Place, tmp_path: Path, autojump_clock: object
+    place: StateAndVault, tmp_path: Path, autojump_clock: object
 ) -> None:
     (tmp_path / "secret").write_text("s3cret\n")
     place.vault.behind = [500, 412, 412]
@@ -110,26 +112,28 @@ def test_what_is_no_way_to_log_in(text: str) -> None:
 
 
 @pytest.mark.parametrize(("age", "backdate"), [(2, "1s"), (31, "30s"), (HOUR, "1800s"), (DAY, "4320s")])
-async def test_a_young_root(place: Place, age: float, backdate: str) -> None:
+async def test_a_young_root(place: StateAndVault, age: float, backdate: str) -> None:
     place.vault.ca = make_ca("young", not_before=place.clock() - age, not_after=4e9)
     await place.renewal()[0].begin()
     assert [each["not_before_duration"] for each in place.vault.signed] == [backdate]
 
 
-async def test_a_lifetime_that_vault_shortens_is_reported(place: Place, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_lifetime_that_vault_shortens_is_reported(
+    place: StateAndVault, caplog: pytest.LogCaptureFixture
+) -> None:
     vault = place.renewal()[1]
     await Renewal(vault, place.state, "cluster.local", place.clock, rng=random.Random(1), ttl=60 * DAY).begin()
     assert "valid for 720.0 hours instead of 1440.0: raise max_lease_ttl" in caplog.text
 
 
-async def test_it_refuses_us(place: Place) -> None:
+async def test_it_refuses_us(place: StateAndVault) -> None:
     with pytest.raises(ConfigError, match="Vault at http://vault:8200 responded with status 403: permission denied"):
         await place.renewal(Login(given="hvs.old"))[0].begin()
 
 
 @pytest.mark.slow
 async def test_it_is_renewed_in_time_and_may_be_away_for_hours(
-    place: Place, nursery: trio.Nursery, autojump_clock: object
+    place: StateAndVault, nursery: trio.Nursery, autojump_clock: object
 ) -> None:
     renewal, vault = place.renewal()
     place.vault.sealed = True
@@ -163,7 +167,7 @@ async def test_it_is_renewed_in_time_and_may_be_away_for_hours(
     assert renewal.problem == ""
 
 
-async def test_another_root_there_signs_when_it_is_trusted(place: Place) -> None:
+async def test_another_root_there_signs_when_it_is_trusted(place: StateAndVault) -> None:
     renewal, _ = place.renewal()
     await renewal.begin()
     authority = place.authority()

@@ -11,13 +11,10 @@ import os
 import random
 import re
 import shutil
-import subprocess
 import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
-from urllib.error import HTTPError, URLError
-from urllib.request import ProxyHandler, Request, build_opener
 
 import attrs
 import pytest
@@ -38,8 +35,10 @@ from meshd.net.poller import make_poller
 from meshd.net.timers import Timers
 from tests.support.builders.pki import DAY, REVIEWS
 from tests.support.fakes.authorities import FakeVault
+from tests.support.system.http import fetch
 from tests.support.system.machines import expect, expect_green, open_machines
 from tests.support.system.ports import free_port
+from tests.support.system.programs import ServerProcess
 
 ROOT = "root-token"
 PATIENCE = 60.0
@@ -66,12 +65,8 @@ class Server:
     def ask(self, method: str, path: str, body: object = None, token: str = ROOT) -> tuple[int, dict[str, Any]]:
         """Status and content of a response."""
         headers = {"x-vault-token": token, "x-vault-request": "true"}
-        request = Request(f"{self.url}/v1/{path}", json.dumps(body or {}).encode(), headers, method=method)
-        try:
-            with build_opener(ProxyHandler({})).open(request, timeout=60) as answer:
-                return answer.status, json.loads(answer.read() or b"{}")
-        except HTTPError as error:
-            return error.code, json.loads(error.read() or b"{}")
+        response = fetch(f"{self.url}/v1/{path}", method, body or {}, **headers)
+        return response.status, json.loads(response.text or "{}")
 
     def set_up(self) -> tuple[str, str]:
         """Create the CA, and a role for the control plane. Returns the role ID and the secret ID."""
@@ -93,26 +88,10 @@ class Server:
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     folder, port = tmp_path_factory.mktemp("vault"), free_port()
     command = [PROGRAM, "server", "-dev", f"-dev-listen-address=127.0.0.1:{port}", f"-dev-root-token-id={ROOT}"]
-    with (folder / "log").open("wb") as log:
-        process = subprocess.Popen([*command, "-dev-no-store-token"], stdout=log, stderr=log, env={"HOME": str(folder)})
+    command.append("-dev-no-store-token")
     made = Server(f"http://127.0.0.1:{port}", folder / "log")
-    try:
-        deadline = time.monotonic() + PATIENCE
-        while not _runs(made):
-            assert process.poll() is None, (folder / "log").read_text()
-            assert time.monotonic() < deadline, (folder / "log").read_text()
-            time.sleep(0.1)
+    with ServerProcess(command, made.log, lambda: made.ask("GET", "sys/health")[0] == 200, env={"HOME": str(folder)}):
         yield made
-    finally:
-        process.kill()
-        process.wait()
-
-
-def _runs(server: Server) -> bool:
-    try:
-        return server.ask("GET", "sys/health")[0] == 200
-    except URLError:
-        return False
 
 
 @pytest.fixture(scope="module")

@@ -73,7 +73,7 @@ def _is_selected(value: Mapping[str, Any], query: Mapping[str, str]) -> bool:
 
 
 @attrs.define
-class Harness:
+class RunningController:
     """A controller whose resources a test changes."""
 
     text: str = deployed_gateway()
@@ -94,7 +94,7 @@ class Harness:
 
 
 async def test_the_objects_are_written_once(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    harness = Harness()
+    harness = RunningController()
     nursery.start_soon(harness.controller.run)
     await trio.sleep(200)
     assert harness.cluster.writes == [f"PATCH {each}" for each in (ACCOUNT, SERVICE, DEPLOYMENT)]
@@ -103,7 +103,7 @@ async def test_the_objects_are_written_once(nursery: trio.Nursery, autojump_cloc
 
 
 async def test_only_the_elected_control_plane_writes(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    harness = Harness(elected=False)
+    harness = RunningController(elected=False)
     nursery.start_soon(harness.controller.run)
     await trio.sleep(100)
     assert not harness.cluster.writes
@@ -115,7 +115,7 @@ async def test_only_the_elected_control_plane_writes(nursery: trio.Nursery, auto
 async def test_a_control_plane_that_is_not_elected_any_more_stops_writing(
     nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
-    harness = Harness(deployed_gateway() + deployed_gateway().replace("name: web", "name: other"))
+    harness = RunningController(deployed_gateway() + deployed_gateway().replace("name: web", "name: other"))
     harness.cluster.objects[GATEWAY.replace("web", "other")] = {
         "metadata": {"name": "other", "namespace": "default", "uid": "other-uid", "generation": 2}
     }
@@ -136,7 +136,7 @@ async def test_a_control_plane_that_is_not_elected_any_more_stops_writing(
 
 
 async def test_a_cluster_without_gateways_gets_no_requests(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    harness = Harness("")
+    harness = RunningController("")
     nursery.start_soon(harness.controller.run)
     await trio.sleep(100)
     assert not harness.cluster.reads
@@ -146,7 +146,7 @@ async def test_a_gateway_that_is_being_deleted_gets_no_objects(
     nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     """A finalizer can delay the deletion for a long time."""
-    harness = Harness()
+    harness = RunningController()
     harness.cluster.objects[GATEWAY]["metadata"]["deletionTimestamp"] = "2026-01-02T03:04:05Z"
     nursery.start_soon(harness.controller.run)
     await trio.sleep(100)
@@ -157,7 +157,7 @@ async def test_a_gateway_that_is_being_deleted_gets_no_objects(
 async def test_a_namespace_that_is_being_deleted_is_no_fault(
     nursery: trio.Nursery, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    harness = Harness()
+    harness = RunningController()
     cause = {"reason": "NamespaceTerminating", "field": "metadata.namespace"}
     harness.cluster.refuse["PATCH"] = (403, json.dumps({"message": "forbidden", "details": {"causes": [cause]}}))
     nursery.start_soon(harness.controller.run)
@@ -167,7 +167,7 @@ async def test_a_namespace_that_is_being_deleted_is_no_fault(
 
 
 async def test_changed_and_deleted_objects_are_restored(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    harness = Harness()
+    harness = RunningController()
     nursery.start_soon(harness.controller.run)
     await trio.sleep(2)
     del harness.cluster.objects[DEPLOYMENT]
@@ -178,7 +178,7 @@ async def test_changed_and_deleted_objects_are_restored(nursery: trio.Nursery, a
 
 
 async def test_objects_of_others_do_not_change(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    harness = Harness()
+    harness = RunningController()
     own = {"metadata": {"name": "web-meshd", "namespace": "default"}}
     harness.cluster.objects |= {ACCOUNT: own, DEPLOYMENT: own}
     nursery.start_soon(harness.controller.run)
@@ -191,7 +191,7 @@ async def test_objects_of_others_do_not_change(nursery: trio.Nursery, autojump_c
 async def test_gateways_do_not_compete_for_one_name(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
     shared = deployed_gateway().replace("labels: {}", "annotations: {gateway.istio.io/service-account: both}")
     override = deployed_gateway().replace("labels: {}", "annotations: {gateway.istio.io/name-override: web-meshd}")
-    harness = Harness(
+    harness = RunningController(
         shared + shared.replace("name: web", "name: other") + override.replace("name: web,", "name: third,")
     )
     for name in ("other", "third"):
@@ -231,7 +231,7 @@ async def test_a_rejected_object_has_a_reason(
     reason: str,
     words: str,
 ) -> None:
-    harness = Harness(deployed_gateway() + deployed_gateway().replace("name: web", "name: other"))
+    harness = RunningController(deployed_gateway() + deployed_gateway().replace("name: web", "name: other"))
     harness.cluster.objects[GATEWAY.replace("web", "other")] = {
         "metadata": {"name": "other", "namespace": "default", "uid": "other-uid", "generation": 2}
     }
@@ -252,7 +252,7 @@ async def test_a_rejected_object_has_a_reason(
 async def test_a_missing_right_for_unused_kinds_does_not_matter(
     nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
-    harness = Harness()
+    harness = RunningController()
     harness.cluster.refuse["GET apis/autoscaling"] = (403, "forbidden")
     nursery.start_soon(harness.controller.run)
     await trio.sleep(5)
@@ -261,7 +261,7 @@ async def test_a_missing_right_for_unused_kinds_does_not_matter(
 
 
 async def test_a_busy_server_gets_few_requests(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    harness = Harness()
+    harness = RunningController()
     harness.cluster.refuse["PATCH"] = (429, "too many requests")
     asked = []
     exchange = harness.cluster.exchange
@@ -280,7 +280,7 @@ async def test_a_busy_server_gets_few_requests(nursery: trio.Nursery, autojump_c
 
 
 async def test_a_conflict_delays_only_one_object(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    harness = Harness()
+    harness = RunningController()
     harness.cluster.refuse[f"PATCH {SERVICE}"] = (409, "the object has been modified")
     nursery.start_soon(harness.controller.run)
     await trio.sleep(1)
@@ -291,7 +291,7 @@ async def test_a_conflict_delays_only_one_object(nursery: trio.Nursery, autojump
 
 
 async def test_objects_of_the_earlier_class_are_deleted(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    harness = Harness()
+    harness = RunningController()
     nursery.start_soon(harness.controller.run)
     await trio.sleep(2)
     harness.text = CLASS.replace("name: meshd", "name: other") + deployed_gateway(kind="other")
@@ -301,7 +301,7 @@ async def test_objects_of_the_earlier_class_are_deleted(nursery: trio.Nursery, a
 
 async def test_a_refused_removal_is_tried_again(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
     """The cluster has all wanted fields and one more, so only the controller knows that something is left to do."""
-    harness = Harness(deployed_gateway(more="infrastructure: {labels: {team: shop}}"))
+    harness = RunningController(deployed_gateway(more="infrastructure: {labels: {team: shop}}"))
     nursery.start_soon(harness.controller.run)
     await trio.sleep(2)
     harness.cluster.refuse["PATCH"] = (403, "exceeded quota")
@@ -316,7 +316,7 @@ async def test_a_refused_removal_is_tried_again(nursery: trio.Nursery, autojump_
 async def test_a_missing_right_to_delete_is_reported_once(
     nursery: trio.Nursery, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    harness = Harness()
+    harness = RunningController()
     nursery.start_soon(harness.controller.run)
     await trio.sleep(2)
     harness.cluster.refuse["DELETE"] = (403, "not permitted")
@@ -343,7 +343,7 @@ async def test_the_class_is_created_if_it_does_not_exist(
 
 async def test_the_replicas_of_a_patch_do_not_undo_scaling(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
     patch = '{apiVersion: v1, kind: ConfigMap, metadata: {name: web}, data: {deployment: "spec: {replicas: 2}"}}'
-    harness = Harness(
+    harness = RunningController(
         deployed_gateway(more='infrastructure: {parametersRef: {group: "", kind: ConfigMap, name: web}}') + patch
     )
     nursery.start_soon(harness.controller.run)

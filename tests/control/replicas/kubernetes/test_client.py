@@ -16,9 +16,8 @@ from meshd.control.sources.kubernetes.kinds import Resource
 from meshd.errors import ConfigError
 from meshd.net.clients.etcd import Compare
 from meshd.net.clients.service import ServiceError
-from tests.control.replicas.fake_etcd import FakeEtcd
-from tests.control.replicas.test_replicas_etcd import until_agreed
-from tests.control.replicas.test_transactions import WEB, ControlNode
+from tests.control.replicas.nodes import WEB, ReplicaNode, until_agreed
+from tests.support.fakes.etcd import FakeEtcd
 from tests.support.fakes.objects import FakeCluster
 from tests.support.servers.kubernetes import kubernetes, needs_kubernetes
 
@@ -132,7 +131,7 @@ async def test_a_missing_part_with_bans_is_never_ignored(clock, store):
 
 async def test_control_planes_agree_and_write_a_deleted_secret_back(clock, store, tmp_path):
     async with clients(store, "mesh") as both, trio.open_nursery() as nursery:
-        one, other = nodes = [ControlNode(FakeEtcd(), tmp_path / client.holder) for client in both]
+        one, other = nodes = [ReplicaNode(FakeEtcd(), tmp_path / client.holder) for client in both]
         async with trio.open_nursery() as starting:
             for node, client in zip(nodes, both, strict=True):
                 node.replica.copy.store = state_store_of(client)
@@ -156,7 +155,7 @@ async def test_control_planes_agree_and_write_a_deleted_secret_back(clock, store
         for node in nodes:
             await until_agreed(node)
         async with clients(store, "mesh") as (client, _):
-            new = ControlNode(FakeEtcd(), tmp_path / "new")
+            new = ReplicaNode(FakeEtcd(), tmp_path / "new")
             new.replica.copy.store, client.holder = state_store_of(client), "new"
             await new.start(nursery)
             assert new.key == one.key

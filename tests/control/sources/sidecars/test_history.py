@@ -11,7 +11,7 @@ from trio.testing import MockClock
 from meshd.config.yaml.document import Document
 from meshd.control.sources.instances import CONSUL, NOMAD, service_documents
 from meshd.control.sources.sidecars.merge import NO_SIDECAR
-from tests.config.model.discovery.test_kubernetes import documents
+from tests.support.builders.documents import documents
 from tests.support.builders.workloads import (
     FIRST,
     HOST,

@@ -21,7 +21,7 @@ from meshd.net.timers import Timers
 from meshd.policy.limits.leases.ledger import LeaseStoreError
 from meshd.policy.limits.leases.redis import RedisLeaseStore
 from meshd.protocol.snapshot.limits import Allowance, Lease, LeaseReport
-from tests.support.servers.redis import RealRedis, needs_redis, real_redis
+from tests.support.servers.redis import RealRedis, needs_redis
 
 pytestmark = [needs_redis, pytest.mark.slow]
 
@@ -59,7 +59,7 @@ class Place:
 
 @pytest.fixture
 async def place(tmp_path: Path, nursery: trio.Nursery) -> AsyncIterator[Place]:
-    with real_redis(tmp_path) as redis:
+    with RealRedis(tmp_path) as redis:
         async with open_socket_network() as network:
             deps = ClientContext(network, StaticResolver(), Timers(), random.Random(), time.time, client_tls)
             client = RedisClient(read_server(f"127.0.0.1:{redis.port}"), deps)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.meshd.routes.delegates import check_delegates
-from tests.analysis.analyzers.meshd.cases import lines
+from tests.analysis.analyzers.cases import assert_needs_all, lines
 from tests.support.builders.resources import document
 
 ROUTE = "route: [{destination: {host: a}}]"
@@ -73,3 +73,7 @@ def test_a_rule_that_contradicts() -> None:
 def test_named_by_nobody() -> None:
     [line] = lines(check_delegates, root(ROUTE), delegate())
     assert line.startswith("MD0032 8:18 this VirtualService has no hosts and is not used as a delegate")
+
+
+def test_check_delegates_with_an_unreadable_document() -> None:
+    assert_needs_all("VirtualService", check_delegates, delegate())

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.meshd.routes.hosts import edit_distance, is_misspelt, misspelt_hosts
-from tests.analysis.analyzers.meshd.cases import findings, lines, service, virtual_service
+from tests.analysis.analyzers.cases import findings, lines, service, virtual_service
 
 TO = "route: [{destination: {host: reviews}}]"
 KNOWN = (service("reviews", "{name: http, port: 80}"), service("db-1", "{name: tcp, port: 81}"))

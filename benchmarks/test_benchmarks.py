@@ -6,15 +6,13 @@ import json
 import shutil
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 from benchmarks.figures import Figure, Goal, Sample, medians, ratio, spreads, table
 from benchmarks.load import _milliseconds
+from tests.support.system.paths import ROOT
 from tests.support.system.programs import PATIENCE
-
-ROOT = Path(__file__).parents[2]
 
 
 @pytest.mark.parametrize(
