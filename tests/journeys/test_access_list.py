@@ -9,18 +9,14 @@ import pytest
 
 from meshd.errors import MeshdError
 from meshd.testing import Answer, Mesh, respond
+from tests.support.builders.resources import resource
 from tests.support.system.pages import example
 
 pytestmark = pytest.mark.slow
 
 
 PAGE = "security/allow-and-block-lists.md"
-HEAD = """
-apiVersion: meshd.dev/v1
-kind: AccessList
-metadata: {name: %s}
-spec: {selector: {matchLabels: {app: reviews}}, %s}
-"""
+HEAD = resource("AccessList", "%s", "{selector: {matchLabels: {app: reviews}}, %s}")
 
 
 @pytest.fixture

@@ -9,6 +9,7 @@ import pytest
 
 from meshd.app.control.backup.archive import unpack
 from meshd.control.kubernetes.definitions.resources import DEFINED_KINDS, definition
+from tests.support.builders.resources import manifest
 from tests.support.servers.etcd import Etcd, needs_etcd
 from tests.support.servers.kubernetes import kubernetes, needs_kubernetes
 from tests.support.system.programs import finished_forked, running_forked, until
@@ -20,12 +21,9 @@ THIEF = "spiffe://cluster.local/ns/default/sa/thief"
 WITHOUT_CERTIFICATE = 1
 """The exit code of a ban that affects no running proxy."""
 SECRET = "{apiVersion: v1, kind: Secret, metadata: {name: key}, stringData: {cacert: not-hidden}}\n"
-POLICY = {
-    "apiVersion": "security.istio.io/v1",
-    "kind": "AuthorizationPolicy",
-    "metadata": {"name": "closed", "namespace": "shop"},
-    "spec": {"rules": [{"to": [{"operation": {"methods": ["GET"]}}]}]},
-}
+POLICY = manifest(
+    "AuthorizationPolicy", "closed", {"rules": [{"to": [{"operation": {"methods": ["GET"]}}]}]}, namespace="shop"
+)
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
 POLICIES = "/apis/security.istio.io/v1/namespaces/shop/authorizationpolicies"
 

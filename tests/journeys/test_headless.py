@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.testing import Mesh
+from tests.support.builders.resources import resource
 
 pytestmark = pytest.mark.slow
 
@@ -37,12 +38,7 @@ async def test_each_workload_is_called_by_its_own_name(mesh: Mesh) -> None:
     assert "no endpoint of db.default.svc.cluster.local is called db-2" in nobody.expect(status=503).reason
 
 
-BYTES = """
-apiVersion: v1
-kind: Service
-metadata: {name: db}
-spec: {clusterIP: None, selector: {app: db}, ports: [{port: 5432, name: tcp}]}
-"""
+BYTES = resource("Service", "db", "{clusterIP: None, selector: {app: db}, ports: [{port: 5432, name: tcp}]}")
 
 
 async def test_a_client_of_bytes_has_a_port_for_the_one_it_means(mesh: Mesh) -> None:

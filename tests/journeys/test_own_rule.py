@@ -7,19 +7,14 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.builders.resources import resource
 from tests.support.system.http import fetch
 from tests.support.system.ports import free_port
 from tests.support.system.programs import answering, running_forked, until
 
 pytestmark = pytest.mark.slow
 
-ADAPTER = """
----
-apiVersion: meshd.dev/v1
-kind: Adapter
-metadata: {name: mine, namespace: istio-system}
-spec: {file: mine.py, timeout: 50ms}
-"""
+ADAPTER = resource("Adapter", "mine", "{file: mine.py, timeout: 50ms}", api="meshd.dev/v1", namespace="istio-system")
 RULE = "from meshd.policy import Answer\n\ndef adapter(request):\n    %s\n"
 
 

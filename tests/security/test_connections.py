@@ -18,8 +18,9 @@ from meshd.proxy.limits import ProxyLimits
 from tests.security.proxies import STRICT
 from tests.support.builders.configurations import CUSTOM, PROVIDER, SITE, authorization
 from tests.support.builders.envoy import typed
-from tests.support.builders.envoy_filters import envoy_filter, inserted, resource, security
+from tests.support.builders.envoy_filters import envoy_filter, guard, inserted, security
 from tests.support.builders.pki import RATINGS
+from tests.support.builders.resources import mesh_config
 from tests.support.builders.tls import (
     CA,
     FRIEND,
@@ -33,7 +34,7 @@ from tests.support.builders.tls import (
 )
 from tests.support.fakes.backends import FakeUpstream
 from tests.support.mesh.engine import EPOCH
-from tests.support.mesh.proxies import CLOSED, GATEWAY, HOST, UNDECLARED, mesh_config, start_proxy
+from tests.support.mesh.proxies import CLOSED, GATEWAY, HOST, UNDECLARED, start_proxy
 
 NETWORKING = "networking.istio.io/v1"
 WEB = {"selector": {"matchLabels": {"app": "web"}}}
@@ -84,7 +85,7 @@ async def test_the_certificate_of_a_port_does_not_replace_mutual_tls(nursery: tr
         "defaultEndpoint": "0.0.0.0:9080",
         "tls": tls,
     }
-    sidecar = resource(NETWORKING, "Sidecar", {"workloadSelector": {"labels": {"app": "web"}}, "ingress": [listener]})
+    sidecar = guard(NETWORKING, "Sidecar", {"workloadSelector": {"labels": {"app": "web"}}, "ingress": [listener]})
     proxy = await start_proxy(nursery, sidecar + STRICT)
     assert [await proxy.status(context=each) for each in (PEER_CONTEXTS["friend"], tls_client())] == [200, CLOSED]
 
@@ -106,8 +107,8 @@ def site(*servers: Any, host: str = "a.test", to: str = "web") -> str:
     """One Gateway for each server."""
     names = [f"site{index}" for index in range(len(servers))]
     routes = {"hosts": [host], "gateways": names, "http": [{"route": [{"destination": {"host": to}}]}]}
-    return resource(NETWORKING, "VirtualService", routes) + "".join(
-        resource(NETWORKING, "Gateway", {"selector": {"istio": "ingressgateway"}, "servers": [each]}, name=name)
+    return guard(NETWORKING, "VirtualService", routes) + "".join(
+        guard(NETWORKING, "Gateway", {"selector": {"istio": "ingressgateway"}, "servers": [each]}, name=name)
         for name, each in zip(names, servers, strict=True)
     )
 
@@ -186,7 +187,7 @@ async def test_an_open_connection_loses_the_trust_in_its_forwarded_address(
 def service(*endpoints: Any, **spec: Any) -> str:
     ports = [{"name": "http", "number": 80, "protocol": "HTTP"}]
     spec = {"hosts": ["b.test"], "ports": ports, "resolution": "STATIC", "location": "MESH_INTERNAL", **spec}
-    return resource(NETWORKING, "ServiceEntry", {**spec, "endpoints": endpoints}) + site(server(80), to="b.test")
+    return guard(NETWORKING, "ServiceEntry", {**spec, "endpoints": endpoints}) + site(server(80), to="b.test")
 
 
 async def start_server(nursery: trio.Nursery, proxy: Any, identity: Any) -> FakeUpstream:
@@ -203,9 +204,7 @@ async def start_server(nursery: trio.Nursery, proxy: Any, identity: Any) -> Fake
 async def test_istio_mutual_reaches_only_the_identity_of_the_service(
     nursery: trio.Nursery, autojump_clock, peer: Any, status: int
 ) -> None:
-    rule = resource(
-        NETWORKING, "DestinationRule", {"host": "b.test", "trafficPolicy": {"tls": {"mode": "ISTIO_MUTUAL"}}}
-    )
+    rule = guard(NETWORKING, "DestinationRule", {"host": "b.test", "trafficPolicy": {"tls": {"mode": "ISTIO_MUTUAL"}}})
     proxy = await start_proxy(nursery, service({"address": "10.0.0.8"}, subjectAltNames=[RATINGS]) + rule, GATEWAY)
     proxy = attrs.evolve(proxy, app=await start_server(nursery, proxy, peer))
     assert await proxy.status() == status

@@ -11,10 +11,11 @@ from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
 from meshd.protocol.snapshot.cluster import TlsMode
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import mesh_config
 from tests.support.builders.tls import CA, OTHER_CA, issue, needs_messages, secret_of, tls_client
 from tests.support.fakes.backends import answer, reset
 from tests.support.mesh.nginx import TLS, certificate, config_map, ingress, secret
-from tests.support.mesh.proxies import CLIENT, CLOSED, GATEWAY, SERVICES, mesh_config, start_proxy
+from tests.support.mesh.proxies import CLIENT, CLOSED, GATEWAY, SERVICES, start_proxy
 
 SETTING = mesh_config("ingressNginx: {}")
 PASSWORDS = "ann:{PLAIN}right\nbob:{PLAIN}other\n#eve:{PLAIN}right"

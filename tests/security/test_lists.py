@@ -10,9 +10,10 @@ import trio
 from tests.support.builders.configurations import SITE, authorization
 from tests.support.builders.envoy_filters import security
 from tests.support.builders.pki import RATINGS
+from tests.support.builders.resources import mesh_config
 from tests.support.builders.tls import PEER_CONTEXTS
 from tests.support.fakes.backends import answer
-from tests.support.mesh.proxies import CLIENT, GATEWAY, UNDECLARED, mesh_config, start_proxy
+from tests.support.mesh.proxies import CLIENT, GATEWAY, UNDECLARED, start_proxy
 
 KEY = "request.headers[x-key]"
 REQUESTS = {

@@ -14,6 +14,7 @@ from tests.security.proxies import STRICT
 from tests.support.builders.configurations import SITE
 from tests.support.builders.envoy_filters import security
 from tests.support.builders.pki import RATINGS, make_crl
+from tests.support.builders.resources import mesh_config
 from tests.support.builders.tls import (
     CA,
     FRIEND,
@@ -21,7 +22,7 @@ from tests.support.builders.tls import (
     PEER_CONTEXTS,
 )
 from tests.support.mesh.engine import EPOCH
-from tests.support.mesh.proxies import CLIENT, CLOSED, GATEWAY, OWN_IDENTITY, mesh_config, start_proxy
+from tests.support.mesh.proxies import CLIENT, CLOSED, GATEWAY, OWN_IDENTITY, start_proxy
 
 SERIAL = x509.load_pem_x509_certificate(FRIEND.chain_pem.encode()).serial_number
 FOREIGN_ROOTS = write_federated_roots({"other.example": OTHER_CA.pem})

@@ -9,18 +9,17 @@ from meshd.analysis.explain.request import Call, RequestOptions
 from meshd.protocol.snapshot.matches import Direction
 from tests.support.builders.ambient import (
     FROM_WEB,
-    NETWORKING,
     SETTING,
     USES,
     WAYPOINT_CASES,
     policy,
-    resource,
     targets,
     to,
     waypoint,
 )
 from tests.support.builders.compiled import REVIEWS_SIDECAR, compile_for, is_refused
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import resource
 
 SETTINGS = documents(SETTING)
 SERVER_NAME = "outbound_.80_._.reviews.default.svc.cluster.local"
@@ -48,7 +47,7 @@ def test_the_sidecar_of_the_service(case: str) -> None:
 def external(protocol: str) -> str:
     ports = [{"name": protocol, "number": 80, "protocol": protocol.upper()}]
     spec = {"hosts": ["api.test"], "ports": ports, "resolution": "STATIC", "endpoints": [{"address": "10.0.0.9"}]}
-    return waypoint() + resource(NETWORKING, "ServiceEntry", "api", {**spec, "addresses": ["240.0.0.9"]}, labels=USES)
+    return waypoint() + resource("ServiceEntry", "api", {**spec, "addresses": ["240.0.0.9"]}, labels=USES)
 
 
 PUBLIC = policy("ServiceEntry/api", FROM_WEB | to(paths=["/public"]))
@@ -61,7 +60,7 @@ TOKENS = {**targets("Gateway/waypoint"), "jwtRules": [{"issuer": "a", "jwksUri":
         (external("http") + PUBLIC, "web", "http://api.test/public", False),
         (external("http") + PUBLIC, "web", "http://api.test/private", True),
         (external("http") + PUBLIC, "other", "http://api.test/public", True),
-        (external("http") + resource("security.istio.io/v1", "RequestAuthentication", "a", TOKENS), "web", "http://api.test/", True),
+        (external("http") + resource("RequestAuthentication", "a", TOKENS), "web", "http://api.test/", True),
         (external("tcp") + policy("Gateway/waypoint", FROM_WEB), "web", "tcp://240.0.0.9:80", False),
         (external("tcp") + policy("Gateway/waypoint", FROM_WEB), "other", "tcp://240.0.0.9:80", True),
     ],

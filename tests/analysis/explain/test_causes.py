@@ -12,6 +12,7 @@ from meshd.analysis.explain.request import ExplainRequest
 from meshd.config.kinds.networking.destination_rule import DestinationRule
 from tests.support.builders.analysis import configuration, explained, origin_of
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import resource
 
 RULE = """
 apiVersion: networking.istio.io/v1
@@ -170,12 +171,7 @@ def test_who_was_taken_back_is_told_so_and_not_that_a_policy_lets_him_in() -> No
 
 
 def virtual_service(spec: str, name: str = "reviews", namespace: str = "default") -> str:
-    return f"""
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {{name: {name}, namespace: {namespace}}}
-spec: {{{spec}}}
-"""
+    return resource("VirtualService", name, f"{{{spec}}}", namespace=namespace)
 
 
 def routes(text: str, **result: str) -> list[DecisionStep]:

@@ -11,6 +11,7 @@ from meshd.analysis.explain.hops import explain
 from meshd.analysis.explain.request import ExplainRequest
 from tests.support.builders.analysis import configuration
 from tests.support.builders.pki import make_ca
+from tests.support.builders.resources import resource
 
 GATEWAY = """
 apiVersion: v1
@@ -60,12 +61,7 @@ spec:
 
 
 def rule(tls: str) -> str:
-    return f"""
-apiVersion: networking.istio.io/v1
-kind: DestinationRule
-metadata: {{name: plain}}
-spec: {{host: plain, trafficPolicy: {{tls: {{{tls}}}}}}}
-"""
+    return resource("DestinationRule", "plain", f"{{host: plain, trafficPolicy: {{tls: {{{tls}}}}}}}")
 
 
 def result(*texts: str, url: str = "http://x/", complete: bool = False) -> dict[str, Any]:

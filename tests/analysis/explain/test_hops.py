@@ -16,6 +16,7 @@ from meshd.analysis.explain.text import explanation_text
 from tests.support.builders.analysis import DATABASES, configuration, explained
 from tests.support.builders.configurations import TWO_NETWORKS
 from tests.support.builders.envoy_filters import envoy_filter, login, security
+from tests.support.builders.resources import resource
 
 ONLY_V2_REFUSES = """
 apiVersion: security.istio.io/v1
@@ -186,13 +187,7 @@ def test_workloads_with_addresses_go_before_templates() -> None:
 
 
 HEADLESS = (
-    """
-apiVersion: v1
-kind: Service
-metadata: {name: db}
-spec: {clusterIP: None, selector: {app: db}, ports: [{port: 80, name: http}]}
-"""
-    + DATABASES
+    resource("Service", "db", "{clusterIP: None, selector: {app: db}, ports: [{port: 80, name: http}]}") + DATABASES
 )
 
 
@@ -411,12 +406,7 @@ def test_who_is_called_otherwise_from_elsewhere_is_said() -> None:
     assert hop.note.endswith("in the namespace far, the name of the service reviews is reviews.default")
 
 
-BLOCKED = """
-apiVersion: networking.istio.io/v1
-kind: Sidecar
-metadata: {name: default}
-spec: {egress: [{hosts: ["*/*"]}], outboundTrafficPolicy: {mode: REGISTRY_ONLY}}
-"""
+BLOCKED = resource("Sidecar", "default", '{egress: [{hosts: ["*/*"]}], outboundTrafficPolicy: {mode: REGISTRY_ONLY}}')
 
 
 @pytest.mark.parametrize("url", ["http://api.example.com/", "tcp://api.example.com:5432", "https://api.example.com/"])
@@ -527,12 +517,7 @@ def test_whatever_is_asked(url: str, method: str, mode: str, sender: str, throug
 
 def test_the_call_s_verdict_is_the_first_refusal_s() -> None:
     found = explained(
-        """
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: nobody}
-spec: {}
-""",
+        resource("AuthorizationPolicy", "nobody", "{}"),
         from_="default/web",
     )
     document = found.to_json()

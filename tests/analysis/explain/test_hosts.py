@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.builders.analysis import DATABASES, explained
+from tests.support.builders.resources import resource
 
 SERVICES = (
     """
@@ -38,27 +39,22 @@ def test_a_name_leads_to_its_address(url: str, listener: str, cluster: str) -> N
 
 @pytest.mark.slow
 def test_why_a_host_is_not_visible() -> None:
-    hidden = """
-apiVersion: v1
-kind: Service
-metadata: {name: vault, namespace: b, annotations: {networking.istio.io/exportTo: "."}}
-spec: {ports: [{port: 80, name: http}]}
----
-apiVersion: v1
-kind: Service
-metadata: {name: shown, namespace: b}
-spec: {ports: [{port: 80, name: http}]}
----
-apiVersion: networking.istio.io/v1
-kind: Sidecar
-metadata: {name: few, namespace: default}
-spec: {egress: [{hosts: ["./*"]}]}
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: v}
-spec: {hosts: [reviews], http: [{route: [{destination: {host: shown.b.svc.cluster.local}}], mirror: {host: nobody}}]}
-"""
+    hidden = (
+        resource(
+            "Service",
+            "vault",
+            "{ports: [{port: 80, name: http}]}",
+            namespace="b",
+            annotations='{networking.istio.io/exportTo: "."}',
+        )
+        + resource("Service", "shown", "{ports: [{port: 80, name: http}]}", namespace="b")
+        + resource("Sidecar", "few", '{egress: [{hosts: ["./*"]}]}', namespace="default")
+        + resource(
+            "VirtualService",
+            "v",
+            "{hosts: [reviews], http: [{route: [{destination: {host: shown.b.svc.cluster.local}}], mirror: {host: nobody}}]}",
+        )
+    )
     assert (
         "the annotation networking.istio.io/exportTo of Service b/vault"
         in explained(hidden, "http://vault.b/").hops[0].note

@@ -10,6 +10,7 @@ from meshd.analysis.traffic.comparison import Comparison, compare
 from meshd.analysis.traffic.report import comparison_text, comparison_to_json
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import resource
 from tests.support.builders.traffic import GATEWAY, GET, HOST, INGRESS, PAGE, SERVICES, THROUGH_INGRESS, policy, routes
 
 
@@ -132,12 +133,7 @@ def test_connections() -> None:
 
 
 def test_strict_mode_refuses_clients_without_a_sidecar() -> None:
-    strict = """
-apiVersion: security.istio.io/v1
-kind: PeerAuthentication
-metadata: {name: default, namespace: istio-system}
-spec: {mtls: {mode: STRICT}}
-"""
+    strict = resource("PeerAuthentication", "default", "{mtls: {mode: STRICT}}", namespace="istio-system")
     found = changed(strict, GET, attrs.evolve(GET, caller=""))
     assert [each.calls.kind.caller for each in found.affected] == [""]
     assert found.failing == 100

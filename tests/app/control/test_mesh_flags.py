@@ -5,16 +5,14 @@ from __future__ import annotations
 from meshd.app.control.mesh_flags import FlagSettings
 from meshd.config.kinds.mesh.config import IngressNginx
 from meshd.config.model.mesh import Mesh
-from tests.support.builders.ambient import resource
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import mesh_config, resource
 
 
 def test_the_other_settings_stay() -> None:
     setting = FlagSettings(ambient_on_sidecars=True)
     assert Mesh.of(setting(())).waypoints is not None
-    given = tuple(
-        documents(resource("v1", "ConfigMap", "istio", {"mesh": "ingressClass: a"}, namespace="istio-system"))
-    )
+    given = tuple(documents(mesh_config("ingressClass: a")))
     [changed] = setting(given)
     config = Mesh.of([changed]).config
     assert (config.ambientOnSidecars, config.ingressClass) == (True, "a")
@@ -24,9 +22,9 @@ def test_the_other_settings_stay() -> None:
 
 def test_the_gateway_of_the_chart_gets_the_secrets_of_ingress_nginx() -> None:
     text = "ingressNginx: {defaultCertificate: a/b, gatewayNamespaces: [edge]}"
-    given = tuple(documents(resource("v1", "ConfigMap", "istio", {"mesh": text}, namespace="istio-system")))
+    given = tuple(documents(mesh_config(text)))
     [changed] = FlagSettings(ingress_nginx_class="public", namespace="mesh")(given)
-    again = documents(resource("v1", "ConfigMap", "istio", dict(changed.resource.data), namespace="istio-system"))
+    again = documents(resource("ConfigMap", "istio", dict(changed.resource.data), namespace="istio-system"))
     for config in (Mesh.of([changed]).config, Mesh.of(again).config):
         assert (config.ingressNginx, config.ambientOnSidecars) == (
             IngressNginx("public", ("edge", "mesh"), "a/b"),

@@ -18,6 +18,7 @@ from pathlib import Path
 import pytest
 
 from tests.app.demo.visitor import Browser, processes_in
+from tests.support.builders.resources import resource
 from tests.support.servers.prometheus import Prometheus, needs_prometheus, real_prometheus
 from tests.support.system.http import ThreadedServer
 from tests.support.system.programs import PATIENCE, running, until
@@ -29,12 +30,7 @@ PROXIES = 9
 PAGES = 40
 CALLS = 7
 DOMAIN = "default.svc.cluster.local"
-ECHO = """
-apiVersion: v1
-kind: Service
-metadata: {name: echo}
-spec: {selector: {app: echo}, ports: [{name: tcp, port: 9000}]}
-"""
+ECHO = resource("Service", "echo", "{selector: {app: echo}, ports: [{name: tcp, port: 9000}]}")
 SOURCE = 'reporter=~"source|waypoint"'
 WINDOW = "[1m]"
 GRAPH = ", ".join(

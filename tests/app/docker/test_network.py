@@ -23,9 +23,9 @@ from meshd.net.tls.connection import wrap_server
 from meshd.protocol.messages.docker import service_address
 from meshd.protocol.messages.proxy import ContainerPort, Registration
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import mesh_config
 from tests.support.builders.tls import IdentityHolder, issue, proxy_tls
 from tests.support.mesh.engine import EPOCH, RunningProxy
-from tests.support.mesh.proxies import mesh_config
 
 DB = Peer(run="1", service="db", addresses=("127.0.0.1",), registered_host="172.18.0.2", ports=(5432,))
 

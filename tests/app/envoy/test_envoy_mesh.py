@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.builders.resources import resource
 from tests.support.servers.envoy import envoy_path
 from tests.support.system.http import Load, app, call_hello, get
 from tests.support.system.programs import (
@@ -32,12 +33,7 @@ pytestmark = [
 TTL = 40
 """Seconds that a certificate lives."""
 
-STRICT = """
-apiVersion: security.istio.io/v1
-kind: PeerAuthentication
-metadata: {name: default}
-spec: {mtls: {mode: STRICT}}
-"""
+STRICT = resource("PeerAuthentication", "default", "{mtls: {mode: STRICT}}")
 ONLY_CLIENT = """
 apiVersion: security.istio.io/v1
 kind: AuthorizationPolicy

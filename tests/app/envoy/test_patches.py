@@ -14,7 +14,7 @@ import pytest
 
 from tests.app.envoy import wasm
 from tests.app.gateways import envoy_gateway
-from tests.support.builders.envoy_filters import TYPES, envoy_filter, patch, resource
+from tests.support.builders.envoy_filters import TYPES, envoy_filter, guard, patch
 from tests.support.servers.envoy import envoy_path
 from tests.support.system.http import (
     app,  # noqa: F401
@@ -48,7 +48,7 @@ def http_filter(name: str, kind: str, context: str = "GATEWAY", **settings: Any)
 
 
 def plugin(**spec: Any) -> str:
-    return resource("extensions.istio.io/v1alpha1", "WasmPlugin", spec)
+    return guard("extensions.istio.io/v1alpha1", "WasmPlugin", spec)
 
 
 def test_a_gateway_runs_each_resource_completely_or_refuses_its_traffic(tmp_path: Path) -> None:

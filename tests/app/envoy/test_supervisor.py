@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 
 from tests.app.gateways import ONLY_ADMIN, envoy_gateway
+from tests.support.builders.resources import resource
 from tests.support.system.http import get, until_connected
 from tests.support.system.programs import Program, finished_forked
 
@@ -135,13 +136,7 @@ def test_a_request_that_is_lost_by_chance_is_sent_again(tmp_path: Path) -> None:
         assert [get(f"http://{address}/") for _ in range(6)] == ["hello"] * 6
 
 
-QUOTA = """
----
-apiVersion: meshd.dev/v1
-kind: AccessList
-metadata: {name: guests, namespace: istio-system}
-spec: {file: guests.txt, by: remote.ip}
-"""
+QUOTA = resource("AccessList", "guests", "{file: guests.txt, by: remote.ip}", namespace="istio-system")
 
 
 @pytest.mark.slow

@@ -18,14 +18,12 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import MeshdError
 from meshd.protocol.snapshot.listener import HttpOverrides
 from meshd.testing import Mesh, respond
-from tests.support.builders.ambient import resource
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import mesh_config
 
 
 def settings(**fields: Any) -> str:
-    return resource(
-        "v1", "ConfigMap", "istio", {"mesh": json.dumps({"defaultConfig": fields})}, namespace="istio-system"
-    )
+    return mesh_config(json.dumps({"defaultConfig": fields}))
 
 
 @pytest.mark.slow

@@ -117,9 +117,4 @@ ZIPKIN = f"{{name: zip, zipkin: {{service: tools/{JAEGER}, port: 9411}}}}"
 def tracing_mesh(given: str = "", *providers: str) -> str:
     """A mesh with its settings."""
     settings = f"extensionProviders: [{', '.join(providers or (OTEL, ZIPKIN))}]{', ' if given else ''}{given}"
-    return f"""
-apiVersion: v1
-kind: ConfigMap
-metadata: {{name: istio, namespace: istio-system}}
-data: {{mesh: '{{{settings}}}'}}
-{TRACING_SERVICES}"""
+    return mesh_config(f"{{{settings}}}") + TRACING_SERVICES

@@ -19,13 +19,13 @@ from tests.support.builders.ambient import (
     pod,
     policy,
     principal,
-    resource,
     route,
     source,
     to,
     waypoint,
 )
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import resource
 from tests.support.servers.envoy import translated
 
 NETWORKING = "networking.istio.io/v1"
@@ -36,7 +36,7 @@ WITH_SIDECAR = ProxyAttributes(address="10.0.0.9", labels=(("sidecar.istio.io/in
 
 def service(name, address, labels=None):
     spec = {"clusterIP": address, "selector": {"app": name}, "ports": [{"name": "http", "port": 80}]}
-    return resource("v1", "Service", name, spec, labels=labels or {})
+    return resource("Service", name, spec, labels=labels or {})
 
 
 def compiled(text, scope=AMBIENT, flow=None, builder=None):
@@ -53,9 +53,9 @@ WEB = service("web", "10.96.0.1") + pod("web", "10.0.0.1")
 @pytest.mark.parametrize(
     "setting",
     [
-        resource(NETWORKING, "Sidecar", "old", {"egress": [{"hosts": ["other/*"]}]}),
-        resource("security.istio.io/v1", "PeerAuthentication", "off", {"mtls": {"mode": "DISABLE"}}),
-        resource(NETWORKING, "DestinationRule", "off", {"host": "web", "trafficPolicy": {"tls": {"mode": "DISABLE"}}}),
+        resource("Sidecar", "old", {"egress": [{"hosts": ["other/*"]}]}),
+        resource("PeerAuthentication", "disabled", {"mtls": {"mode": "DISABLE"}}),
+        resource("DestinationRule", "disabled", {"host": "web", "trafficPolicy": {"tls": {"mode": "DISABLE"}}}),
     ],
     ids=["Sidecar", "PeerAuthentication", "DestinationRule"],
 )
@@ -105,7 +105,7 @@ def routes_at(snapshot, address):
 def test_the_address_of_a_hidden_external_host_leads_to_its_policies():
     spec = {"hosts": ["api.example"], "addresses": ["192.0.2.1"], "exportTo": ["."], "resolution": "DNS"}
     spec["ports"] = [{"name": "http", "number": 80, "protocol": "HTTP"}]
-    entry = resource(NETWORKING, "ServiceEntry", "api", spec, labels=USES, namespace="egress")
+    entry = resource("ServiceEntry", "api", spec, labels=USES, namespace="egress")
     text = (
         AMBIENT_NAMESPACE
         + waypoint(namespace="egress")
@@ -118,7 +118,7 @@ def test_the_address_of_a_hidden_external_host_leads_to_its_policies():
 def external(name, protocol, *addresses):
     spec = {"hosts": [f"{name}.example"], "addresses": addresses, "resolution": "NONE" if addresses else "DNS"}
     spec["ports"] = [{"name": "a", "number": 80, "protocol": protocol}]
-    return resource(NETWORKING, "ServiceEntry", name, spec, labels=USES)
+    return resource("ServiceEntry", name, spec, labels=USES)
 
 
 def is_open(snapshot, address, port, **properties):
@@ -136,9 +136,7 @@ def is_open(snapshot, address, port, **properties):
 @pytest.mark.parametrize("protocol", ["HTTP", "TLS", "TCP", ""])
 @pytest.mark.parametrize("address", ["192.0.2.1", "192.0.2.0/24", ""])
 def test_no_connection_to_an_external_address_bypasses_its_waypoint(protocol, address):
-    older = resource(
-        NETWORKING, "ServiceEntry", "a", {"hosts": ["a.example"], "resolution": "DNS", "ports": OPEN_PORTS}
-    )
+    older = resource("ServiceEntry", "a", {"hosts": ["a.example"], "resolution": "DNS", "ports": OPEN_PORTS})
     text = AMBIENT_NAMESPACE + WEB + waypoint() + older + external("api", protocol, *filter(None, [address]))
     for allowed, expected in (("default", True), ("other", False)):
         snapshot = compiled(text + policy("ServiceEntry/api", source(namespaces=[allowed])))
@@ -166,9 +164,7 @@ def test_envoy_gets_the_ranges_of_a_waypoint():
 def test_a_server_may_speak_first_unless_it_has_a_waypoint():
     def timeout(labels, scope=AMBIENT):
         spec = {"clusterIP": "10.96.0.1", "ports": [{"name": "unknown", "port": 9000}]}
-        snapshot = compiled(
-            AMBIENT_NAMESPACE + waypoint() + resource("v1", "Service", "mail", spec, labels=labels), scope
-        )
+        snapshot = compiled(AMBIENT_NAMESPACE + waypoint() + resource("Service", "mail", spec, labels=labels), scope)
         return select_listener(snapshot.listeners, "10.96.0.1", 9000).detection_timeout
 
     assert (timeout({}), timeout(USES), timeout({}, WITH_SIDECAR)) == (1.0, 0.0, 0.0)

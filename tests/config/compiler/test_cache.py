@@ -11,26 +11,19 @@ from meshd.protocol.snapshot.encoder import join
 from meshd.protocol.snapshot.formats import FORMAT
 from tests.config.compiler.cases import tracing_mesh
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import resource
 
 
 def service(number: int, timeout: int = 1) -> str:
-    return f"""
----
-apiVersion: v1
-kind: Service
-metadata: {{name: s{number}}}
-spec: {{selector: {{app: s{number}}}, ports: [{{port: 80, name: http}}]}}
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {{name: s{number}}}
-spec: {{hosts: [s{number}], http: [{{timeout: {timeout}s, route: [{{destination: {{host: s{number}}}}}]}}]}}
----
-apiVersion: networking.istio.io/v1
-kind: WorkloadEntry
-metadata: {{name: s{number}}}
-spec: {{address: 10.0.0.{number}, labels: {{app: s{number}}}}}
-"""
+    return (
+        resource("Service", f"s{number}", f"{{selector: {{app: s{number}}}, ports: [{{port: 80, name: http}}]}}")
+        + resource(
+            "VirtualService",
+            f"s{number}",
+            f"{{hosts: [s{number}], http: [{{timeout: {timeout}s, route: [{{destination: {{host: s{number}}}}}]}}]}}",
+        )
+        + resource("WorkloadEntry", f"s{number}", f"{{address: 10.0.0.{number}, labels: {{app: s{number}}}}}")
+    )
 
 
 def mesh(*, changed: int = -1) -> list[Document]:

@@ -21,6 +21,7 @@ from meshd.protocol.snapshot.cluster import (
     Tunnel,
 )
 from tests.support.builders.compiled import GATEWAY, SIDECAR, cluster, compiled
+from tests.support.builders.resources import mesh_config, resource
 
 SERVICE = """
 apiVersion: v1
@@ -54,13 +55,7 @@ spec: {hosts: ["*"], gateways: [gw], http: [{route: [{destination: {host: web, p
 
 
 def rule(spec: str, name: str = "web", host: str = "web", namespace: str = "default") -> str:
-    return f"""
----
-apiVersion: networking.istio.io/v1
-kind: DestinationRule
-metadata: {{name: {name}, namespace: {namespace}}}
-spec: {{host: "{host}", {spec}}}
-"""
+    return resource("DestinationRule", name, f'{{host: "{host}", {spec}}}', namespace=namespace)
 
 
 def web(spec: str, port: int = 80, subset: str = "", scope: ProxyAttributes = SIDECAR) -> Cluster:
@@ -299,13 +294,7 @@ def test_a_retry_budget(given: str, percent: float, least: int, interval: float)
 
 
 def test_the_mesh_s_cipher_suites_and_curves_hold_for_servers_outside() -> None:
-    mesh = """
----
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: istio, namespace: istio-system}
-data: {mesh: "tlsDefaults: {cipherSuites: [A], ecdhCurves: [P-256]}"}
-"""
+    mesh = mesh_config("tlsDefaults: {cipherSuites: [A], ecdhCurves: [P-256]}")
     for mode, suites in (("SIMPLE", ("A",)), ("ISTIO_MUTUAL", ())):
         text = SERVICE + rule(f"trafficPolicy: {{tls: {{mode: {mode}}}}}") + mesh
         tls = cluster(compiled(text), "outbound|80||web.default.svc.cluster.local").tls

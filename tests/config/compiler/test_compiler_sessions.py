@@ -6,6 +6,7 @@ import pytest
 
 from meshd.protocol.snapshot.route import Forward, Session
 from tests.support.builders.compiled import compiled, routes
+from tests.support.builders.resources import resource
 
 SERVICES = """
 apiVersion: v1
@@ -18,13 +19,7 @@ kind: Service
 metadata: {name: other}
 spec: {clusterIP: 10.0.0.2, ports: [{port: 80, name: http}]}
 """
-RULE = """
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: other}
-spec: {hosts: [other], http: [{route: [{destination: {host: %s}}]}]}
-"""
+RULE = resource("VirtualService", "other", "{hosts: [other], http: [{route: [{destination: {host: %s}}]}]}")
 ROUTE = """
 ---
 apiVersion: gateway.networking.k8s.io/v1

@@ -17,6 +17,7 @@ from tests.support.builders.configurations import (
     mesh_networks,
     web_entry,
 )
+from tests.support.builders.resources import peer_authentication, resource
 
 WEB = "outbound|80||web.default.svc.cluster.local"
 ONWARD = "outbound_.80_._.web.default.svc.cluster.local"
@@ -176,13 +177,7 @@ status: {{addresses: [{{type: Hostname, address: b}}, {{type: InternalIP, addres
     assert [each[:2] for each in seen(balanced, at("east"))][1:] == [("192.0.2.9", 15443)]
 
 
-FAILOVER = """
----
-apiVersion: networking.istio.io/v1
-kind: DestinationRule
-metadata: {name: web}
-spec: {host: web, trafficPolicy: {outlierDetection: {}}}
-"""
+FAILOVER = resource("DestinationRule", "web", "{host: web, trafficPolicy: {outlierDetection: {}}}")
 
 
 @pytest.mark.parametrize(
@@ -212,41 +207,20 @@ def test_workloads_of_a_headless_service_are_called_by_their_own_addresses() -> 
     assert [host for host, _, _ in seen(alone, at("east"))] == ["192.0.2.2", "192.0.2.3"]
 
 
-MESH = """
-apiVersion: v1
-kind: Service
-metadata: {name: web}
-spec: {selector: {app: web}, ports: [{port: 80, name: http}]}
----
-apiVersion: networking.istio.io/v1
-kind: WorkloadEntry
-metadata: {name: one}
-spec: {address: 10.0.0.1, serviceAccount: sa1, labels: {app: web, version: v1}}
----
-apiVersion: networking.istio.io/v1
-kind: WorkloadEntry
-metadata: {name: two}
-spec: {address: 10.0.0.2, serviceAccount: sa2, labels: {app: web, version: v2}}
----
-apiVersion: networking.istio.io/v1
-kind: DestinationRule
-metadata: {name: web}
-spec: {host: web, subsets: [{name: v1, labels: {version: v1}}, {name: all}, {name: none, labels: {version: v9}}]}
-"""
+MESH = (
+    resource("Service", "web", "{selector: {app: web}, ports: [{port: 80, name: http}]}")
+    + resource("WorkloadEntry", "one", "{address: 10.0.0.1, serviceAccount: sa1, labels: {app: web, version: v1}}")
+    + resource("WorkloadEntry", "two", "{address: 10.0.0.2, serviceAccount: sa2, labels: {app: web, version: v2}}")
+    + resource(
+        "DestinationRule",
+        "web",
+        "{host: web, subsets: [{name: v1, labels: {version: v1}}, {name: all}, {name: none, labels: {version: v9}}]}",
+    )
+)
 
 
 def web(text: str = MESH, subset: str = "") -> tuple[Endpoint, ...]:
     return endpoints(compiled(text), f"outbound|80|{subset}|web.default.svc.cluster.local")
-
-
-def peer_authentication(spec: str, namespace: str = "default") -> str:
-    return f"""
----
-apiVersion: security.istio.io/v1
-kind: PeerAuthentication
-metadata: {{name: p, namespace: {namespace}}}
-spec: {spec}
-"""
 
 
 def test_subsets_by_labels() -> None:

@@ -16,7 +16,7 @@ from meshd.protocol.snapshot.route import Forward
 from tests.support.builders.compiled import GATEWAY, cluster, compiled, endpoints, listener, routes, virtual_host
 from tests.support.builders.corpus import corpus_path
 from tests.support.builders.documents import documents
-from tests.support.builders.resources import gateway
+from tests.support.builders.resources import gateway, resource
 from tests.support.counting import calls
 
 
@@ -212,33 +212,22 @@ def test_tls_goes_by_server_name_and_a_server_with_a_name_of_an_earlier_one_is_l
     assert by_name("nobody.com") == ("", "http.443")
 
 
-EAST_WEST = """
----
-apiVersion: v1
-kind: Service
-metadata: {name: web, namespace: default}
-spec: {selector: {app: web}, ports: [{port: 80, name: http}, {port: 90, name: tcp}]}
----
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: far}
-spec: {hosts: [far.com], ports: [{number: 443, name: tls, protocol: TLS}], resolution: DNS}
----
-apiVersion: networking.istio.io/v1
-kind: DestinationRule
-metadata: {name: web, namespace: default}
-spec: {host: web, subsets: [{name: v1, labels: {version: v1}}]}
----
-apiVersion: networking.istio.io/v1
-kind: WorkloadEntry
-metadata: {name: one}
-spec: {address: 10.0.0.1, labels: {app: web, version: v1}, serviceAccount: web}
----
-apiVersion: networking.istio.io/v1
-kind: WorkloadEntry
-metadata: {name: two}
-spec: {address: 10.0.0.2, labels: {app: web, version: v2}}
-"""
+EAST_WEST = (
+    resource(
+        "Service",
+        "web",
+        "{selector: {app: web}, ports: [{port: 80, name: http}, {port: 90, name: tcp}]}",
+        namespace="default",
+    )
+    + resource(
+        "ServiceEntry", "far", "{hosts: [far.com], ports: [{number: 443, name: tls, protocol: TLS}], resolution: DNS}"
+    )
+    + resource(
+        "DestinationRule", "web", "{host: web, subsets: [{name: v1, labels: {version: v1}}]}", namespace="default"
+    )
+    + resource("WorkloadEntry", "one", "{address: 10.0.0.1, labels: {app: web, version: v1}, serviceAccount: web}")
+    + resource("WorkloadEntry", "two", "{address: 10.0.0.2, labels: {app: web, version: v2}}")
+)
 
 
 def east_west(hosts: str) -> Snapshot:
@@ -384,12 +373,7 @@ def text(count: int) -> str:
         f" tls: {{mode: SIMPLE, credentialName: c{each}}}}}"
         for each in range(count)
     )
-    head = f"""
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {{name: gw}}
-spec: {{selector: {{istio: ingressgateway}}, servers: [{servers}]}}
-"""
+    head = resource("Gateway", "gw", f"{{selector: {{istio: ingressgateway}}, servers: [{servers}]}}")
     rules = [
         f"""
 apiVersion: networking.istio.io/v1

@@ -13,18 +13,9 @@ from meshd.protocol.snapshot.route import Forward, RetryPolicy
 from tests.config.compiler.cases import WEB_PORTS, WEB_SIDECAR
 from tests.support.builders.compiled import MESH_TCP, cluster, compiled, endpoints, listener, routes, selected_chain
 from tests.support.builders.corpus import corpus_path
+from tests.support.builders.resources import peer_authentication
 
 MESH_HTTP = ("istio-http/1.1", "istio", "http/1.1")
-
-
-def authentication(spec: str, namespace: str = "default") -> str:
-    return f"""
----
-apiVersion: security.istio.io/v1
-kind: PeerAuthentication
-metadata: {{name: p, namespace: {namespace}}}
-spec: {spec}
-"""
 
 
 PASS = "InboundPassthroughCluster"
@@ -71,7 +62,7 @@ def test_permissive(port: int, *, tls: bool, protocols: tuple[str, ...], expecte
     ],
 )
 def test_strict(port: int, *, tls: bool, protocols: tuple[str, ...], expected: str) -> None:
-    snapshot = compiled(WEB_PORTS + authentication("{mtls: {mode: STRICT}}", "istio-system"), WEB_SIDECAR)
+    snapshot = compiled(WEB_PORTS + peer_authentication("{mtls: {mode: STRICT}}", "istio-system"), WEB_SIDECAR)
     assert selected_chain(snapshot, port, tls=tls, protocols=protocols) == expected
 
 
@@ -95,7 +86,7 @@ def test_disable_and_a_port_that_is_not_served(
 ) -> None:
     spec = "{selector: {matchLabels: {app: web}}, mtls: {mode: DISABLE}, portLevelMtls: {'9000': {mode: STRICT}}}"
     assert (
-        selected_chain(compiled(WEB_PORTS + authentication(spec), WEB_SIDECAR), port, tls=tls, protocols=protocols)
+        selected_chain(compiled(WEB_PORTS + peer_authentication(spec), WEB_SIDECAR), port, tls=tls, protocols=protocols)
         == expected
     )
 

@@ -4,15 +4,10 @@ from __future__ import annotations
 
 from meshd.protocol.snapshot.cluster import Balancing, Discovery
 from tests.support.builders.compiled import GATEWAY, compiled
+from tests.support.builders.resources import resource
 from tests.support.mesh.nginx import SETTING, ingress
 
-SERVICE = """
----
-apiVersion: v1
-kind: Service
-metadata: {name: web}
-spec: {ports: [{name: http, port: 9080}], %s}
-"""
+SERVICE = resource("Service", "web", "{ports: [{name: http, port: 9080}], %s}")
 
 
 def clusters(spec: str, *ingresses: str) -> list:

@@ -14,6 +14,7 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import Forward
 from tests.support.builders.compiled import cluster, compiled, listener, routes, shares, virtual_host
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import resource
 
 
 def entry(name: str, protocol: str, more: str = "", port: int = 70) -> str:
@@ -111,13 +112,7 @@ def test_a_service_without_addresses_that_goes_where_the_client_goes_is_known_by
 
 
 def sidecar(egress: str) -> str:
-    return f"""
----
-apiVersion: networking.istio.io/v1
-kind: Sidecar
-metadata: {{name: default}}
-spec: {{egress: [{egress}]}}
-"""
+    return resource("Sidecar", "default", f"{{egress: [{egress}]}}")
 
 
 @pytest.mark.parametrize(
@@ -386,12 +381,7 @@ spec: {hosts: [%s.example.com], ports: [{number: 9, name: tcp}], resolution: DNS
 
 
 def test_a_sniffed_port_with_an_address() -> None:
-    text = """
-apiVersion: v1
-kind: Service
-metadata: {name: web}
-spec: {clusterIP: 10.0.0.1, ports: [{port: 70}]}
-"""
+    text = resource("Service", "web", "{clusterIP: 10.0.0.1, ports: [{port: 70}]}")
     snapshot = compiled(text)
     http = ConnectionProperties(70, "", "raw_buffer", ("http/1.1",))
     assert chain_of(snapshot, "10.0.0.1_70", http) == "http web.default.svc.cluster.local:70"

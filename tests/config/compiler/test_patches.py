@@ -35,9 +35,9 @@ from tests.support.builders.envoy_filters import (
     at_gateway,
     envoy_filter,
     filter_settings,
+    guard,
     host_patch,
     mark,
-    resource,
     script,
     security,
     within,
@@ -62,7 +62,7 @@ def for_version(version: str, name: str = "a") -> dict[str, Any]:
 
 def ranked(name: str, priority: int = 0, **metadata: Any) -> str:
     spec = {"priority": priority, "configPatches": [within("SIDECAR_INBOUND", http_filter(mark(name)))]}
-    return resource("networking.istio.io/v1alpha3", "EnvoyFilter", spec, name=name, **metadata)
+    return guard("networking.istio.io/v1alpha3", "EnvoyFilter", spec, name=name, **metadata)
 
 
 def marks(answer: Any) -> str:
@@ -181,9 +181,7 @@ def test_the_access_logs_of_sidecars() -> None:
         return each
 
     text = envoy_filter(*(logged(f"SIDECAR_{side}", port) for side in ("INBOUND", "OUTBOUND") for port in (9080, 81)))
-    text += resource(
-        "v1", "Service", {"selector": {"app": "web"}, "ports": [{"name": "http", "port": 9080}]}, name="web"
-    )
+    text += guard("v1", "Service", {"selector": {"app": "web"}, "ports": [{"name": "http", "port": 9080}]}, name="web")
     sidecar = ProxyAttributes("sidecar", "default", labels=(("app", "web"),))
     logs = compile_snapshot(MeshModel.of(documents(text)), sidecar, MeshDataflow()).telemetry.access_logs
     assert [(each.layout, bool(each.chains)) for each in logs.server] == [
@@ -220,7 +218,7 @@ async def test_a_route_disables_the_filter_of_a_request_authentication(mesh: Mes
 
 async def test_an_outbound_filter_for_a_host_without_a_service(mesh: Mesh) -> None:
     rules = {"hosts": ["old.test"], "http": [{"directResponse": {"status": 410}}]}
-    text = resource("networking.istio.io/v1", "VirtualService", rules)
+    text = guard("networking.istio.io/v1", "VirtualService", rules)
     mesh.put(text + envoy_filter(within("SIDECAR_OUTBOUND", http_filter(mark("a")))))
     mesh.service("client")
     answer = await mesh.call("client", "GET http://old.test/")
@@ -240,7 +238,7 @@ async def test_a_lost_filter_that_another_resource_enables(mesh: Mesh) -> None:
 
 
 def compiled(*patches: Any, scope: ProxyAttributes = GATEWAY) -> Snapshot:
-    web = resource("v1", "Service", {"ports": [{"name": "http", "port": 9080}]}, name="web")
+    web = guard("v1", "Service", {"ports": [{"name": "http", "port": 9080}]}, name="web")
     return compile_snapshot(MeshModel.of(documents(TWO_SITES + web + at_gateway(*patches))), scope, MeshDataflow())
 
 
@@ -305,7 +303,7 @@ def test_describe_lists_the_resources_where_their_filters_run() -> None:
     [({"cluster": "outbound|80||a.default.svc.cluster.local"}, "a"), ({"cluster": "outbound|1||none"}, ""), ({"cluster_header": "x-to"}, "ab")],
 )  # fmt: skip
 def test_envoy_gets_the_clusters_that_its_patches_need(action: dict[str, str], services: str) -> None:
-    text = "".join(resource("v1", "Service", {"ports": [{"name": "http", "port": 80}]}, name=each) for each in "ab")
+    text = "".join(guard("v1", "Service", {"ports": [{"name": "http", "port": 80}]}, name=each) for each in "ab")
     text += TWO_SITES + at_gateway(route_patch("admin", {"route": action}))
     snapshot = compile_snapshot(MeshModel.of(documents(text)), attrs.evolve(GATEWAY, envoy=True), MeshDataflow())
     assert "".join(each.service_name for each in snapshot.clusters if each.service_name in ("a", "b")) == services

@@ -33,9 +33,9 @@ from tests.support.builders.envoy_filters import (
     TWO_SITES,
     attached,
     envoy_filter,
+    guard,
     login,
     patch,
-    resource,
     security,
 )
 
@@ -158,9 +158,9 @@ async def test_only_plaintext_is_refused(mesh: Mesh, text: str) -> None:
 @pytest.mark.parametrize(
     "text",
     [
-        resource("networking.istio.io/v1", "Sidecar", {**REGISTRY_ONLY, "egres": []}),
-        resource("install.istio.io/v1alpha1", "IstioOperator", {"meshConfig": REGISTRY_ONLY}, namespace="other"),
-        resource("install.istio.io/v1alpha1", "IstioOperator", {"values": {"meshConfig": {**REGISTRY_ONLY, "a": 1}}}),
+        guard("networking.istio.io/v1", "Sidecar", {**REGISTRY_ONLY, "egres": []}),
+        guard("install.istio.io/v1alpha1", "IstioOperator", {"meshConfig": REGISTRY_ONLY}, namespace="other"),
+        guard("install.istio.io/v1alpha1", "IstioOperator", {"values": {"meshConfig": {**REGISTRY_ONLY, "a": 1}}}),
         SETTINGS,
     ],
     ids=["invalid Sidecar", "unused IstioOperator", "invalid IstioOperator", "invalid MeshConfig"],

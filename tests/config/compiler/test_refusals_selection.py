@@ -51,11 +51,11 @@ from tests.support.builders.envoy_filters import (
     attached,
     envoy_filter,
     for_target,
+    guard,
     ingress,
     login,
     old_rbac,
     patch,
-    resource,
     security,
     wasm,
     waypoint_user,
@@ -138,11 +138,11 @@ def on_table(context: str, **conditions: Any) -> str:
 
 
 def script(code: str) -> str:
-    return resource("extensions.istio.io/v1alpha1", "TrafficExtension", {"lua": {"inlineCode": code}})
+    return guard("extensions.istio.io/v1alpha1", "TrafficExtension", {"lua": {"inlineCode": code}})
 
 
 def old_policy(kind: str = "Policy", namespace: str = "default", **spec: Any) -> str:
-    return resource("authentication.istio.io/v1alpha1", kind, spec, namespace=namespace)
+    return guard("authentication.istio.io/v1alpha1", kind, spec, namespace=namespace)
 
 
 ORIGINS = [{"jwt": {}}]
@@ -280,15 +280,15 @@ SIDECARS = {
     ),
     "misspelt mtls": (security("PeerAuthentication", {"mtsl": {"mode": "STRICT"}}), "plaintext"),
     "invalid permissive": (security("PeerAuthentication", {"mtls": {"mode": "PERMISSIVE"}, "a": 1}), ""),
-    "invalid open Sidecar": (resource("networking.istio.io/v1", "Sidecar", {"egres": []}), ""),
+    "invalid open Sidecar": (guard("networking.istio.io/v1", "Sidecar", {"egres": []}), ""),
     "invalid mode": (security("PeerAuthentication", {"mtls": {"mode": "strict"}}), "plaintext"),
-    "invalid Sidecar": (resource("networking.istio.io/v1", "Sidecar", {**REGISTRY_ONLY, "egres": []}), "unknown"),
+    "invalid Sidecar": (guard("networking.istio.io/v1", "Sidecar", {**REGISTRY_ONLY, "egres": []}), "unknown"),
     "invalid MeshConfig": (SETTINGS, "unknown"),
     "IstioOperator": (
-        resource("install.istio.io/v1alpha1", "IstioOperator", {"meshConfig": REGISTRY_ONLY}, namespace="other"),
+        guard("install.istio.io/v1alpha1", "IstioOperator", {"meshConfig": REGISTRY_ONLY}, namespace="other"),
         "unknown",
     ),
-    "open IstioOperator": (resource("install.istio.io/v1alpha1", "IstioOperator", {}, namespace="other"), ""),
+    "open IstioOperator": (guard("install.istio.io/v1alpha1", "IstioOperator", {}, namespace="other"), ""),
     "opa": (SIDECAR_CASES["opa"][0], ALL_HTTP),
     "old tokens": (old_policy(origins=ORIGINS), ALL_INBOUND),
     "old tokens elsewhere": (old_policy(namespace="other", origins=ORIGINS), ""),
@@ -324,7 +324,7 @@ def test_sidecar(case: str) -> None:
 
 def entry(port: int, protocol: str, **spec: Any) -> str:
     ports = [{"name": "a", "number": port, "protocol": protocol}]
-    return resource(NETWORKING, "ServiceEntry", {"hosts": ["other.test"], "ports": ports, **spec}, name="other")
+    return guard(NETWORKING, "ServiceEntry", {"hosts": ["other.test"], "ports": ports, **spec}, name="other")
 
 
 @pytest.mark.parametrize(
@@ -396,7 +396,7 @@ def for_host(name: str) -> str:
     ids=["short name", "other name", "inbound policy"],
 )
 def test_calls_to_the_own_service(text: str, refused: bool) -> None:
-    own = resource(NETWORKING, "WorkloadEntry", {"address": "10.0.0.2", "labels": {"app": "reviews"}})
+    own = guard(NETWORKING, "WorkloadEntry", {"address": "10.0.0.2", "labels": {"app": "reviews"}})
     snapshot = compile_for(REVIEWS_SIDECAR, own + text, SERVICES)
     assert is_refused(snapshot, Direction.OUTBOUND, Call.of("GET", "http://reviews/")) == refused
 
@@ -404,7 +404,7 @@ def test_calls_to_the_own_service(text: str, refused: bool) -> None:
 def test_the_certificate_of_a_port_is_no_mutual_tls() -> None:
     tls = {"mode": "SIMPLE", "serverCertificate": "/a", "privateKey": "/b"}
     listener = {"port": {"number": 9080, "protocol": "HTTPS", "name": "a"}, "defaultEndpoint": "0.0.0.0:80", "tls": tls}
-    text = resource(NETWORKING, "Sidecar", {"workloadSelector": {"labels": {"app": "reviews"}}, "ingress": [listener]})
+    text = guard(NETWORKING, "Sidecar", {"workloadSelector": {"labels": {"app": "reviews"}}, "ingress": [listener]})
     text += security("PeerAuthentication", {"mtls": {"mode": "DISABLE"}})
     snapshots = (compile_for(REVIEWS_SIDECAR, text + each, SERVICES) for each in ("", old_policy(peers=MTLS)))
     call = Call.of("GET", "https://reviews:9080/")
@@ -482,7 +482,7 @@ URLS = SITE_URLS
 ADMIN_ROUTE = (
     "{name: admin, match: [{uri: {prefix: /admin}}], route: [{destination: {host: web, port: {number: 9080}}}]}"
 )
-GATEWAY_SERVICE = resource(
+GATEWAY_SERVICE = guard(
     "v1",
     "Service",
     {"selector": {"istio": "ingressgateway"}, "ports": [{"name": "http", "port": 80}]},
@@ -546,7 +546,7 @@ def server(number: int, protocol: str, host: str, name: str = "a", **tls: str) -
 
 
 def gateway(name: str, *servers: Any) -> str:
-    return resource(NETWORKING, "Gateway", {"selector": {"istio": "ingressgateway"}, "servers": servers}, name=name)
+    return guard(NETWORKING, "Gateway", {"selector": {"istio": "ingressgateway"}, "servers": servers}, name=name)
 
 
 TO_WEB = {"route": [{"destination": {"host": "web", "port": {"number": 9080}}}]}
@@ -554,9 +554,9 @@ SECURE = {"mode": "SIMPLE", "credentialName": "site"}
 SERVERS = documents(
     gateway("one", server(80, "HTTP", "*"), server(443, "HTTPS", "a.test", "first", **SECURE), server(444, "HTTPS", "*", "any", **SECURE))
     + gateway("two", server(443, "HTTPS", "b.test", "second", **SECURE), server(443, "TLS", "c.test", mode="PASSTHROUGH"))
-    + resource(NETWORKING, "VirtualService", {"hosts": ["a.test", "b.test"], "gateways": ["one", "two"], "http": [TO_WEB]})
-    + resource(NETWORKING, "VirtualService", {"hosts": ["c.test"], "gateways": ["two"], "tls": [{"match": [{"sniHosts": ["c.test"]}], **TO_WEB}]}, name="c")
-    + resource(NETWORKING, "VirtualService", {"hosts": ["*"], "gateways": ["one"], "http": [{"name": "rest", **TO_WEB}]}, name="d")
+    + guard(NETWORKING, "VirtualService", {"hosts": ["a.test", "b.test"], "gateways": ["one", "two"], "http": [TO_WEB]})
+    + guard(NETWORKING, "VirtualService", {"hosts": ["c.test"], "gateways": ["two"], "tls": [{"match": [{"sniHosts": ["c.test"]}], **TO_WEB}]}, name="c")
+    + guard(NETWORKING, "VirtualService", {"hosts": ["*"], "gateways": ["one"], "http": [{"name": "rest", **TO_WEB}]}, name="d")
 )  # fmt: skip
 SERVER_URLS = {
     "plain-a": "http://a.test/",
@@ -645,7 +645,7 @@ GATEWAY_API = {
     "policy of a service": (PLAIN + for_target("Service", "site", ""), GATEWAY, ""),
     "filter that is disabled at waypoints": (
         PLAIN + at_gateway(login("GATEWAY"))
-        + resource("networking.istio.io/v1alpha3", "EnvoyFilter", {**SITE, "configPatches": [patch("VIRTUAL_HOST", "MERGE", DISABLE, "WAYPOINT", waypoint={"portNumber": 80})]}),
+        + guard("networking.istio.io/v1alpha3", "EnvoyFilter", {**SITE, "configPatches": [patch("VIRTUAL_HOST", "MERGE", DISABLE, "WAYPOINT", waypoint={"portNumber": 80})]}),
         NAMED_GATEWAY,
         "a.test/ b.test/",
     ),

@@ -17,6 +17,7 @@ from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.root import SecretRef
 from tests.support.builders.compiled import GATEWAY, cluster, compiled
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import mesh_config, resource
 
 FILES = {"serverCertificate": "/c", "privateKey": "/k", "caCertificates": "/ca"}
 
@@ -193,39 +194,16 @@ def test_the_reason_names_who_says_it() -> None:
     assert found.rules == ("DestinationRule shop/pay", "BackendTLSPolicy shop/a")
 
 
-SERVICE = """
-apiVersion: v1
-kind: Service
-metadata: {name: web}
-spec: {ports: [{port: 80, name: http}]}
-"""
-CONFIG = """
----
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: istio, namespace: istio-system}
-data: {mesh: "enableAutoMtls: false"}
-"""
+SERVICE = resource("Service", "web", "{ports: [{port: 80, name: http}]}")
+CONFIG = mesh_config("enableAutoMtls: false")
 
 
 def peers(mode: str, namespace: str = "default", more: str = "") -> str:
-    return f"""
----
-apiVersion: security.istio.io/v1
-kind: PeerAuthentication
-metadata: {{name: p, namespace: {namespace}}}
-spec: {{{more} mtls: {{mode: {mode}}}}}
-"""
+    return resource("PeerAuthentication", "p", f"{{{more} mtls: {{mode: {mode}}}}}", namespace=namespace)
 
 
 def client_rule(mode: str, more: str = "") -> str:
-    return f"""
----
-apiVersion: networking.istio.io/v1
-kind: DestinationRule
-metadata: {{name: web}}
-spec: {{host: web, trafficPolicy: {{tls: {{mode: {mode}{more}}}}}}}
-"""
+    return resource("DestinationRule", "web", f"{{host: web, trafficPolicy: {{tls: {{mode: {mode}{more}}}}}}}")
 
 
 def web(*more: str) -> Cluster:

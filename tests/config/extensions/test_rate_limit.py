@@ -26,6 +26,7 @@ from meshd.protocol.snapshot.root import Snapshot
 from tests.support.builders.compiled import http_filter
 from tests.support.builders.documents import documents, problem_lines
 from tests.support.builders.resources import document as text
+from tests.support.builders.resources import resource
 
 
 def problems(limit: str) -> list[str]:
@@ -130,13 +131,7 @@ def test_mistakes_about_a_service(fields: dict[str, str], message: str) -> None:
 
 def policy(name: str, namespace: str, labels: str = "", limits: str = "{requests: 1, per: second}") -> str:
     selector = f"selector: {{matchLabels: {{{labels}}}}}, " if labels else ""
-    return f"""
----
-apiVersion: meshd.dev/v1
-kind: RateLimit
-metadata: {{name: {name}, namespace: {namespace}}}
-spec: {{{selector}limits: [{limits}]}}
-"""
+    return resource("RateLimit", name, f"{{{selector}limits: [{limits}]}}", namespace=namespace)
 
 
 def of(text: str) -> RateLimits | None:
@@ -206,19 +201,8 @@ def test_the_order_of_documents_does_not_matter() -> None:
     assert of(one + other) == of(other + one)
 
 
-SERVICE = """
-apiVersion: v1
-kind: Service
-metadata: {name: web}
-spec: {selector: {app: web}, ports: [{name: http, port: 80}, {name: tcp, port: 90}]}
-"""
-DENY = """
----
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: none}
-spec: {}
-"""
+SERVICE = resource("Service", "web", "{selector: {app: web}, ports: [{name: http, port: 80}, {name: tcp, port: 90}]}")
+DENY = resource("AuthorizationPolicy", "none", "{}")
 
 
 def inbound(text: str) -> tuple[Snapshot, set[tuple[FilterSpec, ...]], set[tuple[FilterSpec, ...]]]:

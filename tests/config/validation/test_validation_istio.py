@@ -20,6 +20,7 @@ from meshd.config.model.findings import Finding
 from tests.config.validation.crd_documents import DOCUMENTS
 from tests.support.builders.corpus import ROOT
 from tests.support.builders.documents import findings
+from tests.support.builders.resources import manifest
 
 FILE = "expectations/validation.json"
 
@@ -100,12 +101,7 @@ ROUTE = {"route": [{"destination": {"host": "a.b"}}]}
 
 def _object(kind: str, spec: object, namespace: str = "default") -> Case:
     group = "telemetry.istio.io/v1" if kind == "Telemetry" else "networking.istio.io/v1"
-    return {
-        "apiVersion": group,
-        "kind": kind,
-        "metadata": {"name": "x", "namespace": namespace},
-        "spec": spec,
-    }
+    return manifest(kind, "x", spec, api=group, namespace=namespace)
 
 
 def _route(**fields: object) -> Case:
@@ -126,12 +122,7 @@ def _encoded(response: Case) -> Case:
 
 def _written_header(name: str) -> Case:
     rule = {"issuer": "i", "outputClaimToHeaders": [{"claim": "c", "header": name}]}
-    return {
-        "apiVersion": "security.istio.io/v1",
-        "kind": "RequestAuthentication",
-        "metadata": {"name": "x"},
-        "spec": {"jwtRules": [rule]},
-    }
+    return manifest("RequestAuthentication", "x", {"jwtRules": [rule]})
 
 
 def _policy(policy: object) -> Case:

@@ -17,15 +17,11 @@ from meshd.errors import ConfigError
 from meshd.protocol.messages.calls import CallKind, RecordedCalls, RecordedCallsResponse
 from meshd.protocol.messages.proxy import read
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import resource
 
 HOST = "reviews.default.svc.cluster.local"
 GET = CallKind(HOST, 9080, "cluster.local/ns/default/sa/page", "GET", "/reviews/*", status=200)
-SERVICE = """
-apiVersion: v1
-kind: Service
-metadata: {name: reviews}
-spec: {selector: {app: reviews}, ports: [{name: http, port: 9080}]}
-"""
+SERVICE = resource("Service", "reviews", "{selector: {app: reviews}, ports: [{name: http, port: 9080}]}")
 NOW = 1_800_000_000.0
 
 

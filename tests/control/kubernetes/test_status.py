@@ -23,13 +23,9 @@ from meshd.net.clients.service import Service, ServiceError
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import resource
 
-CLASS = """
-apiVersion: gateway.networking.k8s.io/v1
-kind: GatewayClass
-metadata: {name: meshd, generation: 1}
-spec: {controllerName: meshd.dev/gateway-controller}
-"""
+CLASS = resource("GatewayClass", "meshd", "{controllerName: meshd.dev/gateway-controller}", generation="1")
 PATH = "apis/gateway.networking.k8s.io/v1/gatewayclasses/meshd"
 ACCEPTED = (Condition("Accepted", "Accepted", "it is ours"),)
 

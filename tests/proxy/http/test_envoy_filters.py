@@ -8,11 +8,11 @@ import pytest
 
 from meshd.testing import Mesh, respond
 from tests.support.builders.envoy import route_patch, typed
-from tests.support.builders.envoy_filters import authorizer, envoy_filter, inserted, resource
+from tests.support.builders.envoy_filters import authorizer, envoy_filter, guard, inserted
 
 pytestmark = pytest.mark.slow
 
-ROUTES = resource("networking.istio.io/v1", "VirtualService", {"hosts": ["web"], "http": [
+ROUTES = guard("networking.istio.io/v1", "VirtualService", {"hosts": ["web"], "http": [
     {"name": "gold", "match": [{"headers": {"x-plan": {"exact": "gold"}}}], "route": [{"destination": {"host": "gold"}}]},
     {"name": "rest", "route": [{"destination": {"host": "web"}}]},
 ]})  # fmt: skip

@@ -16,8 +16,7 @@ from tests.support.builders.compiled import compiled
 from tests.support.builders.corpus import corpus_path
 from tests.support.builders.documents import documents, files
 from tests.support.builders.envoy_filters import security
-from tests.support.builders.resources import HTTP_GATEWAY
-from tests.support.mesh.proxies import mesh_config
+from tests.support.builders.resources import HTTP_GATEWAY, mesh_config
 from tests.support.system.paths import GOLDEN
 
 GOLDEN_SNAPSHOTS = GOLDEN / "compile"

@@ -6,6 +6,7 @@ import json
 from typing import Any
 
 from tests.support.builders.envoy import http_filter, typed
+from tests.support.builders.resources import manifest, mesh_config
 
 TYPES = "type.googleapis.com/envoy.extensions.filters"
 LOGIN = {"name": "login", "typed_config": {"@type": f"{TYPES}.http.oauth2.v3.OAuth2"}}
@@ -19,11 +20,9 @@ ACCEPTED = {"meshd.dev/accept-unenforced": "true"}
 REVIEWS = {"matchLabels": {"app": "reviews"}}
 
 
-def resource(api: str, kind: str, spec: Any, **metadata: Any) -> str:
-    return (
-        json.dumps({"apiVersion": api, "kind": kind, "metadata": {"name": "guard", **metadata}, "spec": spec})
-        + "\n---\n"
-    )
+def guard(api: str, kind: str, spec: Any, name: str = "guard", **metadata: Any) -> str:
+    """A resource in one line."""
+    return json.dumps(manifest(kind, name, spec, api=api, **metadata)) + "\n---\n"
 
 
 def patch(part: str, operation: str, value: Any, context: str, **match: Any) -> dict[str, Any]:
@@ -36,11 +35,11 @@ def login(context: str, **match: Any) -> dict[str, Any]:
 
 def envoy_filter(*patches: Any, app: str = "", **metadata: Any) -> str:
     selector = {"workloadSelector": {"labels": {"app": app}}} if app else {}
-    return resource("networking.istio.io/v1alpha3", "EnvoyFilter", {**selector, "configPatches": patches}, **metadata)
+    return guard("networking.istio.io/v1alpha3", "EnvoyFilter", {**selector, "configPatches": patches}, **metadata)
 
 
 def security(kind: str, spec: Any, api: str = "security.istio.io/v1", **metadata: Any) -> str:
-    return resource(api, kind, spec, **metadata)
+    return guard(api, kind, spec, **metadata)
 
 
 def at_gateway(*patches: Any) -> str:
@@ -48,7 +47,7 @@ def at_gateway(*patches: Any) -> str:
 
 
 def mixer(kind: str, spec: Any) -> str:
-    return resource("config.istio.io/v1alpha2", kind, spec)
+    return guard("config.istio.io/v1alpha2", kind, spec)
 
 
 CALLS = ("frontend reviews", "frontend ratings", "reviews ratings")
@@ -79,7 +78,7 @@ SIDECAR_CASES = {
         {CALLS[1]},
     ),
     "wasm": (
-        resource("extensions.istio.io/v1alpha1", "WasmPlugin", {"url": "waf", "selector": REVIEWS, "match": [{"mode": "SERVER"}]}),
+        guard("extensions.istio.io/v1alpha1", "WasmPlugin", {"url": "waf", "selector": REVIEWS, "match": [{"mode": "SERVER"}]}),
         {CALLS[0]},
     ),
     "waypoint": (security("AuthorizationPolicy", FOR_SERVICE), {CALLS[0]}),
@@ -188,16 +187,11 @@ HOSTS = ("a.test/", "b.test/")
 
 
 def attached(kind: str, target: str, name: str, api: str = "gateway.envoyproxy.io/v1alpha1") -> str:
-    return resource(api, kind, {"targetRefs": [{"group": "gateway.networking.k8s.io", "kind": target, "name": name}]})
+    return guard(api, kind, {"targetRefs": [{"group": "gateway.networking.k8s.io", "kind": target, "name": name}]})
 
 
 REGISTRY_ONLY = {"outboundTrafficPolicy": {"mode": "REGISTRY_ONLY"}}
-SETTINGS = """
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: istio, namespace: istio-system}
-data: {mesh: "{outboundTrafficPolicy: {mode: REGISTRY_ONLY}, unknown: 1}"}
-"""
+SETTINGS = mesh_config("{outboundTrafficPolicy: {mode: REGISTRY_ONLY}, unknown: 1}")
 
 
 def ingress(name: str, path: str, kind: str = "Prefix", **nginx: Any) -> str:
@@ -210,7 +204,7 @@ def ingress(name: str, path: str, kind: str = "Prefix", **nginx: Any) -> str:
         }
     ]
     notes["kubernetes.io/ingress.class"] = "istio"
-    return resource("networking.k8s.io/v1", "Ingress", {"rules": rules}, name=name, annotations=notes)
+    return guard("networking.k8s.io/v1", "Ingress", {"rules": rules}, name=name, annotations=notes)
 
 
 OPEN_CASES = ingress("all", "/") + ingress("public", "/admin/public/files") + ingress("other", "/")
@@ -231,11 +225,11 @@ INGRESS_CASES = {
 
 
 def wasm(**spec: Any) -> str:
-    return resource("extensions.istio.io/v1alpha1", "WasmPlugin", {"url": "waf", **spec})
+    return guard("extensions.istio.io/v1alpha1", "WasmPlugin", {"url": "waf", **spec})
 
 
 def old_rbac(mode: str, **spec: Any) -> str:
-    return resource("rbac.istio.io/v1alpha1", "ClusterRbacConfig", {"mode": mode, **spec})
+    return guard("rbac.istio.io/v1alpha1", "ClusterRbacConfig", {"mode": mode, **spec})
 
 
 def for_target(kind: str, name: str, group: str = "gateway.networking.k8s.io", **metadata: Any) -> str:
@@ -245,10 +239,10 @@ def for_target(kind: str, name: str, group: str = "gateway.networking.k8s.io", *
 def waypoint_user(kind: str, labels: dict[str, str]) -> str:
     spec = {"hosts": ["shop.test"], "resolution": "NONE"} if kind == "ServiceEntry" else {}
     api = "networking.istio.io/v1" if kind == "ServiceEntry" else "v1"
-    return resource(api, kind, spec, name="default", labels={f"istio.io/{key}": each for key, each in labels.items()})
+    return guard(api, kind, spec, name="default", labels={f"istio.io/{key}": each for key, each in labels.items()})
 
 
-WAYPOINT = resource(
+WAYPOINT = guard(
     "gateway.networking.k8s.io/v1",
     "Gateway",
     {"gatewayClassName": "istio-waypoint", "listeners": [{"name": "mesh", "port": 15008, "protocol": "HBONE"}]},

@@ -19,15 +19,10 @@ from meshd.control.kubernetes.injection.pod import Sidecar
 from meshd.protocol.snapshot.route import Forward
 from tests.support.builders.compiled import GATEWAY, compiled
 from tests.support.builders.corpus import ROOT, corpus_path
+from tests.support.builders.resources import resource
 
 SERVICES = "".join(
-    f"""
----
-apiVersion: v1
-kind: Service
-metadata: {{name: {name}, namespace: {namespace}}}
-spec: {{clusterIP: 10.0.0.{number}, ports: [{{port: 80, name: http}}]}}
-"""
+    resource("Service", name, f"{{clusterIP: 10.0.0.{number}, ports: [{{port: 80, name: http}}]}}", namespace=namespace)
     for number, (namespace, name) in enumerate([("shop", "cart"), ("shop", "pay"), ("vault", "gold")], 1)
 )
 
@@ -94,13 +89,7 @@ def secret(namespace: str) -> str:
     return f"\n---\napiVersion: v1\nkind: Secret\nmetadata: {{name: cert, namespace: {namespace}}}\ndata: {{tls.crt: {text}, tls.key: {text}}}\n"
 
 
-CLASS = f"""
-apiVersion: gateway.networking.k8s.io/v1
-kind: GatewayClass
-metadata: {{name: meshd}}
-spec: {{controllerName: {OWN_CONTROLLER}}}
----
-"""
+CLASS = resource("GatewayClass", "meshd", f"{{controllerName: {OWN_CONTROLLER}}}")
 
 
 def condition_texts(conditions: Any) -> dict[str, str]:

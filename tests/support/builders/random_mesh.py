@@ -16,6 +16,7 @@ from meshd.control.sources.instances import CONSUL, Instance, service_documents
 from meshd.control.sources.sidecars import workloads
 from meshd.protocol.messages.proxy import Registration
 from tests.support.builders.documents import LOADER
+from tests.support.builders.resources import manifest
 
 ISTIO = "networking.istio.io/v1"
 GATEWAY_API = "gateway.networking.k8s.io/v1"
@@ -163,15 +164,12 @@ def random_ingress(random, oddness, class_name):
     )
     chosen = [each for some in random.sample(choices, pick((0, 1, 2))) for each in some.items()]
     annotations = {f"nginx.ingress.kubernetes.io/{name}": value for name, value in chosen if class_name == "nginx"}
-    ingress = {
-        "apiVersion": "networking.k8s.io/v1",
-        "kind": "Ingress",
-        "metadata": {
-            "name": pick("abcdefghijklmnop"),
-            "annotations": annotations | {"kubernetes.io/ingress.class": usually(class_name, "istio", "nginx")},
-        },
-        "spec": {"rules": list(map(rule, hosts)), **tls},
-    }
+    ingress = manifest(
+        "Ingress",
+        pick("abcdefghijklmnop"),
+        {"rules": list(map(rule, hosts)), **tls},
+        annotations=annotations | {"kubernetes.io/ingress.class": usually(class_name, "istio", "nginx")},
+    )
     keys = random.sample(("tls.crt", "ca.crt", "ca.crl", "auth"), 2)
     secret = {"kind": "Secret", "metadata": {"name": pick("abc")}, "stringData": dict.fromkeys(keys, pick("xy"))}
     settings = {"global-allowed-response-headers": "a", **pick(({}, {"hsts": "false"}, {"custom-http-errors": "503"}))}

@@ -104,25 +104,19 @@ spec: {spec}
 
 
 def gateway(servers: str, name: str = "gw", namespace: str = "default", selector: str = "istio: ingressgateway") -> str:
-    return f"""
----
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {{name: {name}, namespace: {namespace}}}
-spec: {{selector: {{{selector}}}, servers: [{servers}]}}
-"""
+    return resource("Gateway", name, f"{{selector: {{{selector}}}, servers: [{servers}]}}", namespace=namespace)
 
 
 def mesh_config(text: str) -> str:
-    return f"{{apiVersion: v1, kind: ConfigMap, metadata: {{name: istio, namespace: istio-system}}, data: {{mesh: '{text}'}}}}"
+    """The ConfigMap with these settings of the mesh."""
+    return resource("ConfigMap", "istio", {"mesh": text}, namespace="istio-system")
 
 
 def direct_response(answer: str) -> dict[str, Any]:
     """A VirtualService that answers by itself."""
     direct = {"directResponse": {"status": 200, "body": {"string": answer}}}
-    return {
-        "apiVersion": "networking.istio.io/v1",
-        "kind": "VirtualService",
-        "metadata": {"name": "answer"},
-        "spec": {"hosts": ["*"], "gateways": ["door"], "http": [direct]},
-    }
+    return manifest("VirtualService", "answer", {"hosts": ["*"], "gateways": ["door"], "http": [direct]})
+
+
+def peer_authentication(spec: str, namespace: str = "default") -> str:
+    return resource("PeerAuthentication", "p", spec, namespace=namespace)

@@ -14,14 +14,10 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import MeshdError
 from meshd.net.address import Address
 from meshd.testing import Action, Answer, Gateway, Mesh, Received, respond
+from tests.support.builders.resources import manifest, mesh_config
 
 GATEWAY = ProxyAttributes("gateway", "istio-system", labels=(("istio", "ingressgateway"), (NODE, "near")))
-SETTING = """
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: istio, namespace: istio-system}
-data: {mesh: "ingressNginx: {}"}
-"""
+SETTING = mesh_config("ingressNginx: {}")
 
 
 def backend(service: str) -> dict[str, Any]:
@@ -43,12 +39,13 @@ def ingress(
         for path in paths or ("/",)
     ]
     given = {f"nginx.ingress.kubernetes.io/{key}": value for key, value in (annotations or {}).items()}
-    document = {
-        "apiVersion": "networking.k8s.io/v1",
-        "kind": "Ingress",
-        "metadata": {"name": name, "namespace": "default", "annotations": given},
-        "spec": {"ingressClassName": "nginx", "rules": [{"host": host, "http": {"paths": listed}}], **spec},
-    }
+    document = manifest(
+        "Ingress",
+        name,
+        {"ingressClassName": "nginx", "rules": [{"host": host, "http": {"paths": listed}}], **spec},
+        namespace="default",
+        annotations=given,
+    )
     return f"\n---\n{json.dumps(document)}\n"
 
 

@@ -50,12 +50,6 @@ spec:
 OWN_IDENTITY = issue(REVIEWS)
 
 
-def mesh_config(text: str) -> str:
-    """The ConfigMap with these settings of the mesh."""
-    metadata = "{name: istio, namespace: istio-system}"
-    return f"{{apiVersion: v1, kind: ConfigMap, metadata: {metadata}, data: {{mesh: {text!r}}}}}\n---\n"
-
-
 @attrs.frozen(eq=False)
 class Proxy:
     """The sidecar of ``web``, or a gateway before it. ``login`` is a server for keys and for authorization."""

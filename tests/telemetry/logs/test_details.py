@@ -17,9 +17,9 @@ from meshd.telemetry.logs.details import OPERATORS
 from meshd.telemetry.logs.operators import DETAILS, LOG_OPERATORS, compile_format_parts, parse_format
 from meshd.testing import Mesh, respond
 from meshd.testing.logs import Records
-from tests.support.builders.ambient import resource
 from tests.support.builders.documents import documents
 from tests.support.builders.exchanges import finished
+from tests.support.builders.resources import resource
 
 
 def shown(form: str, exchange: Exchange, now: float = 104.0) -> str:
@@ -80,5 +80,5 @@ async def test_times_and_certificates(mesh: Mesh, monkeypatch: pytest.MonkeyPatc
 @pytest.mark.parametrize(("reads", "expected"), [(3, "%DURATION% - -"), (4, "%DURATION% %RESPONSE_DURATION% -")])
 def test_a_proxy_gets_only_the_operators_that_it_has(reads: int, expected: str) -> None:
     settings = json.dumps({"accessLogFormat": "%DURATION% %RESPONSE_DURATION% %COMMON_DURATION(a:b)%"})
-    mesh = MeshModel.of(documents(resource("v1", "ConfigMap", "istio", {"mesh": settings}, namespace="istio-system")))
+    mesh = MeshModel.of(documents(resource("ConfigMap", "istio", {"mesh": settings}, namespace="istio-system")))
     assert compile_snapshot(mesh, ProxyAttributes(reads=reads)).telemetry.access_log.layout == expected

@@ -9,8 +9,9 @@ import pytest
 from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.registry import run
 from tests.support.builders import ambient as cases
-from tests.support.builders.ambient import SETTING, USES, policy, principal, resource, source, to
+from tests.support.builders.ambient import SETTING, USES, policy, principal, source, to
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import resource
 
 POD = {"containers": [{"name": "a", "image": "a"}]}
 GET = to(methods=["GET"])
@@ -22,7 +23,7 @@ REWRITE = {"type": "URLRewrite", "urlRewrite": {"path": {"type": "ReplaceFullPat
 
 def deployment(annotations: Any = None, **labels: Any) -> str:
     template = {"metadata": {"labels": {"app": "reviews", **labels}, "annotations": annotations or {}}, "spec": POD}
-    return resource("apps/v1", "Deployment", "reviews", {"template": template})
+    return resource("Deployment", "reviews", {"template": template})
 
 
 def test_without_the_setting_the_findings_name_it() -> None:
@@ -46,7 +47,7 @@ def test_without_the_setting_the_findings_name_it() -> None:
         (deployment() + policy("reviews", GET), ["MD0163"]),
         (deployment(**{"sidecar.istio.io/inject": "false"}), []),
         (
-            deployment() + resource("networking.istio.io/v1", "Sidecar", "old", {"egress": [{"hosts": ["./*"]}]}),
+            deployment() + resource("Sidecar", "old", {"egress": [{"hosts": ["./*"]}]}),
             ["IST0167"],
         ),
         (deployment() + policy("reviews", source(principals=principal("waypoint"))), []),
@@ -60,20 +61,19 @@ def test_without_the_setting_the_findings_name_it() -> None:
             ["MD0169", "MD0171"],
         ),
         (
-            deployment()
-            + resource("security.istio.io/v1", "RequestAuthentication", "a", {"jwtRules": TOKENS["jwtRules"]}),
+            deployment() + resource("RequestAuthentication", "a", {"jwtRules": TOKENS["jwtRules"]}),
             ["MD0169"],
         ),
         (deployment(**{"istio.io/dataplane-mode": "none"}), []),
         (
             deployment()
-            + resource("networking.istio.io/v1", "ServiceEntry", "api", ENTRY, labels=USES)
-            + resource("security.istio.io/v1", "RequestAuthentication", "a", TOKENS),
+            + resource("ServiceEntry", "api", ENTRY, labels=USES)
+            + resource("RequestAuthentication", "a", TOKENS),
             ["MD0160"],
         ),
         (
             deployment()
-            + resource(f"{cases.GATEWAY_API}/v1", "HTTPRoute", "a", {"parentRefs": [{"name": "waypoint"}]}),
+            + resource("HTTPRoute", "a", {"parentRefs": [{"name": "waypoint"}]}, api=f"{cases.GATEWAY_API}/v1"),
             ["MD0062"],
         ),
     ],
@@ -84,7 +84,7 @@ def test_with_the_setting(text: str, codes: list[str]) -> None:
 
 
 def networking(kind: str, spec: Any, **metadata: Any) -> str:
-    return resource("networking.istio.io/v1", kind, "a", spec, **metadata)
+    return resource(kind, "a", spec, api="networking.istio.io/v1", **metadata)
 
 
 HOST = "reviews.default.svc.cluster.local"
@@ -108,21 +108,19 @@ MESSAGES = {
     + policy("ServiceEntry/a", GET),
     "has no waypoint, so Istio ignores": cases.service("bare", {})
     + networking("DestinationRule", {"host": "bare", "trafficPolicy": POOL}),
-    "Istio ignores this resource for pods": resource(
-        "networking.istio.io/v1alpha3", "EnvoyFilter", "a", {"priority": 1}
-    ),
+    "Istio ignores this resource for pods": resource("EnvoyFilter", "a", {"priority": 1}),
     "in Istio they see the waypoint": cases.service("bare", {}) + cases.route("reviews", "bare", REWRITE),
     "Istio checks only those for": cases.service("bare", {})
     + cases.route("reviews", "bare")
     + policy("Service/bare", GET),
     "are checked after this route has responded": cases.route("reviews", "", REDIRECT)
-    + resource(SECURITY, "RequestAuthentication", "a", {**TOKENS, **cases.targets("Service/reviews")}),
+    + resource("RequestAuthentication", "a", {**TOKENS, **cases.targets("Service/reviews")}, api=SECURITY),
     "meshd ignores ambient.istio.io/bypass": deployment({"ambient.istio.io/bypass-inbound-capture": "true"}),
     "with Envoy, calls to the address": deployment({"meshd.dev/envoy": "true"}),
     "Istio ignores DISABLE": deployment(**{"istio.io/dataplane-mode": "ambient"}).replace(
-        '"name": "reviews"', '"name": "reviews", "namespace": "b"'
+        "name: reviews", "name: reviews, namespace: b"
     )
-    + resource(SECURITY, "PeerAuthentication", "a", {"mtls": {"mode": "DISABLE"}}, namespace="b"),
+    + resource("PeerAuthentication", "a", {"mtls": {"mode": "DISABLE"}}, api=SECURITY, namespace="b"),
 }
 
 

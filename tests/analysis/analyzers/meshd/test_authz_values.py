@@ -15,6 +15,7 @@ from meshd.analysis.analyzers.meshd.authz_values import (
 from meshd.config.kinds.mesh.config import NormalizationType
 from meshd.net.http.paths import normalizer
 from tests.analysis.analyzers.cases import codes, lines, policy
+from tests.support.builders.resources import mesh_config
 
 
 def operation(fields: str, action: str = "ALLOW") -> str:
@@ -22,13 +23,7 @@ def operation(fields: str, action: str = "ALLOW") -> str:
 
 
 def mesh(mode: str) -> str:
-    return f"""
-apiVersion: v1
-kind: ConfigMap
-metadata: {{name: istio, namespace: istio-system}}
-data:
-  mesh: "pathNormalization: {{normalization: {mode}}}"
-"""
+    return mesh_config(f"pathNormalization: {{normalization: {mode}}}")
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ import pytest
 
 from meshd.analysis.analyzers.meshd.certificates import unused_credentials
 from tests.analysis.analyzers.cases import assert_needs_all, codes, lines
-from tests.support.builders.resources import document
+from tests.support.builders.resources import document, resource
 
 
 def secret(name: str, *, namespace: str = "edge", key: str = "tls.crt") -> str:
@@ -22,12 +22,7 @@ GATEWAY = document(
     "tls: {mode: SIMPLE, credentialName: used}}]}",
     name="gw",
 )
-INGRESS = """
-apiVersion: networking.k8s.io/v1
-kind: Ingress
-metadata: {name: i, namespace: edge}
-spec: {tls: [{secretName: other}]}
-"""
+INGRESS = resource("Ingress", "i", "{tls: [{secretName: other}]}", namespace="edge")
 LISTENER = """
 apiVersion: gateway.networking.k8s.io/v1
 kind: Gateway
@@ -38,12 +33,7 @@ SET = LISTENER.replace("kind: Gateway", "kind: ListenerSet").replace("gatewayCla
 SHOWN = LISTENER.replace("name: other", "name: used").replace(
     "gatewayClassName: istio", "gatewayClassName: istio, tls: {backend: {clientCertificateRef: {name: other}}}"
 )
-POD = """
-apiVersion: v1
-kind: Pod
-metadata: {name: p, namespace: edge}
-spec: {volumes: [{name: v, secret: {secretName: other}}]}
-"""
+POD = resource("Pod", "p", "{volumes: [{name: v, secret: {secretName: other}}]}", namespace="edge")
 
 
 def test_a_certificate_that_nobody_names() -> None:

@@ -6,19 +6,19 @@ import pytest
 
 from meshd.analysis.analyzers.registry import analyze
 from tests.support.builders.documents import documents
-from tests.support.builders.envoy_filters import REVIEWS, envoy_filter, patch, resource
+from tests.support.builders.envoy_filters import REVIEWS, envoy_filter, guard, patch
 
 ENVOY = {"meshd.dev/envoy": "true"}
 
 
 def plugin(annotations=None, **spec):
     spec = {"url": "oci://example.com/waf", "selector": REVIEWS, **spec}
-    return resource("extensions.istio.io/v1alpha1", "WasmPlugin", spec, annotations=annotations or {})
+    return guard("extensions.istio.io/v1alpha1", "WasmPlugin", spec, annotations=annotations or {})
 
 
 def pods(name, annotations):
     template = {"metadata": {"labels": {"app": "reviews"}, "annotations": annotations}, "spec": {}}
-    return resource("apps/v1", "Deployment", {"template": template}, name=name)
+    return guard("apps/v1", "Deployment", {"template": template}, name=name)
 
 
 def found(text):

@@ -7,8 +7,8 @@ import pytest
 from meshd.analysis.analyzers.meshd.ext_authz import conflicting_authorizers, missing_authorizers, missing_clusters
 from tests.analysis.analyzers.cases import lines, policy
 from tests.support.builders.envoy import ADDED, global_limit, patch
-from tests.support.builders.envoy_filters import authorizer, envoy_filter, inserted, resource
-from tests.support.builders.resources import document
+from tests.support.builders.envoy_filters import authorizer, envoy_filter, guard, inserted
+from tests.support.builders.resources import document, mesh_config
 
 MATCH = "selector: {matchLabels: {app: a}}"
 
@@ -46,11 +46,7 @@ def test_one_authorizer(other: str) -> None:
 
 
 def test_nobody_to_ask() -> None:
-    settings = """apiVersion: v1
-kind: ConfigMap
-metadata: {name: istio, namespace: istio-system}
-data: {mesh: '{extensionProviders: [{name: one, envoyExtAuthzHttp: {service: auth.example, port: 80}}]}'}
-"""
+    settings = mesh_config("{extensionProviders: [{name: one, envoyExtAuthzHttp: {service: auth.example, port: 80}}]}")
     entry = "{hosts: [auth.example], ports: [{number: 80, name: http, protocol: HTTP}], resolution: DNS}"
     [line] = lines(missing_authorizers, custom("a", "two"), settings)
     assert line.startswith("MD0097")
@@ -74,6 +70,6 @@ data: {mesh: '{extensionProviders: [{name: one, envoyExtAuthzHttp: {service: aut
     ],
 )
 def test_the_cluster_of_a_filter(config: dict[str, object], why: str) -> None:
-    service = resource("v1", "Service", {"ports": [{"name": "http", "port": 9080}]}, name="login")
+    service = guard("v1", "Service", {"ports": [{"name": "http", "port": 9080}]}, name="login")
     found = lines(missing_clusters, service + envoy_filter(inserted(config), patch("CLUSTER", "ADD", ADDED)))
     assert [(line[:6], why in line) for line in found] == ([("MD0170", True)] if why else [])

@@ -7,20 +7,10 @@ import pytest
 from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.meshd.ingress import missing_classes
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import resource
 
-CLASS = """
-apiVersion: networking.k8s.io/v1
-kind: IngressClass
-metadata: {name: mesh}
-spec: {controller: istio.io/ingress-controller}
----
-"""
-INGRESS = """
-apiVersion: networking.k8s.io/v1
-kind: Ingress
-metadata: {name: shop, annotations: {%s}}
-spec: {%s}
-"""
+CLASS = resource("IngressClass", "mesh", "{controller: istio.io/ingress-controller}")
+INGRESS = resource("Ingress", "shop", "{%s}", annotations="{%s}")
 
 
 @pytest.mark.parametrize(

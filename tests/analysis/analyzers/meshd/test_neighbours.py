@@ -17,9 +17,9 @@ from tests.support.builders.envoy_filters import (
     at_gateway,
     envoy_filter,
     filter_settings,
+    guard,
     host_patch,
     mark,
-    resource,
     script,
     security,
     within,
@@ -32,7 +32,7 @@ HARMLESS = 'function envoy_on_response(h) h:headers():add("x-a", "b") end'
 TOKENS = {"jwtRules": [{"issuer": "a", "jwksUri": "https://a.test/keys"}]}
 DENY = {"action": "DENY", "rules": [{}]}
 CUSTOM = {"action": "CUSTOM", "provider": {"name": "login"}, "rules": [{}]}
-POD = resource("v1", "Pod", {}, labels={"app": "web"})
+POD = guard("v1", "Pod", {}, labels={"app": "web"})
 MISSING, CLOSED = ["MD0167"], ["MD0160"]
 
 

@@ -6,16 +6,11 @@ import pytest
 
 from meshd.analysis.analyzers.meshd.rate_limits import check_rate_limits
 from tests.analysis.analyzers.cases import codes, lines, policy, workload
-from tests.support.builders.resources import document
+from tests.support.builders.resources import document, resource
 
 BY_CLAIM = "{selector: {matchLabels: {app: a}}, limits: [{requests: 1, per: second, by: ['request.auth.claims[sub]']}]}"
 TOKENS = "{selector: {matchLabels: {app: LABEL}}, jwtRules: [{issuer: i}]}"
-COUNTER = """
-apiVersion: v1
-kind: Service
-metadata: {name: counter}
-spec: {ports: [{name: grpc, port: 8081}]}
-"""
+COUNTER = resource("Service", "counter", "{ports: [{name: grpc, port: 8081}]}")
 
 
 def limit(spec: str) -> str:

@@ -11,6 +11,7 @@ from meshd.analysis.analyzers.meshd.tls import check_backend_tls_policies
 from tests.support.builders.corpus import corpus_path
 from tests.support.builders.documents import documents
 from tests.support.builders.pki import make_ca
+from tests.support.builders.resources import resource
 
 ROOTS = make_ca().root_pem.replace("\n", "\n    ").strip()
 THERE = f"""
@@ -50,19 +51,9 @@ spec: {{targetRefs: [{{{target}}}], validation: {{hostname: a, caCertificateRefs
 """
 
 
-STRICT = """
-apiVersion: security.istio.io/v1
-kind: PeerAuthentication
-metadata: {name: all, namespace: shop}
-spec: {mtls: {mode: STRICT}}
-"""
+STRICT = resource("PeerAuthentication", "all", "{mtls: {mode: STRICT}}", namespace="shop")
 PAY = "group: '', kind: Service, name: pay"
-RULE = """
-apiVersion: networking.istio.io/v1
-kind: DestinationRule
-metadata: {name: pay, namespace: shop}
-spec: {host: pay, trafficPolicy: {%s}}
-"""
+RULE = resource("DestinationRule", "pay", "{host: pay, trafficPolicy: {%s}}", namespace="shop")
 ELSEWHERE = "tls: {mode: SIMPLE}, portLevelSettings: [{port: {number: 443}, loadBalancer: {simple: RANDOM}}]"
 
 

@@ -16,8 +16,8 @@ from tests.support.builders.envoy_filters import (
     ROUTES,
     SIDECAR_CASES,
     attached,
+    guard,
     ingress,
-    resource,
     security,
 )
 
@@ -33,11 +33,11 @@ AMBIENT = {"istio.io/dataplane-mode": "ambient"}
 
 
 def namespace(labels: dict[str, str], **metadata: Any) -> str:
-    return resource("v1", "Namespace", {}, labels=labels, **metadata)
+    return guard("v1", "Namespace", {}, labels=labels, **metadata)
 
 
 def deployment(labels: dict[str, str]) -> str:
-    return resource("apps/v1", "Deployment", {"template": {"metadata": {"labels": labels}}})
+    return guard("apps/v1", "Deployment", {"template": {"metadata": {"labels": labels}}})
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ import pytest
 from meshd.analysis.analyzers.meshd.services import services_without_endpoints
 from meshd.analysis.analyzers.meshd.visibility import check_wildcard_hosts, invisible_hosts
 from tests.analysis.analyzers.cases import assert_needs_all, lines, service, virtual_service, workload
-from tests.support.builders.resources import document
+from tests.support.builders.resources import document, resource
 
 PORT = "{name: http, port: 80}"
 HIDDEN = service("a", PORT, namespace="other", metadata='annotations: {networking.istio.io/exportTo: "."}')
@@ -94,12 +94,7 @@ kind: Endpoints
 metadata: {name: a}
 subsets: [{addresses: [{ip: 10.0.0.1}], ports: [{name: http, port: 80}]}]
 """
-DEPLOYMENT = """
-apiVersion: apps/v1
-kind: Deployment
-metadata: {name: a}
-spec: {template: {metadata: {labels: {app: a}}}}
-"""
+DEPLOYMENT = resource("Deployment", "a", "{template: {metadata: {labels: {app: a}}}}")
 
 
 @pytest.mark.parametrize(

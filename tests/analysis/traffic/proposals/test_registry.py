@@ -14,6 +14,7 @@ from meshd.analysis.traffic.proposals.registry import Proposal, propose
 from meshd.cli.propose.local import propose_from_files
 from meshd.errors import ConfigError, StartError
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
+from tests.support.builders.resources import resource
 from tests.support.builders.traffic import (
     GET,
     INBOUND,
@@ -149,12 +150,7 @@ def test_a_timeout_replaces_no_route() -> None:
 
 
 def test_a_sidecar_does_not_replace_that_of_the_mesh() -> None:
-    root = """
-apiVersion: networking.istio.io/v1
-kind: Sidecar
-metadata: {name: default, namespace: istio-system}
-spec: {outboundTrafficPolicy: {mode: REGISTRY_ONLY}}
-"""
+    root = resource("Sidecar", "default", "{outboundTrafficPolicy: {mode: REGISTRY_ONLY}}", namespace="istio-system")
     with pytest.raises(ConfigError, match="there is no Sidecar"):
         proposed(GET, more=root, kind="sidecars")
 

@@ -27,6 +27,7 @@ from tests.support.builders.ambient import SETTING
 from tests.support.builders.ambient import namespace as ambient_namespace
 from tests.support.builders.compiled import MESH_TCP, compiled, selected_chain
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import resource
 
 TEXT = """
 apiVersion: security.istio.io/v1
@@ -132,13 +133,7 @@ LABELS = (("app", "web"),)
 
 
 def policy(name: str, spec: str, namespace: str = "default", stamp: str = "2020-01-01T00:00:00Z") -> str:
-    return f"""
----
-apiVersion: security.istio.io/v1
-kind: PeerAuthentication
-metadata: {{name: {name}, namespace: {namespace}, creationTimestamp: "{stamp}"}}
-spec: {spec}
-"""
+    return resource("PeerAuthentication", name, spec, namespace=namespace, creationTimestamp=f'"{stamp}"')
 
 
 def mode(text: str, port: int = 80, namespace: str = "default") -> str:

@@ -18,7 +18,7 @@ from meshd.config.model.mesh import Mesh
 from meshd.protocol.snapshot.filters import Authorization, AuthorizationRule, Condition, Operation, Source
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from tests.support.builders.documents import documents
-from tests.support.builders.resources import authorization_policy
+from tests.support.builders.resources import authorization_policy, resource
 
 WEB = ("default", (("app", "web"),), "istio-system")
 
@@ -243,13 +243,7 @@ def test_nobody_has_a_token() -> None:
     assert rule(claims % "notValues") == AuthorizationRule()
 
 
-VERIFIED = """
----
-apiVersion: security.istio.io/v1
-kind: RequestAuthentication
-metadata: {name: tokens, namespace: %s}
-spec: {%s jwtRules: [{issuer: x.org, jwks: "{}"}]}
-"""
+VERIFIED = resource("RequestAuthentication", "tokens", '{%s jwtRules: [{issuer: x.org, jwks: "{}"}]}', namespace="%s")
 
 
 @pytest.mark.parametrize("where", [("default", "selector: {matchLabels: {app: web}},"), ("istio-system", "")])

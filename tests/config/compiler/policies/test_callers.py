@@ -8,17 +8,15 @@ from meshd.errors import MeshdError
 from meshd.testing import Mesh
 from tests.support.builders.ambient import (
     FROM_WEB,
-    GATEWAY_API,
-    NETWORKING,
     SETTING,
     USES,
     policy,
-    resource,
     service,
     targets,
     to,
     waypoint,
 )
+from tests.support.builders.resources import resource
 
 pytestmark = pytest.mark.slow
 
@@ -27,7 +25,7 @@ def external(mesh: Mesh, protocol: str) -> str:
     server = mesh.service("server", b"hello", sidecar=False, port=80, protocol=protocol, namespace="outside").workload
     ports = [{"name": protocol, "number": 80, "protocol": protocol.upper()}]
     spec = {"hosts": ["api.example"], "ports": ports, "resolution": "STATIC", "endpoints": [{"address": server.ip}]}
-    return resource(NETWORKING, "ServiceEntry", "api", {**spec, "addresses": ["240.0.0.9"]}, labels=USES)
+    return resource("ServiceEntry", "api", {**spec, "addresses": ["240.0.0.9"]}, labels=USES)
 
 
 async def test_external_host(mesh: Mesh) -> None:
@@ -39,7 +37,7 @@ async def test_external_host(mesh: Mesh) -> None:
     (await mesh.call("web", "GET http://api.example/private")).expect(status=403)
     (await mesh.call("other", "GET http://api.example/public")).expect(status=403)
     tokens = {**targets("Gateway/waypoint"), "jwtRules": [{"issuer": "a", "jwksUri": "https://a.example/keys"}]}
-    mesh.apply(resource("security.istio.io/v1", "RequestAuthentication", "a", tokens))
+    mesh.apply(resource("RequestAuthentication", "a", tokens))
     answer = await mesh.call("web", "GET http://api.example/public")
     assert answer.status == 403
     assert "RequestAuthentication default/a" in answer.reason
@@ -70,7 +68,7 @@ async def test_a_route_does_not_bypass_the_policy(mesh: Mesh) -> None:
         {"backendRefs": [{"name": "canary", "port": 80}]},
     ]
     mesh.apply(SETTING, waypoint(), service("reviews", USES), service("canary", {}))
-    mesh.apply(resource(f"{GATEWAY_API}/v1", "HTTPRoute", "reviews", {"parentRefs": parents, "rules": rules}))
+    mesh.apply(resource("HTTPRoute", "reviews", {"parentRefs": parents, "rules": rules}))
     mesh.apply(policy("Service/reviews", to(paths=["/admin", "/old/admin"]), action="DENY"))
     for name in ("reviews", "canary", "web"):
         mesh.service(name)

@@ -6,15 +6,9 @@ import pytest
 
 from meshd.protocol.snapshot.filters import ExternalAuthorization
 from tests.support.builders.compiled import GATEWAY, SIDECAR, compiled
-from tests.support.builders.resources import authorization_policy
+from tests.support.builders.resources import authorization_policy, mesh_config, resource
 
-SERVICE = """
----
-apiVersion: v1
-kind: Service
-metadata: {name: auth, namespace: %s}
-spec: {ports: [{name: http, port: 8000}, {name: grpc, port: 9000}]}
-"""
+SERVICE = resource("Service", "auth", "{ports: [{name: http, port: 8000}, {name: grpc, port: 9000}]}", namespace="%s")
 ASK = "{action: CUSTOM, provider: {name: p}, rules: [{}]}"
 HOST = "auth.default.svc.cluster.local"
 HTTP = f"service: {HOST}, port: 8000"
@@ -22,13 +16,7 @@ HTTP = f"service: {HOST}, port: 8000"
 
 def mesh(*providers: str) -> str:
     """A mesh's settings, with the service behind them."""
-    return f"""
-apiVersion: v1
-kind: ConfigMap
-metadata: {{name: istio, namespace: istio-system}}
-data: {{mesh: '{{extensionProviders: [{", ".join(providers)}]}}'}}
-{SERVICE % "default"}
-"""
+    return mesh_config(f"extensionProviders: [{', '.join(providers)}]") + SERVICE % "default"
 
 
 def asked(text: str) -> dict[bool, ExternalAuthorization]:

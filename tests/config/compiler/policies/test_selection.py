@@ -11,20 +11,15 @@ from meshd.config.kinds.mesh.providers import EnvoyFileAccessLogProvider, Extens
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from tests.support.builders.documents import documents
-from tests.support.builders.resources import authorization_policy
+from tests.support.builders.resources import authorization_policy, resource
 
 WEB = {"app": "web"}
 SELECTOR = "selector: {matchLabels: {app: web}}"
 
 
 def telemetry(namespace: str, name: str = "default", spec: str = "", created: str = "") -> str:
-    return f"""
----
-apiVersion: telemetry.istio.io/v1
-kind: Telemetry
-metadata: {{name: {name}, namespace: {namespace}{f", creationTimestamp: '{created}'" if created else ""}}}
-spec: {{{spec}}}
-"""
+    stamp = f"creationTimestamp: '{created}'" if created else ""
+    return resource("Telemetry", name, f"{{{spec}}}", namespace=namespace, metadata=stamp)
 
 
 def held(text: str, labels: dict[str, str] = WEB, namespace: str = "default") -> list[str]:

@@ -16,13 +16,13 @@ from tests.support.builders.ambient import (
     WEB,
     policy,
     principal,
-    resource,
     service,
     source,
     targets,
     to,
     waypoint,
 )
+from tests.support.builders.resources import resource
 
 pytestmark = pytest.mark.slow
 
@@ -66,9 +66,7 @@ async def test_without_the_setting_everything_is_refused(mesh: Mesh) -> None:
 
 async def test_tokens_and_logs(mesh: Mesh) -> None:
     rules = [{"issuer": "login", "jwks": '{"keys": [{"kty": "RSA", "n": "AQAB", "e": "AQAB"}]}'}]
-    tokens = resource(
-        "security.istio.io/v1", "RequestAuthentication", "a", {**targets("Service/reviews"), "jwtRules": rules}
-    )
+    tokens = resource("RequestAuthentication", "a", {**targets("Service/reviews"), "jwtRules": rules})
     needed = policy("Service/reviews", source(notRequestPrincipals=["*"]) | to(paths=["/private"]), action="DENY")
     mesh.apply(SETTING, USUAL, tokens, needed)
     mesh.service("reviews")
@@ -77,7 +75,7 @@ async def test_tokens_and_logs(mesh: Mesh) -> None:
     (await mesh.call("web", "GET http://reviews/private")).expect(status=403)
     (await mesh.call("web", "GET http://reviews/", headers={"authorization": "Bearer a.b.c"})).expect(status=401)
     logs = {**targets("Gateway/waypoint"), "accessLogging": [{"providers": [{"name": "envoy"}], "disabled": True}]}
-    await mesh.apply(resource("telemetry.istio.io/v1", "Telemetry", "quiet", logs))
+    await mesh.apply(resource("Telemetry", "quiet", logs))
     snapshots = {name: mesh.workload(name).proxy.engine.config.snapshot for name in ("reviews", "web")}
     assert snapshots["reviews"].telemetry.access_logs.server == ()
     assert snapshots["web"].telemetry.access_logs is None
@@ -85,7 +83,9 @@ async def test_tokens_and_logs(mesh: Mesh) -> None:
 
 async def test_a_listed_gateway_uses_no_waypoint(mesh: Mesh) -> None:
     listeners = [{"name": "http", "port": 80, "protocol": "HTTP"}]
-    gateway = resource(f"{GATEWAY_API}/v1", "Gateway", "public", {"gatewayClassName": "istio", "listeners": listeners})
+    gateway = resource(
+        "Gateway", "public", {"gatewayClassName": "istio", "listeners": listeners}, api=f"{GATEWAY_API}/v1"
+    )
     only_web = policy("Service/reviews", source(principals=WEB))
     mesh.apply(SETTING, gateway, waypoint(), only_web)
     mesh.put(service("reviews", USES), "case")

@@ -26,7 +26,6 @@ from tests.support.builders.ambient import (
     pod,
     policy,
     principal,
-    resource,
     route,
     service,
     source,
@@ -34,6 +33,7 @@ from tests.support.builders.ambient import (
     waypoint,
 )
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import resource
 
 pytestmark = pytest.mark.slow
 
@@ -58,7 +58,7 @@ FOR_ALL = waypoint("all") + service("app", USES)
 
 def mtls(mode, **spec):
     name = "own" if spec else "default"
-    return resource("security.istio.io/v1", "PeerAuthentication", name, {"mtls": {"mode": mode}, **spec})
+    return resource("PeerAuthentication", name, {"mtls": {"mode": mode}, **spec})
 
 
 def at_port(mode, of_port):

@@ -8,6 +8,7 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import DirectResponse
 from tests.support.builders.compiled import compiled, routes, shares, virtual_host
+from tests.support.builders.resources import mesh_config
 
 SERVICES = """
 apiVersion: v1
@@ -96,13 +97,7 @@ def test_bytes_have_no_virtual_host() -> None:
 
 @pytest.mark.parametrize(("mode", "name"), [("ALLOW_ANY", "allow_any"), ("REGISTRY_ONLY", "block_all")])
 def test_what_nobody_knows(mode: str, name: str) -> None:
-    config = f"""
----
-apiVersion: v1
-kind: ConfigMap
-metadata: {{name: istio, namespace: istio-system}}
-data: {{mesh: "outboundTrafficPolicy: {{mode: {mode}}}"}}
-"""
+    config = mesh_config(f"outboundTrafficPolicy: {{mode: {mode}}}")
     snapshot = compiled(SERVICES + config)
     for table in ("80", "81", "http_proxy"):
         assert virtual_host(snapshot, table, name).domains == ("*",)

@@ -16,20 +16,14 @@ from tests.config.compiler.cases import JAEGER, tracing_mesh
 from tests.support.builders.compiled import GATEWAY, compiled
 from tests.support.builders.documents import documents as read
 from tests.support.builders.documents import problem_lines
-from tests.support.builders.resources import document
+from tests.support.builders.resources import document, resource
 
 SIDECAR = ProxyAttributes(labels=(("app", "web"),), app_ports=(8080,), name="web-1")
 
 
 def telemetry(entry: str, name: str = "t", namespace: str = "istio-system", more: str = "") -> str:
     """A Telemetry with one entry."""
-    return f"""
----
-apiVersion: telemetry.istio.io/v1
-kind: Telemetry
-metadata: {{name: {name}, namespace: {namespace}}}
-spec: {{tracing: [{entry}]{more}}}
-"""
+    return resource("Telemetry", name, f"{{tracing: [{entry}]{more}}}", namespace=namespace)
 
 
 def of(snapshot: Snapshot, *directions: Direction) -> Tracing | None:

@@ -19,6 +19,7 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
 from tests.support.builders.compiled import endpoints
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import mesh_config
 
 WEB = "outbound|80||web.default.svc.cluster.local"
 CLUSTER = "topology.istio.io/cluster"
@@ -103,13 +104,7 @@ def test_another_clusters_address_takes_nobodys_place() -> None:
 
 def test_what_is_local_is_called_within_each_cluster() -> None:
     hosts = "serviceSettings: [{settings: {clusterLocal: true}, hosts: ['*.default.svc.cluster.local']}]"
-    settings = f"""
----
-apiVersion: v1
-kind: ConfigMap
-metadata: {{name: istio, namespace: istio-system}}
-data: {{mesh: "{hosts}"}}
-"""
+    settings = mesh_config(hosts)
     mesh = joined(cluster("", "10.96.0.1", "10.1.0.1", more=settings), cluster("west", "10.96.0.2", "10.2.0.1"))
     assert seen(mesh, "")[1] == ["10.1.0.1"]
     assert seen(mesh, "west")[1] == ["10.2.0.1"]

@@ -16,6 +16,7 @@ from meshd.protocol.snapshot.route import DirectResponse, Forward, Origin, Redir
 from tests.support.builders.compiled import GATEWAY, compiled
 from tests.support.builders.documents import documents
 from tests.support.builders.gateway_api import SERVICES, gateway, grant, route, secret, served
+from tests.support.builders.resources import resource
 
 
 def streams(snapshot: Snapshot) -> list[tuple[tuple[str, ...], list[str]]]:
@@ -155,13 +156,7 @@ def test_of_namesakes_a_proxy_serves_the_one_of_its_own_namespace() -> None:
 
 @pytest.mark.parametrize("controller", ["example.com/other", "istio.io/gateway-controller"])
 def test_a_class_of_somebody_else_is_left_to_him(controller: str) -> None:
-    declared = f"""
----
-apiVersion: gateway.networking.k8s.io/v1
-kind: GatewayClass
-metadata: {{name: istio}}
-spec: {{controllerName: {controller}}}
-"""
+    declared = resource("GatewayClass", "istio", f"{{controllerName: {controller}}}")
     assert bool(served(gateway(HTTP % "") + route() + declared)) == controller.startswith("istio.io")
 
 

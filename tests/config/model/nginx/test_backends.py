@@ -2,13 +2,13 @@
 
 import pytest
 
-from tests.support.builders.ambient import resource
 from tests.support.builders.compiled import compiled
+from tests.support.builders.resources import resource
 from tests.support.mesh.nginx import GATEWAY, SETTING, ingress
 
 
 def addresses(spec, more="", setting="{}"):
-    text = SETTING.replace("{}", setting) + ingress() + "---\n" + resource("v1", "Service", "web", spec) + more
+    text = SETTING.replace("{}", setting) + ingress() + "---\n" + resource("Service", "web", spec) + more
     groups = (each for each in compiled(text, GATEWAY).endpoints if "|nginx|" in each.cluster)
     return [(one.host, one.port) for each in groups for one in each.endpoints]
 

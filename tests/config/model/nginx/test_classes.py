@@ -8,6 +8,7 @@ import pytest
 
 from meshd.config.model.mesh import Mesh
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import resource
 from tests.support.mesh.nginx import config_map, ingress
 
 LIST = {"whitelist-source-range": "10.0.0.0/8"}
@@ -23,8 +24,7 @@ def labels(instance: str) -> dict[str, str]:
 
 
 def ingress_class(name: str, **metadata) -> str:
-    document = {"apiVersion": "networking.k8s.io/v1", "kind": "IngressClass", "metadata": {"name": name, **metadata}}
-    return f"\n---\n{json.dumps({**document, 'spec': {'controller': f'k8s.io/{name}'}})}\n"
+    return resource("IngressClass", name, {"controller": f"k8s.io/{name}"}, **metadata)
 
 
 @pytest.mark.slow
@@ -87,9 +87,8 @@ def test_the_choice_of_the_configmap(fields, maps: str, allowed) -> None:
 
 
 def balancer(name: str, namespace: str, annotations: dict[str, str], selector: dict[str, str]) -> str:
-    metadata = {"name": name, "namespace": namespace, "annotations": annotations}
     spec = {"type": "LoadBalancer", "selector": selector, "ports": [{"port": 80}]}
-    return f"\n---\n{json.dumps({'apiVersion': 'v1', 'kind': 'Service', 'metadata': metadata, 'spec': spec})}\n"
+    return resource("Service", name, spec, namespace=namespace, annotations=annotations)
 
 
 AZURE = {"service.beta.kubernetes.io/azure-load-balancer-internal": "true"}

@@ -5,9 +5,9 @@ import pytest
 from meshd.config.model.mesh import Mesh
 from meshd.net.address import Address
 from meshd.testing import echo
-from tests.support.builders.ambient import resource
 from tests.support.builders.compiled import compiled
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import resource
 from tests.support.mesh.nginx import GATEWAY, SETTING, config_map, ingress, serve
 
 HEADER = b"PROXY TCP4 192.0.2.7 192.0.2.8 1000 22\r\n"
@@ -16,7 +16,7 @@ PORTS = config_map(SSH, "tcp-services")
 
 
 def service(name, spec, **metadata):
-    return "\n---\n" + resource("v1", "Service", name, {"ports": [{"name": "ssh", "port": 2222}], **spec}, **metadata)
+    return "\n---\n" + resource("Service", name, {"ports": [{"name": "ssh", "port": 2222}], **spec}, **metadata)
 
 
 PUBLIC = service("edge", {"type": "LoadBalancer", "selector": {"istio": "ingressgateway"}}, namespace="istio-system")

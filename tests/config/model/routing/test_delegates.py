@@ -9,6 +9,7 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.routing.delegates import merge_matches, merge_route
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import resource
 
 ROOT = """
 apiVersion: networking.istio.io/v1
@@ -18,12 +19,7 @@ spec:
   hosts: [web]
   http: %s
 """
-DELEGATE = """
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: %s, namespace: %s}
-spec: {%s http: %s}
-"""
+DELEGATE = resource("VirtualService", "%s", "{%s http: %s}", namespace="%s")
 TO = "route: [{destination: {host: %s}}]"
 
 

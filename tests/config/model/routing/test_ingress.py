@@ -10,15 +10,10 @@ from meshd.protocol.snapshot.matching import NoRoute
 from meshd.protocol.snapshot.route import Forward
 from tests.support.builders.compiled import GATEWAY, compiled
 from tests.support.builders.gateway_api import SERVICES, secret, served
+from tests.support.builders.resources import mesh_config, resource
 from tests.support.builders.routes import select_route
 
-CLASS = """
----
-apiVersion: networking.k8s.io/v1
-kind: IngressClass
-metadata: {name: %s}
-spec: {controller: %s}
-"""
+CLASS = resource("IngressClass", "%s", "{controller: %s}")
 OURS = CLASS % ("mesh", "istio.io/ingress-controller")
 
 
@@ -91,13 +86,7 @@ def test_ports_by_name_and_what_nobody_serves() -> None:
 
 
 def test_settings_say_which_gateway_and_class() -> None:
-    settings = """
----
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: istio, namespace: istio-system}
-data: {mesh: "{ingressControllerMode: DEFAULT, ingressSelector: door, ingressClass: ours}"}
-"""
+    settings = mesh_config("{ingressControllerMode: DEFAULT, ingressSelector: door, ingressClass: ours}")
     door = ProxyAttributes(kind="gateway", namespace="istio-system", labels=(("istio", "door"),))
     text = settings + ingress(to("cart", "/"), more="tls: []")
     assert (served(text, door), served(text)) == ({"http.80": {"a.com": ["cart"]}}, {})

@@ -8,23 +8,13 @@ from meshd.config.model.hosts import gateway_name
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.routing.rules import DestinationRules, HostIndex, virtual_services
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import mesh_config, resource
 
-SERVICE = """
-apiVersion: v1
-kind: Service
-metadata: {name: web, namespace: server}
-spec: {ports: [{port: 80, name: http}]}
-"""
+SERVICE = resource("Service", "web", "{ports: [{port: 80, name: http}]}", namespace="server")
 
 
 def rule(name: str, namespace: str, host: str = "web.server.svc.cluster.local", more: str = "") -> str:
-    return f"""
----
-apiVersion: networking.istio.io/v1
-kind: DestinationRule
-metadata: {{name: {name}, namespace: {namespace}}}
-spec: {{host: "{host}"{more}}}
-"""
+    return resource("DestinationRule", name, f'{{host: "{host}"{more}}}', namespace=namespace)
 
 
 def found(text: str, viewer: str = "client", labels: tuple[tuple[str, str], ...] = ()) -> list[str]:
@@ -140,25 +130,13 @@ def test_private_rules_of_the_root_namespace_are_for_its_own_clients() -> None:
 
 
 def test_the_meshs_default_for_rules_that_say_nothing() -> None:
-    config = """
----
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: istio, namespace: istio-system}
-data: {mesh: 'defaultDestinationRuleExportTo: ["."]'}
-"""
+    config = mesh_config('defaultDestinationRuleExportTo: ["."]')
     assert found(rule("s", "server") + config) == []
     assert found(rule("s", "server") + config, viewer="server") == ["s"]
     assert found(rule("s", "server", more=', exportTo: ["*"]') + config) == ["s"]
 
 
 def test_another_root_namespace() -> None:
-    config = """
----
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: istio, namespace: istio-system}
-data: {mesh: "rootNamespace: top"}
-"""
+    config = mesh_config("rootNamespace: top")
     assert found(rule("r", "istio-system") + config) == []
     assert found(rule("r", "top") + config) == ["r"]

@@ -10,27 +10,16 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.model.routing.rules import virtual_services
 from meshd.config.model.routing.scope import SidecarScope, scope_of, sidecar_of
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import mesh_config, resource
 
 SERVICES = "".join(
-    f"""
----
-apiVersion: v1
-kind: Service
-metadata: {{name: {name}, namespace: {namespace}}}
-spec: {{ports: [{{port: 80, name: http}}, {{port: 90, name: tcp}}]}}
-"""
+    resource("Service", name, "{ports: [{port: 80, name: http}, {port: 90, name: tcp}]}", namespace=namespace)
     for name, namespace in (("a", "one"), ("b", "one"), ("a", "two"), ("c", "three"))
 )
 
 
 def sidecar(spec: str, name: str = "s", namespace: str = "one", stamp: str = "") -> str:
-    return f"""
----
-apiVersion: networking.istio.io/v1
-kind: Sidecar
-metadata: {{name: {name}, namespace: {namespace}, creationTimestamp: "{stamp}"}}
-spec: {{{spec}}}
-"""
+    return resource("Sidecar", name, f"{{{spec}}}", namespace=namespace, creationTimestamp=f'"{stamp}"')
 
 
 def virtual(name: str, namespace: str, hosts: str, to: str, more: str = "") -> str:
@@ -174,13 +163,7 @@ spec: {hosts: [%s], ports: [{number: 80, name: http}], resolution: NONE}
 
 
 def test_the_policy_for_hosts_nobody_knows() -> None:
-    mesh = """
----
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: istio, namespace: istio-system}
-data: {mesh: "outboundTrafficPolicy: {mode: REGISTRY_ONLY}"}
-"""
+    mesh = mesh_config("outboundTrafficPolicy: {mode: REGISTRY_ONLY}")
     assert not scope(mesh).policy.allow_any
     assert scope(mesh + sidecar("outboundTrafficPolicy: {mode: ALLOW_ANY}")).policy.allow_any
     assert not scope(sidecar("outboundTrafficPolicy: {mode: REGISTRY_ONLY}")).policy.allow_any

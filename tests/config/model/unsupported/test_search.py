@@ -22,14 +22,14 @@ from tests.support.builders.envoy_filters import (
     attached,
     envoy_filter,
     for_target,
+    guard,
     old_rbac,
     patch,
-    resource,
     security,
     wasm,
     waypoint_user,
 )
-from tests.support.mesh.proxies import mesh_config
+from tests.support.builders.resources import mesh_config
 
 CORS = {"name": "login", "typed_config": {"@type": f"{TYPES}.http.cors.v3.Cors"}}
 USED_WAYPOINT = WAYPOINT + waypoint_user("ServiceEntry", USES_WAYPOINT)
@@ -45,11 +45,11 @@ def inserted(value: Any, part: str, other: Any) -> str:
 
 
 def without_patches(**spec: Any) -> str:
-    return resource("networking.istio.io/v1alpha3", "EnvoyFilter", spec)
+    return guard("networking.istio.io/v1alpha3", "EnvoyFilter", spec)
 
 
 def installation(**spec: Any) -> str:
-    return resource("install.istio.io/v1alpha1", "IstioOperator", spec, namespace="other")
+    return guard("install.istio.io/v1alpha1", "IstioOperator", spec, namespace="other")
 
 
 PROTECTING = {
@@ -62,7 +62,7 @@ PROTECTING = {
     + waypoint_user("ServiceEntry", {**USES_WAYPOINT, "use-waypoint-namespace": "b"}) + for_target("Gateway", "waypoint", namespace="b"),
     "policy of a route for gRPC": PLAIN.replace("HTTPRoute", "GRPCRoute") + attached("SecurityPolicy", "GRPCRoute", "a"),
     **{kind: PLAIN + attached(kind, "Gateway", "site") for kind in ("ClientTrafficPolicy", "AuthPolicy", "TrafficPolicy")},
-    **{f"invalid {kind}": resource("extensions.istio.io/v1alpha1", kind, {"url": "a"}, labels=1) for kind in ("WasmPlugin", "TrafficExtension")},
+    **{f"invalid {kind}": guard("extensions.istio.io/v1alpha1", kind, {"url": "a"}, labels=1) for kind in ("WasmPlugin", "TrafficExtension")},
     "installation": installation(meshConfig=REGISTRY_ONLY),
     "values of an installation": installation(values={"meshConfig": REGISTRY_ONLY}),
     "invalid attached policy": PLAIN + attached("SecurityPolicy", "HTTPRoute", "a").replace('"guard"', '"guard", "labels": 1'),

@@ -24,17 +24,13 @@ from meshd.net.http.headers import ResponseHead
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import resource
 from tests.support.fakes.backends import FakeUpstream, Received, answer
 
 RECORDED: dict[str, Any] = json.loads(Path(__file__).with_name("recorded.json").read_text())
 ADDRESS = Address("10.0.0.1", 6443)
 SERVED = {"v1": [("pods", "Pod"), ("nodes", "Node")], "discovery.k8s.io/v1": [("endpointslices", "EndpointSlice")]}
-SERVICE = """
-apiVersion: v1
-kind: Service
-metadata: {name: web}
-spec: {ports: [{name: http, port: 80}]}
-"""
+SERVICE = resource("Service", "web", "{ports: [{name: http, port: 80}]}")
 
 
 class Recorded:

@@ -20,7 +20,7 @@ from meshd.proxy.envoy.patches.merge import get
 from meshd.proxy.envoy.patches.resources import apply_patches
 from meshd.proxy.envoy.resources import LISTENERS
 from tests.support.builders.documents import documents
-from tests.support.builders.envoy_filters import ACCEPTED, LOGIN, RBAC, TYPES, envoy_filter, login, patch, resource
+from tests.support.builders.envoy_filters import ACCEPTED, LOGIN, RBAC, TYPES, envoy_filter, guard, login, patch
 
 MANAGER = "envoy.filters.network.http_connection_manager"
 HTTP = "envoy.filters.http."
@@ -57,7 +57,7 @@ spec:
   tcp: [{route: [{destination: {host: web.example.com, port: {number: 9080}}}]}]
 ---
 """
-POLICY = resource("security.istio.io/v1", "AuthorizationPolicy", {"rules": [{}]})
+POLICY = guard("security.istio.io/v1", "AuthorizationPolicy", {"rules": [{}]})
 
 
 def compiled(text: str, kind: Any = "gateway", *, envoy: bool = True) -> Snapshot:
@@ -107,7 +107,7 @@ def beside(name: str, operation: str = "INSERT_BEFORE", value: Any = LOGIN) -> A
 
 
 def plugin(name: str, **spec: Any) -> str:
-    return resource("extensions.istio.io/v1alpha1", "WasmPlugin", {"url": "file:///a.wasm", **spec}, name=name)
+    return guard("extensions.istio.io/v1alpha1", "WasmPlugin", {"url": "file:///a.wasm", **spec}, name=name)
 
 
 @pytest.mark.parametrize(

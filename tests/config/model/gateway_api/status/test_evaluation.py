@@ -11,6 +11,7 @@ from meshd.config.model.gateway_api.status.evaluation import resource_statuses
 from meshd.config.model.mesh import Mesh
 from tests.support.builders.documents import documents
 from tests.support.builders.gateway_api import CLASS, condition_texts
+from tests.support.builders.resources import resource
 
 DOOR = """
 apiVersion: gateway.networking.k8s.io/v1
@@ -28,13 +29,7 @@ spec:
     tls: {certificateRefs: [{name: door}]}
 ---
 """
-SERVICE = """
-apiVersion: v1
-kind: Service
-metadata: {name: web}
-spec: {ports: [{port: 80}]}
----
-"""
+SERVICE = resource("Service", "web", "{ports: [{port: 80}]}")
 
 
 def route(parent: str = "name: door", hostname: str = "web.example.com", backend: str = "name: web, port: 80") -> str:
@@ -215,13 +210,7 @@ def test_a_gateway_tells_that_it_accepts_clients_without_a_valid_certificate(fro
     assert "InsecureFrontendValidationMode" not in {each["type"] for each in later["conditions"]}
 
 
-AUTHORITY = """
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: roots}
-data: {ca.crt: "-----BEGIN CERTIFICATE-----"}
----
-"""
+AUTHORITY = resource("ConfigMap", "roots", '{ca.crt: "-----BEGIN CERTIFICATE-----"}')
 OK = {"Accepted": "True Accepted", "ResolvedRefs": "True ResolvedRefs"}
 
 

@@ -10,7 +10,7 @@ from meshd.analysis.explain.text import explanation_text
 from meshd.testing import Mesh
 from tests.support.builders.analysis import explained
 from tests.support.builders.envoy import typed
-from tests.support.builders.envoy_filters import authorizer, envoy_filter, inserted, resource
+from tests.support.builders.envoy_filters import authorizer, envoy_filter, guard, inserted
 
 pytestmark = pytest.mark.slow
 
@@ -49,6 +49,6 @@ async def test_a_missing_cluster_refuses_requests(mesh: Mesh) -> None:
 
 
 def test_explain_names_the_authorizer() -> None:
-    service = resource("v1", "Service", {"ports": [{"name": "http", "port": 9080}]}, name="login")
+    service = guard("v1", "Service", {"ports": [{"name": "http", "port": 9080}]}, name="login")
     text = explanation_text(explained(service + envoy_filter(inserted(authorizer())), from_="default/web"))
     assert "called over HTTP at outbound|9080||login.default.svc.cluster.local" in text
