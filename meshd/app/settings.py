@@ -18,6 +18,8 @@ if TYPE_CHECKING:
 DRAIN_TIMEOUT = 5.0
 """Seconds for active requests to finish (Istio's terminationDrainDuration)."""
 
+LETS_ENCRYPT = "https://acme-v02.api.letsencrypt.org/directory"
+
 
 @attrs.frozen
 class ListenAddress:
@@ -129,8 +131,8 @@ class ProxySettings:
     redis_logins: Path | None = None
     """The file with this machine's passwords for Redis servers."""
     takeover: bool = False
-    detach: bool = False
     """Replace the running process of the same proxy."""
+    detach: bool = False
 
     @property
     def is_standalone(self) -> bool:
@@ -227,9 +229,6 @@ class PortMap:
 
     port: int
     address: Address
-
-
-LETS_ENCRYPT = "https://acme-v02.api.letsencrypt.org/directory"
 
 
 @attrs.frozen

@@ -27,13 +27,16 @@ SAVE_PAUSE_FACTOR = 20
 """After a slow write, the next one starts after this multiple of its duration."""
 
 
-def load_json(path: Path, kind: type[T], limit: int, warning: str, *, lenient: bool = False) -> T | None:
-    """Read a saved value. Return None if there is no file, or log the warning if the file cannot be used."""
+def load_json(
+    path: Path, kind: type[T], limit: int = files.READ_LIMIT, warning: str = "", *, lenient: bool = True
+) -> T | None:
+    """Read a saved value. Return None if the file is missing or unreadable. The second case logs the warning."""
     try:
         data = files.read(path, limit=limit)
         return None if data is None else read_json(data, kind, lenient=lenient)
     except (OSError, ConfigError) as error:
-        log.warning(warning, extra={"file": str(path), "error": str(error)})
+        if warning:
+            log.warning(warning, extra={"file": str(path), "error": str(error)})
         return None
 
 

@@ -23,7 +23,7 @@ from meshd.certs.spiffe import x509pop
 from meshd.certs.workload_api.server import AcceptedConnection, ServerLimits, WorkloadApiServer, open_socket
 from meshd.certs.x509.crypto import LocalKeyMaker
 from meshd.control.discovery import runtime_directory
-from meshd.errors import ConfigError, IdentityError, StartError
+from meshd.errors import ConfigError, IdentityError, StartError, describe_os_error
 from meshd.net.network import SocketListener, SocketNetwork
 from meshd.protocol.messages.node import JoinRequest
 from meshd.proxy.agent.enrolment import GetToken
@@ -111,7 +111,7 @@ class AgentProgram:
                 path.parent.chmod(0o755)
             return path.absolute(), open_socket(deps.network, path)
         except OSError as error:
-            raise StartError(f"--socket {path}: {(error.strerror or str(error)).lower()}") from error
+            raise StartError(f"--socket {path}: {describe_os_error(error)}") from error
         except ConfigError as error:
             raise StartError(f"--socket {error}") from error
 

@@ -38,7 +38,7 @@ logger = logging.getLogger(__name__)
 NOTES_DIRECTORY: Final = Path("/run/meshd")
 """The directory for notes about the installed rules. After a restart of the machine they are not needed."""
 PROGRAM_PATH: Final = "/usr/local/sbin:/usr/sbin:/sbin"
-"""Directories of these programs. PATH is not used."""
+"""The directories of ``iptables`` and ``ip``, which PATH may lack."""
 LOCK_TIMEOUT: Final = "30"
 """Seconds to wait for other programs that change rules. Istio waits for the same time."""
 PROGRAM_TIMEOUT: Final = 60.0
@@ -131,7 +131,7 @@ def describe(config: CaptureConfig) -> str:
     parts = []
     for family, text in zip(FAMILIES, plan(config).texts, strict=True):
         if text:
-            parts.append(f"# {_restore_command(family)}\n{text}")
+            parts.append(f"# {_COMMANDS[family]}-restore --noflush\n{text}")
     if config.mode is Mode.TPROXY:
         parts += [
             f"# {' '.join(command)}\n" for command in _route_commands(config.mark, config.route_table, ipv6=config.ipv6)
@@ -171,10 +171,6 @@ def _remove_source_routes(saved: SavedRules | None, machine: Machine) -> None:
         for command in source_routes("delete", ipv6=True):
             with contextlib.suppress(StartError):  # The route may not exist.
                 machine.run(command)
-
-
-def _restore_command(family: str) -> str:
-    return f"{_COMMANDS[family]}-restore --noflush"
 
 
 def install_rules(config: CaptureConfig, machine: Machine) -> bool:

@@ -17,6 +17,16 @@ from meshd.text import format_count
 Row = Mapping[str, Any]
 """A row of ``meshd proxy-status``."""
 
+_DISCONNECTED: Final = (
+    (
+        "SILENT",
+        "are silent",
+        "start them again, or remove them with `meshd forget NAME`; if they run, `meshd check` on their machines shows why",
+    ),
+    ("UNKNOWN", "are not connected", "run this check again after 30 seconds: running proxies connect again by then"),
+)
+"""The states of proxies that are not connected, with the text and the fix."""
+
 
 def check_nodes(nodes: NodesResponse, now: float, *, complete: bool = True, changed: bool = False) -> Iterator[Line]:
     """Yield all lines about the proxies of a control plane.
@@ -127,17 +137,6 @@ def check_served_certificates(certificates: Sequence[CertificateStatus]) -> Iter
         yield Line(
             PROXIES, OK, f"{format_count(len(certificates), 'certificate')} for clients outside the mesh {success_text}"
         )
-
-
-_DISCONNECTED: Final = (
-    (
-        "SILENT",
-        "are silent",
-        "start them again, or remove them with `meshd forget NAME`; if they run, `meshd check` on their machines shows why",
-    ),
-    ("UNKNOWN", "are not connected", "run this check again after 30 seconds: running proxies connect again by then"),
-)
-"""The states of proxies that are not connected, with the text and the fix."""
 
 
 def _startup_waits(rows: Sequence[Row]) -> dict[str, str]:

@@ -7,9 +7,9 @@ state, one of them orders, and the others read its results from the state direct
 
 from __future__ import annotations
 
-import json
 import logging
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 from typing import Final
@@ -26,10 +26,12 @@ from meshd.certs.acme.renewer import AutomaticCertificates
 from meshd.certs.acme.snapshot import hosts_without_certificate, with_additions
 from meshd.certs.acme.storage import ACME
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
+from meshd.control.autosave import load_json, save_json
 from meshd.control.registry.status import Node
 from meshd.control.replicas.agreement import Agreement, SharedStateUnavailable
 from meshd.errors import ConfigError
 from meshd.protocol.messages.proxy import SecretResponse
+from meshd.protocol.snapshot.codec import read_json
 from meshd.protocol.snapshot.encoder import SnapshotHalf
 from meshd.units import SECONDS
 
@@ -46,9 +48,21 @@ HOSTS_FILE_PREFIX: Final = "hosts-"
 """The beginning of the names of files with the hosts of one control plane."""
 
 
+@attrs.frozen
+class _SavedTurn:
+    name: str
+    until: float
+
+
+@attrs.frozen
+class _SavedHosts:
+    hosts: tuple[str, ...]
+    until: float
+
+
 @attrs.define(eq=False)
 class StoredTurn:
-    """The right to order, in a file of the state that the control planes share (a ``OrderLease``)."""
+    """The right to order, in a file of the state that the control planes share (an ``OrderLease``)."""
 
     state: Path
     name: str
@@ -72,14 +86,11 @@ class StoredTurn:
     def _take(self) -> float:
         """Write the file. Returns the end of the right, 0 if another control plane has it."""
         now, path = self.wall_clock(), files.ensure_directory(self.state / ACME) / TURN_FILE
-        try:
-            found = json.loads(files.read(path) or b"{}")
-            name, until = str(found.get("name", "")), float(found.get("until", 0))
-        except (ValueError, TypeError, AttributeError):
-            name, until = "", 0.0
-        if name != self.name and now < until <= now + LEASE_TTL:
-            return 0.0
-        files.write(path, json.dumps({"name": self.name, "until": now + LEASE_TTL}).encode())
+        with suppress(ConfigError):
+            turn = read_json(files.read(path) or b"", _SavedTurn)
+            if turn.name != self.name and now < turn.until <= now + LEASE_TTL:
+                return 0.0
+        save_json(path, _SavedTurn, _SavedTurn(self.name, now + LEASE_TTL))
         return now + LEASE_TTL
 
 
@@ -99,27 +110,19 @@ class SharedHosts:
     def exchange(self, local_hosts: tuple[str, ...]) -> tuple[str, ...]:
         """Write the own hosts if necessary. Returns the hosts of all control planes."""
         found, now, directory = set(local_hosts), self.wall_clock(), self.state / ACME
+        local_path = directory / f"{HOSTS_FILE_PREFIX}{sha256(self.name.encode()).hexdigest()[:12]}.json"
         hosts, again = self._written
         if local_hosts != hosts or (local_hosts and not again - LEASE_TTL <= now < again):
             try:
-                text = json.dumps({"hosts": local_hosts, "until": now + LEASE_TTL}).encode()
-                files.write(files.ensure_directory(directory) / f"{HOSTS_FILE_PREFIX}{self._digest}.json", text)
+                files.ensure_directory(directory)
+                save_json(local_path, _SavedHosts, _SavedHosts(local_hosts, now + LEASE_TTL))
                 self._written = local_hosts, now + LEASE_TTL / 3
             except (OSError, ConfigError) as error:
                 logger.debug("the hosts of the gateways cannot be stored: %s", error)
         for path in directory.glob(f"{HOSTS_FILE_PREFIX}*.json"):
-            try:
-                stored = json.loads(files.read(path) or b"{}")
-                if path.stem != f"{HOSTS_FILE_PREFIX}{self._digest}" and now < float(stored["until"]):
-                    found.update(str(host) for host in stored["hosts"])
-            except (OSError, ValueError, TypeError, KeyError):
-                # Another control plane may be writing it.
-                continue
+            if path != local_path and (saved := load_json(path, _SavedHosts)) and now < saved.until:
+                found.update(saved.hosts)
         return tuple(sorted(found))
-
-    @property
-    def _digest(self) -> str:
-        return sha256(self.name.encode()).hexdigest()[:12]
 
 
 @attrs.define(eq=False)
@@ -187,8 +190,7 @@ def open_gateway_certificates(
     """Create the certificates of a control plane, and connect them with its other parts."""
     assert settings.acme is not None
     certificates = create_certificates(settings.acme, components.state, deps, lambda: components.registry)
-    address = settings.listen.address
-    name = f"{deps.hostname}:{address.port if address is not None else 0}"
+    name = settings.instance_name(deps.hostname)
     gateways = GatewayCertificates(certificates, components, SharedHosts(components.state, name, deps.wall_clock))
     certificates.publish = gateways.publish
     certificates.turn = StoredTurn(

@@ -158,9 +158,9 @@ class BackgroundAnalysis:
     """Seconds to wait after a change, so that the proxies get it first."""
     on_first: Callable[[], None]
     """Called after the first analysis."""
-    # The findings across resources are None before the first analysis.
     merged: MergeResult = attrs.field(factory=MergeResult, init=False)
     across: tuple[Finding, ...] | None = attrs.field(default=None, init=False)
+    """The findings that concern several resources; None before the first analysis."""
     _documents: Sequence[Document] | None = attrs.field(default=None, init=False)
     _mesh: Mesh | None = attrs.field(default=None, init=False)
     _only_moves: bool = attrs.field(default=False, init=False)
@@ -171,7 +171,7 @@ class BackgroundAnalysis:
     _analyzed_updates: int = attrs.field(default=0, init=False)
     _analyzed_at: float = attrs.field(default=0.0, init=False)
     """When the analyzed resources were the current ones."""
-    _of_plans: IncrementalAnalysis | None = attrs.field(default=None, init=False)
+    _plan_analysis: IncrementalAnalysis | None = attrs.field(default=None, init=False)
     """Follows the changes that operators plan. It needs memory, so it lasts only until the next full analysis."""
 
     @property
@@ -210,9 +210,9 @@ class BackgroundAnalysis:
     def check_plan(self, before: tuple[Document, ...], after: tuple[Document, ...]) -> tuple[Finding, ...]:
         """``findings_of_change``, in the caller's thread."""
         # An analysis that has raised an exception, or that a cancelled caller still uses, must not be used again.
-        analysis, self._of_plans = self._of_plans or IncrementalAnalysis(read_certificates_and_keys), None
+        analysis, self._plan_analysis = self._plan_analysis or IncrementalAnalysis(read_certificates_and_keys), None
         found = findings_of_change(analysis, before, after)
-        self._of_plans = analysis
+        self._plan_analysis = analysis
         return found
 
     async def run(self, work: Work, is_relevant: Callable[[Finding], bool], wall_clock: Callable[[], float]) -> None:
@@ -231,11 +231,11 @@ class BackgroundAnalysis:
                     self._analyzed_updates = self._updates
             if is_repeated := repeat_at <= trio.current_time():
                 analysis, self._only_moves = IncrementalAnalysis(read_certificates_and_keys), False
-                self._of_plans = None
+                self._plan_analysis = None
             if changed or is_repeated:
                 first = self._documents is None
                 if changed and not first:
-                    # A thread that computes delays every response by its turn.
+                    # The thread holds the GIL, and would delay the responses to proxies.
                     await trio.sleep(self.delay())
                 if first or is_repeated:
                     repeat_at = trio.current_time() + REPEAT_INTERVAL

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -39,11 +39,11 @@ from meshd.control.api.context import ApiContext, HealthChecks, OrderedCertifica
 from meshd.control.api.operator.credentials import OPERATORS_DIRECTORY, OperatorAuthenticator, OperatorStore
 from meshd.control.api.proxy.docker import DockerApi
 from meshd.control.api.proxy.nodes import NodeAgentApi
-from meshd.control.api.requests import Handler
+from meshd.control.api.requests import Routes
 from meshd.control.api.server import ControlApi
 from meshd.control.audit import AuditLog
 from meshd.control.ca.attestation import AttestationMethods, NodeAttestation, NodeTokenReview
-from meshd.control.ca.authority import Authority
+from meshd.control.ca.authority import AUDIT_LOG, Authority
 from meshd.control.ca.bundle import BundleEndpoint
 from meshd.control.ca.federation import Endpoint, FederatedDomains
 from meshd.control.ca.issuer import AccountTokenReview as AccountReview
@@ -199,8 +199,7 @@ class NodeAgentService:
     docker: DockerApi
 
     @property
-    def routes(self) -> Mapping[tuple[bytes, str], Handler]:
-        """The handlers of their requests."""
+    def routes(self) -> Routes:
         return {**self.workloads.routes, **self.joining.routes, **self.published.routes, **self.docker.routes}
 
 
@@ -278,7 +277,7 @@ def _open_ca(settings: ControlSettings, state: Path, deps: ProcessDependencies, 
     authority.agreement = agreement or authority.agreement
     identity = ControlIdentity(authority, deps.wall_clock, deps.rng)
     identity.renew()
-    audit = AuditLog(state / "audit.log", deps.wall_clock)
+    audit = AuditLog(state / AUDIT_LOG, deps.wall_clock)
     secret = discovery.ensure_secret(state)
     tokens = TokenStore(state / "tokens", deps.wall_clock)
     return _Ca(authority, identity, audit, secret, tokens, Issuer(authority, tokens, audit, local_secret=secret))

@@ -61,10 +61,7 @@ async def _no_nodes() -> tuple[NodeStatus, ...]:
 
 @attrs.define(eq=False)
 class Explainer:
-    """The control plane's side.
-
-    It answers one request at a time, and keeps the compiled results for the current resources.
-    """
+    """Answers one request at a time, and keeps the compiled results for the current resources."""
 
     documents: Callable[[], tuple[Document, ...]]
     work: Work
@@ -93,10 +90,11 @@ class Explainer:
             ConfigError: the request is not valid.
             Refusal: it has too many calls, or an explanation failed because of a bug.
         """
-        request = read_object(body)
+        value = parse_json(body, "the body is not JSON: {}")
+        request = value if isinstance(value, dict) else {}
         if "describe" not in request:
-            return await self._answers(read(request))
-        subject = read_subject(request)
+            return await self._answers(_read_calls(request))
+        subject = _read_subject(request)
         async with self._configuration() as config:
             found = await self.work(partial(describe, config, *subject, self.findings(), await self.nodes()))
             return json.dumps(found.to_json()).encode()
@@ -214,17 +212,7 @@ class ExplainApiRequest:
     """The format for web pages."""
 
 
-def read_object(body: bytes) -> dict[str, Any]:
-    """Parse a body.
-
-    Raises:
-        ConfigError: it is not JSON.
-    """
-    request = parse_json(body, "the body is not JSON: {}")
-    return request if isinstance(request, dict) else {}
-
-
-def read_subject(request: dict[str, Any]) -> tuple[str, str]:
+def _read_subject(request: dict[str, Any]) -> tuple[str, str]:
     """The name to describe, and the namespace for short names.
 
     Raises:
@@ -239,7 +227,7 @@ def read_subject(request: dict[str, Any]) -> tuple[str, str]:
     return name, namespace
 
 
-def read(request: dict[str, Any]) -> ExplainApiRequest:
+def _read_calls(request: dict[str, Any]) -> ExplainApiRequest:
     """The calls to explain.
 
     Raises:

@@ -17,11 +17,11 @@ import trio
 CHECK_INTERVAL: Final = 0.5
 """Seconds between two checks."""
 IDLE_SHARE: Final = 0.1
-"""The share of a processor below which there is time for it."""
+"""The share of a processor below which the control plane counts as idle."""
 MIN_YOUNG_OBJECTS: Final = 20_000
 """The number of young objects that is worth a collection, the same as for proxies (``runtime.GC_THRESHOLD``)."""
 MAX_YOUNG_OBJECTS: Final = 100_000
-"""The number of young objects at which it no longer waits: at most some 30 MB, and 50 ms."""
+"""The number of young objects that starts a collection even under load: at most some 30 MB, and 50 ms."""
 OLD_GENERATION_THRESHOLD: Final = 20
 """The number of collections after which older objects are included (Python's default is 10; proxies use the same)."""
 
@@ -34,15 +34,15 @@ class GarbageCollection:
     """
 
     cpu_time: Callable[[], float] = time.thread_time
-    _before: float = attrs.field(default=0.0, init=False)
-    _times: int = attrs.field(default=0, init=False)
+    _last_cpu_time: float = attrs.field(default=0.0, init=False)
+    _collections: int = attrs.field(default=0, init=False)
 
     async def run(self) -> None:
         """Collect until cancelled. Then Python's own collection continues."""
         gc.disable()
         try:
             while True:
-                self._before = self.cpu_time()
+                self._last_cpu_time = self.cpu_time()
                 await trio.sleep(CHECK_INTERVAL)
                 generation = self.due(gc.get_count()[0])
                 if generation is not None:
@@ -52,10 +52,10 @@ class GarbageCollection:
 
     def due(self, young: int) -> int | None:
         """The oldest generation to collect now, or None. ``young``: objects created since the last collection."""
-        quiet = self.cpu_time() - self._before < IDLE_SHARE * CHECK_INTERVAL
+        quiet = self.cpu_time() - self._last_cpu_time < IDLE_SHARE * CHECK_INTERVAL
         if young < (MIN_YOUNG_OBJECTS if quiet else MAX_YOUNG_OBJECTS):
             return None
-        self._times += 1
-        if self._times % OLD_GENERATION_THRESHOLD:
+        self._collections += 1
+        if self._collections % OLD_GENERATION_THRESHOLD:
             return 0
-        return 1 if self._times % OLD_GENERATION_THRESHOLD**2 else 2
+        return 1 if self._collections % OLD_GENERATION_THRESHOLD**2 else 2

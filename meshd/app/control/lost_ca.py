@@ -66,10 +66,8 @@ async def _find_in_etcd(settings: ControlSettings, deps: ProcessDependencies) ->
     """The record of a control plane stays after its end, and has its roots."""
     with closing(open_etcd_roster(etcd_of(settings.store), deps)) as roster:
         peers = [each.peer for each in await roster.read() if each.peer.roots]
-    address = settings.listen.address
-    local_name = f"{deps.hostname}:{address.port if address is not None else 0}"
     for peer in peers:
-        if settings.state_key is not None or peer.name == local_name:
+        if settings.state_key is not None or peer.name == settings.instance_name(deps.hostname):
             return ExistingMesh(min(peer.roots), f"the record of the control plane {peer.name} in etcd")
     if peers:
         # Without a shared state, several meshes may use one configuration.

@@ -24,6 +24,10 @@ INTERNAL_GATEWAY: Final = "ingressgateway-internal"
 _EMPTY = Document.of(ConfigMap(), NAME, namespace=NAMESPACE)
 
 
+def _selection(*, is_config_map: bool) -> ChunkCache[Document, Document]:
+    return ChunkCache(lambda some: [each for each in some if (each.key == _EMPTY.key) == is_config_map])
+
+
 @attrs.define(eq=False)
 class FlagSettings:
     """Writes the flags into the ConfigMap, so that the compiler, analyses and explanations all read them."""
@@ -35,14 +39,8 @@ class FlagSettings:
     ingress_nginx_internal_class: str = ""
     # The model recognizes unchanged resources by their identity, so the last ones are kept.
     _last: tuple[Document, Document] | None = attrs.field(default=None, init=False)
-    _maps: ChunkCache[Document, Document] = attrs.field(
-        factory=lambda: ChunkCache[Document, Document](lambda some: [each for each in some if each.key == _EMPTY.key]),
-        init=False,
-    )
-    _others: ChunkCache[Document, Document] = attrs.field(
-        factory=lambda: ChunkCache[Document, Document](lambda some: [each for each in some if each.key != _EMPTY.key]),
-        init=False,
-    )
+    _maps: ChunkCache[Document, Document] = attrs.field(factory=lambda: _selection(is_config_map=True), init=False)
+    _others: ChunkCache[Document, Document] = attrs.field(factory=lambda: _selection(is_config_map=False), init=False)
 
     def __call__(self, documents: Sequence[Document]) -> Sequence[Document]:
         """The same resources with the settings."""

@@ -101,7 +101,7 @@ class ConfigPipeline:
         # The store has the security policies, so nothing is published without it.
         self._merger = SourceMerger(self._on_sources, required=(store.name,), expected=[each.name for each in others])
         self.supervisor = Supervisor((store, *others), self.remotes.accept, wall_clock=deps.wall_clock, rng=deps.rng)
-        metrics = SourceMetrics.of(components.registry, self.supervisor)
+        metrics = SourceMetrics(components.registry, self.supervisor)
         deps.reload_checks.append(self._check_reload)
         self.remotes.serve(store.name, self._merger, self.supervisor, metrics)
 
@@ -244,7 +244,7 @@ class ConfigPipeline:
 
     def _proxy_findings(self) -> tuple[Finding, ...]:
         nodes = self._components.nodes
-        named = ((f"{node.key.name}.{node.workload.namespace}", node.problems) for node in nodes)
+        named = ((node.full_name, node.problems) for node in nodes)
         deviations = map(self._components.api_context.deviation, nodes)
         return (*deviation_findings(deviations), *problem_findings(named), *duplicate_name_findings(nodes.duplicates))
 

@@ -20,9 +20,17 @@ from meshd.app.control.settings import ControlSettings
 from meshd.app.control.stores import check_store, is_etcd
 from meshd.certs import files
 from meshd.control import discovery
-from meshd.errors import ConfigError, StartError
+from meshd.errors import ConfigError, StartError, describe_os_error
 
 logger = logging.getLogger(__name__)
+
+LOCK_FILE: Final = "in-use.lock"
+"""The file that a running control plane locks in its state directory."""
+_PROBE_SIZE: Final = 4096
+"""Bytes that are written to find a full disk."""
+
+_LISTENING: Final = "0A"
+"""The state of a listening socket in ``/proc/net/tcp``."""
 
 
 @contextlib.contextmanager
@@ -60,14 +68,6 @@ def usable_directories(settings: ControlSettings, state: Path, *, reads_store: b
         yield
     finally:
         use.end()
-
-
-# The state directory.
-
-LOCK_FILE: Final = "in-use.lock"
-"""The file that a running control plane locks in its state directory."""
-_PROBE_SIZE: Final = 4096
-"""Bytes that are written to find a full disk."""
 
 
 def check_state_directory(state: Path) -> None:
@@ -111,7 +111,7 @@ def _files_below(directory: Path) -> Iterator[Path]:
 
 def write_problem(error: OSError) -> str:
     """Why a disk does not accept data, and what to do."""
-    reason = (error.strerror or str(error)).lower()
+    reason = describe_os_error(error)
     match error.errno:
         case errno.ENOSPC | errno.EDQUOT:
             return f"{reason}; free some space, or use another directory with --state DIR"
@@ -119,9 +119,6 @@ def write_problem(error: OSError) -> str:
             return f"{reason}; use another directory with --state DIR"
         case _:
             return reason
-
-
-# Another control plane with the same directories.
 
 
 @attrs.frozen
@@ -210,7 +207,3 @@ def listening_ports(process: int) -> list[int]:
                 if words[3] == _LISTENING and f"socket:[{words[9]}]" in sockets:
                     found.add(int(words[1].rpartition(":")[2], 16))
     return sorted(found)
-
-
-_LISTENING: Final = "0A"
-"""The state of a listening socket in ``/proc/net/tcp``."""

@@ -33,7 +33,7 @@ Its name is the URL. None when another source already has these services.
 It raises a ``StartError`` with the name of the flag when the description is not valid.
 """
 TRUE: Final = frozenset({"1", "t", "true"})
-"""Go's spellings of booleans, in lower case."""
+"""Go's spellings of true, in lower case."""
 CONSUL_VARIABLES: Final[Mapping[str, str]] = {
     "token-file": "CONSUL_HTTP_TOKEN_FILE",
     "ca-file": "CONSUL_CACERT",

@@ -60,10 +60,7 @@ class RegistryUrl:
 
 @attrs.frozen(kw_only=True)
 class ControlSettings:
-    """The settings.
-
-    ``state`` None means ``control`` in the user's state directory. ``ca`` None creates a root there.
-    """
+    """``state`` None means ``control`` in the user's state directory. ``ca`` None creates a root there."""
 
     store: Path
     registries: tuple[RegistryUrl, ...] = ()
@@ -92,7 +89,7 @@ class ControlSettings:
     envoy_image: str = ""
     """The image for pods that ask for Envoy; "" for the default."""
     proxy_resources: str = ""
-    """Their requests and limits as JSON; "" for the defaults."""
+    """The requests and limits of the sidecars as JSON; "" for the defaults."""
     proxy_pull_secrets: tuple[str, ...] = ()
     capture: str = "init"
     """Who installs the rules of the capture in pods: ``init`` or ``node``."""
@@ -127,6 +124,10 @@ class ControlSettings:
     """Orders the certificates of the mesh's gateways; None: their servers need certificates."""
     advertise_locally: bool = True
     logging: Logging = Logging(access_log="off")
+
+    def instance_name(self, hostname: str) -> str:
+        """The name of this control plane among others. It is the same after a restart."""
+        return f"{hostname}:{self.listen.address.port if self.listen.address is not None else 0}"
 
     @property
     def without_certificate(self) -> Level | None:

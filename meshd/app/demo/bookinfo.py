@@ -75,6 +75,7 @@ FORWARDED_HEADERS = (
 """Headers that the applications forward to other services."""
 STATIC = {"bookinfo.css": b"text/css; charset=utf-8", "book.svg": b"image/svg+xml"}
 PRODUCT_PATH = re.compile(r"/api/v1/products/(\d+)(?:/(reviews|ratings))?")
+LOGOUT_COOKIE = b"session=; Path=/; Max-Age=0; HttpOnly; SameSite=Lax"
 MAX_USER_LENGTH = 40
 """Maximum characters of a user's name."""
 
@@ -157,7 +158,7 @@ class Call:
 
 @attrs.frozen
 class Response:
-    """A response. ``location`` and ``cookie`` are only sent when not empty."""
+    """The response of an application."""
 
     status: int
     body: bytes
@@ -265,7 +266,7 @@ class ProductPageApp:
         if call.path == "/login" and call.method == "POST":
             return self._login(call)
         if call.path in {"/login", "/logout"}:
-            return self._redirect(b"session=; Path=/; Max-Age=0; HttpOnly; SameSite=Lax")
+            return self._redirect(LOGOUT_COOKIE)
         if call.path.startswith("/static/"):
             return self._static(call.path.removeprefix("/static/"))
         if call.path == "/api/v1/products":
@@ -328,7 +329,7 @@ class ProductPageApp:
         # The name becomes a header, so only visible ASCII is allowed.
         user = "".join(character for character in user if "!" <= character <= "~")[:MAX_USER_LENGTH]
         if not user:
-            return self._redirect(b"session=; Path=/; Max-Age=0; HttpOnly; SameSite=Lax")
+            return self._redirect(LOGOUT_COOKIE)
         name = base64.urlsafe_b64encode(user.encode())
         return self._redirect(b"session=%b.%b; Path=/; HttpOnly; SameSite=Lax" % (name, self._sign(name)))
 

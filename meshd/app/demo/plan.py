@@ -16,19 +16,27 @@ Command = tuple[str, ...]
 HOST = "127.0.0.1"
 CERTIFICATE_TTL = "24h"
 TOUR_CERTIFICATE_TTL = "40s"
-"""The lifetime of certificates.
+"""The lifetime of certificates with ``--check``.
 
 It is short, so that a tour of one minute sees a renewal, after half of it.
 """
 PROMETHEUS_FILE = "prometheus.json"
 
+VERSIONS: tuple[tuple[str, str], ...] = (
+    ("productpage", "v1"),
+    ("details", "v1"),
+    ("details", "v2"),
+    ("reviews", "v1"),
+    ("reviews", "v2"),
+    ("reviews", "v3"),
+    ("ratings", "v1"),
+)
+PORTS_NEEDED = 4 * len(VERSIONS) + 3
+
 
 @attrs.frozen(kw_only=True)
 class DemoSettings:
-    """The settings.
-
-    ``directory`` None means a new temporary one, which is removed at the end unless ``keep`` is set.
-    """
+    """``directory`` None means a new temporary one, which is removed at the end unless ``keep`` is set."""
 
     directory: Path | None = None
     port: ListenAddress = ListenAddress(Address("127.0.0.1", 8080))
@@ -154,18 +162,6 @@ def _app_member(workload: Workload) -> Member:
     command = (*modules, workload.service, "--version", workload.version)
     where = ("--listen", f"{HOST}:{workload.app}", "--mesh", f"{HOST}:{workload.outbound}")
     return Member(workload.name, command + where)
-
-
-VERSIONS: tuple[tuple[str, str], ...] = (
-    ("productpage", "v1"),
-    ("details", "v1"),
-    ("details", "v2"),
-    ("reviews", "v1"),
-    ("reviews", "v2"),
-    ("reviews", "v3"),
-    ("ratings", "v1"),
-)
-PORTS_NEEDED = 4 * len(VERSIONS) + 3
 
 
 def make_plan(directory: Path, gateway: Address, ports: Iterable[int], *, certificate_ttl: str) -> Plan:

@@ -41,14 +41,14 @@ MAX_PORT_ATTEMPTS = 200
 
 @attrs.define(eq=False)
 class Children:
-    """The processes. ``keep`` runs one of them; ``stop_all`` ends them."""
+    """The processes. ``supervise`` runs one of them; ``stop_all`` ends them."""
 
     environment: Mapping[str, str]
     logs: Path
     report: Report
-    _alive: dict[str, subprocess.Popen[bytes]] = attrs.field(factory=dict, init=False)
+    _processes: dict[str, subprocess.Popen[bytes]] = attrs.field(factory=dict, init=False)
     _stopping: bool = attrs.field(default=False, init=False)
-    _die: Callable[[], None] = attrs.field(factory=die_with_parent, init=False)
+    _die_with_parent: Callable[[], None] = attrs.field(factory=die_with_parent, init=False)
 
     async def supervise(self, member: Member) -> None:
         """Run a process as long as the demo runs.
@@ -83,16 +83,15 @@ class Children:
                 stderr=log,
                 # Ctrl-C in the terminal is for the demo, which then stops its processes in order.
                 start_new_session=True,
-                preexec_fn=self._die,  # noqa: PLW1509 - one system call, nothing that a thread could hold
+                preexec_fn=self._die_with_parent,  # noqa: PLW1509 - one system call, nothing that a thread could hold
             )
-        self._alive[member.name] = process
+        self._processes[member.name] = process
         return await wait_exit(process)
 
     def signal(self, name: str, number: int) -> None:
         """Send a signal to a running process."""
-        process = self._alive.get(name)
-        if process is not None and process.poll() is None:
-            process.send_signal(number)
+        if self.is_alive(name):
+            self._processes[name].send_signal(number)
 
     def stopping(self) -> bool:
         """Whether the demo is stopping."""
@@ -100,27 +99,27 @@ class Children:
 
     def is_alive(self, name: str) -> bool:
         """Whether there is a process with this name now."""
-        process = self._alive.get(name)
+        process = self._processes.get(name)
         return process is not None and process.poll() is None
 
     def pid(self, name: str) -> int:
         """The process ID of the current process with this name."""
-        return self._alive[name].pid
+        return self._processes[name].pid
 
     async def stop_all(self) -> None:
         """Ask all processes to stop, wait, and kill those that do not."""
         self._stopping = True
-        for name in self._alive:
+        for name in self._processes:
             self.signal(name, signal.SIGTERM)
         with trio.move_on_after(STOP_TIMEOUT):
-            for process in self._alive.values():
+            for process in self._processes.values():
                 await wait_exit(process)
         self.kill_all()
 
     def kill_all(self) -> None:
         """Kill all remaining processes at once."""
         self._stopping = True
-        for process in self._alive.values():
+        for process in self._processes.values():
             if process.poll() is None:
                 process.kill()
                 process.wait()

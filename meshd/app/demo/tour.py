@@ -278,7 +278,7 @@ class Tour:
         with self._in_store("reviews-80-20.yaml"):
             await self._settled(lambda page: page.reviews in {"reviews-v1", "reviews-v2"}, "the weighted route")
             for _ in range(SAMPLE_PAGES // CONCURRENT_PAGES):
-                # The errors of one page are those of the stop.
+                # An error of one page fails the step.
                 async with trio.open_nursery() as pages_nursery:
                     for _ in range(CONCURRENT_PAGES):
                         pages_nursery.start_soon(look)

@@ -25,6 +25,25 @@ ADMIN_TIMEOUT = 5 * SECONDS
 MAX_RESPONSE_SIZE = 256 * MIB
 """Maximum bytes of a response. The metrics of ten thousand clusters have some 100 MB."""
 
+EJECTIONS: Final = ";[.]outlier_detection[.]ejections_"
+EJECTION_STATISTICS: Final = f"{EJECTIONS}(active|enforced_consecutive_.*)$"
+_ROWS: Final = {
+    ConsecutiveErrors.SERVER: "consecutive_5xx",
+    ConsecutiveErrors.GATEWAY: "consecutive_gateway_errors",
+    ConsecutiveErrors.LOCAL: "consecutive_local_errors",
+}
+"""The fields of ``OutlierDetection`` with the duration of each ejection."""
+
+POLL_INTERVAL = 0.05 * SECONDS
+IDLE_PERIOD = 0.5 * SECONDS
+"""Seconds without a request.
+
+Connections that are still open then are idle, and clients only keep them for later use.
+"""
+
+TRAFFIC_STATISTICS: Final = r"^(listener|http)[.].*[.]downstream_(cx_active|rq_active|rq_total)$"
+_OWN_STATISTICS: Final = re.compile(r"^(listener|http)[.]admin[.]")
+
 
 class EnvoyAdmin:
     """The admin interface of an Envoy, at the path of a Unix socket. The creator closes it."""
@@ -72,22 +91,11 @@ class EnvoyAdmin:
         )
 
 
-# The endpoints that an Envoy has ejected because of failures, for the control plane.
-
-EJECTIONS: Final = ";[.]outlier_detection[.]ejections_"
-EJECTION_STATISTICS: Final = f"{EJECTIONS}(active|enforced_consecutive_.*)$"
-_ROWS: Final = {
-    ConsecutiveErrors.SERVER: "consecutive_5xx",
-    ConsecutiveErrors.GATEWAY: "consecutive_gateway_errors",
-    ConsecutiveErrors.LOCAL: "consecutive_local_errors",
-}
-"""The fields of ``OutlierDetection`` with the duration of each ejection."""
-
 OnEjection = Callable[[str, str, Ejection | None], None]
 
 
 class EjectionReporter:
-    """Created by ``EnvoyDataPlane``, which calls it regularly."""
+    """Reads the endpoints that Envoy has ejected, for the control plane. ``EnvoyDataPlane`` calls it regularly."""
 
     def __init__(self, admin: EnvoyAdmin, on_ejection: OnEjection) -> None:
         self._admin = admin
@@ -129,19 +137,6 @@ def _ejection(cluster: str, detection: OutlierDetection, stats: Mapping[str, int
     started = f"cluster.{cluster}{EJECTIONS.replace('[.]', '.')}enforced_"
     row = max(ConsecutiveErrors, key=lambda each: stats.get(f"{started}{each}", 0))
     return Ejection(row, getattr(detection, _ROWS[row]), trio.current_time() + detection.base_ejection_time)
-
-
-# Decides when a draining Envoy has finished.
-
-POLL_INTERVAL = 0.05 * SECONDS
-IDLE_PERIOD = 0.5 * SECONDS
-"""Seconds without a request.
-
-Connections that are still open then are idle, and clients only keep them for later use.
-"""
-
-TRAFFIC_STATISTICS: Final = r"^(listener|http)[.].*[.]downstream_(cx_active|rq_active|rq_total)$"
-_OWN_STATISTICS: Final = re.compile(r"^(listener|http)[.]admin[.]")
 
 
 def count_activity(stats: Mapping[str, int]) -> tuple[int, int]:

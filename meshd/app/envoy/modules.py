@@ -17,7 +17,7 @@ from meshd.errors import ConfigError
 from meshd.net.abc import Connection
 from meshd.net.clients.dialer import Dialer
 from meshd.net.clients.http import ALPN, ClientContext
-from meshd.net.clients.service import Trust, origin_of
+from meshd.net.clients.service import REDIRECTS, Trust, origin_of
 from meshd.net.http.client import ClientResponse, HttpClient, Origin
 from meshd.proxy.envoy.patches.extensions import WasmModule
 from meshd.text import json_object
@@ -53,7 +53,8 @@ async def load(module: WasmModule, context: ClientContext) -> bytes:
     dialer, tls = Dialer(context.network, context.resolver), context.tls(Trust(), ALPN, context.wall_clock)
 
     async def connect(origin: Origin) -> Connection:
-        return await dialer.connect(origin[1], origin[2], tls() if origin[0] == "https" else None)
+        protocol, host, port = origin
+        return await dialer.connect(host, port, tls() if protocol == "https" else None)
 
     client = HttpClient(connect, context.timers)
     try:
@@ -113,7 +114,7 @@ async def _get(client: HttpClient, url: str, max_size: int, token: str = "") -> 
         headers += [("authorization", f"Bearer {token}")] if token and origin == first else []
         response = await client.request("GET", url, timeout=REQUEST_TIMEOUT, headers=headers, max_body=max_size)
         location = response.headers.get(b"location")
-        if response.status not in {301, 302, 303, 307, 308} or location is None:
+        if response.status not in REDIRECTS or location is None:
             return response
         try:
             url = urljoin(url, location.decode("latin-1"))

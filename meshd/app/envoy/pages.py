@@ -57,10 +57,10 @@ CHUNK_SIZE = 256 * 1024
 
 @attrs.define
 class SeriesCounts:
-    """Envoy's counts for one series, by the names in ``measures``."""
+    """Envoy's counts for one series, by the names in ``stats``."""
 
     numbers: dict[str, float] = attrs.field(factory=dict)
-    """The sums of histograms."""
+    """The values of counters, and the sums of histograms."""
     buckets: dict[str, list[int]] = attrs.field(factory=dict)
     """The counts up to each bound, as in Prometheus."""
 
@@ -90,7 +90,7 @@ def counts_since(now: SeriesCounts, before: SeriesCounts) -> SeriesCounts:
 
 
 class EnvoyMetrics:
-    """Created by ``EnvoyDataPlane``. ``known`` has the workloads of the endpoints."""
+    """Adds Envoy's counts to the proxy's metrics. ``known`` has the workloads of the endpoints."""
 
     def __init__(
         self, registry: Registry, admin: EnvoyAdmin, known: Callable[[], Mapping[str, EndpointIdentity]]
@@ -99,14 +99,12 @@ class EnvoyMetrics:
         self._admin = admin
         self._known = known
         self._before: dict[Series, SeriesCounts] = {}
-        self._snapshot: Snapshot | None = None
         self._requests: RequestMetrics | None = None
         self._connections: TcpMetrics | None = None
         self._callers = Callers(())
 
     def adopt(self, snapshot: Snapshot) -> None:
         """Use this configuration from now on."""
-        self._snapshot = snapshot
         self._requests = RequestMetrics(self._registry, snapshot.telemetry, snapshot.clusters)
         self._connections = TcpMetrics(self._registry, snapshot.telemetry, snapshot.clusters, snapshot.endpoints)
         self._callers = Callers(snapshot.endpoints)
@@ -188,13 +186,13 @@ def _parse_flags(text: str) -> Iterator[ResponseFlag]:
             yield ResponseFlag(each)
 
 
+@attrs.frozen(eq=False)
 class EnvoyAdminPages:
-    """Created by ``EnvoyDataPlane``."""
+    """The admin pages whose content comes from Envoy."""
 
-    def __init__(self, engine: Engine, admin: EnvoyAdmin, metrics: EnvoyMetrics) -> None:
-        self._engine = engine
-        self._admin = admin
-        self._metrics = metrics
+    _engine: Engine
+    _admin: EnvoyAdmin
+    _metrics: EnvoyMetrics
 
     def pages(self) -> dict[str, Action]:
         """Admin pages that Envoy serves, not the supervisor."""

@@ -42,7 +42,7 @@ _NOISE: Final = re.compile(
 
 @attrs.define(eq=False)
 class EnvoyPatcher:
-    """Created by ``EnvoyDataPlane``. ``run`` belongs in its nursery."""
+    """Applies the patches of a snapshot, and loads their Wasm modules while ``run`` runs."""
 
     folder: Path
     load: Callable[[WasmModule], Awaitable[bytes]]

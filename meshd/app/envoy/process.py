@@ -20,7 +20,7 @@ from meshd.app.envoy.admin import EnvoyAdmin
 from meshd.app.envoy.xds import XdsServer
 from meshd.app.process.children import RestartBackoff, describe_exit, die_with_parent, wait_exit
 from meshd.certs.x509.keygen import child_environment
-from meshd.errors import StartError
+from meshd.errors import StartError, describe_os_error
 from meshd.net.http.abc import ServerStream
 from meshd.proxy.envoy.resources import CLUSTERS, LISTENERS, Key, Resource, Resources, discovery_response
 from meshd.units import KIB, SECONDS
@@ -67,7 +67,7 @@ STARTING: Final = "Envoy is starting"
 
 
 class EnvoyProcess:
-    """Created by ``EnvoyDataPlane``, which calls ``run_once``."""
+    """One run of Envoy, with the last errors of its log."""
 
     def __init__(self) -> None:
         self.pid = 0
@@ -162,7 +162,7 @@ class SentConfiguration:
 
 @attrs.define(eq=False)
 class EnvoyManager:
-    """Created by ``EnvoyDataPlane``. ``run`` belongs in its nursery."""
+    """Keeps an Envoy running with the desired configuration."""
 
     _admin: EnvoyAdmin
     _command: Callable[[], list[str]]
@@ -234,7 +234,7 @@ class EnvoyManager:
             try:
                 exit_reason = await self.process.run_once(self._command())
             except OSError as error:
-                exit_reason = f"it cannot be started: {(error.strerror or str(error)).lower()}"
+                exit_reason = f"it cannot be started: {describe_os_error(error)}"
             process_nursery.cancel_scope.cancel()
         self.waiting = "Envoy has ended"
         return exit_reason

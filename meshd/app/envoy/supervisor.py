@@ -87,7 +87,7 @@ PREFIX: Final = "meshd-envoy-"
 
 
 class EnvoyDataPlane:
-    """Created by a proxy with an Envoy. ``run`` belongs in the proxy's nursery (a ``DataPlane``)."""
+    """A ``DataPlane`` with an Envoy."""
 
     def __init__(
         self, engine: Engine, deps: ProcessDependencies, settings: ProxySettings, feed: Feed, max_workers: int

@@ -60,7 +60,7 @@ def envoy_limits(limits: ProxyLimits, http: HttpLimits) -> EnvoyLimits:
 
 @attrs.define(eq=False)
 class SnapshotTranslator:
-    """Created by ``EnvoyDataPlane``.
+    """Translates one snapshot after another into Envoy's resources.
 
     ``log`` is the destination of the access log: ``-``, a file's path, or "" for none.
     """
@@ -106,7 +106,7 @@ class SnapshotTranslator:
     def _with_counters(
         self, telemetry: Telemetry, logs: Mapping[Direction, list[Json]], count: Callable[[Direction], Json]
     ) -> dict[Direction, list[Json]]:
-        """The parts for logs and metrics."""
+        """The access loggers of each direction, with the logger that counts for the metrics."""
         counted = set(Direction) if telemetry.metrics else set()
         if telemetry.measures is not None:
             self.log_unsupported("changes of metric tags by a Telemetry, and single disabled metrics")
@@ -148,7 +148,7 @@ def secrets_for(
 
 
 def _has_ipv6() -> bool:
-    """The address for "all interfaces", detected as in ``open_listener``."""
+    """Whether "all interfaces" includes IPv6. The test is that of ``open_listener``."""
     if not socket.has_dualstack_ipv6():
         return False
     try:

@@ -48,7 +48,7 @@ SINGLE_SUBSCRIBER_TYPES = (CLUSTERS, LISTENERS)
 
 @attrs.define(eq=False)
 class Endpoints:
-    """One instance for each run of an Envoy. ``shown`` has the current endpoints."""
+    """The stream of endpoints for one run of an Envoy. ``shown`` has the current endpoints."""
 
     shown: Mapping[Key, Resource]
     _wanted: frozenset[str] = attrs.field(default=frozenset(), init=False)
@@ -139,6 +139,10 @@ class _ResourceState:
     accepted: str = ""
     refusals: int = 0
 
+    def notify(self) -> None:
+        self.changed.set()
+        self.changed = trio.Event()
+
 
 class XdsServer:
     """One instance for each run of an Envoy. ``handle`` answers its requests."""
@@ -155,7 +159,7 @@ class XdsServer:
             before = self._shown.get(key)
             if before is None or before.version != resource.version:
                 self._shown[key] = resource
-                self._notify(self._state(key))
+                self._state(key).notify()
         self.endpoints.wake()
 
     def keep_only(self, wanted: Mapping[Key, Resource]) -> None:
@@ -179,10 +183,6 @@ class XdsServer:
 
     def _state(self, key: Key) -> _ResourceState:
         return self._states.setdefault(key, _ResourceState())
-
-    def _notify(self, state: _ResourceState) -> None:
-        state.changed.set()
-        state.changed = trio.Event()
 
     async def handle(self, stream: ServerStream) -> None:
         """Answer a request when there is a new version (a ``Handler``)."""
@@ -210,17 +210,17 @@ class XdsServer:
         state = self._state(key)
         if state.sent and has == state.sent:
             state.accepted, state.refusals = has, 0
-            self._notify(state)
+            state.notify()
         elif state.sent and (shown := self._shown.get(key)) and shown.version == state.sent:
             # A new subscriber also needs it, for example after a cluster was created again. The pauses between
             # repetitions grow.
             state.refusals += 1
             if key in SINGLE_SUBSCRIBER_TYPES or key[0] == "routes":
-                self._notify(state)
+                state.notify()
             await self._wait_other(key, state)
         # Envoy keeps the valid parts of a rejected response, so it needs its old version again, too.
-        partial = key in SINGLE_SUBSCRIBER_TYPES and state.sent not in {"", has}
-        while (resource := self._shown.get(key)) is None or (resource.version == has and not partial):
+        partly_applied = key in SINGLE_SUBSCRIBER_TYPES and state.sent not in {"", has}
+        while (resource := self._shown.get(key)) is None or (resource.version == has and not partly_applied):
             await self._state(key).changed.wait()
         state = self._state(key)
         if state.sent != resource.version:

@@ -25,13 +25,13 @@ import socket
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any
 
 import attrs
 
 from meshd.certs import files
 from meshd.errors import ConfigError, ConnectionLost
 from meshd.net.address import Address
+from meshd.protocol.snapshot.codec import read_json
 from meshd.text import json_object
 
 PROTOCOL = 1
@@ -85,14 +85,9 @@ class Greeting:
         Raises:
             ConnectionLost: it is not valid.
         """
-        plain = _parse_object(data)
         try:
-            identity = ProcessIdentity(*(str(plain["who"][name]) for name in ("kind", "namespace", "name")))
-            protocol, release, pid = int(plain["protocol"]), str(plain["release"]), int(plain["pid"])
-            admin, node = (str(plain.get(name, "")) for name in ("admin", "node"))
-            successor, unregisters = (bool(plain.get(name)) for name in ("successor", "unregisters"))
-            return cls(identity, protocol, release, pid, successor, admin, node, unregisters)
-        except (KeyError, TypeError, ValueError) as error:
+            return read_json(data, cls)
+        except ConfigError as error:
             raise ConnectionLost("the received data is not a greeting") from error
 
 
@@ -117,19 +112,12 @@ class HandedOverResources:
         Raises:
             ConnectionLost: it is not valid.
         """
-        plain = _parse_object(data)
+        plain = json_object(data) or {}
         try:
             addresses = {str(flag): Address.parse(text) for flag, text in plain["addresses"].items()}
             return cls(addresses, tuple(str(path) for path in plain["locks"]))
         except (KeyError, TypeError, AttributeError, ConfigError) as error:
             raise ConnectionLost("the received data about the sockets is not valid") from error
-
-
-def _parse_object(data: bytes) -> dict[str, Any]:
-    plain = json_object(data)
-    if plain is None:
-        raise ConnectionLost("the received data cannot be read")
-    return plain
 
 
 def create_handover_socket(directory: Path) -> tuple[Path, socket.socket]:

@@ -18,6 +18,9 @@ from meshd.text import printable
 _STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime"}
 _PRIORITIES = {logging.DEBUG: journal.DEBUG, logging.INFO: journal.INFO, logging.WARNING: journal.WARNING}
 
+_CONFIGURATION: dict[str, object] = {}
+"""The fields that ``_add_fields`` adds to every line. A process has one log and one configuration."""
+
 
 def extra_fields(record: logging.LogRecord) -> dict[str, object]:
     """The fields from ``extra``."""
@@ -103,10 +106,6 @@ def set_config_version(version: str) -> None:
     """Add the version of the current configuration to every line from now on."""
     # `meshd proxy-status` and `meshd history` show the same version.
     _CONFIGURATION["configuration"] = version[:12]
-
-
-_CONFIGURATION: dict[str, object] = {}
-"""The fields that ``_add_fields`` adds to every line. A process has one log and one configuration."""
 
 
 def _add_fields(always: dict[str, object], record: logging.LogRecord) -> bool:

@@ -12,7 +12,7 @@ import logging
 import os
 import socket
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Final, TypeAlias
 
 import trio
@@ -50,7 +50,7 @@ def changed_variables(old: Mapping[str, str], new: Mapping[str, str]) -> list[st
 async def serve_reloads(
     reload: Callable[[], None], checks: Sequence[ReloadCheck], variables: Mapping[str, str]
 ) -> None:
-    """Respond to ``request_reload`` until cancelled. ``variables``: the ``variable_digests`` the start."""
+    """Respond to ``request_reload`` until cancelled. ``variables``: the ``variable_digests`` at the start."""
     with trio.socket.socket(socket.AF_UNIX) as listener:
         try:
             await listener.bind(socket_name(os.getpid()))
@@ -66,15 +66,12 @@ async def serve_reloads(
                 # The process has no free descriptor.
                 await trio.sleep(1)
                 continue
-            channel = Channel(socket.socket(fileno=client.detach()))
-            try:
+            with closing(Channel(socket.socket(fileno=client.detach()))) as channel:
                 if channel.peer_user in (0, os.geteuid()):
                     with trio.move_on_after(RELOAD_TIMEOUT), suppress(ConnectionLost):
                         reload()
                         errors = [error for check in checks for error in await check()]
                         await channel.send(json.dumps({"errors": errors[:MAX_ERRORS], "variables": variables}).encode())
-            finally:
-                channel.close()
 
 
 async def request_reload(pid: int, environ: Mapping[str, str] | None) -> list[str] | None:
@@ -89,14 +86,12 @@ async def request_reload(pid: int, environ: Mapping[str, str] | None) -> list[st
     if sock.connect_ex(socket_name(pid)):
         sock.close()
         return None
-    channel, message = Channel(sock), None
-    try:
+    message = None
+    with closing(Channel(sock)) as channel:
         if channel.peer_process != pid:
             return None
         with trio.move_on_after(RELOAD_TIMEOUT), suppress(ConnectionLost):
             message = await channel.receive()
-    finally:
-        channel.close()
     if message is None:
         return [f"the process {pid} has not confirmed the reload: it hangs, or belongs to another user"]
     result = json.loads(message.data)

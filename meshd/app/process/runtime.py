@@ -33,7 +33,7 @@ from meshd.app.process.signals import (
     name_of,
 )
 from meshd.app.settings import ListenAddress, Logging
-from meshd.errors import MeshdError, StartError
+from meshd.errors import MeshdError, StartError, describe_os_error
 from meshd.internals.bytecode import BYTECODE
 from meshd.internals.clock import make_clock
 from meshd.net import clock_jumps, linux, open_files
@@ -60,7 +60,7 @@ Reference counting frees nearly all garbage of a request, and fewer collections 
 MAX_PORT_ATTEMPTS = 200
 """How many ports to try when a default one is in use."""
 DEFAULT_PORTS = frozenset({15000, 15001, 15006, 15012, 15014, 15021, 15053, 15090})
-"""The default ports of other programs.
+"""The default ports of meshd, which never replace a port in use.
 
 A control plane that starts after ten sidecars must find its port free.
 """
@@ -73,11 +73,6 @@ class Work(Protocol):
     """Runs slow functions without blocking the event loop."""
 
     def __call__(self, function: Callable[[], T], /) -> Awaitable[T]: ...
-
-
-async def in_thread(function: Callable[[], T], /) -> T:
-    """Run a function in a thread."""
-    return await trio.to_thread.run_sync(function)
 
 
 @attrs.frozen
@@ -95,7 +90,7 @@ class ProcessDependencies:
     resolver: Resolver = attrs.field(factory=SystemResolver)
     key_maker: KeyMaker | None = None
     hostname: str = attrs.field(factory=socket.gethostname)
-    work: Work = in_thread
+    work: Work = trio.to_thread.run_sync
     resources: TransferableResources = attrs.field(factory=TransferableResources)
     """The sockets from a predecessor, and those for a successor."""
     on_ready: Callable[[], None] = lambda: None
@@ -324,7 +319,7 @@ def _candidate_addresses(
 
 
 def _bind_error_reason(error: OSError, *, fixed: bool) -> str:
-    reason = (error.strerror or str(error)).lower()
+    reason = describe_os_error(error)
     if error.errno == errno.EADDRINUSE and fixed:
         return f"{reason}; each proxy on a machine needs its own --port-offset, for example 1000, 2000 or 3000"
     if error.errno == errno.EADDRINUSE:

@@ -25,6 +25,21 @@ from meshd.policy.adapters.watchdog import Watchdog
 
 logger = logging.getLogger(__name__)
 
+_UNHANDLED_SIGNALS: Final = frozenset(
+    {
+        # No process can handle them.
+        *("SIGKILL", "SIGSTOP"),
+        # They do not end a process.
+        *("SIGCHLD", "SIGCONT", "SIGURG", "SIGWINCH", "SIGTSTP", "SIGTTIN", "SIGTTOU", "SIGINFO"),
+        # Python ignores them, and reports the error of the system call.
+        *("SIGPIPE", "SIGXFSZ"),
+        # ``faulthandler`` prints the reason and the current functions.
+        *("SIGSEGV", "SIGBUS", "SIGFPE", "SIGILL", "SIGABRT"),
+        # The time limit of adapters uses it.
+        "SIGALRM",
+    }
+)
+
 
 class Effect(Enum):
     """What a signal does."""
@@ -55,20 +70,6 @@ _EFFECTS: Final[Mapping[str, Effect]] = {
     "SIGSYS": Effect.END,
 }
 """All other signals that could end the process have no effect."""
-_UNHANDLED_SIGNALS: Final = frozenset(
-    {
-        # No process can handle them.
-        *("SIGKILL", "SIGSTOP"),
-        # They do not end a process.
-        *("SIGCHLD", "SIGCONT", "SIGURG", "SIGWINCH", "SIGTSTP", "SIGTTIN", "SIGTTOU", "SIGINFO"),
-        # Python ignores them, and reports the error of the system call.
-        *("SIGPIPE", "SIGXFSZ"),
-        # ``faulthandler`` prints the reason and the current functions.
-        *("SIGSEGV", "SIGBUS", "SIGFPE", "SIGILL", "SIGABRT"),
-        # The time limit of adapters uses it.
-        "SIGALRM",
-    }
-)
 
 
 def name_of(number: int) -> str:
@@ -110,9 +111,6 @@ def handle_faults_and_timers() -> None:
             # A test may have replaced standard error by an object without a descriptor.
             faulthandler.enable(all_threads=False)
     Watchdog()
-
-
-# Standard output and standard error, if they are files.
 
 
 @attrs.frozen

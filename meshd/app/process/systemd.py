@@ -29,6 +29,11 @@ LISTEN_FDS_START = 3
 DEFAULT_SOCKET_NAMES = frozenset({"", "unknown", "stored", "connection"})
 """Default names that systemd assigns."""
 
+RETRY_DELAY = 0.1
+"""Seconds between two attempts to send a report."""
+SOCKET_FULL_ERRORS = frozenset({errno.EAGAIN, errno.ENOBUFS})
+"""The socket accepts no more reports at the moment. While a machine starts, many services report to systemd."""
+
 
 def take_activated_sockets(
     resources: TransferableResources, environ: MutableMapping[str, str], *, first: int = LISTEN_FDS_START
@@ -92,12 +97,6 @@ def log_unclaimed(resources: TransferableResources) -> None:
             names.get(bound.address, ""),
             " or ".join(hints) or "its purpose with FileDescriptorName=",
         )
-
-
-RETRY_DELAY = 0.1
-"""Seconds between two attempts to send a report."""
-SOCKET_FULL_ERRORS = frozenset({errno.EAGAIN, errno.ENOBUFS})
-"""The socket accepts no more reports at the moment. While a machine starts, many services report to systemd."""
 
 
 @attrs.define(eq=False)

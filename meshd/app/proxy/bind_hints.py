@@ -36,18 +36,18 @@ def bind_problems(snapshot: Snapshot, binds: Iterable[ServiceBind]) -> Iterator[
     snapshot = with_bound_services(snapshot, binds, similar=True)
     proxy_namespace = snapshot.telemetry.node.namespace
     ports: dict[str, set[int]] = {}
-    called: dict[str, set[int]] = {}
+    ports_by_name: dict[str, set[int]] = {}
     for cluster in snapshot.clusters:
         if cluster.port and not cluster.subset and cluster.name.startswith("outbound|"):
             ports.setdefault(_short_name(cluster, proxy_namespace), set()).add(cluster.port)
             for name in names_of_service(cluster):
-                called.setdefault(name, set()).add(cluster.port)
+                ports_by_name.setdefault(name, set()).add(cluster.port)
     for bind in binds:
         wanted = bind.host.lower()
         # db-0.db is one workload of a headless service.
-        service_ports = (
-            called.get(wanted) or called.get(wanted.partition(".")[2]) if "." in wanted else called.get(wanted)
-        )
+        service_ports = ports_by_name.get(wanted)
+        if not service_ports and "." in wanted:
+            service_ports = ports_by_name.get(wanted.partition(".")[2])
         message = f"--bind {bind.host}:{bind.port}={bind.address}: {_problem_message(bind, service_ports, ports)}; connections to it fail"
         yield BindProblem(bind, frozenset(service_ports or ()), message)
 

@@ -15,7 +15,7 @@ import trio
 from meshd.app.process.runtime import ProcessDependencies, listen
 from meshd.app.proxy.ipv6 import listen_at_ipv6_loopback
 from meshd.app.settings import SidecarSettings
-from meshd.errors import StartError
+from meshd.errors import StartError, describe_os_error
 from meshd.net.abc import Listener
 from meshd.net.address import Address, is_ip_literal, is_loopback, is_wildcard_host
 from meshd.net.dns.client import PORT, ResolvConf, read_resolv_conf
@@ -132,7 +132,7 @@ def _serve_at(
         sock = trio.socket.from_stdlib_socket(plain)
     except OSError as error:
         listener.close()
-        reason = (error.strerror or str(error)).lower()
+        reason = describe_os_error(error)
         raise StartError(f"--dns {listener.address} by UDP: {reason}") from error
     deps.resources.use(BoundSocket(listener.address, plain), server.stop)
 

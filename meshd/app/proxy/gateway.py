@@ -32,7 +32,7 @@ logger = logging.getLogger(__name__)
 
 CONTROL_TIMEOUT = 10.0
 """Seconds to wait for a control plane that the same script may have started."""
-NOTHING_TO_DO = (
+NO_SOURCE_MESSAGE = (
     "a gateway needs --config FILE_OR_DIR, --publish HOST=ADDR, --control URL, or a control plane on this machine"
 )
 
@@ -61,7 +61,6 @@ class GatewayRole:
         return Bindings(ports=tuple(ports)), reserved
 
     def make_feed(self, deps: ProcessDependencies, proxy: Proxy) -> Feed:
-        """Files, or a control plane."""
         if self.settings.is_standalone:
             return self._static_feed(deps, proxy)
         state = self._state(deps)
@@ -73,19 +72,19 @@ class GatewayRole:
             from meshd.app.proxy.sources.late_join import JoiningFeed
 
             # A gateway that was in a mesh waits for its control plane without a limit.
-            find, timeout = partial(self._joined, state, deps, proxy), math.inf if waits else CONTROL_TIMEOUT
-            return JoiningFeed(find, plain=None, timeout=timeout, timeout_error=self._without_mesh())
+            find, timeout = partial(self._find_control_feed, state, deps, proxy), math.inf if waits else CONTROL_TIMEOUT
+            return JoiningFeed(find, plain=None, timeout=timeout, timeout_error=self._no_mesh_error())
         feed = self._control_feed(access, state, deps, proxy)
         deps.on_loaded()
         return feed
 
-    def _without_mesh(self) -> StartError:
+    def _no_mesh_error(self) -> StartError:
         if not self.empty:
-            return StartError(NOTHING_TO_DO)
+            return StartError(NO_SOURCE_MESSAGE)
         names = ", ".join(map(str, self.empty))
         return StartError(f"no configuration in {names}, and this machine belongs to no mesh", exit_code=UNUSABLE)
 
-    def _joined(self, state: Path, deps: ProcessDependencies, proxy: Proxy) -> Feed | None:
+    def _find_control_feed(self, state: Path, deps: ProcessDependencies, proxy: Proxy) -> Feed | None:
         access = discovery.find_control(ControlAccess(), os.environ, deps.wall_clock)
         return None if access is None else self._control_feed(access, state, deps, proxy)
 

@@ -47,7 +47,7 @@ OnChange = Callable[[bool, str], None]
 
 
 class Application:
-    """Created by a sidecar. ``run`` runs as long as the proxy."""
+    """Follows the health of the application while ``run`` runs."""
 
     def __init__(self, upstream: Address, *, commands: bool = False) -> None:
         """The state is not known yet.
@@ -60,37 +60,39 @@ class Application:
         self.expected = False
         """The application is about to start. It is normal that it does not respond yet."""
         self._commands = commands
-        # The result of a check is "" if it is healthy.
         self._on_change: OnChange = lambda _healthy, _problem: None
-        self._absent = ""
-        self._checked = False
-        self._unhealthy = ""
+        # The result of a check is "" if it is healthy.
+        self._port_problem = ""
+        self._port_checked = False
+        self._probe_problem = ""
         self._probe: Probe | None = None
-        self._known = False
+        self._probe_known = False
         self._refused: tuple[str, ...] = ()
         self._probe_changed = trio.Event()
 
     @property
     def healthy(self) -> bool:
         """Whether callers may use the application, according to its probe."""
-        return not self._unhealthy
+        return not self._probe_problem
 
     @property
     def problem(self) -> str:
         """The problem, "" for none."""
-        return self._unhealthy or self._absent
+        return self._probe_problem or self._port_problem
 
     @property
     def not_ready(self) -> str:
         """Why the application cannot handle requests, "" if it can. Unlike ``problem``, this needs a finished check."""
-        return self.problem or ("" if self._checked and self._known else "the application has not been checked yet")
+        return self.problem or (
+            "" if self._port_checked and self._probe_known else "the application has not been checked yet"
+        )
 
     def expect_probe(self) -> None:
         """There may be a probe that is not known yet. Until then, callers must not use the application."""
-        self._unhealthy, self._known = NOT_PROBED, False
+        self._probe_problem, self._probe_known = NOT_PROBED, False
 
     def subscribe(self, on_change: OnChange) -> None:
-        """Add a listener, and call it with the current state."""
+        """Set the only listener, and call it with the current state."""
         self._on_change = on_change
         on_change(self.healthy, self.problem)
 
@@ -127,11 +129,11 @@ class Application:
         while True:
             listens = any(map(deps.listens, addresses))
             reason = "" if listens else await _connect_problem(self.upstream, deps)
-            if reason and is_local and not self._absent:
+            if reason and is_local and not self._port_problem:
                 reason += _other_loopback_hint(addresses, deps)
             self._note_absence(reason)
-            self._checked = True
-            if self._absent:
+            self._port_checked = True
+            if self._port_problem:
                 await trio.sleep(STARTUP_INTERVAL if is_local else CHECK_INTERVAL)
             elif listens:
                 await trio.sleep_until(next_tick(CHECK_INTERVAL))
@@ -139,19 +141,19 @@ class Application:
                 await trio.sleep(CONNECT_INTERVAL)
 
     def _note_absence(self, reason: str) -> None:
-        if reason and not self._absent and not self.expected:
+        if reason and not self._port_problem and not self.expected:
             logger.warning(
                 "no application listens at %s, the address of --upstream: callers get status 503 until one does",
                 self.upstream,
                 extra={"error": reason},
             )
-        elif self._absent and not reason:
+        elif self._port_problem and not reason:
             logger.info("the application listens at %s", self.upstream)
-        self._update(self._unhealthy, f"no application listens at {self.upstream}" if reason else "")
+        self._update(self._probe_problem, f"no application listens at {self.upstream}" if reason else "")
 
     def _update(self, unhealthy: str, absent: str) -> None:
         before = (self.healthy, self.problem)
-        self._unhealthy, self._absent = unhealthy, absent
+        self._probe_problem, self._port_problem = unhealthy, absent
         if (self.healthy, self.problem) != before:
             self._on_change(self.healthy, self.problem)
 
@@ -159,7 +161,7 @@ class Application:
         """Probe with the settings of the current configuration."""
         if deps.resources.opening is not None:
             # The predecessor of this process has already found it healthy.
-            self._known = True
+            self._probe_known = True
         probing = trio.CancelScope()
         # There is only one probe at a time.
         async with trio.open_nursery() as probe_nursery:
@@ -167,7 +169,7 @@ class Application:
                 self._probe_changed = trio.Event()
                 snapshot = current()
                 wanted = self._allowed(snapshot.probe) if snapshot is not None else None
-                if snapshot is not None and (wanted != self._probe or not self._known):
+                if snapshot is not None and (wanted != self._probe or not self._probe_known):
                     probing.cancel()
                     self._set_probe(wanted)
                     if wanted is not None:
@@ -193,10 +195,10 @@ class Application:
         A running one keeps them until the probe fails.
         """
         if probe is None:
-            self._update("", self._absent)
-        elif not self._known:
-            self._update(NOT_PROBED, self._absent)
-        self._probe, self._known = probe, True
+            self._update("", self._port_problem)
+        elif not self._probe_known:
+            self._update(NOT_PROBED, self._port_problem)
+        self._probe, self._probe_known = probe, True
 
     async def _run_probe(self, deps: ProcessDependencies, probe: Probe, scope: trio.CancelScope) -> None:
         # Loaded only when there is a probe.
@@ -212,8 +214,8 @@ class Application:
                 reason = await prober.run_probe(probe)
                 if verdict.count(succeeded=not reason):
                     self._note_verdict(reason)
-                elif reason and self._unhealthy == NOT_PROBED:
-                    self._update(reason, self._absent)
+                elif reason and self._probe_problem == NOT_PROBED:
+                    self._update(reason, self._port_problem)
                 await trio.sleep_until(due)
 
     def _note_verdict(self, reason: str) -> None:
@@ -223,7 +225,7 @@ class Application:
             )
         else:
             logger.info("the application is healthy")
-        self._update(reason, self._absent)
+        self._update(reason, self._port_problem)
 
 
 async def _resolve_upstream(upstream: Address, deps: ProcessDependencies) -> tuple[Address, ...]:

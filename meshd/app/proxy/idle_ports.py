@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
+import attrs
 import trio
 
 from meshd.net.abc import Connection, Listener
@@ -32,31 +33,21 @@ MAX_CONNECTIONS: Final = 100
 RESPONSE_FLAG: Final = "NC"
 
 
+@attrs.define(eq=False)
 class IdlePorts:
-    """Created by a proxy, which runs it as long as it gets configurations.
+    """Accepts connections at the reserved ports, as long as the proxy gets configurations."""
 
-    Args:
-        reserved: The bound listeners. The engine removes those that it uses.
-        reason: Returns the explanation for clients; "" for none.
-        timers: Enforces the timeouts of HTTP.
-        acceptors: Returns the listeners with which this process can accept the connections of a reserved one.
-    """
-
-    def __init__(
-        self,
-        reserved: Mapping[Address, Listener],
-        reason: Callable[[], str],
-        timers: Timers,
-        acceptors: Callable[[Listener], Sequence[Listener]] = lambda listener: (listener,),
-    ) -> None:
-        self._reserved = reserved
-        self._reason = reason
-        self._timers = timers
-        self._acceptors = acceptors
-        self._accepting = trio.CancelScope()
-        self._due: dict[Address, float] = {}
-        self._open = 0
-        self._stopped = False
+    _reserved: Mapping[Address, Listener]
+    """The bound listeners. The engine removes those that it uses."""
+    _reason: Callable[[], str]
+    """Returns the explanation for clients; "" for none."""
+    _timers: Timers
+    _acceptors: Callable[[Listener], Sequence[Listener]] = lambda listener: (listener,)
+    """Returns the listeners with which this process can accept the connections of a reserved one."""
+    _accepting: trio.CancelScope = attrs.field(factory=trio.CancelScope, init=False)
+    _due: dict[Address, float] = attrs.field(factory=dict, init=False)
+    _open: int = attrs.field(default=0, init=False)
+    _stopped: bool = attrs.field(default=False, init=False)
 
     def interrupt(self) -> None:
         """Call this before the reserved listeners change, without a checkpoint in between."""

@@ -376,7 +376,7 @@ class Proxy:
 
     async def leave(self) -> None:
         """Sign off, so that callers avoid this proxy. Its own outgoing requests continue. Idempotent."""
-        # The next request for news would register the proxy again.
+        # The next poll would register the proxy again.
         self._stop_feed()
         if self.feed is not None and not self._left:
             self._left = True

@@ -39,8 +39,8 @@ LISTEN_TIMEOUT = 10 * SECONDS
 """Seconds for an application to start listening, before a warning is logged."""
 STDOUT, STDERR = 1, 2
 """File descriptors."""
-NOT_FOUND = 127
-"""The exit code of shells for this case."""
+NOT_EXECUTABLE, NOT_FOUND = 126, 127
+"""The exit codes of shells for these cases."""
 SIGNAL_EXIT_BASE = 128
 OWN_PREFIX = "MESHD_"
 """The prefix of the sidecar's own variables.
@@ -137,7 +137,7 @@ class ApplicationRunner:
                 preexec_fn=prepare,  # noqa: PLW1509 - only system calls
             )
         except OSError as error:
-            raise StartError(f"{self.command[0]} cannot be run: {error.strerror}", exit_code=NOT_FOUND - 1) from error
+            raise StartError(f"{self.command[0]} cannot be run: {error.strerror}", exit_code=NOT_EXECUTABLE) from error
 
     async def _warn_if_not_listening(self) -> None:
         application = self.sidecar.role.application

@@ -19,6 +19,14 @@ STRICT_POLICY: Final = (
 )
 """The one line of YAML that accepts only clients of the mesh, for all services."""
 
+DATABASE_PORTS: Final = frozenset({25, 1433, 1521, 3306, 5432, 5672, 6379, 6432, 9042, 11211, 26257, 27017})
+"""The default ports of databases, brokers and mail servers. Their protocol is TCP, also when nobody declares it."""
+
+JOIN_HINT: Final = (
+    "to join a mesh, start `meshd control` as the same user, or run the `meshd join` command that `meshd token create` "
+    "prints on the machine of the control plane"
+)
+
 
 def exposure_warning(snapshot: Snapshot, inbound: Address, upstream: Address, *, mesh: bool) -> str:
     """A warning if clients outside of the mesh can reach the application, with the solution; "" otherwise.
@@ -40,10 +48,6 @@ def exposure_warning(snapshot: Snapshot, inbound: Address, upstream: Address, *,
     if not mesh:
         return f"{exposure}: to accept only clients on this machine, start with --inbound 127.0.0.1:{inbound.port}"
     return f"{exposure} (mutual TLS is not STRICT): to accept only clients of the mesh, put this line into a .yaml file of the store, or give it to `meshd apply -f -`: {STRICT_POLICY}"
-
-
-DATABASE_PORTS: Final = frozenset({25, 1433, 1521, 3306, 5432, 5672, 6379, 6432, 9042, 11211, 26257, 27017})
-"""The default ports of databases, brokers and mail servers. Their protocol is TCP, also when nobody declares it."""
 
 
 def loopback_warning(snapshot: Snapshot, upstream: Address, protocol: str) -> str:
@@ -72,12 +76,6 @@ def loopback_warning(snapshot: Snapshot, upstream: Address, protocol: str) -> st
         f"the application at {upstream} sees every caller as {seen}, and many databases let this address log in without a password: "
         f"set --upstream-source to {other}. If the application requires a password from {seen}, --upstream-source {seen} ends this warning"
     )
-
-
-JOIN_HINT: Final = (
-    "to join a mesh, start `meshd control` as the same user, or run the `meshd join` command that `meshd token create` "
-    "prints on the machine of the control plane"
-)
 
 
 def plain_proxy_warning(local: Address | None, *, other_control: bool) -> str:

@@ -112,7 +112,7 @@ class _SentState:
 
 
 class WorkerHandle:
-    """Created by ``WorkerSupervisor``, which calls ``run_once``."""
+    """The supervisor's side of one worker. Each ``run_once`` runs a new process."""
 
     def __init__(self, place: WorkerPosition, supervisor: SupervisorServices) -> None:
         self.place = place

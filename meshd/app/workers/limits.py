@@ -45,6 +45,27 @@ from meshd.request.filter_state import EMPTY_NOTE, Note
 MIN_WORKER_MEMORY: Final = 64 * 1024 * 1024
 """Minimum bytes for each worker. It needs about 40 MB at the start."""
 
+NOTES_PER_WORKER: Final = 16_384
+"""Notes per worker. Only written pages use memory."""
+PROBE_LENGTH: Final = 4
+"""Possible places of an item."""
+
+_ENTRY: Final = Struct("5d")
+"""The number of the item, and the note."""
+NOTE_TABLE_SIZE: Final = (NOTES_PER_WORKER + PROBE_LENGTH) * _ENTRY.size
+"""Bytes per worker."""
+
+SLOTS: Final = 16384
+"""Numbers per worker: 128 KB. Counters without a slot have a separate limit in each worker."""
+ASSIGNED_SLOTS: Final = SLOTS // 2
+"""The supervisor assigns the slots below this one. The workers take the others for the clusters that they load from packs."""
+TOTAL_SLOT: Final = 0
+"""The slot for all connections of clients."""
+COUNTER_SIZE: Final = 8
+"""Bytes of a number."""
+MAX_PACK_CLUSTERS: Final = (SLOTS - ASSIGNED_SLOTS) // len(THRESHOLDS)
+"""The clusters from packs that can have a slot for each threshold. The end of the memory has a hash of each one's name."""
+
 
 @attrs.frozen
 class WorkerPosition:
@@ -76,19 +97,6 @@ def worker_limits(limits: Limits, place: WorkerPosition, *, supervisor: int) -> 
         memory=memory,
     )
     return Limits(limits.http, shares)
-
-
-# Notes of the workers in shared memory (``filter_state.py``).
-
-NOTES_PER_WORKER: Final = 16_384
-"""Notes per worker. Only written pages use memory."""
-PROBE_LENGTH: Final = 4
-"""Possible places of an item."""
-
-_ENTRY: Final = Struct("5d")
-"""The number of the item, and the note."""
-NOTE_TABLE_SIZE: Final = (NOTES_PER_WORKER + PROBE_LENGTH) * _ENTRY.size
-"""Bytes per worker."""
 
 
 class SharedNotes:
@@ -132,20 +140,6 @@ class SharedNotes:
         places = range(at, at + PROBE_LENGTH * _ENTRY.size, _ENTRY.size)
         taken = {place: _ENTRY.unpack_from(self._memory, place) for place in places}
         return min(taken, key=lambda place: (taken[place][0] != item, taken[place][0] != 0, taken[place][-1]))
-
-
-# The open connections and requests of each worker, in shared memory, so that limits apply to the whole proxy.
-
-SLOTS: Final = 16384
-"""Numbers per worker: 128 KB. Counters without a slot have a separate limit in each worker."""
-ASSIGNED_SLOTS: Final = SLOTS // 2
-"""The supervisor assigns the slots below this one. The workers take the others for the clusters that they load from packs."""
-TOTAL_SLOT: Final = 0
-"""The slot for all connections of clients."""
-COUNTER_SIZE: Final = 8
-"""Bytes of a number."""
-MAX_PACK_CLUSTERS: Final = (SLOTS - ASSIGNED_SLOTS) // len(THRESHOLDS)
-"""The clusters from packs that can have a slot for each threshold. The end of the memory has a hash of each one's name."""
 
 
 class Slots:

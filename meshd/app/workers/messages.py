@@ -23,7 +23,7 @@ from meshd.proxy.limits import ProxyLimits
 from meshd.proxy.upstream.endpoint import ConsecutiveErrors
 from meshd.text import parse_json
 
-PATH: Final = "/requests"
+REQUESTS_PATH: Final = "/requests"
 CALLS_PATH: Final = "/calls"
 """The path for the kinds of calls since the last request."""
 
@@ -252,17 +252,15 @@ def read_order(data: bytes) -> tuple[Order, bytes]:
     Raises:
         ConfigError: it is not valid.
     """
-    found: tuple[Order, bytes] = _decode(Order, data)
-    return found
+    return _decode(Order, data)
 
 
 def read_report(data: bytes) -> tuple[Report, bytes]:
     """Parse a message from a worker, as ``read_order``."""
-    found: tuple[Report, bytes] = _decode(Report, data)
-    return found
+    return _decode(Report, data)
 
 
-def _decode(kind: Any, data: bytes) -> Any:
+def _decode(kind: Any, data: bytes) -> tuple[Any, bytes]:
     line, _, payload = data.partition(b"\n")
     plain = parse_json(line, "not a message between supervisor and worker")
     return cached_codec(kind).read(plain, "message"), payload

@@ -95,7 +95,7 @@ def _entry_key(entry: Any) -> str:
 
 
 class WorkerAdminPages:
-    """Created by a ``WorkerSupervisor``. ``workers`` returns the current workers."""
+    """Fetches a page from all workers, and merges the responses. ``workers`` returns the current workers."""
 
     def __init__(self, engine: Engine, workers: Callable[[], Iterable[WorkerHandle]]) -> None:
         self._engine = engine
@@ -107,7 +107,7 @@ class WorkerAdminPages:
             "/stats/prometheus": Action(self.metrics),
             "/clusters": Action(partial(self._merged, "/clusters")),
             "/listeners": Action(partial(self._merged, "/listeners")),
-            messages.PATH: Action(self.requests),
+            messages.REQUESTS_PATH: Action(self.requests),
         }
 
     async def metrics(self, _query: Query) -> Page:
@@ -123,7 +123,9 @@ class WorkerAdminPages:
             limit = RecordFilter.read(query, self._engine.deps.wall_clock()).limit
         except ConfigError as error:
             return Page(f"?{error}\n".encode(), 400)
-        merged = messages.merge_recordings(await self._fetch_pages(f"{messages.PATH}?{urlencode(query)}"), limit)
+        merged = messages.merge_recordings(
+            await self._fetch_pages(f"{messages.REQUESTS_PATH}?{urlencode(query)}"), limit
+        )
         return Page(json.dumps(merged).encode() + b"\n", content_type=JSON)
 
     async def kinds_of_calls(self) -> list[RecordedCalls]:

@@ -314,7 +314,7 @@ class Worker:
             from meshd.telemetry.calls.file import write_calls
 
             body = b"".join(write_calls(self._call_counter.take()))
-        elif path.startswith(messages.PATH):
+        elif path.startswith(messages.REQUESTS_PATH):
             body = self._admin.requests(dict(parse_qsl(path.partition("?")[2]))).body
         else:
             await self._report()

@@ -40,7 +40,7 @@ from meshd.app.workers.pages import WorkerAdminPages
 from meshd.app.workers.relay import RateLimitRelay
 from meshd.app.workers.sockets import SharedListener, SharedNetwork
 from meshd.certs.spiffe.svid import Identity, SecretMaterial
-from meshd.errors import ConfigError, StartError
+from meshd.errors import ConfigError, StartError, describe_os_error
 from meshd.net.handover import TransferableResources
 from meshd.policy.limits.leases.ledger import NoLeaseStore
 from meshd.protocol.messages.problems import OWN_PROCESS
@@ -78,7 +78,7 @@ NO_MEMORY = -1
 
 
 class WorkerSupervisor:
-    """Created by a proxy with workers. ``run`` belongs in its nursery."""
+    """A ``DataPlane`` with worker processes."""
 
     def __init__(
         self, engine: Engine, network: SharedNetwork, settings: ProxySettings, feed: Feed, max_workers: int
@@ -109,7 +109,7 @@ class WorkerSupervisor:
         self.wanted = DesiredConfiguration()
         self._level = settings.logging.level
         self._counted = ""
-        self._complete = False
+        self._all_have_served = False
         self._ending = False
         self._problems: dict[tuple[str, str], dict[int, str]] = {}
         """The problems of each part of a resource, by worker."""
@@ -126,7 +126,6 @@ class WorkerSupervisor:
 
     @property
     def count(self) -> int:
-        """The number of workers; 0 while it is not known."""
         return len(self._workers)
 
     @property
@@ -206,7 +205,6 @@ class WorkerSupervisor:
         return encoded
 
     def adopt(self, snapshot: Snapshot, encoded: decoder.Encoded) -> None:
-        """Let all workers run a snapshot that the engine has accepted."""
         slots = self._slots.assign(snapshot)
         wanted, catalog = self.wanted, None
         if snapshot.packs:
@@ -232,7 +230,6 @@ class WorkerSupervisor:
             worker.send(order)
 
     async def wait_done(self) -> None:
-        """Wait until every running worker has the current snapshot, but not longer than a limit."""
         serial = self.wanted.serial
         with trio.move_on_after(APPLY_TIMEOUT):
             for worker in self._workers:
@@ -285,7 +282,7 @@ class WorkerSupervisor:
             try:
                 exit_reason = await worker.run_once()
             except OSError as error:
-                exit_reason = f"it cannot be started: {(error.strerror or str(error)).lower()}"
+                exit_reason = f"it cannot be started: {describe_os_error(error)}"
             if self._ending:
                 return
             self._totals.forget(worker.place.index)
@@ -342,13 +339,12 @@ class WorkerSupervisor:
             return Readiness("no configuration yet")
         waiting = [worker.waiting for worker in self._workers if worker.waiting]
         if not waiting:
-            self._complete = True
-        elif not self._complete or len(waiting) == len(self._workers):
+            self._all_have_served = True
+        elif not self._all_have_served or len(waiting) == len(self._workers):
             return Readiness(waiting[0])
         return Readiness()
 
     def set_level(self, level: str) -> None:
-        """Set the log level of the workers."""
         self._level = level
         self._broadcast(messages.Level(level))
 
@@ -366,7 +362,6 @@ class WorkerSupervisor:
         return await self._pages.requests(query)
 
     def pages(self) -> dict[str, Action]:
-        """Admin pages that the workers serve, not the supervisor."""
         return self._pages.pages()
 
 

@@ -82,7 +82,7 @@ class Caller:
     @property
     def from_outside(self) -> str:
         """The address by which another machine reached the control plane, "" for a caller on this machine."""
-        return "" if is_loopback(self.reached) or self.peer.host == self.reached else self.reached
+        return "" if is_loopback_ip(self.reached) or self.peer.host == self.reached else self.reached
 
     @property
     def key(self) -> str:
@@ -90,8 +90,8 @@ class Caller:
         return str(self.spiffe) if self.spiffe else self.peer.host
 
 
-def is_loopback(host: str) -> bool:
-    """Return whether the address belongs to this machine (loopback)."""
+def is_loopback_ip(host: str) -> bool:
+    """Whether the text is a loopback IP address. Unlike ``is_loopback``, this accepts no name."""
     try:
         address = ipaddress.ip_address(host.partition("%")[0])
     except ValueError:

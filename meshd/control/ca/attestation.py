@@ -36,6 +36,8 @@ from meshd.units import MINUTES
 CHALLENGE_TTL = 1 * MINUTES
 TOKEN_TTL = 1 * MINUTES
 """The agent uses the token immediately."""
+JOIN_RATE = Rate(1.0, 20.0)
+"""Attempts by peer address. Source: SPIRE's attestation limit of 1/s per address."""
 PRUNE_INTERVAL = 60 * MINUTES
 """Time between two removals of expired tokens."""
 JOIN_TOKEN_HINT = "join with a token instead: `meshd token create --node NAME`"  # noqa: S105 - not a secret
@@ -63,32 +65,20 @@ class AttestationMethods:
     review: NodeTokenReview | None = None
 
 
+@attrs.define(eq=False, repr=False)
 class NodeAttestation:
     """The handlers that give join tokens to machines with a proof."""
 
-    def __init__(
-        self,
-        issuer: Issuer,
-        tokens: TokenStore,
-        audit: AuditLog,
-        wall_clock: Callable[[], float],
-        methods: AttestationMethods | None = None,
-        *,
-        rate: Rate = Rate(1.0, 20.0),
-        agreement: Agreement,
-    ) -> None:
-        """``rate``: attempts by peer address. Source: SPIRE's attestation limit of 1/s per address."""
-        self._agreement = agreement
-        self._issuer = issuer
-        self._tokens = tokens
-        self._audit = audit
-        self._wall_clock = wall_clock
-        self._methods = methods or AttestationMethods()
-        # The control plane recognizes its challenges with this key and does not store them, so unknown clients cannot
-        # fill the memory.
-        self._secret = secrets.token_bytes(32)
-        self._attempts = Buckets(rate)
-        self._pruned = -math.inf
+    _issuer: Issuer
+    _tokens: TokenStore
+    _audit: AuditLog
+    _wall_clock: Callable[[], float]
+    _methods: AttestationMethods
+    _agreement: Agreement
+    _secret: bytes = attrs.field(factory=lambda: secrets.token_bytes(32), init=False)
+    """The key that signs challenges. They are not stored, so unknown clients cannot fill the memory."""
+    _attempts: Buckets = attrs.field(factory=lambda: Buckets(JOIN_RATE), init=False)
+    _pruned: float = attrs.field(default=-math.inf, init=False)
 
     @property
     def routes(self) -> Routes:

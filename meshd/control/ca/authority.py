@@ -40,6 +40,15 @@ from meshd.text import NotText, read_text
 
 log = logging.getLogger(__name__)
 
+BANS_DIRECTORY: Final = "bans"
+"""The directory with the bans, within the state directory."""
+SIGNING_ROOT: Final = "signing-root.pem"
+"""The file with the root certificate that joining proxies must pin, within the state directory. It also marks the
+directory as a state directory."""
+AUDIT_LOG: Final = "audit.log"
+ROTATE_COMMANDS: Final = "`meshd ca rotate prepare` and `meshd ca rotate activate --force`"
+FUTURE_ROOT_HINT: Final = f"if the clock is right, {ROTATE_COMMANDS} make a new root; then restart all proxies, and let other machines join again"
+
 
 @attrs.define(eq=False)
 class RevocationLists:
@@ -121,16 +130,6 @@ class RevocationLists:
         self._due, self._warned = min(each.next_update for each in lists), False
         self.warn_if_overdue()
         return text
-
-
-BANS_DIRECTORY: Final = "bans"
-"""The directory with the bans, within the state directory."""
-SIGNING_ROOT: Final = "signing-root.pem"
-"""The file with the root certificate that joining proxies must pin, within the state directory. It also marks the
-directory as a state directory."""
-AUDIT_LOG: Final = "audit.log"
-ROTATE_COMMANDS: Final = "`meshd ca rotate prepare` and `meshd ca rotate activate --force`"
-FUTURE_ROOT_HINT: Final = f"if the clock is right, {ROTATE_COMMANDS} make a new root; then restart all proxies, and let other machines join again"
 
 
 class Authority:

@@ -22,7 +22,7 @@ from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.x509.ca_keys import check_request, request_pin
 from meshd.control.api.handshakes import RepeatedFailures
-from meshd.control.api.requests import Caller, Refusal, ServiceAccount, is_loopback
+from meshd.control.api.requests import Caller, Refusal, ServiceAccount, is_loopback_ip
 from meshd.control.audit import AuditLog
 from meshd.control.ca.authority import Authority
 from meshd.control.ca.bans import NODE
@@ -88,7 +88,7 @@ class Issuer:
         """
         return caller.is_owner or (
             bool(self._local_secret)
-            and is_loopback(caller.peer.host)
+            and is_loopback_ip(caller.peer.host)
             and hmac.compare_digest(caller.bearer.encode(), self._local_secret.encode())
         )
 

@@ -23,7 +23,7 @@ class SitePermits:
         """Allow an identity to publish a host.
 
         Raises:
-            MeshdError: the file cannot be written.
+            DirectoryError, OSError: the file cannot be written.
         """
         if not self.allows(namespace, service_account, site):
             files.ensure_directory(self.directory)

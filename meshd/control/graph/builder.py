@@ -43,6 +43,29 @@ FIRST_BUCKET: Final = 6
 
 Counters = dict[int, int]
 
+SLOT: Final = 5
+MINUTE: Final = 60
+SLOTS: Final = 28
+"""The number of stored slots: one minute, and the time of late reports."""
+MINUTES: Final = 60
+MIN_REPORT_INTERVAL: Final = 5.0
+MAX_REPORT_INTERVAL: Final = 60.0
+MAX_REPORTS_PER_SECOND: Final = 100
+"""The highest number of reports a second that a control plane should receive, unless they would become too rare."""
+
+HOUR: Final = MINUTE * MINUTES
+
+UNKNOWN_CALLERS: Final = GraphNode("unknown", "unknown", "", "unknown")
+"""All callers that prove no identity."""
+NO_ROUTE: Final = GraphNode("nowhere", "no route", "", "outside")
+"""The target of calls that match no route."""
+UNKNOWN_HOSTS: Final = GraphNode("unknown-hosts", "unknown hosts", "", "outside")
+"""The target of calls to hosts that the mesh does not know, if the proxy does not report the hosts."""
+BLOCKED: Final = GraphNode("blocked", "blocked calls", "", "outside")
+"""The same for calls that the proxy does not forward."""
+PLAIN_NAMES: Final = {"": NO_ROUTE, "PassthroughCluster": UNKNOWN_HOSTS, "BlackHoleCluster": BLOCKED}
+"""Istio's cluster names for these calls, which proxies report as the service, with a node that operators understand."""
+
 
 def counters_of(seen: TrafficRow) -> Counters:
     """Return the counters in a proxy's report."""
@@ -118,19 +141,6 @@ def duration_quantile(figures: Mapping[int, int], share: float) -> float:
     return 0.0
 
 
-# The time intervals of the service graph.
-
-SLOT: Final = 5
-MINUTE: Final = 60
-SLOTS: Final = 28
-"""The number of stored slots: one minute, and the time of late reports."""
-MINUTES: Final = 60
-MIN_REPORT_INTERVAL: Final = 5.0
-MAX_REPORT_INTERVAL: Final = 60.0
-MAX_REPORTS_PER_SECOND: Final = 100
-"""The highest number of reports a second that a control plane should receive, unless they would become too rare."""
-
-
 def report_interval(nodes: int) -> int:
     """Return the seconds between two reports of a proxy, for this number of proxies."""
     return math.ceil(min(max(nodes / MAX_REPORTS_PER_SECOND, MIN_REPORT_INTERVAL), MAX_REPORT_INTERVAL))
@@ -180,11 +190,6 @@ def overlapping_intervals(begin: float, end: float, length: int) -> Iterator[tup
         end_fraction = min(1.0, ((number + 1) * length - begin) / whole)
         yield number, done, end_fraction
         done = end_fraction
-
-
-# The proxies' reports about calls within the last hour.
-
-HOUR: Final = MINUTE * MINUTES
 
 
 @attrs.frozen
@@ -382,19 +387,6 @@ class CallReports:
         named = {name for call_key in self._accounts for name in (call_key.source, call_key.target)}
         self.nodes = {name: node for name, node in self.nodes.items() if name in named}
 
-
-# Combines the reports of both ends of each call into the service graph for operators.
-
-UNKNOWN_CALLERS: Final = GraphNode("unknown", "unknown", "", "unknown")
-"""All callers that prove no identity."""
-NO_ROUTE: Final = GraphNode("nowhere", "no route", "", "outside")
-"""The target of calls that match no route."""
-UNKNOWN_HOSTS: Final = GraphNode("unknown-hosts", "unknown hosts", "", "outside")
-"""The target of calls to hosts that the mesh does not know, if the proxy does not report the hosts."""
-BLOCKED: Final = GraphNode("blocked", "blocked calls", "", "outside")
-"""The same for calls that the proxy does not forward."""
-PLAIN_NAMES: Final = {"": NO_ROUTE, "PassthroughCluster": UNKNOWN_HOSTS, "BlackHoleCluster": BLOCKED}
-"""Istio's cluster names for these calls, which proxies report as the service, with a node that operators understand."""
 
 EdgeReports = Iterable[tuple[str, Counters]]
 """The reports about an edge, each with its direction."""

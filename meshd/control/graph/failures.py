@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Sequence
 
+from meshd.config.kinds.fields import grouped
 from meshd.control.graph.builder import (
     ARRIVED,
     BLOCKED,
@@ -32,18 +33,14 @@ def recent_requests(
         now: Seconds since the epoch.
         interval: The seconds between two reports of a proxy.
     """
-    by_service: dict[str, list[ReportedGraphEdge]] = {}
-    for edge in edges:
-        # The calls to a gateway are those that it forwards. Calls without a route are no failure of a service.
-        if edge.target.kind != "gateway" and edge.target not in (NO_ROUTE, BLOCKED):
-            by_service.setdefault(edge.target.service or edge.target.id, []).append(edge)
+    # The calls to a gateway are those that it forwards. Calls without a route are no failure of a service.
+    routed = (edge for edge in edges if edge.target.kind != "gateway" and edge.target not in (NO_ROUTE, BLOCKED))
+    by_service = grouped((edge.target.service or edge.target.id, edge) for edge in routed)
     for service, found in sorted(by_service.items()):
         external = service not in services and all(edge.target.kind == "outside" for edge in found)
         whole = _count_requests(service, found, now, interval, external=external)
-        workloads: dict[str, list[ReportedGraphEdge]] = {}
-        for edge in found:
-            if edge.target.kind == "sidecar" and whole.state != ERROR and whole.failed:
-                workloads.setdefault(edge.target.id, []).append(edge)
+        partly_failed = found if whole.failed and whole.state != ERROR else ()
+        workloads = grouped((edge.target.id, edge) for edge in partly_failed if edge.target.kind == "sidecar")
         # A broken canary gets too few requests to show in the numbers of its service.
         parts = (
             _count_requests(name, workload_edges, now, interval) for name, workload_edges in sorted(workloads.items())

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Iterable
-from datetime import UTC, datetime
 from typing import Any, Final
 from urllib.parse import quote
 
 import attrs
 import trio
 
+from meshd.certs.spiffe.svid import utc_text
 from meshd.config.kinds.aliases import plural
 from meshd.config.model.gateway_api.status.conditions import ResourceStatus
 from meshd.config.model.routing.ingress import CLASS
@@ -110,9 +110,8 @@ class StatusWriter:
         if metadata.get("generation", 0) != known.generation or not has_same_class:
             # The object has changed in the meantime. Its new version is handled later.
             return
-        now = datetime.fromtimestamp(self.wall_clock(), UTC).isoformat(timespec="seconds").replace("+00:00", "Z")
         before = existing.get("status") or {}
-        status = update.written(before, now)
+        status = update.written(before, utc_text(self.wall_clock()))
         if status == before or self._shortened.get(path) == (metadata.get("resourceVersion"), status):
             return
         written = await self.server.exchange("PUT", f"{path}/status", existing | {"status": status})
@@ -122,11 +121,8 @@ class StatusWriter:
 
     def _log_missing_right(self, document: Document) -> None:
         if document.kind not in self._refused:
-            name = plural(document.kind)
             log.warning(
-                'the control plane has no right to write the status of %s: grant "get" on %s '
-                'and "update" on %s/status to its service account',
-                name,
-                name,
-                name,
+                'the control plane has no right to write the status of %(kind)s: grant "get" on %(kind)s '
+                'and "update" on %(kind)s/status to its service account',
+                {"kind": plural(document.kind)},
             )

@@ -121,7 +121,7 @@ class Peers:
 
     @property
     def confirmed(self) -> tuple[Peer, ...]:
-        """Those of them that have renewed their records since the start of this one."""
+        """The running control planes that have renewed their records since the start of this one."""
         return tuple(each for each in self.running if self._observations[each.name].confirmed)
 
     @property

@@ -39,6 +39,8 @@ from meshd.protocol.snapshot.limits import Allowance, Lease, LeaseReport
 
 MAX_LISTED_CONSUMERS: Final = 100
 
+MAX_HOLDER_NAME_LENGTH: Final = 32
+
 
 @attrs.frozen
 class QuotaUsageApi:
@@ -134,9 +136,6 @@ def _quota_name(quota: Quota) -> str:
 
 def _format_key(key: str) -> str:
     return key.replace(SEPARATOR, ", ")
-
-
-MAX_HOLDER_NAME_LENGTH: Final = 32
 
 
 @attrs.define(eq=False)

@@ -36,6 +36,11 @@ MIN_REWRITE_SIZE: Final = 1 * MIB
 MAX_FILE_SIZE: Final = 1024 * MIB
 """The largest file that is read, in bytes: ten million lines."""
 
+QUOTAS_FILE = "quotas.jsonl"
+"""The file in the state directory."""
+CHECK_INTERVAL = 1.0
+"""Seconds between two checks of the file's size."""
+
 
 class QuotaUsageFile:
     """The file. Changes are appended, and it is rewritten when most of its lines are outdated."""
@@ -143,12 +148,6 @@ def _parse_row(plain: Any) -> Row | None:
         case [str(name), str(key), int(begun), int(used)]:
             return Row(name, key, begun, used)
     return None
-
-
-QUOTAS_FILE = "quotas.jsonl"
-"""The file in the state directory."""
-CHECK_INTERVAL = 1.0
-"""Seconds between two checks of the file's size."""
 
 
 class SharedQuotas:

@@ -42,6 +42,18 @@ RECHECK_INTERVAL: Final = 60 * SECONDS
 BUDGET_HOLDER_TIMEOUT: Final = 3600 * SECONDS
 """A budget's holder is removed after this time without a request. Its stock counts as used."""
 
+MAX_KEYS: Final = 100_000
+"""Keys of one shared limit: 64 MB if one proxy uses each key, 115 MB if four do."""
+EVICTED_SHARE: Final = 0.1
+"""The fraction of the keys that is removed when there are too many, because sorting takes time."""
+KEYS_PER_SLICE: Final = 1000
+"""The number of keys that are handled without a pause: some milliseconds."""
+SYNC_STEPS: Final = 20
+"""Other control planes receive the use of a budget in steps of a twentieth. More frequent messages would cause much
+traffic and little benefit."""
+MAX_PERIOD: Final = 32 * 86400.0
+"""The longest period in seconds."""
+
 
 @attrs.define
 class Holder:
@@ -168,19 +180,6 @@ class Account:
         rate = allowance.per_second
         missing = 1 + self.spent + self.lent - allowance.amount
         return max(missing / rate, min(pace, allowance.amount / rate / 4))
-
-
-MAX_KEYS: Final = 100_000
-"""Keys of one shared limit: 64 MB if one proxy uses each key, 115 MB if four do."""
-EVICTED_SHARE: Final = 0.1
-"""The fraction of the keys that is removed when there are too many, because sorting takes time."""
-KEYS_PER_SLICE: Final = 1000
-"""The number of keys that are handled without a pause: some milliseconds."""
-SYNC_STEPS: Final = 20
-"""Other control planes receive the use of a budget in steps of a twentieth. More frequent messages would cause much
-traffic and little benefit."""
-MAX_PERIOD: Final = 32 * 86400.0
-"""The longest period in seconds."""
 
 
 @attrs.frozen

@@ -31,10 +31,8 @@ from meshd.control.registry.status import Node, NodeKey, absence_reason, has_fai
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.control.sources.sidecars.workloads import RegisteredEntries, Workload
 from meshd.errors import MeshdError
-from meshd.protocol.messages.certs import FileCertificates
 from meshd.protocol.messages.health import RESTART_PERIOD, Line
 from meshd.protocol.messages.proxy import START_PERIOD, AbsentNode, NodeStatus, PollStatus, Registration
-from meshd.protocol.messages.reports import Ejections, ProblemReport
 from meshd.protocol.snapshot.formats import FORMAT
 from meshd.units import MIB, SECONDS
 
@@ -73,8 +71,8 @@ class Nodes:
         self,
         wall_clock: Callable[[], float],
         *,
-        limits: NodeLimits | None = None,
-        on_scope_gone: Callable[[ProxyAttributes], None] | None = None,
+        limits: NodeLimits = NodeLimits(),
+        on_scope_gone: Callable[[ProxyAttributes], None] = lambda _scope: None,
         silent: SilentNodes | None = None,
         sites: PublishedSites | None = None,
     ) -> None:
@@ -89,7 +87,7 @@ class Nodes:
         """
         self._wall_clock = wall_clock
         self._on_scope_gone = on_scope_gone
-        self.limits = limits or NodeLimits()
+        self.limits = limits
         self.silent = silent or SilentNodes(None, wall_clock)
         self.silent.on_change = self._notify
         self._nodes: dict[NodeKey, Node] = {}
@@ -115,7 +113,7 @@ class Nodes:
     def duplicates(self) -> tuple[Node, ...]:
         """Proxies whose name another proxy on a second machine also uses."""
         since = trio.current_time() - self.limits.ttl
-        return tuple(node for node in self._nodes.values() if node.back_at > since)
+        return tuple(node for node in self._nodes.values() if node.duplicate_at > since)
 
     @property
     def workloads(self) -> tuple[Workload, ...]:
@@ -312,17 +310,6 @@ class Nodes:
         node.last_seen, node.lost_at, node.next_poll_due = self._wall_clock(), 0.0, math.inf
         node.deadline = max(node.deadline, trio.current_time() + self.limits.ttl)
 
-    def set_reports(
-        self,
-        node: Node,
-        ejections: Ejections,
-        problems: ProblemReport,
-        certificates: FileCertificates = FileCertificates(),
-    ) -> None:
-        """Replace the ejected endpoints, the problems and the certificates that a proxy reported."""
-        node.problems, node.files = problems, certificates
-        node.ejections, node.reported_at = ejections, trio.current_time()
-
     def expect_poll(self, node: Node) -> None:
         """A poll was answered, or the proxy has registered: a running proxy soon sends the next poll."""
         node.next_poll_due = trio.current_time() + self.limits.grace
@@ -430,8 +417,7 @@ class Nodes:
         self._of_scope[node.scope] -= 1
         if not self._of_scope[node.scope]:
             del self._of_scope[node.scope]
-            if self._on_scope_gone is not None:
-                self._on_scope_gone(node.scope)
+            self._on_scope_gone(node.scope)
 
     def _expire(self, now: float) -> None:
         self.silent.expire()
@@ -487,7 +473,7 @@ class NodeFile:
         Call this inside trio, before ``run``.
         """
         warning = "the stored registrations cannot be used and are ignored"
-        saved = load_json(self._path, tuple[_SavedNode, ...], MAX_FILE_SIZE, warning) or ()
+        saved = load_json(self._path, tuple[_SavedNode, ...], MAX_FILE_SIZE, warning, lenient=False) or ()
         self._nodes.is_from_backup = self._path.with_name(RESTORED_MARK).exists()
         for each in saved:
             workload = Workload(each.namespace, each.service_account, each.name, each.registration, each.home)

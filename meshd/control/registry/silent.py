@@ -91,7 +91,7 @@ class SilentNodes:
         if self._path is None:
             return
         warning = "the stored list of silent proxies cannot be used and is ignored"
-        saved = load_json(self._path, tuple[_SilentProxy, ...], MAX_FILE_SIZE, warning, lenient=True) or ()
+        saved = load_json(self._path, tuple[_SilentProxy, ...], MAX_FILE_SIZE, warning) or ()
         self._silent = {NodeKey(each.spiffe_id, each.node.name): each for each in saved}
         self._prune()
 
@@ -132,14 +132,13 @@ class SilentNodes:
 
     def keep_containers(self, machine: str, containers: Iterable[str]) -> None:
         """Remove the proxies of a Docker machine's other containers. They cannot unregister while its agent is stopped."""
-        # The name of such a proxy is SERVICE.CONTAINER.MACHINE.PORT, without underscores.
+        # The name of such a proxy is SERVICE-VERSION.CONTAINER.MACHINE.PORT, without underscores. A version may have dots.
         suffix = f".{machine}".replace("_", "-")
         present = tuple(f".{each}{suffix}".replace("_", "-") for each in containers)
-        for key in tuple(self._silent):
+        for key, proxy in tuple(self._silent.items()):
             name = key.name.rpartition(".")[0]
-            is_container = name.endswith(suffix) and "." in name.removesuffix(suffix).removeprefix(
-                _workload_name(self._silent[key])
-            )
+            workload = f"{proxy.node.service}-{proxy.workload.version}"
+            is_container = name.endswith(suffix) and "." in name.removesuffix(suffix).removeprefix(workload)
             if is_container and not name.endswith(present):
                 self.drop(key)
 
@@ -172,11 +171,6 @@ class SilentNodes:
     def _save(self) -> None:
         if self._path is not None:
             save_json(self._path, tuple[_SilentProxy, ...], tuple(self._silent.values()))
-
-
-def _workload_name(proxy: _SilentProxy) -> str:
-    """The beginning of a proxy's name. A version may contain dots."""
-    return f"{proxy.node.service}-{proxy.workload.version}"
 
 
 def _matches_name(node: NodeStatus, name: str, namespace: str) -> bool:

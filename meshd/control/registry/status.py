@@ -24,6 +24,23 @@ from meshd.text import first_names
 MAX_OVERLAP = 12.0
 """Seconds in which the old and the new process of a hot restart may both register."""
 
+RENEWALS_PER_TTL = 3
+"""Agents renew their registration this many times before it would expire."""
+
+AGENT_TIMEOUT = 15.0
+"""Node agents always have a waiting request. After this many seconds without one, an agent is not connected."""
+
+LEFT_OUT = "MD0090"
+HELD_BACK = "MD0091"
+REVOCATION = "revocation lists of the mesh's CA"
+BANNED = "bans (`meshd cert banned`)"
+OTHER_DOMAINS = "other trust domains"
+"""Proxies that read only the first format do not support them. They are not part of a configuration, so no
+configuration is incomplete."""
+UNFULFILLED = "MD0105"
+DUPLICATE_NAME = "MD0100"
+PROXY_STATUS_HINT = "`meshd proxy-status` shows which ones"
+
 
 @attrs.frozen
 class NodeKey:
@@ -35,7 +52,7 @@ class NodeKey:
 
 @attrs.define
 class Node:
-    """One proxy. Only ``Nodes`` changes it."""
+    """One proxy. ``Nodes`` changes its registration, and ``ProxyApi`` stores its reports."""
 
     key: NodeKey
     workload: Workload
@@ -76,7 +93,7 @@ class Node:
     counts_calls: bool = False
     """Whether it reports the kinds of its calls (``protocol/messages/calls.py``)."""
     reported_at: float = 0.0
-    """trio's clock: the time of that report."""
+    """trio's clock: the time of its last report."""
     failed_links: FailedLinks = FailedLinks()
     """The other control planes that it cannot use, from its last registration."""
     registered_at: float = 0.0
@@ -90,7 +107,7 @@ class Node:
     """trio's clock: when its address changed."""
     alternating_since: float = math.inf
     """trio's clock: since when two processes register in turn."""
-    back_at: float = -math.inf
+    duplicate_at: float = -math.inf
     """trio's clock: when they last did so for longer than ``MAX_OVERLAP``."""
 
     @property
@@ -127,16 +144,16 @@ class Node:
 
         ``ttl``: the lifetime of a registration.
         """
-        before, back_at = self.workload.address, self.back_at
+        before, duplicate_at = self.workload.address, self.duplicate_at
         last, self.connection = self.connection, connection
         if not (before and address) or address == before:
             return False
         if (address, connection) != (self.moved_from, self.previous_connection) or now - self.moved_at >= ttl:
             self.alternating_since = now
         elif now - self.alternating_since >= MAX_OVERLAP:
-            self.back_at = now
+            self.duplicate_at = now
         self.moved_from, self.previous_connection, self.moved_at = before, last, now
-        return self.back_at == now and now - back_at >= ttl
+        return self.duplicate_at == now and now - duplicate_at >= ttl
 
 
 def scope_of(workload: Workload, trust_domain: str, pod: PodLabels | None = None) -> ProxyAttributes:
@@ -159,9 +176,6 @@ def scope_of(workload: Workload, trust_domain: str, pod: PodLabels | None = None
     )
 
 
-# The rows of ``proxy-status``, one for each proxy.
-
-
 def status_row(node: Node, version: str) -> NodeStatus:
     """Return the row of a proxy. ``version`` is the configuration that it should run now."""
     registration = node.workload.registration
@@ -182,10 +196,6 @@ def status_row(node: Node, version: str) -> NodeStatus:
         healthy=registration.healthy and not registration.problem and node.last_seen > 0 and not node.lost_at,
         release=registration.release,
     )
-
-
-RENEWALS_PER_TTL = 3
-"""Agents renew their registration this many times before it would expire."""
 
 
 def absence_reason(node: Node, now: float, ttl: float) -> str:
@@ -237,10 +247,6 @@ def sync_status(status: PollStatus, version: str) -> str:
     return "SYNCED" if status.applied == version else "STALE"
 
 
-AGENT_TIMEOUT = 15.0
-"""Node agents always have a waiting request. After this many seconds without one, an agent is not connected."""
-
-
 def absent_agents(rows: Iterable[NodeStatus], now: float) -> Iterator[AbsentNode]:
     """Yield the node agents that are not connected. ``now``: seconds since the epoch."""
     for each in rows:
@@ -262,20 +268,6 @@ def workload_of(node: Node) -> GraphNode:
     return GraphNode(
         f"{peer.namespace}/{peer.workload}", peer.workload, peer.namespace, registration.kind, service, peer.version
     )
-
-
-# The differences between the configuration of a proxy and the published one.
-
-LEFT_OUT = "MD0090"
-HELD_BACK = "MD0091"
-REVOCATION = "revocation lists of the mesh's CA"
-BANNED = "bans (`meshd cert banned`)"
-OTHER_DOMAINS = "other trust domains"
-"""Proxies that read only the first format do not support them. They are not part of a configuration, so no
-configuration is incomplete."""
-UNFULFILLED = "MD0105"
-DUPLICATE_NAME = "MD0100"
-PROXY_STATUS_HINT = "`meshd proxy-status` shows which ones"
 
 
 @attrs.frozen

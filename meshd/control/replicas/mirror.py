@@ -26,6 +26,7 @@ from meshd.control.ca.authority import AUDIT_LOG, SIGNING_ROOT
 from meshd.control.replicas.changes import ChangeLog
 from meshd.control.replicas.state import REPORTS_PREFIX, StateFiles, StateStore
 from meshd.errors import ConfigError
+from meshd.text import json_object
 
 log = logging.getLogger(__name__)
 
@@ -122,7 +123,7 @@ class Mirror:
         local = _without_reports(folder.differences())
         base = self._read_base(past, local, stored)
         changes = merge(base, local, stored)
-        self._keep(changes.replaced)
+        self._save_replaced(changes.replaced)
         folder.take(changes.to_directory)
         if changes.to_store and not await self.store.write(changes.to_store, b"", 0.0):
             return False
@@ -147,10 +148,7 @@ class Mirror:
         self._lines, self._log_size, self._revision = set(), -1, 0
 
     def _read_file(self) -> dict[str, object]:
-        try:
-            return dict(json.loads(files.read(self.state / BASE_FILE, limit=MAX_BASE_SIZE) or b"{}"))
-        except (ValueError, TypeError):
-            return {}
+        return json_object(files.read(self.state / BASE_FILE, limit=MAX_BASE_SIZE) or b"") or {}
 
     def _read_base(self, past: ChangeLog, local: Files, stored: Files) -> dict[str, str]:
         found = self._read_file()
@@ -164,7 +162,7 @@ class Mirror:
             )
         return {}
 
-    def _keep(self, replaced: Files) -> None:
+    def _save_replaced(self, replaced: Files) -> None:
         for name, data in replaced.items():
             if not name.startswith("in-use/"):
                 path = (

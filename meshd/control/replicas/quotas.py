@@ -15,6 +15,7 @@ from typing import Final
 import attrs
 import trio
 
+from meshd.config.kinds.fields import grouped
 from meshd.control.quotas.counters import encode_rows, read_rows
 from meshd.control.quotas.leases import Accounts, Row, UsageDelta
 from meshd.control.replicas.state import StateStore
@@ -40,10 +41,10 @@ class QuotaUsageSync:
     store: StateStore
     name: str
     """A name that is different after each start of a control plane."""
-    # The keys that were read are None until all have been read.
     _waiting: dict[str, bytes] = attrs.field(factory=dict, init=False)
     _number: int = attrs.field(default=0, init=False)
     _read_keys: set[str] | None = attrs.field(default=None, init=False)
+    """None before the first ``catch_up``."""
 
     async def run(self) -> None:
         """Write the counters to etcd, until cancelled."""
@@ -59,10 +60,7 @@ class QuotaUsageSync:
                 await self._write()
 
     def _enqueue(self, rows: Iterable[Row]) -> None:
-        by_end: defaultdict[int, list[Row]] = defaultdict(list)
-        for row in rows:
-            by_end[self.accounts.end_of(row)].append(row)
-        for end, found in by_end.items():
+        for end, found in grouped((self.accounts.end_of(row), row) for row in rows).items():
             for at in range(0, len(found), MAX_ROWS_PER_KEY):
                 self._number += 1
                 self._waiting[f"{USAGE_PREFIX}{end:011d}-{self.name}-{self._number}"] = encode_rows(

@@ -71,6 +71,18 @@ Stamp = tuple[int, int, int]
 WRITE_ONCE_STAMP: Final[Stamp] = (0, 0, 0)
 Keep = Callable[[str, bytes | None], bool]
 
+KEY_SIZE: Final = 32
+"""Bytes: AES-256."""
+NONCE_SIZE: Final = 12
+"""Bytes. With random nonces, a key may encrypt 2**32 times (NIST SP 800-38D, section 8.3)."""
+FORMAT: Final = b"\x01"
+CREATE_KEY_HINT: Final = "create a key with: head -c 32 /dev/urandom | base64"
+
+MAX_FILES_PER_REQUEST: Final = 100
+"""Files in one request. etcd accepts 128 operations (``--max-txn-ops``)."""
+MAX_REQUEST_SIZE: Final = 1000 * 1024
+"""Bytes in one request. etcd accepts 1.5 MiB (``--max-request-bytes``), not counting base64."""
+
 
 def needs_no_agreement(name: str) -> bool:
     """Whether a change of this file needs no agreement with other control planes.
@@ -112,7 +124,7 @@ class StateFiles:
     known: dict[str, bytes] = attrs.field(factory=dict, init=False, repr=False)
     _equal: dict[str, Stamp] = attrs.field(factory=dict, init=False)
     _read: dict[str, Stamp] = attrs.field(factory=dict, init=False)
-    _unread: set[str] = attrs.field(factory=set, init=False)
+    _unreadable: set[str] = attrs.field(factory=set, init=False)
     _times: tuple[int, ...] = attrs.field(default=(), init=False)
 
     def may_have_changed(self) -> bool:
@@ -120,12 +132,12 @@ class StateFiles:
 
         This check is fast, but may miss a change of the last moment.
         """
-        return self._times_now() != self._times
+        return self._directory_times() != self._times
 
     def differences(self) -> dict[str, bytes | None]:
         """Return the local files that differ from etcd; None for missing files."""
         found: dict[str, bytes | None] = {}
-        self._times = self._times_now()
+        self._times = self._directory_times()
         local = dict(self._scan())
         self._read = {}
         for name, stamp in local.items():
@@ -134,12 +146,12 @@ class StateFiles:
             try:
                 data = files.read(self.state / name, limit=MAX_FILE_SIZE)
             except OSError as error:
-                if name not in self._unread:
+                if name not in self._unreadable:
                     log.warning(
                         "a file of the state directory cannot be shared with the other control planes",
                         extra={"file": str(self.state / name), "error": str(error)},
                     )
-                self._unread.add(name)
+                self._unreadable.add(name)
                 continue
             if data is None:
                 continue
@@ -220,7 +232,7 @@ class StateFiles:
         else:
             self.known[name] = data
 
-    def _times_now(self) -> tuple[int, ...]:
+    def _directory_times(self) -> tuple[int, ...]:
         return tuple(_mtime(self.state / directory) for directory in SHARED_DIRECTORIES)
 
     def _scan(self) -> Iterator[tuple[str, Stamp]]:
@@ -274,16 +286,6 @@ def _mtime(path: Path) -> int:
         return 0
 
 
-# Encrypts the data of control planes in etcd, so that readers of etcd or its backups cannot use it.
-
-KEY_SIZE: Final = 32
-"""Bytes: AES-256."""
-NONCE_SIZE: Final = 12
-"""Bytes. With random nonces, a key may encrypt 2**32 times (NIST SP 800-38D, section 8.3)."""
-FORMAT: Final = b"\x01"
-CREATE_KEY_HINT: Final = "create a key with: head -c 32 /dev/urandom | base64"
-
-
 def _key_id(key: bytes) -> bytes:
     """Return the ID of a key, which is stored with the encrypted data."""
     return hashlib.sha256(b"meshd state key\0" + key).digest()[:8]
@@ -334,8 +336,8 @@ class Encryption:
         Raises:
             ConfigError: the key is unknown, or the data was changed or belongs to another name.
         """
-        begun, rest = sealed[:9], sealed[9:]
-        key = next((each for each in self.keys if FORMAT + _key_id(each) == begun), None)
+        header, rest = sealed[:9], sealed[9:]
+        key = next((each for each in self.keys if FORMAT + _key_id(each) == header), None)
         if key is None:
             raise ConfigError(
                 f"{name} in etcd is encrypted with an unknown key: give every control plane the same --state-key file"
@@ -362,12 +364,6 @@ class NoEncryption:
         return False
 
 
-# The shared state of a mesh in the store: files, their history, and lines for all audit logs.
-
-MAX_FILES_PER_REQUEST: Final = 100
-"""Files in one request. etcd accepts 128 operations (``--max-txn-ops``)."""
-MAX_REQUEST_SIZE: Final = 1000 * 1024
-"""Bytes in one request. etcd accepts 1.5 MiB (``--max-request-bytes``), not counting base64."""
 Files = Mapping[str, bytes | None]
 
 
@@ -395,8 +391,21 @@ class StateStore:
     """The revision of the last write from here."""
 
     @property
-    def _keys(self) -> tuple[str, str]:
-        return f"{self.prefix}now", f"{self.prefix}past"
+    def _now_key(self) -> str:
+        return f"{self.prefix}now"
+
+    @property
+    def _past_key(self) -> str:
+        return f"{self.prefix}past"
+
+    def _history_values(self, past: ChangeLog) -> dict[str, bytes]:
+        return {
+            self._now_key: past.newest.id.encode(),
+            self._past_key: self.encryption.encrypt("past", past.to_bytes()),
+        }
+
+    def _file_values(self, folder: str, part: Files) -> dict[str, bytes]:
+        return {folder + name: self.encryption.encrypt(name, data) for name, data in part.items() if data is not None}
 
     def _folder(self, past: ChangeLog | None = None) -> str:
         found = past or self.past
@@ -405,13 +414,13 @@ class StateStore:
 
     async def read_past(self) -> tuple[ChangeLog | None, int]:
         """Return the present history, None if there is none, and the revision of etcd."""
-        item, revision = await self.client.get(self._keys[0])
+        item, revision = await self.client.get(self._now_key)
         if item is not None and self.past is not None and item.value == self.past.newest.id.encode():
             return self.past, revision
-        found, revision = await self.client.get_some(self._keys)
-        if len(found) < len(self._keys):
+        found, revision = await self.client.get_some((self._now_key, self._past_key))
+        if self._now_key not in found or self._past_key not in found:
             return None, revision
-        return parse_change_log(self.encryption.decrypt("past", found[self._keys[1]].value)), revision
+        return parse_change_log(self.encryption.decrypt("past", found[self._past_key].value)), revision
 
     async def read(self, names: Iterable[str], past: ChangeLog) -> dict[str, bytes | None]:
         """Return the present content of some files; None for missing files."""
@@ -455,14 +464,13 @@ class StateStore:
     async def _write(self, part: Files, lines: bytes, end: float) -> bool:
         assert self.past is not None
         past, folder, identifier = self.past, self._folder(), secrets.token_hex(8)
-        now, steps = self._keys
-        compares = [Compare(now, value=past.newest.id.encode())]
+        compares = [Compare(self._now_key, value=past.newest.id.encode())]
         compares += [Compare(folder + name, self._revisions.get(name, 0)) for name in part]
-        puts = {folder + name: self.encryption.encrypt(name, data) for name, data in part.items() if data is not None}
+        puts = self._file_values(folder, part)
         leases = {key: self.lease for key in puts if self.lease and key.startswith(folder + REPORTS_PREFIX)}
         if any(not needs_no_agreement(name) for name in part):
             past = past.with_step(Step.after(past.newest, identifier, part))
-            puts |= {now: identifier.encode(), steps: self.encryption.encrypt("past", past.to_bytes())}
+            puts |= self._history_values(past)
         if lines:
             name = f"log/{round(end):011d}-{identifier}"
             puts[self.prefix + name] = self.encryption.encrypt(name, lines)
@@ -470,7 +478,7 @@ class StateStore:
         revision = await self.client.change(compares, puts, gone, leases)
         if revision is None:
             # The response to the first attempt may have been lost. If so, the last change is ours.
-            item, _ = await self.client.get(now)
+            item, _ = await self.client.get(self._now_key)
             if item is None or item.value != identifier.encode():
                 return False
             revision = item.revision
@@ -492,15 +500,11 @@ class StateStore:
         past = ChangeLog(mesh, secrets.token_hex(4), (Step(number, secrets.token_hex(8)),))
         folder, files_of_all = self._folder(past), f"{self.prefix}files/"
         for part in _split_files(contents):
-            sealed = {
-                folder + name: self.encryption.encrypt(name, data) for name, data in part.items() if data is not None
-            }
-            await self.client.change((), sealed)
-        now, steps = self._keys
-        written = {now: past.newest.id.encode(), steps: self.encryption.encrypt("past", past.to_bytes())}
-        if await self.client.change([Compare(now)], written) is None:
-            item, _ = await self.client.get(now)
-            if item is None or item.value != written[now]:
+            await self.client.change((), self._file_values(folder, part))
+        written = self._history_values(past)
+        if await self.client.change([Compare(self._now_key)], written) is None:
+            item, _ = await self.client.get(self._now_key)
+            if item is None or item.value != written[self._now_key]:
                 await self.client.remove(folder, folder[:-1] + "0")
                 return False
         # Remove the files of an older state, and those of unfinished writes by others.
@@ -529,7 +533,7 @@ class StateStore:
     def is_step(self, event: Event) -> bool:
         """Whether another control plane has made a change that is not known here."""
         assert self.past is not None
-        return event.key == self._keys[0] and event.value != self.past.newest.id.encode()
+        return event.key == self._now_key and event.value != self.past.newest.id.encode()
 
     def lines(self, event: Event) -> bytes:
         """Return the audit log lines in an event of a watch."""

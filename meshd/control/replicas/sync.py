@@ -22,6 +22,7 @@ import trio
 from meshd.certs import files
 from meshd.certs.x509.roots import split_pem
 from meshd.control.audit import unexpired_lines
+from meshd.control.autosave import load_json
 from meshd.control.ca.authority import SIGNING_ROOT
 from meshd.control.ca.bans import Ban
 from meshd.control.replicas.changes import ChangeLog, Step
@@ -43,6 +44,8 @@ log = logging.getLogger(__name__)
 
 FILE: Final = "replica.json"
 LOCK: Final = "replica.lock"
+
+RETRY_DELAY: Final = 2 * SECONDS
 
 
 @attrs.frozen
@@ -185,7 +188,8 @@ class StateCopy:
     async def _restore_protections(self, past: ChangeLog) -> None:
         """Write back the protecting files after etcd was restored from a backup."""
         contents = await self.store.read_all(past)
-        back = [name for name in contents if name.startswith(("operators/", "tokens/")) and not self._has(name)]
+        credentials = (name for name in contents if name.startswith(("operators/", "tokens/")))
+        valid_again = sorted(name for name in credentials if not (self.folder.state / name).exists())
         kept = self.folder.take_all(contents, lambda name, data: data is not None and is_protective_file(name))
         log.warning(
             "%s was restored to an older state; the control plane writes bans, used tokens and roots back from "
@@ -193,22 +197,13 @@ class StateCopy:
             self.store.place,
             extra={
                 "banned_again": ", ".join(self._banned(kept)) or "nobody",
-                "valid_again": ", ".join(sorted(back)[:20]) or "nothing",
+                "valid_again": ", ".join(valid_again[:20]) or "nothing",
             },
         )
 
-    def _has(self, name: str) -> bool:
-        return (self.folder.state / name).exists()
-
     def _banned(self, names: Iterable[str]) -> list[str]:
-        found = []
-        for name in names:
-            if name.startswith("bans/"):
-                try:
-                    found.append(read_json((self.folder.state / name).read_bytes(), Ban).name)
-                except (OSError, ConfigError):
-                    found.append(name)
-        return found
+        bans = {name: load_json(self.folder.state / name, Ban) for name in names if name.startswith("bans/")}
+        return [name if ban is None else ban.name for name, ban in bans.items()]
 
     async def initialize(self) -> bool:
         """Write the state of the directory to etcd. Return False if etcd already has a state."""
@@ -262,7 +257,6 @@ class StateCopy:
                 self.mark = mark
 
 
-RETRY_DELAY: Final = 2 * SECONDS
 INITIAL_MARK: Final = SyncMark("", 0, "")
 """The mark of a directory whose own authority must not become the authority of the mesh."""
 Guard = Callable[[], Awaitable[None]]

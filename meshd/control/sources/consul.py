@@ -59,6 +59,30 @@ RETRY_BACKOFF: Final = Backoff(first=0.2 * SECONDS, maximum=2 * SECONDS)
 SERVICES: Final = "catalog/services"
 INDEX, LEADER, FILTERED = b"x-consul-index", b"x-consul-knownleader", b"x-consul-results-filtered-by-acls"
 
+CRITICAL: Final = "health/state/critical"
+WATCHED_PATHS: Final = (SERVICES, CRITICAL)
+DEBOUNCE_DELAY: Final = 0.05 * SECONDS
+"""Changes within this time are read together, because a deployment changes many instances at once."""
+SERVICES_PER_SECOND: Final = 200
+"""The average reading rate during continuous changes. It needs about a tenth of a processor on both sides."""
+RESYNC_INTERVAL: Final = 60 * SECONDS
+"""Everything is read after this time even without a reported change, because Consul does not guarantee a report of
+every change."""
+HIDDEN_RECHECK_INTERVAL: Final = 10 * SECONDS
+"""The time between two readings while the token cannot read known services. Consul does not report changed rights."""
+CREDENTIAL_CHECK_INTERVAL: Final = 2 * SECONDS
+"""The time between two checks for a new credential."""
+ABSENCE_TIMEOUT: Final = 120 * SECONDS
+"""A service that an incomplete catalog leaves out is removed if its own complete responses are empty for this time.
+Servers before Consul 1.11 do not mark incomplete responses, and a datacenter may have servers of several releases."""
+MAX_LISTED_SERVICES: Final = 5
+"""The maximum number of services in a message."""
+ANTI_ENTROPY_PERIOD: Final = 120 * SECONDS
+"""Within a minute, agents report their local services to the servers again (Consul's anti-entropy; larger clusters take
+longer)."""
+QUERY_RATE: Final = Rate(1 / 2, 4)
+"""How often a query is repeated, as Consul's documentation recommends: quickly at first, then more slowly."""
+
 
 @attrs.frozen
 class Catalog:
@@ -88,8 +112,8 @@ class Agent:
         self._context = context
         self._query: Mapping[str, str] = {"dc": datacenter} if datacenter else {}
         self._current = service()
-        self._clients = self._make(self._current)
-        self._known = False
+        self._clients = self._create_clients(self._current)
+        self._has_responded = False
 
     def close(self) -> None:
         """Close idle connections."""
@@ -127,7 +151,7 @@ class Agent:
 
         async def send(_: str) -> Catalog:
             response = await self._request(SERVICES, CONSISTENT)
-            names = self._read(read_names, response)
+            names = self._parse(read_names, response)
             if not names:
                 raise ServiceError(
                     self._current.name,
@@ -142,7 +166,7 @@ class Agent:
     async def instances(self, service: str) -> ServiceInstances:
         """Return all instances of a service with their health. Raises as ``wait``."""
         response = await self._retry(lambda query: self._request(f"health/service/{quote(service, safe='')}", query))
-        return ServiceInstances(self._read(read_instances, response), _is_filtered(response))
+        return ServiceInstances(self._parse(read_instances, response), _is_filtered(response))
 
     async def _request(self, path: str, query: str = "", *, waiting: bool = False) -> ClientResponse:
         whole = "&".join(filter(None, (urlencode(self._query), query)))
@@ -158,7 +182,7 @@ class Agent:
             raise ServiceError(
                 self._current.name, "has servers without a leader, so its responses may be outdated", temporary=True
             )
-        self._known = True
+        self._has_responded = True
         return response
 
     async def _retry(self, send: Callable[[str], Awaitable[T]]) -> T:
@@ -169,7 +193,7 @@ class Agent:
                 try:
                     return await send(CONSISTENT if failures else "")
                 except ServiceError as error:
-                    if not (self._known and (error.temporary or error.status >= 500)):
+                    if not (self._has_responded and (error.temporary or error.status >= 500)):
                         raise
                     failure = error
                 # The idle connections lead to the same agent.
@@ -181,7 +205,7 @@ class Agent:
                 await trio.sleep(RETRY_BACKOFF.after(failures, self._context.rng.random()))
         raise failure
 
-    def _read(self, read: Callable[[bytes], T], answer: ClientResponse) -> T:
+    def _parse(self, read: Callable[[bytes], T], answer: ClientResponse) -> T:
         try:
             return read(answer.body)
         except ConfigError as error:
@@ -200,10 +224,10 @@ class Agent:
         if service != self._current:
             # Running requests continue: the agent checked their credential when they began.
             self.close()
-            self._current, self._clients = service, self._make(service)
+            self._current, self._clients = service, self._create_clients(service)
         return self._clients
 
-    def _make(self, service: Service) -> tuple[ServiceClient, ServiceClient]:
+    def _create_clients(self, service: Service) -> tuple[ServiceClient, ServiceClient]:
         # Retries happen in this class, and never with an index that may come from other servers.
         once = attrs.evolve(service.limits, answer=QUERY_WAIT + PROBE_TIMEOUT, tries=1)
         blocking = attrs.evolve(once, total=once.answer)
@@ -217,33 +241,6 @@ def _header_value(answer: ClientResponse, name: bytes) -> str:
 
 def _is_filtered(answer: ClientResponse) -> bool:
     return _header_value(answer, FILTERED) == "true"
-
-
-# The services of a Consul datacenter, published completely after every change.
-
-CRITICAL: Final = "health/state/critical"
-WATCHED_PATHS: Final = (SERVICES, CRITICAL)
-DEBOUNCE_DELAY: Final = 0.05 * SECONDS
-"""Changes within this time are read together, because a deployment changes many instances at once."""
-SERVICES_PER_SECOND: Final = 200
-"""The average reading rate during continuous changes. It needs about a tenth of a processor on both sides."""
-RESYNC_INTERVAL: Final = 60 * SECONDS
-"""Everything is read after this time even without a reported change, because Consul does not guarantee a report of
-every change."""
-HIDDEN_RECHECK_INTERVAL: Final = 10 * SECONDS
-"""The time between two readings while the token cannot read known services. Consul does not report changed rights."""
-CREDENTIAL_CHECK_INTERVAL: Final = 2 * SECONDS
-"""The time between two checks for a new credential."""
-ABSENCE_TIMEOUT: Final = 120 * SECONDS
-"""A service that an incomplete catalog leaves out is removed if its own complete responses are empty for this time.
-Servers before Consul 1.11 do not mark incomplete responses, and a datacenter may have servers of several releases."""
-MAX_LISTED_SERVICES: Final = 5
-"""The maximum number of services in a message."""
-ANTI_ENTROPY_PERIOD: Final = 120 * SECONDS
-"""Within a minute, agents report their local services to the servers again (Consul's anti-entropy; larger clusters take
-longer)."""
-QUERY_RATE: Final = Rate(1 / 2, 4)
-"""How often a query is repeated, as Consul's documentation recommends: quickly at first, then more slowly."""
 
 
 class ConsulSource:
@@ -262,7 +259,7 @@ class ConsulSource:
         # These fields are kept between runs, so that a restart of Consul is noticed.
         self._indexes = dict.fromkeys(WATCHED_PATHS, Index())
         self._uncertain_until = -math.inf
-        self._read: dict[str, tuple[Instance, ...]] = {}
+        self._instances: dict[str, tuple[Instance, ...]] = {}
         self._entries = GeneratedEntries(partial(documents_of, name))
         self._own_seen = False
         self._hidden: set[str] = set()
@@ -286,7 +283,7 @@ class ConsulSource:
             now, body = await agent.wait(path, before)
             if path == CRITICAL and now != before:
                 critical = _try_read_checks(body)
-            self._compare(before, now)
+            self._detect_data_loss(before, now)
             self._indexes[path] = now
             if now != before:
                 changes.set(() if last is None or critical is None else {service for service, _, _ in last ^ critical})
@@ -299,19 +296,19 @@ class ConsulSource:
         while True:
             named = await changes.wait(max(0.0, due - trio.current_time()))
             if named and trio.current_time() < due and await self._read_health(agent, named):
-                publish(self._set())
+                publish(self._source_set())
                 await trio.sleep(len(named) / SERVICES_PER_SECOND)
                 continue
             before = self._indexes[SERVICES]
             catalog = await agent.catalog()
-            self._compare(before, catalog.index)
+            self._detect_data_loss(before, catalog.index)
             consul_servers = (
                 await agent.instances(CONSUL_SERVICE) if CONSUL_SERVICE in catalog.names else ServiceInstances(())
             )
             self._own_seen = self._own_seen or bool(consul_servers.instances)
             unmarked = self._own_seen and not (consul_servers.instances or consul_servers.filtered or catalog.filtered)
             # An incomplete catalog does not show whether a known service still exists. Its own response does.
-            names = {*catalog.names, *(self._read if catalog.filtered or unmarked else ())} - {CONSUL_SERVICE}
+            names = {*catalog.names, *(self._instances if catalog.filtered or unmarked else ())} - {CONSUL_SERVICE}
             read: dict[str, tuple[Instance, ...]] = {}
             self._hidden = set()
             async with trio.open_nursery() as services_nursery:
@@ -320,9 +317,9 @@ class ConsulSource:
                     services_nursery.start_soon(
                         partial(self._read_service, agent, name, read, missing=missing, unmarked=unmarked)
                     )
-            self._read = read
+            self._instances = read
             self._absent = {name: since for name, since in self._absent.items() if name in read}
-            publish(self._set())
+            publish(self._source_set())
             await trio.sleep(len(names) / SERVICES_PER_SECOND)
             due = trio.current_time() + min(
                 HIDDEN_RECHECK_INTERVAL if self._hidden else RESYNC_INTERVAL, self._uncertain_for()
@@ -330,20 +327,20 @@ class ConsulSource:
 
     async def _read_health(self, agent: Agent, names: Collection[str]) -> bool:
         """Read services whose checks have changed. Return False if more has changed, so that everything must be read."""
-        if self._hidden or self._uncertain_for() < math.inf or any(name not in self._read for name in names):
+        if self._hidden or self._uncertain_for() < math.inf or any(name not in self._instances for name in names):
             return False
         for name in names:
             found = await agent.instances(name)
-            now, known = ([(each.node, each.id) for each in some] for some in (found.instances, self._read[name]))
+            now, known = ([(each.node, each.id) for each in some] for some in (found.instances, self._instances[name]))
             if found.filtered or now != known:
                 return False
-            self._read = {**self._read, name: found.instances}
+            self._instances = {**self._instances, name: found.instances}
         return True
 
     async def _read_service(
         self, agent: Agent, name: str, read: dict[str, tuple[Instance, ...]], *, missing: bool, unmarked: bool
     ) -> None:
-        response, known = await agent.instances(name), self._read.get(name, ())
+        response, known = await agent.instances(name), self._instances.get(name, ())
         found = response.instances
         if response.filtered or unmarked or (missing and not found and self._may_exist(name)):
             found = add_hidden(found, known)
@@ -360,8 +357,7 @@ class ConsulSource:
         now = trio.current_time()
         return now - self._absent.setdefault(name, now) < ABSENCE_TIMEOUT
 
-    def _compare(self, before: Index, now: Index) -> None:
-        """Detect servers that have lost data."""
+    def _detect_data_loss(self, before: Index, now: Index) -> None:
         if before.older(now):
             self._uncertain_until = trio.current_time() + ANTI_ENTROPY_PERIOD
 
@@ -369,8 +365,8 @@ class ConsulSource:
         left = self._uncertain_until - trio.current_time()
         return left if left > 0 else math.inf
 
-    def _set(self) -> SourceSet:
-        whole = SourceSet(self.name, self._entries.of(self._read))
+    def _source_set(self) -> SourceSet:
+        whole = SourceSet(self.name, self._entries.of(self._instances))
         findings = tuple(
             Finding(CANNOT_BE_READ, Level.WARNING, problem, origin=Origin(self.name)) for problem in self._problems()
         )

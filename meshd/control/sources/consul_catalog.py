@@ -29,6 +29,15 @@ from meshd.errors import ConfigError
 from meshd.text import parse_json
 from meshd.units import SECONDS
 
+CONSUL_SERVICE: Final = "consul"
+"""The Consul servers themselves. Their port is not for other clients."""
+
+CONSISTENT: Final = "consistent"
+"""A server that was just started, or has become the leader, responds to such a query only when its data is complete.
+Other servers respond immediately ("Consistency Modes")."""
+QUERY_WAIT: Final = 4 * SECONDS
+"""How long a query may wait. Its response is the proof that Consul works (``net/clients/liveness.py``)."""
+
 
 def read_names(body: bytes) -> tuple[str, ...]:
     """Return the sorted names of the services in a catalog.
@@ -107,12 +116,6 @@ def _check_problem(check: Mapping[str, Any]) -> str:
     return f"Consul's check {name!r:.200} is critical"
 
 
-# Converts Consul's instances to resources.
-
-CONSUL_SERVICE: Final = "consul"
-"""The Consul servers themselves. Their port is not for other clients."""
-
-
 def documents_of(place: str, instances: tuple[Instance, ...]) -> tuple[Document, ...]:
     """Return the resources of one service.
 
@@ -124,15 +127,6 @@ def documents_of(place: str, instances: tuple[Instance, ...]) -> tuple[Document,
     return service_documents(
         CONSUL, place, [each for each in instances if not each.kind and each.service != CONSUL_SERVICE]
     )
-
-
-# The index of Consul's blocking queries.
-
-CONSISTENT: Final = "consistent"
-"""A server that was just started, or has become the leader, responds to such a query only when its data is complete.
-Other servers respond immediately ("Consistency Modes")."""
-QUERY_WAIT: Final = 4 * SECONDS
-"""How long a query may wait. Its response is the proof that Consul works (``net/clients/liveness.py``)."""
 
 
 @attrs.frozen

@@ -39,6 +39,18 @@ together are one change."""
 _TIMEOUT_MS = 1000
 """The longest time that the watching thread stays in one call."""
 
+T = TypeVar("T")
+
+REREAD_DELAY = 0.05
+"""Seconds between two reads of files that another process may be writing."""
+IDLE_DELAY = 0.5
+"""Seconds without a change before the follow-up work starts, because it would delay the updates of proxies."""
+MAX_FOLLOW_UP_DELAY = 5.0
+"""Seconds after which the follow-up work starts despite further changes. It is also its time limit when the process
+ends."""
+MAX_READS = 20
+"""After this number of reads the present content is used, even if the files still change."""
+
 
 class Watcher(Protocol):
     """Reports that files may have changed."""
@@ -171,9 +183,6 @@ class ManualWatcher:
         """Do nothing."""
 
 
-T = TypeVar("T")
-
-
 class Store(Protocol):
     """A store that can be read completely."""
 
@@ -187,26 +196,10 @@ class Store(Protocol):
         ...
 
 
-REREAD_DELAY = 0.05
-"""Seconds between two reads of files that another process may be writing."""
-IDLE_DELAY = 0.5
-"""Seconds without a change before the follow-up work starts, because it would delay the updates of proxies."""
-MAX_FOLLOW_UP_DELAY = 5.0
-"""Seconds after which the follow-up work starts despite further changes. It is also its time limit when the process
-ends."""
-MAX_READS = 20
-"""After this number of reads the present content is used, even if the files still change."""
-
-
 class RunSync(Protocol):
     """Runs a function that may be slow, usually in a thread."""
 
     def __call__(self, function: Callable[[], T], /) -> Awaitable[T]: ...
-
-
-async def in_thread(function: Callable[[], T], /) -> T:
-    """Run the function in a thread, so that it does not block the event loop."""
-    return await trio.to_thread.run_sync(function)
 
 
 async def inline(function: Callable[[], T], /) -> T:
@@ -215,10 +208,10 @@ async def inline(function: Callable[[], T], /) -> T:
     return function()
 
 
-async def wait_until(is_done: Callable[[], bool]) -> None:
-    """Wait for the end of a requested read, which passes several tasks."""
+async def wait_until(is_done: Callable[[], bool], interval: float = REREAD_DELAY) -> None:
+    """Poll a condition that depends on several tasks, such as the end of a requested read."""
     while not is_done():  # noqa: ASYNC110
-        await trio.sleep(REREAD_DELAY)
+        await trio.sleep(interval)
 
 
 class FileSource:
@@ -227,7 +220,7 @@ class FileSource:
     Args:
         store: The store to read.
         watch: Creates the watcher for changes, for every ``run``.
-        run_sync: Runs a read: ``in_thread`` or ``inline``.
+        run_sync: Runs a read: in a thread, or ``inline``.
         rescan: Seconds after which to read without a reported change.
         after: The follow-up work some time after a set was published.
             It returns whether it succeeded, otherwise it is repeated.
@@ -239,7 +232,7 @@ class FileSource:
         store: Store,
         watch: Callable[[], Watcher],
         *,
-        run_sync: RunSync = in_thread,
+        run_sync: RunSync = trio.to_thread.run_sync,
         rescan: float = RESCAN_INTERVAL,
         after: Callable[[], bool] | None = None,
         expect: Callable[[Collection[str]], None] = lambda _paths: None,

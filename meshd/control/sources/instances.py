@@ -29,6 +29,11 @@ MAX_INSTANCES: Final = 20_000
 
 T = TypeVar("T")
 
+PROTOCOL, EXTERNAL = "protocol", "external"
+SUPPRESSION: Final = Map({"galley.istio.io/analyze-suppress": "IST0134"})
+"""The annotation of every service. It disables a finding about missing addresses, which a registry cannot store."""
+_HTTP: Final = frozenset({"", "http", "http2", "grpc", "grpc-web"})
+
 
 @attrs.frozen
 class Registry:
@@ -68,9 +73,6 @@ class Instance:
     """The critical check; "" if the instance may receive requests."""
 
 
-# Parses the responses of registries.
-
-
 def expect_type(kind: type[T], value: Any, expected: str) -> T:
     """Return the value if it has this type, or raise ``ConfigError``."""
     if type(value) is not kind:
@@ -84,25 +86,15 @@ def get_member(value: Mapping[str, Any], name: str, kind: type[T]) -> T:
     return kind() if found is None else expect_type(kind, found, f"{name} to be {kind.__name__}")
 
 
-# Converts instances to resources.
-
-PROTOCOL, EXTERNAL = "protocol", "external"
-SUPPRESSION: Final = Map({"galley.istio.io/analyze-suppress": "IST0134"})
-"""The annotation of every service. It disables a finding about missing addresses, which a registry cannot store."""
-_HTTP: Final = frozenset({"", "http", "http2", "grpc", "grpc-web"})
-
-
 def service_documents(registry: Registry, place: str, instances: Iterable[Instance]) -> tuple[Document, ...]:
     """Return the resources of one service; none without an instance that has an address and a port.
 
     ``place`` is the registry's URL, with which the origin of every resource begins.
     """
-    called = [each for each in instances if each.port and each.address]
-    return (
-        (_service_entry(registry, place, called), *(_workload_entry(registry, place, each) for each in called))
-        if called
-        else ()
-    )
+    reachable = [each for each in instances if each.port and each.address]
+    if not reachable:
+        return ()
+    return (_service_entry(registry, place, reachable), *(_workload_entry(registry, place, each) for each in reachable))
 
 
 def is_instance(document: Document) -> bool:

@@ -105,8 +105,8 @@ class LastValidResourceStore:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        # The valid versions are None until they have been read.
         self._pending: tuple[SourceSet, Texts] | None = None
+        # The valid versions are None until they have been read.
         self._index: _Index | None = None
         # The names in the directory are None until it has been checked, and after a failure.
         self._stored: set[str] | None = None

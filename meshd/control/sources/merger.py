@@ -1,7 +1,7 @@
 """Merges the resources of all sources into one set, after a short time without changes.
 
 ``SourceMerger`` keeps the valid resources of every source, waits until nothing has changed for a moment, and passes
-on the merged set together with the number of changes. Events without a change are dropped.
+on the merged set together with the kind of change. Events without a change are dropped.
 
 At the start, nothing is passed on before the sources have responded, so that a restart does not look like removed
 resources. The wait for *required* sources has no limit: they contain the policies that deny callers, and a mesh
@@ -72,7 +72,7 @@ class SourceMerger:
         self._flushed_at = -math.inf
         self._changed = trio.Event()
         self._pending = False
-        self._gathered = False
+        self._debounced = False
 
     @property
     def pending(self) -> bool:
@@ -84,7 +84,7 @@ class SourceMerger:
         self._merging.accept(incoming)
         self._required.discard(incoming.name)
         self._expected.discard(incoming.name)
-        self._gathered = incoming.debounced and (self._gathered or not self._pending)
+        self._debounced = incoming.debounced and (self._debounced or not self._pending)
         self._pending = True
         self._changed.set()
 
@@ -101,7 +101,7 @@ class SourceMerger:
         """Remove a source and its resources."""
         self._expected.discard(name)
         self._merging.leave(name)
-        self._gathered = False
+        self._debounced = False
         self._pending = True
         self._changed.set()
 
@@ -150,7 +150,7 @@ class SourceMerger:
     async def _wait_quiet(self) -> None:
         # During a series of changes, each wait combines several of them.
         busy = trio.current_time() - self._flushed_at < MAX_DEBOUNCE_DELAY
-        if self._gathered and not busy:
+        if self._debounced and not busy:
             return
         with trio.move_on_after(MAX_DEBOUNCE_DELAY):
             while self._changed.is_set():

@@ -30,6 +30,9 @@ log = logging.getLogger(__name__)
 
 BUG = "a bug in meshd; see the log for details"
 
+RESTART_BACKOFF = Backoff(first=1 * SECONDS, maximum=5 * SECONDS)
+"""The pauses between a failure and the next attempt."""
+
 
 class State(StrEnum):
     """The state of a source."""
@@ -64,10 +67,6 @@ class SourceStatus:
         return (
             f"its last {self.objects} resources stay in force" if self.objects else "it has not published anything yet"
         )
-
-
-RESTART_BACKOFF = Backoff(first=1 * SECONDS, maximum=5 * SECONDS)
-"""The pauses between a failure and the next attempt."""
 
 
 class Supervisor:

@@ -208,4 +208,4 @@ def _read(path: Path, kind: type[T]) -> T | None:
     warning = (
         "the stored services cannot be read: calls to services that were removed since then may be sent in plain text"
     )
-    return load_json(path, kind, MAX_FILE_SIZE, warning)
+    return load_json(path, kind, MAX_FILE_SIZE, warning, lenient=False)

@@ -13,6 +13,7 @@ import trio
 from meshd.config.documents.version import VERSION_LENGTH
 from meshd.config.kinds.aliases import kinds_named
 from meshd.config.yaml.document import Key
+from meshd.control.api.operator.credentials import check_role
 from meshd.control.api.operator.roles import ANONYMOUS, Operator, Role, RoleGuard
 from meshd.control.api.requests import JSON, NO_STORE, Handler, Refusal, Response, Routes
 from meshd.control.registry.proxies import Nodes
@@ -47,6 +48,11 @@ MAX_LISTED_WAITING: Final = 50
 MAX_LISTED_ERRORS: Final = 10
 MAX_RESOURCE_TEXTS: Final = 100
 """The number of resources up to which the response to a change contains their texts."""
+
+HINTS: Final[Mapping[str, str]] = {
+    "refused": "fix the errors, or apply the change nevertheless with --force",
+    "conflict": "`meshd history` shows the latest changes and their authors",
+}
 
 
 @attrs.frozen
@@ -98,11 +104,6 @@ class RolloutWaiter:
 
 
 Operation = Callable[[bytes, Operator], Awaitable[object]]
-
-HINTS: Final[Mapping[str, str]] = {
-    "refused": "fix the errors, or apply the change nevertheless with --force",
-    "conflict": "`meshd history` shows the latest changes and their authors",
-}
 
 
 @attrs.frozen
@@ -252,15 +253,8 @@ def _change_options(operator: Operator, operation: str, request: ChangeRequest |
     if not request.dry_run and operator is ANONYMOUS:
         hint = "send the request as an operator: leave out --control, or give it the https URL"
         raise Refusal(403, "not_admin", "the console port does not accept changes", hint=hint)
-    if not request.dry_run and operator.role < Role.EDITOR:
-        raise Refusal(
-            403,
-            "not_admin",
-            f"only operators with the role {Role.EDITOR.word} can change the configuration; {operator.name} has "
-            f"the role {operator.role.word}",
-            hint="run on the control plane's machine, with `sudo` if systemd runs it: "
-            f"meshd operator add {operator.name} --role {Role.EDITOR.word}",
-        )
+    if not request.dry_run:
+        check_role(operator, Role.EDITOR, "change the configuration")
     return ChangeOptions(operator, operation, request.dry_run, request.force, getattr(request, "since", ""))
 
 

@@ -44,6 +44,10 @@ from meshd.units import SECONDS
 
 log = logging.getLogger(__name__)
 
+APPLY_TIMEOUT: Final = 15 * SECONDS
+"""How long to wait until a written change is in force. A store with 20,000 files needs several seconds."""
+CHECK_INTERVAL: Final = 0.02 * SECONDS
+
 
 @attrs.frozen
 class ApplyOptions:
@@ -99,11 +103,6 @@ class ValidatingStore(Protocol):
         ...
 
 
-APPLY_TIMEOUT: Final = 15 * SECONDS
-"""How long to wait until a written change is in force. A store with 20,000 files needs several seconds."""
-CHECK_INTERVAL: Final = 0.02 * SECONDS
-
-
 @attrs.frozen
 class ChangeDependencies:
     """The parts of the control plane that are necessary for changes of the configuration."""
@@ -125,7 +124,7 @@ class ChangeDependencies:
     """Writes a line of the audit log. If this fails, the change is rejected."""
     work: RunSync
     validating: ValidatingStore | None = None
-    """A store with its own validation, instead of ``store``."""
+    """A store with its own validation, instead of ``writable``."""
     registered: Callable[[], tuple[Document, ...]] = tuple
     """Returns the generated resources of all registered workloads."""
     source_problem: Callable[[], str] = str
@@ -245,7 +244,16 @@ class ConfigurationChanger:
     def _read(
         self, texts: Sequence[SentText], namespace: str
     ) -> tuple[tuple[WrittenResource, ...], tuple[Finding, ...]]:
-        return _read_resources(texts, Loader(namespace=namespace, without_certificate=self.deps.without_certificate))
+        """Return the resources of a request, and the findings about invalid parts."""
+        loader = Loader(namespace=namespace, without_certificate=self.deps.without_certificate)
+        wanted: list[WrittenResource] = []
+        findings: list[Finding] = []
+        for text in texts:
+            objects, others = read_written(loader, text.text, text.name)
+            wanted += objects
+            for entry in others:
+                findings += (entry if text.named else downgrade_foreign_file_findings(entry)).findings
+        return tuple(wanted), tuple(findings)
 
     def texts_then(self, index: int) -> dict[str, bytes | None]:
         """Return the texts that were different after a change in the history, with their content at that time.
@@ -331,7 +339,7 @@ class ConfigurationChanger:
             found = (*own_findings, *(cross_findings := (*result.found, *await self._analyze(plan))))
             if options.dry_run:
                 return ChangeResult(plan, found)
-            if _count_errors(cross_findings) and not options.force:
+            if _has_errors(cross_findings) and not options.force:
                 raise ChangeRefused(
                     "refused", "nothing was changed, because the change would cause these errors", found
                 )
@@ -391,34 +399,15 @@ class ConfigurationChanger:
             raise
         self.deps.refresh()
         with trio.move_on_after(APPLY_TIMEOUT):
-            while True:
-                if self.deps.settled() and self.history.settled:
-                    return
-                await trio.sleep(CHECK_INTERVAL)
+            await wait_until(lambda: self.deps.settled() and self.history.settled, CHECK_INTERVAL)
+            return
         log.warning("a change is written, but the store has not been read since")
 
 
-def _read_resources(
-    texts: Sequence[SentText], loader: Loader
-) -> tuple[tuple[WrittenResource, ...], tuple[Finding, ...]]:
-    """Return the resources of a request, and the findings about invalid parts."""
-    wanted: list[WrittenResource] = []
-    findings: list[Finding] = []
-    for text in texts:
-        objects, others = read_written(loader, text.text, text.name)
-        wanted += objects
-        findings += [
-            each
-            for entry in others
-            for each in (entry if text.named else downgrade_foreign_file_findings(entry)).findings
-        ]
-    return tuple(wanted), tuple(findings)
-
-
 def _raise_on_errors(findings: tuple[Finding, ...]) -> None:
-    if _count_errors(findings):
+    if _has_errors(findings):
         raise ChangeRefused("unusable", "nothing was changed, because the resources have errors", findings)
 
 
-def _count_errors(findings: Iterable[Finding]) -> int:
-    return sum(each.level is Level.ERROR for each in findings)
+def _has_errors(findings: Iterable[Finding]) -> bool:
+    return any(each.level is Level.ERROR for each in findings)

@@ -8,10 +8,10 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.documents.text import STAMP, WrittenResource, as_object, to_yaml, without_secrets
+from meshd.config.documents.text import STAMP, as_object, to_yaml, without_secrets
 from meshd.config.documents.version import CLUSTER_PREFIX, version_of
 from meshd.config.model.findings import Finding
-from meshd.config.yaml.document import Document, Key
+from meshd.config.yaml.document import Document
 from meshd.control.store.plan import Action, ChangeNotPossible, Step, StoreView
 from meshd.incremental.persistent import changed_keys
 from meshd.protocol.messages.operator import FindingRow, ObjectChange, ObjectRow, PastChange
@@ -27,6 +27,10 @@ UNKNOWN: Final = "unknown"
 
 Marks = Mapping[str, str]
 Digests = Mapping[str, str]
+
+MAX_RESPONSE_TEXT: Final = 32 * MIB
+"""The highest number of characters in one response."""
+INVALID_VERSION_NOTE: Final = "this version has errors and is not in force; the last valid version stays in force"
 
 
 @attrs.frozen
@@ -194,11 +198,6 @@ def history_to_json(past: ConfigurationHistory) -> dict[str, Any]:
     }
 
 
-MAX_RESPONSE_TEXT: Final = 32 * MIB
-"""The highest number of characters in one response."""
-INVALID_VERSION_NOTE: Final = "this version has errors and is not in force; the last valid version stays in force"
-
-
 def resource_rows(
     documents: Iterable[Document], wanted: frozenset[tuple[str, str]], present: StoreView, *, texts: bool
 ) -> list[ObjectRow]:
@@ -233,7 +232,7 @@ def resource_rows(
 def _render_resource(document: Document, present: StoreView) -> tuple[str, str, str]:
     """Return a resource's YAML, its JSON, and a remark."""
     places = [entry for entry in present.held.places(document.key) if entry.file == document.origin.file]
-    written = _find_written(document.key, present.name_of(document.origin.file), present) if places else None
+    written = present.resource_in(present.name_of(document.origin.file), document.key) if places else None
     if written is None:
         value: Mapping[str, Any] = without_secrets(as_object(document))
         return to_yaml(value), json.dumps(value), ""
@@ -243,10 +242,6 @@ def _render_resource(document: Document, present: StoreView) -> tuple[str, str, 
     as_written = value is stamped and not written.text.startswith("{")
     text = written.with_metadata(STAMP, written.stamp) if as_written else to_yaml(value)
     return text, json.dumps(value, default=str), "" if places[0].document is not None else INVALID_VERSION_NOTE
-
-
-def _find_written(key: Key, name: str, present: StoreView) -> WrittenResource | None:
-    return next((each for each in present.objects(name) if each.key == key), None)
 
 
 def change_of(step: Step, *, texts: bool = True) -> ObjectChange:

@@ -28,6 +28,7 @@ from meshd.certs import files
 from meshd.config.documents.source import SourceSet
 from meshd.control.sources.files import RunSync, Store
 from meshd.control.store.plan import APPLIED_PREFIX, ConcurrentChange, NotWritable, digest_of
+from meshd.errors import describe_os_error
 from meshd.protocol.snapshot.codec import read_json
 
 JOURNAL: Final = "change.json"
@@ -199,7 +200,7 @@ def _apply_move(move: Move) -> None:
 
 
 def _write_error_message(root: Path, error: OSError) -> str:
-    message = f"the directory {root} cannot be written: {(error.strerror or str(error)).lower()}"
+    message = f"the directory {root} cannot be written: {describe_os_error(error)}"
     if error.errno in (errno.EROFS, errno.EACCES, errno.EPERM):
         return f"{message}. Change its files at their source, or give the control plane's user write access to the directory"
     return message

@@ -18,7 +18,7 @@ import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 import attrs
 import trio
@@ -27,6 +27,7 @@ from meshd import __version__
 from meshd.certs import files
 from meshd.config.documents.version import object_digests, pause_after_move
 from meshd.config.yaml.document import Document
+from meshd.control.autosave import load_json
 from meshd.control.sources.files import RunSync
 from meshd.control.sources.sidecars.workloads import ORIGIN
 from meshd.control.store.changes import (
@@ -42,7 +43,6 @@ from meshd.control.store.changes import (
 )
 from meshd.errors import ConfigError
 from meshd.incremental.persistent import SortedMap, difference
-from meshd.protocol.snapshot.codec import read_json
 from meshd.units import MIB
 
 log = logging.getLogger(__name__)
@@ -56,7 +56,7 @@ INDEX, ANNOUNCED, TEXTS = "index.json", "told.json", "texts"
 
 
 class History:
-    """The changes of a configuration, with their authors.
+    """A ``HistoryStorage`` in a directory.
 
     Args:
         directory: A private directory for ``index.json`` and every text that it names. It is created if it does not exist.
@@ -69,13 +69,16 @@ class History:
         self._lock = threading.Lock()
         self.authors: Callable[[Iterable[str]], str] = lambda _names: ""
         """Returns the last authors of texts by their names, if the store knows them."""
-        self.past = self._read()
+        warning = "the history of the configuration cannot be read, and a new history begins"
+        self.past = (
+            load_json(directory / INDEX, ConfigurationHistory, MAX_INDEX_SIZE, warning) or ConfigurationHistory()
+        )
         self._present: Digests = {}
         self._fresh: Mapping[str, bytes] = {}
         self._works = True
         self._written = self.past
         self._written_at = -math.inf
-        self._added = 0
+        self._added_size = 0
 
     def keep_texts(self, digests: Digests, fresh: Mapping[str, bytes]) -> None:
         """Keep new texts that were read from the store, so that they can be restored later.
@@ -91,23 +94,17 @@ class History:
             self._fresh = {**self._fresh, **fresh}
 
     def announce(self, announced: AnnouncedChange) -> None:
-        """Record that an operator is about to change the store.
-
-        Raises:
-            OSError: the disk rejected the write.
-        """
         files.ensure_directory(self._directory)
         files.write(self._directory / ANNOUNCED, json.dumps(attrs.asdict(announced)).encode())
 
     def record(self, marks: Marks, digests: Digests, now: float) -> ConfigurationHistory:
-        """Add the present configuration if it has changed. Return the history."""
         with self._lock:
             if self._fresh:
-                self._try(lambda: self._add(self._fresh))
+                self._try_write(lambda: self._add(self._fresh))
                 self._fresh = {}
             if marks is self.past.marks and digests is self.past.digests:
                 return self.past
-            announced = self._read_announced()
+            announced = load_json(self._directory / ANNOUNCED, AnnouncedChange, MAX_INDEX_SIZE) or AnnouncedChange()
             past = extend_history(
                 self.past, marks, digests, announced, now=now, release=__version__, elsewhere=self._elsewhere
             )
@@ -117,36 +114,30 @@ class History:
                     past = attrs.evolve(past, changes=(attrs.evolve(newest, how=author), *past.changes[1:]))
                 self.past = past
                 is_recent = 0 <= now - self._written_at < pause_after_move(len(marks))
-                if past.changes[0].by or not is_recent or self._added > MAX_HISTORY_SIZE:
+                if past.changes[0].by or not is_recent or self._added_size > MAX_HISTORY_SIZE:
                     self._written_at = now
-                    self._try(self._write)
+                    self._try_write(self._write)
                 if past.changes[0].by:
                     # Otherwise a later manual change with the same content would be attributed to this operator.
-                    self._try(lambda: files.remove(self._directory / ANNOUNCED))
+                    self._try_write(lambda: files.remove(self._directory / ANNOUNCED))
             return self.past
 
     def flush(self) -> None:
-        """Write the changes that the index lacks."""
         with self._lock:
             if self.past is not self._written:
-                self._try(self._write)
+                self._try_write(self._write)
 
     def text(self, digest: str) -> bytes | None:
-        """Return a text from the history; None if it is not stored.
-
-        Raises:
-            OSError: it cannot be read.
-        """
         fresh = self._fresh.get(digest)
         return files.read(self._directory / TEXTS / digest, limit=MAX_HISTORY_SIZE) if fresh is None else fresh
 
     def _add(self, fresh: Mapping[str, bytes]) -> None:
         texts = self._directory / TEXTS
         # The check of the directory reads all its names. ``_write`` repeats it.
-        if not (self._added and self._works and texts.is_dir()):
+        if not (self._added_size and self._works and texts.is_dir()):
             files.ensure_directory(files.ensure_directory(self._directory) / TEXTS)
         files.write_all(texts, {digest: text for digest, text in fresh.items() if not (texts / digest).exists()})
-        self._added += sum(map(len, fresh.values()))
+        self._added_size += sum(map(len, fresh.values()))
 
     def _write(self) -> None:
         texts = files.ensure_directory(files.ensure_directory(self._directory) / TEXTS)
@@ -154,11 +145,11 @@ class History:
         sizes = {name: (texts / name).stat().st_size for name in set(self.past.named_digests()).intersection(stored)}
         self.past = without_oldest(self.past, sizes, MAX_HISTORY_SIZE)
         files.write(self._directory / INDEX, json.dumps(history_to_json(self.past)).encode())
-        self._written, self._added = self.past, 0
+        self._written, self._added_size = self.past, 0
         for digest in unused_digests(self.past, self._present.values(), stored):
             files.remove(texts / digest)
 
-    def _try(self, write: Any) -> None:
+    def _try_write(self, write: Callable[[], object]) -> None:
         try:
             write()
         except (OSError, ConfigError) as error:
@@ -170,24 +161,6 @@ class History:
             self._works = False
         else:
             self._works = True
-
-    def _read_announced(self) -> AnnouncedChange:
-        try:
-            return read_json(files.read(self._directory / ANNOUNCED, limit=MAX_INDEX_SIZE) or b"{}", AnnouncedChange)
-        except (OSError, ConfigError):
-            return AnnouncedChange()
-
-    def _read(self) -> ConfigurationHistory:
-        path = self._directory / INDEX
-        try:
-            data = files.read(path, limit=MAX_INDEX_SIZE)
-            return ConfigurationHistory() if data is None else read_json(data, ConfigurationHistory)
-        except (OSError, ConfigError) as error:
-            log.warning(
-                "the history of the configuration cannot be read, and a new history begins",
-                extra={"file": str(path), "error": str(error)},
-            )
-            return ConfigurationHistory()
 
 
 class HistoryStorage(Protocol):

@@ -25,12 +25,20 @@ from meshd.config.documents.directory import LastGoodStore, Texts
 from meshd.config.documents.source import Entry, SourceSet
 from meshd.config.documents.text import STAMP, WrittenResource, is_hidden, is_same_secret, read_written
 from meshd.config.extensions.registry import KINDS
-from meshd.config.kinds.fields import DEFAULT_NAMESPACE
+from meshd.config.kinds.fields import DEFAULT_NAMESPACE, grouped
 from meshd.config.kinds.registry import CORE, FOREIGN_KINDS
 from meshd.config.yaml.document import Key, Origin
 from meshd.config.yaml.loader import Loader
 from meshd.errors import MeshdError
 from meshd.incremental.persistent import SortedMap, changed_keys
+
+ABSENT_DIGEST: Final = ""
+"""The digest of a text that does not exist."""
+APPLIED_PREFIX: Final = "applied"
+"""The first part of the names of applied resources' texts. In a directory store it is a directory."""
+
+MAX_LISTED_REASONS: Final = 10
+"""The highest number of reasons in one error message."""
 
 
 @attrs.frozen
@@ -47,11 +55,7 @@ class StoreContent:
 
     @cached_property
     def _places(self) -> dict[Key, list[Entry]]:
-        found: dict[Key, list[Entry]] = {}
-        for entry in self.entries:
-            if entry.key is not None:
-                found.setdefault(entry.key, []).append(entry)
-        return found
+        return grouped((entry.key, entry) for entry in self.entries if entry.key is not None)
 
 
 @attrs.define(eq=False)
@@ -80,10 +84,6 @@ class RecordingMemory:
         return self.memory.save()
 
 
-ABSENT_DIGEST: Final = ""
-"""The digest of a text that does not exist."""
-APPLIED_PREFIX: Final = "applied"
-"""The first part of the names of applied resources' texts. In a directory store it is a directory."""
 _KIND_NAME_COUNTS = Counter(name.lower() for name, _ in {(kind.name, kind.group) for kind in (*KINDS, *FOREIGN_KINDS)})
 """The number of kinds that share a name. Some file systems do not distinguish ``Quota`` and ``quota``."""
 
@@ -134,10 +134,6 @@ def place_of(key: Key) -> str:
         # A file name may have 255 bytes, and the staged file has a longer name.
         name = f"{name[:100]}-{digest_of(name.encode())[:16]}"
     return "/".join(filter(None, (APPLIED_PREFIX, key.namespace, f"{kind}-{name}.yaml")))
-
-
-MAX_LISTED_REASONS: Final = 10
-"""The highest number of reasons in one error message."""
 
 
 class ChangeNotPossible(MeshdError):
@@ -210,6 +206,10 @@ class StoreView:
             self._texts[name] = () if text is None else read_written(self.loader, text, name)[0]
         return self._texts[name]
 
+    def resource_in(self, name: str, key: Key) -> WrittenResource | None:
+        """Return a resource, if this text contains it."""
+        return next((each for each in self.objects(name) if each.key == key), None)
+
     def holds(self, resource: WrittenResource) -> bool:
         """Whether a resource is unchanged, and only its own text contains it.
 
@@ -239,14 +239,13 @@ class StoreView:
         default_place = self.place_of(key)
         names = list(dict.fromkeys(self.name_of(entry.file) for entry in self.held.places(key)))
         for name in sorted(names, key=lambda name: (name == default_place) is not own_first):
-            resources = self.objects(name)
-            found = next((each for each in resources if each.key == key), None)
+            found = self.resource_in(name, key)
             if found is None:
                 raise ChangeNotPossible("conflict", [f"{name} is being changed: try again"])
-            if name != default_place or len(resources) > 1:
+            if name != default_place or len(self.objects(name)) > 1:
                 return name, found, found.origin
             return default_place, found, None
-        return default_place, next((each for each in self.objects(default_place) if each.key == key), None), None
+        return default_place, self.resource_in(default_place, key), None
 
 
 def plan_apply(wanted: Iterable[WrittenResource], present: StoreView, *, dry_run: bool = False) -> Plan:
@@ -306,7 +305,7 @@ def _is_as_shown(resource: WrittenResource, present: StoreView) -> bool:
 
 
 def _comparison_problem(resource: WrittenResource, present: StoreView) -> tuple[str, str, Entry]:
-    """Return why a resource cannot be compared, and the entry that is valid nevertheless; "" if it can be compared."""
+    """Return an error code and a message if a resource cannot be compared, else "". Also return its valid entry."""
     if elsewhere := present.not_ours(resource.key):
         # Assume that the resource will exist.
         return (
@@ -330,7 +329,7 @@ def _write_problem(
     twice: Step | None,
     present: StoreView,
 ) -> tuple[str, str]:
-    """Return why a resource cannot be written; "" if it can."""
+    """Return an error code and a message if a resource cannot be written, else ""."""
     if twice is not None and twice.after is not None:
         return (
             "twice",

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import attrs
 
@@ -25,39 +25,34 @@ from meshd.control.sources.merger import SourceMerger
 from meshd.control.sources.supervisor import State, Supervisor
 from meshd.errors import ConfigError
 from meshd.incremental.persistent import difference
-from meshd.telemetry.metrics.prometheus import Counter, Family, Gauge, Registry
+from meshd.telemetry.metrics.prometheus import Registry
 
 if TYPE_CHECKING:
     from meshd.net.clients.http import ClientContext
     from meshd.net.clients.service import Service
 
+logger = logging.getLogger(__name__)
 
-# The metrics about the control plane's sources.
+SOURCE_KINDS: Final = frozenset({"Secret", "Service", "Gateway", "ConfigMap"})
+"""Kinds that may name a cluster, or a gateway whose name must be resolved."""
 
 
-@attrs.define(eq=False)
 class SourceMetrics:
     """These metrics have a series for each source from the start until its removal."""
 
-    supervisor: Supervisor
-    _objects: Family[Gauge]
-    _working: Family[Gauge]
-    _failures: Family[Counter]
-
-    @classmethod
-    def of(cls, registry: Registry, supervisor: Supervisor) -> SourceMetrics:
-        """Start with the current sources."""
-        metrics = cls(
-            supervisor,
-            registry.gauge(
-                "meshd_control_source_objects", "Number of valid resources in the last update of a source.", ("source",)
-            ),
-            registry.gauge("meshd_control_source_working", "1 while a source responds, else 0.", ("source",)),
-            registry.counter("meshd_control_source_failures_total", "Number of failures of a source.", ("source",)),
+    def __init__(self, registry: Registry, supervisor: Supervisor) -> None:
+        self.supervisor = supervisor
+        self._objects = registry.gauge(
+            "meshd_control_source_objects", "Number of valid resources in the last update of a source.", ("source",)
+        )
+        self._working = registry.gauge(
+            "meshd_control_source_working", "1 while a source responds, else 0.", ("source",)
+        )
+        self._failures = registry.counter(
+            "meshd_control_source_failures_total", "Number of failures of a source.", ("source",)
         )
         for name in supervisor.status:
-            metrics.follow(name)
-        return metrics
+            self.follow(name)
 
     def follow(self, name: str) -> None:
         """Add a source."""
@@ -70,14 +65,6 @@ class SourceMetrics:
         """Remove a source."""
         for family in (self._objects, self._working, self._failures):
             family.forget(lambda labels: labels == (name,))
-
-
-# Sources that are added and removed at run time: clusters that join, and names of the gateways into networks.
-
-logger = logging.getLogger(__name__)
-
-SOURCE_KINDS: Final = frozenset({"Secret", "Service", "Gateway", "ConfigMap"})
-"""Kinds that may name a cluster, or a gateway whose name must be resolved."""
 
 
 def _may_change_sources(before: SourceSet | None, after: SourceSet) -> bool:
@@ -98,8 +85,15 @@ def _may_name_sources(entry: Entry) -> bool:
     return entry.key.kind != "Service" or entry.document is None or NETWORK in entry.document.labels
 
 
-def _listed_clusters(sources: Mapping[str, tuple[str | None, bool]]) -> set[str]:
-    return {name for name, (_, listed) in sources.items() if listed}
+class _Listing(NamedTuple):
+    """The fields of a ``SourceSet`` that say whether it has all objects of a cluster."""
+
+    cluster: str | None = ""
+    listed: bool = False
+
+
+def _listed_clusters(sources: Mapping[str, _Listing]) -> set[str]:
+    return {name for name, listing in sources.items() if listing.listed}
 
 
 def source_name(cluster: str) -> str:
@@ -121,7 +115,7 @@ def cluster_access(cluster: RemoteCluster) -> KubeAccess:
 
 @attrs.define(eq=False)
 class RemoteClusters:
-    """Created by the control plane's mode. It gets the resources of all sources."""
+    """Reads the resources of all sources, and adds or removes the sources that they name: clusters and gateway names."""
 
     home: str
     """The control plane's own cluster, which needs no Secret."""
@@ -133,33 +127,32 @@ class RemoteClusters:
     _joined: dict[str, RemoteCluster] = attrs.field(factory=dict, init=False)
     _sets: dict[str, SourceSet] = attrs.field(factory=dict, init=False)
     """The last set of each source."""
-    _listed: dict[str, tuple[str | None, bool]] = attrs.field(factory=dict, init=False)
-    """``cluster`` and ``listed`` of the last set of each source."""
-    _merged: dict[str, tuple[str | None, bool]] = attrs.field(factory=dict, init=False)
+    _listed: dict[str, _Listing] = attrs.field(factory=dict, init=False)
+    """The listing in the last set of each source."""
+    _merged: dict[str, _Listing] = attrs.field(factory=dict, init=False)
     """The same for the sets that are in force."""
-    _sources: tuple[SourceMerger, Supervisor, SourceMetrics] | None = attrs.field(default=None, init=False)
+    _merger: SourceMerger = attrs.field(init=False, repr=False)
+    _supervisor: Supervisor = attrs.field(init=False, repr=False)
+    _metrics: SourceMetrics = attrs.field(init=False, repr=False)
 
     def serve(self, store: str, merger: SourceMerger, supervisor: Supervisor, metrics: SourceMetrics) -> None:
-        """Set the supervisor of sources, and the store."""
-        self.store = store
-        self._sources = merger, supervisor, metrics
+        """Connect the parts that manage sources. They are created later, because the supervisor needs ``accept``."""
+        self.store, self._merger, self._supervisor, self._metrics = store, merger, supervisor, metrics
 
     def accept(self, incoming: SourceSet) -> None:
         """Handle the new resources of a source. At a start, the control plane waits for the sources that they add."""
-        assert self._sources is not None
-        merger, supervisor, _ = self._sources
-        merger.accept(incoming)
-        self._listed[incoming.name] = incoming.cluster, incoming.listed
+        self._merger.accept(incoming)
+        self._listed[incoming.name] = _Listing(incoming.cluster, incoming.listed)
         if incoming.name == self.names.name:
             return
         before, self._sets[incoming.name] = self._sets.get(incoming.name), incoming
         if not _may_change_sources(before, incoming):
             return
-        documents = merger.in_force(incoming.name)
+        documents = self._merger.in_force(incoming.name)
         if incoming.name == self.store:
             self._update_clusters(documents)
         named = self.names.set_resources(incoming.name, documents)
-        if named and self.names.name not in supervisor.status:
+        if named and self.names.name not in self._supervisor.status:
             self._add(self.names)
 
     def note_merge(self) -> bool:
@@ -169,11 +162,10 @@ class RemoteClusters:
 
     def listed(self) -> ListedClusters:
         """The clusters whose present Pods and Services are in force."""
-        assert self._sources is not None
         names, complete = set(), True
-        for name, status in self._sources[1].status.items():
+        for name, status in self._supervisor.status.items():
             # A source that has not responded yet may be a cluster.
-            cluster, listed = self._merged.get(name, ("", False))
+            cluster, listed = self._merged.get(name, _Listing())
             if cluster is None:
                 continue
             if listed and status.state is State.WORKING:
@@ -183,25 +175,20 @@ class RemoteClusters:
         return ListedClusters(frozenset(names), complete)
 
     def _add(self, source: Source) -> None:
-        assert self._sources is not None
-        merger, supervisor, metrics = self._sources
-        merger.expect(source.name)
-        supervisor.add(source)
-        metrics.follow(source.name)
+        self._merger.expect(source.name)
+        self._supervisor.add(source)
+        self._metrics.follow(source.name)
 
     def _remove(self, name: str) -> None:
-        assert self._sources is not None
-        merger, supervisor, metrics = self._sources
-        supervisor.remove(name)
-        metrics.forget(name)
-        merger.leave(name)
+        self._supervisor.remove(name)
+        self._metrics.forget(name)
+        self._merger.leave(name)
         self.names.set_resources(name, ())
         self._sets.pop(name, None)
         self._listed.pop(name, None)
 
     def _update_clusters(self, documents: Iterable[Document]) -> None:
         """Handle the new resources of the store."""
-        assert self._sources is not None
         before = self._joined
         self._joined = {each.name: each for each in remote_clusters(documents, self.home)}
         for name in before.keys() - self._joined.keys():
@@ -213,7 +200,7 @@ class RemoteClusters:
                 self._add(self.make(name, partial(self._access, name)))
                 logger.info("a cluster has joined the mesh", extra=extra)
             elif cluster.kubeconfig != before[name].kubeconfig:
-                self._sources[1].restart(source_name(name))
+                self._supervisor.restart(source_name(name))
                 logger.info("the access to a cluster has changed", extra=extra)
 
     @property

@@ -121,19 +121,19 @@ async def _update_remote_webhooks(
     sidecar: Callable[[], Sidecar | None],
 ) -> None:
     """The webhook configurations and the gateways in clusters without their own control plane."""
-    known: dict[str, WebhookCaBundleUpdater] = {}
+    bundles: dict[str, WebhookCaBundleUpdater] = {}
     environments: dict[str, GatewayEnvironments] = {}
     while True:
-        for name in known.keys() - remotes.accesses.keys():
-            known.pop(name).server.close()
+        for name in bundles.keys() - remotes.accesses.keys():
+            bundles.pop(name).server.close()
             del environments[name]
         for name, access in remotes.accesses.items():
-            if name not in known:
+            if name not in bundles:
                 server = server_for_access(access, deps)
-                known[name] = WebhookCaBundleUpdater(
+                bundles[name] = WebhookCaBundleUpdater(
                     server, REMOTE, roots, UninjectedPods(server, namespace), is_configured=False
                 )
                 environments[name] = GatewayEnvironments(server, namespace, sidecar, is_required=False)
-            await known[name].refresh()
+            await bundles[name].refresh()
             await environments[name].refresh()
         await trio.sleep(CHECK_INTERVAL)

@@ -15,7 +15,7 @@ import attrs
 
 from meshd.app.pem import read_pem
 from meshd.certs.spiffe.svid import SecretMaterial
-from meshd.errors import IdentityError
+from meshd.errors import IdentityError, describe_os_error
 from meshd.protocol.snapshot.root import FILE_CERTIFICATE, FILE_LISTS, FILE_ROOT
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ Check = Callable[[SecretMaterial], str]
 @attrs.frozen
 class _CachedFiles:
     stamp: tuple[tuple[int, int, int], ...]
-    """The time, size and number of each file."""
+    """The modification time, size and inode of each file."""
     material: SecretMaterial
 
 
@@ -45,7 +45,7 @@ class FileSecrets(Mapping[str, SecretMaterial]):
 
     others: Mapping[str, SecretMaterial]
     check: Check = lambda _: ""
-    _read: dict[str, _CachedFiles] = attrs.field(factory=dict, init=False)
+    _cache: dict[str, _CachedFiles] = attrs.field(factory=dict, init=False)
     _waiting: set[str] = attrs.field(factory=set, init=False)
     """The secrets whose new files cannot be used yet."""
 
@@ -54,7 +54,7 @@ class FileSecrets(Mapping[str, SecretMaterial]):
             return self.others[name]
         # Each handshake calls this, and ``Path`` would need more time than the system calls.
         paths = name.partition(":")[2].split("~")
-        known = self._read.get(name)
+        known = self._cache.get(name)
         try:
             stamp = tuple(map(_stamp, paths))
             if known is not None and known.stamp == stamp:
@@ -63,7 +63,7 @@ class FileSecrets(Mapping[str, SecretMaterial]):
         except OSError as error:
             if known is None:
                 raise KeyError(name) from error
-            self._warn_once(name, paths, f"{error.filename}: {(error.strerror or str(error)).lower()}")
+            self._warn_once(name, paths, f"{error.filename}: {describe_os_error(error)}")
             return known.material
         problem = self.check(material) if known is not None else ""
         if known is not None and problem and not self.check(known.material):
@@ -72,7 +72,7 @@ class FileSecrets(Mapping[str, SecretMaterial]):
         elif name in self._waiting:
             self._waiting.discard(name)
             logger.info("the new certificate files are in use", extra={"files": ",".join(paths)})
-        self._read[name] = _CachedFiles(stamp, material)
+        self._cache[name] = _CachedFiles(stamp, material)
         return material
 
     def _warn_once(self, name: str, paths: list[str], problem: str) -> None:
@@ -86,10 +86,10 @@ class FileSecrets(Mapping[str, SecretMaterial]):
             )
 
     def __iter__(self) -> Iterator[str]:
-        return iter((*self.others, *self._read))
+        return iter((*self.others, *self._cache))
 
     def __len__(self) -> int:
-        return len(self.others) + len(self._read)
+        return len(self.others) + len(self._cache)
 
 
 def _stamp(path: str) -> tuple[int, int, int]:

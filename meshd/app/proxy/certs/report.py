@@ -32,21 +32,20 @@ REFRESH_INTERVAL = 10.0
 
 @attrs.define(eq=False)
 class FileCertificateReport:
-    """The report of one proxy."""
+    """Keeps the last report for ``REFRESH_INTERVAL``, or until the snapshot changes."""
 
     _tls: TlsProvider
-    # The end of the report is a time of trio's clock.
     _headers: tuple[tuple[bytes, bytes], ...] = attrs.field(default=(), init=False)
-    _of: Snapshot | None = attrs.field(default=None, init=False)
+    _snapshot: Snapshot | None = attrs.field(default=None, init=False)
     _until: float = attrs.field(default=0.0, init=False)
 
     def headers(self, snapshot: Snapshot) -> tuple[tuple[bytes, bytes], ...]:
         """The headers for a request to the control plane; empty if the snapshot names no such files."""
         now = trio.current_time()
-        if snapshot is not self._of or now >= self._until:
+        if snapshot is not self._snapshot or now >= self._until:
             found = file_certificates(snapshot, self._tls)
             self._headers = ((CERTIFICATES_HEADER, write(found)),) if found.rows else ()
-            self._of, self._until = snapshot, now + REFRESH_INTERVAL
+            self._snapshot, self._until = snapshot, now + REFRESH_INTERVAL
         return self._headers
 
 

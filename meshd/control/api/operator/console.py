@@ -67,6 +67,15 @@ SECURITY_HEADERS = (
     (b"cache-control", b"no-cache"),
 )
 
+PUBLIC_PATHS = frozenset({"/ready", "/metrics"})
+"""Paths for probes and Prometheus, which send no credential."""
+ONLY_GET = Refusal(405, "method_not_allowed", "only GET")
+READ_METHODS = frozenset({b"GET", b"HEAD"})
+MAX_QUERY_FIELDS = 20
+"""The highest number of fields in a query."""
+NO_EXTRA_HANDLERS: Mapping[str, Callable[[Mapping[str, str]], Awaitable[bytes]]] = {}
+LOCAL_NAMES = frozenset({"localhost", "127.0.0.1", "::1"})
+
 
 @cache
 def _load_files() -> dict[str, tuple[bytes, bytes, bytes]]:
@@ -90,16 +99,6 @@ def static_response(path: str, headers: Headers) -> Response | None:
     if headers.get(b"if-none-match") == tag:
         return Response(304, headers=((b"etag", tag), *SECURITY_HEADERS))
     return Response(200, content, ((b"content-type", kind), (b"etag", tag), *SECURITY_HEADERS))
-
-
-PUBLIC_PATHS = frozenset({"/ready", "/metrics"})
-"""Paths for probes and Prometheus, which send no credential."""
-ONLY_GET = Refusal(405, "method_not_allowed", "only GET")
-READ_METHODS = frozenset({b"GET", b"HEAD"})
-MAX_QUERY_FIELDS = 20
-"""The highest number of fields in a query."""
-NO_EXTRA_HANDLERS: Mapping[str, Callable[[Mapping[str, str]], Awaitable[bytes]]] = {}
-LOCAL_NAMES = frozenset({"localhost", "127.0.0.1", "::1"})
 
 
 @attrs.frozen(eq=False, repr=False)

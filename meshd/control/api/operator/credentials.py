@@ -31,6 +31,9 @@ MAX_CREDENTIAL_LENGTH = 512
 """The longest accepted credential, in characters."""
 _CREDENTIAL = re.compile(r"meshdop1\.([A-Za-z0-9._-]{1,253})\.([A-Za-z0-9_-]{32,64})")
 
+OWNER = Operator("owner", Role.ADMIN)
+"""The holder of the local credential can read and write the state directory, and therefore already has every right."""
+
 
 @attrs.frozen
 class OperatorRecord:
@@ -116,8 +119,16 @@ class OperatorStore:
         return self._directory / f"{name}.json"
 
 
-OWNER = Operator("owner", Role.ADMIN)
-"""The holder of the local credential can read and write the state directory, and therefore already has every right."""
+def check_role(operator: Operator, role: Role, what: str) -> None:
+    """Raise ``Refusal`` if the operator has a lower role. ``what`` is the action, for the message."""
+    if operator.role < role:
+        raise Refusal(
+            403,
+            "not_admin",
+            f"only operators with the role {role.word} can {what}; {operator.name} has the role {operator.role.word}",
+            hint="run on the control plane's machine, with `sudo` if systemd runs it: "
+            f"meshd operator add {operator.name} --role {role.word}",
+        )
 
 
 @attrs.frozen
@@ -153,15 +164,7 @@ class OperatorAuthenticator:
                 hint="run this command on the control plane's machine as its user, or with `sudo` if systemd runs it; or log in"
                 " with `meshd login`",
             )
-        if operator.role < role:
-            raise Refusal(
-                403,
-                "not_admin",
-                f"only operators with the role {role.word} can {what}; {operator.name} has the role "
-                f"{operator.role.word}",
-                hint="run on the control plane's machine, with `sudo` if systemd runs it: "
-                f"meshd operator add {operator.name} --role {role.word}",
-            )
+        check_role(operator, role, what)
         return operator
 
     def _find(self, caller: Caller) -> Operator | None:

@@ -56,6 +56,9 @@ from meshd.protocol.snapshot.root import Snapshot
 
 MAX_LISTED_PROXIES = 10
 
+MAX_LISTED_NAMES = 20
+"""The highest number of names in one message."""
+
 
 async def show_configuration(context: ApiContext, request: Request) -> Response:
     """``POST /v1/configuration``.
@@ -100,10 +103,6 @@ def find_proxy(context: ApiContext, wanted: str) -> Node:
         )
     hint = suggestion(wanted, known) or "; `meshd proxy-status` lists all proxies"
     raise Refusal(400, "no_proxy", f"there is no proxy {wanted[:200]!r}{hint}")
-
-
-MAX_LISTED_NAMES = 20
-"""The highest number of names in one message."""
 
 
 class OperatorApiHandlers:

@@ -17,6 +17,7 @@ import attrs
 import trio
 
 from meshd.caches import put_newest
+from meshd.config.kinds.fields import grouped
 from meshd.control.api.context import ApiContext
 from meshd.control.api.operator.roles import Role
 from meshd.control.api.proxy.handlers import Header, ProxyApi
@@ -45,6 +46,16 @@ MAX_RESPONSE_PROXIES = 200
 
 
 R = TypeVar("R", SearchResult, TapResult)
+
+WATCH_TIMEOUT = 2 * SECONDS
+"""How long to wait for the proxies. After a poll, a proxy sends the next one within 1.5 s."""
+MAX_OPEN_WATCHES = 8
+"""The highest number of open questions. Source: their headers fit into the smallest limit for a response head, 8
+KiB."""
+AUDIT_INTERVAL = 600 * SECONDS
+"""How often the audit log records an operator who continues to watch."""
+MAX_AUDITED_WATCHERS = 256
+MAX_LISTED_WORKLOADS = 20
 
 
 @attrs.define(eq=False)
@@ -131,17 +142,6 @@ class RecordedRequestSearch:
         return uncached_response(write(RecallResponse(tuple(found), queried, len(waiting))))
 
 
-WATCH_TIMEOUT = 2 * SECONDS
-"""How long to wait for the proxies. After a poll, a proxy sends the next one within 1.5 s."""
-MAX_OPEN_WATCHES = 8
-"""The highest number of open questions. Source: their headers fit into the smallest limit for a response head, 8
-KiB."""
-AUDIT_INTERVAL = 600 * SECONDS
-"""How often the audit log records an operator who continues to watch."""
-MAX_AUDITED_WATCHERS = 256
-MAX_LISTED_WORKLOADS = 20
-
-
 @attrs.define(eq=False)
 class _Watch:
     limit: int
@@ -164,12 +164,10 @@ class _Watch:
     @property
     def proxies(self) -> tuple[ProxyTapResult, ...]:
         """Return the requests by proxy, the newest first."""
-        by_node: dict[NodeKey, list[tuple[Node, TappedRequest]]] = {}
-        for _, _, node, found_request in sorted(self.found, key=lambda each: each[:2], reverse=True):
-            by_node.setdefault(node.key, []).append((node, found_request))
-        return tuple(
-            _tap_result(found[0][0], (found_request for _, found_request in found)) for found in by_node.values()
-        )
+        newest_first = sorted(self.found, reverse=True)
+        nodes = {node.key: node for _, _, node, _ in reversed(newest_first)}
+        by_node = grouped((node.key, request) for _, _, node, request in newest_first)
+        return tuple(_tap_result(nodes[key], requests) for key, requests in by_node.items())
 
 
 class RecordedRequestWatch:

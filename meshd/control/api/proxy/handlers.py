@@ -207,9 +207,9 @@ class ProxyApi:
         status = _read_poll_status(request.headers)
         self._nodes.report(node, status, format_of(request.headers))
         self._store_reports(node, request.headers)
+        node.supports_tap = request.headers.get(TAP_SUPPORT_HEADER) is not None
         # The first release does not report its trust bundle, but it fetches the bundle of the last response before it
         # polls again.
-        node.supports_tap = request.headers.get(TAP_SUPPORT_HEADER) is not None
         node.trusts = (request.headers.get(BUNDLE_HEADER) or node.sent_bundle.encode()).decode("ascii", "replace")
         known = known_versions(request.headers)
         wait = (
@@ -275,10 +275,10 @@ class ProxyApi:
 
     async def parts(self, request: Request) -> Response:
         """``POST /v1/parts``: several parts, each on its own line, in the order of the request."""
-        # The last line also needs a line end.
         node = self.node_of(request)
         digests = read(PartsRequest, request.body).digests[:MAX_BATCH]
         lines = map(_require_part, digests, self._publisher.parts(node.scope, digests))
+        # The last line also needs a line end.
         return Response(200, b"\n".join((*lines, b"")), (LINES_CONTENT_TYPE, NO_STORE))
 
     async def packs(self, request: Request) -> Response:
@@ -339,11 +339,9 @@ class ProxyApi:
         self._nodes.set_packs(node, packs=headers.get(PACKS_HEADER) is not None)
         node.counts_calls = headers.get(CALLS_HEADER) is not None
         certificates = _read_report(headers, CERTIFICATES_HEADER, FileCertificates())
-        ejections, problems = (
-            _read_report(headers, EJECTED_HEADER, NO_EJECTIONS),
-            _read_report(headers, PROBLEMS_HEADER, ProblemReport()),
-        )
-        self._nodes.set_reports(node, ejections, problems, certificates)
+        ejections = _read_report(headers, EJECTED_HEADER, NO_EJECTIONS)
+        node.problems = _read_report(headers, PROBLEMS_HEADER, ProblemReport())
+        node.files, node.ejections, node.reported_at = certificates, ejections, trio.current_time()
 
     def _current(self, scope: ProxyAttributes) -> PublishedConfig:
         try:

@@ -149,7 +149,7 @@ class NodeAgentApi:
         if self._path is None:
             return
         warning = "the stored list of lost node agents cannot be used and is ignored"
-        self._saved = load_json(self._path, tuple[_SavedAgent, ...], MAX_FILE_SIZE, warning, lenient=True) or ()
+        self._saved = load_json(self._path, tuple[_SavedAgent, ...], MAX_FILE_SIZE, warning) or ()
         for each in self._saved:
             self._agents[each.name] = KnownNodeAgent(
                 each.at, each.certificate_expiry, each.address, frozenset(each.known)
@@ -193,7 +193,7 @@ class NodeAgentApi:
         encoded = self._current(node)
         published = encoded.version if encoded is not None else ""
         applied = published if published in agent.known else next(iter(agent.known), "")
-        banned = self._banned(node)
+        banned = self._ban_reason(node)
         current = published and applied == published and not banned
         return NodeStatus(
             name=node,
@@ -212,7 +212,7 @@ class NodeAgentApi:
             release="",
         )
 
-    def _banned(self, node: str) -> str:
+    def _ban_reason(self, node: str) -> str:
         """Return why a machine gets no certificates any more, "" if it is not banned."""
         try:
             self._authority.bans.check("", node=node)
@@ -234,7 +234,7 @@ class NodeAgentApi:
         self._agents[node] = KnownNodeAgent(now, caller.certificate_expiry, caller.peer.host, known, since, polls_all)
         encoded = self._current(node)
         # The roots may have changed since the last response.
-        bundle = (request.headers.get(BUNDLE_HEADER) or self._bundle.encode()).decode("latin-1")
+        bundle = (request.headers.get(BUNDLE_HEADER) or self._bundle_version.encode()).decode("latin-1")
         if encoded is None:
             # The control plane has just started. A short delay is better than an error and a retry.
             encoded = await self._wait_change(node, frozenset(), bundle, START_WAIT)
@@ -242,7 +242,7 @@ class NodeAgentApi:
             encoded = await self._wait_change(node, known, bundle, min(wait, MAX_WAIT))
         if encoded is None:
             raise Refusal(503, "not_ready", "the control plane has not read its store yet", retry_after=SECONDS)
-        headers = ((b"etag", f'"{encoded.version}"'.encode()), (BUNDLE_HEADER, self._bundle.encode()), NO_STORE)
+        headers = ((b"etag", f'"{encoded.version}"'.encode()), (BUNDLE_HEADER, self._bundle_version.encode()), NO_STORE)
         return (
             Response(304, headers=headers)
             if encoded.version in known
@@ -265,7 +265,7 @@ class NodeAgentApi:
         """``POST /v1/node/certificates``."""
         node = self.machine_of(request)
         message = read(WorkloadRequests, request.body)
-        self._limit(self._certificate_rates, node, "certificates")
+        _check_rate(self._certificate_rates, node, "certificates")
         certificates = await self._authority.agreement.settle(
             lambda: tuple(self._certificate(request, node, each) for each in message.requests)
         )
@@ -275,7 +275,7 @@ class NodeAgentApi:
         """``POST /v1/node/jwt``."""
         node = self.machine_of(request)
         message = read(JwtRequest, request.body)
-        self._limit(self._token_rates, node, "tokens")
+        _check_rate(self._token_rates, node, "tokens")
         entry = self._entry(node, message.entry)
         self._authority.bans.check(entry.spiffe_id)
         token = self._tokens.sign(entry.spiffe_id, message.audiences)
@@ -291,7 +291,7 @@ class NodeAgentApi:
         return uncached_response(write(token))
 
     @property
-    def _bundle(self) -> str:
+    def _bundle_version(self) -> str:
         return self._authority.version_for(FORMAT)
 
     async def _wait_change(
@@ -304,7 +304,9 @@ class NodeAgentApi:
         self._waiting[node] += 1
         try:
             with trio.move_on_after(wait):
-                while (encoded := self._current(node)) is None or (encoded.version in known and self._bundle == bundle):
+                while (encoded := self._current(node)) is None or (
+                    encoded.version in known and self._bundle_version == bundle
+                ):
                     if self._draining:
                         break
                     await self._changed().wait()
@@ -385,6 +387,7 @@ class NodeAgentApi:
             return WorkloadCertificate(message.entry, refused=str(error))
         return WorkloadCertificate(message.entry, issued.chain_pem)
 
-    def _limit(self, buckets: Buckets, node: str, what: str) -> None:
-        if wait := buckets.take(node, trio.current_time()):
-            raise Refusal(429, "too_many_requests", f"too many requests for {what}", retry_after=wait)
+
+def _check_rate(buckets: Buckets, node: str, what: str) -> None:
+    if wait := buckets.take(node, trio.current_time()):
+        raise Refusal(429, "too_many_requests", f"too many requests for {what}", retry_after=wait)

@@ -45,6 +45,12 @@ EXPIRY_MARGIN = 0.05
 """A fraction of a certificate's lifetime. The stored time is later by this amount, so that not every new certificate
 needs a write."""
 
+CERTIFICATE, KEY, PLAN = "root.pem", "key.pem", "plan.json"
+EARLIEST_PLAUSIBLE_TIME = 1_735_689_600
+"""1 January 2025. A clock with an earlier time has not been set yet."""
+MAX_READ_ATTEMPTS = 5
+"""Attempts to read a pair while another process replaces it."""
+
 
 @lru_cache(maxsize=64)
 def root_id(root: str) -> str:
@@ -75,7 +81,7 @@ def lock_roots(state: Path) -> Iterator[None]:
 
 
 class Roots:
-    """The directory. Several instances may use it."""
+    """The directory of trusted roots. Several instances may use it."""
 
     def __init__(self, state: Path, wall_clock: Callable[[], float]) -> None:
         """Use the directory of a state directory. Create it if necessary.
@@ -153,13 +159,13 @@ class Roots:
     def retired(self) -> tuple[str, ...]:
         """Return the marked roots that no valid certificate depends on any more."""
         now = self._wall_clock()
-        names = sorted(each.name[:-8] for each in os.scandir(self.directory) if each.name.endswith(".retired"))
+        names = sorted(Path(each.name).stem for each in os.scandir(self.directory) if each.name.endswith(".retired"))
         return tuple(name for name in names if (self.until(name) or 0.0) < now)
 
     def until(self, name: str) -> float | None:
         """Return when the last certificate below a root expires; None if this was never stored."""
         try:
-            return float(files.read(self._in_use / name) or b"x")
+            return float(files.read(self._in_use / name) or b"")
         except (OSError, ValueError):
             return None
 
@@ -218,15 +224,6 @@ def valid_roots(origin: str, text: str, now: float) -> Iterator[str]:
             log.warning("a trusted root is ignored", extra={"origin": origin, "error": reason})
     except IdentityError as error:
         log.warning("a trusted root is ignored", extra={"origin": origin, "error": str(error)})
-
-
-# The control plane's own root, and its successor: ``ca/`` and ``next-ca/`` of the state directory.
-
-CERTIFICATE, KEY, PLAN = "root.pem", "key.pem", "plan.json"
-EARLIEST_PLAUSIBLE_TIME = 1_735_689_600
-"""1 January 2025. A clock with an earlier time has not been set yet."""
-MAX_READ_ATTEMPTS = 5
-"""Attempts to read a pair while another process replaces it."""
 
 
 @attrs.frozen

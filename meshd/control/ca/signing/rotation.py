@@ -50,6 +50,13 @@ REPORT_TTL = 60 * SECONDS
 for it any more."""
 MAX_LISTED_PROXIES = 20
 
+FORCE_HINT = "or continue anyway with --force"
+
+CHECK_INTERVAL = 5.0
+"""Seconds between two checks."""
+PROPAGATION_TIME = 60 * SECONDS
+"""The time in which connected proxies get changed roots, and replace a certificate whose root was removed."""
+
 
 @attrs.frozen
 class ProxiesWithoutRoot:
@@ -167,11 +174,6 @@ def _read_report(path: Path) -> Report | None:
     except (OSError, ConfigError) as error:
         log.warning("the report of a control plane cannot be read", extra={"file": str(path), "error": str(error)})
         return None
-
-
-# The steps from one own root of the mesh to the next: prepare, activate, forget.
-
-FORCE_HINT = "or continue anyway with --force"
 
 
 class RotationRefused(MeshdError):
@@ -319,14 +321,6 @@ def _registered_proxies(path: Path) -> tuple[str, ...]:
         return tuple(each.name for each in read_json(data or b"[]", tuple[_StoredProxy, ...]))
     except ConfigError:
         return ()
-
-
-# Updates the signing CA and the trusted roots while a control plane runs.
-
-CHECK_INTERVAL = 5.0
-"""Seconds between two checks."""
-PROPAGATION_TIME = 60 * SECONDS
-"""The time in which connected proxies get changed roots, and replace a certificate whose root was removed."""
 
 
 @attrs.define(eq=False, repr=False)

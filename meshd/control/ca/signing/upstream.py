@@ -51,6 +51,21 @@ MAX_RETRY_DELAY = 600.0
 MIN_LIFETIME_SHARE = 0.9
 """An intermediate with less than this share of the requested lifetime is reported."""
 
+MIN_TOKEN_RENEWAL_INTERVAL, MAX_TOKEN_RENEWAL_INTERVAL = 1 * MINUTES, 24 * HOURS
+"""The time between two renewals of a token."""
+VAULT_RETRY_STATUSES = TEMPORARY_STATUSES | {412, 500}
+"""After a login, a server that does not know the new token yet responds with 412 ("Vault Eventual Consistency"). During
+a change of the active server, the others respond with 500."""
+LIMITS = Limits(answer=10.0, tries=8, pauses=Backoff(first=0.5, maximum=2.0))
+"""Servers usually know a new token within a second. After a timeout, there is time for another address."""
+PROBE_LIMITS = Limits(connect=3.0, answer=3.0, total=3.0, tries=1)
+"""`meshd check` waits for the result."""
+BACKDATES = (30 * MINUTES, 5 * MINUTES, 30.0, 1.0)
+"""Vault refuses a certificate that begins before its issuer. For a young issuer, these shorter times are tried. With 0,
+Vault would use its default of 30 seconds."""
+
+T = TypeVar("T")
+
 
 class IntermediateSigner(Protocol):
     """A service that signs intermediates."""
@@ -143,7 +158,7 @@ class Renewal:
     """Why the last renewal has failed, if it has."""
     _rotation: Rotation = attrs.field(default=Rotation(max_retry_delay=MAX_RETRY_DELAY), init=False)
     _pending_key: KeyAndRequest | None = attrs.field(default=None, init=False)
-    _known: tuple[tuple[int, ...], tuple[float, float]] = attrs.field(default=((), (0.0, 0.0)), init=False)
+    _cached_validity: tuple[tuple[int, ...], tuple[float, float]] = attrs.field(default=((), (0.0, 0.0)), init=False)
 
     @property
     def problem(self) -> str:
@@ -227,10 +242,10 @@ class Renewal:
     def _validity(self) -> tuple[float, float]:
         """Return when the validity of the present intermediate begins and ends."""
         stamp = self._source.stamp()
-        if not stamp or stamp != self._known[0]:
+        if not stamp or stamp != self._cached_validity[0]:
             facts = describe(self._source.read().certificate_pem)[0]
-            self._known = stamp, (facts.not_before, facts.not_after)
-        return self._known[1]
+            self._cached_validity = stamp, (facts.not_before, facts.not_after)
+        return self._cached_validity[1]
 
     def _log_failure(self, error: Exception, level: int) -> None:
         # Log each new problem once, not each attempt.
@@ -241,24 +256,6 @@ class Renewal:
                 extra={"error": str(error)},
             )
         self.error = error
-
-
-# Vault's PKI as the CA above the mesh's own.
-
-MIN_TOKEN_RENEWAL_INTERVAL, MAX_TOKEN_RENEWAL_INTERVAL = 1 * MINUTES, 24 * 60 * MINUTES
-"""The time between two renewals of a token."""
-VAULT_RETRY_STATUSES = TEMPORARY_STATUSES | {412, 500}
-"""After a login, a server that does not know the new token yet responds with 412 ("Vault Eventual Consistency"). During
-a change of the active server, the others respond with 500."""
-LIMITS = Limits(answer=10.0, tries=8, pauses=Backoff(first=0.5, maximum=2.0))
-"""Servers usually know a new token within a second. After a timeout, there is time for another address."""
-PROBE_LIMITS = Limits(connect=3.0, answer=3.0, total=3.0, tries=1)
-"""`meshd check` waits for the result."""
-BACKDATES = (30 * MINUTES, 5 * MINUTES, 30.0, 1.0)
-"""Vault refuses a certificate that begins before its issuer. For a young issuer, these shorter times are tried. With 0,
-Vault would use its default of 30 seconds."""
-
-T = TypeVar("T")
 
 
 class CredentialError(ConfigError):
@@ -320,7 +317,7 @@ class _CapabilitiesResponse:
 
 @attrs.frozen(eq=False, repr=False)
 class Vault:
-    """An ``IntermediateSigner``."""
+    """Vault's PKI as an ``IntermediateSigner``."""
 
     kind: ClassVar[str] = "vault"
 

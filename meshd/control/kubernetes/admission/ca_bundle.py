@@ -25,6 +25,11 @@ log = logging.getLogger(__name__)
 
 INJECTED_SELECTOR: Final = f"labelSelector={INJECT}%3Dtrue"
 
+CHECK_INTERVAL: Final = 10 * SECONDS
+"""Time between two checks. Applying the manifests again removes the bundle."""
+GROUP: Final = "apis/admissionregistration.k8s.io/v1"
+KINDS: Final = ("mutatingwebhookconfigurations", "validatingwebhookconfigurations")
+
 
 def lacks_proxy(pod: Mapping[str, Any], since: str) -> bool:
     """Whether a pod needs a proxy from the webhook and is too old to have one.
@@ -69,12 +74,6 @@ class UninjectedPods:
             self._problems.set(error)
 
 
-CHECK_INTERVAL: Final = 10 * SECONDS
-"""Time between two checks. Applying the manifests again removes the bundle."""
-GROUP: Final = "apis/admissionregistration.k8s.io/v1"
-KINDS: Final = ("mutatingwebhookconfigurations", "validatingwebhookconfigurations")
-
-
 def _lines_of(bundle: str) -> list[bytes]:
     """The order of the roots does not count, because each control plane puts its own signing root first."""
     return sorted(base64.b64decode(bundle).splitlines())
@@ -89,7 +88,7 @@ class WebhookCaBundleUpdater:
         name: The name of the configurations.
         roots: Returns the trusted roots, PEM.
         waiting: Pods that may be older than the configurations.
-        asked_for: Whether the operator configured webhooks. Otherwise missing configurations are not reported.
+        is_configured: Whether the operator configured webhooks. Otherwise missing configurations are not reported.
     """
 
     server: ApiServer
@@ -114,7 +113,7 @@ class WebhookCaBundleUpdater:
     async def refresh(self) -> None:
         """Check once."""
         try:
-            injection, _ = [await self._update(f"{GROUP}/{kind}/{self.name}") for kind in KINDS]
+            injection_created_at, _ = [await self._update(f"{GROUP}/{kind}/{self.name}") for kind in KINDS]
         except ServiceError as error:
             if error.status != FORBIDDEN:
                 self._problems.set(error)
@@ -125,8 +124,8 @@ class WebhookCaBundleUpdater:
                 )
         else:
             self._problems.set("")
-            if injection:
-                await self.waiting.recreate(injection)
+            if injection_created_at:
+                await self.waiting.recreate(injection_created_at)
 
     async def _update(self, path: str) -> str:
         """Write the bundle if it is missing. Return when the configuration was created, "" if it does not exist."""
@@ -138,7 +137,7 @@ class WebhookCaBundleUpdater:
                 return ""
             raise
         webhooks = [
-            each | {"clientConfig": (each.get("clientConfig") or {}) | {"caBundle": bundle}}
+            each | {"clientConfig": object_at(each, "clientConfig") | {"caBundle": bundle}}
             for each in existing.get("webhooks") or ()
         ]
         present = (object_at(each, "clientConfig", "caBundle") or "" for each in existing.get("webhooks") or ())
@@ -148,4 +147,4 @@ class WebhookCaBundleUpdater:
                 "the webhook configuration now contains the control plane's root certificates",
                 extra={"configuration": path},
             )
-        return str((existing.get("metadata") or {}).get("creationTimestamp") or "")
+        return str(object_at(existing, "metadata", "creationTimestamp") or "")

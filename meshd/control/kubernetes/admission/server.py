@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from types import MappingProxyType
 from typing import Final
 
 import attrs
@@ -32,22 +31,17 @@ LIMITS: Final = ApiLimits(max_body=8 * 1024 * 1024)
 """A review contains an object twice, and etcd accepts objects of up to 1.5 MiB."""
 
 
+@attrs.frozen(eq=False)
 class Webhooks:
     """``POST /validate`` and, if an image for sidecars is configured, ``POST /inject``.
 
     API servers of other clusters use a path with their name: ``/inject/cluster/NAME/net/NETWORK``, as with Istio.
     """
 
-    def __init__(
-        self, sidecar: Callable[[], Sidecar | None], work: RunSync, controllers: Callable[[], Controllers] = Controllers
-    ) -> None:
-        """``sidecar``: returns the sidecar for new pods; None: no image is configured.
-
-        ``work``: runs slow functions. ``controllers``: returns the present facts about other controllers.
-        """
-        self._sidecar = sidecar
-        self._work = work
-        self._controllers = controllers
+    _sidecar: Callable[[], Sidecar | None]
+    """Returns the sidecar for new pods; None: no image is configured."""
+    _work: RunSync
+    _controllers: Callable[[], Controllers] = Controllers
 
     async def handle(self, stream: ServerStream) -> None:
         """Respond to one request."""
@@ -55,27 +49,23 @@ class Webhooks:
 
     async def _answer(self, stream: ServerStream) -> Response:
         path, *place = path_of(stream).split("/", 2)[1:]
-        decide = self._handlers.get(f"/{path}")
-        if decide == self._inject:
+        decide: Callable[[AdmissionRequest], bytes]
+        if path == "inject":
             decide = partial(self._inject, place=_parse_path_values(*place))
-        elif place:
-            decide = None
-        if decide is None:
-            raise Refusal(404, "not_found", f"the only paths are {' and '.join(self._handlers)}")
+        elif path == "validate" and not place:
+            decide = self._validate
+        else:
+            raise Refusal(404, "not_found", "the only paths are /validate and /inject")
         if stream.request.method != b"POST":
             raise Refusal(405, "method_not_allowed", "only POST")
         request = read(await read_body(stream, LIMITS))
         # A resource of one megabyte takes a second. Requests of proxies must not wait for that.
         return Response(200, await self._work(partial(decide, request)), (JSON,))
 
-    @property
-    def _handlers(self) -> Mapping[str, Callable[[AdmissionRequest], bytes]]:
-        return {"/validate": self._validate, "/inject": self._inject}
-
     def _validate(self, request: AdmissionRequest) -> bytes:
         return validate(request, self._controllers())
 
-    def _inject(self, request: AdmissionRequest, place: Mapping[str, str] = MappingProxyType({})) -> bytes:
+    def _inject(self, request: AdmissionRequest, place: Mapping[str, str]) -> bytes:
         sidecar = self._sidecar()
         if sidecar is None:
             return request.refuse("no sidecar can be injected: start the control plane with --proxy-image IMAGE")

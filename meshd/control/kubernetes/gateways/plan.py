@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import attrs
 
+from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.gateway_api.gateway import Listener
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
 from meshd.config.model.gateway_api.infrastructure import is_deployed
@@ -63,9 +64,7 @@ def deployment_plan(documents: Iterable[Document], sidecar: Sidecar) -> Deployme
         documents: All resources.
         sidecar: The settings of all proxies of the mesh.
     """
-    kinds: dict[str, list[Document]] = {}
-    for document in used_documents(documents):
-        kinds.setdefault(document.kind, []).append(document)
+    kinds = grouped((document.kind, document) for document in used_documents(documents))
     classes = {each.name: each for each in kinds.get("GatewayClass", ())}
     maps = {(each.namespace, each.name): each.resource.data for each in kinds.get("ConfigMap", ())}
     namespaces = {each.name: each.labels for each in kinds.get("Namespace", ())}

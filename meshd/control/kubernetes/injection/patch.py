@@ -29,16 +29,12 @@ RETAIN_KEYS: Final = "$retainKeys"
 DIRECTIVES: Final = frozenset({"merge", "replace", "delete"})
 
 
-def apply_strategic_patch(value: Mapping[str, Any], patch: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the patched object.
+def apply_strategic_patch(value: Mapping[str, Any], patch: Mapping[str, Any], path: str = "") -> dict[str, Any]:
+    """Return the patched object. ``path`` is the position within the whole patch, for errors.
 
     Raises:
-        ConfigError: the patch is invalid. Its path begins in the patch.
+        ConfigError: the patch is invalid.
     """
-    return _patch_object(value, patch, "")
-
-
-def _patch_object(value: Mapping[str, Any], patch: Mapping[str, Any], path: str) -> dict[str, Any]:
     directive = _directive(patch, path)
     if directive == "delete":
         return {}
@@ -56,7 +52,7 @@ def _patch_object(value: Mapping[str, Any], patch: Mapping[str, Any], path: str)
             merged.pop(name, None)
         elif isinstance(new, Mapping):
             old = merged.get(name)
-            merged[name] = _patch_object(old if isinstance(old, Mapping) else {}, new, at)
+            merged[name] = apply_strategic_patch(old if isinstance(old, Mapping) else {}, new, at)
         elif isinstance(new, list) and name in MERGE_KEYS:
             merged[name] = _merged_list(merged.get(name) or (), new, MERGE_KEYS[name], at)
         else:
@@ -80,9 +76,9 @@ def _merged_list(existing: Sequence[Any], patches: Sequence[Any], keys: tuple[st
             if place is not None:
                 del merged[place]
         elif place is None:
-            merged.append(_patch_object({}, new, at))
+            merged.append(apply_strategic_patch({}, new, at))
         else:
-            merged[place] = _patch_object(merged[place], new, at)
+            merged[place] = apply_strategic_patch(merged[place], new, at)
     return merged
 
 

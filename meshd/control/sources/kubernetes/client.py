@@ -23,7 +23,7 @@ import re
 from collections.abc import Callable
 from functools import partial
 from random import Random
-from typing import Any, TypeGuard, TypeVar
+from typing import Any, NamedTuple, TypeGuard, TypeVar
 
 import attrs
 import trio
@@ -50,11 +50,36 @@ ETCD_CHECKS = frozenset(("etcd", "etcd-readiness"))
 PROBE_PAUSE = 2 * SECONDS
 """The shortest time between two probes after a failure."""
 STARTUP_GRACE_PERIOD = 10 * SECONDS
-"""How long these checks may fail while a server starts."""
+"""How long ``STORAGE_CHECKS`` may fail while a server starts."""
 _FAILED_CHECK = re.compile(rb"^\[-\](\S+)", re.MULTILINE)
 JSON = "application/json"
 _WARNING = re.compile(r'\d{3} \S+ "((?:[^"\\]|\\.)*)"')
 """RFC 7234, section 5.5, as Kubernetes writes it."""
+
+MIN_WATCH_DURATION, MAX_WATCH_DURATION = 120, 240
+"""The duration of a watch in seconds, random between these values, so that not all are renewed together. A stream
+without data is closed after 300 s."""
+OUTAGE_GRACE_PERIOD = 10 * SECONDS
+"""How long a server that has responded before may be silent. It may be restarting, or being replaced."""
+RETRY_BACKOFF = Backoff(first=0.2 * SECONDS, maximum=2 * SECONDS)
+"""The pauses while the server does not respond."""
+BUSY_BACKOFF = Backoff(first=0.8 * SECONDS, maximum=30 * SECONDS)
+"""The pauses while it responds with errors (the values of the official client)."""
+FIRST_LIST_TIMEOUT = 5 * SECONDS
+"""How long the start waits for a type that the server cannot send."""
+BUSY_LIST_TIMEOUT = 60 * SECONDS
+"""The same while the server is busy, because it can send the type later."""
+FORBIDDEN_RETRY_INTERVAL = 30 * SECONDS
+"""Time between two attempts after a missing right, because the right may be granted at any time."""
+
+
+class ListPage(NamedTuple):
+    """A part of a list of objects."""
+
+    items: list[dict[str, Any]]
+    version: str
+    next_token: str
+    """The value of ``after`` for the next page; "" on the last one."""
 
 
 class ApiServer:
@@ -190,19 +215,13 @@ class ApiServer:
         """Whether the server sends the objects of any type."""
         return self._watches > 0 or trio.current_time() - self._served_at < OUTAGE_GRACE_PERIOD
 
-    async def page(
-        self, resource: Resource, after: str, page_size: int = PAGE_SIZE
-    ) -> tuple[list[dict[str, Any]], str, str]:
-        """Return a page of objects, the version of the list, and the token for the next page ("": no more pages).
-
-        ``page_size``: the number of objects.
+    async def page(self, resource: Resource, after: str, page_size: int = PAGE_SIZE) -> ListPage:
+        """Return at most ``page_size`` objects.
 
         Raises:
             ServiceError: the request failed.
         """
-        path = resource.list_path(after, page_size)
-        response = await self._current_client().request("GET", path, headers=[("accept", "application/json")])
-        page = self._read(response.body)
+        page = await self.exchange("GET", resource.list_path(after, page_size))
         metadata = page.get("metadata")
         # An empty list may be null, but it is never left out.
         items = page.get("items", ...) or []
@@ -211,7 +230,7 @@ class ApiServer:
         if not metadata.get("resourceVersion"):
             raise self.invalid_response("a list without a version")
         self._served_at = trio.current_time()
-        return items, str(metadata["resourceVersion"]), str(metadata.get("continue") or "")
+        return ListPage(items, str(metadata["resourceVersion"]), str(metadata.get("continue") or ""))
 
     async def watch(
         self,
@@ -312,25 +331,6 @@ def _is_object(value: Any) -> TypeGuard[dict[str, Any]]:
     return isinstance(value, dict) and isinstance(value.get("metadata"), dict)
 
 
-# Lists and watches one resource type of a Kubernetes API server.
-
-MIN_WATCH_DURATION, MAX_WATCH_DURATION = 120, 240
-"""The duration of a watch in seconds, random between these values, so that not all are renewed together. A stream
-without data is closed after 300 s."""
-OUTAGE_GRACE_PERIOD = 10 * SECONDS
-"""How long a server that has responded before may be silent. It may be restarting, or being replaced."""
-RETRY_BACKOFF = Backoff(first=0.2 * SECONDS, maximum=2 * SECONDS)
-"""While the server does not respond."""
-BUSY_BACKOFF = Backoff(first=0.8 * SECONDS, maximum=30 * SECONDS)
-"""While it responds with errors (the values of the official client)."""
-FIRST_LIST_TIMEOUT = 5 * SECONDS
-"""How long the start waits for a type that the server cannot send."""
-BUSY_LIST_TIMEOUT = 60 * SECONDS
-"""The same while the server is busy, because it can send the type later."""
-FORBIDDEN_RETRY_INTERVAL = 30 * SECONDS
-"""Time between two attempts after a missing right, because the right may be granted at any time."""
-
-
 class TooManyObjectsError(ServiceError):
     """There are more objects than a mesh can have."""
 
@@ -349,7 +349,7 @@ class ResourceWatcher:
     _silent_since: float | None = attrs.field(default=None, init=False)
     _refused_since: float | None = attrs.field(default=None, init=False)
     _failures: int = attrs.field(default=0, init=False)
-    _page: int = attrs.field(default=PAGE_SIZE, init=False)
+    _page_size: int = attrs.field(default=PAGE_SIZE, init=False)
     _lists_wanted: int = attrs.field(default=0, init=False)
     _lists_done: int = attrs.field(default=0, init=False)
     _watch_scope: trio.CancelScope = attrs.field(factory=trio.CancelScope, init=False)
@@ -400,11 +400,11 @@ class ResourceWatcher:
                 version, objects = await self._pages()
                 break
             except ResponseTooLargeError:
-                if self._page == 1:
+                if self._page_size == 1:
                     raise
                 # Objects may have 1.5 MB each. A server accepts a ``continue`` token only with the same parameters, so
                 # the list begins again.
-                self._page = max(1, self._page // 10)
+                self._page_size = max(1, self._page_size // 10)
         self._version = version
         self.objects.replace(self.resource, objects)
         self.known.set()
@@ -415,7 +415,7 @@ class ResourceWatcher:
         objects: dict[str, ObjectVersion] = {}
         after = ""
         while True:
-            items, version, after = await self.server.page(self.resource, after, self._page)
+            items, version, after = await self.server.page(self.resource, after, self._page_size)
             for item in items:
                 where, object_version = self.objects.make(self.resource, item)
                 objects[where] = object_version

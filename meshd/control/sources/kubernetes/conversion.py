@@ -29,6 +29,9 @@ ANNOTATIONS: Final = ("istio.io/", "meshd.dev/")
 NODE_CAPTURE_FLAG: Final = "--node-capture"
 """The only argument that is kept: `meshd check` reports pods that wait for a missing ``meshd-node``."""
 
+USER_METADATA: Final = ("name", "namespace", "labels", "annotations")
+"""User-written fields of the metadata. Kubernetes writes all others."""
+
 
 def _select_fields(value: Any, names: Iterable[str]) -> dict[str, Any]:
     return {name: value[name] for name in names if name in value} if isinstance(value, Mapping) else {}
@@ -115,10 +118,6 @@ def _suffix_target_ref(endpoint: dict[str, Any], mark: str) -> dict[str, Any]:
     return endpoint | {"targetRef": reference | {"name": f"{reference.get('name')}.{mark}"}}
 
 
-# The objects of an API server as texts: their user-written content and their addresses.
-
-USER_METADATA: Final = ("name", "namespace", "labels", "annotations")
-"""User-written fields of the metadata. Kubernetes writes all others."""
 _DEFAULT_GROUPS: Final = {kind.name: kind.group for kind in reversed((*KINDS, *FOREIGN_KINDS))}
 
 
@@ -160,17 +159,14 @@ def user_written_content(value: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def text_of(value: Mapping[str, Any]) -> bytes:
-    """Return the same as text. Equal objects have equal texts."""
+    """Return the user-written content as text. Equal objects have equal texts."""
     return json.dumps(user_written_content(value), ensure_ascii=False, sort_keys=True).encode("utf-8", "surrogatepass")
 
 
-# Converts the history of a cluster from releases that did not store the content of its objects.
-
-
 def mark_unknown_content(past: ConfigurationHistory) -> ConfigurationHistory:
-    """Return the history without changes whose content is unknown.
+    """Convert the history of a release that did not store the content of a cluster's objects.
 
-    Otherwise their objects would look as if they had not existed.
+    Without the mark ``UNKNOWN``, these objects would look as if they had not existed.
     """
     if past.digests or not past.changes or any(change.texts for change in past.changes):
         return past

@@ -6,7 +6,6 @@ the copy, all proxies would lose the cluster's endpoints, although these work.
 
 from __future__ import annotations
 
-import json
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -14,7 +13,7 @@ from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 import attrs
 import trio
@@ -27,6 +26,7 @@ from meshd.config.kinds.problems import Level
 from meshd.config.kinds.registry import CORE, Kind
 from meshd.config.model.findings import CANNOT_BE_READ, Finding
 from meshd.config.yaml.document import Origin
+from meshd.control.autosave import load_json, save_json
 from meshd.control.sources.files import FileSource, ManualWatcher, RunSync, Store, inline, wait_until
 from meshd.control.sources.kubernetes.cache import NAME, Objects
 from meshd.control.sources.kubernetes.client import ApiServer, ResourceWatcher
@@ -56,16 +56,31 @@ MAX_CACHE_AGE: Final = 24 * 3600.0
 """Seconds. Older data is not used, because pods have moved since then."""
 MAX_CACHE_SIZE: Final = 256 * 1024 * 1024
 
+DISCOVERY_INTERVAL = 10 * SECONDS
+"""Time between two checks for new kinds. Definitions are rarely added, and several at once."""
+KIND_REMOVAL_DELAY = 30 * SECONDS
+"""A kind is removed when the server has not had it for this time. A shorter absence may be a change of its version."""
+DEBOUNCE_DELAY = 0.05 * SECONDS
+"""Changes within this time are published together, because a deployment changes a hundred endpoints at once."""
+MAX_HOLD_TIME = 60 * SECONDS
+"""How long an operator's change may delay other changes. Endpoints change continuously."""
+
+NOT_CONFIGURATION = VOLATILE_KINDS | {(CORE, "Node"), (CORE, "Secret")}
+"""The types for which a list is too expensive to confirm a change."""
+
+T = TypeVar("T")
+
+
+@attrs.frozen
+class _SavedObjects:
+    at: float
+    objects: tuple[tuple[str, str, str], ...]
+    """The result of ``Objects.texts``."""
+
 
 @attrs.define(eq=False)
 class ClusterObjectCache:
-    """The stored objects of one cluster.
-
-    Args:
-        file: The file.
-        wall_clock: Seconds since the epoch.
-        work: Runs blocking functions in a thread.
-    """
+    """The stored objects of one cluster."""
 
     file: Path
     wall_clock: Callable[[], float]
@@ -85,7 +100,7 @@ class ClusterObjectCache:
             await self._changed.wait()
             await trio.sleep(SAVE_DELAY)
             self._changed = trio.Event()
-            stored = {"at": self.wall_clock(), "objects": objects.texts()}
+            stored = _SavedObjects(self.wall_clock(), tuple(objects.texts()))
             try:
                 await self.work(partial(self._write, stored))
             except (OSError, ConfigError) as error:
@@ -100,51 +115,23 @@ class ClusterObjectCache:
         self._since = now if self._since is None else self._since
         await trio.sleep(max(0.0, self._since + RESTORE_DELAY - now))
         stored = None if self._responded else await self.work(self._read)
-        if stored is None or self._responded or not 0 <= self.wall_clock() - stored["at"] < MAX_CACHE_AGE:
+        if stored is None or self._responded or not 0 <= self.wall_clock() - stored.at < MAX_CACHE_AGE:
             return
         # This happens only once, because published objects stay in force.
         self._responded = True
-        objects.recall(stored["objects"])
+        objects.recall(stored.objects)
         found = objects.read()
-        then = datetime.fromtimestamp(stored["at"], UTC).strftime("%Y-%m-%d %H:%M:%SZ")
+        then = datetime.fromtimestamp(stored.at, UTC).strftime("%Y-%m-%d %H:%M:%SZ")
         message = f"the API server has not responded since the control plane started: its objects from {then} are used"
         finding = Finding(CANNOT_BE_READ, Level.WARNING, message, origin=Origin(found.name))
         publish(attrs.evolve(found, findings=(finding, *found.findings)))
 
-    def _write(self, stored: dict[str, Any]) -> None:
+    def _write(self, stored: _SavedObjects) -> None:
         files.ensure_directory(self.file.parent)
-        files.write(self.file, json.dumps(stored).encode())
+        save_json(self.file, _SavedObjects, stored)
 
-    def _read(self) -> dict[str, Any] | None:
-        try:
-            data = files.read(self.file, limit=MAX_CACHE_SIZE)
-            stored = None if data is None else json.loads(data)
-            if stored is None or (isinstance(stored["at"], float) and all(map(_is_stored_object, stored["objects"]))):
-                return stored
-        except (OSError, ValueError, KeyError, TypeError, RecursionError) as error:
-            log.warning(
-                "the stored objects of a cluster cannot be read", extra={"file": str(self.file), "error": str(error)}
-            )
-        return None
-
-
-def _is_stored_object(value: object) -> bool:
-    return isinstance(value, list) and [type(each) for each in value] == [str, str, str]
-
-
-DISCOVERY_INTERVAL = 10 * SECONDS
-"""Time between two checks for new kinds. Definitions are rarely added, and several at once."""
-KIND_REMOVAL_DELAY = 30 * SECONDS
-"""A kind is removed when the server has not had it for this time. A shorter absence may be a change of its version."""
-DEBOUNCE_DELAY = 0.05 * SECONDS
-"""Changes within this time are published together, because a deployment changes a hundred endpoints at once."""
-MAX_HOLD_TIME = 60 * SECONDS
-"""How long an operator's change may delay other changes. Endpoints change continuously."""
-
-NOT_CONFIGURATION = VOLATILE_KINDS | {(CORE, "Node"), (CORE, "Secret")}
-"""The types for which a list is too expensive to confirm a change."""
-
-T = TypeVar("T")
+    def _read(self) -> _SavedObjects | None:
+        return load_json(self.file, _SavedObjects, MAX_CACHE_SIZE, "the stored objects of a cluster cannot be read")
 
 
 class _Changes(ManualWatcher):

@@ -54,7 +54,7 @@ def _host_and_port(document: Document, here: Collection[str], port: str) -> tupl
 
 
 def _attach_sidecar(instance: Document, sidecar: Document) -> Document:
-    instance_entry, its = instance.resource, sidecar.resource
+    instance_entry, sidecar_entry = instance.resource, sidecar.resource
     copied = {name: value for name, value in sidecar.annotations.items() if name in _SIDECAR_ANNOTATIONS}
     annotations = {**instance.annotations, **copied}
     status = instance.status
@@ -65,11 +65,11 @@ def _attach_sidecar(instance: Document, sidecar: Document) -> Document:
         instance,
         resource=attrs.evolve(
             instance_entry,
-            address=its.address,
+            address=sidecar_entry.address,
             ports=Map(dict.fromkeys(instance_entry.ports, int(annotations[APP_PORT]))),
             labels=Map({**instance_entry.labels, TLS_MODE: "istio"}),
             # A service account is only valid within its namespace.
-            serviceAccount=its.serviceAccount if sidecar.namespace == instance.namespace else "",
+            serviceAccount=sidecar_entry.serviceAccount if sidecar.namespace == instance.namespace else "",
         ),
         annotations=Map(annotations),
         status=status,

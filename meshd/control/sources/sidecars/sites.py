@@ -31,7 +31,7 @@ NAMESPACE: Final = "istio-system"
 
 @attrs.define(eq=False)
 class PublishedSites:
-    """It remembers its last result, because most changes of workloads do not concern it."""
+    """The resources for published hosts. The last result is kept, because most changes of workloads do not concern it."""
 
     allows: Callable[[str, str, str], bool] = lambda _namespace, _service_account, _site: False
     """Whether a node agent has seen a host in the label of a container with this identity."""

@@ -51,7 +51,7 @@ def conflicting_fields(error: ServiceError) -> tuple[OwnedField, ...]:
     """Return the conflicting fields of other owners, if they are the reason for the error."""
     return tuple(
         OwnedField(parse_path(str(cause.get("field")).lstrip(".")), owner[1])
-        for cause in _causes(_parse_status(error))
+        for cause in _causes(error)
         if cause.get("reason") == "FieldManagerConflict" and (owner := _OWNER.search(str(cause.get("message"))))
     )
 
@@ -72,7 +72,7 @@ def is_object_error(error: ServiceError) -> bool:
 
 def is_namespace_terminating(error: ServiceError) -> bool:
     """Whether an object cannot be created because its namespace is being deleted."""
-    return any(cause.get("reason") == "NamespaceTerminating" for cause in _causes(_parse_status(error)))
+    return any(cause.get("reason") == "NamespaceTerminating" for cause in _causes(error))
 
 
 def status_message(error: ServiceError) -> str:
@@ -82,11 +82,10 @@ def status_message(error: ServiceError) -> str:
 
 def error_findings(error: ServiceError, written: WrittenResource) -> tuple[Finding, ...]:
     """Return findings for the errors in an object, with their lines."""
-    status = _parse_status(error)
     message = status_message(error)
     causes = [
         (str(cause.get("field") or ""), str(cause.get("message")))
-        for cause in _causes(status)
+        for cause in _causes(error)
         # Kubernetes reports this for fields that it could not check because of the other errors.
         if cause.get("field") != "<nil>"
     ]
@@ -124,7 +123,7 @@ def _parse_status(error: ServiceError) -> dict[str, Any]:
     return json_object(error.body) or {}
 
 
-def _causes(status: dict[str, Any]) -> Iterator[dict[str, Any]]:
-    details = status.get("details")
+def _causes(error: ServiceError) -> Iterator[dict[str, Any]]:
+    details = _parse_status(error).get("details")
     causes = details.get("causes") if isinstance(details, dict) else None
     yield from (each for each in causes or () if isinstance(each, dict))

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import closing
 from functools import partial
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, TypeVar
 from urllib.parse import quote, urlencode
 
 import attrs
@@ -20,14 +20,17 @@ import trio
 
 from meshd.config.documents.source import Entry
 from meshd.config.documents.text import LAST_APPLIED, STAMP, WrittenResource
+from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Key, Origin
+from meshd.control.sources.files import wait_until
 from meshd.control.sources.kubernetes.client import CONFLICT, MISSING, ApiServer
 from meshd.control.sources.kubernetes.conversion import address_of, is_of_mesh, key_at, text_of, user_written_content
 from meshd.control.sources.kubernetes.kinds import PAGE_SIZE, Resource, group_version_path
 from meshd.control.sources.kubernetes.source import KubernetesSource
 from meshd.control.store.apply import ApplyOptions, DryRunResult
+from meshd.control.store.history import HistoryStorage
 from meshd.control.store.kubernetes.errors import (
     NOT_TRIED,
     OWNED_BY_OTHER,
@@ -62,12 +65,27 @@ from meshd.control.store.plan import (
 )
 from meshd.errors import MeshdError
 from meshd.net.clients.service import ServiceError
+from meshd.text import first_names
 from meshd.units import SECONDS
 
 Value = Mapping[str, Any]
 APPLY, PATCH = "application/apply-patch+yaml", "application/json-patch+json"
 MAX_WRITE_ATTEMPTS: Final = 5
 """Attempts when the object has changed in the meantime. Controllers often update the status of objects."""
+
+WATCH_TIMEOUT: Final = 5 * SECONDS
+"""How long to wait for the written objects to return through the watch. A webhook may have changed them."""
+CHECK_INTERVAL: Final = 0.02 * SECONDS
+LIST_BREAK_EVEN: Final = 10
+"""A page of this many objects costs about as much as one object."""
+MAX_CONCURRENT_REQUESTS: Final = 8
+"""Parallel requests. A client has no more connections."""
+GRANT_HINT: Final = (
+    "grant the right with `kubectl apply -f deploy/editing.yaml` (the value control.edits of the Helm chart)"
+)
+KUBECTL_HINT: Final = "or use kubectl with your own rights"
+
+T = TypeVar("T")
 
 
 @attrs.frozen
@@ -201,29 +219,6 @@ class ObjectClient:
         return f"{self._object}?{urlencode(query)}"
 
 
-WATCH_TIMEOUT: Final = 5 * SECONDS
-"""How long to wait for the written objects to return through the watch. A webhook may have changed them."""
-CHECK_INTERVAL: Final = 0.02 * SECONDS
-LIST_BREAK_EVEN: Final = 10
-"""A page of this many objects costs about as much as one object."""
-MAX_CONCURRENT_REQUESTS: Final = 8
-"""Parallel requests. A client has no more connections."""
-GRANT_HINT: Final = (
-    "grant the right with `kubectl apply -f deploy/editing.yaml` (the value control.edits of the Helm chart)"
-)
-KUBECTL_HINT: Final = "or use kubectl with your own rights"
-
-T = TypeVar("T")
-
-
-class Texts(Protocol):
-    """The history with the earlier texts."""
-
-    def text(self, digest: str) -> bytes | None:
-        """Return a text by its digest; None if it is not stored."""
-        ...
-
-
 @attrs.frozen
 class DryRunStepResult:
     """The server's response to one step of a dry run."""
@@ -243,7 +238,7 @@ class ClusterStore:
 
     source: KubernetesSource
     connect: Callable[[], ApiServer]
-    texts: Texts
+    texts: HistoryStorage
     recording: RecordingMemory
     _existing: dict[str, Value] = attrs.field(factory=dict, init=False)
 
@@ -261,25 +256,22 @@ class ClusterStore:
 
     async def present(self, keys: Iterable[Key]) -> StoreView:
         with closing(self.connect()) as server:
-            places = [self._place(server, key) for key in dict.fromkeys(keys) if is_of_mesh(key.group)]
+            clients = [self._client(server, key) for key in dict.fromkeys(keys) if is_of_mesh(key.group)]
             try:
-                found = await _gather_responses(list(self._fetches(places)))
+                found = await _gather_responses(list(self._fetches(clients)))
             except ServiceError as error:
                 raise _write_error(error) from error
         self._existing = {_address(value): value for values in found for value in values}
         texts = {address: text_of(value) for address, value in self._existing.items()}
         return StoreView(StoreContent(), address_of, str, texts.get, _foreign_kind_problem)
 
-    def _fetches(self, places: list[ObjectClient]) -> Iterator[Callable[[], Awaitable[list[Value]]]]:
+    def _fetches(self, clients: list[ObjectClient]) -> Iterator[Callable[[], Awaitable[list[Value]]]]:
         """Many objects of one kind are read faster with a list."""
-        by_collection: dict[str, list[ObjectClient]] = {}
-        for place in places:
-            by_collection.setdefault(place.collection, []).append(place)
-        for some in by_collection.values():
+        for some in grouped((client.collection, client) for client in clients).values():
             if len(some) * LIST_BREAK_EVEN > max(PAGE_SIZE, self.source.objects.count(some[0].resource.family)):
                 yield some[0].fetch_collection
             else:
-                yield from (place.fetch for place in some)
+                yield from (client.fetch for client in some)
 
     async def validate(self, plan: Plan, options: ApplyOptions) -> DryRunResult:
         with closing(self.connect()) as server:
@@ -300,7 +292,7 @@ class ClusterStore:
             tuple(finding for each in tried for finding in each.found),
         )
 
-    def _place(self, server: ApiServer, key: Key) -> ObjectClient:
+    def _client(self, server: ApiServer, key: Key) -> ObjectClient:
         resource = self.source.objects.resources.get((key.group, key.kind))
         if resource is None:
             reason = (
@@ -313,19 +305,19 @@ class ClusterStore:
     async def _try(self, server: ApiServer, step: Step, options: ApplyOptions) -> DryRunStepResult:
         if step.action is Action.UNCHANGED:
             return DryRunStepResult(step)
-        place, existing = self._place(server, step.key), self._existing.get(step.name)
+        client, existing = self._client(server, step.key), self._existing.get(step.name)
         if options.skip_validation:
-            return _skip_dry_run(step, place, "only editors can do this")
+            return _skip_dry_run(step, client, "only editors can do this")
         try:
             if step.after is not None:
-                return await self._try_apply(place, step, step.after, options)
+                return await self._try_apply(client, step, step.after, options)
             assert existing is not None
-            await place.remove(existing, dry=True)
+            await client.remove(existing, dry=True)
             return DryRunStepResult(step, PlannedObjectWrite(None, existing))
         except ServiceError as error:
             right = missing_right(error)
             if right is not None and options.dry_run:
-                return _skip_dry_run(step, place, f"meshd has no right to {right}; {GRANT_HINT}")
+                return _skip_dry_run(step, client, f"meshd has no right to {right}; {GRANT_HINT}")
             if right is None and error.status == CONFLICT:
                 raise ConcurrentChange(
                     f"{step.key} has changed since you read it (its {STAMP} is different): get the latest version "
@@ -336,23 +328,23 @@ class ClusterStore:
             raise _write_error(error, step.after) from error
 
     async def _try_apply(
-        self, place: ObjectClient, step: Step, written: WrittenResource, options: ApplyOptions
+        self, client: ObjectClient, step: Step, written: WrittenResource, options: ApplyOptions
     ) -> DryRunStepResult:
         existing = self._existing.get(step.name)
-        wanted = _desired_value(written, place)
+        wanted = _desired_value(written, client)
         conflicts: tuple[OwnedField, ...] = ()
         warnings: list[str] = []
         try:
             seen = _with_seen_version(wanted, written)
-            applied = await place.apply(seen, force=options.force or options.whole, dry=True, warn=warnings.append)
+            applied = await client.apply(seen, force=options.force or options.whole, dry=True, warn=warnings.append)
         except ServiceError as error:
             if not (conflicts := conflicting_fields(error)):
                 raise
-            applied = await place.apply(wanted, force=True, dry=True, warn=warnings.append)
+            applied = await client.apply(wanted, force=True, dry=True, warn=warnings.append)
         left: tuple[OwnedField, ...] = ()
         if existing is not None and (left := fields_of_other_owners(applied["metadata"], whole=options.whole)):
             # The difference includes fields that the server sets itself.
-            alone = await place.try_alone(wanted, applied, whole=options.whole)
+            alone = await client.try_alone(wanted, applied, whole=options.whole)
             left = differing_fields(left, applied, alone)
             applied = alone if left else applied
         # The server reports conflicts before it adds its default values. Some of them are therefore no real conflicts.
@@ -382,7 +374,7 @@ class ClusterStore:
         with closing(self.connect()) as server, self.source.gathering():
 
             async def execute(key: Key, write: PlannedObjectWrite) -> None:
-                digests[address_of(key)] = await self._place(server, key).execute(write)
+                digests[address_of(key)] = await self._client(server, key).execute(write)
 
             try:
                 await _gather_responses([partial(execute, key, write) for key, write in writes])
@@ -390,17 +382,14 @@ class ClusterStore:
                 problem = _write_error(error) if isinstance(error, ServiceError) else error
                 raise (_partial_write_error(problem, digests) if digests else problem) from error
             with trio.move_on_after(WATCH_TIMEOUT):
-                while True:
-                    if self.source.objects.has_digests(digests):
-                        return
-                    await trio.sleep(CHECK_INTERVAL)
+                await wait_until(lambda: self.source.objects.has_digests(digests), CHECK_INTERVAL)
 
 
-def _desired_value(written: WrittenResource, place: ObjectClient) -> Value:
+def _desired_value(written: WrittenResource, client: ObjectClient) -> Value:
     """Return the value to apply, in the API version in which the object is read, so that both can be compared."""
     value = user_written_content(written.value)
-    namespace = {"namespace": place.key.namespace} if place.key.namespace else {}
-    return {**value, "apiVersion": place.resource.api_version, "metadata": {**value["metadata"], **namespace}}
+    namespace = {"namespace": client.key.namespace} if client.key.namespace else {}
+    return {**value, "apiVersion": client.resource.api_version, "metadata": {**value["metadata"], **namespace}}
 
 
 def _with_seen_version(wanted: Value, written: WrittenResource) -> Value:
@@ -430,9 +419,9 @@ def _foreign_kind_problem(key: Key) -> str:
     return "" if is_of_mesh(key.group) else "belongs to Kubernetes: change it with kubectl"
 
 
-def _skip_dry_run(step: Step, place: ObjectClient, reason: str) -> DryRunStepResult:
+def _skip_dry_run(step: Step, client: ObjectClient, reason: str) -> DryRunStepResult:
     """Return a step without a dry run, as if the server changed nothing."""
-    becomes = None if step.after is None else _to_written_resource(_desired_value(step.after, place), step)
+    becomes = None if step.after is None else _to_written_resource(_desired_value(step.after, client), step)
     message = f"the control plane did not do a dry run in the cluster for this resource: {reason}"
     return DryRunStepResult(
         _with_result(step, becomes), found=(Finding(NOT_TRIED, Level.INFO, message, origin=Origin("kubernetes")),)
@@ -448,9 +437,7 @@ def _write_error(error: ServiceError, written: WrittenResource | None = None) ->
 
 
 def _partial_write_error(problem: MeshdError, digests: Mapping[str, str]) -> NotWritable:
-    done = [str(key_at(address)) for address in digests]
-    more = f" and {len(done) - MAX_LISTED_REASONS} more" if len(done) > MAX_LISTED_REASONS else ""
-    named = f"{', '.join(done[:MAX_LISTED_REASONS])}{more}"
+    named = first_names((str(key_at(address)) for address in digests), MAX_LISTED_REASONS)
     return NotWritable(f"{problem}; the control plane had already written {named}, and `meshd rollback` reverts that")
 
 
@@ -458,10 +445,10 @@ async def _gather_responses(requests: list[Callable[[], Awaitable[T]]]) -> list[
     """Return all responses in order. After the first error, send no further requests, and raise the error."""
     responses: dict[int, T] = {}
     errors: dict[int, MeshdError] = {}
-    places = trio.CapacityLimiter(MAX_CONCURRENT_REQUESTS)
+    limiter = trio.CapacityLimiter(MAX_CONCURRENT_REQUESTS)
 
     async def send(index: int) -> None:
-        async with places:
+        async with limiter:
             if errors:
                 return
             try:

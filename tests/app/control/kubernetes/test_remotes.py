@@ -153,7 +153,7 @@ async def start(nursery: trio.Nursery, state: Path, *running: str) -> Harness:
     names = {"east.example": ("10.77.1.9",), "west.example": ("10.77.2.9",)}
     clusters = RemoteClusters("east", make, GatewayNames(StaticResolver(names)))
     supervisor = Supervisor([store], clusters.accept, wall_clock=time.time, rng=Random(2))
-    clusters.serve(store.name, ingest, supervisor, SourceMetrics.of(Registry(), supervisor))
+    clusters.serve(store.name, ingest, supervisor, SourceMetrics(Registry(), supervisor))
     nursery.start_soon(ingest.run)
     nursery.start_soon(supervisor.run)
     return Harness(servers, supervisor, merged, network)
