@@ -31,7 +31,7 @@ from meshd.control.api.proxy.handlers import SecretLookup
 from meshd.control.api.proxy.nodes import Identities, NodeAgentApi
 from meshd.control.api.server import ControlApi
 from meshd.control.audit import AuditLog
-from meshd.control.ca.attestation import NodeAttestation
+from meshd.control.ca.attestation import AttestationMethods, NodeAttestation
 from meshd.control.ca.authority import Authority, RevocationLists, open_authority
 from meshd.control.ca.bundle import BundleEndpoint
 from meshd.control.ca.issuer import ControlIdentity, Issuer
@@ -147,7 +147,12 @@ class RunningControl:
         )
         self.docker = DockerApi(self.authority, self.tokens, self.audit, self.workloads.machine_of, ("docker-*",))
         joining = NodeAttestation(
-            self.issuer, self.tokens, self.audit, self.clock, get("methods"), agreement=self.authority.agreement
+            self.issuer,
+            self.tokens,
+            self.audit,
+            self.clock,
+            get("methods") or AttestationMethods(),
+            agreement=self.authority.agreement,
         )
         published = BundleEndpoint(self.state / "published-bundle.json", self.authority, self.jwt, self.clock)
         parts = ApiContext(
