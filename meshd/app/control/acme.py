@@ -198,7 +198,7 @@ def open_gateway_certificates(
         name,
         components.authority.agreement,
         deps.wall_clock,
-        spreading=4 * SECONDS if settings.state_key is not None else 0.0,
+        spreading=4 * SECONDS if settings.shares_state else 0.0,
     )
     ordered = components.api_context.ordered
     ordered.add, ordered.secret, ordered.rows = gateways.add, gateways.secret, certificates.rows

@@ -93,7 +93,7 @@ def open_signing_authority(settings: ControlSettings, state: Path, wall_clock: C
     plugin: Source | None = FileSource(files) if files is not None else None
     if settings.vault is not None:
         plugin = UpstreamCa(state, "vault", settings.vault.origin)
-    if plugin is None and settings.state_key is None and settings.state_secret is None:
+    if plugin is None and not settings.shares_state:
         # If the repair fails, the next step reports the root with the remedy.
         with suppress(IdentityError, OSError):
             OwnCa(state, settings.trust_domain, wall_clock).repair_start()

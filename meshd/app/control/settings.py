@@ -125,6 +125,11 @@ class ControlSettings:
     advertise_locally: bool = True
     logging: Logging = Logging(access_log="off")
 
+    @property
+    def shares_state(self) -> bool:
+        """Whether the state is in etcd or in Secrets, where other control planes may use it."""
+        return self.state_key is not None or self.state_secret is not None
+
     def instance_name(self, hostname: str) -> str:
         """The name of this control plane among others. It is the same after a restart."""
         return f"{hostname}:{self.listen.address.port if self.listen.address is not None else 0}"

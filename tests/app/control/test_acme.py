@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
 from trio.testing import MockClock
 
-from meshd.app.control.acme import LEASE_TTL, SharedHosts, StoredTurn
+from meshd.app.control.acme import LEASE_TTL, SharedHosts, StoredTurn, open_gateway_certificates
+from meshd.app.control.settings import ControlSettings
+from meshd.app.settings import AcmeSettings
+from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.control.replicas.agreement import SingleControlPlane
 from tests.support.fakes.acme import NAME, AcmeSetup, setup, until
+from tests.support.fakes.process import memory_dependencies
 
 __all__ = ["setup"]
 
@@ -54,6 +59,15 @@ async def test_a_damaged_file(tmp_path: Path, autojump_clock: MockClock) -> None
     for text in ("", "[]", "{", '{"until": "x"}', '{"name": "two", "until": 1e300}'):
         (tmp_path / "acme" / "turn.json").write_text(text)
         assert await turn(tmp_path, "one").take(), text
+
+
+@pytest.mark.parametrize("shared", [{}, {"state_key": Path("key")}, {"state_secret": ServiceAddress()}])
+async def test_a_challenge_gets_time_to_reach_other_control_planes(tmp_path, shared):
+    settings = ControlSettings(store=tmp_path, acme=AcmeSettings("a@example.com", "https://127.0.0.1/"), **shared)
+    authority, context = SimpleNamespace(agreement=SingleControlPlane()), SimpleNamespace(ordered=SimpleNamespace())
+    components = SimpleNamespace(state=tmp_path, authority=authority, api_context=context)
+    gateways = open_gateway_certificates(settings, components, memory_dependencies())
+    assert bool(gateways.certificates.turn.spreading) == bool(shared)
 
 
 @pytest.mark.slow
