@@ -52,7 +52,7 @@ _PARTIAL: Final = "* partial"
 
 
 def destinations(service: VirtualService) -> Iterator[tuple[Path, Destination]]:
-    """Every destination of every route, with its place."""
+    """Every destination of every route, with its path."""
     for index, route in enumerate(service.http):
         here: Path = ("spec", "http", index)
         for at, each in enumerate(route.route):
@@ -69,7 +69,7 @@ def destinations(service: VirtualService) -> Iterator[tuple[Path, Destination]]:
 
 
 def tls_blocks(rule: DestinationRule) -> Iterator[tuple[Path, ClientTLSSettings, int | None]]:
-    """Every ``tls`` block with its place and its port: 0 for all other ports, None if its port is missing."""
+    """Every ``tls`` block with its path and its port: 0 for all other ports, None if its port is missing."""
     policies: list[tuple[Path, TrafficPolicy | None]] = [(("spec", "trafficPolicy"), rule.trafficPolicy)]
     policies += [(("spec", "subsets", at, "trafficPolicy"), each.trafficPolicy) for at, each in enumerate(rule.subsets)]
     for path, policy in policies:
@@ -179,10 +179,6 @@ class HostIndex:
                 known.update(document.resource.hosts)
         self._known = NameIndex((host, host) for host in known)
 
-    def resolve(self, host: str, namespace: str) -> str:
-        """The full name of a host in a rule of this namespace."""
-        return resolve(host, namespace)
-
     def services(self, host: str) -> tuple[Service, ...]:
         """The services of a host, by its own name or by a wildcard."""
         exact = self.mesh.by_host.get(host)
@@ -202,7 +198,7 @@ class HostIndex:
         return min((each.host for each in self._resources.services.by(_services_by_name).get(name)), default="")
 
     def names(self, limit: int) -> Collection[str]:
-        """All such names; none if there are more than ``limit``."""
+        """All names that ``named`` finds; none if there are more than ``limit``."""
         return self._resources.derived(self._names, limit)
 
     def _names(self, limit: int) -> Collection[str]:
@@ -253,7 +249,10 @@ class HostIndex:
         index, config = self._resources.documents.by(_rules_by_namespace, DestinationRule), self.mesh.config
         namespaces = dict.fromkeys((viewer, service.namespace, config.rootNamespace))
         found = (
-            each for key in self._rule_keys(service.host) for space in namespaces for each in index.get((space, key))
+            each
+            for key in self._rule_keys(service.host)
+            for namespace in namespaces
+            for each in index.get((namespace, key))
         )
         usable = sorted((each for each in found if each.key not in self._refused), key=attrgetter("age_key"))
         rules = (named_resource(each, config.defaultDestinationRuleExportTo) for each in usable)
@@ -300,7 +299,7 @@ def _wildcard_lengths(document: Document) -> Iterable[Hashable]:
 
 
 class IstioHostIndex:
-    """All known hosts."""
+    """The known hosts, with the search of Istio's analyzers."""
 
     def __init__(self, resources: Resources, others: Iterable[str] = ()) -> None:
         """``others`` are hosts that exist, although no resource declares them."""
@@ -368,7 +367,7 @@ class ServedPort:
 
 def _label_keys(namespace: str, labels: Iterable[tuple[str, str]]) -> list[Hashable]:
     """The keys of a workload: each label, and None for any, in its own namespace and in all namespaces (None)."""
-    return [(space, pair) for pair in (None, *labels) for space in (namespace, None)]
+    return [(each_namespace, pair) for pair in (None, *labels) for each_namespace in (namespace, None)]
 
 
 def _selector_keys(namespace: str | None, selector: Mapping[str, str]) -> list[Hashable]:
@@ -392,7 +391,7 @@ class PodLookup:
 
     @property
     def everything(self) -> tuple[KnownWorkload, ...]:
-        """All of them."""
+        """All workloads."""
         return self.select({})
 
     @property
@@ -401,7 +400,7 @@ class PodLookup:
         return tuple(filter(None, map(self._workload_of, self._resources.documents.by(_is_pod).get())))
 
     def has_any(self) -> bool:
-        """Whether a document describes any of them."""
+        """Whether a document describes any workload."""
         return self._resources.documents.by(_pods_by_label).has((None, None))
 
     def has_pods(self) -> bool:
@@ -491,8 +490,8 @@ class WorkloadLookup:
         self, namespace: str, labels: SortedLabels
     ) -> tuple[NamedResource[PeerAuthentication], ...]:
         """The PeerAuthentications that may apply to a workload, oldest first."""
-        spaces = dict.fromkeys((self._mesh.root_namespace, namespace))
-        keys = [(space, *pair) for space in spaces for pair in (("", ""), *labels)]
+        namespaces = dict.fromkeys((self._mesh.root_namespace, namespace))
+        keys = [(each_namespace, *pair) for each_namespace in namespaces for pair in (("", ""), *labels)]
         policies = self._resources.derived(self._policies)
         found = (each for key in keys for each in policies.get(key, ()))
         return tuple(policy for _, policy in sorted(found, key=itemgetter(0)))

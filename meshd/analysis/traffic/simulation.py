@@ -217,12 +217,12 @@ class CallConfiguration:
 
     def _at_gateway(self, gateway: str, host: str, port: int, method: str, request: PossibleRequest) -> Hop:
         """The decision of a gateway. The record does not show whether the client used TLS, but the port does."""
-        space, _, name = gateway.partition("/")
+        namespace, _, name = gateway.partition("/")
         hops = []
         for scheme in ("http", "https") if method else ("tcp", "https"):
             url = f"{scheme}://{host or 'unknown.invalid'}:{port}{request.path}"
             explain_request = ExplainRequest(
-                method or "GET", url, through=name, namespace=space, options=_request_options(request)
+                method or "GET", url, through=name, namespace=namespace, options=_request_options(request)
             )
             hops.append(explain(self.config, explain_request).hops[0])
             if hops[-1].decision.status or hops[-1].decision.verdict in SERVED_VERDICTS:
@@ -370,13 +370,13 @@ def _destination_hosts(rule: NamedResource[VirtualService]) -> set[str]:
 def _with_services(mesh: Mesh, hosts: frozenset[str]) -> Mesh:
     """The mesh with only the services of these hosts."""
 
-    def concerned(host: str) -> bool:
+    def affected(host: str) -> bool:
         return host in hosts or (host.startswith("*") and any(overlaps(host, each) for each in hosts))
 
-    by_host = {host: tuple(map(_with_address, services)) for host, services in mesh.by_host.items() if concerned(host)}
+    by_host = {host: tuple(map(_with_address, services)) for host, services in mesh.by_host.items() if affected(host)}
     return attrs.evolve(
         mesh,
-        services=tuple(_with_address(each) for each in mesh.services if concerned(each.host)),
+        services=tuple(_with_address(each) for each in mesh.services if affected(each.host)),
         by_host=by_host,
         destination_rules=tuple(
             rule

@@ -19,7 +19,7 @@ import attrs
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.routes.http import destination_hosts
 from meshd.config.model.discovery.endpoints import index_by_host
-from meshd.config.model.discovery.services import Protocol, Service
+from meshd.config.model.discovery.services import Service
 from meshd.config.model.hosts import DOMAIN, MESH, covers, is_wildcard, overlaps, resolve
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.routing.rules import full_hosts, gateways_of
@@ -89,9 +89,7 @@ def _keys_of(field: str, member: Any) -> set[Hashable]:
     member_hosts = _hosts_of(field, member)
     keys = _host_keys(field, member_hosts) | {("name", each) for each in _names_of(field, member)}
     if field == SERVICES:
-        keys.update(
-            ("port", port.number) for port in member.ports if port.protocol.http or port.protocol is Protocol.AUTO
-        )
+        keys.update(("port", port.number) for port in member.ports if port.protocol.may_be_http)
     for side in (ROUTES, GATEWAY_ROUTES) if field == ROUTES else ():
         if hosts := _hosts_of(side, member):
             keys |= _host_keys(side, hosts) | {("destination", (side, each)) for each in destination_hosts(member)}

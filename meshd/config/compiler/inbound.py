@@ -367,7 +367,7 @@ def compile_inbound(
         default_destination_port=default_destination_port(served, scope.app_ports),
     )
     bound_listeners = tuple(_own_listener(each, builder) for each in served if each.bound)
-    http_ports = [each for each in (*served, PASSTHROUGH_PORT) if each.protocol.http or each.protocol is Protocol.AUTO]
+    http_ports = [each for each in (*served, PASSTHROUGH_PORT) if each.protocol.may_be_http]
     return SnapshotPart(
         listeners=(virtual, *bound_listeners),
         tables=tuple(_table(each, config.defaultInboundHttpRetryPolicy) for each in http_ports),

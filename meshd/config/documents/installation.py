@@ -39,10 +39,10 @@ def choose_settings(
         config_map: The ConfigMap ``istio`` in force.
         operators: All IstioOperators, also those with equal names.
     """
-    setting = [each for each in operators if written_settings(each)]
-    for_mesh = [each for each in setting if is_for_mesh(each)]
+    with_settings = [each for each in operators if written_settings(each)]
+    for_mesh = [each for each in with_settings if is_for_mesh(each)]
     foreign = f"the IstioOperator is not in the root namespace: move it to {NAMESPACE}"
-    findings = [_unused_finding(each, foreign) for each in setting if not is_for_mesh(each)]
+    findings = [_unused_finding(each, foreign) for each in with_settings if not is_for_mesh(each)]
     if has_map and not _is_networks_file(config_map):
         return None, (*findings, *(_overridden_finding(each, config_map) for each in for_mesh))
     different = list(

@@ -106,22 +106,22 @@ def read_written(
     """
     found = loader.load(source, file)
     try:
-        cut = [(line + 1, part) for line, part in split_documents(read_text(source))]
+        parts = [(line + 1, part) for line, part in split_documents(read_text(source))]
     except NotText:
-        cut = []
-    starts = [line for line, _ in cut]
-    places = [bisect_right(starts, loaded.origin.line) - 1 for loaded in found]
-    counts = Counter(places)
-    listed = _ListItemTexts(cut)
+        parts = []
+    starts = [line for line, _ in parts]
+    indexes = [bisect_right(starts, loaded.origin.line) - 1 for loaded in found]
+    counts = Counter(indexes)
+    listed = _ListItemTexts(parts)
     objects: list[WrittenResource] = []
     others: list[Entry] = []
-    for loaded, place in zip(found, places, strict=True):
+    for loaded, index in zip(found, indexes, strict=True):
         entry = entry_of(loader, loaded)
         if loaded.key is None or loaded.value is None:
             others.append(entry)
             continue
-        alone = counts[place] == 1 and not _is_list_item(loaded, cut[place][1])
-        text = _standalone_text(cut[place][1]) if alone else listed.text_of(loaded, place) or to_yaml(loaded.value)
+        alone = counts[index] == 1 and not _is_list_item(loaded, parts[index][1])
+        text = _standalone_text(parts[index][1]) if alone else listed.text_of(loaded, index) or to_yaml(loaded.value)
         objects.append(WrittenResource(loaded.key, loaded.value, text, loaded.origin, entry))
     return tuple(objects), tuple(others)
 

@@ -180,12 +180,12 @@ def _referenced_resources(
             found = find_part(parts, reference, rule.namespace)
             quota = quota or (found is not None and found.kind == "quota")
             # Mixer's parts do not contain resources of an unknown adapter.
-            name, space = (
+            name, namespace = (
                 (reference.partition(".")[0], rule.namespace) if found is None else (found.name, found.namespace)
             )
             kind = found.kind if found is not None and found.istio_name.count(".") > 1 else general
-            if (kind, space, name) in by_name:
-                yield by_name[kind, space, name]
+            if (kind, namespace, name) in by_name:
+                yield by_name[kind, namespace, name]
     if quota:
         yield from (each for each in by_name.values() if each.kind in QUOTA_KINDS)
 

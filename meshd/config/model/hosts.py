@@ -250,9 +250,9 @@ def matches_workload_name(typed: str, name: str, namespace: str, *others: str, s
     """
     if (identity := without_spiffe(typed)) != typed:
         return identity == f"{namespace}/{service_account}"
-    space, slash, bare = typed.rpartition("/")
+    prefix, slash, bare = typed.rpartition("/")
     bare = bare.partition(".svc.")[0].removesuffix(f".{namespace}")
-    if not bare or (slash and space != namespace):
+    if not bare or (slash and prefix != namespace):
         return False
     if service_account:
         others = (*others, *(f"{each}.{service_account}" for each in others if each))

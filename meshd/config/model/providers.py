@@ -81,8 +81,8 @@ def service_of(mesh: Mesh, authorizer: Authorizer) -> Service:
     if not found:
         where = f" in namespace {namespace}" if slash else ""
         raise ConfigError(f"there is no service {host}{where}")
-    spaces = ", ".join(sorted(each.namespace for each in found))
-    raise ConfigError(f"there are services {host} in several namespaces ({spaces}): write NAMESPACE/{host}")
+    namespaces = ", ".join(sorted(each.namespace for each in found))
+    raise ConfigError(f"there are services {host} in several namespaces ({namespaces}): write NAMESPACE/{host}")
 
 
 def unusable_provider_reason(mesh: Mesh, names: frozenset[str]) -> str:

@@ -219,19 +219,19 @@ def check_scoped_host(text: str, path: Path, *, sidecar: bool = False) -> Iterat
     With ``sidecar``, the namespace is required, and it may also be ``~`` (nothing) or ``~name`` (all except this
     one).
     """
-    space, slash, name = text.partition("/")
+    namespace, slash, name = text.partition("/")
     if not slash:
         name = text
         if sidecar:
             yield error(path, f'"{text}" is not of the form namespace/host; "./{text}" is in its own namespace')
             return
-    elif not space or not name:
+    elif not namespace or not name:
         yield error(path, f'"{text}" needs both a namespace and a host')
         return
-    elif space not in ("*", ".") and not (sidecar and space == "~"):
-        plain = space.removeprefix("~") if sidecar else space
+    elif namespace not in ("*", ".") and not (sidecar and namespace == "~"):
+        plain = namespace.removeprefix("~") if sidecar else namespace
         if not LABEL.fullmatch(plain):
-            yield error(path, f'invalid namespace value "{space}": a namespace, "." (its own) or "*" (all)')
+            yield error(path, f'invalid namespace value "{namespace}": a namespace, "." (its own) or "*" (all)')
     yield from _check_qualified_host(name, path, sidecar=sidecar)
 
 

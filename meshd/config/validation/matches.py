@@ -78,7 +78,7 @@ def check_gateway_names(names: Sequence[str], path: Path) -> Iterator[Problem]:
     """``name``, ``namespace/name`` or ``mesh``. The old form ``name.namespace.svc.cluster.local`` causes a warning."""
     for index, name in enumerate(names):
         here = (*path, index)
-        space, slash, plain = name.partition("/")
+        namespace, slash, plain = name.partition("/")
         if not slash:
             yield from fields.check_fqdn(name, here)
             parts = name.split(".")
@@ -86,10 +86,10 @@ def check_gateway_names(names: Sequence[str], path: Path) -> Iterator[Problem]:
                 yield warning(
                     here, f'"{name}" is the old form of a gateway name: write {parts[1]}/{parts[0]}', at_value=True
                 )
-        elif not space or not plain:
+        elif not namespace or not plain:
             yield error(here, f'"{name}" is not a gateway: write namespace/name')
         else:
-            yield from fields.check_foreign_namespace(space, here)
+            yield from fields.check_foreign_namespace(namespace, here)
             if not fields.LABEL.fullmatch(plain):
                 yield error(here, f'"{plain}" is not a valid gateway name')
 

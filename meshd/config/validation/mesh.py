@@ -287,11 +287,11 @@ def _check_log_service(provider: ExtensionProvider, path: Path) -> Iterator[Prob
 
 def _check_provider_service(kind: str, service: str, port: int, path: Path) -> Iterator[Problem]:
     """``[namespace/]host`` and a port."""
-    space, slash, host = service.rpartition("/")
+    namespace, slash, host = service.rpartition("/")
     named = [] if kind in _COLLECTORS and is_ip(host) else fields.check_fqdn(host, ())
     found = [*named, *fields.check_port(port, ())]
     if slash:
-        found += fields.check_namespace(space, ())
+        found += fields.check_namespace(namespace, ())
     if found:
         yield no_effect(
             (*path, kind), f'"{service}" with port {port} is not a service and its port: {found[0].message}'

@@ -86,8 +86,8 @@ def _objects(text: str) -> list[tuple[int, str]]:
 
 
 def _end_of_space(text: str, start: int) -> int:
-    space = _SPACE.match(text, start)
-    return start if space is None else space.end()
+    namespace = _SPACE.match(text, start)
+    return start if namespace is None else namespace.end()
 
 
 def _join_surrogates(text: str) -> str:

@@ -15,7 +15,7 @@ from meshd.config.model.codes import Code
 from meshd.config.model.discovery.kubernetes import KnownWorkload, labels_text
 from meshd.config.model.discovery.localities import NODE, ZONE
 from meshd.config.model.discovery.workloads import selects
-from meshd.config.model.hosts import is_wildcard
+from meshd.config.model.hosts import is_wildcard, resolve
 from meshd.config.yaml.document import Document, Path
 
 UNVERIFIED: Final = Code(
@@ -74,7 +74,7 @@ NODE_LABELS: Final = (
 def unselected_subsets(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds hosts that do not exist and subsets that select no workload."""
     rule: DestinationRule = document.resource
-    host = context.hosts.resolve(rule.host, document.namespace)
+    host = resolve(rule.host, document.namespace)
     found = context.istio_hosts.find(rule.host, document)
     if found is None and not (is_wildcard(host) and context.hosts.exists(host)):
         yield UNKNOWN_HOST.problem(

@@ -175,13 +175,13 @@ def check_credentials(context: AnalyzerContext, document: Document) -> Iterator[
         if server.tls is None:
             continue
         for place, name in credential_names(server.tls, ("spec", "servers", index, "tls")):
-            space, slash, short = name.partition("/")
-            for each in (space,) if slash else namespaces:
+            namespace, slash, short = name.partition("/")
+            for each in (namespace,) if slash else namespaces:
                 yield from _check_secret(context, place, each, short if slash else name)
 
 
 def credential_names(tls: ServerTLSSettings, path: Path) -> Iterator[tuple[Path, str]]:
-    """The names of a server's Secrets, with their places."""
+    """The names of a server's Secrets, with their paths."""
     if tls.credentialName:
         yield (*path, "credentialName"), tls.credentialName
     yield from with_paths(tls.credentialNames, *path, "credentialNames")

@@ -35,7 +35,7 @@ from meshd.config.kinds.security import RequestAuthentication
 from meshd.config.model.codes import Code
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.findings import Finding
-from meshd.config.model.hosts import MESH, NameIndex
+from meshd.config.model.hosts import MESH, NameIndex, resolve
 from meshd.config.model.resource import selector_labels
 from meshd.config.validation.matches import is_claim
 from meshd.config.yaml.document import Document, Key, Origin, Path
@@ -312,8 +312,8 @@ def _knows_gateway(context: AnalyzerContext, key: tuple[str, str]) -> bool:
 def _serves_host(context: AnalyzerContext, key: tuple[str, str], host: str, viewer: str) -> bool:
     """Whether a gateway serves a host, or a part of a wildcard, for VirtualServices of a namespace."""
     index = context.derived(_gateway_hosts, key)
-    spaces = index.overlapping(host) if index is not None else ()
-    return any(space in {"", "*", viewer} or (space == "." and key[0] == viewer) for space in spaces)
+    namespaces = index.overlapping(host) if index is not None else ()
+    return any(namespace in {"", "*", viewer} or (namespace == "." and key[0] == viewer) for namespace in namespaces)
 
 
 def _gateway_hosts(context: AnalyzerContext, key: tuple[str, str]) -> NameIndex[str] | None:
@@ -321,7 +321,7 @@ def _gateway_hosts(context: AnalyzerContext, key: tuple[str, str]) -> NameIndex[
     gateway = context.by_key.get(Key(NETWORKING, "Gateway", *key))
     if gateway is not None:
         split = [host.rpartition("/") for server in gateway.resource.servers for host in server.hosts]
-        return NameIndex((host, space) for space, _, host in split)
+        return NameIndex((host, namespace) for namespace, _, host in split)
     gateway = context.by_key.get(Key(GATEWAY_API, "Gateway", *key))
     return None if gateway is None else NameIndex((each.hostname or "*", "") for each in gateway.resource.listeners)
 
@@ -351,9 +351,9 @@ def hosts_without_gateway(context: AnalyzerContext, document: Document) -> Itera
 
 def gateway_key(name: str, namespace: str) -> tuple[str, str]:
     """The namespace and name of a gateway from its name in a VirtualService."""
-    space, slash, plain = name.rpartition("/")
+    prefix, slash, plain = name.rpartition("/")
     if slash:
-        return (namespace if space == "." else space, plain)
+        return (namespace if prefix == "." else prefix, plain)
     parts = name.split(".")
     if len(parts) > 2 and parts[2] == "svc":
         return (parts[1], parts[0])
@@ -417,7 +417,7 @@ def conflicting_hosts(context: AnalyzerContext) -> Iterable[Finding]:
         if service.gateways and MESH not in service.gateways:
             continue
         for index, written in enumerate(service.hosts):
-            host = context.hosts.resolve(written, document.namespace)
+            host = resolve(written, document.namespace)
             for scope in exported_to(service.exportTo, document.namespace):
                 claims.setdefault((scope, host), []).append((document, index))
     public = NameIndex((host, claimants) for (scope, host), claimants in claims.items() if scope == EVERYWHERE)
@@ -487,7 +487,7 @@ def _check_host(context: AnalyzerContext, document: Document, target: Destinatio
     found = context.istio_hosts.find(target.host, document)
     if found is None:
         # Istio has another message for mirrors, but the meaning is the same.
-        hidden = context.hosts.hidden_reason(context.hosts.resolve(target.host, document.namespace), document.namespace)
+        hidden = context.hosts.hidden_reason(resolve(target.host, document.namespace), document.namespace)
         message, missing = f"{hidden}; until then, {_effect_text(path)}", None
         if not hidden:
             hint, similar = _suggest_host(context.hosts, target.host, document.namespace)
@@ -540,7 +540,7 @@ def _bypassed_subsets(context: AnalyzerContext, document: Document) -> Iterator[
 
 def _suggest_host(index: HostIndex, written: str, namespace: str) -> tuple[str, str]:
     """A remark about an unknown host, and the similar host that it suggests, if the namespace can use one."""
-    host = index.resolve(written, namespace)
+    host = resolve(written, namespace)
     name = written.partition(".")[0]
     similar = [name] if index.named(name) else similar_names(name, index.names(MAX_SUGGESTION_CANDIDATES), cutoff=0.8)
     if similar:
@@ -551,7 +551,7 @@ def _suggest_host(index: HostIndex, written: str, namespace: str) -> tuple[str, 
 
 
 def _check_subset(context: AnalyzerContext, document: Document, target: Destination, path: Path) -> Iterator[Problem]:
-    host = context.hosts.resolve(target.host, document.namespace)
+    host = resolve(target.host, document.namespace)
     if target.subset and not context.hosts.has_subset(host, target.subset):
         yield NOT_FOUND.problem(
             (*path, "subset"),
@@ -562,7 +562,7 @@ def _check_subset(context: AnalyzerContext, document: Document, target: Destinat
 
 def _subsets_select_all(context: AnalyzerContext, document: Document, written: str) -> bool:
     """Whether each subset that a VirtualService selects for a host contains all existing workloads."""
-    host = context.hosts.resolve(written, document.namespace)
+    host = resolve(written, document.namespace)
     workloads, _ = host_workload_labels(context, host)
     chosen = {
         each.destination.subset

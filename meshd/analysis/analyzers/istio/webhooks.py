@@ -159,7 +159,7 @@ _OBJECT_LABELS: Final[tuple[dict[str, str], ...]] = (
 
 
 def webhooks_of(document: Document) -> Iterator[tuple[Path, Any]]:
-    """The webhooks of a configuration, with their places."""
+    """The webhooks of a configuration, with their paths."""
     return with_paths(look_up_list(document.resource.get("webhooks")), "webhooks")
 
 
@@ -178,21 +178,18 @@ def check_injectors(context: AnalyzerContext) -> Iterable[Finding]:
         or any(str(look_up(hook, "name") or "").endswith("istio.io") for _, hook in webhooks_of(document))
     ]
     webhooks = [(document, path, hook) for document in documents for path, hook in webhooks_of(document)]
+    full_names = [f"{document.name}/{look_up(hook, 'name')}" for document, _, hook in webhooks]
     revisions = sorted({revision for document in documents for revision in _revisions(document)})
     overlaps: dict[int, set[tuple[str, ...]]] = {}
     for namespace in _with_revisions(_NAMESPACE_LABELS, revisions):
         for labels in _with_revisions(_OBJECT_LABELS, revisions):
             found = [index for index, (_, _, hook) in enumerate(webhooks) if _selects_pod(hook, namespace, labels)]
-            names = sorted({_webhook_name(webhooks[index]) for index in found})
+            names = sorted({full_names[index] for index in found})
             for index in found if len(names) > 1 else ():
-                others = tuple(name for name in names if name != _webhook_name(webhooks[index]))
+                others = tuple(name for name in names if name != full_names[index])
                 overlaps.setdefault(index, set()).add(others)
     for index, (document, path, hook) in enumerate(webhooks):
         yield from findings_of(document, _check_injector(context, hook, path, sorted(overlaps.get(index, ()))))
-
-
-def _webhook_name(entry: tuple[Document, Path, Any]) -> str:
-    return f"{entry[0].name}/{look_up(entry[2], 'name')}"
 
 
 def _check_injector(

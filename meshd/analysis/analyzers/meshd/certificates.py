@@ -161,8 +161,8 @@ class CertificateLookup:
         Gateways read Secrets of their own namespace, which is often unknown here. If no given namespace has the
         Secret, it counts if only one namespace has it.
         """
-        space, slash, short = name.partition("/")
-        for namespace in (space,) if slash else namespaces:
+        prefix, slash, short = name.partition("/")
+        for namespace in (prefix,) if slash else namespaces:
             document = self.context.by_key.get(Key(CORE, "Secret", namespace, short if slash else name))
             if document is not None and isinstance(document.resource, Secret):
                 return document

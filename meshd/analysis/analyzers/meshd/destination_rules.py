@@ -77,7 +77,7 @@ def ineffective_outlier_detection(context: AnalyzerContext, document: Document) 
     rule: DestinationRule = document.resource
     if rule.trafficPolicy is None:
         return
-    host = context.hosts.resolve(rule.host, document.namespace)
+    host = hosts.resolve(rule.host, document.namespace)
     count = _max_endpoint_count(context, host)
     for path, settings in _outlier_detection_blocks(rule.trafficPolicy):
         percent = outlier_detection(settings).max_ejection_percent
@@ -162,7 +162,7 @@ def overridden_destination_rules(context: AnalyzerContext) -> Iterable[Finding]:
     for document in context.by(_by_namespace_and_host, DestinationRule).shared():
         rule: DestinationRule = document.resource
         if rule.workloadSelector is None:
-            host = context.hosts.resolve(rule.host, document.namespace)
+            host = hosts.resolve(rule.host, document.namespace)
             groups.setdefault((document.namespace, host, tuple(sorted(rule.exportTo))), []).append(document)
     for (_, host, _), documents in groups.items():
         if len(documents) > 1:
@@ -205,9 +205,9 @@ def unused_subsets(context: AnalyzerContext) -> Iterable[Finding]:
     for document in context.all(VirtualService):
         for _, target in destinations(document.resource):
             if target.subset:
-                used.setdefault(context.hosts.resolve(target.host, document.namespace), set()).add(target.subset)
+                used.setdefault(hosts.resolve(target.host, document.namespace), set()).add(target.subset)
     for document in context.all(DestinationRule):
-        host = context.hosts.resolve(document.resource.host, document.namespace)
+        host = hosts.resolve(document.resource.host, document.namespace)
         for index, subset in enumerate(document.resource.subsets):
             if host in used and subset.name not in used[host]:
                 unused = f'no route uses the subset "{subset.name}", although other subsets of {host} have routes'
@@ -248,7 +248,7 @@ def invisible_subsets(context: AnalyzerContext, document: Document) -> Iterator[
 def _check_subset_visibility(
     context: AnalyzerContext, document: Document, target: Destination, path: Path
 ) -> Iterator[Problem]:
-    host = context.hosts.resolve(target.host, document.namespace)
+    host = hosts.resolve(target.host, document.namespace)
     if hosts.is_wildcard(host) or (context.refused and (host, target.subset) in context.derived(_refused_subsets)):
         return
     if not context.hosts.has_subset(host, target.subset):

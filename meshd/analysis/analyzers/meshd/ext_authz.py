@@ -56,11 +56,11 @@ def conflicting_authorizers(context: AnalyzerContext) -> Iterable[Finding]:
     by_scope = grouped(((document.namespace, _selector_labels(document)), document) for document in custom)
     root = context.mesh.root_namespace
     for document in custom:
-        space, labels = document.namespace, _selector_labels(document)
+        namespace, labels = document.namespace, _selector_labels(document)
         overlapping = [
-            *by_scope.get((space, labels), ()),
-            *(by_scope.get((space, ()), ()) if labels else ()),
-            *(by_scope.get((root, ()), ()) if space != root else ()),
+            *by_scope.get((namespace, labels), ()),
+            *(by_scope.get((namespace, ()), ()) if labels else ()),
+            *(by_scope.get((root, ()), ()) if namespace != root else ()),
         ]
         others = sorted(
             {f"{e.namespace}/{e.name}" for e in overlapping if _provider_name(e) != _provider_name(document)}

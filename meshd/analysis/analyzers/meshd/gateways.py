@@ -133,8 +133,8 @@ def _servers_by_host(context: AnalyzerContext, name: tuple[str, str]) -> NameInd
 
 def _admits(host: str, owner: str, namespace: str) -> bool:
     """Whether ``ns/host`` of a server accepts VirtualServices of a namespace."""
-    space, slash, _ = host.rpartition("/")
-    return not slash or space == "*" or (space == "." and owner == namespace) or space == namespace
+    prefix, slash, _ = host.rpartition("/")
+    return not slash or prefix == "*" or (prefix == "." and owner == namespace) or prefix == namespace
 
 
 @analyzer("meshd.GatewayHosts", "every host of a gateway has routes", HOST_WITHOUT_ROUTES)
@@ -221,7 +221,7 @@ def _sidecar_rule_types(context: AnalyzerContext, document: Document) -> set[Rul
     """The types of rules that sidecars use for the services of its hosts; None if unknown."""
     found: set[RuleType | None] = set()
     for host in document.resource.hosts:
-        services = context.hosts.services(context.hosts.resolve(host, document.namespace))
+        services = context.hosts.services(hosts.resolve(host, document.namespace))
         protocols = {port.protocol for service in services for port in service.ports}
         if not protocols or Protocol.AUTO in protocols or hosts.is_wildcard(host):
             return None

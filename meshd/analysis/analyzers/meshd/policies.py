@@ -117,19 +117,21 @@ def _check_selector(
 ) -> Iterator[Problem]:
     mesh_wide = isinstance(document.resource, (*MESH_WIDE_KINDS, UntypedResource))
     workloads = context.workloads
-    space = document.namespace
+    namespace = document.namespace
     if mesh_wide:
-        has_workloads, found = workloads.knows(space), workloads.selected(space, labels)
+        has_workloads, found = workloads.knows(namespace), workloads.selected(namespace, labels)
     else:
-        has_workloads, found = workloads.has_any(space), workloads.within(space, labels)
+        has_workloads, found = workloads.has_any(namespace), workloads.within(namespace, labels)
     if (
         has_workloads
         and not found
-        and not any(each.namespace == space or mesh_wide for each in context.pods.select(labels))
-        and not context.selects_gateway(labels, None if mesh_wide and space == context.mesh.root_namespace else space)
+        and not any(each.namespace == namespace or mesh_wide for each in context.pods.select(labels))
+        and not context.selects_gateway(
+            labels, None if mesh_wide and namespace == context.mesh.root_namespace else namespace
+        )
     ):
         pairs = ", ".join(f"{key}={value}" for key, value in sorted(labels.items()))
-        where = "any namespace" if mesh_wide and space == context.mesh.root_namespace else f"namespace {space}"
+        where = "any namespace" if mesh_wide and namespace == context.mesh.root_namespace else f"namespace {namespace}"
         yield SELECTS_NOTHING.problem(
             path,
             f"this has no effect: no known workload in {where} has the labels {pairs}; correct the labels, "
@@ -168,23 +170,25 @@ def policies_without_workloads(context: AnalyzerContext, document: Document) -> 
     if not isinstance(policy, PeerAuthentication) and target_refs(policy):
         return
     labels = selector_labels(policy)
-    space = document.namespace
-    everywhere = space == context.mesh.root_namespace
+    namespace = document.namespace
+    everywhere = namespace == context.mesh.root_namespace
     if everywhere and (not labels or isinstance(policy, PeerAuthentication)):
         return
-    if context.complete and context.workloads.knows(space):
+    if context.complete and context.workloads.knows(namespace):
         return
     if (
-        (not labels and context.workloads.knows(space))
-        or context.workloads.selected(space, labels)
-        or context.pods.select(labels, None if everywhere else space)
+        (not labels and context.workloads.knows(namespace))
+        or context.workloads.selected(namespace, labels)
+        or context.pods.select(labels, None if everywhere else namespace)
     ):
         return
     expected = {} if context.complete else context.derived(_service_selectors)
-    if _service_may_select(expected, space, labels) or context.selects_gateway(labels, None if everywhere else space):
+    if _service_may_select(expected, namespace, labels) or context.selects_gateway(
+        labels, None if everywhere else namespace
+    ):
         return
     subject = f"no workload with {labels_text(labels)}" if labels else "no workload"
-    where = "in any namespace" if everywhere else f"in namespace {space}"
+    where = "in any namespace" if everywhere else f"in namespace {namespace}"
     path = ("spec", "selector") if labels else ("metadata", "namespace")
     yield PROTECTS_NO_WORKLOAD.problem(
         path,

@@ -18,7 +18,7 @@ from meshd.config.kinds.problems import Level
 from meshd.config.kinds.security import Action, AuthorizationPolicy, Rule
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
-from meshd.config.model.hosts import MESH
+from meshd.config.model.hosts import MESH, resolve
 from meshd.config.model.resource import selector_labels, target_refs
 from meshd.config.yaml.document import Document
 
@@ -116,7 +116,7 @@ def _finding_level(context: AnalyzerContext, document: Document) -> Level | None
         and dict(service.selector).items() >= selector
         and document.namespace in {service.namespace, context.mesh.root_namespace}
     }
-    routed = [each for each in context.all(VirtualService) if services & _destination_hosts(context, each)]
+    routed = [each for each in context.all(VirtualService) if services & _destination_hosts(each)]
     if any(each in cors and set(each.resource.gateways) - {MESH} for each in routed):
         return None
     if any(each in cors for each in routed):
@@ -132,6 +132,6 @@ def _is_for_gateways(context: AnalyzerContext, document: Document) -> bool:
     return bool(selector) and any(each.resource.selector.items() >= selector for each in context.all(Gateway))
 
 
-def _destination_hosts(context: AnalyzerContext, document: Document) -> set[str]:
+def _destination_hosts(document: Document) -> set[str]:
     """The hosts to which a VirtualService sends requests."""
-    return {context.hosts.resolve(target.host, document.namespace) for _, target in destinations(document.resource)}
+    return {resolve(target.host, document.namespace) for _, target in destinations(document.resource)}

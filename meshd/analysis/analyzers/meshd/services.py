@@ -27,7 +27,7 @@ from meshd.config.model.discovery.kubernetes import known_workload
 from meshd.config.model.discovery.services import Protocol, Service, Source, from_kubernetes, protocol_of
 from meshd.config.model.discovery.workloads import APP_PORT, backends_of_workloads, from_document, selects
 from meshd.config.model.findings import Finding
-from meshd.config.model.hosts import MESH, is_visible
+from meshd.config.model.hosts import MESH, is_visible, resolve
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.routing.rules import gateways_of
 from meshd.config.yaml.document import Document
@@ -101,7 +101,7 @@ def overlapping_hosts(context: AnalyzerContext, document: Document) -> Iterator[
     declared = context.by(by_written_host, ServiceEntry)
     for index, host in enumerate(document.resource.hosts):
         if "." not in host and ":" not in host and host != "*":
-            full = context.hosts.resolve(host, document.namespace)
+            full = resolve(host, document.namespace)
             yield SHORT_HOST.problem(
                 ("spec", "hosts", index),
                 f'the short host "{host}" is used literally, but rules with "{host}" mean {full} and do not find '
@@ -129,11 +129,11 @@ def _overlap_with_service(context: AnalyzerContext, document: Document, host: st
 def _are_both_visible(document: Document, export_to: tuple[str, ...], owner: str) -> bool:
     """Whether some namespace sees both."""
     entry: ServiceEntry = document.resource
-    spaces = {document.namespace, owner, *entry.exportTo, *export_to} - {".", "~", "*"}
+    namespaces = {document.namespace, owner, *entry.exportTo, *export_to} - {".", "~", "*"}
     everywhere = all(not each or "*" in each for each in (entry.exportTo, export_to))
     return everywhere or any(
-        is_visible(entry.exportTo, document.namespace, space) and is_visible(export_to, owner, space)
-        for space in spaces
+        is_visible(entry.exportTo, document.namespace, namespace) and is_visible(export_to, owner, namespace)
+        for namespace in namespaces
     )
 
 
@@ -362,7 +362,7 @@ def conflicting_route_kinds(context: AnalyzerContext, document: Document) -> Ite
         return
     routes = context.derived(_mesh_routes)
     for index, written in enumerate(document.resource.hosts):
-        host = context.hosts.resolve(written, document.namespace)
+        host = resolve(written, document.namespace)
         route = routes.get(host)
         if route is not None:
             yield ROUTED_TWICE.problem(
@@ -391,7 +391,7 @@ def services_without_endpoints(context: AnalyzerContext) -> Iterable[Finding]:
     if context.has_unreadable(*WORKLOAD_KINDS):
         return
     wanted = {
-        context.hosts.resolve(target.host, document.namespace)
+        resolve(target.host, document.namespace)
         for document in context.all(VirtualService)
         for _, target in destinations(document.resource)
     }

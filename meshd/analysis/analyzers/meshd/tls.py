@@ -82,7 +82,7 @@ def tls_conflicts(context: AnalyzerContext, document: Document) -> Iterator[Prob
     settings = [(path, tls, port) for path, tls, port in tls_blocks(rule) if port is not None]
     if not settings or not context.mesh.peer_authentications:
         return
-    host = context.hosts.resolve(rule.host, document.namespace)
+    host = resolve(rule.host, document.namespace)
     services = context.hosts.covered(host) if is_wildcard(host) else context.mesh.by_host.get(host, ())
     mesh_services = [
         each
@@ -161,7 +161,7 @@ def check_double_tls(context: AnalyzerContext, document: Document) -> Iterator[P
     settings = [(path, tls, number) for path, tls, number in tls_blocks(rule) if tls.mode in CUSTOM_TLS_MODES]
     if not settings:
         return
-    routed, host = context.by(_routed_ports, VirtualService), context.hosts.resolve(rule.host, document.namespace)
+    routed, host = context.by(_routed_ports, VirtualService), resolve(rule.host, document.namespace)
     services = (each for each in context.mesh.by_host.get(host, ()) if not each.registry)
     ports = [port for each in services if _rule_applies(context, document, each) for port in each.ports]
     for path, tls, number in settings:
@@ -191,7 +191,7 @@ def check_application_tls(context: AnalyzerContext, document: Document) -> Itera
     """Finds ports on which the application uses its own TLS, although policies need the identity of callers."""
     if not context.by(one_group, AuthorizationPolicy).has():
         return
-    host = context.hosts.resolve(document.name, document.namespace)
+    host = resolve(document.name, document.namespace)
     numbers = [port.port for port in document.resource.ports]
     for service in context.mesh.by_host.get(host, ()):
         for port in service.ports:

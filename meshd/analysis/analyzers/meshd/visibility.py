@@ -77,7 +77,7 @@ def _rule_gateways(service: VirtualService, path: Path) -> tuple[str, ...]:
 def invisible_hosts(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds destinations that exist but are not exported to the namespace in which the rule applies."""
     for path, target in destinations(document.resource):
-        host = context.hosts.resolve(target.host, document.namespace)
+        host = hosts.resolve(target.host, document.namespace)
         found = context.mesh.by_host.get(host, ())
         if not found or not all(each.export_to for each in found):
             # A host that is exported to all namespaces is visible to every caller.

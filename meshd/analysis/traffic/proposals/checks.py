@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import NamedTuple
 
 import attrs
 
@@ -43,6 +44,11 @@ class CheckResult:
     """A policy refused them, and the proposal allows them."""
     unchecked: list[RecordedCalls] = attrs.Factory(list)
     """The configuration has too little data about them, or the time was over."""
+
+
+class _Outcomes(NamedTuple):
+    before: CallOutcome
+    after: CallOutcome
 
 
 def valid_documents(text: str, file: str, namespace: str = "default") -> Iterator[Document]:
@@ -85,18 +91,18 @@ def check_proposal(
         raise ConfigError(f"the proposal is not printed, because it is not valid: {error}") from error
     before, after = config_pair(config, new, simulation.builder)
     changed = ChangedResources.between(before.documents, after.documents, config.mesh.root_namespace)
-    concerned = calls_to_compare(calls, changed, before, after)
+    affected = calls_to_compare(calls, changed, before, after)
     callers = Callers.of(config)
     result, done = CheckResult(), 0
-    for hosts, group in group_by_host(concerned):
+    for hosts, group in group_by_host(affected):
         if simulation.expired():
             result.unchecked += group
             continue
         sides = [narrow_config(side, callers, frozenset(filter(None, hosts))) for side in (before, after)]
         # Calls that differ only in their status have the same outcome.
-        known: dict[CallKind, tuple[CallOutcome, CallOutcome] | None] = {}
+        known: dict[CallKind, _Outcomes | None] = {}
         for each in group:
-            simulation.progress(done := done + 1, len(concerned))
+            simulation.progress(done := done + 1, len(affected))
             kind = attrs.evolve(each.kind, status=0, refused=False)
             if kind not in known:
                 known[kind] = None if simulation.expired() else _outcomes(kind, *sides)
@@ -104,16 +110,14 @@ def check_proposal(
             if outcomes is None:
                 result.unchecked.append(each)
             elif each.kind.refused:
-                if outcomes[1].served and outcomes[1].arrived:
+                if outcomes.after.served and outcomes.after.arrived:
                     result.opened.append(each)
             elif _breaks_call(*outcomes):
                 result.regressions.append(each)
     return result
 
 
-def _outcomes(
-    kind: CallKind, before: CallConfiguration, after: CallConfiguration
-) -> tuple[CallOutcome, CallOutcome] | None:
+def _outcomes(kind: CallKind, before: CallConfiguration, after: CallConfiguration) -> _Outcomes | None:
     (request, *_) = possible_requests(kind, ComparedParts())
     try:
         present = before.outcome(kind, request)
@@ -121,7 +125,7 @@ def _outcomes(
             # The route has changed, or depends on a header that is not recorded. The service is known.
             kind = attrs.evolve(kind, host="") if not before.callers.is_gateway(kind.caller) else kind
             present = before.outcome(kind, request)
-        return present, after.outcome(kind, request)
+        return _Outcomes(present, after.outcome(kind, request))
     except ConfigError:
         return None
 

@@ -15,7 +15,7 @@ from meshd.analysis.traffic.names import count_text
 from meshd.analysis.traffic.proposals.yaml import flow_yaml
 from meshd.analysis.traffic.report import minute_text
 from meshd.config.kinds.fields import grouped
-from meshd.config.model.discovery.services import Protocol, Service
+from meshd.config.model.discovery.services import Service
 from meshd.config.model.hosts import covers, resolve
 from meshd.protocol.messages.calls import RecordedCalls
 from meshd.protocol.messages.graph import TIMES
@@ -81,7 +81,7 @@ def propose_timeouts(config: MeshConfiguration, calls: Iterable[RecordedCalls], 
         if slowest > TIMES[-1]:
             # The record does not show how long such requests take.
             continue
-        ports = [each.number for each in service.ports if each.protocol.http or each.protocol is Protocol.AUTO]
+        ports = [each.number for each in service.ports if each.protocol.may_be_http]
         timeout = max(MIN_TIMEOUT, math.ceil(slowest * TIMEOUT_FACTOR / 1000))
         yield _resource_yaml(
             f"99.9 % of the requests take at most {slowest:g} ms; the timeout is {TIMEOUT_FACTOR} times as long. {_basis_comment(requests)}.",

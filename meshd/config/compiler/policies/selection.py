@@ -85,14 +85,14 @@ def telemetries_for(
         root_namespace: The namespace whose documents without a selector apply to all namespaces.
     """
     listed = [each for each in telemetries if each.namespace in {namespace, root_namespace}]
-    wide: dict[str, NamedResource[Telemetry]] = {}
+    defaults: dict[str, NamedResource[Telemetry]] = {}
     for each in listed:
         if _has_no_selector(each.resource):
-            wide.setdefault(each.namespace, each)
-    levels = [wide[name] for name in dict.fromkeys((root_namespace, namespace)) if name in wide]
+            defaults.setdefault(each.namespace, each)
+    levels = [defaults[name] for name in dict.fromkeys((root_namespace, namespace)) if name in defaults]
     # Unlike policies, Telemetries of the root namespace with a selector only apply to workloads of the root namespace.
-    special = [each for each in listed if each.namespace == namespace and not _has_no_selector(each.resource)]
-    return (*levels, *(each for each in special if applies_to(each, namespace, labels, root_namespace)))
+    with_selector = [each for each in listed if each.namespace == namespace and not _has_no_selector(each.resource)]
+    return (*levels, *(each for each in with_selector if applies_to(each, namespace, labels, root_namespace)))
 
 
 def _has_no_selector(telemetry: Telemetry) -> bool:

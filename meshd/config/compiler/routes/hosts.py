@@ -22,7 +22,7 @@ from meshd.config.compiler import names
 from meshd.config.compiler.routes import http
 from meshd.config.compiler.view import ProxyView
 from meshd.config.kinds.networking.virtual_service import HTTPRetry
-from meshd.config.model.discovery.services import Port, Protocol, Service
+from meshd.config.model.discovery.services import Service
 from meshd.config.model.hosts import NameIndex, address_literals, domains, is_wildcard
 from meshd.config.model.routing.rules import HostIndex, VisibleVirtualService
 from meshd.config.model.routing.scope import Egress, OutboundPolicy, SidecarScope
@@ -44,11 +44,6 @@ LEGACY_PORT: Final = 80
 BLOCKED_STATUS: Final = 502
 
 
-def may_be_http(port: Port) -> bool:
-    """HTTP, or a protocol that is detected and may be HTTP."""
-    return port.protocol.http or port.protocol is Protocol.AUTO
-
-
 def compile_tables(
     view: ProxyView, scope: SidecarScope, sniffed: Iterable[tuple[Service, int]]
 ) -> Iterator[RouteTable]:
@@ -56,7 +51,7 @@ def compile_tables(
 
     Args:
         view: The mesh as the proxy sees it.
-        scope: The proxy's view.
+        scope: Its egress listeners and its policy for unknown hosts.
         sniffed: Services' ports with an address of their own and protocol
             detection: they get all requests to this address, whatever the Host header is.
     """
@@ -89,8 +84,8 @@ def external_virtual_hosts(view: ProxyView, scope: SidecarScope) -> list[Virtual
         return []
     if view.external_hosts is None:
         everywhere = [egress for egress in scope.egress if egress.port is None or egress.proxy][:1]
-        rules = (bound for egress in everywhere for bound in egress.rules)
-        if all(host.lower() in view.services for bound in rules for host in bound.hosts):
+        rules = (visible for egress in everywhere for visible in egress.rules)
+        if all(host.lower() in view.services for visible in rules for host in visible.hosts):
             everywhere = []
         found = (deduplicate_domains(_EgressHosts(view, egress).hosts(LEGACY_PORT)) for egress in everywhere)
         view.external_hosts = [host for hosts in found for host in _hosts_without_service(view, hosts)]
@@ -118,14 +113,14 @@ def _ports(listeners: list[_EgressHosts]) -> dict[int, _EgressHosts]:
         port = egress_hosts.egress.port
         if port is not None and not egress_hosts.egress.proxy:
             claimed.setdefault(port.number, egress_hosts)
-            if may_be_http(port) and egress_hosts.egress.services:
+            if port.protocol.may_be_http and egress_hosts.egress.services:
                 found.setdefault(port.number, egress_hosts)
     # Listeners without a port have priority over those that accept requests for any service.
     for egress_hosts in sorted(listeners, key=lambda each: each.egress.proxy):
         if egress_hosts.egress.port is None or egress_hosts.egress.proxy:
             for service in egress_hosts.egress.services:
                 for port in service.ports:
-                    if may_be_http(port):
+                    if port.protocol.may_be_http:
                         # A TCP listener with an address of its own leaves the port's other requests to this one, but
                         # still defines which services they may use (Istio).
                         found.setdefault(port.number, claimed.get(port.number, egress_hosts))
@@ -153,7 +148,7 @@ class _EgressHosts:
 
     @cached_property
     def _index(self) -> HostIndex[VisibleVirtualService]:
-        return HostIndex((each.lower(), bound) for bound in self.egress.rules for each in bound.hosts)
+        return HostIndex((each.lower(), visible) for visible in self.egress.rules for each in visible.hosts)
 
     @cached_property
     def _by_port(self) -> dict[int, dict[str, Service]]:
@@ -165,7 +160,7 @@ class _EgressHosts:
 
     @cached_property
     def _positions(self) -> NameIndex[int]:
-        return NameIndex((host.lower(), at) for at, bound in enumerate(self.egress.rules) for host in bound.hosts)
+        return NameIndex((host.lower(), at) for at, visible in enumerate(self.egress.rules) for host in visible.hosts)
 
     def _rules_of(self, hosts: Iterable[str]) -> list[VisibleVirtualService]:
         """The rules with a host that overlaps with one of these, in their order."""
@@ -178,12 +173,12 @@ class _EgressHosts:
         view = self.view
         on_port = _PortServices(self._by_port.get(number, {}))
         taken: set[str] = set()
-        for bound in self.egress.rules if number == LEGACY_PORT else self._rules_of(on_port.services):
-            unknown, services = self._split(bound, on_port)
+        for visible in self.egress.rules if number == LEGACY_PORT else self._rules_of(on_port.services):
+            unknown, services = self._split(visible, on_port)
             served = [service for service in services if _may_be_http_at(service, number)]
             if not served and (number != LEGACY_PORT or not unknown):
                 continue
-            routes = view.routes(bound.rule, number)
+            routes = view.routes(visible.rule, number)
             if not routes:
                 continue
             for host in unknown:
@@ -196,7 +191,7 @@ class _EgressHosts:
             if service.host not in taken and _may_be_http_at(service, number) and service.host not in view.aliases:
                 yield _service_host(view, service, number, ())
 
-    def _split(self, bound: VisibleVirtualService, on_port: _PortServices) -> tuple[list[str], list[Service]]:
+    def _split(self, visible: VisibleVirtualService, on_port: _PortServices) -> tuple[list[str], list[Service]]:
         """A VirtualService's hosts that are not services, and its services.
 
         Routes of the Gateway API only apply to services: for clients of their own namespace, or for all clients if
@@ -204,18 +199,18 @@ class _EgressHosts:
         """
         unknown: list[str] = []
         services: list[Service] = []
-        for host in map(str.lower, bound.hosts):
+        for host in map(str.lower, visible.hosts):
             if is_wildcard(host):
                 covered = dict.fromkeys(on_port.index.overlapping(host))
-                services += [service for service in covered if self._most_specific(service.host) is bound]
+                services += [service for service in covered if self._most_specific(service.host) is visible]
                 if not covered:
                     unknown.append(host)
             elif host in on_port.services:
                 services.append(on_port.services[host])
             else:
                 unknown.append(host)
-        if bound.rule.gateway_api:
-            owner = bound.rule.namespace
+        if visible.rule.gateway_api:
+            owner = visible.rule.namespace
             viewer = self.view.scope.namespace
             return [], [each for each in services if owner in {viewer, each.namespace}]
         return unknown, services
@@ -227,7 +222,7 @@ class _EgressHosts:
 
 def _may_be_http_at(service: Service, number: int) -> bool:
     port = service.port(number)
-    return port is not None and may_be_http(port)
+    return port is not None and port.protocol.may_be_http
 
 
 def _service_host(view: ProxyView, service: Service, number: int, routes: tuple[Route, ...]) -> VirtualHost:

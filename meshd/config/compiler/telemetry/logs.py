@@ -119,13 +119,13 @@ BUILT_IN_PROVIDER: Final = "envoy"
 """The provider to which MeshConfig's format applies."""
 
 
-def access_log(config: MeshConfig, reads: int = FORMAT) -> AccessLog:
+def access_log(config: MeshConfig, snapshot_format: int = FORMAT) -> AccessLog:
     """The access log with ``accessLogEncoding`` and ``accessLogFormat``.
 
     If they are not valid, it has Istio's default format, and validation warns about them.
     """
     wanted = AccessLog(encoding=config.accessLogEncoding.value, layout=config.accessLogFormat)
-    return attrs.evolve(wanted, layout=layout_for(usable_layout(wanted), reads)) if wanted.layout else wanted
+    return attrs.evolve(wanted, layout=layout_for(usable_layout(wanted), snapshot_format)) if wanted.layout else wanted
 
 
 def compile_access_logs(telemetries: Iterable[NamedResource[Telemetry]], config: MeshConfig) -> BothAccessLogs | None:

@@ -60,7 +60,7 @@ _NAMINGS: Final = {
 
 @attrs.frozen
 class SideTracing:
-    """The trace settings of a proxy for outbound and for inbound requests."""
+    """The trace settings of a proxy for one direction of requests."""
 
     specification: Tracing
     target: TraceCollectorClusters
@@ -83,7 +83,7 @@ def add_tracing_to_snapshot(
         if host.service and table.name.startswith("inbound|")
     )
 
-    def one(listener: Listener) -> Listener:
+    def traced(listener: Listener) -> Listener:
         inbound = listener.direction is Direction.INBOUND
         side = receiving if inbound else sending
         if side is None:
@@ -92,7 +92,7 @@ def add_tracing_to_snapshot(
 
     return attrs.evolve(
         snapshot,
-        listeners=tuple(map(one, snapshot.listeners)),
+        listeners=tuple(map(traced, snapshot.listeners)),
         clusters=by_name((*snapshot.clusters, *(one for each in used for one in each.clusters))),
         endpoints=by_cluster((*snapshot.endpoints, *(one for each in used for one in each.endpoints))),
     )
@@ -164,8 +164,8 @@ def _side_from_provider(view: ProxyView, entries: Iterable[TelemetryTracing], *,
 
 def _side_from_proxy_config(view: ProxyView, *, client: bool) -> SideTracing | None:
     """The settings with only a ProxyConfig: its Zipkin gets spans for requests, but not for attempts."""
-    proxies = view.own_config.defaultConfig
-    proxy_tracing = proxies.tracing or ProxyTracing()
+    proxy_config = view.own_config.defaultConfig
+    proxy_tracing = proxy_config.tracing or ProxyTracing()
     target = (
         collector_at(view, proxy_tracing.zipkin.address, proxy_tracing.tlsSettings)
         if proxy_tracing.zipkin is not None
@@ -182,28 +182,28 @@ def _base_settings(
     view: ProxyView, target: TraceCollectorClusters, provider: str, tags: Mapping[str, CustomTag]
 ) -> Tracing:
     """The settings of a ProxyConfig that apply to all tracing."""
-    proxies = view.own_config.defaultConfig
-    proxy_tracing = proxies.tracing or ProxyTracing()
+    proxy_config = view.own_config.defaultConfig
+    proxy_tracing = proxy_config.tracing or ProxyTracing()
     # Istio treats 0, and values that are not a percentage, as unset.
     share = proxy_tracing.sampling if 0 < proxy_tracing.sampling <= 100 else DEFAULT_SAMPLING_PERCENT
     return Tracing(
         provider,
         target.collector,
         per_ten_thousand=round(share * 100),
-        tags=_tags(tags or proxy_tracing.customTags, proxies, view.scope.reads),
+        tags=_tags(tags or proxy_tracing.customTags, proxy_config, view.scope.reads),
         longest_path=proxy_tracing.maxPathTagLength or DEFAULT_MAX_PATH_LENGTH,
-        mesh=proxies.meshId,
-        naming=_NAMINGS[proxies.tracingServiceName],
+        mesh=proxy_config.meshId,
+        naming=_NAMINGS[proxy_config.tracingServiceName],
     )
 
 
-def _tags(tags: Mapping[str, CustomTag | ProxyTag], proxies: ProxyConfig, reads: int) -> tuple[Tag, ...]:
+def _tags(tags: Mapping[str, CustomTag | ProxyTag], proxy_config: ProxyConfig, snapshot_format: int) -> tuple[Tag, ...]:
     """Sorted by name. A tag with an invalid format is omitted, and validation warns about it."""
-    found = (_tag(name, each, proxies.proxyMetadata, reads) for name, each in sorted(tags.items()))
+    found = (_tag(name, each, proxy_config.proxyMetadata, snapshot_format) for name, each in sorted(tags.items()))
     return tuple(each for each in found if each is not None)
 
 
-def _tag(name: str, tag: CustomTag | ProxyTag, metadata: Mapping[str, str], reads: int) -> Tag | None:
+def _tag(name: str, tag: CustomTag | ProxyTag, metadata: Mapping[str, str], snapshot_format: int) -> Tag | None:
     if tag.literal is not None:
         return Tag(name, TagKind.LITERAL, tag.literal.value)
     if (variable := tag.environment) is not None:
@@ -213,15 +213,16 @@ def _tag(name: str, tag: CustomTag | ProxyTag, metadata: Mapping[str, str], read
         return Tag(name, TagKind.ENVIRONMENT, variable.name, variable.defaultValue)
     if tag.header is not None:
         return Tag(name, TagKind.HEADER, tag.header.name, tag.header.defaultValue)
-    form = layout_for(tag.formatter.value, reads) if isinstance(tag, CustomTag) and tag.formatter is not None else ""
+    form = (
+        layout_for(tag.formatter.value, snapshot_format)
+        if isinstance(tag, CustomTag) and tag.formatter is not None
+        else ""
+    )
     return Tag(name, TagKind.FORMAT, form) if form and not log_format_error(AccessLog(layout=form)) else None
 
 
 def _conventional_name(view: ProxyView) -> str:
-    """The resource attributes, by OpenTelemetry's conventions for Kubernetes.
-
-    Outside of Kubernetes, only some of them are known.
-    """
+    """The name of the service, by OpenTelemetry's conventions for Kubernetes."""
     labels = dict(view.scope.labels)
     found = labels.get("app.kubernetes.io/instance") or labels.get("app.kubernetes.io/name")
     return found or view.scope.name or "unknown_service"

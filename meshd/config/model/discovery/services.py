@@ -115,6 +115,11 @@ class Protocol(StrEnum):
     """Not declared: the proxy detects the protocol of each connection."""
 
     @property
+    def may_be_http(self) -> bool:
+        """Whether it is HTTP, or is detected for each connection."""
+        return self.http or self is Protocol.AUTO
+
+    @property
     def http(self) -> bool:
         """Whether it is HTTP that a proxy can read."""
         return self in {Protocol.HTTP, Protocol.HTTP2, Protocol.GRPC, Protocol.GRPC_WEB}

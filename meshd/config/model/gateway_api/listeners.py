@@ -150,9 +150,9 @@ class GatewayListener:
     def build(self) -> NamedResource[Gateway]:
         """The Gateway that it becomes."""
         listener = self.listener
-        spaces = ["*"] if self.namespaces is None else sorted(self.namespaces) or ["~"]
+        namespaces = ["*"] if self.namespaces is None else sorted(self.namespaces) or ["~"]
         port = Port(listener.port, listener.protocol, "default")
-        server = Server(port, tuple(f"{space}/{self.host}" for space in spaces), tls=self.tls)
+        server = Server(port, tuple(f"{namespace}/{self.host}" for namespace in namespaces), tls=self.tls)
         owner = self.owner
         return NamedResource(
             owner.kind,

@@ -55,7 +55,7 @@ class Targets:
     config: MeshConfig
 
     def select(self, document: Document, directions: frozenset[Direction], traffic: Traffic) -> tuple[Selection, ...]:
-        """Some traffic of the proxies for which a resource is. The resource must be plain data."""
+        """The given traffic at each proxy that a resource selects. The resource must be plain data."""
         references = references_of(document)
         if not references:
             spec = document.resource.get("spec")

@@ -13,7 +13,7 @@ from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.problems import Level, Problem
 from meshd.config.model.codes import Code
-from meshd.config.model.hosts import DOMAIN, MESH, is_wildcard
+from meshd.config.model.hosts import DOMAIN, MESH, is_wildcard, resolve
 from meshd.config.yaml.document import Document
 from meshd.text import similar_names
 
@@ -47,7 +47,7 @@ def misspelt_hosts(context: AnalyzerContext, document: Document) -> Iterator[Pro
     if service.gateways and MESH not in service.gateways:
         return
     for index, written in enumerate(document.resource.hosts):
-        host = context.hosts.resolve(written, document.namespace)
+        host = resolve(written, document.namespace)
         if is_wildcard(host) or context.hosts.exists(host):
             continue
         intended = _intended_host(host, context.derived(_candidates))

@@ -27,7 +27,7 @@ from meshd.config.kinds.networking.virtual_service import (
 )
 from meshd.config.kinds.problems import Problem
 from meshd.config.kinds.registry import NETWORKING
-from meshd.config.model.hosts import MESH, covers, gateway_name
+from meshd.config.model.hosts import MESH, covers, gateway_name, resolve
 from meshd.config.model.routing.request_values import METHODS, SCHEMES, host_problem, path_problem, query_problem
 from meshd.config.validation.matches import CLAIM_PREFIX
 from meshd.config.yaml.document import Document, Key, Path
@@ -200,7 +200,7 @@ def _ports_of_services(context: AnalyzerContext, document: Document) -> set[int]
     """The ports of the VirtualService's own hosts; none if one of them is unknown."""
     found: set[int] = set()
     for host in document.resource.hosts:
-        services = context.mesh.by_host.get(context.hosts.resolve(host, document.namespace), ())
+        services = context.mesh.by_host.get(resolve(host, document.namespace), ())
         if not services:
             return set()
         found |= {port.number for service in services for port in service.ports}

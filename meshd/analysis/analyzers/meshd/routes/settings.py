@@ -206,7 +206,7 @@ def _check_host_header(context: AnalyzerContext, document: Document, route: HTTP
     if _rewrites_host(route) or route.delegate is not None:
         return
     for index, destination in enumerate(route.route):
-        wanted = context.hosts.resolve(destination.destination.host, document.namespace)
+        wanted = hosts.resolve(destination.destination.host, document.namespace)
         if hosts.is_wildcard(wanted) or any(hosts.covers(host, wanted) for host in service.hosts):
             continue
         found = context.mesh.by_host.get(wanted, ())
@@ -410,24 +410,24 @@ def _retries_beyond_timeout(
     retries: HTTPRetry, attempts: int, timeout: Duration | None, path: Path
 ) -> Iterator[Problem]:
     """Finds attempts that can never begin, because earlier ones use up the route's timeout."""
-    each = retries.perTryTimeout
-    if not timeout or not each:
+    per_try = retries.perTryTimeout
+    if not timeout or not per_try:
         return
-    if each >= timeout:
+    if per_try >= timeout:
         yield RETRIES_OUTLAST_TIMEOUT.problem(
             (*path, "perTryTimeout"),
-            f"perTryTimeout {format_duration(each)} is not shorter than the route's timeout "
+            f"perTryTimeout {format_duration(per_try)} is not shorter than the route's timeout "
             f"{format_duration(timeout)}, so there is never a second attempt after a timeout; set a timeout "
-            f"longer than {format_duration(Duration(each * (attempts + 1)))}",
+            f"longer than {format_duration(Duration(per_try * (attempts + 1)))}",
             at_value=True,
         )
-    elif attempts * each >= timeout:
-        fit = int(timeout / each - 1e-9)
+    elif attempts * per_try >= timeout:
+        fit = int(timeout / per_try - 1e-9)
         yield RETRIES_OUTLAST_TIMEOUT.problem(
             (*path, "attempts"),
-            f"{attempts} retries of {format_duration(each)} each do not fit into the route's timeout "
+            f"{attempts} retries of {format_duration(per_try)} each do not fit into the route's timeout "
             f"{format_duration(timeout)}: if attempts time out, only {fit} can begin; set a timeout of "
-            f"{format_duration(Duration(each * (attempts + 1)))}, or fewer attempts",
+            f"{format_duration(Duration(per_try * (attempts + 1)))}, or fewer attempts",
             at_value=True,
         )
 
@@ -495,7 +495,7 @@ def _check_connect_timeout(
     if not route.timeout or (retries is not None and (not retries.attempts or retries.perTryTimeout)):
         return
     for index, destination in enumerate(route.route):
-        host = context.hosts.resolve(destination.destination.host, document.namespace)
+        host = hosts.resolve(destination.destination.host, document.namespace)
         found = _connect_timeout(context, document.namespace, host)
         if found is not None and found >= route.timeout:
             yield CONNECTING_OUTLASTS_TIMEOUT.problem(

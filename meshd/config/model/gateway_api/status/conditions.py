@@ -166,7 +166,7 @@ class ResourceStatus:
 
 
 def _reference(parent: ParentReference) -> dict[str, Any]:
-    """The status as the API server stores it: with its defaults, and without empty fields."""
+    """A reference as the API server stores it: with its defaults, and without empty fields."""
     optional = {name: getattr(parent, name) for name in ("namespace", "sectionName", "port")}
     return {"group": parent.group, "kind": parent.kind, "name": parent.name} | {
         name: value for name, value in optional.items() if value is not None
