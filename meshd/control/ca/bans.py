@@ -13,6 +13,7 @@ import json
 import logging
 import os
 import re
+import time
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Final
@@ -40,6 +41,8 @@ _PREFIX: Final = "prefix"
 _FILE = re.compile(r"[0-9a-f]{32}\.json")
 _SERIAL = re.compile(r"[0-9a-f]{8,40}")
 UNKNOWN_VERSION: Final = (-1, -1)
+MAX_CLOCK_TICK: Final = 2.0
+"""Seconds. Two changes within one tick of a file system's clock give a directory the same modification time."""
 Stamp = frozenset[tuple[str, int, int]]
 
 
@@ -161,7 +164,8 @@ class Bans:
             self._by_key = {(SERIAL, serial): ban for ban in self._known for serial in ban.serials}
             self._by_key |= {(_PREFIX, machine_prefix(ban.name)): ban for ban in self._known if ban.kind == NODE}
             self._by_key |= {ban.key: ban for ban in self._known}
-        self._directory_version = directory if stamp is found else UNKNOWN_VERSION
+        is_settled = abs(time.time() - directory[0] / 1e9) > MAX_CLOCK_TICK  # noqa: TID251 - the clock of files
+        self._directory_version = directory if stamp is found and is_settled else UNKNOWN_VERSION
         return self._known
 
     def identities(self) -> Mapping[str, str]:
@@ -171,7 +175,7 @@ class Bans:
     def text(self) -> str:
         """The text that proxies receive (``certs/spiffe/federation.py``). It contains only certificates that have not expired."""
         now = self._wall_clock()
-        # Two bans within one clock tick leave the directory's modification time unchanged.
+        # An edit inside a file leaves the directory's modification time unchanged.
         self._directory_version = UNKNOWN_VERSION
         bans = self.all
         self._sent_stamp = self._read_stamp
