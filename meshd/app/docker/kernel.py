@@ -208,8 +208,10 @@ def outer_interfaces() -> dict[str, int]:
     return {each["ifname"]: each["link_index"] for each in links if each.get("link_index")}
 
 
-def capture(container: Container, workload: ContainerWorkload, iptables: Iptables) -> None:
+def capture(container: Container, workload: ContainerWorkload, iptables: Iptables, *, is_retry: bool = False) -> None:
     """Install the rules of a container. This thread must be in its network.
+
+    ``is_retry``: the last attempt has failed, perhaps after it had installed rules.
 
     Raises:
         StartError: a program has failed.
@@ -231,7 +233,7 @@ def capture(container: Container, workload: ContainerWorkload, iptables: Iptable
     if has_original_source(workload):
         add_container_routes(interface)
     # A flush leaves the empty chains, so only a rule shows an earlier capture.
-    if not any(" -j ISTIO_MARK" in each for each in before[0].rules.get("nat", ())):
+    if is_retry or not any(" -j ISTIO_MARK" in each for each in before[0].rules.get("nat", ())):
         _forget_connections()
 
 

@@ -113,7 +113,7 @@ class CapturedContainer:
     def _owner(self) -> str:
         return f"{self.container.run} {self.advertise}".strip()
 
-    async def capture(self, container: Container, iptables: kernel.Iptables) -> None:
+    async def capture(self, container: Container, iptables: kernel.Iptables, *, is_retry: bool = False) -> None:
         """Redirect all connections of the container to the ports of its sidecar. A second call replaces the rules.
 
         Raises:
@@ -122,7 +122,7 @@ class CapturedContainer:
 
         def install() -> CaptureStatus:
             with kernel.inside(container):
-                kernel.capture(container, self.workload, iptables)
+                kernel.capture(container, self.workload, iptables, is_retry=is_retry)
                 self._closed_ports.install(iptables)
                 return kernel.read_capture(container, iptables)
 

@@ -311,7 +311,7 @@ class EngineWatcher:
         async def capture(container: Container) -> None:
             if not (reason := self._plan.refused.get(container.id)):
                 try:
-                    await self._capture(container, nursery, is_full=is_full or container.id in self._failures)
+                    await self._capture(container, nursery, is_full=is_full)
                 except (MeshdError, OSError) as error:
                     reason = str(error)
             if reason and (failure := await self._examine_failure(container, reason)) is not None:
@@ -331,23 +331,23 @@ class EngineWatcher:
         self._failures = dict(sorted(failures.items()))
 
     async def _capture(self, container: Container, nursery: trio.Nursery, *, is_full: bool) -> None:
-        iptables = self._firewall.iptables
+        iptables, is_retry = self._firewall.iptables, container.id in self._failures
         if (known := self._captured.get(container.id)) is not None:
-            if known.container.endpoints != container.endpoints or (is_full and not await known.has_rules(iptables)):
-                await known.capture(container, iptables)
+            is_changed = known.container.endpoints != container.endpoints
+            if is_retry or is_changed or (is_full and not await known.has_rules(iptables)):
+                await known.capture(container, iptables, is_retry=is_retry)
             known.container = container
             return
         workload = self._plan.sidecars[container.id]
         captured = CapturedContainer(container, workload, self.context, self.settings.advertise, self._publish)
-        is_first_attempt = container.id not in self._failures
         with ExitStack() as failure:
             failure.callback(captured.close)
             await captured.adopt_or_bind()
-            if not is_first_attempt:
-                await captured.capture(container, iptables)
+            if is_retry:
+                await captured.capture(container, iptables, is_retry=True)
             failure.pop_all()
         nursery.start_soon(captured.run)
-        if is_first_attempt:
+        if not is_retry:
             # The sidecar starts meanwhile. It serves nothing before its first state, which follows the capture.
             try:
                 await captured.capture(container, iptables)
