@@ -205,7 +205,7 @@ class Ways:
             (self.directory / function).write_text(json.dumps(self.load(function) | tests), "utf-8")
 
     def order(self, mutant: str, tests: list[str]) -> list[str]:
-        """The tests that reach the change of a mutant, with different ways and test files in turn."""
+        """The tests that reach the change of a mutant, with different ways and test functions in turn."""
         function = mutant.partition("__mutmut_")[0]
         pairs = itertools.zip_longest(*read_sources(mutant))
         changed = next((line for line, (old, new) in enumerate(pairs) if old != new), 0)
@@ -215,7 +215,7 @@ class Ways:
             reaching = [test for test in tests if str(changed) in lines.get(test, ())]
         else:
             reaching = [test for test in tests if any(ways[test])] or tests
-        return take_in_turn(take_in_turn(reaching, lambda test: test.partition("::")[0]), ways.get)
+        return take_in_turn(take_in_turn(reaching, lambda test: test.partition("[")[0]), ways.get)
 
 
 def take_in_turn(tests: list[str], group: Callable[[str], object]) -> list[str]:
@@ -319,8 +319,7 @@ class SessionRunner(TestRunner):
         signal.signal(signal.SIGPROF, lambda *_: os._exit(TIMEOUT))
         threading.Thread(target=exit_when_idle, daemon=True).start()
         # The sort is stable, and mutmut passes the fastest tests first.
-        ordered = self.ways.order(mutant_name, sorted(tests, key=rank))
-        for test in sorted(ordered, key=lambda test: rank(test)[:2]):
+        for test in self.ways.order(mutant_name, sorted(tests, key=rank)):
             if time.process_time() > MAX_TEST_TIME:
                 break
             signal.setitimer(signal.ITIMER_PROF, 1 + 4 * state().duration_by_test[test])

@@ -13,7 +13,7 @@ import pytest
 
 from meshd.certs import files
 from meshd.certs.spiffe.svid import SecretMaterial
-from meshd.certs.storage import Keystore
+from meshd.certs.storage import Keystore, saved_identity
 from meshd.errors import ConfigError
 from meshd.net.handover import TransferableResources
 from tests.support.builders.pki import REVIEWS, make_ca
@@ -167,3 +167,23 @@ def test_secrets_come_back_and_are_not_shown(store: Keystore) -> None:
     store.save_secrets(secrets)
     assert store.load_secrets() == secrets
     assert "KEY" not in repr(store.load_secrets())
+
+
+def test_the_other_files_come_back(store: Keystore) -> None:
+    assert (saved_identity(store.directory), store.load_compared_names()) == (None, b"")
+    store.save_identity(IDENTITY)
+    store.save_compared_names(b"names")
+    store.save_joined_with("roots")
+    store.save_secrets(secrets := {"a": SecretMaterial("a", "", "", "")})
+    store.save_part(name(b"x"), b"x")
+    store.remove_parts([name(b"x")])
+    assert (saved_identity(store.directory), store.load_compared_names(), store.load_secrets()) == (
+        IDENTITY,
+        b"names",
+        secrets,
+    )
+    assert (store.joined_with("roots"), store.joined_with("other")) == (True, False)
+    assert store.load_unchecked("../identity.json") is store.load_part(name(b"x")) is None
+    store.directory.chmod(0o755)
+    with pytest.raises(ConfigError, match="other users"):
+        Keystore.open(store.directory)

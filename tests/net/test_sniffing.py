@@ -20,8 +20,10 @@ from meshd.net.sniffing import (
     PREFACE,
     ClientHello,
     classify,
+    guess_protocol,
     inspect,
     inspect_nowait,
+    relay_first_line,
 )
 from tests.support.builders.tls import openssl_hello
 
@@ -366,3 +368,21 @@ def test_commands_of_other_protocols_are_not_http(line: bytes) -> None:
 def test_a_line_that_a_lenient_server_accepts_is_http_in_any_pieces(line: bytes) -> None:
     assert {classify(line[:size], tls=True, http=True) for size in range(len(line) + 1)} == {None}
     assert classify(line + b"\r\n", tls=True, http=True) is HTTP11
+
+
+def test_no_other_bytes_count_as_a_name():
+    first, name = records(hello(sni(b"a"))[:9]), extension(0, vector(2, b"\1" + vector(2, b"a")))
+    assert (
+        look(first + b"\x17" + records(hello(sni(b"a"))[9:])[1:]) is look(records(hello(b"", tail=sni(b"a")))) is OPAQUE
+    )
+    assert look(records(hello(name))).server_name == OPAQUE.server_name == ""
+    assert (OPAQUE.transport_protocol, HTTP11.old) == ("raw_buffer", False)
+
+
+async def test_a_request_without_its_line_end_is_http():
+    line = b"get * HTTP/1.1"
+    assert guess_protocol(line) is classify(line + b"\n", tls=False, http=True) is HTTP11
+    client, server = memory_pair()
+    await client.send(PREFACE[:-1])
+    with pytest.raises(ConnectionLost):
+        await relay_first_line(server, server, id)

@@ -34,6 +34,7 @@ async def test_the_record_of_a_stopped_control_plane_prevents_a_new_ca(tmp_path,
         with pytest.raises(ConfigError, match=f"mesh-1:15012 .*{restore}.*--abandon-root 0123"):
             await check_no_mesh(settings, tmp_path, machine)
         await check_no_mesh(attrs.evolve(settings, abandon_root="0123"), tmp_path, machine)
+        await check_no_mesh(attrs.evolve(settings, vault="settings"), tmp_path, machine)
         await check_no_mesh(attrs.evolve(settings, ca=CaFiles.inside(tmp_path)), tmp_path, machine)
     await check_no_mesh(alone, tmp_path, NEW)
     await check_no_mesh(ControlSettings(store=tmp_path), tmp_path, NEW)
@@ -49,6 +50,9 @@ async def test_the_webhook_or_the_newest_sidecar_of_a_cluster_prevents_it(tmp_pa
         pod = {"spec": {"containers": [proxy]}}
         cluster.put(f"api/v1/namespaces/shop/pods/{name}", pod, creationTimestamp=name, **metadata)
 
+    path = f"apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations/{CONFIGURATION}"
+    cluster.put(path)
+    cluster.put("api/v1/namespaces/shop/pods/without-sidecar")
     add_pod("1", host="other")
     add_pod("2", pin="unknown")
     add_pod("3", deletionTimestamp="now")
@@ -60,7 +64,8 @@ async def test_the_webhook_or_the_newest_sidecar_of_a_cluster_prevents_it(tmp_pa
         await check_no_mesh(settings, tmp_path, NEW)
     root = make_root("mesh", 1_700_000_000).certificate_pem
     webhooks = [{}, {"clientConfig": {"caBundle": b64encode(root.encode()).decode()}}]
-    path = f"apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations/{CONFIGURATION}"
     cluster.put(path, {"webhooks": webhooks})
+    await check_no_mesh(ControlSettings(store=settings.store), tmp_path, NEW)
+    settings = ControlSettings(store=settings.store, webhooks=settings.listen)
     with pytest.raises(ConfigError, match=f"--abandon-root {root_id(root)}"):
         await check_no_mesh(settings, tmp_path, NEW)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 import attrs
 import pytest
 
@@ -58,6 +60,9 @@ def test_a_container_of_compose_run_gets_no_requests():
     [
         (container(network_mode="host"), "no network of its own"),
         (container(network_mode="container:2"), "no network of its own"),
+        (container(network_mode="none"), "no network of its own"),
+        (container({"meshd.dev/ports": ",".join(map(str, range(1, 300)))}), "too many"),
+        (container(user="1337"), "like its sidecar"),
         (container(user="1337:1"), "like its sidecar"),
         (container(exposed=("15001/tcp",)), "reserved"),
         (container({"meshd.dev/service": "a.b"}), "not a valid name"),
@@ -89,3 +94,44 @@ def test_engines_that_cannot_be_captured_are_refused():
     assert "too old" in refusal_of({"ApiVersion": "1.9", "Version": "0.8"}, {})
     assert "rootless" in refusal_of({"ApiVersion": "1.44"}, {"SecurityOptions": ["name=rootless"]})
     assert "Podman" in refusal_of({"ApiVersion": "1.41", "Components": [{"Name": "Podman Engine"}]}, {})
+
+
+def test_the_response_of_the_engine():
+    state = {"Pid": 7, "Running": True, "StartedAt": "now"}
+    plain = {"Id": "1", "Name": "/db", "Image": "", "State": state, "Config": {}, "HostConfig": {}}
+    least = Container(id="1", name="db", pid=7, started_at="now")
+    assert (Container.of(plain), least.run) == (least, "1 now")
+    assert not any(
+        Container.of(plain | {"State": state | each}).pid for each in ({"Running": False}, {"Restarting": True})
+    )
+    assert Container.of(plain | {"State": state | {"Paused": True}}).health == "paused"
+    state["Health"] = {"Status": "healthy"}
+    plain["Config"] = {"Labels": COMPOSE, "User": "1337", "ExposedPorts": {"80/tcp": {}}, "Hostname": "a", "Image": "b"}
+    plain["Config"] |= {"StopSignal": "9", "StopTimeout": -1}
+    plain["HostConfig"] = {"NetworkMode": "host", "VolumesFrom": ["web"], "RestartPolicy": {"Name": "always"}}
+    plain["Mounts"] = [{"Destination": "/a", "Source": "/b"}]
+    plain["NetworkSettings"] = {
+        "Networks": {"back": {"IPAddress": "10.0.0.1", "GlobalIPv6Address": "fd00::1", "EndpointID": "e"}},
+        "Ports": {"1/tcp": None, "2/tcp": [{"HostIp": "127.0.0.1"}], "3/tcp": [{"HostIp": "::1"}, {"HostIp": "::"}]},
+    }
+    found = Container.of(plain)
+    assert (found.labels, found.user, found.network_mode, found.volumes_from) == (COMPOSE, "1337", "host", ("web",))
+    assert (found.exposed, found.published, found.endpoints, found.has_ipv6) == (("80/tcp",), (3,), {"e"}, True)
+    assert (found.hostname, found.image_name, found.mounts, found.health) == ("a", "b", {"/a": "/b"}, "healthy")
+    assert (found.starts_at_boot, found.stop_signal, found.stop_timeout, least.has_ipv6) == (True, "9", math.inf, False)
+
+
+def test_each_label_excludes_only_its_direction_and_a_site_gets_no_private_port():
+    labels = {
+        f"traffic.sidecar.istio.io/exclude{name}Ports": port for name, port in (("Inbound", "1"), ("Outbound", "2"))
+    }
+    workload = workload_of(container(labels | {"meshd.dev/host": "a.test"}, exposed=("22/tcp", "8080/tcp")))
+    assert (workload.excluded_inbound, workload.excluded_outbound, workload.labels) == ((1,), (2,), ())
+    for change, ports in (({}, [8080, 80, 22]), ({"sites": ()}, [22, 8080, 80]), ({"finds_ports": False}, [22, 8080])):
+        assert [each.number for each in attrs.evolve(workload, **change).with_listening({80})] == ports
+
+
+def test_a_project_without_an_agent_is_served_and_a_bridge_can_have_any_name():
+    assert (is_owner("a", [], "b"), is_owner("a", ["b"], None), is_owner("b", ["b"], None)) == (True, True, False)
+    network = {"Name": "a", "Id": "1", "Options": {"com.docker.network.bridge.name": "lan"}, "IPAM": {"Config": [{}]}}
+    assert Bridge.of(network, []).interface == "lan"

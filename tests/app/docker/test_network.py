@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
+from unittest.mock import AsyncMock, Mock
 
 import attrs
 import pytest
 import trio
 
-from meshd.app.docker.messages import OUTBOUND_PORT, TUNNEL_PORT, ContainerState, Peer
+from meshd.app.docker.messages import INBOUND_PORT, OUTBOUND_PORT, TUNNEL_PORT, ContainerState, Peer
 from meshd.app.docker.network import NEW_PORT_TIMEOUT, PEER_TIMEOUT, ContainerNetwork, PeerIndex, tunnel_destination
 from meshd.certs.tls.contexts import TlsContexts
 from meshd.config.compiler.snapshot import compile_snapshot
@@ -22,9 +23,10 @@ from meshd.net.network import open_socket_network
 from meshd.net.tls.connection import wrap_server
 from meshd.protocol.messages.docker import service_address
 from meshd.protocol.messages.proxy import ContainerPort, Registration
+from meshd.proxy.upstream.instances import DirectAddress
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import mesh_config
-from tests.support.builders.tls import IdentityHolder, issue, proxy_tls
+from tests.support.builders.tls import IdentityHolder, issue, openssl_hello, proxy_tls
 from tests.support.mesh.engine import EPOCH, RunningProxy
 
 DB = Peer(run="1", service="db", addresses=("127.0.0.1",), registered_host="172.18.0.2", ports=(5432,))
@@ -42,7 +44,9 @@ def test_an_endpoint_is_reached_in_a_common_network():
 
 def test_a_stopping_container_is_used_only_if_it_is_the_last_one():
     stopping = attrs.evolve(DB, run="2", is_stopping=True)
-    assert PeerIndex.of([stopping]).route(stopping, 5432) == Address("127.0.0.1", 5432)
+    assert PeerIndex.of([stopping, attrs.evolve(DB, ports=()), attrs.evolve(DB, addresses=())]).route(
+        stopping, 5432
+    ) == Address("127.0.0.1", 5432)
     with pytest.raises(ConnectionLost, match="stopping"):
         PeerIndex.of([stopping, DB]).route(stopping, 5432)
 
@@ -58,6 +62,8 @@ async def test_connections_end_with_their_container_also_if_the_next_one_has_its
         network.adopt(ContainerState(peers=(attrs.evolve(DB, run="2"),)))
         with trio.fail_after(60), pytest.raises(ConnectionLost, match="its container has ended"):
             await connection.receive()
+        with pytest.raises(ConnectionLost, match="its container has ended"):
+            await network.connect(DirectAddress("127.0.0.2", server.address.port))
         server.close()
 
 
@@ -200,7 +206,7 @@ async def test_other_ports_of_an_instance_need_its_identity(caller, autojump_clo
 async def test_a_call_to_an_instance_does_not_get_past_registry_only(caller, autojump_clock):
     await caller.serve(FIRST, 40000)
     caller.register(text=mesh_config("outboundTrafficPolicy: {mode: REGISTRY_ONLY}"))
-    assert await caller.reached(FIRST, 40000) == set()
+    assert await caller.reached(FIRST, 40000) == await caller.reached(FIRST, 40000, FIRST, 1) == set()
 
 
 async def test_health_decides_only_about_requests_for_the_service(caller, autojump_clock):
@@ -322,6 +328,7 @@ async def test_a_call_ends_if_a_labelled_container_gets_the_address_of_its_desti
 def test_the_port_of_the_machine_is_only_for_proxies(server_name, protocols, port):
     state = ContainerState(ports=(ContainerPort(8080), ContainerPort(9090)))
     assert tunnel_destination(server_name, protocols, state) == port
+    assert not tunnel_destination(server_name, protocols, ContainerState())
 
 
 @pytest.mark.parametrize(("host", "status", "closes"), [(FIRST, b"200", False), ("172.18.0.13", b"503", True)])
@@ -333,3 +340,28 @@ async def test_an_http_connection_ends_with_the_server_of_its_instance(caller, a
     await connection.send(f"GET / HTTP/1.1\r\nhost: {host}\r\n\r\n".encode())
     response = await connection.receive()
     assert (response.split()[1], b"connection: close" in response) == (status, closes)
+
+
+async def test_a_new_container_at_an_address_has_its_own_identity_and_name(caller, autojump_clock):
+    assert ((await caller.destination(FIRST)).instance.identity, caller.resolve("web")) == (
+        WEB_IDENTITY.spiffe_id,
+        (FIRST, SECOND),
+    )
+    caller.see(attrs.evolve(web_peer(FIRST), account="ns/a/sa/b", addresses=(FIRST, "10.0.0.1", "fd00::1")))
+    assert SECOND not in caller.resolve("web")
+    for called, host in ((FIRST, FIRST), ("10.0.0.1", "10.0.0.1"), ("fd00::1", FIRST)):
+        instance = (await caller.destination(called)).instance
+        assert (instance.identity, instance.address.host) == ("spiffe://cluster.local/ns/a/sa/b", host)
+
+
+async def test_the_port_of_the_machine_closes_all_other_connections(nursery, autojump_clock, monkeypatch):
+    monkeypatch.setattr("meshd.app.docker.network.MAX_WAITING_CONNECTIONS", 1)
+    sent = (b"GET / HTTP/1.1\r\n", openssl_hello("outbound_.80_._.web", ("istio",)))
+    clients = [Mock(receive=trio.sleep_forever), *(Mock(receive=AsyncMock(return_value=each)) for each in sent)]
+    listeners = [Mock(accept=AsyncMock(side_effect=[*each, trio.ClosedResourceError])) for each in ((), clients)]
+    network = ContainerNetwork(Mock(listen=Mock(side_effect=listeners)), nursery, lambda: None, (Address("", 1),))
+    network.adopt(ContainerState(address=FIRST, ports=(ContainerPort(80),), subnets=("172.18.0.1/16",)))
+    with trio.fail_after(60):
+        assert (await network.listen(Address("", INBOUND_PORT)).accept()).destination == Address(FIRST, 80)
+    await trio.sleep(1)
+    assert [each.close.called for each in clients] == [True, True, False]

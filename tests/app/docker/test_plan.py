@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import product
 
+import attrs
 import pytest
 
 from meshd.app.docker import plan
@@ -102,3 +103,17 @@ def test_only_a_hook_gets_the_identity_of_its_service_and_it_serves_nothing(labe
 def test_proxies_are_repaired(labels, fields, expected):
     state = state_of(container("db", started_at="2"), container("renamed"), container("db-sidecar", labels, **fields))
     assert list(find_repairs(state, make_plan(state), now=1000)) == expected
+
+
+def test_only_containers_without_the_label_are_outsiders_and_all_bridges_are_held_at_first():
+    state = state_of(container("db"), container("plain", {}), undecided=[container("new")])
+    for each in state.summaries:
+        each["NetworkSettings"]["Networks"]["default"]["IPAddress"] = each["Id"]
+    named = (
+        {"Name": each, "Id": each, "Driver": "bridge", "Options": {"com.docker.network.bridge.name": each}}
+        for each in "a*"
+    )
+    wanted = make_plan(attrs.evolve(state, networks=(*state.networks, *named)))
+    assert (wanted.bridges["default"].outsiders, set(wanted.bridges)) == (("plain",), {"default", "back", "other", "a"})
+    hold = wanted_hold(wanted, [Interface(name="eth0", bridge="a", hardware_address="02:02")], (), Hold())
+    assert (hold.temporary_bridges, hold.released, hold.hardware_addresses) == ({"docker0", "br-+", "a"}, set(), set())

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import re
 from fnmatch import fnmatch
+from pathlib import Path
 
 import pytest
 
@@ -148,3 +150,28 @@ def test_the_chains_of_an_earlier_release_are_read_and_replaced():
     assert find_released("MESHD_HOST", saved, "") == {"veth-old"}
     text = render_chains("MESHD_HOST", wanted_chains("MESHD_HOST", Hold(), ipv6=False), saved)
     assert re.findall(r"^-[XID] .*", text, re.MULTILINE) == ["-I INPUT 1 -j MESHD_HOST", "-X MESHD_HOST_DROP"]
+
+
+def test_the_rules_are_those_that_a_real_kernel_has_tested():
+    """After a change, run the slow tests of this folder, and then this test with ``MESHD_RECORD=1``."""
+    names = {"released": "veth-old", "exempt": "veth-exempt", "ports": "veth-port", "hardware_addresses": "02:01"}
+    hold = Hold(bridges={"br-mesh"}, opened={"br-mesh"}, **{key: {name} for key, name in names.items()})
+    workload = ContainerWorkload(
+        namespace="a", service="b", service_account="b", excluded_inbound=(1,), excluded_outbound=(2,)
+    )
+    ipv4, ipv6 = (container_rules(workload, has_docker_dns=True, ipv6=each).restore() for each in (False, True))
+    parts = (
+        render_table("M", hold, NftFeatures(has_owners=True, has_bridge_names=True), is_live=True),
+        render_chains("M", wanted_chains("M", hold, ipv6=True, lease_end=60.0), parse("")),
+        ipv4,
+        ipv6,
+    )
+    # There is one such rule for each first byte of an address.
+    text, path = (
+        re.sub(r"(?m)^(.*(-eq |-set ).*\n)(?:.*\2.*\n)*", r"\1", "\n".join(parts)),
+        Path(__file__).with_name("rules.txt"),
+    )
+    if os.environ.get("MESHD_RECORD"):
+        path.write_text(text)
+    assert text == path.read_text()
+    assert container_rules(workload, has_docker_dns=False, ipv6=False).restore() == ipv4.replace(" -d 127.0.0.11", "")

@@ -2,23 +2,28 @@
 
 from __future__ import annotations
 
+import json
 import os
 import socket
 import subprocess
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
+from unittest.mock import AsyncMock
 
+import attrs
 import pytest
 import trio
 
 from meshd.app.docker import kernel
-from meshd.app.docker.containers import workload_of
+from meshd.app.docker.containers import OWNER, SERVICE_ACCOUNT, workload_of
 from meshd.app.docker.engine import EngineError
+from meshd.app.docker.gateway import remove_gateway
 from meshd.app.docker.messages import ProxyPlan
-from meshd.app.docker.proxies import ProxyContext, create_proxy
+from meshd.app.docker.proxies import ProxyContext, ProxyLink, create_proxy
 from meshd.app.docker.sidecar import SIDECAR_TIMEOUT, CapturedContainer
+from meshd.errors import MeshdError
 from meshd.net.address import Address
 from meshd.net.handover import BoundSocket
-from tests.app.docker.states import container
+from tests.app.docker.states import LABELLED, container
 
 
 class EngineWithOneImage:
@@ -92,3 +97,59 @@ async def test_without_a_sidecar_the_output_has_the_reason_and_connections_end(o
     async with trio.lowlevel.FdStream(reader) as output:
         assert (await output.receive_some()).splitlines() == [b"meshd: db: start the mesh"]
     assert trio.current_time() >= SIDECAR_TIMEOUT
+
+
+@pytest.mark.parametrize("labels", [{}, {OWNER: "db"}])
+async def test_a_proxy_has_no_privileges_and_replaces_only_another_proxy(autojump_clock, labels):
+    engine = AsyncMock(inspect=AsyncMock(return_value=container("taken", labels)))
+    db = container("db", LABELLED | {SERVICE_ACCOUNT: "account", "version": "1"})
+    captured = CapturedContainer(db, workload_of(db), attrs.evolve(CONTEXT, engine=engine), "", lambda: None)
+    engine.request.side_effect = [EngineError(409, "in use"), {"Id": "new"}, None]
+    with nullcontext() if labels else pytest.raises(MeshdError, match="another container"):
+        await captured._start_sidecar()
+    await remove_gateway(engine, "taken")
+    assert engine.remove.call_count == 2 * len(labels)
+    body = engine.request.call_args_list[0].args[2]
+    settings = [body["HostConfig"][each] for each in ("CapDrop", "SecurityOpt", "ReadonlyRootfs", "NetworkMode")]
+    assert (body["User"], settings) == ("1337:1337", [["ALL"], ["no-new-privileges"], True, "container:db"])
+    plan = json.loads(body["Env"][0].partition("=")[2])
+    assert (plan["namespace"], plan["service_account"], dict(plan["labels"])["version"]) == ("shop", "account", "1")
+
+
+async def test_a_caller_learns_the_identity_and_only_the_addresses_in_its_networks():
+    db = container("db", LABELLED | {SERVICE_ACCOUNT: "account"}, networks={"default": ("a",), "back": ("b",)})
+    peer = CapturedContainer(db, workload_of(db), CONTEXT, "", lambda: None).as_peer(container("web"))
+    assert (peer.account, peer.addresses, peer.has_sidecar) == ("ns/shop/sa/account", ("a",), False)
+
+
+@pytest.mark.parametrize("is_proxy", [False, True])
+async def test_only_the_user_of_the_proxy_gets_its_sockets(nursery, monkeypatch, is_proxy):
+    monkeypatch.setattr("meshd.app.docker.messages.PROXY_USER", os.geteuid() + (not is_proxy))
+    agent, client = socket.socketpair()
+    nursery.start_soon(ProxyLink(CONTEXT)._send_states, agent)
+    with trio.socket.from_stdlib_socket(client) as sock:
+        assert bool(await sock.recv(1)) == is_proxy
+
+
+@pytest.mark.parametrize(("group", "network", "moves"), [("db", "other", 2), ("web", "other", 0), ("db", "same", 0)])
+def test_the_agent_enters_only_the_network_of_the_container_and_returns(tmp_path, monkeypatch, group, network, moves):
+    for process, name in (("thread-self", "same"), ("1", network)):
+        (tmp_path / process / "ns").mkdir(parents=True)
+        (tmp_path / process / "ns/net").symlink_to(tmp_path / name)
+        (tmp_path / name).write_text(name)
+    (tmp_path / "1/cgroup").write_text(group)
+    entered = []
+    monkeypatch.setattr(kernel, "PROCESSES", tmp_path)
+    monkeypatch.setattr(kernel, "enter_network", lambda descriptor: entered.append(os.read(descriptor, 9)))
+    with pytest.raises(KeyError if moves else OSError), kernel.inside(container("db")):
+        raise KeyError
+    assert entered == [b"other", b"same"][:moves]
+
+
+def test_a_port_on_loopback_is_no_port_of_the_service(tmp_path, monkeypatch):
+    monkeypatch.setattr(kernel, "PROCESSES", tmp_path)
+    (tmp_path / "1/net").mkdir(parents=True)
+    hosts = ("0" * 8, "0" * 32, "0100007F", "0" * 24 + "01000000", "0" * 16 + "FFFF00000600007F")
+    rows = [f"0: {host}:{port} 0 0A" for port, host in enumerate(hosts)]
+    (tmp_path / "1/net/tcp6").write_text("\n".join(("title", *rows, "0: 0:9 0 01")))
+    assert kernel.listening_ports(container("db")) == {0, 1}

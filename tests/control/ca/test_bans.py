@@ -12,7 +12,7 @@ import pytest
 
 from meshd.certs.spiffe.federation import read_banned
 from meshd.control.audit import unexpired_certificates
-from meshd.control.ca.bans import IDENTITY, NODE, SERIAL, Ban, Bans, check_name
+from meshd.control.ca.bans import IDENTITY, NODE, SERIAL, Ban, Bans, active_bans, check_name
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT
 from tests.support.mesh.control import LOCAL_SECRET, RunningControl
@@ -50,6 +50,7 @@ async def test_the_certificates_of_a_banned_node_are_refused_under_every_name(co
 def test_trouble_with_the_disk_lets_nobody_in(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     bans = Bans(tmp_path / "bans", time.time)
     bans.add(Ban(IDENTITY, REVIEWS, 1.0))
+    os.utime(tmp_path / "bans", (100, 100))
     assert len(bans.all) == 1
     with monkeypatch.context() as trouble:
 
@@ -134,7 +135,6 @@ def test_what_lives_is_found_in_every_part_of_the_log(tmp_path: Path) -> None:
     assert sorted(each.serial for each in unexpired_certificates(tmp_path / "audit.log", 10.0)) == ["1", "3", "4"]
 
 
-@pytest.mark.slow
 async def test_an_admin_bans_from_elsewhere(control: RunningControl) -> None:
     mine = identity_of(control)
     client = Client(control, mine)
@@ -157,3 +157,19 @@ async def test_an_admin_bans_from_elsewhere(control: RunningControl) -> None:
     assert (await Client(control).ask("POST", "/v1/bans", {"what": "x"}, **admin)).status == 400
     events = [json.loads(line) for line in (control.state / "audit.log").read_text().splitlines()]
     assert [each["name"] for each in events if each["event"] == "banned"] == [REVIEWS, "vm7"]
+
+
+@pytest.mark.parametrize(("now", "seen"), [(100.5, 2), (200, 1)])
+def test_only_an_old_directory_with_the_same_time_is_not_read_again(tmp_path, monkeypatch, now, seen):
+    monkeypatch.setattr(time, "time", lambda: now)
+    bans = Bans(tmp_path, time.time)
+    for name in ("a", "b"):
+        bans.add(Ban(IDENTITY, REVIEWS + name, 1.0))
+        os.utime(tmp_path, (100, 100))
+        found = bans.all
+    assert (len(found), len(read_banned(bans.text()).identities)) == (seen, 2)
+
+
+def test_only_the_ban_of_expired_certificates_ends():
+    bans = (Ban(NODE, "a", 0), Ban(SERIAL, "b", 0, serials={"1": 1, "2": 3}), Ban(SERIAL, "c", 0, serials={"1": 1}))
+    assert active_bans(bans, 2) == bans[:2]

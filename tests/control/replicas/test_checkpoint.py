@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import io
+import tarfile
 from random import Random
 
 import pytest
 import trio
 
-from meshd.control.replicas.checkpoint import CHUNK_SIZE, MAX_ARCHIVE_SIZE, SAVE_INTERVAL, Checkpoint
+from meshd.control.ca.signing import upstream
+from meshd.control.quotas.counters import QUOTAS_FILE
+from meshd.control.replicas.checkpoint import SAVE_INTERVAL, Checkpoint
 from tests.control.replicas.fake_etcd import FakeClient, FakeEtcd
 from tests.support.mesh.control_client import run_now
 
@@ -27,19 +31,30 @@ async def restored(etcd, state, files=None):
 
 async def test_only_missing_files_are_restored(tmp_path):
     etcd, files = FakeEtcd(), {"history/index.json": b"1", "history/texts/a": b"2", "services.json": b"3"}
-    checkpoint = checkpoint_of(etcd, tmp_path / "old", {**files, "audit.log": b"line"})
+    names = (
+        "last-good/a",
+        "domains/a",
+        "clusters/a",
+        "published-bundle.json",
+        "calls.jsonl",
+        "nodes.json",
+        "silent.json",
+    )
+    files |= dict.fromkeys((*names, QUOTAS_FILE, upstream.FILE), b"5")
+    checkpoint = checkpoint_of(etcd, tmp_path / "old", {**files, "history/.half": b"", "audit.log": b"line"})
     assert await checkpoint.save()
     assert not await checkpoint.save(), "nothing has changed"
     assert await restored(etcd, tmp_path / "new") == files
     assert await restored(etcd, tmp_path / "used", {"services.json": b"4"}) == files | {"services.json": b"4"}
 
 
-@pytest.mark.slow
-async def test_a_file_above_the_limit_leaves_no_outdated_copy(tmp_path, caplog):
-    etcd, data = FakeEtcd(), Random(1).randbytes(MAX_ARCHIVE_SIZE)
-    checkpoint = checkpoint_of(etcd, tmp_path / "old", {"last-good/a": data[: CHUNK_SIZE + 1]})
+async def test_a_file_above_the_limit_leaves_no_outdated_copy(tmp_path, caplog, monkeypatch):
+    monkeypatch.setattr("meshd.control.replicas.checkpoint.CHUNK_SIZE", 1000)
+    monkeypatch.setattr("meshd.control.replicas.checkpoint.MAX_ARCHIVE_SIZE", 6000)
+    etcd, data = FakeEtcd(), Random(1).randbytes(6000)
+    checkpoint = checkpoint_of(etcd, tmp_path / "old", {"last-good/a": data[:1001]})
     await checkpoint.save()
-    assert await restored(etcd, tmp_path / "new") == {"last-good/a": data[: CHUNK_SIZE + 1]}
+    assert await restored(etcd, tmp_path / "new") == {"last-good/a": data[:1001]}
     (tmp_path / "old/last-good/a").write_bytes(data)
     await checkpoint.save()
     assert await restored(etcd, tmp_path / "newer") == {}
@@ -47,8 +62,22 @@ async def test_a_file_above_the_limit_leaves_no_outdated_copy(tmp_path, caplog):
 
 
 @pytest.mark.parametrize("is_writer", [True, False])
-async def test_the_writer_also_saves_at_its_end(tmp_path, autojump_clock, is_writer):
+@pytest.mark.parametrize("intervals", [0.5, 1.5])
+async def test_the_writer_saves_at_intervals_and_at_its_end(tmp_path, autojump_clock, is_writer, intervals):
     etcd = FakeEtcd()
-    with trio.move_on_after(SAVE_INTERVAL / 2):
-        await checkpoint_of(etcd, tmp_path / "old", {"services.json": b"1"}).run(lambda: is_writer)
+    with trio.move_on_after(SAVE_INTERVAL * intervals):
+        await checkpoint_of(etcd, tmp_path / "old", {"services.json": b"1"}).run(
+            lambda: is_writer and 0 < trio.current_time() <= SAVE_INTERVAL
+        )
     assert bool(etcd.items) == is_writer
+
+
+async def test_an_archive_writes_only_its_own_files(tmp_path):
+    etcd, output = FakeEtcd(), io.BytesIO()
+    with tarfile.open(fileobj=output, mode="w:gz") as archive:
+        for name in ("history/link", "history/a", "operators/a", "history/../a"):
+            member = tarfile.TarInfo(name)
+            member.type = tarfile.SYMTYPE if "link" in name else tarfile.REGTYPE
+            archive.addfile(member)
+    etcd.put("checkpoint/history/0", output.getvalue())
+    assert await restored(etcd, tmp_path / "new") == {"history/a": b""}

@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
+import hashlib
 import shutil
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 
 from meshd.app.control.ca import rotation_steps
+from meshd.certs import files
 from meshd.control.audit import AuditLog, unexpired_certificates
 from meshd.control.ca.authority import open_authority
 from meshd.control.ca.bans import IDENTITY, Ban, Bans
 from meshd.control.ca.tokens import TokenStore
-from meshd.control.replicas.mirror import Mirror
-from meshd.control.replicas.state import StateStore
+from meshd.control.replicas.mirror import Mirror, merge
+from meshd.control.replicas.state import StateFiles, StateStore
 from meshd.errors import ConfigError, IdentityError
 from tests.control.replicas.fake_etcd import FakeClient, FakeEtcd
 from tests.control.replicas.nodes import SEAL, WEB, ReplicaNode
+from tests.support.fakes.disk import record_flushes
 from tests.support.mesh.control import WallClock
 
 SHOP = "spiffe://cluster.local/ns/default/sa/shop"
@@ -127,3 +131,75 @@ async def test_another_mesh_and_an_empty_volume_are_refused(autojump_clock, volu
     with pytest.raises(ConfigError, match="different meshes"):
         await mirror_of(volume, etcd).synchronize()
     assert key_of(volume) == key
+
+
+@pytest.mark.parametrize(
+    ("name", "directory", "store", "expected"),
+    [
+        ("bans/a", b"new", None, b"new"),
+        ("bans/a", b"old", None, None),
+        ("bans/a", b"new", b"other", b"other"),
+        ("operators/a", b"new", None, None),
+        ("operators/a", None, b"old", None),
+        ("next-ca/key.pem", b"new", b"old", b"old"),
+        ("roots/a", b"new", b"new", b"new"),
+    ],
+)
+def test_which_side_wins(name, directory, store, expected):
+    local, stored = ({name: each} if each else {} for each in (directory, store))
+    changes = merge({name: hashlib.sha256(b"old").hexdigest()}, local, stored | {"next-ca/root.pem": b"new"})
+    assert (local | changes.to_directory).get(name) == (stored | changes.to_store).get(name) == expected
+    assert changes.replaced == (local if directory == b"new" != expected else {})
+
+
+@pytest.fixture
+async def mirror(volume):
+    for name in ("ca/key.pem", "roots/a.pem", "control-planes/a"):
+        files.write(files.ensure_directory((volume / name).parent) / name.partition("/")[2], b"1")
+    found = mirror_of(volume, FakeEtcd())
+    assert [await found.synchronize() for _ in range(2)] == [False, True]
+    return found
+
+
+async def test_a_quiet_mirror_exchanges_each_certificate_once(mirror, volume, monkeypatch):
+    monkeypatch.setattr(StateFiles, "may_have_changed", lambda _: False)
+    lines = [
+        b'{"event":"certificate_issued","identity":"a","serial":"1","node":"","not_after":%d.0}\n' % end
+        for end in (10**10, 10**11, 10**12, 1)
+    ]
+    for line, is_local in zip(lines, (True, False, True, False), strict=True):
+        await synchronize(mirror)
+        if is_local:
+            with (volume / "audit.log").open("ab") as log:
+                log.write(line)
+        else:
+            await mirror.store.write_lines([(line, 10**11)])
+        await synchronize(mirror)
+        assert line in b"".join(text for _, text in await mirror.store.read_log(0))
+        assert (line in (volume / "audit.log").read_bytes()) == (line != lines[-1])
+    await synchronize(mirror_of(volume, mirror.store.client.etcd))
+    assert (volume / "audit.log").read_bytes() == b"".join(lines[:-1])
+    assert len(await mirror.store.read_log(0)) == len(lines)
+
+
+@pytest.mark.parametrize("name", ["roots/b.pem", "audit.log"])
+async def test_a_round_with_a_conflict_is_not_complete(mirror, volume, monkeypatch, name):
+    monkeypatch.setattr(FakeClient, "change", AsyncMock(return_value=None))
+    (volume / name).write_bytes(
+        b'{"event":"certificate_issued","identity":"a","serial":"1","node":"","not_after":99999999999.0}\n'
+    )
+    assert not await mirror_of(volume, mirror.store.client.etcd).synchronize()
+
+
+async def test_the_volume_remembers_its_mesh_and_is_flushed(mirror, volume, monkeypatch):
+    again, other = mirror_of(volume, FakeEtcd()), mirror_of(volume, FakeEtcd())
+    await synchronize(again)
+    assert again.store.past.mesh == mirror.store.past.mesh != "None"
+    assert set(await again.store.read_all(again.store.past)) == {"ca/key.pem", "roots/a.pem"}
+    flushed = record_flushes(monkeypatch)
+    await again.store.write({"roots/common.txt": b"new"}, b"", 0.0)
+    await synchronize(again)
+    assert b"new" in flushed
+    await other.store.initialize({"roots/b.pem": b"", "roots/common.txt": b"new"}, "other", 1)
+    with pytest.raises(ConfigError, match="different meshes"):
+        await other.synchronize()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import shutil
 from pathlib import Path
 
 import pytest
@@ -82,17 +83,6 @@ def test_broken_while_running(root: Path) -> None:
     life.read()
     write(root, policy(path="/newer"))
     assert life.read() == {"p": "/newer"}
-    write(root, broken())
-    assert life.read() == {"p": "/newer"}
-    assert Life(root).read() == {"p": "/newer"}
-
-
-def test_what_was_good_between_two_times_of_writing_it_down(root: Path) -> None:
-    write(root, policy())
-    life = Life(root)
-    life.read()
-    write(root, policy(path="/newer"))
-    life.read(save=False)
     write(root, broken())
     assert life.read() == {"p": "/newer"}
     assert Life(root).read() == {"p": "/newer"}
@@ -222,5 +212,61 @@ def test_what_a_full_disk_missed_is_kept_when_there_is_room(root: Path) -> None:
     life.read()
     (root / "state").unlink()
     life.read()
+    write(root, broken())
+    assert Life(root).read() == {"p": "/a"}
+
+
+@pytest.mark.parametrize("before", ["", "a: ["])
+@pytest.mark.parametrize("damage", [broken(), "a: [", f"kind: 1\n---{broken()}"])
+def test_a_version_between_two_saves_is_kept(root, before, damage):
+    life = Life(root)
+    for texts, save in (
+        ((policy(), "\n" + before), True),
+        ((policy(path="/newer"), "\n" + before), False),
+        ((damage,), True),
+    ):
+        write(root, *texts)
+        in_force = life.read(save=save)
+    assert Life(root).read() == in_force
+    assert before or in_force == {"p": "/newer"}
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_removed_file_leaves_no_version(root, restarts):
+    life = Life(root)
+    for text in (policy(), "a: ["):
+        write(root, text)
+        life.read()
+    (root / "store/f.yaml").unlink()
+    write(root, policy("q"), name="g.yaml")
+    (Life(root) if restarts else life).read()
+    write(root, broken())
+    write(root, broken("q"), name="g.yaml")
+    assert Life(root).read() == {"q": "/a"}
+
+
+def test_lost_copies_are_written_again_and_one_missing_copy_loses_no_other(root):
+    life = Life(root)
+    for name in "pq":
+        shutil.rmtree(root / "state", ignore_errors=True)
+        write(root, policy(name), name=f"{name}.yaml")
+        life.read()
+    for name in "pq":
+        write(root, broken(name), name=f"{name}.yaml")
+    assert len(Life(root).read()) == 2
+    min((root / "state").iterdir()).unlink()
+    assert len(Life(root).read()) == 1
+
+
+def test_a_version_that_returns_after_a_full_disk_is_stored_again(root):
+    life = Life(root)
+    (root / "state").touch()
+    write(root, policy())
+    life.read()
+    (root / "state").unlink()
+    for path in ("/a", "/other", "/a"):
+        write(root, policy(path=path))
+        life.read()
+        assert life.memory.save()
     write(root, broken())
     assert Life(root).read() == {"p": "/a"}

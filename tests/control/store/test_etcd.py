@@ -306,3 +306,21 @@ async def test_only_texts_that_nobody_needs_are_deleted(clock, monkeypatch):
             if keys[0] in server.items:
                 server.items[keys[0]] = Item(texts[0], 1000)
     assert [key in server.items for key in (keys[0], keys[1], keys[-1])] == [True, False, True]
+
+
+async def test_a_backup_waits_for_a_slow_read(clock, monkeypatch):
+    get = FakeClient.get
+
+    async def get_slowly(client, key):
+        found = await get(client, key)
+        await trio.sleep(1 if "texts/" in key else 0)
+        return found
+
+    monkeypatch.setattr(FakeClient, "get", get_slowly)
+    async with planes(FakeEtcd()) as (one, other):
+        await one.store.catch_up()
+        await one.store.replace({"web": SERVICE, "invalid": b"kind: Service"}, {})
+        await other.store.catch_up()
+        assert "web" in other.names
+        await other.store.replace({"web": None}, {})
+        assert other.store.shared.changes[0].objects == (("deleted", "Service default/web"),)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import math
 from contextlib import suppress
+from unittest.mock import AsyncMock, Mock
 
 import attrs
 import pytest
@@ -10,7 +12,9 @@ import trio
 
 from meshd.errors import ConnectionLost
 from meshd.net.address import Address
+from meshd.proxy.downstream.greetings import GreetingProbe, is_http_greeting
 from meshd.proxy.downstream.speakers import CLIENT_TTL, CallPath, FirstSpeakers, Speaker
+from tests.support.builders.tls import openssl_hello
 from tests.support.mesh.proxies import CLIENT, HOST, UNDECLARED, Proxy, start_proxy
 
 GREETING = b"220 mail\r\n"
@@ -195,3 +199,67 @@ def test_an_address_with_tls_clients_keeps_its_time_for_a_handshake():
     for speaker in (Speaker.SERVER, Speaker.TLS_CLIENT, Speaker.SERVER):
         speakers.note(path, speaker, 0)
     assert (speakers.find(path, 1), speakers.find(path, CLIENT_TTL + 1)) == (Speaker.TLS_CLIENT, None)
+
+
+@pytest.mark.parametrize(
+    ("data", "is_http"), [(b"HTTP/1.1 408", True), (SETTINGS, True), (bytes(9), False), (b"J" + SETTINGS[1:], False)]
+)
+def test_a_server_for_http_does_not_greet(data, is_http):
+    assert is_http_greeting(data) == is_http
+
+
+async def test_a_client_that_sends_together_with_the_greeting_has_sent_first():
+    client = Mock(receive=trio.sleep_forever, receive_nowait=lambda: REQUEST)
+    server = Mock(receive=AsyncMock(return_value=GREETING))
+    probe = GreetingProbe(client, Mock(connect_early=AsyncMock(return_value=server), idle_timeout=0))
+    await probe.run(math.inf)
+    assert (probe.has_client_sent, client.unread.call_args.args) == (True, (REQUEST,))
+
+
+@pytest.mark.parametrize(("policy", "data"), [("", REQUEST), ("", b"\0query"), (ONLY_GET, REQUEST)])
+async def test_a_slow_client_outlasts_a_refused_probe(server, autojump_clock, policy, data):
+    server.closes = True
+    server.proxy.load(policy)
+    connection = await server.connect()
+    await trio.sleep(2)
+    server.closes = False
+    await connection.send(data)
+    await trio.sleep(1)
+    assert server.received[0][:6] == data[:6]
+
+
+async def test_a_client_of_a_known_server_learns_at_once_that_it_has_failed(server, autojump_clock):
+    server.greeting = GREETING
+    await server.greeting_time()
+    server.greeting, server.closes = b"", True
+    with trio.fail_after(1), pytest.raises(ConnectionLost):
+        await (await server.connect()).receive()
+
+
+@pytest.mark.parametrize(("data", "waits"), [(openssl_hello(), True), (b"\0", False)], ids=["TLS", "other"])
+async def test_a_handshake_gives_later_callers_time_for_theirs(server, autojump_clock, data, waits):
+    server.greeting = GREETING
+    await server.greeting_time()
+    await (await server.connect()).send(data)
+    await trio.sleep(1)
+    assert (await server.greeting_time() > 0.1) == waits
+
+
+async def test_no_probe_outlasts_its_client(server, autojump_clock):
+    for data in (REQUEST, b""):
+        connection = await server.connect()
+        await trio.sleep(2)
+        await connection.send(data)
+        await trio.sleep(1)
+        connection.close()
+        await trio.sleep(30)
+    assert not any(each.usage.connections for each in server.proxy.harness.engine.upstreams.values())
+
+
+async def test_after_a_greeting_the_client_may_send_anything(server, autojump_clock):
+    server.greeting = GREETING
+    connection = await server.connect()
+    await connection.receive()
+    await connection.send(REQUEST)
+    await trio.sleep(1)
+    assert server.received == [REQUEST]

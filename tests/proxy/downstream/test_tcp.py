@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from unittest.mock import AsyncMock
 
 import attrs
+import outcome
 import pytest
 import trio
 import trio.testing
@@ -17,6 +19,7 @@ from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule, WatchedPolicy
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import AccessLog
+from meshd.proxy.downstream.tcp import CHUNK
 from tests.support.builders.documents import documents
 from tests.support.builders.snapshots import A, cluster, tcp
 from tests.support.fakes.backends import RawUpstream, upper_case
@@ -249,3 +252,36 @@ async def test_a_sidecar_has_no_default_idle_timeout(nursery, autojump_clock, di
     with trio.move_on_after(9000):
         await receive_all(await harness.connect())
     assert trio.current_time() == seconds
+
+
+@pytest.mark.parametrize("size", [1, CHUNK + 1])
+async def test_a_complete_response_is_delivered_before_a_timeout_or_a_reset(nursery, autojump_clock, monkeypatch, size):
+    async def respond(connection, _):
+        await connection.send(bytes(size))
+        await connection.send_eof()
+        await trio.sleep(1)
+        connection.abort(ConnectionLost("reset"))
+
+    monkeypatch.setattr("meshd.proxy.downstream.tcp.wait_delivered", wait := AsyncMock())
+    _, _, connection = await started(nursery, respond)
+    assert len(await receive_all(connection)) == size
+    await trio.sleep(2)
+    await connection.send(b"more")
+    await trio.sleep(1)
+    assert [each.args[0].peer for each in wait.call_args_list] == [connection.local] * (1 + (size > CHUNK))
+
+
+@pytest.mark.parametrize("is_reset", [False, True])
+async def test_the_server_can_tell_a_broken_upload_from_an_idle_connection(nursery, autojump_clock, is_reset):
+    received = []
+
+    async def read(connection, _):
+        received.append(await outcome.acapture(receive_all, connection))
+
+    _, _, connection = await started(nursery, read)
+    await connection.send(b"half")
+    await trio.sleep(1)
+    if is_reset:
+        connection.abort(ConnectionLost("reset"))
+    await trio.sleep(1 if is_reset else 4000)
+    assert [isinstance(each, outcome.Error) for each in received] == [is_reset]

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 import trio
 
 from meshd.app.proxy.sources.plain import plain_snapshot
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
-from meshd.protocol.snapshot.cluster import Peer
+from meshd.protocol.snapshot.cluster import Endpoint, Peer
 from meshd.proxy.upstream import views
+from meshd.proxy.upstream.endpoint import Host
 from meshd.proxy.upstream.inbound import CALLED_HOST, with_original_destinations, with_original_sources
 from tests.support.fakes.backends import FakeClient
 from tests.support.mesh.engine import RunningProxy
@@ -90,3 +93,23 @@ async def test_the_only_caller_keeps_its_connection_until_another_one_comes(nurs
         await callers.call("10.0.0.8")
         await trio.sleep(1)
     assert (callers.upstream.usage.connections, callers.sources) == (1, ["10.0.0.9", "10.0.0.8"])
+
+
+async def test_the_view_of_a_caller_stays_while_it_is_used_and_keeps_clients_apart(nursery, monkeypatch):
+    monkeypatch.setattr(views, "MAX_IDLE_CALLERS", 2)
+    upstream = (await Callers().start(nursery, host=APPLICATION.host)).upstream
+    (host,), view = upstream.hosts.values(), partial(upstream.callers.view, pooled=True)
+    busy = view(host, "10.0.0.1")
+    busy.active = 1
+    idle = view(views.HostView(host, "client", b"header", ""), "10.0.0.2")
+    assert (idle.base, idle.client, idle.proxy_header, idle in upstream.hosts.values()) == (
+        host,
+        "client",
+        b"header",
+        True,
+    )
+    view(host, "10.0.0.3")
+    assert (view(host, "10.0.0.1"), idle.retired) == (busy, True)
+    upstream.retire_host(busy)
+    assert view(host, "10.0.0.1") is not busy
+    assert view(local := Host(Endpoint("127.0.0.1", 80)), "10.0.0.1") is local

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import itertools
+
 import attrs
 import pytest
 
@@ -11,8 +13,14 @@ from meshd.app.proxy.warnings import loopback_warning
 from meshd.config.model.mesh import Mesh
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork, Wire
-from meshd.protocol.snapshot.cluster import Discovery, Peer
-from meshd.proxy.upstream.inbound import CALLED_HOST, with_original_destinations
+from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, EndpointGroup, Peer
+from meshd.proxy.upstream.inbound import (
+    CALLED_HOST,
+    loopback_ports,
+    with_original_destinations,
+    with_original_sources,
+    with_source_address,
+)
 from tests.support.builders.compiled import SIDECAR, compiled
 from tests.support.builders.documents import documents
 from tests.support.mesh.engine import RunningProxy
@@ -97,3 +105,19 @@ def test_explain_uses_the_snapshot_of_the_sidecar() -> None:
     resources = documents(ingress(""))
     snapshot = MeshConfiguration(resources, Mesh.of(resources)).snapshot(POD)
     assert [each.name for each in snapshot.clusters if each.captured_port] == ["inbound|80||"]
+
+
+@pytest.mark.parametrize(("host", "source"), [("127.0.0.1", ""), ("fd00::5", "::6")])
+def test_only_the_connections_to_the_application_change(host, source) -> None:
+    snapshot = plain_snapshot(Address(host, 80), Peer(), "http")
+    others = {"outbound|1||a": (Endpoint("10.0.0.9", 1),), "outbound|2||a": (Endpoint("::1", 2),), "inbound|3||": ()}
+    clusters = tuple(map(Cluster, list(others)[:2]))
+    groups = (*snapshot.endpoints, *itertools.starmap(EndpointGroup, others.items()))
+    snapshot = attrs.evolve(snapshot, clusters=(*snapshot.clusters, *clusters), endpoints=groups)
+    assert loopback_ports(snapshot) == (set() if source else {80})
+    for changed, expected in (
+        (with_original_destinations(snapshot), source),
+        (with_source_address(snapshot, "a"), "a"),
+    ):
+        assert with_original_sources(changed).clusters[-2:] == clusters
+        assert [each.source_address for each in changed.clusters if each.name == "inbound|80||"] == [expected]

@@ -1,0 +1,309 @@
+"""The agent releases a container only after its capture, whatever the engine and the kernel do."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+import trio
+
+from meshd.app.docker import kernel, watcher
+from meshd.app.docker.containers import COMPOSE_PROJECT, PORTS, ROLE
+from meshd.app.docker.firewall import Firewall
+from meshd.app.docker.proxies import ProxyContext
+from meshd.app.docker.rules import Hold, NftFeatures, chain_of, table_of
+from meshd.app.docker.settings import DockerSettings
+from meshd.errors import ConnectionLost, DeadlineExceeded, StartError
+from tests.app.docker.machine import FakeMachine
+from tests.app.docker.states import LABELLED, NETWORKS, container, state_of
+
+CHAIN = chain_of("shop")
+LIVE, LASTING = (table_of(CHAIN, is_live=each) for each in (True, False))
+HOLD = Hold(released=frozenset({"veth-old"}), bridges=frozenset({"br-b0"}), opened=frozenset({"br-b0"}))
+
+
+@pytest.fixture
+def machine(monkeypatch, tmp_path):
+    return FakeMachine(monkeypatch, tmp_path)
+
+
+def elements(machine, name="released", table=LIVE):
+    return set(
+        re.findall(r"veth[-\w]+", "".join(re.findall(f"add element {table} {name} .*", machine.nftables[table])))
+    )
+
+
+def start_firewall(chain=CHAIN):
+    firewall = Firewall(chain, lambda: 0.0)
+    firewall.start()
+    firewall.apply(HOLD)
+    return firewall
+
+
+@pytest.mark.parametrize("lost", ["nftables", "iptables"])
+def test_a_new_agent_releases_only_what_its_predecessor_has_released(machine, lost):
+    for name in ("eth0", 'veth"', "veth-old"):
+        machine.add_link(name)
+    firewall = Firewall(CHAIN, lambda: 0.0)
+    assert firewall.start().released == elements(machine, table=LASTING) == {"veth-old"}
+    assert not machine.saved(), "such rules would load br_netfilter"
+    firewall.leave(HOLD)
+    assert set(machine.nftables) == {LASTING}
+    getattr(machine, lost).clear()
+    machine.add_link("veth-new")
+    before = machine.nftables.get(LASTING), machine.saved()
+    assert Firewall(CHAIN, lambda: 0.0).start().released == elements(machine) == {"veth-old"}
+    assert (machine.nftables.get(LASTING), machine.saved()) == before
+
+
+@pytest.mark.parametrize(
+    ("missing", "features"),
+    [
+        ("flags owner", NftFeatures(has_bridge_names=True)),
+        ("brname", NftFeatures(has_owners=True)),
+        ("add table", None),
+    ],
+)
+def test_the_hold_uses_what_the_kernel_has(machine, missing, features):
+    machine.failing = {missing}
+    firewall = start_firewall()
+    assert (firewall.features, set(machine.nftables)) == (features, {LIVE, LASTING} if features else set())
+    for program in ("iptables", "ip6tables"):
+        assert "-i br-b0 -j DROP" in machine.saved(program)
+        assert ("icmp6" in machine.saved(program)) == (program == "ip6tables")
+    firewall.apply(Hold())
+    assert ("--datestop 1970-01-01T00:00:10" in machine.saved()) == (features is None)
+    firewall.leave(Hold())
+    assert "--datestop" not in machine.saved()
+    firewall.remove_others(())
+    assert (machine.nftables, CHAIN in machine.saved()) == ({}, False)
+
+
+def test_only_a_machine_without_ipv6_may_lack_its_rules(machine):
+    machine.failing = {"ip6tables"}
+    with pytest.raises(StartError):
+        start_firewall()
+    machine.has_ipv6 = False
+    start_firewall()
+
+
+def test_the_opening_follows_the_rules_of_the_user_in_the_variant_of_docker(machine, tmp_path):
+    firewall, jump = start_firewall(), f"-j {CHAIN}"
+    (tmp_path / "net").mkdir()
+    (tmp_path / "net/ip_tables_names").write_text("filter")
+    assert not kernel.Iptables.of_engine().is_legacy
+    chains = machine.iptables["xtables-legacy-multi iptables"]["filter"]
+    chains |= {
+        "DOCKER": [],
+        "DOCKER-USER": ["-j RETURN", jump],
+        "FORWARD": ["-j DOCKER-USER", "-j DOCKER-FORWARD", jump],
+    }
+    firewall.apply(HOLD)
+    assert (chains["FORWARD"], chains["DOCKER-USER"]) == (
+        ["-j DOCKER-USER", jump, "-j DOCKER-FORWARD"],
+        [jump, "-j RETURN"],
+    )
+    assert CHAIN not in machine.saved()
+    del chains["DOCKER"]
+    machine.failing = {"-restore"}
+    firewall.apply(HOLD)
+
+
+def test_the_rules_of_another_agent_and_its_opening_end_only_with_it(machine):
+    machine.nftables["ip docker-bridges"] = ""
+    start_firewall("MESHD_HOST").apply(HOLD)
+    assert machine.nftables["ip docker-bridges"].endswith('iifname "br-b0" oifname "br-b0" accept comment "MESHD_HOST"')
+    firewall = Firewall(CHAIN, lambda: 0.0)
+    firewall.start()
+    machine.failing = {"delete table bridge meshd_host_live"}
+    firewall.remove_others({CHAIN})
+    assert "MESHD_HOST" in machine.saved()
+    machine.failing.clear()
+    machine.iptables.clear()
+    firewall.remove_others({CHAIN})
+    assert machine.nftables.pop("ip docker-bridges") == "delete rule ip docker-bridges filter-FORWARD handle 1"
+    assert set(machine.nftables) == {LIVE, LASTING}
+
+
+class FakeEngine:
+    """Has the methods of ``DockerEngine``."""
+
+    def __init__(self, machine, nursery):
+        self.machine, self.nursery = machine, nursery
+        self.containers, self.hanging, self.error, self.info = {}, set(), None, {}
+        self.on_event = lambda _: None
+
+    async def start_agent(self, project="shop"):
+        agent = watcher.EngineWatcher(
+            ProxyContext(self, None, "", 1, None, None), DockerSettings(), project, lambda: 0.0
+        )
+        await agent.hold()
+        self.nursery.start_soon(agent.run)
+        await trio.sleep(0.1)
+        return agent
+
+    async def start(self, name, labels=LABELLED, **fields):
+        fields.setdefault("pid", self.machine.add_link(f"veth-{name}"))
+        self.containers[name] = container(name, labels, "back", **fields)
+        self.on_event({"Type": "container", "Action": "start", "Actor": {"ID": name}})
+        await trio.sleep(0.1)
+
+    async def watch(self, _on_open, on_event):
+        self.on_event = on_event
+        await trio.sleep_forever()
+
+    async def request(self, _method, path, **_):
+        return NETWORKS if path == "/networks" else {"ApiVersion": "1.44", **self.info}
+
+    async def list_containers(self, label=""):
+        if self.error:
+            raise self.error
+        return [
+            each
+            for each in state_of(*self.containers.values()).summaries
+            if label.split("=")[0] in ("", *each["Labels"])
+        ]
+
+    async def inspect(self, name):
+        await trio.sleep(1000 * (name in self.hanging))
+        return self.containers.get(name)
+
+    attempt, inspect_running = request, inspect
+
+
+@pytest.fixture
+async def engine(machine, nursery, monkeypatch, tmp_path):
+    """The agent starts no proxies and no threads."""
+
+    async def do_nothing(*_, task_status=trio.TASK_STATUS_IGNORED):
+        task_status.started()
+
+    async def run_now(function, *args):
+        return function(*args)
+
+    for name in ("CapturedContainer.run", "CapturedContainer.adopt_or_bind", "DockerGateway.run", "LookupGate.run"):
+        monkeypatch.setattr(f"meshd.app.docker.watcher.{name}", do_nothing)
+    monkeypatch.setattr(watcher.EngineWatcher, "_watch_interfaces", do_nothing)
+    monkeypatch.setattr(watcher, "HEALTH_FILE", tmp_path / "health")
+    monkeypatch.setattr("meshd.app.docker.closed_ports.ClosedPorts.install", lambda *_: None)
+    # Each of these rules costs time, and they open nothing.
+    monkeypatch.setattr("meshd.app.docker.capture.has_original_source", lambda _: False)
+    monkeypatch.setattr(trio.to_thread, "run_sync", run_now)
+    engine = FakeEngine(machine, nursery)
+    monkeypatch.setattr(
+        kernel, "control_groups", lambda pid: [each.id for each in engine.containers.values() if each.pid == pid]
+    )
+    return engine
+
+
+def is_captured(machine):
+    return all("-j ISTIO_INBOUND" in machine.saved(f"db {each}") for each in ("iptables", "ip6tables"))
+
+
+def is_healthy():
+    return not watcher.HEALTH_FILE.read_text().startswith("0 ")
+
+
+@pytest.mark.parametrize(
+    ("failure", "others"), [("db iptables", {"veth-web"}), ("db ip6tables", {"veth-web"}), ("inside db", set())]
+)
+async def test_a_container_waits_until_its_capture_succeeds(engine, machine, autojump_clock, failure, others):
+    agent, machine.failing = await engine.start_agent(), {failure}
+    await engine.start("db")
+    assert not elements(machine)
+    await engine.start("web", {})
+    assert (elements(machine), is_healthy(), agent.report.captured) == (others, bool(others), 0)
+    machine.failing.clear()
+    await engine.start("invalid", LABELLED | {PORTS: "x"})
+    assert (elements(machine), is_captured(machine), agent.report.captured) == ({"veth-db", "veth-web"}, True, 1)
+    assert machine.netlink.send.call_count == 1, "its earlier connections have ended"
+
+
+@pytest.mark.parametrize("was_captured", [False, True])
+async def test_a_container_waits_until_its_earlier_connections_have_ended(
+    engine, machine, autojump_clock, was_captured
+):
+    await engine.start("db")
+    if was_captured:
+        await engine.start_agent()
+    machine.iptables.pop("db iptables", None)
+    machine.netlink.recv = lambda _: b"\xff" * 20
+    if not was_captured:
+        await engine.start_agent()
+    await trio.sleep(watcher.PASS_INTERVAL * was_captured)
+    for name in ("web", "blog"):
+        await engine.start(name)
+        assert not elements(machine)
+
+
+@pytest.mark.parametrize("change", [{"started_at": "later"}, {"pid": 1, "endpoints": {"new"}}, None])
+async def test_a_restart_a_new_network_and_a_flush_get_new_rules(engine, machine, autojump_clock, change):
+    await engine.start("db")
+    await engine.start_agent()
+    del machine.iptables["db iptables"]
+    if change:
+        await engine.start("db", **change)
+    else:
+        await trio.sleep(watcher.PASS_INTERVAL)
+    assert is_captured(machine)
+
+
+async def test_a_container_without_details_waits(engine, machine, autojump_clock):
+    await engine.start_agent()
+    engine.hanging.add("db")
+    await engine.start("db")
+    await trio.sleep(watcher.INSPECT_TIMEOUT)
+    assert (elements(machine), elements(machine, "ports")) == (set(), {"veth-db"})
+
+
+@pytest.mark.parametrize(
+    ("error", "exempt"), [(DeadlineExceeded("boot"), set()), (ConnectionLost("gone"), {"veth0123456"})]
+)
+async def test_without_the_engine_the_networks_of_the_mesh_stay_held(engine, machine, autojump_clock, error, exempt):
+    start_firewall().leave(None)
+    before, engine.error = dict(machine.nftables), error
+    agent = await engine.start_agent()
+    for name in ("veth0123456", "veth-lxc", "eth0"):
+        machine.add_link(name)
+    await trio.sleep(watcher.REPAIR_INTERVAL)
+    assert (elements(machine), elements(machine, "exempt"), is_healthy()) == (
+        {"veth-old"},
+        {"veth-lxc", *exempt},
+        False,
+    )
+    assert (await agent.stop(), machine.nftables) == (False, before)
+
+
+async def test_lost_rules_return_and_an_open_container_is_reported(engine, machine, autojump_clock):
+    await engine.start_agent()
+    machine.nftables.clear()
+    for machine.failing in ({"add table"}, set()):
+        await trio.sleep(watcher.REPAIR_INTERVAL)
+        assert is_healthy() == (LASTING in machine.nftables) == (not machine.failing)
+    await engine.start("db", network_mode="host")
+    assert not is_healthy()
+
+
+async def test_an_unsupported_engine_is_reported_and_gets_no_rules(engine, machine, autojump_clock):
+    engine.info["SecurityOptions"] = ["name=rootless"]
+    await engine.start("db")
+    agent = await engine.start_agent()
+    assert (is_healthy(), is_captured(machine), await agent.stop(), machine.nftables) == (False, False, True, {})
+
+
+@pytest.mark.parametrize(
+    ("project", "labels", "is_removed"),
+    [
+        ("shop", {ROLE: "control", COMPOSE_PROJECT: "shop"}, False),
+        ("shop", LABELLED, True),
+        ("", {}, False),
+        (None, LABELLED, False),
+        (None, {}, True),
+    ],
+)
+async def test_the_rules_end_only_with_the_mesh(engine, machine, autojump_clock, project, labels, is_removed):
+    await engine.start("other", {ROLE: "control", COMPOSE_PROJECT: "blog"})
+    await engine.start("db", labels, pid=0)
+    agent = await engine.start_agent(project)
+    machine.nftables.pop(lasting := table_of(chain_of(project), is_live=False))
+    assert (await agent.stop(), set(machine.nftables)) == (is_removed, set() if is_removed else {lasting})
