@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import signal
 import socket
-import sys
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -17,13 +16,9 @@ import pytest
 from tests.support.builders.packed import filler, resource, route, service
 from tests.support.system.http import ThreadedServer, get, status_and_text
 from tests.support.system.ports import free_port
-from tests.support.system.programs import PATIENCE, finished, running, until
+from tests.support.system.programs import PATIENCE, finished, needs_linux, running, until
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.long,
-    pytest.mark.skipif(sys.platform != "linux", reason="only Linux shares connections out among processes"),
-]
+pytestmark = [pytest.mark.slow, pytest.mark.long, needs_linux]
 
 
 class Application(BaseHTTPRequestHandler):

@@ -8,8 +8,8 @@ from __future__ import annotations
 import textwrap
 from pathlib import Path
 
-from tests.support.system.pages import play, steps
-from tests.support.system.paths import DOCS, EXAMPLES
+from tests.support.system.pages import play, read_page, steps
+from tests.support.system.paths import EXAMPLES
 
 PORTS = ("8080", "8432", "8443", "9001", "9002", "9443", "15101")
 SIDECAR = "curl --silent --proxy http://127.0.0.1:15101"
@@ -25,10 +25,6 @@ spec:
   gateways: [mesh, public]
   http:
 """
-
-
-def page(name: str) -> str:
-    return (DOCS / name).read_text(encoding="utf-8") + "\n"
 
 
 def save(file: str, text: str) -> str:
@@ -58,7 +54,7 @@ def play_in_example_mesh(text: str, place: dict[str, str], directory: Path, gate
     (directory / "mesh").mkdir()
     files = [source / "shop.py", source / "certificates.sh", *source.glob("mesh/*.yaml")]
     copies = "".join(save(str(file.relative_to(source)), file.read_text(encoding="utf-8")) for file in files)
-    _, found, start = page("traffic/routing.md").partition("## Try the examples\n")
+    _, found, start = read_page("traffic/routing.md").partition("## Try the examples\n")
     assert found
     start = start.replace("meshd gateway ", f"meshd gateway {gateway_flags} ")
     return play(steps(copies + start + text, PORTS), place, directory)

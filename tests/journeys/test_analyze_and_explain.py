@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.system.paths import DOCS
+from tests.support.system.pages import read_page
 from tests.support.system.programs import run_command
 
 SAVED = re.compile(
@@ -16,7 +16,6 @@ SAVED = re.compile(
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     ("command", "expected"),
     [
@@ -32,7 +31,7 @@ def test_an_example_works(
     place: dict[str, str],
     tmp_path: Path,
 ) -> None:
-    text = (DOCS / "operate/analyze-and-explain.md").read_text(encoding="utf-8")
+    text = read_page("operate/analyze-and-explain.md")
     for saved in SAVED.finditer(text):
         file = tmp_path / saved["file"]
         file.parent.mkdir(exist_ok=True)

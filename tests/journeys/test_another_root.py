@@ -31,7 +31,6 @@ async def go_on(mesh: Mesh, seconds: float, every: float = 20) -> None:
         await call_reviews(mesh)
 
 
-@pytest.mark.slow
 async def test_step_by_step(autojump_clock: trio.testing.MockClock) -> None:
     async with open_mesh(certificate_ttl=TEN_MINUTES) as mesh:
         await page_and_reviews(mesh)
@@ -104,7 +103,6 @@ async def test_a_proxy_drops_a_removed_root_without_a_new_certificate(
         assert trusted(mesh) == {1}
 
 
-@pytest.mark.slow
 async def test_by_itself(autojump_clock: trio.testing.MockClock) -> None:
     async with open_mesh(certificate_ttl=TEN_MINUTES) as mesh:
         given = mesh.control.access("productpage", "default")
@@ -126,7 +124,6 @@ async def test_by_itself(autojump_clock: trio.testing.MockClock) -> None:
         await call_reviews(mesh)
 
 
-@pytest.mark.slow
 async def test_one_that_was_made_by_the_first_release(tmp_path: Path, autojump_clock: trio.testing.MockClock) -> None:
     """It has noted nothing of what it signed but in its audit log."""
     async with open_mesh(directory=tmp_path, certificate_ttl=TEN_MINUTES) as mesh:

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import re
-import shutil
 from pathlib import Path
 
 import pytest
 
 from meshd.testing import Mesh
-from tests.support.system.pages import after_playground, example, play, read_strictly, steps
+from tests.support.system.pages import after_playground, example, needs_curl, play, read_strictly, saved_files, steps
 
 pytestmark = pytest.mark.slow
 
@@ -26,8 +25,7 @@ spec:
 """
 
 
-@pytest.mark.timeout(300)
-@pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl (Debian package curl)")
+@needs_curl
 @pytest.mark.parametrize(
     ("page", "files"),
     [
@@ -40,7 +38,7 @@ def test_the_page_works(page: str, files: list[str], place: dict[str, str], tmp_
     # The exit code is 3, as the page says.
     text = read_strictly(page).replace("--from default/backup", "--from default/backup && exit 1 || test $? = 3")
     played = steps(after_playground(text), ("8081", "15006", "15101"))
-    assert [step["file"] for step in played if step["file"]] == files
+    assert saved_files(played) == files
     play(played, place, tmp_path)
 
 

@@ -15,12 +15,9 @@ from pathlib import Path
 import pytest
 
 from tests.support.system.machines import UnitMachine, unit_machine
-from tests.support.system.pages import install_commands, run
+from tests.support.system.pages import install_commands, needs_curl, run
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl (Debian package curl)"),
-]
+pytestmark = [pytest.mark.slow, needs_curl]
 
 
 @pytest.fixture
@@ -39,7 +36,6 @@ def request(machine: UnitMachine) -> None:
     )
 
 
-@pytest.mark.timeout(300)
 def test_backup_restore_and_removal(machine: UnitMachine) -> None:
     control = machine.root / "var/lib/meshd/control"
     request(machine)

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.journeys.example_mesh import command, page, play_in_example_mesh, rules, save
+from tests.journeys.example_mesh import command, play_in_example_mesh, rules, save
 from tests.support.servers.web import haproxy, nginx
-from tests.support.system.pages import example
+from tests.support.system.pages import example, read_page
 from tests.support.system.ports import free_port
 from tests.support.system.programs import PATIENCE
 
@@ -21,7 +21,7 @@ LOCATION = re.compile(r"^ *location /\S* \{\n(?: +proxy_.*\n)+ *\}\n", re.MULTIL
 
 
 def test_nginx_forwards_websockets_the_domain_and_the_client(tmp_path: Path) -> None:
-    found = LOCATION.findall(page(PAGE))
+    found = LOCATION.findall(read_page(PAGE))
     assert found
     for location in found:
         with socket.create_server(("127.0.0.1", 0)) as mesh:
@@ -50,7 +50,7 @@ BACKEND = re.compile(r"^ *backend (\w+)\n(?: +(?:mode|timeout|http-request|optio
 
 
 def test_haproxy_replaces_the_address_that_a_client_sends(tmp_path: Path) -> None:
-    found = [*BACKEND.finditer(page(PAGE))]
+    found = [*BACKEND.finditer(read_page(PAGE))]
     assert found
     for backend in found:
         with socket.create_server(("127.0.0.1", 0)) as mesh:
@@ -68,7 +68,6 @@ def test_haproxy_replaces_the_address_that_a_client_sends(tmp_path: Path) -> Non
         assert {line for line in head if line.startswith(b"x-forwarded-for")} == {b"x-forwarded-for: 127.0.0.1"}, text
 
 
-@pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     ("proxy", "header"),
     [
@@ -83,7 +82,7 @@ def test_the_mesh_gets_the_domain_and_the_client_from_nginx(
     place: dict[str, str],
     tmp_path: Path,
 ) -> None:
-    [location] = LOCATION.findall(page(PAGE))
+    [location] = LOCATION.findall(read_page(PAGE))
     port = free_port()
     seen = f'{{response: {{set: {{seen: "%REQ(:authority)% %REQ({header})%"}}}}}}'
     with nginx(tmp_path, location.replace("17080", str(port))) as public:

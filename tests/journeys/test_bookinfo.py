@@ -45,7 +45,6 @@ def last_call(proxy: ProxyProcess, host: str) -> AccessRecord:
     return [record for record in proxy.log if record.direction == "outbound" and record.host == host][-1]
 
 
-@pytest.mark.slow
 async def test_every_file_of_the_sample(mesh: Mesh) -> None:
     bookinfo = await open_bookinfo(mesh)
     assert set(await reviewers(bookinfo, 30)) == {"reviews-v1", "reviews-v2", "reviews-v3"}
@@ -97,7 +96,6 @@ async def test_every_file_of_the_sample(mesh: Mesh) -> None:
     assert last_call(bookinfo.productpage.sidecar, "details:9080").flags == ("FI",)
 
 
-@pytest.mark.slow
 async def test_destination_rules_of_the_sample(mesh: Mesh) -> None:
     bookinfo = await open_bookinfo(mesh)
     await apply(bookinfo, "virtual-service-reviews-v3")
@@ -109,7 +107,6 @@ async def test_destination_rules_of_the_sample(mesh: Mesh) -> None:
     assert all(record.upstream_mtls for record in outbound)
 
 
-@pytest.mark.slow
 async def test_every_hop_is_mutual_tls(mesh: Mesh) -> None:
     bookinfo = await open_bookinfo(mesh)
     await apply(bookinfo, "virtual-service-reviews-v3")

@@ -113,7 +113,6 @@ def with_token(mesh: Mesh, token: str) -> None:
 # Renewal.
 
 
-@pytest.mark.slow
 async def test_rotation_at_half_life_under_traffic(autojump_clock: trio.testing.MockClock) -> None:
     async with open_mesh(certificate_ttl=TEN_MINUTES) as mesh:
         await page_and_reviews(mesh)
@@ -143,7 +142,6 @@ async def test_rotation_at_half_life_under_traffic(autojump_clock: trio.testing.
             assert {workload.proxy.status.certificate for workload in mesh.workloads} <= {"fresh", "due"}
 
 
-@pytest.mark.slow
 async def test_no_request_fails_while_certificates_are_short_lived(autojump_clock: trio.testing.MockClock) -> None:
     async with open_mesh(certificate_ttl=60) as mesh:
         await page_and_reviews(mesh)
@@ -176,7 +174,6 @@ async def test_no_request_fails_while_certificates_are_short_lived(autojump_cloc
         assert len(issued) >= 5
 
 
-@pytest.mark.slow
 async def test_an_expired_certificate_is_never_shown(autojump_clock: trio.testing.MockClock) -> None:
     async with open_mesh(certificate_ttl=TEN_MINUTES) as mesh:
         page = await page_and_reviews(mesh)
@@ -205,7 +202,6 @@ async def test_an_expired_certificate_is_never_shown(autojump_clock: trio.testin
 # Roots.
 
 
-@pytest.mark.slow
 async def test_a_new_root_is_trusted_before_it_signs(tmp_path: Path, autojump_clock: trio.testing.MockClock) -> None:
     """Two roots: trusted everywhere first, then one signs, and nobody is ever without trust."""
     async with open_mesh(directory=tmp_path, certificate_ttl=TEN_MINUTES) as mesh:
@@ -252,7 +248,6 @@ async def test_a_new_root_is_trusted_before_it_signs(tmp_path: Path, autojump_cl
         await call_reviews(mesh)
 
 
-@pytest.mark.slow
 async def test_who_was_revoked_is_refused_on_both_sides(tmp_path: Path, autojump_clock: trio.testing.MockClock) -> None:
     async with open_mesh(directory=tmp_path) as mesh:
         await page_and_reviews(mesh)

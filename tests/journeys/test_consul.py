@@ -10,19 +10,16 @@ from pathlib import Path
 import pytest
 
 from tests.support.servers.consul import PROGRAM, ConsulAgent, needs_consul
-from tests.support.system.pages import play, steps
-from tests.support.system.paths import DOCS
+from tests.support.system.pages import play, read_page, steps
 from tests.support.system.ports import free_port
 from tests.support.system.programs import PATIENCE, finished, running, until
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.slow
-@pytest.mark.timeout(300)
 @needs_consul
 def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:
-    text = (DOCS / "install/consul.md").read_text(encoding="utf-8")
+    text = read_page("install/consul.md")
     told = steps(text.partition("\n## Example")[2].partition("\n## How Consul")[0], ("8081", "15101"))
     # The page's agent has Consul's own ports, which may be taken here, and would ask its makers for news.
     ports = {name: free_port() for name in ("http", "server", "serf_lan", "serf_wan")}
@@ -35,7 +32,6 @@ def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:
     play(told, place, tmp_path)
 
 
-@pytest.mark.timeout(300)
 @needs_consul
 def test_callers_do_not_bypass_a_stopped_sidecar(tmp_path: Path) -> None:
     (tmp_path / "store").mkdir()

@@ -15,8 +15,6 @@ pytestmark = pytest.mark.slow
 
 
 @needs_etcd
-@pytest.mark.slow
-@pytest.mark.timeout(300)
 def test_what_is_applied_at_one_is_live_at_the_other(tmp_path: Path) -> None:
     one, other = tmp_path / "one", tmp_path / "other"
     for home in (one, other):

@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
-import shutil
 from pathlib import Path
 
 import pytest
 
 from meshd.testing import Mesh, Received, authorizer, hang, respond
 from tests.support.builders.resources import HTTP_GATEWAY
-from tests.support.system.pages import GATEWAY_FILE, example, play, read_strictly, steps, with_gateway
+from tests.support.system.pages import (
+    GATEWAY_FILE,
+    example,
+    needs_curl,
+    play,
+    read_strictly,
+    saved_files,
+    steps,
+    with_gateway,
+)
 from tests.support.system.paths import DOCS
 
 pytestmark = pytest.mark.slow
@@ -167,7 +175,6 @@ spec:
 )
 
 
-@pytest.mark.slow
 async def test_an_authorizer_leads_the_way(mesh: Mesh) -> None:
     def group(request: Received) -> object:
         return respond(200, "", {"x-group": "testers" if request.headers.get("x-user") == "ann" else "others"})
@@ -189,10 +196,8 @@ def test_the_page_is_what_is_explained() -> None:
     assert told.endswith(example(PAGE, "name: keys") + "---\n" + gateway)
 
 
-@pytest.mark.slow
-@pytest.mark.timeout(300)
-@pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl (Debian package curl)")
+@needs_curl
 def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:
     told = steps(with_gateway(read_strictly(PAGE)), ("8097", "8098", "8099"))
-    assert [step["file"] for step in told if step["file"]] == ["gateway.yaml", "authorizer.py", "authorizer.yaml"]
+    assert saved_files(told) == ["gateway.yaml", "authorizer.py", "authorizer.yaml"]
     assert "ext_authz_denied" in play(told, place, tmp_path)

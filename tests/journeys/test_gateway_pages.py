@@ -10,26 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.journeys.example_mesh import (
-    GATEWAY,
-    LOCATION,
-    STATUS,
-    command,
-    page,
-    play_in_example_mesh,
-    reloaded,
-    rules,
-    save,
-)
-from tests.support.system.pages import example
+from tests.journeys.example_mesh import GATEWAY, LOCATION, STATUS, command, play_in_example_mesh, reloaded, rules, save
+from tests.support.system.pages import example, needs_curl, read_page
 from tests.support.system.paths import EXAMPLES
 from tests.support.system.programs import finished, running_forked, until
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.timeout(300),
-    pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl (Debian package curl)"),
-]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_curl]
 needs_openssl = pytest.mark.skipif(shutil.which("openssl") is None, reason="needs openssl")
 
 TEST_CERTIFICATES = ("/etc/meshd/certs/", "certs/")
@@ -80,7 +66,7 @@ def test_publish(place: dict[str, str], tmp_path: Path) -> None:
 def test_publish_and_then_https_for_a_service_with_a_sidecar(tmp_path: Path) -> None:
     (tmp_path / "mesh").mkdir()
     subprocess.run(["sh", EXAMPLES / "traffic/certificates.sh"], cwd=tmp_path, capture_output=True, check=True)
-    files = re.findall(r"^tls: .*serverCertificate.*$", page("gateway/https.md"), re.MULTILINE)[0]
+    files = re.findall(r"^tls: .*serverCertificate.*$", read_page("gateway/https.md"), re.MULTILINE)[0]
     https_gateway = example("gateway/https.md", "kind: Gateway").replace("tls: {mode: SIMPLE}", files)
     steps = (
         ("http", example("gateway/publish.md", "name: shop-public")),
@@ -105,10 +91,10 @@ def test_publish_and_then_https_for_a_service_with_a_sidecar(tmp_path: Path) -> 
 def test_protect(place: dict[str, str], tmp_path: Path) -> None:
     name = "gateway/protect.md"
     (tmp_path / "adapters").mkdir()
-    _, uploads = re.findall(r"```python\n(.*?)```", page(name), re.DOTALL)
+    _, uploads = re.findall(r"```python\n(.*?)```", read_page(name), re.DOTALL)
     adapter = example(name, "kind: Adapter").replace("login", "uploads") + "  timeout: 60s\n"
     text = (
-        page(name)
+        read_page(name)
         + command(f"{GATEWAY} http://127.0.0.1:8080/account/", "wrong name or password")
         + command(f"{GATEWAY} --user admin:a-long-random-password http://127.0.0.1:8080/account/", "v1 /account/")
         + save("adapters/uploads.py", uploads)
@@ -127,8 +113,8 @@ def test_protect(place: dict[str, str], tmp_path: Path) -> None:
 def test_https(place: dict[str, str], tmp_path: Path) -> None:
     name = "gateway/https.md"
     gateway = example(name, "kind: Gateway")
-    files = re.search(r"^tls: .*serverCertificate.*$", page(name), re.MULTILINE)
-    secret = re.search(r"^meshd apply -f - (<<END\n.*?^END)$", page(name), re.MULTILINE | re.DOTALL)
+    files = re.search(r"^tls: .*serverCertificate.*$", read_page(name), re.MULTILINE)
+    secret = re.search(r"^meshd apply -f - (<<END\n.*?^END)$", read_page(name), re.MULTILINE | re.DOTALL)
     assert files
     assert secret
     with_files = gateway.replace("tls: {mode: SIMPLE}", files[0].replace(*TEST_CERTIFICATES))

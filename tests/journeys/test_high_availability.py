@@ -45,7 +45,6 @@ def control(text: str, place: dict[str, str], directory: Path) -> Iterator[None]
 
 @needs_etcd
 @pytest.mark.slow
-@pytest.mark.timeout(300)
 def test_start_backup_and_restore(place: dict[str, str], tmp_path: Path) -> None:
     (tmp_path / "mesh").mkdir()
     (tmp_path / "mesh" / "door.yaml").write_text(answering(80))
@@ -66,7 +65,6 @@ def test_start_backup_and_restore(place: dict[str, str], tmp_path: Path) -> None
 
 @needs_etcd
 @pytest.mark.slow
-@pytest.mark.timeout(300)
 def test_an_empty_etcd_gets_everything_again(place: dict[str, str], tmp_path: Path) -> None:
     [copy] = re.findall(r"^COPY=.*?(?=^```)", TEXT, re.MULTILINE | re.DOTALL)
     (tmp_path / "mesh").mkdir()
@@ -90,7 +88,6 @@ def test_an_empty_etcd_gets_everything_again(place: dict[str, str], tmp_path: Pa
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(300)
 def test_two_machines_have_one_authority(place: dict[str, str], tmp_path: Path) -> None:
     first, second = tmp_path / "first", tmp_path / "second"
     homes = []

@@ -18,7 +18,8 @@ from meshd.cli.join.units import plan_sidecar
 from meshd.net.address import Address
 from tests.support.system.machines import MACHINE_STEP, NetworkMachine
 from tests.support.system.namespaces import reason_against
-from tests.support.system.paths import DOCS, ROOT
+from tests.support.system.pages import read_page
+from tests.support.system.paths import ROOT
 from tests.support.system.programs import run_command, until
 
 CALL = "curl --silent --max-time 10 --proxy http://127.0.0.1:15001 http://reviews/"
@@ -64,7 +65,7 @@ def play(first: NetworkMachine, second: NetworkMachine) -> None:
     shutil.copy(ROOT / "examples/quickstart/strict.yaml", first.home / "etc/meshd/store")
     first.start("exec python examples/quickstart/hello.py 8080")
     second.start("exec python examples/quickstart/hello.py 8080 Greetings")
-    text = (DOCS / "install/join-machines.md").read_text(encoding="utf-8").replace("10.0.0.", "10.77.0.")
+    text = read_page("install/join-machines.md").replace("10.0.0.", "10.77.0.")
     steps = list(MACHINE_STEP.finditer(text))
     assert [step["machine"] for step in steps] == ["first", "second", "first"]
     begin, join, call = (step["text"] for step in steps)
@@ -98,7 +99,6 @@ def answers(machine: NetworkMachine, many: int) -> list[str]:
     return said.stdout.splitlines()
 
 
-@pytest.mark.timeout(300)
 def test_the_page_works(machines: tuple[NetworkMachine, NetworkMachine]) -> None:
     first, second = machines
     play(first, second)
@@ -106,18 +106,16 @@ def test_the_page_works(machines: tuple[NetworkMachine, NetworkMachine]) -> None
     second.run(CALL_BACK, HELLO)
 
 
-@pytest.mark.timeout(300)
 def test_one_machine_with_systemd(machines: tuple[NetworkMachine, NetworkMachine]) -> None:
     machine, _ = machines
     machine.start("exec python examples/quickstart/hello.py 8080")
-    text = (DOCS / "install/systemd.md").read_text(encoding="utf-8")
+    text = read_page("install/systemd.md")
     [commands] = re.findall(r"^```sh\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
     follow(machine, commands)
     machine.run(CALL, HELLO)
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
 @pytest.mark.skipif(bool(reason_against()), reason=reason_against())
 def test_the_mesh_survives_its_network(machines: tuple[NetworkMachine, NetworkMachine]) -> None:
     first, second = machines
@@ -140,7 +138,6 @@ def test_the_mesh_survives_its_network(machines: tuple[NetworkMachine, NetworkMa
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
 def test_a_machine_gets_a_new_address(machines: tuple[NetworkMachine, NetworkMachine]) -> None:
     first, second = machines
     play(first, second)

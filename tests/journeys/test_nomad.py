@@ -14,16 +14,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.system.containers import container
 from tests.support.system.machines import NetworkMachine
-from tests.support.system.namespaces import make, reason_against, unmake
-from tests.support.system.pages import STEP, start, stop
-from tests.support.system.paths import DOCS, ROOT
+from tests.support.system.namespaces import container, make, reason_against, unmake
+from tests.support.system.pages import STEP, read_page, start, stop
+from tests.support.system.paths import ROOT
 from tests.support.system.programs import run_command, until
 
 NOMAD = os.environ.get("MESHD_NOMAD") or shutil.which("nomad") or ""
 REASON = reason_against(rules=False) or ("" if NOMAD else "needs nomad")
-PAGE = (DOCS / "install/nomad.md").read_text(encoding="utf-8")
+PAGE = read_page("install/nomad.md")
 # Nomad must not ask cloud providers or its makers for anything. The jobs reserve more than a small machine has.
 AGENT = """
 disable_update_check = true

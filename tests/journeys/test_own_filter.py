@@ -112,7 +112,6 @@ async def test_a_held_body_goes_on_untouched(
     assert (answer.status, answer.body == body) == (200, True)
 
 
-@pytest.mark.slow
 async def test_a_held_body_goes_up_again_with_every_try(mesh: Mesh, monkeypatch: pytest.MonkeyPatch) -> None:
     opened = await open_stage(mesh, monkeypatch)
     opened.mesh.services["reviews"].behave([503, 503, echo()])

@@ -49,7 +49,6 @@ async def test_four_proxies_let_as_many_through_as_one(mesh: Mesh) -> None:
     assert await statuses(mesh, 4) == [200, 200, 429, 429]
 
 
-@pytest.mark.slow
 async def test_the_limit_holds_under_load_and_without_the_control_plane(mesh: Mesh) -> None:
     open_shop(mesh, 20, "second", more="")
     mesh.service("other")

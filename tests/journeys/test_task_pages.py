@@ -36,7 +36,6 @@ spec:
 """
 
 
-@pytest.mark.slow
 async def test_bytes_are_shifted_by_weight(mesh: Mesh) -> None:
     mesh.apply(ECHO % (100, 0))
     mesh.service("echo", protocol="tcp", port=9000, v1=b"one", v2=b"two")

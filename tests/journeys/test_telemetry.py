@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import sys
 from pathlib import Path
 
 import attrs
@@ -24,7 +23,7 @@ from tests.support.builders.snapshots import gateway, route
 from tests.support.mesh.engine import RunningProxy
 from tests.support.system.http import get
 from tests.support.system.pages import example
-from tests.support.system.programs import answering, running
+from tests.support.system.programs import answering, needs_linux, running
 
 pytestmark = pytest.mark.slow
 
@@ -168,8 +167,7 @@ def test_the_collector_of_the_how_to() -> None:
     assert logs.server == logs.client
 
 
-@pytest.mark.slow
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux shares connections out among processes")
+@needs_linux
 def test_several_processes_count_and_log_as_one(tmp_path: Path) -> None:
     log = tmp_path / "all.json"
     provider = f"{{name: file, envoyFileAccessLog: {{path: {log}, logFormat: {{labels: {{path: '%REQ(:PATH)%'}}}}}}}}"

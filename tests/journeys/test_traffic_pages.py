@@ -19,20 +19,15 @@ from tests.journeys.example_mesh import (
     SIDECAR,
     STATUS,
     command,
-    page,
     play_in_example_mesh,
     reloaded,
     rules,
     save,
 )
-from tests.support.system.pages import example, play, steps
+from tests.support.system.pages import example, needs_curl, play, read_page, steps
 from tests.support.system.paths import EXAMPLES
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.timeout(300),
-    pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl (Debian package curl)"),
-]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_curl]
 
 VERSIONS = f'{SIDECAR} "http://shop/?[1-60]" | cut -d " " -f 1 | sort -u | xargs'
 STATUSES = f'{SIDECAR} {STATUS} "http://shop/?[1-60]" | sort | uniq -c | xargs'
@@ -60,7 +55,7 @@ FREE = (
 
 def test_routing(place: dict[str, str], tmp_path: Path) -> None:
     text = (
-        page("traffic/routing.md").partition("## Try the examples")[0]
+        read_page("traffic/routing.md").partition("## Try the examples")[0]
         + command(f'{SIDECAR} --header "x-beta: yes" http://shop/', "v2 /")
         + command(f'{SIDECAR} --cookie "a=1; beta=yes" http://shop/', "v2 /")
         + command(f"{SIDECAR} http://shop/new/cart", "v2 /new/cart")
@@ -102,12 +97,12 @@ def test_canary_script_changes_the_weights(errors: float, code: int, weights: tu
 
 def test_timeouts_and_retries(place: dict[str, str], tmp_path: Path) -> None:
     flaky = f"for i in $(seq 20); do {SIDECAR} {STATUS} http://shop/flaky; done | sort | uniq -c | xargs"
-    text = command(flaky, "10 200 10 500") + page("traffic/timeouts-and-retries.md") + command(flaky, "20 200")
+    text = command(flaky, "10 200 10 500") + read_page("traffic/timeouts-and-retries.md") + command(flaky, "20 200")
     play_in_example_mesh(text, place, tmp_path)
 
 
 def test_mirroring_and_faults(place: dict[str, str], tmp_path: Path) -> None:
-    mirror, heading, faults = page("traffic/mirroring-and-faults.md").partition("## Inject errors")
+    mirror, heading, faults = read_page("traffic/mirroring-and-faults.md").partition("## Inject errors")
     assert heading
     slow = f'{SIDECAR} --header "x-test: slow" --output /dev/null --write-out "%{{time_total}}" http://shop/'
     text = (
@@ -125,11 +120,11 @@ def test_mirroring_and_faults(place: dict[str, str], tmp_path: Path) -> None:
 def test_load_balancing(place: dict[str, str], tmp_path: Path) -> None:
     name = "traffic/load-balancing.md"
     hashed = "{consistentHash: {httpHeaderName: x-user}}"
-    assert hashed in page(name)
+    assert hashed in read_page(name)
     counts = f'{SIDECAR} --header "x-user: 7" "http://shop/?[1-60]" | cut -d " " -f 1 | sort | uniq -c'
     text = (
         BOTH_VERSIONS
-        + page(name)
+        + read_page(name)
         + command(f"{counts} | xargs", "30 v1 30 v2")
         + save("mesh/rule.yaml", example(name, "ROUND_ROBIN").replace("{simple: ROUND_ROBIN}", hashed))
         + command(f"{counts} | wc -l", "1")
@@ -140,7 +135,7 @@ def test_load_balancing(place: dict[str, str], tmp_path: Path) -> None:
 def test_health_and_failover(place: dict[str, str], tmp_path: Path) -> None:
     text = (
         BOTH_VERSIONS
-        + page("traffic/health-and-failover.md")
+        + read_page("traffic/health-and-failover.md")
         + reloaded()
         + command(VERSIONS, "v1 v2")
         + command("touch v2.broken")
@@ -161,16 +156,16 @@ def test_headers_and_urls_and_cors(place: dict[str, str], tmp_path: Path) -> Non
     headers = f'{GATEWAY} --include --header "origin: https://www.example.com" http://127.0.0.1:8080/ | tr -d "\\r"'
     regex = "uriRegexRewrite: {match: \"^/users/([0-9]+)\", rewrite: '/people/\\1'}"
     redirect = "redirect: {authority: example.com, scheme: https}"
-    assert regex in page("traffic/headers-and-urls.md")
-    assert redirect in page("traffic/headers-and-urls.md")
+    assert regex in read_page("traffic/headers-and-urls.md")
+    assert redirect in read_page("traffic/headers-and-urls.md")
     text = (
-        page("traffic/headers-and-urls.md")
+        read_page("traffic/headers-and-urls.md")
         + command(f"{headers} | grep x-frame", "x-frame-options: DENY")
         + rules(f"- rewrite: {{{regex}}}\n  route: [{{destination: {{host: shop, subset: v2}}}}]\n")
         + command(f"{GATEWAY} http://127.0.0.1:8080/users/7/orders", "v2 /people/7/orders")
         + rules(f"- {redirect}\n")
         + command(f"{GATEWAY} {LOCATION} http://127.0.0.1:8080/cart?a=1", "301 https://example.com/cart?a=1")
-        + page("traffic/cors.md")
+        + read_page("traffic/cors.md")
         + command(
             f"{headers} | grep access-control",
             "access-control-allow-origin: https://www.example.com",
@@ -207,7 +202,7 @@ def test_rate_limits(place: dict[str, str], tmp_path: Path) -> None:
         return f'{GATEWAY} {STATUS} {options} "http://127.0.0.1:8080{path}?[1-150]" | sort -u | xargs'
 
     text = (
-        page(name)
+        read_page(name)
         + command(f'{GATEWAY} --header "x-api-key: key-2" http://127.0.0.1:8080/', "v1 /")
         + save("mesh/limits.yaml", f"{ISSUER}---\n{head}{textwrap.indent(example(name, 'claims[plan]'), '  ')}")
         + command(statuses(f'--header "authorization: Bearer {GOLD}"'), "200")
@@ -226,7 +221,7 @@ def test_databases(place: dict[str, str], tmp_path: Path) -> None:
         command("mkdir mesh www && echo data > www/index.html")
         + "```sh background\nmeshd control --store mesh\n```\n\n"
         + "```sh background\npython -m http.server 5432 --bind 127.0.0.1 --directory www\n```\n\n"
-        + page("traffic/databases.md")
+        + read_page("traffic/databases.md")
         + command("curl --silent http://127.0.0.1:15432/", "data")
     )
     play(steps(text, ("5432", "15432")), place, tmp_path)

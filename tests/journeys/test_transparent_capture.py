@@ -10,23 +10,23 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.system.pages import play, steps
+from tests.support.system.pages import play, read_page, steps
 from tests.support.system.paths import DOCS
 
 pytestmark = pytest.mark.slow
 
 
 def test_the_rules_are_printed(place: dict[str, str], tmp_path: Path) -> None:
-    text = (DOCS / "install/transparent-capture.md").read_text(encoding="utf-8")
+    text = read_page("install/transparent-capture.md")
     printed = [step for step in steps(text, ()) if step["kind"] == "sh"]
     assert len(printed) == 1
     play(printed, place, tmp_path)
 
 
 def test_the_flags_exist() -> None:
-    text = (DOCS / "install/transparent-capture.md").read_text(encoding="utf-8")
+    text = read_page("install/transparent-capture.md")
     known = "".join(page.read_text(encoding="utf-8") for page in DOCS.glob("reference/cli*/*.md"))
-    known += (DOCS / "reference/cli.md").read_text(encoding="utf-8")
+    known += read_page("reference/cli.md")
     others = {"--reuid", "--regid", "--clear-groups", "--now"}
     flags = set(re.findall(r"(?<![\w-])--[a-z][a-z0-9-]+", text)) - others
     assert [flag for flag in sorted(flags) if f"`{flag}`" not in known] == []

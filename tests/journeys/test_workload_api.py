@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.system.pages import play, read_strictly, steps
+from tests.support.system.pages import play, read_strictly, saved_files, steps
 
 pytestmark = pytest.mark.slow
 
@@ -51,8 +51,6 @@ def door() -> Iterator[Path]:
         yield Path(made)
 
 
-@pytest.mark.slow
-@pytest.mark.timeout(300)
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root, who can become other users")
 def test_the_page_works(place: dict[str, str], tmp_path: Path, door: Path) -> None:
     runuser = tmp_path / "bin" / "runuser"
@@ -61,6 +59,6 @@ def test_the_page_works(place: dict[str, str], tmp_path: Path, door: Path) -> No
     # The agent of this very machine, if it has one, is left alone.
     sockets = {"MESHD_AGENT_SOCKET": f"{door}/agent.sock", "SPIFFE_ENDPOINT_SOCKET": f"unix://{door}/agent.sock"}
     told = steps(read_strictly("security/workload-api.md") + ANOTHER_USER, ())
-    assert [step["file"] for step in told if step["file"]] == ["mesh/payments.yaml", "mesh/orders.yaml"]
+    assert saved_files(told) == ["mesh/payments.yaml", "mesh/orders.yaml"]
     logs = play(told, place | sockets, tmp_path)
     assert "user=nobody groups=" in logs

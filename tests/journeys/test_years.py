@@ -25,7 +25,6 @@ async def pass_by(mesh: Mesh, seconds: float) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
 async def test_ten_years(autojump_clock: trio.testing.MockClock) -> None:
     """Certificates that live 90 days, and a root that another follows by itself when a fifth of ten years is left."""
     async with open_mesh(certificate_ttl=90 * DAY, patience=230) as mesh:
@@ -45,7 +44,6 @@ async def test_ten_years(autojump_clock: trio.testing.MockClock) -> None:
         assert identity.bundle_pem.count("BEGIN") == 1
 
 
-@pytest.mark.slow
 async def test_a_clock_that_is_an_hour_off(mesh: Mesh) -> None:
     """As after a wrong time zone: certificates are dated back, so nobody notices. A day behind is told."""
     page = await page_and_reviews(mesh)
@@ -61,7 +59,6 @@ async def test_a_clock_that_is_an_hour_off(mesh: Mesh) -> None:
     assert "certificate is not yet valid: check the clocks of the machines" in answer.reason
 
 
-@pytest.mark.slow
 async def test_another_root_while_a_machine_was_off(mesh: Mesh) -> None:
     """It comes back with a certificate that lives, and knows only the root that has signed before."""
     page = await page_and_reviews(mesh)

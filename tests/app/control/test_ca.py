@@ -59,7 +59,6 @@ def sidecar(home: Path, service: str, port: int) -> Program:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
 def test_another_root_and_no_request_fails(tmp_path: Path, server: ThreadedServer) -> None:
     (tmp_path / "store").mkdir()
     (tmp_path / "store" / "rule.yaml").write_text(EACH_SHAKES_HANDS)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import sys
 import time
 from contextlib import ExitStack
 from pathlib import Path
@@ -17,6 +16,7 @@ from tests.support.system.programs import (
     FREE_PORTS,
     QUIET,
     finished,
+    needs_linux,
     outbound_address,
     replace_file,
     running,
@@ -25,10 +25,7 @@ from tests.support.system.programs import (
 
 __all__ = ["app"]
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets a port be held for another process"),
-]
+pytestmark = [pytest.mark.slow, needs_linux]
 
 TTL = 40
 """Seconds that a certificate lives."""

@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 
 import pytest
 
 from tests.app.gateways import take_over
 from tests.support.servers.envoy import envoy_path
+from tests.support.system.programs import needs_linux
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.timeout(300),
-    pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets a port be held for another process"),
-]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_linux]
 
 
 @pytest.mark.long

@@ -7,7 +7,6 @@ import http.client
 import re
 import signal
 import ssl
-import sys
 from contextlib import closing
 from pathlib import Path
 
@@ -17,12 +16,9 @@ from meshd.certs.spiffe.svid import Identity
 from tests.support.builders.pki import TestCa, make_ca
 from tests.support.servers.envoy import envoy_path
 from tests.support.system.http import until_connected
-from tests.support.system.programs import PATIENCE, Program, running
+from tests.support.system.programs import PATIENCE, Program, needs_linux, running
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets a port be held for another process"),
-]
+pytestmark = [pytest.mark.slow, needs_linux]
 
 CONFIG = """
 apiVersion: v1

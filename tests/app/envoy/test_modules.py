@@ -6,25 +6,22 @@ import hashlib
 import io
 import json
 import tarfile
-import time
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler
-from random import Random
 
+import attrs
 import pytest
 import trio
 
 from meshd.app.envoy import modules
 from meshd.app.envoy.modules import load, split_image, unpack
-from meshd.certs.tls.clients import client_tls
 from meshd.errors import ConfigError
-from meshd.net.clients.http import ClientContext
 from meshd.net.dns.resolver import SystemResolver
 from meshd.net.network import SocketNetwork
 from meshd.net.poller import EdgePoller
-from meshd.net.timers import Timers
 from meshd.proxy.envoy.patches.extensions import WasmModule
 from tests.app.envoy.wasm import plugin
+from tests.support.fakes.services import client_context
 from tests.support.system.http import ThreadedServer
 
 
@@ -94,10 +91,9 @@ def server() -> Iterator[str]:
     ids=["web", "wrong module", "missing", "no module", "image", "index", "wrong image", "wrong digest"],
 )
 async def test_load(server: str, nursery: trio.Nursery, url: str, checksum: str, problem: str) -> None:
-    timers, poller = Timers(), EdgePoller()
+    poller = EdgePoller()
     await nursery.start(poller.run)
-    nursery.start_soon(timers.run)
-    context = ClientContext(SocketNetwork(poller), SystemResolver(), timers, Random(0), time.time, client_tls)
+    context = attrs.evolve(client_context(nursery, SocketNetwork(poller)), resolver=SystemResolver())
     module = WasmModule(url.replace("HOST", server), checksum)
     if problem:
         with pytest.raises(ConfigError, match=problem):

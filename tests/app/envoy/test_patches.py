@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import http.client
 import json
-import sys
 from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
@@ -27,16 +26,14 @@ from tests.support.system.programs import (
     QUIET,
     answering,
     finished,
+    needs_linux,
     outbound_address,
     replace_file,
     running,
     until,
 )
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets a port be held for another process"),
-]
+pytestmark = [pytest.mark.slow, needs_linux]
 
 SCRIPT = 'function envoy_on_response(handle) handle:headers():add("x-plugin", "script") end'
 EVERYONE = {"policies": {"all": {"permissions": [{"any": True}], "principals": [{"any": True}]}}}

@@ -8,7 +8,6 @@ import os
 import re
 import signal
 import socket
-import sys
 import tempfile
 import threading
 from pathlib import Path
@@ -18,9 +17,9 @@ import pytest
 from tests.app.gateways import ONLY_ADMIN, envoy_gateway
 from tests.support.builders.resources import resource
 from tests.support.system.http import get, until_connected
-from tests.support.system.programs import Program, finished_forked
+from tests.support.system.programs import Program, finished_forked, needs_linux
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets a port be held for another process")
+pytestmark = needs_linux
 
 
 def refused(address: str) -> bool:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Iterator
 
 import attrs
@@ -25,8 +24,9 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.limits import NoOtherWorkers
 from meshd.proxy.upstream.breakers import Usage
+from tests.support.system.programs import needs_linux
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="workers need Linux")
+pytestmark = needs_linux
 
 
 @attrs.define(eq=False)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import socket
-import sys
 from collections.abc import AsyncIterator
 
 import pytest
@@ -12,8 +11,9 @@ import pytest
 from meshd.app.process.runtime import open_dependencies
 from meshd.app.workers.sockets import SharedListener, SharedNetwork
 from meshd.net.address import Address
+from tests.support.system.programs import needs_linux
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux shares connections out among sockets")
+pytestmark = needs_linux
 
 ANY = Address("127.0.0.1", 0)
 

@@ -28,8 +28,9 @@ from meshd.net.address import Address
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.upstream.endpoint import ConsecutiveErrors
 from meshd.telemetry.metrics.prometheus import Registry
+from tests.support.system.programs import needs_linux
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux shares connections out among processes")
+pytestmark = needs_linux
 
 QUICK = (sys.executable, "-I", "-S", "-c")
 SAYS = "import socket, sys, time; s = socket.socket(fileno=int(sys.argv[1])); s.sendall({!r}); time.sleep(60)"

@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-import sys
 import time
 from pathlib import Path
 
 import pytest
 
 from tests.support.system.http import app, call_hello
-from tests.support.system.programs import finished, outbound_address, running, until
+from tests.support.system.programs import finished, needs_linux, outbound_address, running, until
 
 __all__ = ["app"]
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.skipif(sys.platform != "linux", reason="only Linux shares connections out among processes"),
-]
+pytestmark = [pytest.mark.slow, needs_linux]
 
 HELLO = '"service":"hello.default.svc.cluster.local"'
 TTL = 20

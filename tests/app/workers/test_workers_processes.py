@@ -9,7 +9,6 @@ import re
 import select
 import signal
 import socket
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
@@ -19,9 +18,17 @@ import pytest
 
 from meshd.app.process.resources import processors
 from tests.support.system.http import Load, get
-from tests.support.system.programs import PATIENCE, Program, answering, finished_forked, running_forked, until
+from tests.support.system.programs import (
+    PATIENCE,
+    Program,
+    answering,
+    finished_forked,
+    needs_linux,
+    running_forked,
+    until,
+)
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux shares connections out among processes")
+pytestmark = needs_linux
 
 QUIET = ("--health", "off", "--stats", "off")
 ADMIN = ("--admin", "127.0.0.1:0")

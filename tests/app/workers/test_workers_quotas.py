@@ -5,7 +5,6 @@ from __future__ import annotations
 import http.client
 import json
 import signal
-import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -17,12 +16,19 @@ import pytest
 
 from meshd.control.quotas.counters import QUOTAS_FILE, read_rows
 from tests.support.system.http import fetch
-from tests.support.system.programs import PATIENCE, QUIET, Program, Waiting, answering, finished, running, until
+from tests.support.system.programs import (
+    PATIENCE,
+    QUIET,
+    Program,
+    Waiting,
+    answering,
+    finished,
+    needs_linux,
+    running,
+    until,
+)
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.skipif(sys.platform != "linux", reason="only Linux shares connections out among processes"),
-]
+pytestmark = [pytest.mark.slow, needs_linux]
 
 LIMITS = """
 ---

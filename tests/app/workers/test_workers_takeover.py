@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 
 import pytest
 
 from tests.app.gateways import take_over
+from tests.support.system.programs import needs_linux
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.timeout(300),
-    pytest.mark.skipif(sys.platform != "linux", reason="only Linux shares connections out among processes"),
-]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_linux]
 
 
 def test_workers_take_over(tmp_path: Path) -> None:

@@ -10,7 +10,6 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from meshd.certs.tls.clients import client_tls
 from meshd.config.documents.merge import MergeResult
 from meshd.config.documents.source import SourceSet
 from meshd.config.documents.version import Change
@@ -21,9 +20,9 @@ from meshd.control.sources.supervisor import State, Supervisor
 from meshd.errors import ConfigError
 from meshd.net.clients.http import ClientContext
 from meshd.net.clients.service import Service
-from meshd.net.memory import MemoryNetwork, StaticResolver
-from meshd.net.timers import Timers
+from meshd.net.memory import MemoryNetwork
 from tests.support.fakes.registries import ADDRESS, Consul
+from tests.support.fakes.services import client_context
 
 NAME = f"consul://{ADDRESS}"
 
@@ -52,11 +51,10 @@ def _is_called(document: object) -> bool:
 
 
 async def _serve(nursery: trio.Nursery) -> tuple[Consul, ClientContext]:
-    network, timers = MemoryNetwork(), Timers()
-    nursery.start_soon(timers.run)
+    network = MemoryNetwork()
     consul = Consul(network, nursery)
     await consul.start()
-    return consul, ClientContext(network, StaticResolver({}), timers, Random(1), time.time, client_tls)
+    return consul, client_context(nursery, network)
 
 
 @pytest.fixture

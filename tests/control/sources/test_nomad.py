@@ -9,25 +9,20 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from meshd.certs.tls.clients import client_tls
 from meshd.control.sources.nomad import NomadSource
 from meshd.control.sources.supervisor import State, Supervisor
 from meshd.net.address import Address
-from meshd.net.clients.http import ClientContext
 from meshd.net.clients.service import Service
-from meshd.net.memory import MemoryNetwork, StaticResolver
-from meshd.net.timers import Timers
 from tests.support.fakes.registries import Nomad
+from tests.support.fakes.services import serve_at
 
 ADDRESS = Address("10.0.0.1", 4646)
 
 
 @pytest.fixture
 async def nomad(nursery: trio.Nursery) -> Nomad:
-    network, timers, nomad = MemoryNetwork(), Timers(), Nomad()
-    nursery.start_soon(timers.run)
-    await nursery.start(nomad.upstream.run, network, ADDRESS)
-    context = ClientContext(network, StaticResolver({}), timers, Random(1), time.time, client_tls)
+    nomad = Nomad()
+    context = await serve_at(nursery, nomad.upstream, ADDRESS)
     source = NomadSource("nomad://", lambda: Service("Nomad", f"http://{ADDRESS}"), context)
     nomad.supervisor = Supervisor([source], nomad.sets.append, wall_clock=time.time, rng=Random(2))
     nursery.start_soon(nomad.supervisor.run)

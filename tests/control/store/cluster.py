@@ -7,16 +7,13 @@ from __future__ import annotations
 
 import json
 import os
-import time
 from collections.abc import Callable
 from pathlib import Path
-from random import Random
 from typing import Any
 
 import attrs
 import trio
 
-from meshd.certs.tls.clients import client_tls
 from meshd.config.documents.source import SourceSet
 from meshd.control.sources.kubernetes.client import JSON, ApiServer
 from meshd.control.sources.kubernetes.kinds import Resource
@@ -27,9 +24,8 @@ from meshd.net.address import Address
 from meshd.net.clients.http import ClientContext
 from meshd.net.clients.service import Service, ServiceError
 from meshd.net.http.abc import ServerStream
-from meshd.net.memory import MemoryNetwork, StaticResolver
-from meshd.net.timers import Timers
 from tests.support.fakes.backends import FakeUpstream, Received, answer
+from tests.support.fakes.services import serve_at
 
 RECORDED = Path(__file__).with_name("recorded.json")
 ADDRESS = Address("10.0.0.1", 6443)
@@ -113,10 +109,7 @@ async def play(nursery: trio.Nursery) -> tuple[Cluster, ClusterStore]:
         warnings = [(b"warning", f"299 - {json.dumps(each)}".encode()) for each in found[4]]
         await answer(found[2], json.dumps(found[3]).encode(), warnings)(stream, received)
 
-    network, timers = MemoryNetwork(), Timers()
-    nursery.start_soon(timers.run)
-    await nursery.start(FakeUpstream(behaviour=behave).run, network, ADDRESS)
-    context = ClientContext(network, StaticResolver({}), timers, Random(1), time.time, client_tls)
+    context = await serve_at(nursery, FakeUpstream(behaviour=behave), ADDRESS)
     cluster = Cluster(lambda *_: None)
     return cluster, cluster.open(lambda: Service("the API server", f"http://{ADDRESS}"), context)
 

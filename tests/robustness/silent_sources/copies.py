@@ -43,7 +43,6 @@ from meshd.protocol.snapshot.filters import AccessList, AccessLists
 from meshd.proxy.agent.node import NodeAgent
 from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
 from meshd.telemetry.metrics.prometheus import Registry
-from tests.robustness.silent_sources.fake_secrets import FakeSecrets
 from tests.robustness.silent_sources.network import PORT, SERVERS, SourceNetwork
 from tests.support.builders.pki import DAY, make_ca
 from tests.support.builders.snapshots import forward, gateway, route
@@ -51,7 +50,7 @@ from tests.support.builders.tokens import Signer
 from tests.support.fakes.authorities import FakeVault
 from tests.support.fakes.backends import answer, read_body
 from tests.support.fakes.etcd import EtcdCluster, FakeClient
-from tests.support.fakes.kubernetes import ApiServer
+from tests.support.fakes.kubernetes import ApiServer, FakeSecrets
 from tests.support.fakes.redis import fake_redis
 from tests.support.fakes.registries import Consul, Nomad
 from tests.support.mesh.control import RunningControl, make_agent, mark_of, snapshot, workload_identity

@@ -1,4 +1,4 @@
-"""An API server in memory, and a source that reads it."""
+"""Kubernetes API servers on a network in memory, and a source that reads one."""
 
 from __future__ import annotations
 
@@ -11,18 +11,17 @@ from urllib.parse import parse_qs, urlsplit
 import attrs
 import trio
 
-from meshd.certs.tls.clients import client_tls
 from meshd.config.documents.source import SourceSet
 from meshd.control.sources.kubernetes.source import KubernetesSource
 from meshd.control.sources.supervisor import State, Supervisor
 from meshd.net.address import Address
 from meshd.net.clients.http import ClientContext
-from meshd.net.clients.service import Service
+from meshd.net.clients.service import Service, ServiceError
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.headers import ResponseHead
-from meshd.net.memory import MemoryNetwork, StaticResolver
-from meshd.net.timers import Timers
-from tests.support.fakes.backends import FakeUpstream, Received, answer
+from meshd.net.memory import MemoryNetwork
+from tests.support.fakes.backends import FakeUpstream, Received, answer, read_body
+from tests.support.fakes.services import client_context
 
 ADDRESS = Address("10.0.0.1", 6443)
 PATHS = {
@@ -209,11 +208,10 @@ class RunningSource:
 
 async def serve(nursery: trio.Nursery) -> tuple[ApiServer, ClientContext]:
     """A server without objects, and a world in which it is."""
-    network, timers = MemoryNetwork(), Timers()
-    nursery.start_soon(timers.run)
+    network = MemoryNetwork()
     server = ApiServer(network, nursery)
     await server.start()
-    return server, ClientContext(network, StaticResolver({}), timers, Random(1), time.time, client_tls)
+    return server, client_context(nursery, network)
 
 
 def make_source(server: ApiServer, context: ClientContext, nursery: trio.Nursery) -> RunningSource:
@@ -226,3 +224,44 @@ def make_source(server: ApiServer, context: ClientContext, nursery: trio.Nursery
 
 def routes(*names: str) -> set[str]:
     return {f"kubernetes://default/VirtualService/{name}" for name in names}
+
+
+class FakeSecrets:
+    """Lists and watches have only the Secret ``state``. ``exchange`` serves a client that needs no network."""
+
+    def __init__(self) -> None:
+        self._secrets, self._version, self._changed = {}, 0, trio.Event()
+
+    async def exchange(self, method: str, path: str, value=None):
+        name = value["metadata"]["name"] if value else path.rpartition("/")[2]
+        before = self._secrets.get(name)
+        if method in {"GET", "DELETE"}:
+            if before is None:
+                raise ServiceError("the API server", "has no such Secret", status=404)
+            return before if method == "GET" else self._secrets.pop(name)
+        if before and before["metadata"]["resourceVersion"] != value["metadata"].get("resourceVersion"):
+            raise ServiceError("the API server", "has another version", status=409)
+        self._version += 1
+        self._secrets[name] = value | {
+            "metadata": value["metadata"] | {"uid": name, "resourceVersion": str(self._version)}
+        }
+        self._changed.set()
+        self._changed = trio.Event()
+        return self._secrets[name]
+
+    async def behave(self, stream, received) -> None:
+        await read_body(stream, received)
+        path, _, query = received.target.decode().partition("?")
+        if "watch=" in query:
+            await stream.respond(ResponseHead(200, length=None), end=False)
+            while True:
+                changed = self._changed
+                await stream.send(json.dumps({"type": "MODIFIED", "object": self._secrets["state"]}).encode() + b"\n")
+                await changed.wait()
+        status, body = 200, {"metadata": {"resourceVersion": str(self._version)}, "items": [self._secrets.get("state")]}
+        if not query:
+            try:
+                body = await self.exchange(received.method.decode(), path, json.loads(received.body or "null"))
+            except ServiceError as error:
+                status, body = error.status, {}
+        await answer(status, json.dumps(body).encode())(stream, received)

@@ -13,7 +13,7 @@ import attrs
 import pytest
 from packaging.requirements import Requirement
 
-from tests.support.system.containers import container
+from tests.support.system.namespaces import container
 from tests.support.system.paths import ROOT
 from tests.support.system.programs import run_command
 from tools.artefacts import deb

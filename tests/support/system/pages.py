@@ -1,9 +1,10 @@
-"""A page of the documentation, done to the letter: its files are saved, its commands run, their output compared."""
+"""Follows a page of the manual: saves its files, runs its commands, and compares their output with the page."""
 
 from __future__ import annotations
 
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -26,6 +27,9 @@ STEP = re.compile(
 )
 
 
+needs_curl = pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl (Debian package curl)")
+
+
 def example(page: str, *words: str) -> str:
     """The one block of YAML of a page that has all these words."""
     text = (DOCS / page).read_text(encoding="utf-8")
@@ -45,6 +49,10 @@ def steps(text: str, ports: Collection[str]) -> list[re.Match[str]]:
     for port, other in zip(ports, free, strict=True):
         text = re.sub(rf"\b{port}\b", str(other), text)
     return list(STEP.finditer(text))
+
+
+def saved_files(played: list[re.Match[str]]) -> list[str]:
+    return [step["file"] for step in played if step["file"]]
 
 
 def play(told: list[re.Match[str]], place: dict[str, str], directory: Path) -> str:
@@ -178,3 +186,7 @@ def install_commands(page: str, heading: str) -> list[str]:
     section = re.split(rf"^##+ {re.escape(heading)}\n", text, flags=re.MULTILINE)[1]
     section = re.split(r"^##", section, maxsplit=1, flags=re.MULTILINE)[0]
     return re.findall(r"^```sh\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
+
+
+def read_page(name: str) -> str:
+    return (DOCS / name).read_text(encoding="utf-8") + "\n"

@@ -14,12 +14,16 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Self
 
+import pytest
 import trio
 
 from tests.support.system.forked_commands import REAL, Forked
 
 PATIENCE = 120.0
 """Seconds for anything to happen on a busy machine."""
+
+
+needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="only on Linux can processes share a port")
 
 
 def _network() -> str:

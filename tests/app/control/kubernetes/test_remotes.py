@@ -21,7 +21,6 @@ from trio.testing import MockClock
 from meshd.analysis.analyzers.registry import analyze
 from meshd.app.control.kubernetes.remotes import RemoteClusters, SourceMetrics, source_name
 from meshd.app.kubeconfig import KubeAccess
-from meshd.certs.tls.clients import client_tls
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.documents.merge import MergeResult
 from meshd.config.documents.source import REGISTRY_RANK, Source
@@ -34,16 +33,15 @@ from meshd.control.sources.kubernetes.source import ClusterObjectCache, Kubernet
 from meshd.control.sources.merger import SourceMerger
 from meshd.control.sources.supervisor import State, Supervisor
 from meshd.net.address import Address
-from meshd.net.clients.http import ClientContext
 from meshd.net.clients.service import Service
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.headers import ResponseHead
 from meshd.net.memory import MemoryNetwork, StaticResolver
-from meshd.net.timers import Timers
 from meshd.telemetry.metrics.prometheus import Registry
 from tests.support.builders.compiled import endpoints
 from tests.support.builders.documents import documents
 from tests.support.fakes.backends import FakeUpstream, Received, answer
+from tests.support.fakes.services import client_context
 
 RECORDED: dict[str, Any] = json.loads(Path(__file__).with_name("two_clusters.json").read_text(encoding="utf-8"))
 SERVERS = {"east": Address("10.0.0.1", 6443), "west": Address("10.0.0.2", 6443)}
@@ -94,7 +92,7 @@ def secret(**changes: Any) -> dict[str, Any]:
 
 
 @attrs.define(eq=False)
-class Harness:
+class EastControl:
     """A control plane in the east, as far as sources matter."""
 
     servers: dict[str, Server]
@@ -116,18 +114,17 @@ async def inline(work: Callable[[], Any]) -> Any:
 
 
 @pytest.fixture
-async def harness(nursery: trio.Nursery, tmp_path: Path) -> Harness:
+async def harness(nursery: trio.Nursery, tmp_path: Path) -> EastControl:
     return await start(nursery, tmp_path)
 
 
-async def start(nursery: trio.Nursery, state: Path, *running: str) -> Harness:
+async def start(nursery: trio.Nursery, state: Path, *running: str) -> EastControl:
     """A control plane that keeps what it needs in a directory; ``running``: whose API servers answer; all if none is named."""
-    network, timers = MemoryNetwork(), Timers()
-    nursery.start_soon(timers.run)
+    network = MemoryNetwork()
     servers = {name: Server(name) for name in SERVERS}
     for name in running or SERVERS:
         await nursery.start(servers[name].upstream.run, network, SERVERS[name])
-    deps = ClientContext(network, StaticResolver({}), timers, Random(1), time.time, client_tls)
+    deps = client_context(nursery, network)
 
     def make(name: str, access: Callable[[], KubeAccess]) -> Source:
         def service() -> Service:
@@ -156,11 +153,11 @@ async def start(nursery: trio.Nursery, state: Path, *running: str) -> Harness:
     clusters.serve(store.name, ingest, supervisor, SourceMetrics(Registry(), supervisor))
     nursery.start_soon(ingest.run)
     nursery.start_soon(supervisor.run)
-    return Harness(servers, supervisor, merged, network)
+    return EastControl(servers, supervisor, merged, network)
 
 
 async def test_a_start_waits_for_all_clusters_and_makes_one_mesh_of_them(
-    harness: Harness, autojump_clock: MockClock
+    harness: EastControl, autojump_clock: MockClock
 ) -> None:
     await trio.sleep(1)
     assert len(harness.merged) == 1, "proxies would lose the west's endpoints whenever the control plane starts"
@@ -169,7 +166,7 @@ async def test_a_start_waits_for_all_clusters_and_makes_one_mesh_of_them(
     assert harness.seen("west") == [own, ("10.77.1.9", 15443)]
 
 
-async def test_a_cluster_leaves_with_its_secret_and_comes_back(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_a_cluster_leaves_with_its_secret_and_comes_back(harness: EastControl, autojump_clock: MockClock) -> None:
     await trio.sleep(1)
     harness.servers["east"].tell("DELETED", secret())
     await trio.sleep(1)
@@ -189,7 +186,7 @@ async def test_a_cluster_leaves_with_its_secret_and_comes_back(harness: Harness,
     ],
 )
 async def test_an_access_that_cannot_be_used_is_told_and_takes_nothing_away(
-    harness: Harness, autojump_clock: MockClock, user: dict[str, Any], why: str
+    harness: EastControl, autojump_clock: MockClock, user: dict[str, Any], why: str
 ) -> None:
     await trio.sleep(1)
     harness.servers["east"].tell("MODIFIED", secret(**user))
@@ -205,7 +202,7 @@ async def test_an_access_that_cannot_be_used_is_told_and_takes_nothing_away(
 
 @pytest.mark.slow
 async def test_a_silent_cluster_keeps_what_it_had_and_holds_nobody_up(
-    harness: Harness, autojump_clock: MockClock
+    harness: EastControl, autojump_clock: MockClock
 ) -> None:
     await trio.sleep(1)
     harness.servers["west"].upstream.stop()
@@ -217,7 +214,7 @@ async def test_a_silent_cluster_keeps_what_it_had_and_holds_nobody_up(
     assert harness.seen() == [("10.0.0.7", 9080), GATEWAY]
 
 
-async def test_some_clouds_give_gateways_nothing_but_names(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_some_clouds_give_gateways_nothing_but_names(harness: EastControl, autojump_clock: MockClock) -> None:
     for name, server in harness.servers.items():
         text = server.answers["/api/v1/services"].decode()
         address = {"east": "10.77.1.9", "west": "10.77.2.9"}[name]

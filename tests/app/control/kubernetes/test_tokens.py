@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import json
-import time
 from pathlib import Path
-from random import Random
 from typing import Any
 
 import attrs
@@ -14,16 +12,13 @@ import trio
 
 from meshd.app.control.kubernetes.tokens import AccountReviewer, TokenReviewer
 from meshd.app.kubeconfig import KubeAccess, read_kubeconfig
-from meshd.certs.tls.clients import client_tls
 from meshd.control.api.requests import Refusal, ServiceAccount
 from meshd.control.ca.attestation import KubernetesNode
 from meshd.errors import ConfigError, IdentityError
 from meshd.net.address import Address
-from meshd.net.clients.http import ClientContext
-from meshd.net.memory import MemoryNetwork, StaticResolver
-from meshd.net.timers import Timers
 from tests.support.builders.configurations import KUBECONFIG
 from tests.support.fakes.backends import FakeUpstream, answer
+from tests.support.fakes.services import serve_at
 
 GOOD = {
     "authenticated": True,
@@ -53,11 +48,9 @@ class Cluster:
 
 @pytest.fixture
 async def cluster(nursery: trio.Nursery, tmp_path: Path) -> Cluster:
-    network, timers, server = MemoryNetwork(), Timers(), FakeUpstream()
-    nursery.start_soon(timers.run)
-    await nursery.start(server.run, network, Address("10.0.0.1", 6443))
+    server = FakeUpstream()
+    context = await serve_at(nursery, server, Address("10.0.0.1", 6443))
     (tmp_path / "token").write_text("ours\n")
-    context = ClientContext(network, StaticResolver({}), timers, Random(1), time.time, client_tls)
     access = KubeAccess("http://10.0.0.1:6443", token=tmp_path / "token")
     return Cluster(server, TokenReviewer(access, frozenset({"meshd-system/agent"}), context))
 

@@ -21,7 +21,6 @@ import pytest
 import trio
 
 from meshd.certs.authority import Subject
-from meshd.certs.tls.clients import client_tls
 from meshd.certs.x509.crypto import make_key_and_request
 from meshd.control.ca.authority import open_authority
 from meshd.control.ca.signing.upstream import Renewal, UpstreamCa, Vault
@@ -29,12 +28,11 @@ from meshd.control.ca.signing.vault import Login, VaultSettings
 from meshd.errors import ConfigError
 from meshd.net.clients.http import ClientContext
 from meshd.net.http.headers import Headers
-from meshd.net.memory import StaticResolver
 from meshd.net.network import SocketNetwork
 from meshd.net.poller import make_poller
-from meshd.net.timers import Timers
 from tests.support.builders.pki import DAY, REVIEWS
 from tests.support.fakes.authorities import FakeVault
+from tests.support.fakes.services import client_context
 from tests.support.system.http import fetch
 from tests.support.system.machines import expect, expect_green, open_machines
 from tests.support.system.ports import free_port
@@ -104,10 +102,9 @@ def login(server: Server, tmp_path_factory: pytest.TempPathFactory) -> Login:
 
 @pytest.fixture
 def context(nursery: trio.Nursery) -> ClientContext:
-    timers, poller = Timers(), make_poller()
-    nursery.start_soon(timers.run)
+    poller = make_poller()
     nursery.start_soon(poller.run)
-    return ClientContext(SocketNetwork(poller), StaticResolver({}), timers, random.Random(1), time.time, client_tls)
+    return client_context(nursery, SocketNetwork(poller))
 
 
 async def test_it_signs_the_authority_of_the_mesh(

@@ -3,29 +3,24 @@
 from __future__ import annotations
 
 import json
-import time
 from pathlib import Path
-from random import Random
 from typing import Any
 
 import trio
 from trio.testing import MockClock
 
-from meshd.certs.tls.clients import client_tls
 from meshd.config.documents.source import SourceSet
 from meshd.config.model.mesh import Mesh
 from meshd.control.sources.kubernetes.kinds import REGISTRY_KINDS
 from meshd.control.sources.kubernetes.source import KubernetesSource
 from meshd.net.address import Address
-from meshd.net.clients.http import ClientContext
 from meshd.net.clients.service import Service
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.headers import ResponseHead
-from meshd.net.memory import MemoryNetwork, StaticResolver
-from meshd.net.timers import Timers
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import resource
 from tests.support.fakes.backends import FakeUpstream, Received, answer
+from tests.support.fakes.services import serve_at
 
 RECORDED: dict[str, Any] = json.loads(Path(__file__).with_name("recorded.json").read_text())
 ADDRESS = Address("10.0.0.1", 6443)
@@ -71,10 +66,8 @@ class Recorded:
 
 
 async def test_what_a_server_has_really_said(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    network, timers, recorded = MemoryNetwork(), Timers(), Recorded()
-    nursery.start_soon(timers.run)
-    await nursery.start(FakeUpstream(behaviour=recorded.behave).run, network, ADDRESS)
-    context = ClientContext(network, StaticResolver({}), timers, Random(1), time.time, client_tls)
+    recorded = Recorded()
+    context = await serve_at(nursery, FakeUpstream(behaviour=recorded.behave), ADDRESS)
     source = KubernetesSource(lambda: Service("the API server", f"http://{ADDRESS}"), context, watched=REGISTRY_KINDS)
     sets: list[SourceSet] = []
     nursery.start_soon(source.run, sets.append)

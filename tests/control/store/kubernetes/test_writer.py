@@ -243,7 +243,6 @@ async def test_what_a_server_has_really_said(nursery: trio.Nursery, autojump_clo
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(300)
 @needs_kubernetes
 async def test_a_real_server(tmp_path: Path) -> None:
     with kubernetes(tmp_path) as real:

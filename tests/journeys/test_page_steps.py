@@ -1,0 +1,162 @@
+"""Run the steps of pages that need little set-up, and compare the output with the page."""
+
+from __future__ import annotations
+
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.support.system.pages import (
+    GATEWAY_FILE,
+    after_playground,
+    example,
+    needs_curl,
+    play,
+    read_page,
+    read_strictly,
+    saved_files,
+    steps,
+    with_gateway,
+)
+from tests.support.system.paths import DOCS
+
+pytestmark = pytest.mark.slow
+
+QUICKSTART_PORTS = ("8081", "8082", "15101")
+
+
+@needs_curl
+def test_the_quickstart_works(place: dict[str, str], tmp_path: Path) -> None:
+    (tmp_path / "examples").unlink()  # The page needs no checkout.
+    text = read_page("start/quickstart.md")
+    told = steps(text, QUICKSTART_PORTS)
+    assert saved_files(told) == [
+        "hello.py",
+        "mesh/access.yaml",
+        "mesh/versions.yaml",
+    ]
+    play(told, place, tmp_path)
+
+
+@needs_curl
+def test_the_playground_works(place: dict[str, str], tmp_path: Path) -> None:
+    play(steps(read_page("start/playground.md"), QUICKSTART_PORTS), place, tmp_path)
+
+
+def test_change_configuration(place: dict[str, str], tmp_path: Path) -> None:
+    text = read_page("operate/change-configuration.md")
+    told = steps(text, ("8080",))
+    assert saved_files(told) == ["door.yaml", "wrong.yaml"]
+    logged = play(told, place, tmp_path)
+    assert "the configuration has changed by=owner" in logged
+
+
+@needs_curl
+def test_python_filters(place: dict[str, str], tmp_path: Path) -> None:
+    played = steps(with_gateway(read_strictly("operate/python-filters.md")), ("8098", "8099"))
+    assert saved_files(played) == ["gateway.yaml", "adapters/plans.py", "adapter.yaml"]
+    play(played, place, tmp_path)
+
+
+@needs_curl
+def test_allow_and_block_lists(place: dict[str, str], tmp_path: Path) -> None:
+    played = steps(with_gateway(read_strictly("security/allow-and-block-lists.md")), ("8098", "8099"))
+    assert saved_files(played) == ["gateway.yaml", "partners.yaml"]
+    assert "access_list_denied" in play(played, place, tmp_path)
+
+
+TOKENS_PAGE = "security/user-tokens.md"
+# What the page says without a command.
+FURTHER_TOKEN_STEPS = """
+```sh
+set -e
+curl --silent --fail http://127.0.0.1:8098/keys.json
+curl --silent http://127.0.0.1:8098/api | grep "RBAC: access denied"
+curl --silent --header "authorization: Bearer $(cat staff.jwt)x" http://127.0.0.1:8098/ | grep "invalid Base64url"
+meshd explain GET http://any.example/admin --through ingressgateway -f gateway.yaml -f tokens.yaml %s
+```
+
+Save this as **gateway.yaml**:
+
+```yaml
+%s```
+
+```sh
+set -e
+ask() { curl --silent --include --header "authorization: Bearer $(cat $1)" http://127.0.0.1:8098/; }
+ask admin.jwt | grep "x-served-to: admins"
+! ask staff.jwt | grep "x-served-to"
+```
+"""
+
+
+@needs_curl
+def test_user_tokens(place: dict[str, str], tmp_path: Path) -> None:
+    text = read_strictly(TOKENS_PAGE)
+    (claims,) = re.findall(r"`(--claims [^`]+)`", text)
+    rule = example(TOKENS_PAGE, "@request.auth.claims").replace("admin.example", "hello.example")
+    routes, _, _ = (DOCS.parent / GATEWAY_FILE).read_text(encoding="utf-8").rpartition("  http:")
+    routes += f"  http:\n{rule}    headers: {{response: {{set: {{x-served-to: admins}}}}}}\n"
+    routes += "  - route: [{destination: {host: hello.example}}]\n"
+    played = steps(with_gateway(text) + FURTHER_TOKEN_STEPS % (claims, routes), ("8098", "8099"))
+    assert saved_files(played) == ["gateway.yaml", "tokens.yaml", "gateway.yaml"]
+    play(played, place, tmp_path)
+
+
+@pytest.mark.skipif(not all(map(shutil.which, ("curl", "openssl"))), reason="needs curl and openssl")
+def test_certificate_authority(place: dict[str, str], tmp_path: Path) -> None:
+    text = read_strictly("security/certificate-authority.md") + read_strictly("security/revoke-and-recover.md")
+    played = steps(after_playground(text), ("8081", "15006", "15101"))
+    commands = "".join(step["text"] for step in played if step["kind"] == "sh")
+    assert "meshd ca rotate activate\n" in commands
+    assert "meshd cert ban " in commands
+    play(played, place, tmp_path)
+
+
+def test_from_mixer(place: dict[str, str], tmp_path: Path) -> None:
+    played = steps((DOCS / "migrate" / "from-mixer.md").read_text(encoding="utf-8"), ())
+    files = saved_files(played)
+    assert files == ["policies.yaml", "services.yaml", "request.yaml"]
+    play(played, place, tmp_path)
+
+
+TOP = "meshd top --sort time\n"
+
+
+def test_the_slow_workload_is_found(place: dict[str, str], tmp_path: Path) -> None:
+    text = read_page("troubleshoot/slow-requests.md")
+    assert text.count(TOP) == 1
+    # The first row below the head of the table.
+    text = text.replace(TOP, "meshd top --sort time | sed -n 2p | grep ratings-v1\n")
+    text = text.replace("--visits 1h", "--visits 1h --port 127.0.0.1:8080")
+    # The demo runs in the background, and creates the directory.
+    text = text.replace("cp bookinfo/", "curl --silent --fail http://127.0.0.1:8080/productpage && cp bookinfo/")
+    play(steps(text, ("8080",)), place, tmp_path)
+
+
+START_REVIEWS = """
+```sh
+mkdir mesh
+```
+
+```sh background
+meshd control --store mesh
+```
+
+```sh
+meshd proxy-status
+```
+
+```sh background
+meshd sidecar --service reviews --upstream 127.0.0.1:8081 --inbound 127.0.0.1:15006
+```
+"""
+
+
+def test_tls_errors(place: dict[str, str], tmp_path: Path) -> None:
+    text = read_page("troubleshoot/tls.md").replace("10.0.0.5", "127.0.0.1")
+    told = steps(START_REVIEWS + text, ("8081", "15006"))
+    assert sum(step["kind"] == "sh" and step["text"].startswith("meshd cert") for step in told) == 3
+    play(told, place, tmp_path)
