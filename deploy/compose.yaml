@@ -50,6 +50,7 @@ services:
     healthcheck:
       test: 'cd /run/meshd-agent; until [ -e health ]; do sleep 0.1; done; read end why <health; echo "$$why"; [ $$end -gt $$(date +%s) ]'
       interval: 3s
+      timeout: 1m
     # At `down`, it waits for the applications that are still stopping.
     stop_grace_period: 2m
     environment:
