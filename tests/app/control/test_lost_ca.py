@@ -17,7 +17,7 @@ from meshd.control.ca.signing.roots import root_id
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.control.peers.table import Peer
 from meshd.errors import ConfigError
-from tests.control.replicas.fake_etcd import FakeEtcd
+from tests.support.fakes.etcd import FakeEtcd
 from tests.support.fakes.objects import FakeCluster
 from tests.support.fakes.process import memory_dependencies
 

@@ -12,7 +12,7 @@ import trio
 from meshd.control.ca.signing import upstream
 from meshd.control.quotas.counters import QUOTAS_FILE
 from meshd.control.replicas.checkpoint import SAVE_INTERVAL, Checkpoint
-from tests.control.replicas.fake_etcd import FakeClient, FakeEtcd
+from tests.support.fakes.etcd import FakeClient, FakeEtcd
 from tests.support.mesh.control_client import run_now
 
 

@@ -18,9 +18,9 @@ from meshd.control.ca.tokens import TokenStore
 from meshd.control.replicas.mirror import Mirror, merge
 from meshd.control.replicas.state import StateFiles, StateStore
 from meshd.errors import ConfigError, IdentityError
-from tests.control.replicas.fake_etcd import FakeClient, FakeEtcd
 from tests.control.replicas.nodes import SEAL, WEB, ReplicaNode
 from tests.support.fakes.disk import record_flushes
+from tests.support.fakes.etcd import FakeClient, FakeEtcd
 from tests.support.mesh.control import WallClock
 
 SHOP = "spiffe://cluster.local/ns/default/sa/shop"

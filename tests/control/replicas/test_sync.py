@@ -15,7 +15,7 @@ from meshd.control.replicas.state import NoEncryption, StateFiles, StateStore
 from meshd.control.replicas.sync import INITIAL_MARK, StateCopy, initialize_copy, is_copy_locked, lock_copy, read_mark
 from meshd.errors import ConfigError
 from meshd.net.clients.etcd import Event
-from tests.control.replicas.fake_etcd import FakeClient, FakeEtcd
+from tests.support.fakes.etcd import FakeClient, FakeEtcd
 
 PROTECTIVE = {"ca/a", "roots/a", "in-use/a", "jwt/a", "bans/a", "tokens/a.used"}
 OTHERS = {"next-ca/a", "operators/a", "tokens/a.json", "acme/a", "sites/a"}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
 from typing import Any
@@ -22,14 +22,15 @@ from meshd.errors import ConfigError
 from meshd.net.address import Address
 from meshd.net.clients.etcd import EtcdClient, Item
 from meshd.net.clients.service import ServiceError
-from tests.control.replicas.fake_etcd import FakeClient, FakeEtcd
-from tests.support.servers.etcd import Etcd, etcd, needs_etcd
+from tests.support.fakes.etcd import FakeClient, FakeEtcd
+from tests.support.servers.etcd import Etcd, needs_etcd
+from tests.support.system.programs import eventually
 
 SERVICE = b"apiVersion: v1\nkind: Service\nmetadata: {name: web}\nspec: {ports: [{name: http, port: 80}]}\n"
 OTHER = SERVICE.replace(b"80", b"81")
 
 
-class ControlNode:
+class StoreReader:
     """What a control plane does with its store."""
 
     def __init__(self, store: EtcdStore) -> None:
@@ -60,17 +61,10 @@ class ControlNode:
     def names(self) -> list[str]:
         return [entry.file for entry in self.sets[-1].entries] if self.sets else ["nothing yet"]
 
-    async def until(self, true: Callable[[], object]) -> None:
-        with trio.fail_after(30):
-            while True:
-                if true():
-                    return
-                await trio.sleep(0.02)
-
 
 @pytest.fixture(params=["fake", pytest.param("real", marks=[pytest.mark.slow, needs_etcd])])
 def server(request, tmp_path):
-    with etcd(tmp_path / "etcd") if request.param == "real" else nullcontext(FakeEtcd()) as started:
+    with Etcd(tmp_path / "etcd") if request.param == "real" else nullcontext(FakeEtcd()) as started:
         yield started
 
 
@@ -82,7 +76,7 @@ def clock(request):
 @asynccontextmanager
 async def planes(
     *servers: Etcd, count: int = 2, mark: Path | None = None, **access: Any
-) -> AsyncIterator[list[ControlNode]]:
+) -> AsyncIterator[list[StoreReader]]:
     is_fake = isinstance(servers[0], FakeEtcd)
     at = EtcdSettings(tuple(Address("127.0.0.1", server.port) for server in servers if not is_fake), **access)
     async with open_dependencies() as context, trio.open_nursery() as nursery:
@@ -91,7 +85,7 @@ async def planes(
         def connect() -> EtcdClient:
             return FakeClient(servers[0]) if is_fake else EtcdClient(services_of(at), at.login, outside)
 
-        found = [ControlNode(EtcdStore(connect, at.prefix, context.wall_clock, mark=mark)) for _ in range(count)]
+        found = [StoreReader(EtcdStore(connect, at.prefix, context.wall_clock, mark=mark)) for _ in range(count)]
         for control_node in found:
             nursery.start_soon(control_node.run)
         yield found
@@ -109,16 +103,16 @@ def test_the_head_is_what_it_was() -> None:
 
 async def test_what_one_changes_all_have(clock, server):
     async with planes(server) as (one, other):
-        await one.until(lambda: one.names == other.names == [])
+        await eventually(lambda: one.names == other.names == [])
         one.store.announce(AnnouncedChange("anna", "apply", {"web": digest_of(SERVICE)}))
         await one.store.replace({"web": SERVICE}, {"web": ABSENT_DIGEST})
-        await other.until(lambda: one.names == other.names == ["web"])
+        await eventually(lambda: one.names == other.names == ["web"])
         assert one.store.past.version == other.store.past.version
         newest = other.store.past.changes[0]
         assert (newest.by, newest.objects) == ("anna", (("created", "Service default/web"),))
         # Whoever decided by an older form hears so, and nothing is lost.
         await other.store.replace({"web": OTHER}, {"web": digest_of(SERVICE)})
-        await one.until(lambda: one.store.read_text("web") == OTHER)
+        await eventually(lambda: one.store.read_text("web") == OTHER)
         with pytest.raises(ConcurrentChange):
             await one.store.replace({"web": SERVICE}, {"web": digest_of(SERVICE)})
         assert other.store.text(digest_of(SERVICE)) == SERVICE
@@ -130,17 +124,17 @@ async def test_what_one_changes_all_have(clock, server):
         assert one.names == ["web"]
         # Another that starts now knows all of it, the past too.
         async with planes(server, count=1) as (third,):
-            await third.until(lambda: third.names == ["web"])
+            await eventually(lambda: third.names == ["web"])
             assert third.store.shared == one.store.shared
             assert third.store.text(digest_of(SERVICE)) == SERVICE
 
 
 async def test_of_two_at_once_one_wins_and_the_other_is_told(clock, server):
     async with planes(server) as both:
-        await both[0].until(lambda: all(control_node.names == [] for control_node in both))
+        await eventually(lambda: all(control_node.names == [] for control_node in both))
         reported = []
 
-        async def change(control_node: ControlNode, name: str) -> None:
+        async def change(control_node: StoreReader, name: str) -> None:
             text = SERVICE.replace(b"web", name.encode())
             try:
                 await control_node.store.replace({name: text}, {name: ABSENT_DIGEST})
@@ -151,23 +145,23 @@ async def test_of_two_at_once_one_wins_and_the_other_is_told(clock, server):
             async with trio.open_nursery() as nursery:
                 for index, control_node in enumerate(both):
                     nursery.start_soon(change, control_node, f"s{turn}{index}")
-            await both[0].until(lambda: both[0].store.shared == both[1].store.shared)
+            await eventually(lambda: both[0].store.shared == both[1].store.shared)
         assert len(both[0].store.held.digests) == 10 - len(reported)
         assert reported
         for control_node in both:
-            await control_node.until(lambda control_node=control_node: len(control_node.names) == 10 - len(reported))  # type: ignore[misc]
+            await eventually(lambda control_node=control_node: len(control_node.names) == 10 - len(reported))  # type: ignore[misc]
 
 
 @needs_etcd
 @pytest.mark.slow
 async def test_a_server_that_goes_and_comes_takes_nothing_away(tmp_path: Path) -> None:
-    with etcd(tmp_path) as server:
+    with Etcd(tmp_path) as server:
         async with planes(server) as (one, other):
-            await one.until(lambda: one.names == other.names == [])
+            await eventually(lambda: one.names == other.names == [])
             await one.store.replace({"web": SERVICE}, {"web": ABSENT_DIGEST})
-            await other.until(lambda: other.names == ["web"])
+            await eventually(lambda: other.names == ["web"])
             server.kill()
-            await one.until(lambda: one.failure is not None)
+            await eventually(lambda: one.failure is not None)
             with pytest.raises(NotWritable, match="etcd"):
                 await one.store.replace({"web": OTHER}, {"web": digest_of(SERVICE)})
             assert one.names == ["web"]
@@ -175,12 +169,12 @@ async def test_a_server_that_goes_and_comes_takes_nothing_away(tmp_path: Path) -
             # What was compacted meanwhile does not matter.
             revision = server.ask("kv/range", {"key": "YQ=="})["header"]["revision"]
             server.ask("kv/compaction", {"revision": revision})
-            await one.until(lambda: one.failure is None and one.store.refreshing is False)
+            await eventually(lambda: one.failure is None and one.store.refreshing is False)
             await one.store.replace({"web": OTHER}, {"web": digest_of(SERVICE)})
-            await other.until(lambda: other.store.read_text("web") == OTHER)
+            await eventually(lambda: other.store.read_text("web") == OTHER)
             # An emptied store is a mishap, and no configuration.
             server.ask("kv/deleterange", {"key": "AA==", "range_end": "AA=="})
-            await one.until(lambda: isinstance(one.failure, ConfigError))
+            await eventually(lambda: isinstance(one.failure, ConfigError))
             assert "so the store is empty" in str(one.failure)
             assert one.names == ["web"]
 
@@ -188,13 +182,13 @@ async def test_a_server_that_goes_and_comes_takes_nothing_away(tmp_path: Path) -
 async def test_a_large_change_is_one(clock, server):
     count = 101 if isinstance(server, FakeEtcd) else 1000
     async with planes(server) as (one, other):
-        await one.until(lambda: one.names == other.names == [])
+        await eventually(lambda: one.names == other.names == [])
         texts = {f"s{number}": SERVICE.replace(b"web", b"s%d" % number) for number in range(count)}
         await one.store.replace(dict(texts), dict.fromkeys(texts, ABSENT_DIGEST))
-        await other.until(lambda: len(other.names) == count)
+        await eventually(lambda: len(other.names) == count)
         assert [len(found.entries) for found in other.sets] == [0, count]
         await other.store.replace(dict.fromkeys(texts), {name: digest_of(text) for name, text in texts.items()})
-        await one.until(lambda: one.names == [])
+        await eventually(lambda: one.names == [])
         assert one.store.text(digest_of(texts["s7"])) == texts["s7"]
         with pytest.raises(NotWritable, match="the limit of etcd"):
             await one.store.replace({"big": b"#" * 2_000_000}, {"big": ABSENT_DIGEST})
@@ -203,7 +197,7 @@ async def test_a_large_change_is_one(clock, server):
 @needs_etcd
 @pytest.mark.slow
 async def test_a_password_is_shown_and_tokens_are_renewed(tmp_path: Path) -> None:
-    with etcd(tmp_path, "--auth-token-ttl", "1") as server:
+    with Etcd(tmp_path, "--auth-token-ttl", "1") as server:
         for path, asked in (
             ("user/add", {"name": "root", "password": "pass"}),
             ("role/add", {"name": "root"}),
@@ -212,25 +206,25 @@ async def test_a_password_is_shown_and_tokens_are_renewed(tmp_path: Path) -> Non
         ):
             server.ask(f"auth/{path}", asked)
         async with planes(server, count=1, login=("root", "pass")) as (one,):
-            await one.until(lambda: one.names == [])
+            await eventually(lambda: one.names == [])
             # The token is worth nothing by then.
             await trio.sleep(3)
             await one.store.replace({"web": SERVICE}, {"web": ABSENT_DIGEST})
-            await one.until(lambda: one.names == ["web"])
+            await eventually(lambda: one.names == ["web"])
         async with planes(server, count=1, login=("root", "wrong")) as (one,):
-            await one.until(lambda: one.failure)
+            await eventually(lambda: one.failure)
             assert "authentication failed" in str(one.failure)
 
 
 @needs_etcd
 @pytest.mark.slow
 async def test_another_server_is_asked_when_one_is_silent(tmp_path: Path) -> None:
-    with etcd(tmp_path / "one") as server:
+    with Etcd(tmp_path / "one") as server:
         gone = Etcd(tmp_path / "gone")
         async with planes(gone, server, count=1) as (one,):
-            await one.until(lambda: one.names == [])
+            await eventually(lambda: one.names == [])
             await one.store.replace({"web": SERVICE}, {"web": ABSENT_DIGEST})
-            await one.until(lambda: one.names == ["web"])
+            await eventually(lambda: one.names == ["web"])
 
 
 @needs_etcd
@@ -242,33 +236,33 @@ async def test_over_tls_both_prove_who_they_are(tmp_path: Path) -> None:
     command = ("openssl", "req", "-x509", *options, *subject, "-keyout", str(key), "-out", str(certificate))
     await trio.run_process(command, capture_stderr=True)
     flags = ("--cert-file", certificate, "--key-file", key, "--trusted-ca-file", certificate, "--client-cert-auth")
-    with etcd(tmp_path, *map(str, flags), scheme="https") as server:
+    with Etcd(tmp_path, *map(str, flags), scheme="https") as server:
         access = {"authority": certificate, "certificate": certificate, "key": key}
         async with planes(server, count=1, **access) as (one,):
-            await one.until(lambda: one.names == [])
+            await eventually(lambda: one.names == [])
             await one.store.replace({"web": SERVICE}, {"web": ABSENT_DIGEST})
-            await one.until(lambda: one.names == ["web"])
+            await eventually(lambda: one.names == ["web"])
         async with planes(server, count=1, authority=certificate) as (one,):
-            await one.until(lambda: one.failure)
+            await eventually(lambda: one.failure)
 
 
 async def test_a_lost_configuration_is_not_an_empty_one(clock, server, tmp_path):
     mark = tmp_path / "mark"
     async with planes(server, count=1, mark=mark) as (one,):
-        await one.until(lambda: one.names == [])
+        await eventually(lambda: one.names == [])
         assert not mark.exists(), "there was no configuration yet"
         await one.store.replace({"web": SERVICE}, {"web": ABSENT_DIGEST})
         await one.store._client.change((), {}, [f"{one.store.prefix}head"])
-        await one.until(lambda: "so the store is empty" in str(one.failure))
+        await eventually(lambda: "so the store is empty" in str(one.failure))
     async with planes(server, count=1, mark=mark) as (again,):
-        await again.until(lambda: again.failure)
+        await eventually(lambda: again.failure)
         assert f"remove the file {mark}" in str(again.failure)
         assert again.sets == [], "the proxies keep their policies"
         # Another control plane restores the configuration.
         async with planes(server, count=1) as (other,):
-            await other.until(lambda: other.names == [])
+            await eventually(lambda: other.names == [])
             await other.store.replace({"web": SERVICE}, {"web": ABSENT_DIGEST})
-        await again.until(lambda: again.names == ["web"])
+        await eventually(lambda: again.names == ["web"])
 
 
 async def test_a_change_whose_response_is_lost_succeeds(clock):
@@ -277,7 +271,7 @@ async def test_a_change_whose_response_is_lost_succeeds(clock):
         await one.store.replace({"web": SERVICE}, {})
         one.store._client.loses_answer = True
         await one.store.replace({"web": None}, {})
-        await one.until(lambda: one.store.read_text("web") is None)
+        await eventually(lambda: one.store.read_text("web") is None)
 
 
 @pytest.mark.parametrize("text", [None, OTHER])

@@ -55,6 +55,3 @@ def cluster(directory: Path, size: int = 3) -> Iterator[list[Etcd]]:
     finally:
         for server in servers:
             server.kill()
-
-
-etcd = Etcd
