@@ -36,11 +36,11 @@ _MAX_COMPARED_LENGTH = 80
 
 
 class NotText(ValueError):
-    """The bytes are not valid text. ``place``: line and column of the first invalid byte."""
+    """The bytes are not valid text. ``position``: line and column of the first invalid byte."""
 
-    def __init__(self, place: tuple[int, int], message: str, hint: str) -> None:
+    def __init__(self, position: tuple[int, int], message: str, hint: str) -> None:
         super().__init__(f"{message}; {hint}")
-        self.place = place
+        self.place = position
         self.message = message
         self.hint = hint
 
@@ -123,11 +123,13 @@ def _decode_text(source: bytes) -> str:
         return source.decode(encoding)
     except UnicodeDecodeError as error:
         before = source[: error.start].decode(encoding, "replace")
-        place = (before.count("\n") + 1, len(before) - before.rfind("\n"))
+        position = (before.count("\n") + 1, len(before) - before.rfind("\n"))
         if encoding != "utf-8":
-            raise NotText(place, f"the file is not valid {encoding.upper()} text", "save it as UTF-8") from error
+            raise NotText(position, f"the file is not valid {encoding.upper()} text", "save it as UTF-8") from error
         raise NotText(
-            place, f"the file is not UTF-8 text: the byte 0x{source[error.start]:02X} is not valid", "save it as UTF-8"
+            position,
+            f"the file is not UTF-8 text: the byte 0x{source[error.start]:02X} is not valid",
+            "save it as UTF-8",
         ) from error
 
 

@@ -239,8 +239,8 @@ def write_temporary(path: Path, data: bytes, *, flush: bool = True, mode: int = 
 def delete_unfinished_files(directory: Path) -> None:
     """Delete the unfinished files of killed processes in a directory."""
     for path in directory.glob(".*"):
-        begun = _TEMPORARY.fullmatch(path.name)
-        if begun and not _is_alive(int(begun[1])):
+        match = _TEMPORARY.fullmatch(path.name)
+        if match and not _is_alive(int(match[1])):
             _unlink(path)
 
 

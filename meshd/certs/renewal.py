@@ -76,12 +76,12 @@ class Rotation:
             return Freshness.ALARM
         return Freshness.DUE if now >= not_before + life * self.fraction else Freshness.FRESH
 
-    def sleep(self, due: float, now: float, not_before: float = 0.0) -> float:
+    def sleep(self, deadline: float, now: float, not_before: float = 0.0) -> float:
         """Return the seconds to sleep before the next check of the clock; 0 if the time has come.
 
         It has also come if the clock was set back to before ``not_before``, the start of the present certificate.
         """
-        return 0.0 if now < not_before else max(0.0, min(due - now, self.max_sleep))
+        return 0.0 if now < not_before else max(0.0, min(deadline - now, self.max_sleep))
 
     def retry_after(self, failures: int, remaining: float, draw: float) -> float:
         """Return the seconds to wait after a failed renewal.

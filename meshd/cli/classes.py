@@ -78,7 +78,7 @@ def first_sentence(text: str | None) -> str:
 
 def shown_names(names: list[str]) -> list[str]:
     """The names before the second long one."""
-    longs = [at for at, name in enumerate(names) if name.startswith("--")]
+    longs = [index for index, name in enumerate(names) if name.startswith("--")]
     return names[: longs[1]] if len(longs) > 1 else names
 
 

@@ -196,7 +196,7 @@ def command_label(name: str) -> str:
     return ", ".join([*(short for short, full in ALIASES.items() if full == name and short != "ps"), name])
 
 
-def build_application(wanted: Collection[str] = COMMANDS) -> typer.Typer:
+def build_application(names: Collection[str] = COMMANDS) -> typer.Typer:
     """The command line with these commands."""
     app = typer.Typer(
         name="meshd",
@@ -213,7 +213,7 @@ def build_application(wanted: Collection[str] = COMMANDS) -> typer.Typer:
     )
     app.callback()(meshd)
     for name, entry in COMMANDS.items():
-        if name in wanted:
+        if name in names:
             module, _, attribute = entry.place.partition(":")
             found = getattr(import_module(f"meshd.cli.{module}"), attribute)
             if isinstance(found, typer.Typer):

@@ -63,8 +63,8 @@ def convert(
         emit_data("json", found.documents)
     elif output == "table" and found.documents:
         emit(output, ("kind", "namespace", "name"), [_row(each) for each in found.documents], empty="")
-    for at, document in enumerate(found.documents if output == "yaml" else ()):
-        if at:
+    for index, document in enumerate(found.documents if output == "yaml" else ()):
+        if index:
             print("---")
         emit_data("yaml", document)
     if not found.exact:

@@ -112,8 +112,8 @@ def normalize_arguments(words: list[str]) -> list[str]:
     if first == "help":
         words = [*words[1:], "--help"]
     if first.startswith("-") and first not in GLOBAL_FLAGS and "--" not in words:
-        at = next((at for at, word in enumerate(words) if word in COMMANDS or word in ALIASES), 0)
-        words = words[at:] + words[:at]
+        index = next((index for index, word in enumerate(words) if word in COMMANDS or word in ALIASES), 0)
+        words = words[index:] + words[:index]
     return [ALIASES.get(word, word) for word in words[:1]] + words[1:]
 
 

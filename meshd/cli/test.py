@@ -113,10 +113,10 @@ def run_tests(
 
 
 def _selected_cases(suite: Suite, keyword: str) -> list[Case]:
-    wanted = keyword.lower()
-    if wanted in suite.name.lower() or wanted in suite.file.name.lower():
+    needle = keyword.lower()
+    if needle in suite.name.lower() or needle in suite.file.name.lower():
         return list(suite.test.cases)
-    return [case for case in suite.test.cases if wanted in case.name.lower()]
+    return [case for case in suite.test.cases if needle in case.name.lower()]
 
 
 def _list_cases(selected: Sequence[tuple[Suite, Sequence[Case]]], output: str) -> None:

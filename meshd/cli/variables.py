@@ -28,24 +28,24 @@ _SERVICE_LINK: Final = r"(.+?)_(?:SERVICE_HOST|SERVICE_PORT(?:_.+)?|PORT(?:_\d+_
 
 
 def warnings_for(
-    names: Collection[str], command_variables: Collection[str], of_others: Callable[[str], Iterable[str]]
+    names: Collection[str], accepted: Collection[str], of_others: Callable[[str], Iterable[str]]
 ) -> Iterator[str]:
     """A warning for each unknown variable.
 
     Args:
         names: The names of all variables of the process.
-        command_variables: The variables of the running command.
+        accepted: The variables of the running command.
         of_others: Returns the variables of the command whose name is in a variable. It loads that command.
     """
     for name in sorted(names):
-        if not name.upper().startswith(PREFIX) or name in OTHER_NAMES or _is_known(name, command_variables):
+        if not name.upper().startswith(PREFIX) or name in OTHER_NAMES or _is_known(name, accepted):
             continue
         link = re.fullmatch(_SERVICE_LINK, name)
         if link is not None and f"{link[1]}_SERVICE_HOST" in names:
             continue
         others = set(of_others(name))
         if not _is_known(name, others):
-            nearest = _nearest_name(name.upper(), command_variables, others)
+            nearest = _nearest_name(name.upper(), accepted, others)
             hint = (
                 f"did you mean {nearest}?" if nearest else "`meshd COMMAND --help` lists the flags and their variables"
             )
@@ -57,15 +57,13 @@ def _is_known(name: str, known: Collection[str]) -> bool:
     return name in known or ("_BIND_" in name and f"{name.partition('_BIND_')[0]}_BIND" in known)
 
 
-def _nearest_name(name: str, command_variables: Collection[str], others: Collection[str]) -> str:
+def _nearest_name(name: str, accepted: Collection[str], others: Collection[str]) -> str:
     # People often omit the command, as in MESHD_LOG_LEVEL.
-    with_command = sorted((each for each in command_variables if each.endswith(name.removeprefix("MESHD"))), key=len)
+    with_command = sorted((each for each in accepted if each.endswith(name.removeprefix("MESHD"))), key=len)
     return next(
         iter(
             with_command
-            or similar_names(
-                name, sorted({*command_variables, *others, "MESHD_RUNTIME_DIR", switch.VARIABLE}), cutoff=0.75
-            )
+            or similar_names(name, sorted({*accepted, *others, "MESHD_RUNTIME_DIR", switch.VARIABLE}), cutoff=0.75)
         ),
         "",
     )

@@ -68,10 +68,10 @@ class _CacheFile:
 
     def read(self, digest: bytes) -> bytes:
         """The bytecode of a class; empty if the file does not have it."""
-        at = self._index.find(digest)
-        if self._file is None or at < 0:
+        position = self._index.find(digest)
+        if self._file is None or position < 0:
             return b""
-        _, offset, size = _INDEX_ENTRY.unpack_from(self._index, at)
+        _, offset, size = _INDEX_ENTRY.unpack_from(self._index, position)
         return os.pread(self._file.fileno(), size, offset)
 
     def close(self) -> None:

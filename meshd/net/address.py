@@ -33,8 +33,8 @@ class Address:
             ConfigError: the text has another form.
         """
         if "://" in text:
-            place = text.partition("://")[2].partition("/")[0]
-            raise ConfigError(f"{text!r} is a URL, but an address is expected: use only {place!r}")
+            address = text.partition("://")[2].partition("/")[0]
+            raise ConfigError(f"{text!r} is a URL, but an address is expected: use only {address!r}")
         host, colon, port = text.strip().rpartition(":")
         if not colon:
             host, port = "", text.strip()

@@ -67,11 +67,11 @@ class Channel:
         """The process id of the other process when it connected; None when the system does not report it."""
         return self._credential(0)
 
-    def _credential(self, at: int) -> int | None:
+    def _credential(self, index: int) -> int | None:
         if not hasattr(socket, "SO_PEERCRED"):
             return None
         found = self._sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-        return int(_CREDENTIALS.unpack(found)[at])
+        return int(_CREDENTIALS.unpack(found)[index])
 
     async def send(self, data: bytes, descriptors: Sequence[int] = ()) -> None:
         """Send a message. The descriptors stay open in this process.

@@ -128,22 +128,22 @@ ATTRIBUTE = struct.Struct("=HH")
 def is_listening(address: Address) -> bool:
     """Whether a program certainly listens at an IP address and TCP port. False may mean that it is unknown."""
     try:
-        wanted = ipaddress.ip_address(address.host)
+        server_address = ipaddress.ip_address(address.host)
         if sys.platform != "linux":
             return False
         with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, SOCK_DIAG) as kernel:
             # The kernel answers immediately.
             kernel.setblocking(False)  # noqa: FBT003
-            if wanted.version == 4:
+            if server_address.version == 4:
                 kernel.send(_diag_request(socket.AF_INET, address.port))
-                if any(bound[:4] in (bytes(4), wanted.packed) for bound, _ in _bound_addresses(kernel)):
+                if any(bound[:4] in (bytes(4), server_address.packed) for bound, _ in _bound_addresses(kernel)):
                     return True
                 # An IPv6 socket may also accept IPv4.
-                wanted = ipaddress.IPv6Address(b"\xff\xff".rjust(12, b"\0") + wanted.packed)
+                server_address = ipaddress.IPv6Address(b"\xff\xff".rjust(12, b"\0") + server_address.packed)
             kernel.send(_diag_request(socket.AF_INET6, address.port))
-            mapped = wanted.ipv4_mapped is not None
+            mapped = server_address.ipv4_mapped is not None
             return any(
-                bound == wanted.packed or (bound == bytes(16) and not (only_ipv6 and mapped))
+                bound == server_address.packed or (bound == bytes(16) and not (only_ipv6 and mapped))
                 for bound, only_ipv6 in _bound_addresses(kernel)
             )
     except (OSError, ValueError, struct.error):
@@ -167,35 +167,35 @@ def is_port_open(kernel: socket.socket, port: int) -> bool:
 
 def _diag_request(family: int, port: int) -> bytes:
     """``struct inet_diag_req_v2`` for all addresses of this port."""
-    wanted = struct.pack("=BBBBI", family, socket.IPPROTO_TCP, 0, 0, LISTENING)
-    wanted += struct.pack("!HH", port, 0) + bytes(36) + b"\xff" * 8
-    return HEADER.pack(HEADER.size + len(wanted), BY_FAMILY, DUMP, 1, 0) + wanted
+    request = struct.pack("=BBBBI", family, socket.IPPROTO_TCP, 0, 0, LISTENING)
+    request += struct.pack("!HH", port, 0) + bytes(36) + b"\xff" * 8
+    return HEADER.pack(HEADER.size + len(request), BY_FAMILY, DUMP, 1, 0) + request
 
 
 def _bound_addresses(kernel: socket.socket) -> Iterator[tuple[bytes, bool]]:
     """The addresses in a response, 16 bytes each, and whether they accept only IPv6."""
     while True:
         data = kernel.recv(64 * 1024)
-        at = 0
-        while at < len(data):
-            length, kind, *_ = HEADER.unpack_from(data, at)
-            if kind in END and (error := -struct.unpack_from("=i", data, at + HEADER.size)[0]) > 0:
+        offset = 0
+        while offset < len(data):
+            length, kind, *_ = HEADER.unpack_from(data, offset)
+            if kind in END and (error := -struct.unpack_from("=i", data, offset + HEADER.size)[0]) > 0:
                 raise OSError(error, "the kernel does not list its sockets")
             if kind in END or length < HEADER.size:
                 return
-            (bound,) = SOCKET.unpack_from(data, at + HEADER.size)
-            attributes = netlink_attributes(data[at + HEADER.size + SOCKET.size : at + length])
+            (bound,) = SOCKET.unpack_from(data, offset + HEADER.size)
+            attributes = netlink_attributes(data[offset + HEADER.size + SOCKET.size : offset + length])
             yield bound, any(attributes.get(ONLY_IPV6, b""))
-            at += _aligned_length(length)
+            offset += _aligned_length(length)
 
 
 def netlink_attributes(data: bytes) -> dict[int, bytes]:
     """The attributes at the end of a netlink message, by their type."""
-    found, at = {}, 0
-    while at + ATTRIBUTE.size <= len(data):
-        length, kind = ATTRIBUTE.unpack_from(data, at)
-        found[kind] = data[at + ATTRIBUTE.size : at + length]
-        at += _aligned_length(max(length, ATTRIBUTE.size))
+    found, offset = {}, 0
+    while offset + ATTRIBUTE.size <= len(data):
+        length, kind = ATTRIBUTE.unpack_from(data, offset)
+        found[kind] = data[offset + ATTRIBUTE.size : offset + length]
+        offset += _aligned_length(max(length, ATTRIBUTE.size))
     return found
 
 

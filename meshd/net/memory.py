@@ -63,9 +63,9 @@ class _Pipe:
         pieces: list[bytes] = []
         room = max_size
         while self.chunks and room and self.chunks[0][0] <= now:
-            at, piece = self.chunks.popleft()
+            arrival, piece = self.chunks.popleft()
             if len(piece) > room:
-                self.chunks.appendleft((at, piece[room:]))
+                self.chunks.appendleft((arrival, piece[room:]))
                 piece = piece[:room]
             pieces.append(piece)
             room -= len(piece)
@@ -242,8 +242,8 @@ class MemoryConnection:
 
     def unresponsive(self) -> bool:
         """See ``AcknowledgedConnection``: True while the wire is stalled."""
-        due = self._outgoing.next_arrival()
-        return self.wire.stalled and due is not None and trio.current_time() - due >= UNRESPONSIVE_AFTER
+        arrival = self._outgoing.next_arrival()
+        return self.wire.stalled and arrival is not None and trio.current_time() - arrival >= UNRESPONSIVE_AFTER
 
     def peer_closed(self) -> bool:
         """See ``AcknowledgedConnection``: always known here."""
@@ -430,8 +430,8 @@ class MemoryNetwork:
     def _listen(self, machine: str, address: Address, backlog: int) -> MemoryListener:
         host = LOOPBACK if is_loopback(address.host) else address.host
         port = address.port or self._free_port(machine)
-        for at, bound, taken in self._listeners:
-            if at == machine and taken == port and bound == host:
+        for owner, bound, taken in self._listeners:
+            if owner == machine and taken == port and bound == host:
                 raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
         key = (machine, host, port)
 
@@ -443,7 +443,7 @@ class MemoryNetwork:
         return listener
 
     def _free_port(self, machine: str) -> int:
-        taken = {port for at, _, port in self._listeners if at == machine}
+        taken = {port for owner, _, port in self._listeners if owner == machine}
         while True:
             self._next_port = self._next_port + 1 if self._next_port < 60999 else 32768
             if self._next_port not in taken:

@@ -86,38 +86,38 @@ def read(data: bytes) -> Iterator[Field]:
     Raises:
         BrokenMessage: the message is not valid.
     """
-    at = 0
-    while at < len(data):
-        key, at = _read_varint(data, at)
+    offset = 0
+    while offset < len(data):
+        key, offset = _read_varint(data, offset)
         form = key & 7
         value: int | bytes
         if form == VARINT:
-            value, at = _read_varint(data, at)
+            value, offset = _read_varint(data, offset)
         else:
             size = {FIXED64: 8, FIXED32: 4}.get(form, 0)
             if form == BYTES:
-                size, at = _read_varint(data, at)
+                size, offset = _read_varint(data, offset)
             elif not size:
                 raise InvalidMessage(f"field {key >> 3} has the unknown wire type {form}")
-            value = data[at : at + size]
-            at += size
-        if at > len(data):
+            value = data[offset : offset + size]
+            offset += size
+        if offset > len(data):
             raise InvalidMessage(f"it ends in the middle of field {key >> 3}")
         yield key >> 3, form, value
 
 
-def _read_varint(data: bytes, at: int) -> tuple[int, int]:
+def _read_varint(data: bytes, offset: int) -> tuple[int, int]:
     found = 0
-    for place, byte in enumerate(data[at : at + _MAX_VARINT_SIZE]):
-        found |= (byte & 0x7F) << 7 * place
+    for index, byte in enumerate(data[offset : offset + _MAX_VARINT_SIZE]):
+        found |= (byte & 0x7F) << 7 * index
         if byte < 0x80:
-            return found & UINT64_MASK, at + place + 1
+            return found & UINT64_MASK, offset + index + 1
     raise InvalidMessage("it ends in the middle of a number, or a number has no end")
 
 
-def repeated_field(data: bytes, wanted: int) -> list[bytes]:
+def repeated_field(data: bytes, field_number: int) -> list[bytes]:
     """All strings or messages with this field number. Raises as ``read``."""
-    return [value for number, _, value in read(data) if number == wanted and isinstance(value, bytes)]
+    return [value for number, _, value in read(data) if number == field_number and isinstance(value, bytes)]
 
 
 def fields_of(data: bytes) -> dict[int, int | bytes]:

@@ -79,7 +79,7 @@ def _parse_v1(data: bytes) -> ProxyProtocolHeader | None:
     if match is None:
         raise _protocol_error("the line is invalid")
     version = 4 if match[1] == b"TCP4" else 6
-    source, destination = (_parse_address(match[at].decode(), int(match[at + 2]), version) for at in (2, 3))
+    source, destination = (_parse_address(match[group].decode(), int(match[group + 2]), version) for group in (2, 3))
     return ProxyProtocolHeader(len(line), source, destination)
 
 
@@ -115,9 +115,9 @@ def _parse_v2(data: bytes, max_size: int) -> ProxyProtocolHeader | None:
         raise _protocol_error("the connection is not TCP")
     if length < 2 * width + 4:
         raise _protocol_error("the header is too short")
-    at = V2_PREFIX_SIZE
-    hosts = [_normalize_address(ipaddress.ip_address(data[at + index * width :][:width])) for index in range(2)]
-    ports = [int.from_bytes(data[at + 2 * width + 2 * index :][:2], "big") for index in range(2)]
+    offset = V2_PREFIX_SIZE
+    hosts = [_normalize_address(ipaddress.ip_address(data[offset + index * width :][:width])) for index in range(2)]
+    ports = [int.from_bytes(data[offset + 2 * width + 2 * index :][:2], "big") for index in range(2)]
     return ProxyProtocolHeader(size, Address(hosts[0], ports[0]), Address(hosts[1], ports[1]))
 
 

@@ -159,20 +159,20 @@ def _is_request(data: bytes) -> bool:
 def _classify_tls(data: bytes) -> SniffResult | None:
     """Combine the records of the handshake message, and then parse it."""
     message = b""
-    at, size = 0, len(data)
+    offset, size = 0, len(data)
     for _ in range(MAX_FRAGMENTS):
         # Clients send the versions 0x0300 to 0x0304. RFC 8446 says that the value must be ignored.
-        if (at < size and data[at] != _HANDSHAKE) or (at + 1 < size and data[at + 1] != 3):
+        if (offset < size and data[offset] != _HANDSHAKE) or (offset + 1 < size and data[offset + 1] != 3):
             return OPAQUE
-        if at + 5 > size:
+        if offset + 5 > size:
             return None
-        length = data[at + 3] << 8 | data[at + 4]
+        length = data[offset + 3] << 8 | data[offset + 4]
         if not 0 < length <= MAX_RECORD:
             return OPAQUE
-        message += data[at + 5 : at + 5 + length]
+        message += data[offset + 5 : offset + 5 + length]
         found = _read_message(message)
-        at += 5 + length
-        if found is not None or at > size:
+        offset += 5 + length
+        if found is not None or offset > size:
             return found
     return OPAQUE
 
@@ -196,20 +196,22 @@ def _read_message(message: bytes) -> SniffResult | None:
 
 def _read_hello(data: bytes, end: int) -> ClientHello:
     """RFC 8446, section 4.1.2. Section 4.2 allows each type of extension only once."""
-    at = _skip_short_vector(data, 4 + 2 + 32, end)  # the header, the version and the random bytes; then the session id
-    at = _skip_vector(data, at, end)  # cipher suites
-    at = _skip_short_vector(data, at, end)  # compression methods
-    if at == end:
+    offset = _skip_short_vector(
+        data, 4 + 2 + 32, end
+    )  # the header, the version and the random bytes; then the session id
+    offset = _skip_vector(data, offset, end)  # cipher suites
+    offset = _skip_short_vector(data, offset, end)  # compression methods
+    if offset == end:
         return ClientHello()
-    if _skip_vector(data, at, end) != end:
+    if _skip_vector(data, offset, end) != end:
         raise _Malformed
-    at += 2
+    offset += 2
     name, curves = "", b""
     alpn: tuple[str, ...] = ()
     seen: set[int] = set()
-    while at < end:
-        start, stop = at + 4, _skip_vector(data, at + 2, end)
-        kind = data[at] << 8 | data[at + 1]
+    while offset < end:
+        start, stop = offset + 4, _skip_vector(data, offset + 2, end)
+        kind = data[offset] << 8 | data[offset + 1]
         if kind in seen:
             raise _Malformed
         seen.add(kind)
@@ -222,36 +224,36 @@ def _read_hello(data: bytes, end: int) -> ClientHello:
             curves = data[start:stop][2:]
         elif kind == _SUPPORTED_VERSIONS and (_skip_short_vector(data, start, stop) - start - 1) % 2:
             raise _Malformed
-        at = stop
+        offset = stop
     return ClientHello(name, alpn, curves)
 
 
-def _read_server_name(data: bytes, at: int, end: int) -> str:
+def _read_server_name(data: bytes, offset: int, end: int) -> str:
     """RFC 6066, section 3: at most one name of each type, and only one type exists."""
     found = ""
-    while at < end:
-        stop = _skip_vector(data, at + 1, end)
-        if data[at] == 0:
-            value = data[at + 3 : stop]
+    while offset < end:
+        stop = _skip_vector(data, offset + 1, end)
+        if data[offset] == 0:
+            value = data[offset + 3 : stop]
             if found or not _HOST_NAME.fullmatch(value):
                 raise _Malformed
             # Some clients send the dot at the end of the name, although the RFC forbids it.
             found = value.decode("ascii").lower().removesuffix(".")
-        at = stop
+        offset = stop
     return found
 
 
-def _read_alpn(data: bytes, at: int, end: int) -> tuple[str, ...]:
+def _read_alpn(data: bytes, offset: int, end: int) -> tuple[str, ...]:
     """RFC 7301, section 3.1. Names that are not ASCII are GREASE (RFC 8701)."""
     found: list[str] = []
-    while at < end:
-        stop = _skip_short_vector(data, at, end)
-        value = data[at + 1 : stop]
+    while offset < end:
+        stop = _skip_short_vector(data, offset, end)
+        value = data[offset + 1 : stop]
         if not value:
             raise _Malformed
         if value.isascii():
             found.append(value.decode("ascii"))
-        at = stop
+        offset = stop
     return tuple(found)
 
 
@@ -259,16 +261,16 @@ class _Malformed(Exception):  # used only in this file
     """The bytes are not a valid ClientHello."""
 
 
-def _skip_vector(data: bytes, at: int, end: int) -> int:
-    """The position after the vector at ``at``, whose length has two bytes. The vector must not reach beyond ``end``."""
-    if at + 2 > end or (stop := at + 2 + (data[at] << 8 | data[at + 1])) > end:
+def _skip_vector(data: bytes, offset: int, end: int) -> int:
+    """The position after the vector at ``offset``, whose length has two bytes. The vector must not reach beyond ``end``."""
+    if offset + 2 > end or (stop := offset + 2 + (data[offset] << 8 | data[offset + 1])) > end:
         raise _Malformed
     return stop
 
 
-def _skip_short_vector(data: bytes, at: int, end: int) -> int:
+def _skip_short_vector(data: bytes, offset: int, end: int) -> int:
     """The same for a vector whose length has one byte."""
-    if at >= end or (stop := at + 1 + data[at]) > end:
+    if offset >= end or (stop := offset + 1 + data[offset]) > end:
         raise _Malformed
     return stop
 

@@ -100,8 +100,8 @@ def _counting_factory(constructor: Callable[[Any, Registry], Any]) -> Factory:
     return lambda specification, context: constructor(specification, context.registry)
 
 
-def _only_if(wanted: Callable[[Any], bool], make: Factory) -> Factory:
-    return lambda specification, context: make(specification, context) if wanted(specification) else None
+def _only_if(predicate: Callable[[Any], bool], make: Factory) -> Factory:
+    return lambda specification, context: make(specification, context) if predicate(specification) else None
 
 
 _COMPRESSOR = Lazy("compression.filter", "Compressor")
@@ -133,9 +133,9 @@ def _build_inserted(
 ) -> Iterable[NamedFilter]:
     def build(specifications: Iterable[FilterSpec]) -> list[NamedFilter]:
         # The access log and ``meshd why`` show this name, which must not contain spaces.
-        of = f"[{specification.resource.replace(' ', '/')}]"
+        suffix = f"[{specification.resource.replace(' ', '/')}]"
         filters = (one for each in specifications for one in build_filters((each,), context))
-        return [attrs.evolve(each, name=each.name + of) for each in filters]
+        return [attrs.evolve(each, name=each.name + suffix) for each in filters]
 
     if not specification.variants:
         return build(specification.filters)
@@ -227,7 +227,7 @@ def registrations_in_order(specifications: Collection[FilterSpec]) -> tuple[tupl
             raise ConfigError(f"{type(specification).__name__} is not a filter")
     by_name = {registration.name: position for position, registration in enumerate(FILTERS)}
 
-    def place(each: FilterSpec) -> float:
+    def sort_key(each: FilterSpec) -> float:
         position = positions[type(each)]
         if not (before := FILTERS[position].before(each)):
             return position
@@ -235,7 +235,7 @@ def registrations_in_order(specifications: Collection[FilterSpec]) -> tuple[tupl
             raise ConfigError(f"{before} is not a position for a filter", origin=getattr(each, "resource", ""))
         return by_name[before] - 0.5
 
-    ordered = sorted(specifications, key=place)
+    ordered = sorted(specifications, key=sort_key)
     return tuple((FILTERS[positions[type(each)]], each) for each in ordered)
 
 
@@ -245,8 +245,8 @@ def build_filters(specifications: Collection[FilterSpec], context: FilterContext
     Raises:
         ConfigError: a specification is invalid.
     """
-    lines = registrations_in_order(specifications)
-    return tuple(one for registration, each in lines for one in registration.build(registration, each, context))
+    ordered = registrations_in_order(specifications)
+    return tuple(one for registration, each in ordered for one in registration.build(registration, each, context))
 
 
 def build_connection_filters(

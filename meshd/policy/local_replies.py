@@ -82,7 +82,7 @@ class _Mapper:
 
 def _condition_matches(condition: ReplyCondition, exchange: Exchange, status: int) -> bool:
     return condition.lowest <= status <= condition.highest and all(
-        any(not wanted or flag in wanted for flag in exchange.flags) for wanted in condition.flags
+        any(not expected or flag in expected for flag in exchange.flags) for expected in condition.flags
     )
 
 

@@ -26,9 +26,9 @@ RequestPredicate = Callable[[RequestHead], object]
 def compile_conditions(match: RouteMatch) -> RequestPredicate | None:
     """All conditions except that for the path as one predicate; None if there are none."""
     tests = [
-        _attribute_predicate(attribute, compile_string(wanted))
-        for attribute, wanted in (("method", match.method), ("authority", match.authority), ("scheme", match.scheme))
-        if wanted is not None
+        _attribute_predicate(attribute, compile_string(expected))
+        for attribute, expected in (("method", match.method), ("authority", match.authority), ("scheme", match.scheme))
+        if expected is not None
     ]
     tests += [_header_predicate(header) for header in match.headers]
     tests += [_query_predicate(parameter) for parameter in match.query]

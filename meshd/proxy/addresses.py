@@ -36,7 +36,7 @@ class Binding:
         port = self.address.port
         if not self.movable or port == 0:
             return (self.address,)
-        return tuple(Address(self.address.host, at) for at in range(port, min(port + MAX_PORT_ATTEMPTS, 65536)))
+        return tuple(Address(self.address.host, number) for number in range(port, min(port + MAX_PORT_ATTEMPTS, 65536)))
 
 
 @attrs.frozen

@@ -292,19 +292,19 @@ class CompiledSnapshot:
             return problem
         return missing_destination_reason(self.clusters_like(cluster.rpartition("|")[2]), cluster, missing)
 
-    def wrong_port_reason(self, wanted: Address) -> str:
+    def wrong_port_reason(self, target: Address) -> str:
         """Why a request must not be forwarded by DNS: its host is a service of the mesh without routes at this port."""
-        reason = self._wrong_port_reasons.get(wanted)
+        reason = self._wrong_port_reasons.get(target)
         if reason is None:
             # Loaded here because only requests to unknown hosts need it.
             from meshd.proxy.capture.records import unreachable_port_reason
 
             try:
-                clusters = self._related(wanted.host)
+                clusters = self._related(target.host)
             except ConfigError as error:
                 return self.unreadable_reason(error)
-            reason = unreachable_port_reason(clusters, wanted.host, wanted.port, self.snapshot.telemetry.node.namespace)
-            put_or_reset(self._wrong_port_reasons, wanted, reason, _MAX_CACHED_DESTINATIONS)
+            reason = unreachable_port_reason(clusters, target.host, target.port, self.snapshot.telemetry.node.namespace)
+            put_or_reset(self._wrong_port_reasons, target, reason, _MAX_CACHED_DESTINATIONS)
         return reason
 
     def virtual_address_reason(self, address: Address, *, final: bool = True) -> str:

@@ -109,12 +109,12 @@ def requested_address(exchange: ProxyExchange, cluster: Cluster) -> Address:
     if not cluster.dynamic_dns and (connection.captured or connection.direction is Direction.INBOUND):
         return connection_destination(connection)
     try:
-        wanted = parse_authority_address(exchange.request)
+        target = parse_authority_address(exchange.request)
     except ConfigError as error:
         raise no_healthy_upstream_error(str(error)) from error
     if cluster.dynamic_dns and cluster.tls is not None and b":" not in exchange.request.authority.rpartition(b"]")[2]:
-        return Address(wanted.host, 443)
-    return wanted
+        return Address(target.host, 443)
+    return target
 
 
 async def host_for_server_name(
@@ -152,15 +152,15 @@ async def passthrough_host(exchange: ProxyExchange, upstream: PassthroughUpstrea
     config, connection = exchange.config, exchange.connection
     if upstream.cluster.captured_port:
         return application_host(upstream, connection, config)
-    wanted = requested_address(exchange, upstream.cluster)
+    target = requested_address(exchange, upstream.cluster)
     try:
-        ip = str(ipaddress.ip_address(wanted.host))
+        ip = str(ipaddress.ip_address(target.host))
     except ValueError:
-        if cause := config.wrong_port_reason(wanted):
+        if cause := config.wrong_port_reason(target):
             raise no_healthy_upstream_error(cause) from None
-        addresses = await _resolve(exchange, wanted.host, upstream)
-        return resolved_host(upstream, connection, addresses, wanted.port, config)
-    return host_at(upstream, connection, Address(ip, wanted.port), config)
+        addresses = await _resolve(exchange, target.host, upstream)
+        return resolved_host(upstream, connection, addresses, target.port, config)
+    return host_at(upstream, connection, Address(ip, target.port), config)
 
 
 @contextmanager

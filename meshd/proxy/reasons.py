@@ -72,10 +72,10 @@ def bound_host(listener: str) -> str:
 
 def blocked_host_reason(clusters: Iterable[Cluster], request: RequestHead, namespace: str) -> str:
     """Why a request to an unknown host is refused (``outboundTrafficPolicy: REGISTRY_ONLY``), and how to allow it."""
-    clusters, wanted = tuple(clusters), wanted_address(request)
+    clusters, target = tuple(clusters), wanted_address(request)
     return unreachable_port_reason(
-        clusters, wanted.host, wanted.port, namespace, external=True
-    ) or _not_registered_reason(wanted.host, similar_services_hint(clusters, wanted.host))
+        clusters, target.host, target.port, namespace, external=True
+    ) or _not_registered_reason(target.host, similar_services_hint(clusters, target.host))
 
 
 def closed_connection_reason(clusters: Iterable[Cluster], info: ConnectionInfo, namespace: str) -> str:

@@ -145,11 +145,11 @@ class Client:
     async def _send(self, call: Call, to: Address, records: Records | None) -> Answer:
         started = trio.current_time()
         client = await self._connection(call, to)
-        here = client.connection.local
-        expected = records.expect(here) if records is not None else None
+        local = client.connection.local
+        expected = records.expect(local) if records is not None else None
         try:
             head, body, trailers = await _send_request(client, call)
-            took = round(trio.current_time() - started, DURATION_DECIMALS)
+            duration = round(trio.current_time() - started, DURATION_DECIMALS)
             if expected is not None:
                 # A proxy that was killed in the meantime has no record.
                 with trio.move_on_after(1):
@@ -157,14 +157,24 @@ class Client:
         finally:
             self._put_back(client, call, to)
             if records is not None:
-                records.forget(here)
+                records.forget(local)
         await trio.testing.wait_all_tasks_blocked()
         record = expected.record if expected is not None else None
         answered = record is not None and record.detail == "via_upstream"
         served_by, service = self._view.name_of(record.endpoint) if record is not None and answered else ("", "")
         hosts = self._view.journal.hosts(record.request_id) if record is not None else ()
         return Answer(
-            head.status, FieldView(head.headers), body, took, served_by, record, hosts, trailers, call.line, "", service
+            head.status,
+            FieldView(head.headers),
+            body,
+            duration,
+            served_by,
+            record,
+            hosts,
+            trailers,
+            call.line,
+            "",
+            service,
         )
 
     async def connect(self, to: Address) -> Connection:

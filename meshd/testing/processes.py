@@ -212,11 +212,11 @@ class ControlProcess(Process[ControlPlane]):
             node = nodes.get(status.node)
             if node is None:
                 return f"{proxy.name} is not registered ({status.problem or 'no problem is known'})"
-            wanted = components.api.polling.version_of(node)
-            if wanted not in (status.version, status.refused):
-                return f"{proxy.name} does not run {wanted[:12]} yet ({status.problem or 'no problem is known'})"
-            if node.status is None or wanted not in (node.status.applied, node.status.refused):
-                return f"{proxy.name} has not reported yet that it runs {wanted[:12]}"
+            expected = components.api.polling.version_of(node)
+            if expected not in (status.version, status.refused):
+                return f"{proxy.name} does not run {expected[:12]} yet ({status.problem or 'no problem is known'})"
+            if node.status is None or expected not in (node.status.applied, node.status.refused):
+                return f"{proxy.name} has not reported yet that it runs {expected[:12]}"
         return ""
 
     def _published(self) -> bool:

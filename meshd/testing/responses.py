@@ -196,8 +196,8 @@ class FieldView(Mapping[str, str]):
 
     def get_all(self, name: str) -> tuple[str, ...]:
         """All values of a name, in order."""
-        wanted = name.lower()
-        return tuple(value for field, value in self.all if field == wanted)
+        lower_name = name.lower()
+        return tuple(value for field, value in self.all if field == lower_name)
 
     def __iter__(self) -> Iterator[str]:
         return iter(dict.fromkeys(name for name, _ in self.all))

@@ -50,14 +50,14 @@ async def open_mesh(
         RuntimeError: trio does not use simulated time, a call has no ``await``, or the test exceeded ``patience``.
     """
     _require_virtual_time()
-    with seeded_scheduler(seed), _state_directory(directory) as place:
+    with seeded_scheduler(seed), _state_directory(directory) as path:
         # An exception of the test is raised without an exception group, so that failed assertions are easy to read.
         failure: BaseException | None = None
         watchdog = _Watchdog(patience, trio.lowlevel.current_task())
         # All processes of the mesh run in this nursery. A bug in one of them fails the test.
         async with trio.open_nursery() as mesh_nursery:
             settings = Settings(seed, trust_domain, certificate_ttl, beside)
-            mesh = Mesh(mesh_nursery, place, settings)
+            mesh = Mesh(mesh_nursery, path, settings)
             mesh_nursery.start_soon(watchdog.watch, mesh_nursery.cancel_scope)
             mesh.control.start()
             await mesh.control.ready()

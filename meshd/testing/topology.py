@@ -186,14 +186,14 @@ def required_services(
         known: The declared services that the test has not added.
     """
     hosts = {resolve(name, "default") for name in names}
-    wanted = set(hosts)
+    required = set(hosts)
     for name in names:
         # The name of a workload consists of its service and a version.
-        wanted |= {service_host(each.name, each.namespace) for each in known if name in _workload_names(each)}
+        required |= {service_host(each.name, each.namespace) for each in known if name in _workload_names(each)}
     for document in documents:
         if isinstance(document.resource, VirtualService) and _concerns_hosts(document, hosts):
-            wanted |= {resolve(host, document.namespace) for host in _destination_hosts(document.resource)}
-    return tuple(each for each in known if service_host(each.name, each.namespace) in wanted)
+            required |= {resolve(host, document.namespace) for host in _destination_hosts(document.resource)}
+    return tuple(each for each in known if service_host(each.name, each.namespace) in required)
 
 
 def _workload_names(role: DeclaredService) -> set[str]:

@@ -170,12 +170,12 @@ class Service:
 
     def __getitem__(self, version: str) -> Workload:
         """The workload of a version: ``reviews["v2"]``."""
-        wanted = f"{self.name}-{version}"
+        name = f"{self.name}-{version}"
         for workload in self.workloads:
-            if workload.name in (wanted, version):
+            if workload.name in (name, version):
                 return workload
         names = [workload.name for workload in self.workloads]
-        raise UnknownWorkload(f"{self.name} has no version {version!r}{suggestion(wanted, names)}")
+        raise UnknownWorkload(f"{self.name} has no version {version!r}{suggestion(name, names)}")
 
     @property
     def workload(self) -> Workload:
@@ -373,8 +373,8 @@ class Machines:
         """Add a machine with an application and its sidecar, and start both."""
         ip, machine = self._machine()
         workload = Workload(name, Address(ip, spec.port), Client(machine, self._view), self._ready)
-        here = Address(LOOPBACK if spec.sidecar else "", spec.port)
-        site = AppEnvironment(self._nursery, machine, here, self._timers, spec.http)
+        address = Address(LOOPBACK if spec.sidecar else "", spec.port)
+        site = AppEnvironment(self._nursery, machine, address, self._timers, spec.http)
         workload.app = FakeApp(name, script, site, workload.call)
         self._by_ip[ip] = workload, spec.service
         workload.app.start()

@@ -231,7 +231,7 @@ def test_priorities_localities_and_health_count_as_for_envoy(street: Street) -> 
     members.set_endpoints(endpoints)
     for host, (_, _, _, healthy) in zip(members.hosts.values(), GRADES, strict=True):
         host.healthy = healthy
-    members.review()
+    members.rebalance()
     found = set()
     for at in range(200):
         request = RequestHead(b"GET", b"/graded", b"a", Headers.of([(b"x-user", b"%d" % at)]))

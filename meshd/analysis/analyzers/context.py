@@ -66,7 +66,7 @@ class AnalyzerContext:
         cls,
         documents: Iterable[Document],
         *,
-        refused: Iterable[Document] = (),
+        invalid: Iterable[Document] = (),
         unreadable_keys: Collection[Key] = (),
         known_hosts: Collection[str] = (),
         now: datetime | None = None,
@@ -74,8 +74,8 @@ class AnalyzerContext:
         read_file: Callable[[str], str] = read_no_file,
     ) -> AnalyzerContext:
         """Creates the context from valid and invalid resources."""
-        readable = tuple(document for document in refused if document.resource is not None)
-        unreadable = tuple(document for document in refused if document.resource is None)
+        readable = tuple(document for document in invalid if document.resource is not None)
+        unreadable = tuple(document for document in invalid if document.resource is None)
         return cls(
             (*(document for document in documents if not document.stands_in), *readable),
             frozenset(document.key for document in readable),

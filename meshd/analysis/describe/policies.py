@@ -212,10 +212,8 @@ def _effect_text(policy: NamedResource[Any]) -> str:
 def deny_all_reason(config: MeshConfiguration, subject: PolicySubject) -> str:
     """The policy that denies every request, "" if there is none: a DENY for all, or ALLOW policies that allow none."""
     mesh = config.mesh
-    workload_policies = policies_for_workload(
-        mesh.authorization_policies, subject.namespace, subject.labels, mesh.root_namespace
-    )
-    by_action = grouped((each.resource.action, each) for each in workload_policies if not each.dry_run)
+    applied = policies_for_workload(mesh.authorization_policies, subject.namespace, subject.labels, mesh.root_namespace)
+    by_action = grouped((each.resource.action, each) for each in applied if not each.dry_run)
     for each in by_action.get(Action.DENY, ()):
         if MATCH_ALL_RULE in each.resource.rules:
             return f"{each} denies all requests"

@@ -341,12 +341,8 @@ def no_sidecar_reason(config: MeshConfiguration, workload: KnownWorkload) -> str
     if isinstance(document.resource, WorkloadEntry):
         mode = workload.labels.get(TLS_MODE)
         meshed = mode == "istio" if mode is not None else bool(document.resource.serviceAccount)
-        requests_sidecar = "true" in (workload.labels.get(INJECT), workload.annotations.get(INJECT))
-        return (
-            ""
-            if meshed or requests_sidecar
-            else f"its WorkloadEntry has no service account, or {TLS_MODE} is not istio"
-        )
+        opts_in = "true" in (workload.labels.get(INJECT), workload.annotations.get(INJECT))
+        return "" if meshed or opts_in else f"its WorkloadEntry has no service account, or {TLS_MODE} is not istio"
     if workload.labels.get(TLS_MODE) == "istio":
         return ""
     if document.kind == "Pod" and document.status.get("podIP"):

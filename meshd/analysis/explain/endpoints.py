@@ -272,10 +272,8 @@ def _server_name_text(tls: UpstreamTls, service: str, *, by_requests: bool) -> s
     Opaque connections have no name.
     """
     name = tls.sni or ("" if by_requests or service.startswith("*") else service)
-    server_name_text = (
-        f"as {name}" if name else "the name of the call as server name" if by_requests else "no server name"
-    )
-    name = f"the proxy sends {server_name_text}"
+    sni_text = f"as {name}" if name else "the name of the call as server name" if by_requests else "no server name"
+    name = f"the proxy sends {sni_text}"
     return f"{name}, and accepts any server certificate" if tls.insecure_skip_verify else name
 
 

@@ -53,15 +53,15 @@ def with_ejections(config: MeshConfiguration, mode: Direction, scope: ProxyAttri
     """A decision with the ejected endpoints of its cluster, by the deciding proxies and by others."""
     if mode is Direction.INBOUND or not config.ejecting_proxies or not decision.cluster:
         return decision
-    deciding_names = {each.name for each in _deciding_proxies(config, scope)}
+    names = {each.name for each in _deciding_proxies(config, scope)}
     found: dict[str, list[tuple[RunningProxy, EjectedHost]]] = {}
     for proxy in config.ejecting_proxies:
         for each in proxy.ejections.hosts:
-            if _is_of_cluster(each, decision, is_deciding=proxy.name in deciding_names):
+            if _is_of_cluster(each, decision, is_deciding=proxy.name in names):
                 found.setdefault(each.host, []).append((proxy, each))
     return attrs.evolve(
         decision,
-        ejected=tuple(_ejected_endpoint(host, reports, deciding_names) for host, reports in sorted(found.items())),
+        ejected=tuple(_ejected_endpoint(host, reports, names) for host, reports in sorted(found.items())),
     )
 
 
@@ -102,10 +102,10 @@ def _cluster_host(cluster: str) -> str:
 
 
 def _ejected_endpoint(
-    host: str, reports: list[tuple[RunningProxy, EjectedHost]], deciding_names: set[str]
+    host: str, reports: list[tuple[RunningProxy, EjectedHost]], deciding: set[str]
 ) -> EjectedEndpoint:
-    here = [(proxy, each) for proxy, each in reports if proxy.name in deciding_names]
+    here = [(proxy, each) for proxy, each in reports if proxy.name in deciding]
     _, longest = max(here or reports, key=lambda pair: pair[1].seconds)
     names = tuple(proxy.name for proxy, _ in here)
-    others = {proxy.name for proxy, _ in reports} - deciding_names
+    others = {proxy.name for proxy, _ in reports} - deciding
     return EjectedEndpoint(host, longest.reason, longest.seconds, names[:MAX_LISTED_PROXIES], len(others))

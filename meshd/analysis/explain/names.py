@@ -33,10 +33,10 @@ def running_proxy(proxies: Iterable[ProxyAttributes], name: str, namespace: str)
     found: tuple[int, ProxyAttributes | None] = (0, None)
     for each in proxies:
         bare_name = _without_namespace(name, each.namespace, namespace)
-        for proxy_name in _proxy_names(each):
+        for alias in _proxy_names(each):
             # The longest name is the most specific one: ``shop-v2`` also begins like the proxy ``shop``.
-            if bare_name and len(proxy_name) > found[0] and _is_node(bare_name, proxy_name):
-                found = len(proxy_name), each
+            if bare_name and len(alias) > found[0] and _is_node(bare_name, alias):
+                found = len(alias), each
     return found[1]
 
 
@@ -49,22 +49,22 @@ def described_workload(workloads: Iterable[KnownWorkload], name: str, namespace:
     return None
 
 
-def _without_namespace(name: str, proxy_name: str, default: str) -> str:
-    """A name without its namespace, which is before or after it; "" if it has another namespace than ``proxy_name``."""
+def _without_namespace(name: str, alias: str, default: str) -> str:
+    """A name without its namespace, which is before or after it; "" if it has another namespace than ``alias``."""
     space, slash, bare = name.rpartition("/")
-    if slash and space != proxy_name:
+    if slash and space != alias:
         return ""
-    if bare.endswith(f".{proxy_name}"):
-        return bare.removesuffix(f".{proxy_name}")
-    return bare if slash or proxy_name == default else ""
+    if bare.endswith(f".{alias}"):
+        return bare.removesuffix(f".{alias}")
+    return bare if slash or alias == default else ""
 
 
-def _is_node(bare_name: str, proxy_name: str) -> bool:
-    """Whether this is ``proxy_name``, its name with machine and port, or one of its pods."""
-    if bare_name == proxy_name:
+def _is_node(bare_name: str, alias: str) -> bool:
+    """Whether this is ``alias``, its name with machine and port, or one of its pods."""
+    if bare_name == alias:
         return True
     head, _, port = bare_name.rpartition(".")
-    return (port.isdigit() and f"{head}.".startswith(f"{proxy_name}.")) or bare_name.startswith(f"{proxy_name}-")
+    return (port.isdigit() and f"{head}.".startswith(f"{alias}.")) or bare_name.startswith(f"{alias}-")
 
 
 def _proxy_names(proxy: ProxyAttributes) -> Iterator[str]:
@@ -82,14 +82,10 @@ def _proxy_names(proxy: ProxyAttributes) -> Iterator[str]:
 def similar_proxy(config: MeshConfiguration, name: str, namespace: str) -> str:
     """The existing name that is most similar to a wrong one, as in ``default/reviews``; "" if there is none."""
     known = {
-        f"{each.namespace}/{proxy_name}": None
-        for each in config.proxies
-        for proxy_name in (each.name, each.service_account)
+        f"{each.namespace}/{alias}": None for each in config.proxies for alias in (each.name, each.service_account)
     }
     known |= {
-        f"{each.namespace}/{proxy_name}": None
-        for each in config.pods.everything
-        for proxy_name in (each.name, account_of(each))
+        f"{each.namespace}/{alias}": None for each in config.pods.everything for alias in (each.name, account_of(each))
     }
     wanted = name if "/" in name else f"{namespace}/{name}"
     found = similar_names(wanted, known, cutoff=MIN_SIMILARITY)

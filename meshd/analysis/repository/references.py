@@ -67,7 +67,7 @@ def _likely_location(finding: Finding, namespaces: set[str], skipped: Collection
     # A Service without a namespace is read as one of `default`, but `kubectl -n` can install it anywhere.
     if missing.similar and not missing.similar.startswith(f"{name}.{DEFAULT_NAMESPACE}."):
         return ""
-    own = finding.resource.partition(" ")[2].partition("/")[0]
-    if namespace not in {"", own} and namespace not in namespaces:
+    finding_namespace = finding.resource.partition(" ")[2].partition("/")[0]
+    if namespace not in {"", finding_namespace} and namespace not in namespaces:
         return "the cluster"
     return _SKIPPED if name.encode() in skipped else ""

@@ -182,7 +182,7 @@ def _build_context(loaded: LoadedConfig, now: datetime | None, registered: tuple
     )
     context = AnalyzerContext.of(
         documents,
-        refused=loaded.refused,
+        invalid=loaded.refused,
         unreadable_keys=loaded.unreadable_keys,
         now=now,
         read_file=read_certificates_and_keys,

@@ -499,11 +499,11 @@ class Proxy:
                 admin.server(
                     timers,
                     names=allowed_hosts(self.settings.admin.address, deps.hostname),
-                    instead={**overrides, **self.pages, "/status": Action(lambda _query: self._status(started))},
+                    overrides={**overrides, **self.pages, "/status": Action(lambda _query: self._status(started))},
                 ),
             ),
             ("health", self.settings.health, health_server(not_ready, timers, more=health_pages)),
-            ("stats", self.settings.stats, metrics_server(engine.deps.registry, timers, instead=overrides)),
+            ("stats", self.settings.stats, metrics_server(engine.deps.registry, timers, overrides=overrides)),
         ]
         if self.istio_agent.address is not None:
             pages = {"/quitquitquit": Action(admin.quitquitquit, changes=True)}

@@ -268,30 +268,30 @@ class OrderRequests:
     publish: Publish
     keep: Callable[[PendingOrder], None]
 
-    async def obtain(self, begun: PendingOrder | None, replaces: str = "") -> tuple[str, str]:
+    async def obtain(self, pending: PendingOrder | None, replaces: str = "") -> tuple[str, str]:
         """Get a certificate: create or continue an order, prove the control over the host, and send the request.
 
         Args:
-            begun: An order from before a restart.
+            pending: An order from before a restart.
             replaces: The name of the certificate that is renewed (RFC 9773, section 5), or "".
 
         Returns:
             The certificate chain and its key, as PEM text.
         """
-        found = await self._continue(begun) if begun is not None else None
-        begun, order = (begun, found) if begun is not None and found is not None else await self._begin(replaces)
+        found = await self._continue(pending) if pending is not None else None
+        pending, order = (pending, found) if pending is not None and found is not None else await self._begin(replaces)
         if order.status == PENDING:
             for url in order.authorizations:
                 await self._prove(url)
-            order = await self._wait(begun.url, {PENDING})
+            order = await self._wait(pending.url, {PENDING})
         if order.status == READY:
-            order = await self._finalize(begun, order)
+            order = await self._finalize(pending, order)
         if order.status == PROCESSING:
-            order = await self._wait(begun.url, {PROCESSING})
+            order = await self._wait(pending.url, {PROCESSING})
         if order.status != VALID or not order.certificate:
             raise order.error or AcmeError(INVALID, f"the order of the authority is {order.status}")
         chain = (await self._post(order.certificate, None)).body.decode("ascii", "replace")
-        return chain, begun.key_pem
+        return chain, pending.key_pem
 
     async def _post(self, url: str, payload: Mapping[str, Any] | None) -> ClientResponse:
         return await self.authority.post(self.account.key, url, payload, account=self.account.url)
@@ -299,9 +299,9 @@ class OrderRequests:
     async def _post_once(self, url: str, payload: Mapping[str, Any]) -> ClientResponse:
         return await self.authority.post_once(self.account.key, url, payload, self.account.url)
 
-    async def _finalize(self, begun: PendingOrder, order: Order) -> Order:
+    async def _finalize(self, pending: PendingOrder, order: Order) -> Order:
         """Send the certificate request. Returns the next state of the order."""
-        payload, sends = {"csr": create_request(self.host, begun.key_pem)}, 0
+        payload, sends = {"csr": create_request(self.host, pending.key_pem)}, 0
         while True:
             sends += 1
             try:
@@ -312,7 +312,7 @@ class OrderRequests:
                     raise
                 await trio.sleep(RESEND_DELAY)
                 # Even a refusal can mean that the authority has accepted an earlier request.
-                order = messages.read_order((await self._post(begun.url, None)).body)
+                order = messages.read_order((await self._post(pending.url, None)).body)
                 if order.status in {PROCESSING, VALID} or order.error is not None:
                     return order
                 if order.status != READY or not error.lost or sends == MAX_SEND_ATTEMPTS:
@@ -322,10 +322,10 @@ class OrderRequests:
                     await trio.sleep(self.authority.pause(response, 0))
                 return order
 
-    async def _continue(self, begun: PendingOrder) -> Order | None:
+    async def _continue(self, pending: PendingOrder) -> Order | None:
         """Return the state of an earlier order, None if it cannot continue."""
         try:
-            order = messages.read_order((await self._post(begun.url, None)).body)
+            order = messages.read_order((await self._post(pending.url, None)).body)
         except AcmeError as error:
             if error.status in {400, 401, 403, 404, 410}:
                 return None
@@ -347,9 +347,9 @@ class OrderRequests:
                 raise
             response = await self._post(url, payload)
         order = messages.read_order(response.body)
-        begun = PendingOrder(_location(response, url, "order"), create_key())
-        self.keep(begun)
-        return begun, order
+        pending = PendingOrder(_location(response, url, "order"), create_key())
+        self.keep(pending)
+        return pending, order
 
     async def _prove(self, url: str) -> None:
         """Prove the control over a host of the order."""

@@ -222,8 +222,8 @@ class AutomaticCertificates:
             certificate, failure = record.certificate, record.failure
             row = {"host": host}
             if certificate is not None:
-                at, task = next_task(record)
-                renewal = certificate.renew_at if task is Task.ASK else at
+                due_at, task = next_task(record)
+                renewal = certificate.renew_at if task is Task.ASK else due_at
                 row |= {"expires": utc_text(certificate.not_after), "renewal": utc_text(renewal)}
             if failure is not None:
                 row |= {"error": failure.detail, "cause": CAUSES.get(failure.kind, "")}
@@ -252,9 +252,9 @@ class AutomaticCertificates:
                         wait = min(wait, self.turn.interval)
                     for host in self._records.keys() - self._busy:
                         self._records[host] = without_future_times(self._records[host], now)
-                        at, task = next_task(self._records[host])
-                        if at > now:
-                            wait = min(wait, at - now)
+                        due_at, task = next_task(self._records[host])
+                        if due_at > now:
+                            wait = min(wait, due_at - now)
                             continue
                         self._busy.add(host)
                         step_nursery.start_soon(self._step, host, task)
@@ -307,8 +307,8 @@ class AutomaticCertificates:
             if self.turn is not None:
                 await trio.sleep(self.turn.spreading)
 
-        def keep(begun: PendingOrder) -> None:
-            self._update(attrs.evolve(current_record(), order=begun))
+        def keep(pending: PendingOrder) -> None:
+            self._update(attrs.evolve(current_record(), order=pending))
 
         old = record.certificate
         try:

@@ -179,10 +179,10 @@ def audience(text: str) -> str:
     return text.removeprefix("https://" if text.startswith("https://") else "http://").removesuffix("/")
 
 
-def check_audience(claims: Mapping[str, Any], wanted: Iterable[str]) -> None:
-    """Raise ``BadToken`` if the token is for another audience; ``wanted`` are results of ``audience``."""
+def check_audience(claims: Mapping[str, Any], expected: Iterable[str]) -> None:
+    """Raise ``BadToken`` if the token is for another audience; ``expected`` are results of ``audience``."""
     found = claims.get("aud", [])
     found = [found] if isinstance(found, str) else found
-    if not any(audience(each) in wanted for each in found):
+    if not any(audience(each) in expected for each in found):
         detail = f"the token is for {', '.join(found)[:80] or 'no audience'}"
         raise BadToken("Audiences in Jwt are not allowed", detail, status=403)

@@ -73,7 +73,7 @@ def curves_for_client(curves: tuple[str, ...], offered: bytes) -> tuple[str, ...
     """
     if SETS_LISTS or len(curves) < 2:
         return curves
-    numbers = {int.from_bytes(offered[at : at + 2]) for at in range(0, len(offered), 2)}
+    numbers = {int.from_bytes(offered[offset : offset + 2]) for offset in range(0, len(offered), 2)}
     common = (curve for curve in curves if is_usable(curve) and _CURVES[curve][0] in numbers)
     first = next(common, None)
     return curves if first is None else (first,)

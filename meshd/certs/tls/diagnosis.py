@@ -124,9 +124,9 @@ def path_of(
 
 
 def _validity_faults(path: Sequence[x509.Certificate], now: float) -> Iterator[Fault]:
-    for at, each in enumerate(path):
+    for depth, each in enumerate(path):
         begin, end = each.not_valid_before_utc.timestamp(), each.not_valid_after_utc.timestamp()
-        subject = "it" if at == 0 else f"the authority {_quoted_name(each)} above it"
+        subject = "it" if depth == 0 else f"the authority {_quoted_name(each)} above it"
         if now > end:
             yield Fault(
                 "expired", f"{subject} expired {truncated_duration(now - end)} ago, at {utc_text(end)}", CLOCK_HINT
@@ -141,8 +141,8 @@ def _validity_faults(path: Sequence[x509.Certificate], now: float) -> Iterator[F
 
 
 def _strength_faults(path: Sequence[x509.Certificate]) -> Iterator[Fault]:
-    for at, each in enumerate(path):
-        subject = "its" if at == 0 else f"the authority {_quoted_name(each)}'s"
+    for depth, each in enumerate(path):
+        subject = "its" if depth == 0 else f"the authority {_quoted_name(each)}'s"
         try:
             key, signed = each.public_key(), each.signature_hash_algorithm
         except (ValueError, UnsupportedAlgorithm):
@@ -252,15 +252,15 @@ def _identity_faults(leaf: x509.Certificate, expected: ExpectedCertificate) -> I
 
 def _host_faults(leaf: x509.Certificate, host: str) -> Iterator[Fault]:
     names = alt_names(leaf)
-    shown = [each.lower() for each in names.get_values_for_type(x509.DNSName)]
-    shown += [str(each) for each in names.get_values_for_type(x509.IPAddress)]
-    wanted = host.lower().removesuffix(".")
-    wild = "" if is_ip_literal(wanted) else f"*.{wanted.partition('.')[2]}"
-    if wanted not in shown and wild not in shown:
-        listed = ", ".join(shown) or "no host"
+    presented = [each.lower() for each in names.get_values_for_type(x509.DNSName)]
+    presented += [str(each) for each in names.get_values_for_type(x509.IPAddress)]
+    expected = host.lower().removesuffix(".")
+    wild = "" if is_ip_literal(expected) else f"*.{expected.partition('.')[2]}"
+    if expected not in presented and wild not in presented:
+        listed = ", ".join(presented) or "no host"
         yield Fault(
             "other-name",
-            f"it is for {listed}, not for {wanted}",
+            f"it is for {listed}, not for {expected}",
             "get a certificate with this name, or use a name that the certificate has",
         )
 
@@ -417,7 +417,7 @@ def diagnose(
     attempt: Attempt,
     expected: ExpectedCertificate,
     *,
-    ours: tuple[x509.Certificate, ...] = (),
+    client_chain: tuple[x509.Certificate, ...] = (),
     alpn: tuple[str, ...] = (),
 ) -> Diagnosis:
     """Explain a handshake.
@@ -425,12 +425,12 @@ def diagnose(
     Args:
         attempt: The recorded events.
         expected: The requirements for the server's certificate.
-        ours: The chain that we sent, leaf first.
+        client_chain: The chain that we sent, leaf first.
         alpn: The protocols that we offered.
     """
     steps: list[Step] = []
     faults: list[Fault] = []
-    for name, text, found in _steps(attempt, expected, ours, alpn):
+    for name, text, found in _steps(attempt, expected, client_chain, alpn):
         steps.append(Step(name, not found, found[0].message if found else text))
         faults += found
     reached = {step.name for step in steps}
@@ -439,7 +439,7 @@ def diagnose(
 
 
 def _steps(
-    attempt: Attempt, expected: ExpectedCertificate, ours: tuple[x509.Certificate, ...], alpn: tuple[str, ...]
+    attempt: Attempt, expected: ExpectedCertificate, client_chain: tuple[x509.Certificate, ...], alpn: tuple[str, ...]
 ) -> Iterator[tuple[str, str, tuple[Fault, ...]]]:
     """Yield each reached step: its name, its result, and its faults."""
     if attempt.unreachable:
@@ -452,14 +452,14 @@ def _steps(
         return
     yield TLS, attempt.version or "begun", ()
     try:
-        shown = tuple(load_der(each) for each in attempt.chain)
+        presented = tuple(load_der(each) for each in attempt.chain)
     except IdentityError as error:
         yield SERVER, "", (Fault("unreadable", str(error), "replace the server's certificate"),)
         return
-    leaf = summarize(shown[0])
-    yield SERVER, leaf.spiffe_id or shown[0].subject.rfc4514_string(), faults_of(shown, expected)
-    ended = _client_fault(attempt, expected, ours, shown[0])
-    yield CLIENT, _client_status(attempt, ours), (ended,) if ended else ()
+    leaf = summarize(presented[0])
+    yield SERVER, leaf.spiffe_id or presented[0].subject.rfc4514_string(), faults_of(presented, expected)
+    ended = _client_fault(attempt, expected, client_chain, presented[0])
+    yield CLIENT, _client_status(attempt, client_chain), (ended,) if ended else ()
     if not ended:
         text = attempt.alpn or (
             "none: the server has chosen none of the offered protocols" if alpn else "no protocol was offered"
@@ -506,12 +506,15 @@ def _alert_fault(alert: int) -> Fault:
 
 
 def _client_fault(
-    attempt: Attempt, expected: ExpectedCertificate, ours: tuple[x509.Certificate, ...], server: x509.Certificate
+    attempt: Attempt,
+    expected: ExpectedCertificate,
+    client_chain: tuple[x509.Certificate, ...],
+    server: x509.Certificate,
 ) -> Fault | None:
     """Return why the server rejects us."""
     if attempt.finished and not attempt.closed and attempt.alert is None:
         return None
-    if not ours and (attempt.certificate_requested or attempt.alert in (40, 116)):
+    if not client_chain and (attempt.certificate_requested or attempt.alert in (40, 116)):
         return Fault(
             "no-certificate",
             "the server requires a client certificate (its mutual TLS is STRICT), and we sent none",
@@ -522,18 +525,16 @@ def _client_fault(
     rules = attrs.evolve(
         expected, spiffe_id="", host="", purpose="client", trust_domains=(domain,) if domain else (), known=()
     )
-    client_faults = faults_of(ours, rules) if ours else ()
+    faults = faults_of(client_chain, rules) if client_chain else ()
     alert_fault = _alert_fault(attempt.alert) if attempt.alert is not None else None
-    if client_faults and (
-        alert_fault is None or alert_fault.code not in {"other-root", "no-certificate", "alpn", "sni"}
-    ):
+    if faults and (alert_fault is None or alert_fault.code not in {"other-root", "no-certificate", "alpn", "sni"}):
         return Fault(
-            client_faults[0].code,
-            f"the server rejects our certificate: {client_faults[0].message}",
-            client_faults[0].hint,
+            faults[0].code,
+            f"the server rejects our certificate: {faults[0].message}",
+            faults[0].hint,
         )
     if alert_fault is not None and alert_fault.code == "other-root":
-        issuer = ours[-1].issuer.rfc4514_string() if ours else ""
+        issuer = client_chain[-1].issuer.rfc4514_string() if client_chain else ""
         return Fault(alert_fault.code, f"{alert_fault.message}, {issuer!r}", alert_fault.hint)
     return alert_fault or Fault(
         "refused",
@@ -543,9 +544,9 @@ def _client_fault(
     )
 
 
-def _client_status(attempt: Attempt, ours: tuple[x509.Certificate, ...]) -> str:
+def _client_status(attempt: Attempt, client_chain: tuple[x509.Certificate, ...]) -> str:
     if attempt.certificate_requested is None:
-        return "accepted, or not requested" if ours else "not required"
+        return "accepted, or not requested" if client_chain else "not required"
     if not attempt.certificate_requested:
         return "not requested"
-    return f"{summarize(ours[0]).spiffe_id} is accepted" if ours else "requested, but optional"
+    return f"{summarize(client_chain[0]).spiffe_id} is accepted" if client_chain else "requested, but optional"

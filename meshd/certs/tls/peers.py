@@ -64,7 +64,7 @@ def verify_names(names: Collection[str], *, optional: bool = False) -> Verify:
 
     This is for certificates from outside the mesh. They prove no identity in the mesh, so the peer's SPIFFE ID is "".
     """
-    wanted = frozenset(names)
+    expected = frozenset(names)
 
     def verify(tls: ssl.SSLObject) -> str:
         certificate = tls.getpeercert()
@@ -73,8 +73,8 @@ def verify_names(names: Collection[str], *, optional: bool = False) -> Verify:
                 return ""
             raise IdentityError("the peer sent no verified certificate")
         alt_names: tuple[tuple[str, str], ...] = certificate.get("subjectAltName", ())  # type: ignore[assignment]
-        if wanted and not any(_matches(kind, value, wanted) for kind, value in alt_names):
-            raise IdentityError(f"the peer's certificate has none of the names {_format_names(wanted)}")
+        if expected and not any(_matches(kind, value, expected) for kind, value in alt_names):
+            raise IdentityError(f"the peer's certificate has none of the names {_format_names(expected)}")
         return ""
 
     return verify
@@ -117,9 +117,9 @@ def verify_times(
         # A resumed session has only the leaf. Its chain was checked some minutes before.
         is_checked = tls.session_reused or (revocations is None and _has_openssl_checked_times(tls))
         chain = [leaf] if is_checked else verified_chain(tls)
-        for at, der in enumerate(chain):
+        for depth, der in enumerate(chain):
             fields = read_certificate(der)
-            if 0 < at < len(chain) - 1 and not fields.may_sign:
+            if 0 < depth < len(chain) - 1 and not fields.may_sign:
                 raise IdentityError("the peer's certificate is refused: its issuer is not an authority")
             if now > fields.not_after:
                 message = "the peer's certificate is refused: certificate has expired"
@@ -164,14 +164,14 @@ def _check_leaf(der: bytes) -> None:
         raise IdentityError("the peer's certificate must not be used for digital signatures")
 
 
-def _matches(kind: str, shown: str, wanted: frozenset[str]) -> bool:
+def _matches(kind: str, presented: str, expected: frozenset[str]) -> bool:
     if kind == "IP Address":
         # Python returns IPv6 addresses in an unusual form. Compare the octets (RFC 9525, section 6.4).
-        octets = _octets(shown)
-        return octets is not None and octets in map(_octets, wanted)
+        octets = _octets(presented)
+        return octets is not None and octets in map(_octets, expected)
     if kind != "DNS":
-        return shown in wanted
-    return any(_dns_matches(shown.lower(), name.lower().removesuffix(".")) for name in wanted)
+        return presented in expected
+    return any(_dns_matches(presented.lower(), name.lower().removesuffix(".")) for name in expected)
 
 
 def _octets(address: str) -> bytes | None:
@@ -182,11 +182,11 @@ def _octets(address: str) -> bytes | None:
         return None
 
 
-def _dns_matches(shown: str, wanted: str) -> bool:
+def _dns_matches(presented: str, expected: str) -> bool:
     """Compare DNS names. RFC 6125, section 6.4.3: an asterisk stands for one whole label."""
-    if shown.startswith("*.") and "." in shown[2:]:
-        return wanted.partition(".")[2] == shown[2:]
-    return shown == wanted
+    if presented.startswith("*.") and "." in presented[2:]:
+        return expected.partition(".")[2] == presented[2:]
+    return presented == expected
 
 
 def _format_names(names: frozenset[str]) -> str:

@@ -62,12 +62,12 @@ def _warn_once() -> None:
 
 def _leaf_certificate(message: bytes, *, skip_context: bool) -> bytes:
     """Return the client's own certificate in a Certificate message, b"" if there is none."""
-    at = 4  # type and length
+    offset = 4  # type and length
     if skip_context:
-        at += 1 + message[at]
-    at += 3  # the length of the list
-    length = int.from_bytes(message[at : at + 3])
-    return message[at + 3 : at + 3 + length]
+        offset += 1 + message[offset]
+    offset += 3  # the length of the list
+    length = int.from_bytes(message[offset : offset + 3])
+    return message[offset + 3 : offset + 3 + length]
 
 
 def _add(context: ssl.SSLContext, der: bytes) -> None:

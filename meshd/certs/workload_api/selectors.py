@@ -34,10 +34,12 @@ def entries_for(caller: Caller, entries: Iterable[Entry]) -> tuple[Entry, ...]:
     return tuple(entry for entry in entries if matches_selectors(caller, entry.selectors))
 
 
-def matches_selectors(caller: Caller, wanted: Selectors) -> bool:
+def matches_selectors(caller: Caller, selectors: Selectors) -> bool:
     """Whether a caller matches the selectors. Unknown properties match nothing."""
     return (
-        bool(wanted) and _matches_without_hash(caller, wanted) and (not wanted.sha256 or caller.sha256 in wanted.sha256)
+        bool(selectors)
+        and _matches_without_hash(caller, selectors)
+        and (not selectors.sha256 or caller.sha256 in selectors.sha256)
     )
 
 
@@ -51,14 +53,14 @@ def needs_names(entries: Iterable[Entry]) -> bool:
     return any(entry.selectors.users or entry.selectors.groups for entry in entries)
 
 
-def _matches_without_hash(caller: Caller, wanted: Selectors) -> bool:
+def _matches_without_hash(caller: Caller, selectors: Selectors) -> bool:
     """Compare everything except the hash."""
     groups = (caller.groups or frozenset()) | {caller.gid}
     return (
-        (not wanted.uids or caller.uid in wanted.uids)
-        and (not wanted.gids or not groups.isdisjoint(wanted.gids))
-        and (not wanted.users or caller.user in wanted.users)
-        and (not wanted.groups or not caller.group_names.isdisjoint(wanted.groups))
-        and (not wanted.paths or caller.path in wanted.paths)
-        and (not wanted.units or not (caller.units or frozenset()).isdisjoint(wanted.units))
+        (not selectors.uids or caller.uid in selectors.uids)
+        and (not selectors.gids or not groups.isdisjoint(selectors.gids))
+        and (not selectors.users or caller.user in selectors.users)
+        and (not selectors.groups or not caller.group_names.isdisjoint(selectors.groups))
+        and (not selectors.paths or caller.path in selectors.paths)
+        and (not selectors.units or not (caller.units or frozenset()).isdisjoint(selectors.units))
     )

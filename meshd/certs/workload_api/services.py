@@ -110,10 +110,10 @@ class WorkloadApi:
             except IdentityError as error:
                 raise CallFailed(Code.INVALID_ARGUMENT, f"invalid requested SPIFFE ID: {error}") from error
         entries = drop_duplicate_hints((await caller.attest(self.keyring.snapshot)).entries)
-        wanted = [each for each in entries if request.spiffe_id in ("", each.spiffe_id)]
-        if not wanted:
+        matching = [each for each in entries if request.spiffe_id in ("", each.spiffe_id)]
+        if not matching:
             raise CallFailed(Code.PERMISSION_DENIED, NO_IDENTITY)
-        tokens = [(entry, await self._token(entry, audiences)) for entry in wanted]
+        tokens = [(entry, await self._token(entry, audiences)) for entry in matching]
         await call.send(responses.jwt_svids(tokens))
 
     async def _token(self, entry: Entry, audiences: tuple[str, ...]) -> JwtIdentity:

@@ -258,10 +258,10 @@ def path_above(
     roots = [item for item in issuers if summarize(item).self_signed]
     others = [item for item in issuers if item not in roots]
     chain: list[x509.Certificate] = []
-    at = certificate
-    while following := next((item for item in others if item.subject == at.issuer and item not in chain), None):
+    current = certificate
+    while following := next((item for item in others if item.subject == current.issuer and item not in chain), None):
         chain.append(following)
-        at = following
+        current = following
     if not roots:
         raise IdentityError(
             "the CA's certificate is not a root, and no root was provided: add its chain, including the root"
@@ -270,8 +270,8 @@ def path_above(
         root = verify_path([certificate, *chain], roots)
     except IdentityError as error:
         raise IdentityError(
-            f"the CA's chain is incomplete: {at.subject.rfc4514_string()!r} was signed by "
-            f"{at.issuer.rfc4514_string()!r}, whose certificate is missing or does not belong to a CA"
+            f"the CA's chain is incomplete: {current.subject.rfc4514_string()!r} was signed by "
+            f"{current.issuer.rfc4514_string()!r}, whose certificate is missing or does not belong to a CA"
         ) from error
     return [root, *[item for item in roots if item != root]], chain
 

@@ -80,11 +80,11 @@ class Revocations:
         """
         fields = [read_certificate(der) for der in chain]
         # A list cannot revoke the trusted root itself. A single certificate is checked with its issuer's list.
-        for at, each in enumerate(fields[:-1] or fields):
-            signer = fields[at + 1].subject if at + 1 < len(fields) else each.issuer
+        for depth, each in enumerate(fields[:-1] or fields):
+            signer = fields[depth + 1].subject if depth + 1 < len(fields) else each.issuer
             known = [one for one in self.lists if one.issuer in (each.issuer, signer)]
             if any(each.serial in one.serials for one in known):
-                which = "certificate" if at == 0 else "the certificate of an authority above it"
+                which = "certificate" if depth == 0 else "the certificate of an authority above it"
                 raise CertificateRefused(f"{which} has been revoked").with_tls_fault(TlsFault.REVOKED)
             if self.strict:
                 _require_current(known, now)
@@ -127,9 +127,9 @@ def read_lists(pem: str) -> tuple[RevocationList, ...]:
 def _read(der: bytes) -> RevocationList:
     fields = items(expect(items(expect(items(der)[0], SEQUENCE))[0], SEQUENCE))
     # version (optional), signature, issuer, this update, next update (optional), certificates (optional), ...
-    at = 1 if fields[0][0] == INTEGER else 0
-    issuer = expect(fields[at + 1], SEQUENCE)
-    rest = fields[at + 3 :]
+    index = 1 if fields[0][0] == INTEGER else 0
+    issuer = expect(fields[index + 1], SEQUENCE)
+    rest = fields[index + 3 :]
     next_update = float("inf")
     if rest and rest[0][0] in (UTC_TIME, GENERALIZED_TIME):
         next_update = read_time(*rest.pop(0))

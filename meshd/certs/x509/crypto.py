@@ -227,14 +227,14 @@ def verify_path(chain: list[x509.Certificate], roots: list[x509.Certificate]) ->
     Raises:
         IdentityError: a certificate is missing, or a signature is invalid.
     """
-    at = chain[0]
+    current = chain[0]
     for following in [*chain[1:], None]:
         for root in roots:
-            if at == root or (is_ca(root) and issued_by(at, root)):
+            if current == root or (is_ca(root) and issued_by(current, root)):
                 return root
-        if following is None or not is_ca(following) or not issued_by(at, following):
+        if following is None or not is_ca(following) or not issued_by(current, following):
             break
-        at = following
+        current = following
     raise IdentityError("the certificate was not signed below a root that is trusted here: it belongs to another CA")
 
 

@@ -205,5 +205,5 @@ def child_environment() -> dict[str, str]:
     """Return the environment for a child that runs a module of meshd."""
     # A single-file program unpacks itself into a directory that only sys.path contains, and the child must find the
     # same modules. PYTHONSAFEPATH excludes the working directory.
-    places = [place for place in sys.path if place]
+    places = [path for path in sys.path if path]
     return {**os.environ, "PYTHONPATH": os.pathsep.join(places), "PYTHONSAFEPATH": "1"}

@@ -69,11 +69,11 @@ def read_certificate(der: bytes) -> CertificateFields:
 def _read(der: bytes) -> CertificateFields:
     """RFC 5280, section 4.1."""
     fields = items(expect(items(expect(items(der)[0], SEQUENCE))[0], SEQUENCE))
-    at = 1 if fields[0][0] == _VERSION else 0
+    index = 1 if fields[0][0] == _VERSION else 0
     # serial number, signature, issuer, validity, subject, public key, ...
-    not_before, not_after = (read_time(*item) for item in items(expect(fields[at + 3], SEQUENCE)))
+    not_before, not_after = (read_time(*item) for item in items(expect(fields[index + 3], SEQUENCE)))
     is_ca, key_usage = False, None
-    for tag, value in fields[at + 6 :]:
+    for tag, value in fields[index + 6 :]:
         if tag != _EXTENSIONS:
             continue
         for extension in items(expect(items(value)[0], SEQUENCE)):
@@ -85,27 +85,27 @@ def _read(der: bytes) -> CertificateFields:
             elif kind == _KEY_USAGE:
                 bits = expect(items(body)[0], BIT_STRING)
                 key_usage = bits[1] if len(bits) > 1 else 0
-    subject, issuer, serial = fields[at + 4][1], fields[at + 2][1], fields[at][1]
+    subject, issuer, serial = fields[index + 4][1], fields[index + 2][1], fields[index][1]
     return CertificateFields(not_before, not_after, is_ca, key_usage, subject, issuer, serial)
 
 
 def items(data: bytes) -> list[tuple[int, bytes]]:
     """Return the (tag, content) pairs in ``data``."""
     found: list[tuple[int, bytes]] = []
-    at = 0
-    while at < len(data):
-        tag, length = data[at], data[at + 1]
-        at += 2
+    offset = 0
+    while offset < len(data):
+        tag, length = data[offset], data[offset + 1]
+        offset += 2
         if length & 0x80:
             size = length & 0x7F
-            if not 0 < size <= 4 or at + size > len(data):
+            if not 0 < size <= 4 or offset + size > len(data):
                 raise ValueError("bad length")
-            length = int.from_bytes(data[at : at + size])
-            at += size
-        if at + length > len(data):
+            length = int.from_bytes(data[offset : offset + size])
+            offset += size
+        if offset + length > len(data):
             raise ValueError("cut short")
-        found.append((tag, data[at : at + length]))
-        at += length
+        found.append((tag, data[offset : offset + length]))
+        offset += length
     return found
 
 
@@ -135,7 +135,7 @@ def read_time(tag: int, value: bytes) -> float:
     if len(text) != len("YYYYMMDDHHMMSSZ") or not (text[:-1].isdecimal() and text.endswith("Z")):
         raise ValueError("no time")
     year, rest = int(text[:4]), text[4:]
-    month, day, hour, minute, second = (int(rest[at : at + 2]) for at in range(0, 10, 2))
+    month, day, hour, minute, second = (int(rest[offset : offset + 2]) for offset in range(0, 10, 2))
     return datetime(year, month, day, hour, minute, second, tzinfo=UTC).timestamp()
 
 
@@ -165,11 +165,11 @@ def leaf_first(pem: str) -> str:
     """
     found = certificates_of(pem)
     ordered: list[tuple[str, CertificateFields]] = []
-    at = next((each for each in found if not _signs_another(each[1], found)), None)
-    while at is not None:
-        ordered.append(at)
-        issuer = at[1].issuer
-        at = next((each for each in found if each not in ordered and each[1].subject == issuer), None)
+    current = next((each for each in found if not _signs_another(each[1], found)), None)
+    while current is not None:
+        ordered.append(current)
+        issuer = current[1].issuer
+        current = next((each for each in found if each not in ordered and each[1].subject == issuer), None)
     if ordered == found[: len(ordered)]:
         return pem
     return "\n".join(text for text, _ in (*ordered, *(each for each in found if each not in ordered)))
@@ -181,8 +181,8 @@ def _signs_another(one: CertificateFields, found: Iterable[tuple[str, Certificat
 
 def fault_of_leaf(pem: str, now: float) -> str:
     """Return why all peers would reject this chain, "" if no reason is visible in it."""
-    for at, (_, fields) in enumerate(certificates_of(leaf_first(pem))):
-        subject = "the certificate" if at == 0 else "a certificate of the chain"
+    for depth, (_, fields) in enumerate(certificates_of(leaf_first(pem))):
+        subject = "the certificate" if depth == 0 else "a certificate of the chain"
         if reason := _validity_fault(fields, now):
             return f"{subject} {reason}"
     return ""

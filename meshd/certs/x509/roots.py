@@ -52,7 +52,7 @@ def der(pem: str) -> bytes:
 def to_pem(data: bytes, label: str = "CERTIFICATE") -> str:
     """Return DER bytes as PEM text in canonical form."""
     text = base64.b64encode(data).decode("ascii")
-    lines = [text[at : at + 64] for at in range(0, len(text), 64)]
+    lines = [text[offset : offset + 64] for offset in range(0, len(text), 64)]
     return "\n".join([f"-----BEGIN {label}-----", *lines, f"-----END {label}-----", ""])
 
 
@@ -131,15 +131,15 @@ def pinned_roots(bundle: TrustBundle, summaries: Iterable[CertificateSummary], p
     Raises:
         IdentityError: no root of the bundle has this public key.
     """
-    wanted = check_pin_format(pin)
+    expected = check_pin_format(pin)
     kept = [
         root
         for root, summary in zip(bundle.roots, summaries, strict=True)
-        if summary.is_ca and hmac.compare_digest(summary.pin, wanted)
+        if summary.is_ca and hmac.compare_digest(summary.pin, expected)
     ]
     if not kept:
         raise IdentityError(
-            f"the control plane's CA does not match the CA hash {wanted[:19]}…: "
+            f"the control plane's CA does not match the CA hash {expected[:19]}…: "
             "either the address belongs to the control plane of another mesh, or the connection is intercepted. "
             "Compare the hash with the ca_hash that the control plane logs when it starts"
         )

@@ -98,7 +98,7 @@ def finding_of(row: FindingRow) -> RemoteFinding:
 
 def _parse_origin(reference: str) -> Origin:
     """Parse ``file.yaml:9:7``, as ``Origin`` writes it."""
-    place = _PLACE.fullmatch(reference)
-    assert place is not None
-    file, line, column = place.groups()
+    match = _PLACE.fullmatch(reference)
+    assert match is not None
+    file, line, column = match.groups()
     return Origin(file, int(line or 0), int(column or 0))

@@ -131,10 +131,10 @@ async def _collect_proxies(report: BugReport, deps: ProcessDependencies) -> None
 
 
 async def _collect_proxy(report: BugReport, deps: ProcessDependencies, proxy: Proxy) -> None:
-    at = _proxy_directory(proxy)
+    directory = _proxy_directory(proxy)
     async with client_of(deps, proxy) as client:
-        await _fetch_pages(report, client, {path: f"{at}{name}" for path, name in PROXY_PAGES.items()})
-    await _collect_log(report, f"{at}log.txt", proxy.pid)
+        await _fetch_pages(report, client, {path: f"{directory}{name}" for path, name in PROXY_PAGES.items()})
+    await _collect_log(report, f"{directory}log.txt", proxy.pid)
 
 
 def _proxy_directory(proxy: Proxy) -> str:
@@ -143,14 +143,14 @@ def _proxy_directory(proxy: Proxy) -> str:
 
 
 async def _collect_service(
-    report: BugReport, deps: ProcessDependencies, service: Service, wanted: dict[str, str]
+    report: BugReport, deps: ProcessDependencies, service: Service, pages: dict[str, str]
 ) -> None:
     with closing(ServiceClient(service, client_context(deps))) as client:
-        await _fetch_pages(report, client, wanted)
+        await _fetch_pages(report, client, pages)
 
 
-async def _fetch_pages(report: BugReport, client: ServiceClient, wanted: dict[str, str]) -> None:
-    for path, name in wanted.items():
+async def _fetch_pages(report: BugReport, client: ServiceClient, pages: dict[str, str]) -> None:
+    for path, name in pages.items():
         try:
             body = (await client.request("GET", path)).body
         except ServiceError as error:
@@ -212,30 +212,30 @@ def _platform_info() -> dict[str, Any]:
     }
 
 
-def listing(found: BugReport) -> Iterator[dict[str, Any]]:
+def listing(report: BugReport) -> Iterator[dict[str, Any]]:
     """The list of the content and of the missing parts."""
-    for name, data in sorted(found.files.items()):
+    for name, data in sorted(report.files.items()):
         yield {"file": name, "bytes": len(data), "missing": ""}
-    for name, reason in sorted(found.missing.items()):
+    for name, reason in sorted(report.missing.items()):
         yield {"file": name, "bytes": 0, "missing": scrub(reason)}
 
 
-def write_archive(found: BugReport, path: Path, now: float) -> None:
+def write_archive(report: BugReport, path: Path, now: float) -> None:
     """Write the archive. Only its owner can read it.
 
     Args:
-        found: The content.
+        report: The content.
         path: The new file. It must not exist.
         now: Seconds since the epoch.
 
     Raises:
         MeshdError: it cannot be written.
     """
-    about = json.dumps(list(listing(found)), indent=1).encode()
+    contents = json.dumps(list(listing(report)), indent=1).encode()
     try:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         with os.fdopen(descriptor, "wb") as file, tarfile.open(fileobj=file, mode="w:gz") as archive:
-            for name, data in sorted({**found.files, "contents.json": about}.items()):
+            for name, data in sorted({**report.files, "contents.json": contents}.items()):
                 entry = tarfile.TarInfo(f"meshd-bug-report/{name}")
                 entry.size, entry.mtime, entry.mode = len(data), int(now), 0o600
                 archive.addfile(entry, io.BytesIO(data))

@@ -156,7 +156,9 @@ class EventQueue:
 
     def add(self, pod: str, reason: str, now: float) -> None:
         """Queue an Event, unless the pod has a recent one."""
-        self._created_at = {each: at for each, at in self._created_at.items() if now < at + EVENT_INTERVAL}
+        self._created_at = {
+            each: created for each, created in self._created_at.items() if now < created + EVENT_INTERVAL
+        }
         if pod not in self._created_at:
             self._reasons[pod] = reason
 

@@ -38,10 +38,10 @@ def ban(state: Path | None, request: BanRequest, control: str = "") -> BanRow:
         banning = _ban_editor(directory)
         request = banning.resolve(request)
         with state_directory_change(directory) as replicate:
-            begun = banning.begin(request.what, request.node, request.reason)
+            pending = banning.begin(request.what, request.node, request.reason)
             # Until they get the ban, other control planes may have signed certificates.
             replicate()
-            row = banning.finish(begun, banning.certificates(begun))
+            row = banning.finish(pending, banning.certificates(pending))
     except ConfigError as error:
         raise StartError(str(error), exit_code=WRONG_USAGE) from error
     except OSError as error:

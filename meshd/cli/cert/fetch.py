@@ -91,13 +91,13 @@ def agent_socket(given: str) -> str:
 
 
 def fetch(
-    path: str, wanted: str = "", files: IdentityFiles | None = None, *, watch: bool = False
+    path: str, spiffe_id: str = "", files: IdentityFiles | None = None, *, watch: bool = False
 ) -> list[dict[str, Any]]:
     """Get the identities of this process, and store one of them in files.
 
     Args:
         path: The agent's socket.
-        wanted: The SPIFFE ID to use; "" for all identities, with the first one in the files.
+        spiffe_id: The SPIFFE ID to use; "" for all identities, with the first one in the files.
         files: Where to store it; None for nowhere.
         watch: Keep running, and write each renewed certificate.
 
@@ -107,14 +107,14 @@ def fetch(
     rows: list[dict[str, Any]] = []
 
     def take(found: Sequence[Identity]) -> bool:
-        begun = bool(rows)
-        one = _select_identity(found, wanted)
-        rows[:] = map(_row, (one,) if wanted else found)
+        has_rows = bool(rows)
+        one = _select_identity(found, spiffe_id)
+        rows[:] = map(_row, (one,) if spiffe_id else found)
         if files is not None:
             try:
                 files.write(one)
             except StartError as error:
-                if not begun:
+                if not has_rows:
                     raise
                 # If one reload fails, later renewals must still be written.
                 logger.warning("meshd: %s; waiting for the next renewal", error)
@@ -126,7 +126,7 @@ def fetch(
     return rows
 
 
-def fetch_token(path: str, audiences: Sequence[str], wanted: str = "") -> str:
+def fetch_token(path: str, audiences: Sequence[str], spiffe_id: str = "") -> str:
     """Get a token (JWT-SVID) that proves the identity of this process to these audiences.
 
     Raises:
@@ -135,7 +135,7 @@ def fetch_token(path: str, audiences: Sequence[str], wanted: str = "") -> str:
     tokens: list[str] = []
 
     async def get() -> None:
-        request = WORKLOAD.JWTSVIDRequest(audience=audiences, spiffe_id=wanted)
+        request = WORKLOAD.JWTSVIDRequest(audience=audiences, spiffe_id=spiffe_id)
         async with _open_network() as (deps, network), trio.open_nursery() as connection_nursery:
             connection = await connect_unix(network, path)
             client = await connect_h2(connection, connection_nursery, timers=deps.timers, limits=STREAM_LIMITS)
@@ -202,9 +202,9 @@ def _row(identity: Identity) -> dict[str, Any]:
     return {"identity": identity.spiffe_id, "expires": utc_text(identity.not_after), "serial": identity.serial}
 
 
-def _select_identity(found: Sequence[Identity], wanted: str) -> Identity:
+def _select_identity(found: Sequence[Identity], spiffe_id: str) -> Identity:
     for each in found:
-        if wanted in ("", each.spiffe_id):
+        if spiffe_id in ("", each.spiffe_id):
             return each
     shown = ", ".join(each.spiffe_id for each in found)
-    raise StartError(f"this process does not have the identity {wanted}, but {shown}", exit_code=1)
+    raise StartError(f"this process does not have the identity {spiffe_id}, but {shown}", exit_code=1)

@@ -137,12 +137,12 @@ def explain(target: str, requirements: CertificateRequirements, options: TlsClie
     Raises:
         StartError: the handshake cannot be tried.
     """
-    at = parse_server(target)
-    if at is None:
+    address = parse_server(target)
+    if address is None:
         raise StartError(f"{target!r} is not a server: expected HOST:PORT, as in reviews:15006", exit_code=WRONG_USAGE)
     options = _with_sidecar_alpn(options)
     identity = _client_identity(options)
-    ours = tuple(load_certificates(identity.chain_pem)) if identity else ()
+    client_chain = tuple(load_certificates(identity.chain_pem)) if identity else ()
     if (
         identity is not None
         and identity.bundle_pem
@@ -153,13 +153,13 @@ def explain(target: str, requirements: CertificateRequirements, options: TlsClie
         trust = load_trusted_roots(requirements.bundle, requirements.ca_hash, (), web=bool(requirements.host))
     expected = attrs.evolve(_expected_certificate(requirements, trust), purpose="server")
     credential = Credential(identity.chain_pem, identity.key_pem) if identity else None
-    result = _run(_attempt_handshake, at, options, credential, REJECTION_TIMEOUT)
-    found = diagnose(result, expected, ours=ours, alpn=options.alpn)
+    result = _run(_attempt_handshake, address, options, credential, REJECTION_TIMEOUT)
+    found = diagnose(result, expected, client_chain=client_chain, alpn=options.alpn)
     if not found.faults and identity is not None and not requirements.host:
         verifying_identity = attrs.evolve(
             identity, bundle_pem=_pem(trust.roots), foreign_pem=trust.foreign, banned=trust.banned
         )
-        found = _confirm_by_handshake(found, at, verifying_identity, expected, options)
+        found = _confirm_by_handshake(found, address, verifying_identity, expected, options)
     return found, identity.spiffe_id if identity else ""
 
 
@@ -173,10 +173,10 @@ def _with_sidecar_alpn(options: TlsClientOptions) -> TlsClientOptions:
 
 
 def _confirm_by_handshake(
-    found: Diagnosis, at: Address, identity: Identity, expected: ExpectedCertificate, options: TlsClientOptions
+    found: Diagnosis, address: Address, identity: Identity, expected: ExpectedCertificate, options: TlsClientOptions
 ) -> Diagnosis:
     """The single checks may miss a problem that the handshake finds."""
-    reason = _run(_handshake_error, at, identity, expected, options)
+    reason = _run(_handshake_error, address, identity, expected, options)
     if not reason:
         return found
     return attrs.evolve(found, faults=(Fault("refused", reason, "see the log of the server's proxy, too"),))
@@ -205,20 +205,20 @@ def _load_certificates(target: str, server_name: str) -> CertificateFileContents
         except IdentityError as error:
             raise StartError(f"standard input: {error}", exit_code=1) from error
     path = Path(target)
-    at = None if path.exists() else parse_server(target)
-    if at is None:
+    address = None if path.exists() else parse_server(target)
+    if address is None:
         return read_certificates(_certificate_file(path))
     plain = TlsClientOptions(server_name=server_name)
-    result = _run(_attempt_handshake, at, _with_sidecar_alpn(plain), None, 0.0)
+    result = _run(_attempt_handshake, address, _with_sidecar_alpn(plain), None, 0.0)
     if result.alert == NO_APPLICATION_PROTOCOL:
-        result = _run(_attempt_handshake, at, plain, None, 0.0)
+        result = _run(_attempt_handshake, address, plain, None, 0.0)
     if not result.chain:
         reason = diagnose(result, ExpectedCertificate(now=0, roots=())).faults[0]
-        raise StartError(f"{at} shows no certificate: {reason.message}; {reason.hint}", exit_code=1)
+        raise StartError(f"{address} shows no certificate: {reason.message}; {reason.hint}", exit_code=1)
     try:
         return CertificateFileContents(tuple(load_der(each) for each in result.chain))
     except IdentityError as error:
-        raise StartError(f"{at}: {error}", exit_code=1) from error
+        raise StartError(f"{address}: {error}", exit_code=1) from error
 
 
 def _certificate_file(path: Path) -> Path:
@@ -283,21 +283,21 @@ def _pem(certificates: tuple[x509.Certificate, ...]) -> str:
 
 
 async def _attempt_handshake(
-    at: Address, options: TlsClientOptions, credential: Credential | None, max_wait: float
+    address: Address, options: TlsClientOptions, credential: Credential | None, max_wait: float
 ) -> Attempt:
     async with open_dependencies() as deps:
         try:
-            connection = await Dialer(deps.network, deps.resolver, CONNECT_TIMEOUT).connect(at.host, at.port)
+            connection = await Dialer(deps.network, deps.resolver, CONNECT_TIMEOUT).connect(address.host, address.port)
         except MeshdError as error:
             return Attempt(unreachable=str(error))
-        name = options.server_name or ("" if is_ip_literal(at.host) else at.host)
+        name = options.server_name or ("" if is_ip_literal(address.host) else address.host)
         return await probe_handshake(
             connection, server_name=name, alpn=options.alpn, credential=credential, max_wait=max_wait
         )
 
 
 async def _handshake_error(
-    at: Address, identity: Identity, expected: ExpectedCertificate, options: TlsClientOptions
+    address: Address, identity: Identity, expected: ExpectedCertificate, options: TlsClientOptions
 ) -> str:
     """Verify as a sidecar does. Returns the reason of a failure, or ""."""
     ids = (expected.spiffe_id,) if expected.spiffe_id else ()
@@ -306,12 +306,12 @@ async def _handshake_error(
     async with open_dependencies() as deps:
         try:
             context = mesh_context(identity, TlsSettings(options.alpn), server=False, wall_clock=deps.wall_clock)
-            connection = await Dialer(deps.network, deps.resolver, CONNECT_TIMEOUT).connect(at.host, at.port)
+            connection = await Dialer(deps.network, deps.resolver, CONNECT_TIMEOUT).connect(address.host, address.port)
             with trio.fail_after(CONNECT_TIMEOUT):
                 secured = await wrap_client(
                     connection,
                     context,
-                    server_hostname=options.server_name or at.host,
+                    server_hostname=options.server_name or address.host,
                     verify=verify_spiffe(ids=ids, trust_domains=domains),
                 )
             secured.close()

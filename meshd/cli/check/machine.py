@@ -243,7 +243,7 @@ def check_links(machine: Machine, now: float) -> Iterator[Line]:
 
 def _last_contact(machine: Machine, address: str) -> float:
     contacts = (each for proxy in machine.proxies if proxy.agent is not None for each in proxy.agent.last_contacts)
-    return max((time for at, time in contacts if at == address), default=0.0)
+    return max((time for url, time in contacts if url == address), default=0.0)
 
 
 def reported_outages(machine: Machine) -> Iterator[Line]:

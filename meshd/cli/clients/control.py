@@ -69,16 +69,12 @@ def runtime_directory(environ: Mapping[str, str], *, announce: bool = False) -> 
         environ: The environment variables, which can name the directory.
         announce: Print a message when it is the demo's.
     """
-    user_directory = discovery.runtime_directory(environ)
-    demo = user_directory / DEMO_LINK
-    if (
-        not demo.is_symlink()
-        or discovery.find(user_directory) is not None
-        or count_processes(user_directory / SOCKET_DIRECTORY)
-    ):
-        return user_directory
+    default = discovery.runtime_directory(environ)
+    demo = default / DEMO_LINK
+    if not demo.is_symlink() or discovery.find(default) is not None or count_processes(default / SOCKET_DIRECTORY):
+        return default
     if discovery.find(demo) is None:
-        return user_directory
+        return default
     if announce:
         _announce_demo()
     return demo.resolve()
@@ -165,9 +161,9 @@ def _check_listening(url: str) -> None:
     """
     problem: OSError | None = None
     for each in url.split(","):
-        place = _address_of(each)
+        address = _address_of(each)
         try:
-            socket.create_connection((place.host, place.port), timeout=CONNECT_TIMEOUT).close()
+            socket.create_connection((address.host, address.port), timeout=CONNECT_TIMEOUT).close()
         except OSError as error:
             problem = error
         else:

@@ -144,19 +144,19 @@ def external_url(state: Path) -> str:
 
 def _is_loopback_only(url: str) -> bool:
     """Whether a control plane of this machine listens only on loopback."""
-    at = Address.parse(url.removeprefix("https://"))
+    address = Address.parse(url.removeprefix("https://"))
     return (
-        is_loopback(at.host)
-        and is_listening(at)
-        and not any(is_listening(Address(each, at.port)) for each in own_addresses())
+        is_loopback(address.host)
+        and is_listening(address)
+        and not any(is_listening(Address(each, address.port)) for each in own_addresses())
     )
 
 
 def to_external_url(url: str) -> str:
     """A control plane's URL for another machine."""
-    at = Address.parse(url.removeprefix("https://"))
-    host = next(iter(own_addresses()), "HOST") if is_loopback(at.host) else at.host
-    return f"https://{Address(host, at.port)}"
+    address = Address.parse(url.removeprefix("https://"))
+    host = next(iter(own_addresses()), "HOST") if is_loopback(address.host) else address.host
+    return f"https://{Address(host, address.port)}"
 
 
 def ca_hash_of(state: Path) -> str:

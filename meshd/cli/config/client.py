@@ -161,17 +161,17 @@ def find_resources(
     Raises:
         MeshdError: a named resource does not exist. Otherwise as ``send_request``.
     """
-    wanted = read_selector(selector)
+    requirements = read_selector(selector)
     found: list[ObjectRow] = []
     for kind, names in objects.items():
         name = names[0] if len(names) == 1 else ""
-        request = ObjectsRequest(kind, name, namespace, texts or bool(wanted))
+        request = ObjectsRequest(kind, name, namespace, texts or bool(requirements))
         rows = send_request(control, ObjectsResponse, "objects", request).objects
         for missing in {*names} - {row.name for row in rows}:
             where = f" in the namespace {namespace}" if namespace else ""
             raise MeshdError(f"there is no {kind} {missing}{where}{_suggestion(control, kind, missing)}")
         found += (row for row in rows if not names or row.name in names)
-    return tuple(row for row in found if not wanted or _has_labels(row, wanted))
+    return tuple(row for row in found if not requirements or _has_labels(row, requirements))
 
 
 def _suggestion(control: str, kind: str, name: str) -> str:
@@ -183,9 +183,9 @@ def _suggestion(control: str, kind: str, name: str) -> str:
     return f", but in {', '.join(elsewhere)}" if elsewhere else suggestion(name, {row.name for row in others})
 
 
-def _has_labels(row: ObjectRow, wanted: Sequence[LabelRequirement]) -> bool:
+def _has_labels(row: ObjectRow, requirements: Sequence[LabelRequirement]) -> bool:
     labels = (json.loads(row.value).get("metadata") or {}).get("labels") or {}
-    return all(each.matches(labels) for each in wanted)
+    return all(each.matches(labels) for each in requirements)
 
 
 def text_to_edit(control: str, kind: str, name: str, namespace: str) -> str:

@@ -76,10 +76,10 @@ def get(
     If another person has changed the resource in the meantime, the control plane rejects it. Values of Secrets are
     never shown.
     """
-    wanted, namespace = parse_selection([kind, *(names or ())], "" if all_namespaces else namespace)
+    selection, namespace = parse_selection([kind, *(names or ())], "" if all_namespaces else namespace)
     from meshd.cli.config.client import find_resources
 
-    found = find_resources(control, wanted, namespace, selector, texts=output != "table")
+    found = find_resources(control, selection, namespace, selector, texts=output != "table")
     for row in found:
         if row.note:
             print_message(printable(f"{row.kind} {row.namespace}/{row.name}: {row.note}"))
@@ -87,7 +87,7 @@ def get(
         print("---\n".join(row.text for row in found), end="")
     elif output == "json":
         items = [json.loads(row.value) for row in found]
-        alone = len(items) == 1 and any(wanted.values())
+        alone = len(items) == 1 and any(selection.values())
         print(json.dumps(items[0] if alone else {"apiVersion": "v1", "kind": "List", "items": items}, indent=2))
     elif found:
         print(_resource_table(found, one_kind=bool(kind) and len({row.kind for row in found}) == 1))
@@ -106,8 +106,8 @@ def _resource_table(found: tuple[ObjectRow, ...], *, one_kind: bool) -> str:
     taken = sum(max(len(column), *(len(cell(row[column])) for row in rows)) + 3 for column in columns)
     max_width = max(MIN_ORIGIN_WIDTH, width - taken)
     for row in rows:
-        place = row["origin"]
-        row["origin"] = place if not width or len(place) <= max_width else f"...{place[3 - max_width :]}"
+        origin = row["origin"]
+        row["origin"] = origin if not width or len(origin) <= max_width else f"...{origin[3 - max_width :]}"
     return table((*columns, "origin"), rows)
 
 
@@ -187,8 +187,8 @@ def edit(
 
     Example: meshd edit vs reviews --wait
     """
-    wanted, namespace = parse_selection([kind, name] if name else [kind], namespace)
-    named = [(each, one) for each in wanted for one in wanted[each]]
+    selection, namespace = parse_selection([kind, name] if name else [kind], namespace)
+    named = [(each, one) for each in selection for one in selection[each]]
     if len(named) != 1:
         raise typer.BadParameter("name one resource: KIND NAME", param_hint="NAME")
     ((kind, name),) = named
@@ -248,8 +248,10 @@ def delete(
 
     Example: meshd delete vs reviews
     """
-    wanted, namespace = parse_selection([kind, *(names or ())], namespace) if kind else ResourceSelection({}, namespace)
-    named = [(each, name) for each in wanted for name in wanted[each]]
+    selection, namespace = (
+        parse_selection([kind, *(names or ())], namespace) if kind else ResourceSelection({}, namespace)
+    )
+    named = [(each, name) for each in selection for name in selection[each]]
     by_label = everything or bool(selector)
     if by_label and (named or not kind):
         raise typer.BadParameter(
@@ -264,7 +266,7 @@ def delete(
     from meshd.protocol.messages.operator import ChangeRequest, ObjectName
 
     if by_label:
-        named = [(row.full_kind, row.name) for row in find_resources(control, wanted, namespace, selector)]
+        named = [(row.full_kind, row.name) for row in find_resources(control, selection, namespace, selector)]
         if not named:
             print_message("there are no such resources")
             return

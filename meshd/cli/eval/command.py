@@ -57,7 +57,7 @@ def evaluate(
         value = evaluate_expression(expression, file, types)
     except ExpressionError as error:
         if sys.stderr.isatty() and expression.isprintable():
-            print(f"  {expression}\n  {' ' * error.at}^", file=sys.stderr)
+            print(f"  {expression}\n  {' ' * error.offset}^", file=sys.stderr)
         raise ConfigError(error.message, path=error.path) from error
     if output == "json":
         print(json.dumps(value, ensure_ascii=False))

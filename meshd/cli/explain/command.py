@@ -194,7 +194,7 @@ def explain(*, target: TargetFlags, source: SourceFlags, call: CallFlags, option
     request, flags = target.request(), call.values()
     output_type = options.output or ("json" if options.calls else "table")
     check_flags(source, options, request["url"])
-    place = parsers.control_or_console_url(source.control)
+    url = parsers.control_or_console_url(source.control)
     from meshd.analysis.explain.request import InvalidRequestSpec
     from meshd.cli.explain.requests import read_requests, request_from_flags
 
@@ -207,7 +207,7 @@ def explain(*, target: TargetFlags, source: SourceFlags, call: CallFlags, option
         else:
             from meshd.cli.explain.remote import fetch_explanations
 
-            responses = fetch_explanations(place, requests, texts)
+            responses = fetch_explanations(url, requests, texts)
         served = True
         for number, response in enumerate(responses):
             served = served and response["served"]

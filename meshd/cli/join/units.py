@@ -73,10 +73,8 @@ def plan_sidecar(
 
     def is_of_other_identity(instance: str) -> bool:
         variables = parse_variables(present[instance])
-        sidecar_account = (
-            variables.get("MESHD_SIDECAR_SERVICE_ACCOUNT") or variables.get("MESHD_SIDECAR_SERVICE") or instance
-        )
-        return (variables.get("MESHD_SIDECAR_NAMESPACE", namespace), sidecar_account) != (namespace, account)
+        effective = variables.get("MESHD_SIDECAR_SERVICE_ACCOUNT") or variables.get("MESHD_SIDECAR_SERVICE") or instance
+        return (variables.get("MESHD_SIDECAR_NAMESPACE", namespace), effective) != (namespace, account)
 
     instance = account
     while instance in present and is_of_other_identity(instance):

@@ -49,12 +49,12 @@ class ResourcePositions:
             place = thread.submit(self._find, ObjectsRequest(kind, name, namespace)).result()
         return f" ({place})" if place else ""
 
-    def _find(self, wanted: ObjectsRequest) -> str:
+    def _find(self, request: ObjectsRequest) -> str:
         if self._failed or not (self._control or has_default_control_plane()):
             return ""
         try:
             service = resolve_control_plane(self._control, fallback_hint="", limits=LIMITS)
-            response = query_control_plane(service, ObjectsResponse, "objects", wanted)
+            response = query_control_plane(service, ObjectsResponse, "objects", request)
         except MeshdError:
             self._failed = True
             return ""

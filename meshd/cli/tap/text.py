@@ -147,10 +147,10 @@ def _details(record: Record) -> Iterator[tuple[str, str]]:
     for number, tried in enumerate(record["tries"], max(1, record["attempts"] - len(record["tries"]))):
         yield f"attempt {number}", _attempt_text(tried)
     if record["host"]:
-        took = f"; it responded in {record['service_time_ms']} ms" if record["service_time_ms"] >= 0 else ""
+        duration = f"; it responded in {record['service_time_ms']} ms" if record["service_time_ms"] >= 0 else ""
         mtls = ", mutual TLS" if record["upstream_mtls"] else ""
         last = f"attempt {record['attempts']}" if record["tries"] else "endpoint"
-        yield last, f"{record['host']}{mtls}{took}"
+        yield last, f"{record['host']}{mtls}{duration}"
     yield "failure", record["failure"] if record["failure"] not in record["reason"] else ""
     detail = "" if record["detail"] == "via_upstream" else record["detail"]
     flags = " ".join(filter(None, [",".join(record["flags"]), detail]))

@@ -61,14 +61,14 @@ async def tap(options: TapOptions, show: ShowRecord, notify: Notify) -> None:
     Raises:
         StartError: there is no proxy, or none responds (exit code 69).
     """
-    place = hot_restart_directory(os.environ, announce=True)
+    path = hot_restart_directory(os.environ, announce=True)
     async with open_dependencies() as deps, AsyncExitStack() as clients:
         known: set[Address] = set()
 
         async def join() -> list[TappedProxy]:
             # After this time, a proxy that hangs must not delay the requests of others.
             found = await find_proxies(
-                options.names, place, *((report_hanging(notify),) if not known else (_ignore_hanging, POLL_INTERVAL))
+                options.names, path, *((report_hanging(notify),) if not known else (_ignore_hanging, POLL_INTERVAL))
             )
             fresh = {proxy.admin: proxy for proxy in found if proxy.admin not in known}
             known.update(fresh)

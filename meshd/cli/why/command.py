@@ -62,11 +62,11 @@ def why(
     from meshd.cli.tap.text import request_details
     from meshd.cli.why.hops import find_local_hops, find_mesh_hops
 
-    wanted = id_of(request)
+    request_id = id_of(request)
     hops = (
-        find_mesh_hops(wanted, control, print_message)
+        find_mesh_hops(request_id, control, print_message)
         if mesh or control
-        else run_async(find_local_hops, wanted, tuple(proxies or ()), print_message)
+        else run_async(find_local_hops, request_id, tuple(proxies or ()), print_message)
     )
     if output != "table":
         emit_data(output, [{"proxy": hop.proxy, **hop.record} for hop in hops])

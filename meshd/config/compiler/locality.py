@@ -236,16 +236,14 @@ def _distribute(
     endpoints: Sequence[Endpoint], places: Sequence[Parts], shares: Iterable[tuple[str, int]]
 ) -> tuple[Endpoint, ...]:
     """``distribute``: a share for several localities is divided by the weights of their endpoints."""
-    locality_weights: Counter[Parts] = Counter()
+    totals: Counter[Parts] = Counter()
     for endpoint, locality in zip(endpoints, places, strict=True):
-        locality_weights[locality] += endpoint.weight
+        totals[locality] += endpoint.weight
     weights: dict[Parts, int] = {}
     for rule, percent in shares:
-        matching = [
-            locality for locality in locality_weights if locality not in weights and matches_locality(locality, rule)
-        ]
-        total = sum(locality_weights[locality] for locality in matching)
-        weights |= {locality: math.ceil(locality_weights[locality] * percent / total) for locality in matching}
+        matching = [locality for locality in totals if locality not in weights and matches_locality(locality, rule)]
+        total = sum(totals[locality] for locality in matching)
+        weights |= {locality: math.ceil(totals[locality] * percent / total) for locality in matching}
     return tuple(
         attrs.evolve(endpoint, locality_weight=weights[locality])
         for endpoint, locality in zip(endpoints, places, strict=True)

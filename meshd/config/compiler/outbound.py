@@ -514,8 +514,8 @@ def with_reasons(clusters: tuple[Cluster, ...], problems: Mapping[tuple[str, str
         return clusters
 
     def with_reason(cluster: Cluster) -> Cluster:
-        why = problems.get((cluster.service, cluster.service_namespace))
-        return cluster if why is None else attrs.evolve(cluster, health_problem=why)
+        reason = problems.get((cluster.service, cluster.service_namespace))
+        return cluster if reason is None else attrs.evolve(cluster, health_problem=reason)
 
     return tuple(map(with_reason, clusters))
 

@@ -205,19 +205,17 @@ def _name(entry: _InsertedFilter | _BuiltInFilter) -> str:
     return entry.insertion.name
 
 
-def inserted_positions(builtin_types: Iterable[type], patches: Iterable[TranslatedPatch]) -> list[tuple[Patch, str]]:
+def inserted_positions(builtin: Iterable[type], patches: Iterable[TranslatedPatch]) -> list[tuple[Patch, str]]:
     """The patches whose filters run in a chain with these types of filters, in their order and with their positions."""
     return [
         (each.patch, _AUTHORIZER if position == _AFTER_RULES else position)
-        for each, position in _place_filters(builtin_types, patches)
+        for each, position in _place_filters(builtin, patches)
     ]
 
 
-def _place_filters(
-    builtin_types: Iterable[type], patches: Iterable[TranslatedPatch]
-) -> list[tuple[_InsertedFilter, str]]:
+def _place_filters(builtin: Iterable[type], patches: Iterable[TranslatedPatch]) -> list[tuple[_InsertedFilter, str]]:
     """The inserted filters of a chain with these types of filters, each with its position among those of meshd."""
-    kinds = {None, *builtin_types}
+    kinds = {None, *builtin}
     entries: list[_InsertedFilter | _BuiltInFilter] = [
         _BuiltInFilter(name, at, kind in kinds) for name, kind, at in ISTIO_FILTERS
     ]
@@ -343,10 +341,8 @@ class _Patcher:
         ]
 
     def _listener(self, listener: Listener) -> Listener:
-        listener_patches = (each for each in self._patches if each.patch.apply_to in ("LISTENER", "LISTENER_FILTER"))
-        new = _apply_changes(
-            listener, _effects(each for each in listener_patches if self._is_listener(each.patch, listener))
-        )
+        relevant = (each for each in self._patches if each.patch.apply_to in ("LISTENER", "LISTENER_FILTER"))
+        new = _apply_changes(listener, _effects(each for each in relevant if self._is_listener(each.patch, listener)))
         new = attrs.evolve(
             new,
             chains=tuple(self._chain(listener, each) for each in new.chains),

@@ -227,12 +227,12 @@ def _with_http_10(chain: FilterChain) -> FilterChain:
 
 def _with_deny_policy(filters: tuple[FilterSpec, ...], refusal: TrafficRefusal) -> tuple[FilterSpec, ...]:
     policy = AuthorizationPolicy(refusal.name, (AuthorizationRule(),), reason=refusal.reason)
-    authorization = next((each for each in filters if isinstance(each, Authorization)), Authorization())
-    if any(each.name == policy.name for each in authorization.deny):
+    authz = next((each for each in filters if isinstance(each, Authorization)), Authorization())
+    if any(each.name == policy.name for each in authz.deny):
         return filters
     return (
-        *(each for each in filters if each is not authorization),
-        attrs.evolve(authorization, deny=(policy, *authorization.deny)),
+        *(each for each in filters if each is not authz),
+        attrs.evolve(authz, deny=(policy, *authz.deny)),
     )
 
 

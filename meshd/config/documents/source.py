@@ -154,15 +154,15 @@ def read_entries(loader: Loader, text: bytes | str, file: str, rank: float = OPE
 def entry_of(loader: Loader, loaded: LoadResult, rank: float = OPERATOR_RANK) -> Entry:
     """Validate an object that was read."""
     findings = load_findings(loaded)
-    document, refused = loaded.document, loaded.without_resource
+    document, invalid = loaded.document, loaded.without_resource
     if document is not None:
         problems = validate(document, loader.without_certificate)
         findings += tuple(problem_finding(problem, document) for problem in problems)
         if any(finding.level is Level.ERROR for finding in findings):
-            document, refused = None, document
+            document, invalid = None, document
     substitute = restrictive_policy(loader, loaded) if document is None else None
     return Entry(
-        loaded.key, document, findings, rank, loaded.origin.file, refused, loaded.readable, substitute, loaded.creates
+        loaded.key, document, findings, rank, loaded.origin.file, invalid, loaded.readable, substitute, loaded.creates
     )
 
 

@@ -559,7 +559,7 @@ _REFUSED = error(
 
 def _no_effect_problems(names: Collection[str] | Map[str, str]) -> dict[str, Problem]:
     if isinstance(names, Map):
-        return {name: info((), f"this field has no effect: {why}") for name, why in names.items()}
+        return {name: info((), f"this field has no effect: {reason}") for name, reason in names.items()}
     return dict.fromkeys(names, _NO_EFFECT)
 
 

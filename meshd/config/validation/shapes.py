@@ -124,10 +124,10 @@ def _check_items(value: Any, shape: Items, path: Path) -> Iterator[Problem]:
         here = (*path, index)
         yield from check_shape(each, shape.item, here)
         if shape.unique and isinstance(each, Map):
-            own = each.get(shape.unique)
-            if own in seen:
-                yield error((*here, shape.unique), f'"{own}" is here twice')
-            seen.add(own)
+            unique_value = each.get(shape.unique)
+            if unique_value in seen:
+                yield error((*here, shape.unique), f'"{unique_value}" is here twice')
+            seen.add(unique_value)
 
 
 def _check_fields(value: Map[str, Any], shape: Fields, path: Path) -> Iterator[Problem]:

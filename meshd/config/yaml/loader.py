@@ -235,9 +235,9 @@ class Loader:
         self._settings.forget()
         text = _Text(file, source, lines_before)
         found = [self._object(*each, text) for each in objects_of(parsed.trees, file)]
-        for mistake in parsed.problems:
-            problem = Problem(SYNTAX_ERROR, Level.ERROR, (), str(mistake))
-            found.append(LoadResult(Origin(file, mistake.line, mistake.column), problems=(problem,)))
+        for syntax_problem in parsed.problems:
+            problem = Problem(SYNTAX_ERROR, Level.ERROR, (), str(syntax_problem))
+            found.append(LoadResult(Origin(file, syntax_problem.line, syntax_problem.column), problems=(problem,)))
         return tuple(sorted(found, key=lambda loaded: (loaded.origin.line, loaded.origin.column)))
 
     def load_settings(self, source: str, file: str, name: str) -> LoadResult:

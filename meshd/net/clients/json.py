@@ -77,11 +77,11 @@ def _path_step(parent: BaseValidationError, error: BaseException) -> str:
 
 
 def _exact_hook(kind: type, name: str) -> Callable[[Any, Any], Any]:
-    def structure(value: Any, wanted: Any) -> Any:
+    def structure(value: Any, expected: Any) -> Any:
         if type(value) is not kind:
             raise _wrong_type(name, value)
         # A StrEnum is also a str.
-        return value if wanted is kind else _enum_hook(value, wanted)
+        return value if expected is kind else _enum_hook(value, expected)
 
     return structure
 
@@ -101,13 +101,13 @@ def _wrong_type(expected: str, value: Any) -> _WrongType:
 def _checked_factory(kind: type, name: str, make: Callable[[Any, Converter], Any]) -> Callable[[Any, Converter], Any]:
     """Create a factory of hooks that first check the type of the value."""
 
-    def factory(wanted: Any, converter: Converter) -> Any:
-        inner = make(wanted, converter)
+    def factory(expected: Any, converter: Converter) -> Any:
+        inner = make(expected, converter)
 
         def structure(value: Any, _: Any) -> Any:
             if type(value) is not kind:
                 raise _wrong_type(name, value)
-            return inner(value, wanted)
+            return inner(value, expected)
 
         return structure
 

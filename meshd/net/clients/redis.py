@@ -316,15 +316,17 @@ class RedisClient:
         commands = [("EVALSHA", script.digest, len(keys), *keys, *words) for keys, words in calls]
         replies = list(await self.execute(*commands, within=within))
         again = [
-            at for at, reply in enumerate(replies) if isinstance(reply, RedisErrorReply) and reply.code == "NOSCRIPT"
+            index
+            for index, reply in enumerate(replies)
+            if isinstance(reply, RedisErrorReply) and reply.code == "NOSCRIPT"
         ]
         if again:
             # This Redis does not know the script yet, or was restarted.
             left = max(0.0, deadline - trio.current_time())
             load = ("SCRIPT", "LOAD", script.text)
-            _, *late = await self.execute(load, *(commands[at] for at in again), within=left)
-            for at, reply in zip(again, late, strict=True):
-                replies[at] = reply
+            _, *late = await self.execute(load, *(commands[index] for index in again), within=left)
+            for index, reply in zip(again, late, strict=True):
+                replies[index] = reply
         for reply in replies:
             if isinstance(reply, RedisErrorReply):
                 raise self._error(f"returned an error: {describe_error_reply(reply)}")

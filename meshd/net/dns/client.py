@@ -112,8 +112,8 @@ def server_order(resolv: ResolvConf, turn: int) -> tuple[str, ...]:
     """
     servers = resolv.servers
     if resolv.rotate and servers:
-        at = turn % len(servers)
-        servers = servers[at:] + servers[:at]
+        first = turn % len(servers)
+        servers = servers[first:] + servers[:first]
     return servers * resolv.attempts
 
 

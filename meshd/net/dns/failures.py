@@ -20,12 +20,20 @@ class FailedAddresses:
 
     def add(self, address: str, now: float) -> None:
         """Record a failure."""
-        recent = {each: at for each, at in self._failed_at.items() if each != address and now - at < FAILURE_MEMORY}
+        recent = {
+            each: failed_at
+            for each, failed_at in self._failed_at.items()
+            if each != address and now - failed_at < FAILURE_MEMORY
+        }
         self._failed_at = recent | {address: now}
 
     def sort(self, addresses: tuple[str, ...], now: float) -> tuple[str, ...]:
         """Return the addresses without a failure in their order, then the others with the newest failure last."""
         if not self._failed_at:
             return addresses
-        failed = [each for each, at in self._failed_at.items() if each in addresses and now - at < FAILURE_MEMORY]
+        failed = [
+            each
+            for each, failed_at in self._failed_at.items()
+            if each in addresses and now - failed_at < FAILURE_MEMORY
+        ]
         return (*(each for each in addresses if each not in failed), *failed)

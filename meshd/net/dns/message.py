@@ -95,37 +95,37 @@ def read_question(message: bytes) -> Question:
         raise Malformed(Code.NOT_IMPLEMENTED)
     if questions != 1 or answers or authorities:
         raise Malformed(Code.FORMAT_ERROR)
-    name, at = _read_name(message, HEADER.size)
-    if at + 4 > len(message):
+    name, offset = _read_name(message, HEADER.size)
+    if offset + 4 > len(message):
         raise Malformed(Code.FORMAT_ERROR)
-    kind, record_class = struct.unpack_from("!HH", message, at)
-    end = at + 4
+    kind, record_class = struct.unpack_from("!HH", message, offset)
+    end = offset + 4
     size = _udp_size(message, end) if additional else DEFAULT_UDP_SIZE
     return Question(ident, flags, name, kind, record_class, message[HEADER.size : end], size)
 
 
-def _read_name(message: bytes, at: int) -> tuple[str, int]:
+def _read_name(message: bytes, offset: int) -> tuple[str, int]:
     """A name without compression, which a question never needs."""
     labels: list[str] = []
-    begin = at
-    while at < len(message):
-        length = message[at]
-        at += 1
+    begin = offset
+    while offset < len(message):
+        length = message[offset]
+        offset += 1
         if length == 0:
-            return ".".join(labels), at
-        if length > MAX_LABEL_SIZE or at + length > len(message) or at + length - begin >= MAX_NAME_SIZE:
+            return ".".join(labels), offset
+        if length > MAX_LABEL_SIZE or offset + length > len(message) or offset + length - begin >= MAX_NAME_SIZE:
             break
         # A dot inside a label would change the name. It is escaped, and such names do not exist.
-        labels.append(message[at : at + length].decode("latin-1").lower().replace(".", "\\."))
-        at += length
+        labels.append(message[offset : offset + length].decode("latin-1").lower().replace(".", "\\."))
+        offset += length
     raise Malformed(Code.FORMAT_ERROR)
 
 
-def _udp_size(message: bytes, at: int) -> int:
+def _udp_size(message: bytes, offset: int) -> int:
     """The values in the OPT record, if it is the first additional record (as all clients send it)."""
-    if len(message) < at + 1 + _RECORD.size or message[at] != 0:
+    if len(message) < offset + 1 + _RECORD.size or message[offset] != 0:
         return DEFAULT_UDP_SIZE
-    kind, size, _, _ = _RECORD.unpack_from(message, at + 1)
+    kind, size, _, _ = _RECORD.unpack_from(message, offset + 1)
     return min(max(size, DEFAULT_UDP_SIZE), MAX_UDP_SIZE) if kind == OPT else DEFAULT_UDP_SIZE
 
 
@@ -227,17 +227,17 @@ def min_ttl(message: bytes) -> int | None:
         ValueError: the response is invalid.
     """
     *_, questions, found, _, _ = HEADER.unpack_from(message)
-    at = HEADER.size
+    offset = HEADER.size
     for _ in range(questions):
-        at = _skip_name(message, at) + 4
+        offset = _skip_name(message, offset) + 4
     ttls: list[int] = []
     addresses = False
     for _ in range(found):
-        at = _skip_name(message, at)
-        if at + _RECORD.size > len(message):
+        offset = _skip_name(message, offset)
+        if offset + _RECORD.size > len(message):
             raise ValueError("the DNS response is incomplete")
-        kind, _, ttl, size = _RECORD.unpack_from(message, at)
-        at += _RECORD.size + size
+        kind, _, ttl, size = _RECORD.unpack_from(message, offset)
+        offset += _RECORD.size + size
         if kind in (Kind.A, Kind.AAAA, Kind.CNAME):
             addresses = addresses or kind != Kind.CNAME
             # Negative values count as 0 (RFC 2181, section 8).
@@ -245,13 +245,13 @@ def min_ttl(message: bytes) -> int | None:
     return min(ttls) if addresses else None
 
 
-def _skip_name(message: bytes, at: int) -> int:
+def _skip_name(message: bytes, offset: int) -> int:
     """The index after a name. A name may end with a pointer to another one (RFC 1035, section 4.1.4)."""
-    while at < len(message):
-        length = message[at]
+    while offset < len(message):
+        length = message[offset]
         if length >= 0xC0:
-            return at + 2
-        at += 1 + length
+            return offset + 2
+        offset += 1 + length
         if length == 0:
-            return at
+            return offset
     raise ValueError("the DNS response is incomplete")

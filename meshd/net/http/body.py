@@ -229,49 +229,49 @@ class ChunkedDecoder:
         if self._held:
             data, self._held = self._held + data, b""
         pieces: list[bytes] = []
-        at, size = 0, len(data)
-        while at < size and not self.ended:
+        offset, size = 0, len(data)
+        while offset < size and not self.ended:
             left = self._left
             if left > 0:
-                piece = data[at : at + left]
+                piece = data[offset : offset + left]
                 pieces.append(piece)
-                at += len(piece)
+                offset += len(piece)
                 self._left = left - len(piece) or -1
             elif left == -1:
-                if data[at : at + 2] == b"\r\n":
-                    at += 2
+                if data[offset : offset + 2] == b"\r\n":
+                    offset += 2
                     self._left = 0
-                elif data[at:] == b"\r":
+                elif data[offset:] == b"\r":
                     break
                 else:
                     raise _framing_error("a chunk is longer than its size")
             elif left == 0:
-                end = self._read_size_line(data, at)
+                end = self._read_size_line(data, offset)
                 if end < 0:
                     break
-                at = end
+                offset = end
             else:
-                end = self._end_of_trailers(data, at)
+                end = self._end_of_trailers(data, offset)
                 if end < 0:
                     break
-                at = end
+                offset = end
         if self.ended:
-            self.rest = data[at:]
+            self.rest = data[offset:]
         else:
-            self._held = data[at:]
+            self._held = data[offset:]
         return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
     def _read_size_line(self, data: bytes, start: int) -> int:
         """The index after the size line of a chunk; -1 while it is incomplete."""
-        size, at, last = 0, start, min(len(data), start + _SIZE_DIGITS)
-        while at < last and (digit := _HEX_VALUES[data[at]]) < 16:
+        size, offset, last = 0, start, min(len(data), start + _SIZE_DIGITS)
+        while offset < last and (digit := _HEX_VALUES[data[offset]]) < 16:
             size = size * 16 + digit
-            at += 1
+            offset += 1
         extension = 0
-        if data[at : at + 2] != b"\r\n" and (found := _EXTENSION.match(data, at)) is not None:
-            extension = found.end() - at
-        end = at + extension + 2
-        if at == start or data[end - 2 : end] != b"\r\n":
+        if data[offset : offset + 2] != b"\r\n" and (found := _EXTENSION.match(data, offset)) is not None:
+            extension = found.end() - offset
+        end = offset + extension + 2
+        if offset == start or data[end - 2 : end] != b"\r\n":
             self._check_start_of_line(data, start)
             return -1
         self._begin_chunk(size, extension)
@@ -287,27 +287,27 @@ class ChunkedDecoder:
             self._extensions = max(0, self._extensions - 2 * (size + 1))
         self._left = size or -2
 
-    def _check_start_of_line(self, data: bytes, at: int) -> None:
-        if len(data) - at > self._limits.max_chunk_line:
+    def _check_start_of_line(self, data: bytes, offset: int) -> None:
+        if len(data) - offset > self._limits.max_chunk_line:
             raise _framing_error("a chunk-size line is too long")
-        if _CHUNK_LINE_START.fullmatch(data, at) is None:
+        if _CHUNK_LINE_START.fullmatch(data, offset) is None:
             raise _framing_error("a chunk size is invalid")
 
-    def _end_of_trailers(self, data: bytes, at: int) -> int:
+    def _end_of_trailers(self, data: bytes, offset: int) -> int:
         """The index after the trailers; -1 while they are incomplete."""
-        if data[at : at + 2] == b"\r\n":
+        if data[offset : offset + 2] == b"\r\n":
             self.ended = True
-            return at + 2
-        blank = data.find(b"\r\n\r\n", at)
+            return offset + 2
+        blank = data.find(b"\r\n\r\n", offset)
         end = blank + 4 if blank >= 0 else len(data)
-        lines = data.count(b"\n", at, end) - (blank >= 0)
-        if end - at > self._limits.max_trailers or lines > self._limits.max_headers:
+        lines = data.count(b"\n", offset, end) - (blank >= 0)
+        if end - offset > self._limits.max_trailers or lines > self._limits.max_headers:
             raise ProtocolError("the body has too many trailers", status=431, detail="http1.trailers_too_large")
         if blank < 0:
-            if _TRAILERS_START.fullmatch(data, at) is None:
+            if _TRAILERS_START.fullmatch(data, offset) is None:
                 raise _framing_error("a trailer has a control character")
             return -1
-        block = data[at : blank + 4]
+        block = data[offset : blank + 4]
         if _TRAILERS.fullmatch(block) is None:
             raise _framing_error("a trailer is invalid")
         self.trailers = self._forwarded_trailers(Headers(block[:-2]))
@@ -316,12 +316,12 @@ class ChunkedDecoder:
 
     def _forwarded_trailers(self, received: Headers) -> Headers:
         trailers = Headers()
-        for at, name in enumerate(received.names):
+        for index, name in enumerate(received.names):
             if name in (b"content-length", b"transfer-encoding"):
                 # Another parser could find another end of this message.
                 raise misplaced_trailer()
             if keeps_trailer(name, is_request=self._is_request):
-                trailers.put(name, received.lines[at])
+                trailers.put(name, received.lines[index])
         return trailers
 
     def feed_end(self) -> None:

@@ -130,16 +130,16 @@ class Headers:
     def get(self, name: bytes) -> bytes | None:
         """The value of a header. Several values are joined with ``,``, as in Envoy. None when absent."""
         found = -1
-        for at, known in enumerate(self.names):
+        for index, known in enumerate(self.names):
             if known == name:
                 if found >= 0:
                     return b",".join(self.get_all(name))
-                found = at
+                found = index
         return None if found < 0 else value_of(self.lines[found], name)
 
     def get_all(self, name: bytes) -> list[bytes]:
         """All values of a header, in order."""
-        return [value_of(self.lines[at], name) for at, known in enumerate(self.names) if known == name]
+        return [value_of(self.lines[index], name) for index, known in enumerate(self.names) if known == name]
 
     def has(self, name: bytes) -> bool:
         """The same as ``in``, which takes longer in compiled modules."""
@@ -196,26 +196,26 @@ class Headers:
         """Remove all lines with this name."""
         if self.has(name):
             names = self.names
-            for at in range(len(names) - 1, -1, -1):
-                if names[at] == name:
-                    names.pop(at)
-                    self.lines.pop(at)
+            for index in range(len(names) - 1, -1, -1):
+                if names[index] == name:
+                    names.pop(index)
+                    self.lines.pop(index)
 
     def cut(self, groups: NameGroups) -> None:
         """Remove all lines whose names match."""
         names = self.names
-        for at in range(len(names) - 1, -1, -1):
-            if groups.group(names[at]):
-                names.pop(at)
-                self.lines.pop(at)
+        for index in range(len(names) - 1, -1, -1):
+            if groups.group(names[index]):
+                names.pop(index)
+                self.lines.pop(index)
 
     def take(self, groups: NameGroups) -> dict[int, bytes]:
         """Remove all lines whose names match, and return their values as ``sort`` does."""
         values: dict[int, bytes] = {}
         names, known = self.names, groups.known
-        for at in range(len(names) - 1, -1, -1):
-            if known.get(names[at]) != 0 and (group := groups.group(names[at])):
-                value, after = value_of(self.lines.pop(at), names.pop(at)), values.get(group)
+        for index in range(len(names) - 1, -1, -1):
+            if known.get(names[index]) != 0 and (group := groups.group(names[index])):
+                value, after = value_of(self.lines.pop(index), names.pop(index)), values.get(group)
                 values[group] = b"%b,%b" % (value, after) if value and after else after or value
         return values
 
@@ -226,9 +226,9 @@ class Headers:
         """
         values: dict[int, bytes] = {}
         known = groups.known
-        for at, name in enumerate(self.names):
+        for index, name in enumerate(self.names):
             if known.get(name) != 0 and (group := groups.group(name)):
-                value, before = value_of(self.lines[at], name), values.get(group)
+                value, before = value_of(self.lines[index], name), values.get(group)
                 if not before:
                     values[group] = value
                 elif value:
@@ -237,7 +237,7 @@ class Headers:
 
     def items(self) -> Iterator[tuple[bytes, bytes]]:
         """Pairs (lower-case name, value) in order. Later changes do not affect them."""
-        return iter([(name, value_of(self.lines[at], name)) for at, name in enumerate(self.names)])
+        return iter([(name, value_of(self.lines[index], name)) for index, name in enumerate(self.names)])
 
     def render(self) -> bytes:
         """The HTTP/1.1 lines, without the blank line at the end."""
@@ -410,8 +410,8 @@ def read_grpc_timeout(headers: Headers) -> float | None:
     if value is None or not 1 < len(value) <= _MAX_TIMEOUT_DIGITS + 1:
         return None
     number = 0
-    for at in range(len(value) - 1):
-        digit = value[at] - _ZERO
+    for index in range(len(value) - 1):
+        digit = value[index] - _ZERO
         if not 0 <= digit <= 9:
             return None
         number = 10 * number + digit

@@ -40,8 +40,8 @@ def _escape(value: str) -> str:
     data = value.encode("utf-8", "surrogateescape")
     last = len(data) - 1
     out: list[str] = []
-    for at, byte in enumerate(data):
-        edge = (at == 0 and byte in b" #") or (at == last and byte == 0x20)
+    for index, byte in enumerate(data):
+        edge = (index == 0 and byte in b" #") or (index == last and byte == 0x20)
         if byte in _SPECIAL or edge:
             out.append(f"\\{chr(byte)}")
         elif 0x20 <= byte < 0x7F:

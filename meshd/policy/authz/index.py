@@ -82,8 +82,8 @@ def _build_tables(entries: Sequence[Entry[T]]) -> tuple[tuple[tuple[Key, Table[T
     """The entries by the key that has most different values, and the entries without keys."""
     values: dict[Key, set[Hashable]] = {}
     for _, _, keys in entries:
-        for key, wanted in keys.items():
-            values.setdefault(key, set()).update(wanted)
+        for key, expected in keys.items():
+            values.setdefault(key, set()).update(expected)
     tables: dict[Key, dict[Hashable, list[IndexedEntry[T]]]] = {}
     rest: list[IndexedEntry[T]] = []
     for position, (item, test, keys) in enumerate(entries):

@@ -105,10 +105,10 @@ class _ExactConditions:
     satisfied: Mapping[bytes, Bits]
 
     @classmethod
-    def of(cls, wanted: Iterable[tuple[Bits, StringMatch]]) -> _ExactConditions:
-        """The exact conditions among ``wanted``."""
+    def of(cls, matches: Iterable[tuple[Bits, StringMatch]]) -> _ExactConditions:
+        """The exact conditions among ``matches``."""
         mask, satisfied = 0, dict[bytes, Bits]()
-        for bit, match in wanted:
+        for bit, match in matches:
             if _is_exact(match):
                 mask |= bit
                 satisfied[match.value.encode()] = satisfied.get(match.value.encode(), 0) | bit
@@ -126,8 +126,10 @@ class Batch:
 
     def __init__(self, rules: Iterable[HeaderRule]) -> None:
         self._rules = tuple(rules)
-        alternatives = [(at, match) for at, rule in enumerate(self._rules) for match in rule.matches or (RouteMatch(),)]
-        self._rule_of = tuple(at for at, _ in alternatives)
+        alternatives = [
+            (index, match) for index, rule in enumerate(self._rules) for match in rule.matches or (RouteMatch(),)
+        ]
+        self._rule_of = tuple(index for index, _ in alternatives)
         self._all = (1 << len(alternatives)) - 1
         matches = [(1 << bit, match) for bit, (_, match) in enumerate(alternatives)]
         paths = [(bit, match.path) for bit, match in matches if match.path is not None]
@@ -155,9 +157,9 @@ class Batch:
         if self._headers:
             headers = head.headers
             values = self._read(headers)
-            for at, header in enumerate(self._headers, 1):
+            for index, header in enumerate(self._headers, 1):
                 if left & header.mask:
-                    left &= header.satisfied(values.get(at), headers)
+                    left &= header.satisfied(values.get(index), headers)
         for bits, all_hold in self._rest:
             if left & bits and not all_hold(head):
                 left &= ~bits
@@ -166,7 +168,8 @@ class Batch:
 
     def _combine(self, matching: Bits) -> Edits:
         rules = [
-            self._rules[at] for at in dict.fromkeys(at for bit, at in enumerate(self._rule_of) if matching >> bit & 1)
+            self._rules[index]
+            for index in dict.fromkeys(index for bit, index in enumerate(self._rule_of) if matching >> bit & 1)
         ]
         request = reduce(merge_header_operations, (rule.request for rule in rules), HeaderOperations())
         response = reduce(merge_header_operations, (rule.response for rule in rules), HeaderOperations())
@@ -174,10 +177,10 @@ class Batch:
         return put_or_reset(self._cache, matching, edits, MAX_CACHED_EDITS)
 
 
-def _distinct_predicates(wanted: Iterable[tuple[Bits, StringMatch]]) -> Iterator[tuple[Bits, Predicate]]:
+def _distinct_predicates(matches: Iterable[tuple[Bits, StringMatch]]) -> Iterator[tuple[Bits, Predicate]]:
     """Each different comparison once, with the bits of all conditions that need it."""
     bits: dict[StringMatch, Bits] = {}
-    for bit, match in wanted:
+    for bit, match in matches:
         bits[match] = bits.get(match, 0) | bit
     return ((mask, compile_string(match)) for match, mask in bits.items())
 
@@ -213,10 +216,10 @@ class _HeaderConditions:
     @classmethod
     def of(cls, name: str, matches: Matches) -> _HeaderConditions:
         """Collect all conditions for a header."""
-        wanted = [(bit, each) for bit, match in matches for each in match.headers if each.name == name]
-        plain = [(bit, each.match) for bit, each in wanted if _is_plain(each)]
-        others = tuple((bit, compile_header(each)) for bit, each in wanted if not _is_plain(each))
-        return cls(name.encode(), sum({bit for bit, _ in wanted}), _ExactConditions.of(plain), others)
+        matching = [(bit, each) for bit, match in matches for each in match.headers if each.name == name]
+        plain = [(bit, each.match) for bit, each in matching if _is_plain(each)]
+        others = tuple((bit, compile_header(each)) for bit, each in matching if not _is_plain(each))
+        return cls(name.encode(), sum({bit for bit, _ in matching}), _ExactConditions.of(plain), others)
 
     def satisfied(self, value: bytes | None, headers: Headers) -> Bits:
         """The bits of all conditions except those that the value (None if it is missing) does not satisfy."""

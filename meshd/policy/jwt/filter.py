@@ -322,8 +322,8 @@ def _accept_unverified(location: TokenLocation, text: bytes, record: Recorder) -
     raise UnknownTokenIssuer(token)
 
 
-def _step(because: str) -> Step:
-    return Step("filter", -1, matched=True, because=because, name="tokens")
+def _step(reason: str) -> Step:
+    return Step("filter", -1, matched=True, because=reason, name="tokens")
 
 
 def _compile(rule: TokenRule, context: FilterContext) -> _Rule:
@@ -357,11 +357,11 @@ def refuse(head: RequestHead, error: BadToken) -> Reply:
     # The query is left out, because it may contain the token.
     path = head.target.partition(b"?")[0][:MAX_REALM_SIZE].replace(b'"', b"%22")
     realm = b"%b://%b%b" % (head.scheme, head.authority.replace(b'"', b""), path)
-    why = b"" if isinstance(error, MissingToken) else b', error="invalid_token"'
+    reason = b"" if isinstance(error, MissingToken) else b', error="invalid_token"'
     return Reply(
         error.status,
         error.message.encode(),
-        headers=((b"www-authenticate", b'Bearer realm="%b"%b' % (realm, why)),),
+        headers=((b"www-authenticate", b'Bearer realm="%b"%b' % (realm, reason)),),
         detail=f"jwt_authn_access_denied{{{error.message.replace(' ', '_')}}}",
         reason=f"{error.message}{': ' if error.detail else ''}{text(error.detail.encode('utf-8', 'replace'))}",
     )

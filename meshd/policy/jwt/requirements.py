@@ -66,8 +66,8 @@ class RequiredTokens:
         """Decide without verifying signatures."""
         requirement = self._requirement_for(exchange)
         reply = self._decide(exchange, requirement, lambda check: check.assume_valid(exchange.request, record))
-        because = "the request has the tokens that it needs" if reply is None else reply.reason
-        record(Step("filter", -1, matched=True, because=because, resource=self._specification.resource, name="tokens"))
+        reason = "the request has the tokens that it needs" if reply is None else reply.reason
+        record(Step("filter", -1, matched=True, because=reason, resource=self._specification.resource, name="tokens"))
         return reply
 
     def _requirement_for(self, exchange: Exchange) -> int:

@@ -49,8 +49,8 @@ def compile_limit_selector(items: Iterable[tuple[T, AuthorizationRule, Rule]]) -
     ]
     values: dict[Key, set[Hashable]] = {}
     for *_, keys in keyed:
-        for key, wanted in keys.items():
-            values.setdefault(key, set()).update(wanted)
+        for key, expected in keys.items():
+            values.setdefault(key, set()).update(expected)
     tables: dict[Key, _Table[T]] = {}
     rest: list[Candidate[T]] = []
     for item, test, alone, keys in keyed:

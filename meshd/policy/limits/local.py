@@ -38,9 +38,9 @@ class _Bucket:
     counter: LimitCounter
 
     def matches(self, entries: Entries) -> bool:
-        wanted = self.settings.entries
-        return len(wanted) == len(entries) and all(
-            key == found[0] and value in ("", found[1]) for (key, value), found in zip(wanted, entries, strict=True)
+        expected = self.settings.entries
+        return len(expected) == len(entries) and all(
+            key == found[0] and value in ("", found[1]) for (key, value), found in zip(expected, entries, strict=True)
         )
 
     def __str__(self) -> str:

@@ -217,10 +217,10 @@ class _Family:
                 self._lines.append(entry & 0xFFFFFFFF)
 
     def find(self, number: int) -> int:
-        at = bisect_right(self._firsts, number) - 1
-        if at < 0 or number - self._firsts[at] >> self._width - self._prefixes[at]:
+        index = bisect_right(self._firsts, number) - 1
+        if index < 0 or number - self._firsts[index] >> self._width - self._prefixes[index]:
             return 0
-        return self._lines[at]
+        return self._lines[index]
 
 
 class BlocksBuilder:
@@ -279,8 +279,8 @@ class _Prefixes:
                 self._lines.append(line)
 
     def find(self, text: bytes) -> int:
-        at = bisect_right(self._texts, text) - 1
-        return self._lines[at] if at >= 0 and text.startswith(self._texts[at]) else 0
+        index = bisect_right(self._texts, text) - 1
+        return self._lines[index] if index >= 0 and text.startswith(self._texts[index]) else 0
 
 
 class ValuesBuilder:

@@ -46,9 +46,9 @@ def script_problem(code: str) -> str:
     matches = [each for each in _WORD.finditer(code) if not each["comment"]]
     words = [each[0] for each in matches]
     declared = _declared_names(words)
-    for at, word in enumerate(words):
-        before, after = words[at - 1] if at else "", words[at + 1 : at + 3]
-        if word == "__len" or (before == ":" and word in _METHODS and words[at - 3] != "function"):
+    for index, word in enumerate(words):
+        before, after = words[index - 1] if index else "", words[index + 1 : index + 3]
+        if word == "__len" or (before == ":" and word in _METHODS and words[index - 3] != "function"):
             name = word
         elif before in (".", ":") or after[:1] == ["="]:
             continue
@@ -56,8 +56,8 @@ def script_problem(code: str) -> str:
             name = "" if any(each[1:-1] in _MODULES for each in after) else word
         else:
             # `local io = io` does not make a library the script's own variable.
-            is_own = word in declared and words[at - 2 : at] != [word, "="]
+            is_own = word in declared and words[index - 2 : index] != [word, "="]
             name = next((each for each in (word, word + "".join(after)) if each in MISSING_GLOBALS and not is_own), "")
         if name:
-            return f"uses {name} in its line {code.count(chr(10), 0, matches[at].start()) + 1}"
+            return f"uses {name} in its line {code.count(chr(10), 0, matches[index].start()) + 1}"
     return ""

@@ -167,8 +167,8 @@ class HeaderObject:
         return b",".join(values) if values else None
 
     def _get_at(self, run: Run, name: object = None, index: object = None, *_: object) -> bytes | None:
-        values, at = _values(self._read(run), as_text(name).lower()), int(as_number(index))
-        return values[at] if 0 <= at < len(values) else None
+        values, position = _values(self._read(run), as_text(name).lower()), int(as_number(index))
+        return values[position] if 0 <= position < len(values) else None
 
     def _add(self, run: Run, name: object = None, value: object = None, *_: object) -> None:
         put_header(run, self._change(run), as_text(name).lower(), as_text(value), replace=False)

@@ -114,7 +114,7 @@ class Run:
             return value
         items = {key: self._as_json(each, depth + 1) for key, each in as_table(value).items()}
         if items and items.keys() == set(range(1, len(items) + 1)):
-            return [items[at + 1] for at in range(len(items))]
+            return [items[index + 1] for index in range(len(items))]
         return {self._as_json(as_text(key)): each for key, each in items.items()}
 
 

@@ -45,7 +45,9 @@ class ClientLimits:
         self._location = location
         self._exempt = compile_blocks(location.unlimited)
         self._running: _ActiveRequests = context.kept.find(("running requests", location.resource), _ActiveRequests)
-        limits = (RateLimit(location.resource, at, *each, by=("remote.ip",)) for at, each in enumerate(location.rates))
+        limits = (
+            RateLimit(location.resource, index, *each, by=("remote.ip",)) for index, each in enumerate(location.rates)
+        )
         self._rates = RateLimiter(RateLimits(tuple(limits)), context)
 
     def __call__(self, exchange: Exchange) -> Reply | None:

@@ -95,10 +95,10 @@ class ResponseHeaders:
     def edit(self, request: NginxRequest, status: int, headers: Headers, origin: bytes, branch: int) -> None:
         """The changes for every response. ``branch`` is that of the script's ``Outcome``."""
         location = self._location
-        branch_edits = self._of_branches[branch] if branch >= 0 else ()
+        edits = self._of_branches[branch] if branch >= 0 else ()
         if location.hsts and request.exchange.connection.tls:
             headers.set(b"strict-transport-security", location.hsts.encode())
-        _apply((*self._changes, *branch_edits), "set", request, status, headers)
+        _apply((*self._changes, *edits), "set", request, status, headers)
         if self._origins is not None:
             headers.add(b"vary", b"origin")
         if self.allows(origin):
@@ -110,7 +110,7 @@ class ResponseHeaders:
                 headers.add(b"set-cookie", cookie)
         # A block inherits add_header only if it has none of its own.
         _apply(
-            branch_edits if any(each.action == "add" for each, _ in branch_edits) else self._changes,
+            edits if any(each.action == "add" for each, _ in edits) else self._changes,
             "add",
             request,
             status,

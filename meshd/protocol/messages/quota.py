@@ -46,8 +46,8 @@ def zone_of(name: str) -> tzinfo:
 def _period_bounds(period: str, zone: str, moment: int) -> tuple[int, int]:
     local = datetime.fromtimestamp(moment, zone_of(zone))
     if period == "hour":
-        begun = int(local.replace(minute=0).timestamp())
-        return begun, begun + HOUR
+        start = int(local.replace(minute=0).timestamp())
+        return start, start + HOUR
     # The local time decides about days; a day may have 23 or 25 hours.
     begin = local.replace(hour=0, minute=0, second=0, microsecond=0, fold=0)
     if period == "week":

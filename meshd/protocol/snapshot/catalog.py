@@ -167,12 +167,12 @@ def merge_chains(listener: Listener, more: Iterable[FilterChain]) -> Listener:
 def _search(entries: bytes, beginning: bytes) -> Iterator[tuple[bytes, bytes]]:
     """The keys and the texts of the entries with this beginning. They follow each other, because a pack is sorted."""
     beginning = b"\n" + beginning
-    at = entries.find(beginning)
-    while at >= 0 and entries.startswith(beginning, at):
-        end = entries.find(b"\n", at + 1)
-        key, _, text = entries[at + 1 : end if end >= 0 else None].partition(b"\t")
+    offset = entries.find(beginning)
+    while offset >= 0 and entries.startswith(beginning, offset):
+        end = entries.find(b"\n", offset + 1)
+        key, _, text = entries[offset + 1 : end if end >= 0 else None].partition(b"\t")
         yield key, text
-        at = end
+        offset = end
 
 
 class TrackedCatalog(Catalog):

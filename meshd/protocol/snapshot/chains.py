@@ -105,8 +105,8 @@ def select_chain(
             for chain in chains:
                 if chain not in narrowed:
                     detail = f"is for {describe_match(chain.match)}, not {missing(connection)}"
-                    at = listener.chains.index(chain)
-                    record(Step("chain", at, matched=False, because=detail, name=chain.name))
+                    index = listener.chains.index(chain)
+                    record(Step("chain", index, matched=False, because=detail, name=chain.name))
         chains = narrowed
     if len(chains) > 1:
         if record is not None:
@@ -116,8 +116,8 @@ def select_chain(
         return None
     chosen = chains[0]
     if record is not None:
-        at = listener.chains.index(chosen)
-        record(Step("chain", at, matched=True, because=describe_connection(connection), name=chosen.name))
+        index = listener.chains.index(chosen)
+        record(Step("chain", index, matched=True, because=describe_connection(connection), name=chosen.name))
     return chosen
 
 

@@ -93,11 +93,11 @@ class EncodeMemo:
 
     def leaf(self, place: tuple[int, str, str], key: object, make: Callable[[], Leaf]) -> Leaf:
         """The written form of ``key`` for the format of a reader, in a branch, under a name."""
-        at = (*place, id(key))
-        found = self._now.get(at) or self._before.get(at)
+        cache_key = (*place, id(key))
+        found = self._now.get(cache_key) or self._before.get(cache_key)
         if found is None:
             found = make()
-        self._now[at] = found
+        self._now[cache_key] = found
         return found
 
 

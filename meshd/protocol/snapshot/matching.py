@@ -171,8 +171,8 @@ def select_virtual_host(table: RouteTable, authority: bytes, record: Recorder | 
             reason = (
                 f"host {shown!r} is {best_domain!r}" if best_rank[0] == 4 else f"host {shown!r} matches {best_domain!r}"
             )
-            at = table.virtual_hosts.index(best)
-            record(Step("virtual_host", at, matched=True, because=reason, name=best.name))
+            index = table.virtual_hosts.index(best)
+            record(Step("virtual_host", index, matched=True, because=reason, name=best.name))
     return best
 
 
@@ -237,14 +237,14 @@ def no_route_reason(routes: int, virtual_host: str) -> str:
 def mismatch_reason(match: RouteMatch, request: Request) -> str:
     """The first condition that fails, with its values; "" if all conditions are true."""
     path, _, query = request.target.partition(b"?")
-    for name, wanted, value in (
+    for name, expected, value in (
         ("uri", match.path, path),
         ("method", match.method, request.method),
         ("authority", match.authority, request.authority),
         ("scheme", match.scheme, request.scheme),
     ):
-        if wanted is not None and not compile_string(wanted)(value):
-            return f"{name}: {describe(wanted)} != {text(value)!r}"
+        if expected is not None and not compile_string(expected)(value):
+            return f"{name}: {describe(expected)} != {text(value)!r}"
     for header in match.headers:
         headers = headers_for(header.name)(request)
         if not compile_header(header)(headers):
@@ -273,7 +273,7 @@ def _claim_failure(claim: HeaderMatch, request: Request) -> str:
 def describe_route_match(match: RouteMatch) -> str:
     """The conditions of a route that matched."""
     named = [("uri", match.path), ("method", match.method), ("authority", match.authority), ("scheme", match.scheme)]
-    parts = [f"{name} {describe(wanted)}" for name, wanted in named if wanted is not None]
+    parts = [f"{name} {describe(expected)}" for name, expected in named if expected is not None]
     parts += [f"header {each.name} {'not ' if each.invert else ''}{describe(each.match)}" for each in match.headers]
     parts += [f"query parameter {each.name} {describe(each.match)}" for each in match.query]
     parts += [f"claim {each.name} {'not ' if each.invert else ''}{describe(each.match)}" for each in match.claims]
@@ -383,24 +383,24 @@ def compile_string(match: StringMatch) -> Predicate:
         is_regex = match.kind is MatchKind.REGEX
         plain = match_path(match.value) if is_regex else compile_string(attrs.evolve(match, decoded=False))
         return lambda value: plain(decoded_path(value))
-    wanted = match.value.encode()
+    expected = match.value.encode()
     if match.kind is MatchKind.REGEX:
         return full_match(match.value)
     if match.ignore_case:
-        exact = compile_string(StringMatch(match.kind, wanted.lower().decode()))
+        exact = compile_string(StringMatch(match.kind, expected.lower().decode()))
         return lambda value: exact(value.lower())
     match match.kind:
         case MatchKind.EXACT:
-            return wanted.__eq__
+            return expected.__eq__
         case MatchKind.PREFIX:
-            return lambda value: value.startswith(wanted)
+            return lambda value: value.startswith(expected)
         case MatchKind.SUFFIX:
-            return lambda value: value.endswith(wanted)
+            return lambda value: value.endswith(expected)
         case MatchKind.PRESENT:
             return lambda _value: True
         case MatchKind.NON_EMPTY:
             return bool
-    stem = wanted.rstrip(b"/")
+    stem = expected.rstrip(b"/")
     below = stem + b"/"
     return lambda value: value == stem or value.startswith(below)
 

@@ -116,7 +116,7 @@ def has_own_key(domain: str) -> bool:
 def suffixes(host: str) -> list[str]:
     """The endings of a host that follow a dot."""
     labels = host.rsplit(".", MAX_WILDCARD_LABELS)
-    return [".".join(labels[at:]) for at in range(1, len(labels))]
+    return [".".join(labels[index:]) for index in range(1, len(labels))]
 
 
 def keys_for(host: str) -> list[str]:
@@ -178,11 +178,11 @@ def join_packs(packs: Iterable[bytes]) -> bytes:
 
 def split_packs(message: bytes) -> Iterator[bytes]:
     """The compressed packs of a message. The caller checks each one."""
-    at = 0
-    while at < len(message):
-        start = at + LENGTH
-        at = start + int.from_bytes(message[at:start])
-        yield message[start:at]
+    offset = 0
+    while offset < len(message):
+        start = offset + LENGTH
+        offset = start + int.from_bytes(message[offset:start])
+        yield message[start:offset]
 
 
 class Pack:

@@ -33,17 +33,17 @@ def zone_shares(zones: Zones, hosts: Mapping[str, int]) -> Mapping[str, int] | N
     every, healthy = sum(callers.values()), sum(hosts.values())
     if len(hosts) < 2 or len(callers) < 2 or not callers.get(zones.here) or healthy < max(1, zones.min_size):
         return None
-    calling = {place: TOTAL_SHARES * callers.get(place, 0) // every for place in hosts}
-    serving = {place: TOTAL_SHARES * count // healthy for place, count in hosts.items()}
+    calling = {zone: TOTAL_SHARES * callers.get(zone, 0) // every for zone in hosts}
+    serving = {zone: TOTAL_SHARES * count // healthy for zone, count in hosts.items()}
     local_capacity, needed = serving.get(zones.here, 0), calling.get(zones.here, 0)
     if local_capacity and local_capacity >= needed:
         return {zones.here: 1}
     stay = TOTAL_SHARES * local_capacity // needed if needed else 0
-    room = {place: max(0, serving[place] - calling[place]) for place in hosts if place != zones.here}
+    room = {zone: max(0, serving[zone] - calling[zone]) for zone in hosts if zone != zones.here}
     if not any(room.values()):
         # After rounding, no locality may have free capacity.
         room = dict.fromkeys(hosts, 1)
     spare = sum(room.values())
-    shares = {place: (TOTAL_SHARES - stay) * share for place, share in room.items()}
+    shares = {zone: (TOTAL_SHARES - stay) * share for zone, share in room.items()}
     shares[zones.here] = shares.get(zones.here, 0) + stay * spare
-    return {place: share for place, share in shares.items() if share}
+    return {zone: share for zone, share in shares.items() if share}

@@ -187,8 +187,8 @@ class PageServer:
             return ""
         host = _host_of(head.authority)
         if not names.accepts(host):
-            own = ", ".join(sorted(names.hosts)) + (" or an IP address" if names.addresses else "")
-            return f"this admin interface accepts only these host names: {own}"
+            allowed_hosts = ", ".join(sorted(names.hosts)) + (" or an IP address" if names.addresses else "")
+            return f"this admin interface accepts only these host names: {allowed_hosts}"
         origin = head.headers.get(b"origin")
         if origin is not None and not names.accepts(_host_of(origin.partition(b"://")[2])):
             return "pages of other origins may not use this admin interface"
@@ -248,9 +248,9 @@ class Admin:
     """Returns why the process is not ready, or "" when it is ready (reasons of the engine, of the agent and others)."""
 
     def server(
-        self, timers: Timers, *, names: AllowedHosts = AllowedHosts(), instead: Mapping[str, Action] | None = None
+        self, timers: Timers, *, names: AllowedHosts = AllowedHosts(), overrides: Mapping[str, Action] | None = None
     ) -> PageServer:
-        """The server for these pages. It accepts only requests for ``names``; pages in ``instead`` replace its own."""
+        """The server for these pages. It accepts only requests for ``names``; pages in ``overrides`` replace its own."""
         registry = self.engine.deps.registry
         return PageServer(
             {
@@ -264,7 +264,7 @@ class Admin:
                 "/drain": Action(self.drain, changes=True),
                 "/quitquitquit": Action(self.quitquitquit, changes=True),
                 "/logging": Action(self.logging, changes=True),
-                **(instead or {}),
+                **(overrides or {}),
             },
             timers,
             names=names,
@@ -357,10 +357,10 @@ class Admin:
 
         recorder, wall = self.engine.deps.recorder, self.wall_clock()
         try:
-            wanted = RecordFilter.read(query, wall)
+            selection = RecordFilter.read(query, wall)
         except ConfigError as error:
             return Page(f"?{error}\n".encode(), 400)
-        return Page(render_records(recorder, wanted, now=trio.current_time(), wall=wall), content_type=_JSON)
+        return Page(render_records(recorder, selection, now=trio.current_time(), wall=wall), content_type=_JSON)
 
     async def drain(self, _query: Query) -> Page:
         """Drain the engine. The response is sent when the drain has finished."""
@@ -403,10 +403,10 @@ def health_server(
     return PageServer({**(more or {}), "/healthz/ready": action}, timers, names=names)
 
 
-def metrics_server(registry: Registry, timers: Timers, *, instead: Mapping[str, Action] | None = None) -> PageServer:
-    """The server of the metrics port (15090): ``/stats/prometheus``; ``instead`` as for ``Admin.server``."""
-    own = Action(lambda _query: metrics_page(registry))
-    return PageServer({STATS: (instead or {}).get(STATS, own)}, timers)
+def metrics_server(registry: Registry, timers: Timers, *, overrides: Mapping[str, Action] | None = None) -> PageServer:
+    """The server of the metrics port (15090): ``/stats/prometheus``; ``overrides`` as for ``Admin.server``."""
+    metrics_action = Action(lambda _query: metrics_page(registry))
+    return PageServer({STATS: (overrides or {}).get(STATS, metrics_action)}, timers)
 
 
 def ready_page(reason: str) -> Page:

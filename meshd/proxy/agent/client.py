@@ -369,8 +369,8 @@ class Channel:
     async def _connected(self) -> tuple[H1ClientConnection, bool]:
         trust = self._trust()
         wanted: object = trust if trust is not None else self._contexts.identity()
-        here = self._address == self._failover.current
-        if here and self._client is not None and self._client.is_available() and self._opened_with is wanted:
+        is_current = self._address == self._failover.current
+        if is_current and self._client is not None and self._client.is_available() and self._opened_with is wanted:
             return self._client, True
         self.close()
         self._address = self._failover.current

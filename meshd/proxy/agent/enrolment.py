@@ -302,13 +302,13 @@ class Enrolment:
             raise IdentityError(
                 f"the certificate belongs to the trust domain {spiffe.trust_domain}, but its mesh has {trust_domain}"
             )
-        for what, wanted, found in (
+        for what, expected, found in (
             ("namespace", config.namespace, spiffe.namespace),
             ("service account", config.service_account, spiffe.service_account),
         ):
-            if wanted and wanted != found:
+            if expected and expected != found:
                 raise IdentityError(
-                    f"the certificate is for {what} {found!r}, but this proxy is configured with {wanted!r}"
+                    f"the certificate is for {what} {found!r}, but this proxy is configured with {expected!r}"
                 )
         freshness = config.rotation.freshness(certificate.not_before, certificate.not_after, self._deps.wall_clock())
         if freshness in (Freshness.EXPIRED, Freshness.NOT_YET):
@@ -401,10 +401,10 @@ class Enrolment:
         Errors are logged, and the request is repeated.
         """
         rotation, rng = self._config.rotation, self._deps.rng
-        due, failures = self._due(), 0
+        renew_at, failures = self._due(), 0
         while True:
             identity = self._holder.current
-            wait = rotation.sleep(due, self._deps.wall_clock(), identity.not_before if identity else 0.0)
+            wait = rotation.sleep(renew_at, self._deps.wall_clock(), identity.not_before if identity else 0.0)
             if wait > 0 and not self._renew_now.is_set():
                 # A correction of the clock may have ended the need for a renewal.
                 failures, self._logged = 0, None
@@ -413,7 +413,7 @@ class Enrolment:
                 continue
             try:
                 await self._renew(channel)
-                due, failures, self._renew_now = self._due(), 0, trio.Event()
+                renew_at, failures, self._renew_now = self._due(), 0, trio.Event()
             except (Unreachable, ControlError, IdentityError) as error:
                 failures += 1
                 remaining = self._log_failure(error, failures)

@@ -144,21 +144,21 @@ class NodeKeys:
 
         ``others``: key sets of other trust domains.
         """
-        held = self.snapshot
+        snapshot = self.snapshot
         present = {entry.name: entry for entry in entries}
         kept = {
             name: identity
-            for name, identity in held.identities.items()
+            for name, identity in snapshot.identities.items()
             if name in present and present[name].spiffe_id == identity.spiffe_id
         }
         # An entry with new DNS names keeps its certificate until there is a new one.
-        before = {_certificate_fields(entry) for entry in held.entries}
+        before = {_certificate_fields(entry) for entry in snapshot.entries}
         self._plans = {
             name: self._plans[name] if name in kept and _certificate_fields(entry) in before else _RenewalPlan()
             for name, entry in present.items()
         }
-        keys = {**dict(others), held.trust_domain: jwks}
-        self._replace(attrs.evolve(held, has_entries=True, entries=entries, identities=kept, jwks=keys))
+        keys = {**dict(others), snapshot.trust_domain: jwks}
+        self._replace(attrs.evolve(snapshot, has_entries=True, entries=entries, identities=kept, jwks=keys))
 
     def restore(self, entries: tuple[Entry, ...], identities: Mapping[str, Identity], jwks: str) -> None:
         """Restore the valid data from before a restart."""
@@ -166,21 +166,23 @@ class NodeKeys:
         rotation, now = self._config.rotation, self._deps.wall_clock()
         # The stored data may belong to another mesh, which this machine has left.
         local_roots = set(self.snapshot.bundles[self.snapshot.trust_domain].roots)
-        ours = {
+        trusted = {
             roots
             for roots in {each.bundle_pem for each in identities.values()}
             if not local_roots.isdisjoint(split_pem(roots))
         }
-        alive = {
+        valid = {
             entry.name: self._trusted(found)
             for entry in entries
-            if (found := identities.get(entry.name)) is not None and found.not_after > now and found.bundle_pem in ours
+            if (found := identities.get(entry.name)) is not None
+            and found.not_after > now
+            and found.bundle_pem in trusted
         }
-        for name, each in alive.items():
+        for name, each in valid.items():
             self._plans[name] = _RenewalPlan(
                 rotation.renew_at(each.not_before, each.not_after, self._deps.rng.uniform(-1, 1)), each.not_before
             )
-        self._replace(attrs.evolve(self.snapshot, identities=alive))
+        self._replace(attrs.evolve(self.snapshot, identities=valid))
 
     async def run(self, channel: Channel) -> NoReturn:
         """Get and renew certificates, until cancelled."""
@@ -202,17 +204,17 @@ class NodeKeys:
         while True:
             now = self._deps.wall_clock()
             identities = self.snapshot.identities
-            alive = {name: each for name, each in identities.items() if each.not_after > now}
-            if len(alive) != len(identities):
-                expired = ", ".join(sorted(identities.keys() - alive.keys()))
+            valid = {name: each for name, each in identities.items() if each.not_after > now}
+            if len(valid) != len(identities):
+                expired = ", ".join(sorted(identities.keys() - valid.keys()))
                 log.error("the certificates of workloads have expired", extra={"entries": expired[:1000]})
-                self._replace(attrs.evolve(self.snapshot, identities=alive))
-            await self._wait_until([each.not_after for each in alive.values()], now)
+                self._replace(attrs.evolve(self.snapshot, identities=valid))
+            await self._wait_until([each.not_after for each in valid.values()], now)
 
-    async def _wait_until(self, moments: list[float], now: float) -> None:
+    async def _wait_until(self, times: list[float], now: float) -> None:
         """Wait until the first of these times, or until the data changes, or until the wall clock jumps."""
         seen = self.snapshot
-        with clock_jumps.move_on_after(self._config.rotation.sleep(min(moments, default=math.inf), now)):
+        with clock_jumps.move_on_after(self._config.rotation.sleep(min(times, default=math.inf), now)):
             await self.wait_change(seen)
 
     async def _get(self, channel: Channel, entries: list[Entry]) -> None:
@@ -317,8 +319,8 @@ class NodeKeys:
         assert node_identity is not None, "the machine has its own certificate before it gets keys for workloads"
         return with_trust_of(identity, node_identity)
 
-    def _replace(self, held: KeyringSnapshot) -> None:
-        self.snapshot = held
+    def _replace(self, snapshot: KeyringSnapshot) -> None:
+        self.snapshot = snapshot
         self._changed.set()
         self._changed = trio.Event()
 
@@ -348,7 +350,7 @@ class NodeTokens:
         # The last used token is at the end. The lock exists because a channel sends one request at a time.
         self._tokens: dict[_Key, JwtIdentity] = {}
         self._lock = trio.Lock()
-        self._new = Buckets(TOKEN_RATE)
+        self._rate_limit = Buckets(TOKEN_RATE)
 
     async def get(self, entry: Entry, audiences: tuple[str, ...]) -> JwtIdentity:
         key = entry.name, entry.spiffe_id, tuple(sorted(set(audiences)))
@@ -378,7 +380,7 @@ class NodeTokens:
         return put_newest(self._tokens, key, found, MAX_CACHED_TOKENS)
 
     async def _request(self, entry: Entry, audiences: tuple[str, ...]) -> JwtIdentity:
-        if wait := self._new.take(entry.name, trio.current_time()):
+        if wait := self._rate_limit.take(entry.name, trio.current_time()):
             raise TokenUnavailable(f"the workload {entry.name} requests too many new tokens: try again in {wait:.1f} s")
         try:
             body = write(JwtRequest(entry.name, audiences))
@@ -419,10 +421,10 @@ class NodeFile:
         # A full disk causes only one log line.
         self._works = True
 
-    def save(self, held: KeyringSnapshot, version: str) -> None:
+    def save(self, snapshot: KeyringSnapshot, version: str) -> None:
         """Write the keys. A failed write has no immediate effect."""
         kept = SavedWorkloadSvids(
-            version, held.entries, tuple(held.identities.items()), held.jwks.get(held.trust_domain, "")
+            version, snapshot.entries, tuple(snapshot.identities.items()), snapshot.jwks.get(snapshot.trust_domain, "")
         )
         try:
             files.write(self._path, json.dumps(Codecs().of(SavedWorkloadSvids).write(kept)).encode())

@@ -65,13 +65,13 @@ class PackStore:
 
     async def _download(self, channel: Channel, digests: Iterable[str]) -> None:
         missing = self._spool.missing(digests)
-        for at in range(0, len(missing), BATCH_SIZE):
-            wanted = tuple(missing[at : at + BATCH_SIZE])
-            body = await channel.fetch_digests("/v1/packs", wanted)
-            for pack, digest in zip(split_packs(body), wanted, strict=False):
+        for offset in range(0, len(missing), BATCH_SIZE):
+            batch = tuple(missing[offset : offset + BATCH_SIZE])
+            body = await channel.fetch_digests("/v1/packs", batch)
+            for pack, digest in zip(split_packs(body), batch, strict=False):
                 if self._spool.add(pack) != digest:
                     raise ConfigError(f"the content of the pack {digest[:12]} does not match its digest")
-            if remaining := self._spool.missing(wanted):
+            if remaining := self._spool.missing(batch):
                 raise ConfigError(f"the response lacks the pack {remaining[0][:12]}")
 
     def adopt(self, snapshot: Snapshot) -> None:

@@ -30,14 +30,14 @@ async def fetch_parts(channel: Channel, digests: tuple[str, ...]) -> dict[str, b
 
 
 async def fetch_secrets(
-    channel: Channel, wanted: Iterable[SecretRef], held: Mapping[str, SecretMaterial]
+    channel: Channel, refs: Iterable[SecretRef], held: Mapping[str, SecretMaterial]
 ) -> dict[str, SecretMaterial]:
     """Return secrets by name. Those that are not available in the wanted version are fetched."""
     found: dict[str, SecretMaterial] = {}
-    for ref in wanted:
-        here = held.get(ref.name)
-        if here is not None and here.version == ref.version:
-            found[ref.name] = here
+    for ref in refs:
+        cached = held.get(ref.name)
+        if cached is not None and cached.version == ref.version:
+            found[ref.name] = cached
             continue
         reply = await channel.request(ControlPlaneRequest(b"GET", "/v1/secrets/" + quote(ref.name, safe="")))
         secret = read(SecretResponse, reply.body, limit=channel.limits.max_message, lenient=True)

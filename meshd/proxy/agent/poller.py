@@ -324,10 +324,10 @@ class Poller:
 
     def _check_mesh(self, snapshot: Snapshot) -> None:
         identity = self._holder.current
-        ours = SpiffeId.parse(identity.spiffe_id).trust_domain if identity else ""
-        if ours and snapshot.trust_domain != ours:
+        local_domain = SpiffeId.parse(identity.spiffe_id).trust_domain if identity else ""
+        if local_domain and snapshot.trust_domain != local_domain:
             raise ConfigError(
-                f"the configuration belongs to the mesh {snapshot.trust_domain!r}, but this proxy to {ours!r}"
+                f"the configuration belongs to the mesh {snapshot.trust_domain!r}, but this proxy to {local_domain!r}"
             )
 
     async def _fetch(self, channel: Channel, manifest: bytes, given: dict[str, bytes]) -> dict[str, bytes]:
@@ -345,8 +345,8 @@ class Poller:
             # Usually the response already contains all new parts.
             from meshd.proxy.agent.parts import fetch_parts
 
-            for at in range(0, len(missing), MAX_BATCH):
-                fetched.update(await fetch_parts(channel, missing[at : at + MAX_BATCH]))
+            for offset in range(0, len(missing), MAX_BATCH):
+                fetched.update(await fetch_parts(channel, missing[offset : offset + MAX_BATCH]))
         else:
             raise ConfigError("the configuration has more levels than the limit")
         together = self._parts | fetched
@@ -357,9 +357,9 @@ class Poller:
         self._max_parts = len(used) + stored // UNUSED_PARTS_DIVISOR
         return used
 
-    async def _fetch_secrets(self, channel: Channel, wanted: tuple[SecretRef, ...]) -> dict[str, SecretMaterial]:
+    async def _fetch_secrets(self, channel: Channel, refs: tuple[SecretRef, ...]) -> dict[str, SecretMaterial]:
         # A secret without a version is a file of this machine, or does not exist, so it cannot be fetched.
-        named = tuple(ref for ref in wanted if ref.version)
+        named = tuple(ref for ref in refs if ref.version)
         if not named:
             return {}
         from meshd.proxy.agent.parts import fetch_secrets

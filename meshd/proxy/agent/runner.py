@@ -319,7 +319,7 @@ class Agent:
         # Most proxies never send a report.
         from meshd.protocol.messages import reports
 
-        rows = (reports.FailedLink(reports.one_line(at), reports.one_line(reason), age) for at, reason, age in failed)
+        rows = (reports.FailedLink(reports.one_line(url), reports.one_line(reason), age) for url, reason, age in failed)
         return ((reports.UNREACHABLE_HEADER, write(reports.FailedLinks(tuple(rows)[: reports.MAX_FAILED_LINKS]))),)
 
     def _accepts_stored(self, identity: Identity) -> bool:

@@ -74,13 +74,13 @@ def _federated_roots(entries: list[bytes]) -> str:
 
 def _certificates(data: bytes) -> list[bytes]:
     """Split concatenated certificates."""
-    found, at = [], 0
+    found, offset = [], 0
     for _, content in items(data):
         # A tag, and a length, which needs additional bytes if it is above 127.
         size = len(content)
-        end = at + 2 + size + (0 if size < 0x80 else (size.bit_length() + 7) // 8)
-        found.append(data[at:end])
-        at = end
+        end = offset + 2 + size + (0 if size < 0x80 else (size.bit_length() + 7) // 8)
+        found.append(data[offset:end])
+        offset = end
     if not found:
         raise ValueError("no certificate")
     return found

@@ -35,12 +35,12 @@ async def upload_recorded_request(channel: Channel, header: bytes, recall: FindR
     Raises:
         Unreachable, ControlError, IdentityError: as ``Channel.request``.
     """
-    number, _, wanted = header.decode("ascii", "replace").partition(" ")
-    if not (number.isdigit() and len(number) < 16 and wanted):
+    number, _, request_id = header.decode("ascii", "replace").partition(" ")
+    if not (number.isdigit() and len(number) < 16 and request_id):
         return
 
     with trio.move_on_after(TIMEOUT):
-        found = _decode_records(FoundRequest, await recall({"id": wanted, "limit": str(MAX_RECALL_RECORDS)}))
+        found = _decode_records(FoundRequest, await recall({"id": request_id, "limit": str(MAX_RECALL_RECORDS)}))
         _, body = fill_message(found, lambda part: SearchResult(int(number), part))
         await channel.request(ControlPlaneRequest(b"POST", "/v1/recollections", body, timeout=TIMEOUT))
 
@@ -48,19 +48,19 @@ async def upload_recorded_request(channel: Channel, header: bytes, recall: FindR
 async def upload_latest_requests(channel: Channel, header: bytes, recall: FindRecordedRequests) -> None:
     """Respond to a query about the last requests. ``header`` is the value of ``TAP_HEADER``."""
     try:
-        wanted = read(TapQuery, header)
+        query = read(TapQuery, header)
     except ConfigError:
         # A newer release has sent an unknown query. Without a response, it ignores this proxy.
         return
 
-    limit = min(wanted.limit, MAX_RECALL_RECORDS)
-    filters = {"id": wanted.id, "status": wanted.status, "path": wanted.path}
+    limit = min(query.limit, MAX_RECALL_RECORDS)
+    filters = {"id": query.id, "status": query.status, "path": query.path}
     # One additional request shows whether there are more.
-    limits = {"since": f"-{max(wanted.since, 0.001):.3f}", "limit": str(limit + 1)}
+    limits = {"since": f"-{max(query.since, 0.001):.3f}", "limit": str(limit + 1)}
     with trio.move_on_after(TIMEOUT):
         records = await recall({**filters, **limits})
         found = _decode_records(TappedRequest, [{"worker": 0, **record} for record in records[:limit]])
-        _, body = fill_message(found, lambda part: TapResult(wanted.number, part, more=len(part) < len(records)))
+        _, body = fill_message(found, lambda part: TapResult(query.number, part, more=len(part) < len(records)))
         await channel.request(ControlPlaneRequest(b"POST", "/v1/sightings", body, timeout=TIMEOUT))
 
 

@@ -569,7 +569,7 @@ def _foreign_rules(saved: SavedRules, note: AddedRules, table: str) -> list[str]
 
 def _jumps_to_meshd(rule: str) -> bool:
     words = rule.split()
-    return any(word in {"-j", "-g"} and words[at + 1].startswith(PREFIX) for at, word in enumerate(words[:-1]))
+    return any(word in {"-j", "-g"} and words[index + 1].startswith(PREFIX) for index, word in enumerate(words[:-1]))
 
 
 def _removal_lines(saved: SavedRules, note: AddedRules) -> dict[str, list[str]]:

@@ -73,8 +73,8 @@ class NameTable:
         if found is not None:
             return found
         labels = name.split(".")
-        for at in range(1, len(labels)):
-            found = self.names.get("*." + ".".join(labels[at:]))
+        for index in range(1, len(labels)):
+            found = self.names.get("*." + ".".join(labels[index:]))
             if found is not None:
                 return found
         return None
@@ -132,8 +132,8 @@ def table_of(snapshot: Snapshot, namespace: str, virtual: Mapping[str, str] | No
         if addresses:
             for name in names_of(cluster, namespace):
                 names.setdefault(name, addresses)
-                for workload, own in workloads.get(host, {}).items():
-                    names.setdefault(f"{workload}.{name}", own)
+                for workload, workload_addresses in workloads.get(host, {}).items():
+                    names.setdefault(f"{workload}.{name}", workload_addresses)
     return NameTable(names, virtual)
 
 
@@ -163,8 +163,8 @@ def names_of(cluster: Cluster, namespace: str) -> tuple[str, ...]:
     short = f"{cluster.service_name}.{cluster.service_namespace}".lower()
     if not host.startswith(f"{short}.svc."):
         return (host,)
-    own = (cluster.service_name.lower(),) if cluster.service_namespace == namespace else ()
-    return (host, f"{short}.svc", short, *own)
+    short_names = (cluster.service_name.lower(),) if cluster.service_namespace == namespace else ()
+    return (host, f"{short}.svc", short, *short_names)
 
 
 def with_virtual_listeners(snapshot: Snapshot, table: NameTable) -> Snapshot:
@@ -326,9 +326,9 @@ def reply_to(
     if found is None:
         return None
     fitting = tuple(each for each in found if (":" in each) == (question.kind == Kind.AAAA))
-    at = turn % len(fitting) if fitting else 0
+    first = turn % len(fitting) if fitting else 0
     limit = question.size if udp else 0
-    message = answer(question, fitting[at:] + fitting[:at], ttl=TTL, alias=alias, limit=limit)
+    message = answer(question, fitting[first:] + fitting[:first], ttl=TTL, alias=alias, limit=limit)
     in_namespace = bool(alias) and ".svc." in search[0] and question.name == f"{alias}.{search[0]}"
     return Reply("mesh", message, tentative=bool(alias) and not in_namespace)
 

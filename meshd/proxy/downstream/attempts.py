@@ -43,11 +43,11 @@ class ConnectAttempts:
         Raises:
             UpstreamError: no attempt succeeded within the connect timeout.
         """
-        due = trio.current_time() + self._upstream.cluster.limits.connect_timeout
+        deadline = trio.current_time() + self._upstream.cluster.limits.connect_timeout
         try:
             while self._first is None:
                 self._changed = trio.Event()
-                more = self._started < MAX_HOSTS and trio.current_time() < due and self._may_continue()
+                more = self._started < MAX_HOSTS and trio.current_time() < deadline and self._may_continue()
                 if more:
                     await self._start_attempt()
                 elif not self._pending:

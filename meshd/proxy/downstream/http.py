@@ -453,7 +453,7 @@ def _record_failure(exchange: ProxyExchange, error: BaseException) -> None:
     if is_server_fault and not exchange.tunnel:
         upstream = exchange.config.upstream(exchange.cluster)
         if upstream is not None and upstream.outliers is not None:
-            upstream.outliers.cut(exchange.upstream_host)
+            upstream.outliers.aborted(exchange.upstream_host)
 
 
 def _is_client_failure(cause: BaseException, exchange: ProxyExchange) -> bool:
@@ -535,12 +535,12 @@ async def open_tunnel(exchange: ProxyExchange) -> Response:
     """
     connection = exchange.connection
     try:
-        wanted = Address.parse(exchange.request.authority.decode("ascii", "replace"))
+        target = Address.parse(exchange.request.authority.decode("ascii", "replace"))
     except ConfigError as error:
         raise ProtocolError(
             f"CONNECT needs a destination HOST:PORT: {error}", detail="invalid_connect_authority"
         ) from error
-    destination = Address(await _resolve(exchange, wanted.host), wanted.port)
+    destination = Address(await _resolve(exchange, target.host), target.port)
     if exchange.config.is_own(destination) or destination.port in (connection.destination_port, connection.local.port):
         raise no_healthy_upstream_error(f"{destination} is this proxy's own port: use the address of the service")
     if reason := exchange.config.virtual_address_reason(destination, final=False):

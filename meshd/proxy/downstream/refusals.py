@@ -44,13 +44,13 @@ def record_request(
     config.observers.request(record, config.now())
 
 
-def _read_request_line(begun: bytes) -> RequestHead:
+def _read_request_line(data: bytes) -> RequestHead:
     """The method and the target from the beginning of an invalid head."""
-    found = _LINE.match(begun)
+    found = _LINE.match(data)
     if found is None:
         return RequestHead(_UNKNOWN, _UNKNOWN)
     method, target, version = found.groups()
-    hosts = _HOST.findall(begun)
+    hosts = _HOST.findall(data)
     authority = hosts[0] if len(hosts) == 1 else b""
     return RequestHead(method, target[:MAX_TARGET_LENGTH], authority, version=(version or b"HTTP/1.1").decode())
 

@@ -205,11 +205,11 @@ class TcpConnection:
 
     def _choose(self, tcp: TcpProxy) -> Upstream:
         config = self._config
-        at = config.rng.random() * sum(weight for _, weight in tcp.clusters)
+        point = config.rng.random() * sum(weight for _, weight in tcp.clusters)
         name = ""
         for name, weight in tcp.clusters:  # noqa: B007 - the last one stands when rounding leaves the loop
-            at -= weight
-            if at < 0:
+            point -= weight
+            if point < 0:
                 break
         upstream = config.upstreams.get(name) or config.upstream(name)
         if upstream is None:

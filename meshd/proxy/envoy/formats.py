@@ -121,12 +121,12 @@ def _is_editable(name: str) -> bool:
     return not name.startswith(":") and name.lower() != "host"
 
 
-def _header_value_options(operations: HeaderOperations, wanted: Callable[[str], bool] = bool) -> list[Json]:
-    """``HeaderValueOption`` values for the headers with a ``wanted`` name; by default, for all."""
+def _header_value_options(operations: HeaderOperations, predicate: Callable[[str], bool] = bool) -> list[Json]:
+    """``HeaderValueOption`` values for the headers with a ``predicate`` name; by default, for all."""
     actions = ((operations.set, "OVERWRITE_IF_EXISTS_OR_ADD"), (operations.add, "APPEND_IF_EXISTS_OR_ADD"))
     return [
         header_option(name, value_format(value), action)
         for changes, action in actions
         for name, value in changes
-        if wanted(name)
+        if predicate(name)
     ]

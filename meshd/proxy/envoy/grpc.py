@@ -43,11 +43,11 @@ def extra_clusters(
     collectors = (each.collector.cluster for each in log_targets if each.collector is not None)
     for name in dict.fromkeys((*map(_grpc_cluster_name, filters), *collectors)):
         if name in clusters:
-            http2_cluster, group = (
+            copy, group = (
                 attrs.evolve(clusters[name], name=name + CLUSTER_SUFFIX, http2=True),
                 groups.get(name),
             )
-            yield http2_cluster, None if group is None else attrs.evolve(group, cluster=http2_cluster.name)
+            yield copy, None if group is None else attrs.evolve(group, cluster=copy.name)
 
 
 def _grpc_cluster_name(spec: FilterSpec) -> str:

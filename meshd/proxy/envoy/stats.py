@@ -77,9 +77,9 @@ def add_endpoint_identities(assignment: Json, group: EndpointGroup, name_of: Cal
     names = {(each.host, each.port): name_of(each) for each in group.endpoints}
     for locality in assignment["endpoints"]:
         for each in locality["lb_endpoints"]:
-            at = each["endpoint"]["address"]["socket_address"]
+            address = each["endpoint"]["address"]["socket_address"]
             known = each.setdefault("metadata", {}).setdefault("filter_metadata", {})
-            known[METADATA] = {"who": names[at["address"], at["port_value"]]}
+            known[METADATA] = {"who": names[address["address"], address["port_value"]]}
     return assignment
 
 

@@ -153,8 +153,8 @@ class UpstreamAttempts:
         if exchange.grpc:
             write_grpc_timeout(headers, expected)
         if per_try:
-            due = now + per_try if self.upload is None or self.upload.read else math.inf
-            self.try_timer = exchange.config.timers.at(due, self._try_timed_out)
+            deadline = now + per_try if self.upload is None or self.upload.read else math.inf
+            self.try_timer = exchange.config.timers.at(deadline, self._try_timed_out)
 
     def end(self) -> None:
         """The attempt has its response head, or has failed."""
@@ -307,8 +307,8 @@ class UpstreamAttempts:
         retry = self.retry
         if retry is None:
             return False
-        wanted = retry.wants(head, grpc=self.exchange.grpc, method=self.exchange.request.method)
-        return wanted and self._may_retry()
+        retriable = retry.wants(head, grpc=self.exchange.grpc, method=self.exchange.request.method)
+        return retriable and self._may_retry()
 
     def _may_retry(self) -> bool:
         assert self.retry is not None
@@ -543,8 +543,8 @@ def apply_header_overrides(plan: RoutePlan, forward: Forward, headers: Headers) 
         per_try_timeout=policy.per_try_timeout if per_try is None else per_try / 1000,
     )
     # A request without any allowed retry gets the flag URX, as in Envoy.
-    wanted = bool(policy.on) or policy.per_try_timeout > 0
-    return attrs.evolve(plan, retry=RetryPlan.of(policy, names) if wanted else None)
+    has_retries = bool(policy.on) or policy.per_try_timeout > 0
+    return attrs.evolve(plan, retry=RetryPlan.of(policy, names) if has_retries else None)
 
 
 def _take_number(headers: Headers, name: bytes) -> int | None:

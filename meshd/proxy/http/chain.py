@@ -70,11 +70,11 @@ def _with_head_filters(heads: Sequence[NamedFilter], after: Next) -> Next:
     backwards = tuple(item for _, item in reversed(filters))
 
     async def decide(exchange: Exchange) -> Response:
-        for at, (named, item) in enumerate(filters):
+        for index, (named, item) in enumerate(filters):
             reply = item.request(exchange)
             if reply is not None:
                 response = await _refuse(exchange, named, reply)
-                for _, passed in reversed(filters[: at + 1]):
+                for _, passed in reversed(filters[: index + 1]):
                     passed.response(exchange, response.head)
                 return response
         response = await after(exchange)

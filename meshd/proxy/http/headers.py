@@ -79,10 +79,10 @@ _INSPECTED: Final = NameGroups(
 def has_login(headers: Headers, name: bytes) -> bool:
     """Whether a header has credentials that authenticate the connection, and not only the request."""
     names = headers.names
-    count, at = names.count(name), -1
+    count, index = names.count(name), -1
     while count:
-        count, at = count - 1, names.index(name, at + 1)
-        if _LOGIN_LINE.match(headers.lines[at]):
+        count, index = count - 1, names.index(name, index + 1)
+        if _LOGIN_LINE.match(headers.lines[index]):
             return True
     return False
 
@@ -319,6 +319,6 @@ class RequestIds:
         batch = digits[size:]
         rest = b"-4%b-%c%b-%b" % (batch[:3], b"89ab"[int(batch[3:4], 16) & 3], batch[4:7], batch[7:19])
         self._ready = [
-            digits[at : at + 8] + b"-" + digits[at + 8 : at + _UNIQUE_DIGITS] + rest
-            for at in range(0, size, _UNIQUE_DIGITS)
+            digits[offset : offset + 8] + b"-" + digits[offset + 8 : offset + _UNIQUE_DIGITS] + rest
+            for offset in range(0, size, _UNIQUE_DIGITS)
         ]

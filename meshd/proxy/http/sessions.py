@@ -39,9 +39,9 @@ def make_sticky_forwarder(session: Session, wall_clock: Callable[[], float]) -> 
         assert entry is not None
         if not sessions.applies_to(exchange.request):
             return forward(exchange)
-        wanted = sessions.host_of(exchange.request)
-        target = entry.only or _with_host(entry, config, wanted)
-        return forward(exchange, target, partial(_SessionAttempts, sessions=sessions, wanted=wanted))
+        session_host = sessions.host_of(exchange.request)
+        target = entry.only or _with_host(entry, config, session_host)
+        return forward(exchange, target, partial(_SessionAttempts, sessions=sessions, session_host=session_host))
 
     return send
 
@@ -96,12 +96,12 @@ class _SessionAttempts(UpstreamAttempts):
     __slots__ = ("_sessions", "_wanted")
 
     def __init__(
-        self, exchange: ProxyExchange, upstream: Upstream, plan: RoutePlan, sessions: _Sessions, wanted: str
+        self, exchange: ProxyExchange, upstream: Upstream, plan: RoutePlan, sessions: _Sessions, session_host: str
     ) -> None:
         super().__init__(exchange, upstream, plan)
         self._is_simple = False
         self._sessions = sessions
-        self._wanted = wanted
+        self._wanted = session_host
 
     async def _choose(self) -> Host:
         # An attempt that failed because its connection was closing says nothing about the host.
@@ -119,13 +119,13 @@ class _SessionAttempts(UpstreamAttempts):
             self._sessions.set_token(response, self.host.name, tls=self.exchange.connection.tls)
 
 
-def _with_host(entry: RouteEntry, config: CompiledSnapshot, wanted: str) -> Target | None:
+def _with_host(entry: RouteEntry, config: CompiledSnapshot, session_host: str) -> Target | None:
     """The destination of the host in a request. A session stays there, whatever the current weights are."""
-    if not wanted:
+    if not session_host:
         return None
     for target in entry.targets:
         upstream = config.upstream(target.cluster)
-        if upstream is not None and _host_at(upstream, wanted) is not None:
+        if upstream is not None and _host_at(upstream, session_host) is not None:
             return target
     return None
 

@@ -314,8 +314,8 @@ async def _send(config: CompiledSnapshot, connection: ConnectionInfo, subrequest
     result = await _send_once(config, connection, subrequest, upstream)
     if result is _CONNECTION_LOST:
         # This happens within the first second, so there is time for another attempt.
-        left = subrequest.timeout and max(0.001, subrequest.timeout - (config.now() - started))
-        result = await _send_once(config, connection, attrs.evolve(subrequest, timeout=left), upstream)
+        remaining = subrequest.timeout and max(0.001, subrequest.timeout - (config.now() - started))
+        result = await _send_once(config, connection, attrs.evolve(subrequest, timeout=remaining), upstream)
     return result
 
 

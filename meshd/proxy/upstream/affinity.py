@@ -39,19 +39,19 @@ def xxhash64(data: bytes, seed: int = 0) -> int:
     striped = size & ~31
     state = _stripes(data[:striped], seed) if striped else seed + _P5
     state = (state + size) & _MASK_64
-    at = striped
-    while at + 8 <= size:
-        (lane,) = unpack_from("<Q", data, at)
+    offset = striped
+    while offset + 8 <= size:
+        (lane,) = unpack_from("<Q", data, offset)
         lane = lane * _P2 & _MASK_64
         state ^= ((lane << 31 | lane >> 33) & _MASK_64) * _P1 & _MASK_64
         state = (((state << 27 | state >> 37) & _MASK_64) * _P1 + _P4) & _MASK_64
-        at += 8
-    if at + 4 <= size:
-        (lane,) = unpack_from("<I", data, at)
+        offset += 8
+    if offset + 4 <= size:
+        (lane,) = unpack_from("<I", data, offset)
         state ^= lane * _P1 & _MASK_64
         state = (((state << 23 | state >> 41) & _MASK_64) * _P2 + _P3) & _MASK_64
-        at += 4
-    for byte in data[at:]:
+        offset += 4
+    for byte in data[offset:]:
         state ^= byte * _P5 & _MASK_64
         state = ((state << 11 | state >> 53) & _MASK_64) * _P1 & _MASK_64
     state = (state ^ state >> 33) * _P2 & _MASK_64

@@ -76,9 +76,9 @@ class RoundRobin(Generic[H]):
         self._next = int(uniform() * len(self.hosts))
 
     def pick(self, _source: RequestSource | None = None, _again: int = 0, /) -> H:
-        at = self._next
-        self._next = at + 1 if at + 1 < len(self.hosts) else 0
-        return self.hosts[at]
+        index = self._next
+        self._next = index + 1 if index + 1 < len(self.hosts) else 0
+        return self.hosts[index]
 
 
 class Random(Generic[H]):
@@ -118,13 +118,13 @@ class EarliestDeadline(Generic[H]):
         self.hosts = tuple(hosts)
         self._by_load = by_load
         # A random start for each host, so that different proxies do not all begin with the same one.
-        self._queue = [(uniform() / host.weight, at, host) for at, host in enumerate(self.hosts)]
+        self._queue = [(uniform() / host.weight, index, host) for index, host in enumerate(self.hosts)]
         heapq.heapify(self._queue)
 
     def pick(self, _source: RequestSource | None = None, _again: int = 0, /) -> H:
-        deadline, at, host = self._queue[0]
+        deadline, index, host = self._queue[0]
         weight = host.weight / (host.active + 1) if self._by_load else host.weight
-        heapq.heapreplace(self._queue, (deadline + 1 / weight, at, host))
+        heapq.heapreplace(self._queue, (deadline + 1 / weight, index, host))
         return host
 
 

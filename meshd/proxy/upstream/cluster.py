@@ -96,9 +96,9 @@ class Upstream(Members):
                 del self.hosts[key]
                 self.retire_host(each)
 
-    def review(self) -> None:
+    def rebalance(self) -> None:
         """Create a new balancer. Requests that wait for a host that is no longer used can use another one."""
-        super().review()
+        super().rebalance()
         for host in self.hosts.values():
             base = host.base or host
             if not base.healthy and self._balancer is not None and base not in self._balancer.hosts:
@@ -123,7 +123,7 @@ class Upstream(Members):
 
     # Streams.
 
-    def _returned(self, host: Host, pooled: PooledConnection) -> None:
+    def _on_stream_end(self, host: Host, pooled: PooledConnection) -> None:
         """A stream has ended: the next request can use its connection, or the connection is closed."""
         self.usage.active -= 1
         host.end()
@@ -160,7 +160,7 @@ class Upstream(Members):
                 self._connections.drop(host, pooled)
             elif usage.remaining_requests() > 0:
                 host.begin()
-                return self._leased(host, pooled, size)
+                return self._open_stream(host, pooled, size)
             else:
                 if not pooled.multiplexed:
                     self._connections.keep_idle(host, pooled)
@@ -199,11 +199,11 @@ class Upstream(Members):
         finally:
             usage.pending -= 1
 
-    def _leased(self, host: Host, pooled: PooledConnection, size: int) -> StreamHandle:
+    def _open_stream(self, host: Host, pooled: PooledConnection, size: int) -> StreamHandle:
         host.outcomes.requests += 1
         self.usage.active += 1
         stream = pooled.h2.open_for(size) if size and pooled.multiplexed else pooled.client.open()
-        lease = StreamHandle(stream, host, pooled, self._returned)
+        lease = StreamHandle(stream, host, pooled, self._on_stream_end)
         if pooled.multiplexed and self._connections.has_reuse_limit and self._connections.is_exhausted(pooled):
             # The connection keeps its running streams, and closes after the last one.
             host.pool.remove(pooled)
@@ -233,7 +233,7 @@ class Upstream(Members):
                 continue
             pool.next_waiter()
             if usage.remaining_requests() > 0:
-                waiter.give(self._leased(host, pooled, waiter.size))
+                waiter.give(self._open_stream(host, pooled, waiter.size))
                 continue
             if not pooled.multiplexed:
                 connections.keep_idle(host, pooled)
@@ -320,13 +320,13 @@ class PassthroughUpstream(Upstream):
         host = self.hosts.get(key)
         if host is None:
             if len(self.hosts) - (len(self.callers.views) if self.callers else 0) >= self._capacity:
-                self._forget_some()
+                self._evict_idle_host()
             host = self.hosts[key] = Host(endpoint, source)
             # The cluster was removed after the request began, so its connections are not kept.
             host.retired = self.retired
         return host
 
-    def _forget_some(self) -> None:
+    def _evict_idle_host(self) -> None:
         for key, host in list(self.hosts.items()):
             if not (host.active or isinstance(host.source, ForeignSource)):
                 del self.hosts[key]

@@ -122,17 +122,17 @@ class Upstreams:
 
     def _watch(self, upstream: Upstream, cluster: Cluster) -> None:
         """The outlier detection of a cluster. Changed settings create a new one."""
-        outliers, wanted = upstream.outliers, cluster.outlier_detection
-        if (None if outliers is None else outliers.settings) == wanted:
+        outliers, settings = upstream.outliers, cluster.outlier_detection
+        if (None if outliers is None else outliers.settings) == settings:
             return
         if outliers is not None:
             outliers.end()
             upstream.outliers = None
-        if wanted is not None:
+        if settings is not None:
             # Loaded here because many proxies have no outlier detection.
             from meshd.proxy.upstream.outliers.runner import Outliers
 
-            upstream.outliers = Outliers(upstream, wanted, self._deps)
+            upstream.outliers = Outliers(upstream, settings, self._deps)
 
     def start(self, nursery: trio.Nursery) -> None:
         """Connections can be opened from now on, in this nursery."""

@@ -279,9 +279,9 @@ class DnsUpstream(Upstream):
         """
         preferred = [each for each in addresses if (":" in each) == (":" in addresses[0])]
         others = [each for each in addresses if each not in preferred]
-        at = self._turn % len(preferred)
+        index = self._turn % len(preferred)
         self._turn += 1
-        return [Address(each, port) for each in interleave_families([*preferred[at:], *preferred[:at], *others])]
+        return [Address(each, port) for each in interleave_families([*preferred[index:], *preferred[:index], *others])]
 
 
 def _dual_stack_addresses(address: Address, others: Sequence[str]) -> Sequence[Address]:
@@ -299,9 +299,9 @@ class HeadlessUpstream(Upstream):
         """Always False, because clients select the host."""
         return False
 
-    def review(self) -> None:
+    def rebalance(self) -> None:
         """Create a new balancer. The addresses that clients may use change too."""
-        super().review()
+        super().rebalance()
         hosts = [host for host in self.hosts.values() if host.base is None]
         self._named = {host.endpoint.hostname: host for host in hosts if host.endpoint.hostname}
         # When several hosts have one address, the intended one is unknown.

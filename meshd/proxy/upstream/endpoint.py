@@ -246,9 +246,9 @@ class Pool:
 
     def remove(self, pooled: PooledConnection) -> None:
         """Use a free or shared connection for no further requests."""
-        for place in (self.idle, self.multiplexed):
-            if pooled in place:
-                place.remove(pooled)
+        for connections in (self.idle, self.multiplexed):
+            if pooled in connections:
+                connections.remove(pooled)
 
 
 def _newest_connection(connections: Sequence[PooledConnection]) -> PooledConnection | None:

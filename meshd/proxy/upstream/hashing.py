@@ -56,8 +56,8 @@ class Ring:
 
     def find(self, key: int, again: int = 0) -> int:
         count = len(self._points)
-        at = bisect_left(self._points, key)
-        return self._hosts[((at if at < count else 0) + again) % count]
+        index = bisect_left(self._points, key)
+        return self._hosts[((index if index < count else 0) + again) % count]
 
 
 def make_ring(names: Sequence[str], shares: Sequence[float], min_size: int) -> TableBuilder:
@@ -70,12 +70,12 @@ def make_ring(names: Sequence[str], shares: Sequence[float], min_size: int) -> T
     # One integer for the point and its host, because the garbage collector would scan tuples repeatedly.
     parts: list[list[int]] = [[] for _ in range(1 << bits)]
     due, count = 0.0, 0
-    for at, (name, share) in enumerate(zip(names, shares, strict=True)):
+    for index, (name, share) in enumerate(zip(names, shares, strict=True)):
         due += scale * share
         stem, number = f"{name}_".encode(), 0
         while count < due:
             point = xxhash64(b"%b%d" % (stem, number))
-            parts[point >> 64 - bits].append(point << _HOST_BITS | at)
+            parts[point >> 64 - bits].append(point << _HOST_BITS | index)
             number += 1
             count += 1
             if not count % _HASHES_PER_STEP:
@@ -105,7 +105,7 @@ class Maglev:
 def make_maglev(names: Sequence[str], shares: Sequence[float], size: int) -> TableBuilder:
     """Build a table with ``size`` places. The size is a prime number."""
     top = max(shares)
-    turns = sorted(range(len(names)), key=lambda at: names[at].encode())
+    turns = sorted(range(len(names)), key=lambda index: names[index].encode())
     nexts: list[int] = []
     skips: list[int] = []
     for name in names:
@@ -120,23 +120,23 @@ def make_maglev(names: Sequence[str], shares: Sequence[float], size: int) -> Tab
     left, turn, steps = size, 0, 0
     while left:
         turn += 1
-        for at in turns:
+        for index in turns:
             steps += 1
             if steps > _PLACES_PER_STEP:
                 steps = 0
                 yield
-            if turn * shares[at] < due[at]:
+            if turn * shares[index] < due[index]:
                 continue
-            due[at] += top
-            place, skip = nexts[at], skips[at]
-            while table[place] != free:
-                place = (place + skip) % size
+            due[index] += top
+            slot, skip = nexts[index], skips[index]
+            while table[slot] != free:
+                slot = (slot + skip) % size
                 steps += 1
                 if steps > _PLACES_PER_STEP:
                     steps = 0
                     yield
-            table[place] = at
-            nexts[at] = (place + skip) % size
+            table[slot] = index
+            nexts[index] = (slot + skip) % size
             left -= 1
             if not left:
                 break
@@ -231,10 +231,10 @@ class ConsistentHashBalancer(Generic[H]):
         """The priority for a hash."""
         levels = self.levels
         if len(levels) > 1:
-            at = key % 100 + 1
+            point = key % 100 + 1
             for level in levels:
-                at -= level.share
-                if at <= 0:
+                point -= level.share
+                if point <= 0:
                     return level
         return levels[-1]
 

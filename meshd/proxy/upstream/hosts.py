@@ -109,7 +109,7 @@ class Members:
         self._has_levels = self.cluster.zones is not None or any(
             endpoint.priority or endpoint.locality_weight for endpoint in endpoints
         )
-        self.review()
+        self.rebalance()
         for key, host in before.items():
             if key in hosts:
                 continue
@@ -127,7 +127,7 @@ class Members:
         if self.outliers is not None:
             self.outliers.watch(self._present)
 
-    def review(self) -> None:
+    def rebalance(self) -> None:
         """Create a new balancer. Called when the hosts or their ``healthy`` have changed."""
         if self._elsewhere:
             self._elsewhere.clear()

@@ -77,7 +77,7 @@ def retry_shares(priorities: Sequence[tuple[int, int]], tried: Collection[int]) 
     All are 0 when no other priority can take it.
     """
     return _distribute_load(
-        [0 if at in tried else priority_health_percent(*each) for at, each in enumerate(priorities)]
+        [0 if index in tried else priority_health_percent(*each) for index, each in enumerate(priorities)]
     )
 
 
@@ -94,7 +94,7 @@ def _distribute_load(health: Sequence[int]) -> tuple[int, ...]:
 
 def _add_remainder(shares: list[int]) -> tuple[int, ...]:
     """Add the remainder of rounding to the first priority that has a share."""
-    first = next((at for at, share in enumerate(shares) if share), None)
+    first = next((index for index, share in enumerate(shares) if share), None)
     if first is not None:
         shares[first] += 100 - sum(shares)
     return tuple(shares)
@@ -137,22 +137,22 @@ def levels_of(hosts: Iterable[Host], cluster: Cluster, tried: Collection[int] = 
     for host in hosts:
         found.setdefault(host.endpoint.priority, []).append(host)
     ordered = sorted(found)
-    counts = [(sum(host.healthy for host in found[at]), len(found[at])) for at in ordered]
+    counts = [(sum(host.healthy for host in found[priority]), len(found[priority])) for priority in ordered]
     if tried:
-        shares = retry_shares(counts, {ordered.index(at) for at in tried if at in found})
+        shares = retry_shares(counts, {ordered.index(priority) for priority in tried if priority in found})
     else:
         shares = priority_shares(counts, cluster)
     levels = []
-    for at, share, panicking in zip(ordered, shares, panic_levels(counts, cluster), strict=True):
+    for priority, share, panicking in zip(ordered, shares, panic_levels(counts, cluster), strict=True):
         if not share:
             continue
         if cluster.hashing is not None:
-            groups = _steady_groups(found[at], panicking=panicking)
+            groups = _steady_groups(found[priority], panicking=panicking)
         elif panicking:
-            groups = ((1, tuple(found[at])),)
+            groups = ((1, tuple(found[priority])),)
         else:
             # Envoy uses zones only in the first priority.
-            groups = _groups(found[at], cluster.zones if at == ordered[0] else None)
+            groups = _groups(found[priority], cluster.zones if priority == ordered[0] else None)
         levels.append(Level(share, groups))
     return tuple(levels)
 
@@ -275,7 +275,7 @@ class SlowStart(EarliestDeadline[Host]):
         self._then = then
         self._warm: Balancer[Host] | None = None
         self._until = max(host.since for host in hosts) + warmup.duration
-        self._queue = [(uniform() / self._weight(host, now()), at, host) for at, host in enumerate(self.hosts)]
+        self._queue = [(uniform() / self._weight(host, now()), index, host) for index, host in enumerate(self.hosts)]
         heapq.heapify(self._queue)
 
     def _weight(self, host: Host, now: float) -> float:
@@ -289,8 +289,8 @@ class SlowStart(EarliestDeadline[Host]):
         if now >= self._until:
             self._warm = self._then()
             return self._warm.pick(source, again)
-        deadline, at, host = self._queue[0]
-        heapq.heapreplace(self._queue, (deadline + 1 / self._weight(host, now), at, host))
+        deadline, index, host = self._queue[0]
+        heapq.heapreplace(self._queue, (deadline + 1 / self._weight(host, now), index, host))
         return host
 
 

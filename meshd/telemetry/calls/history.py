@@ -59,8 +59,8 @@ class _Entry:
     def calls(self, kind: CallKind, since: float) -> RecordedCalls:
         hours = zip(self.hours[::2], self.hours[1::2], strict=True)
         count = sum(count for hour, count in hours if (hour + 1) * HOUR > since)
-        buckets = [at for at, number in enumerate(self.times) if number]
-        times, counts = tuple(BOUNDS[at] for at in buckets), tuple(self.times[at] for at in buckets)
+        buckets = [index for index, number in enumerate(self.times) if number]
+        times, counts = tuple(BOUNDS[index] for index in buckets), tuple(self.times[index] for index in buckets)
         return RecordedCalls(kind, count, max(self.first, since), self.last, times, counts, self.example)
 
 

@@ -260,7 +260,7 @@ class _Compiler:
 
     def __init__(self, vocabulary: Vocabulary) -> None:
         self._vocabulary = vocabulary
-        self._groups = {name[:at] for name in vocabulary for at, mark in enumerate(name) if mark == "."}
+        self._groups = {name[:index] for name in vocabulary for index, mark in enumerate(name) if mark == "."}
 
     def run(self, node: Node) -> Run:
         """The function that computes the value of the node."""

@@ -289,7 +289,7 @@ def read_text(token: str) -> str | bytes:
     Raises:
         CelError: the string contains an unknown escape sequence.
     """
-    quote = min(at for mark in "\"'" if (at := token.find(mark)) >= 0)
+    quote = min(offset for mark in "\"'" if (offset := token.find(mark)) >= 0)
     before, quoted = token[:quote].lower(), token[quote:]
     width = 3 if len(quoted) >= 6 and quoted[:3] in {'"""', "'''"} else 1
     inside = quoted[width:-width]

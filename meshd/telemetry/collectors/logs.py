@@ -144,7 +144,7 @@ def _state(peer: Peer) -> bytes:
     return _STRUCT + field(2, struct(peer_state(peer)))
 
 
-def _request(exchange: Exchange, wanted: Iterable[str]) -> bytes:
+def _request(exchange: Exchange, names: Iterable[str]) -> bytes:
     """``HTTPRequestProperties``. A TCP connection has only byte counts."""
     request, headers = exchange.request, exchange.request.headers
     if not request.method:
@@ -162,7 +162,7 @@ def _request(exchange: Exchange, wanted: Iterable[str]) -> bytes:
         _bytes(10, exchange.original_path),
         integer_field(11, size),
         integer_field(12, exchange.bytes_received),
-        _headers(13, headers, wanted),
+        _headers(13, headers, names),
     ]
     return b"".join(parts)
 
@@ -181,11 +181,11 @@ def _response(exchange: Exchange, collector: LogCollector) -> bytes:
     return b"".join(parts)
 
 
-def _headers(number: int, headers: Headers | None, wanted: Iterable[str]) -> bytes:
+def _headers(number: int, headers: Headers | None, names: Iterable[str]) -> bytes:
     """The existing headers among these, by name in lower case."""
     if headers is None:
         return b""
-    found = ((name.lower(), headers.get(name.lower().encode())) for name in wanted)
+    found = ((name.lower(), headers.get(name.lower().encode())) for name in names)
     return _map(number, ((name, _valid_utf8(value)) for name, value in found if value is not None))
 
 

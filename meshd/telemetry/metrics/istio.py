@@ -100,12 +100,12 @@ class MessageCounter:
     def pass_on(self, data: bytes) -> bytes:
         """Count the messages in a piece of the body. Returns the piece unchanged."""
         buffer = self._head + data if self._head else data
-        at, end, count = self._left, len(buffer), 0
-        while at + _PREFIX <= end:
-            at += _PREFIX + _read_length(buffer, at)[0]
+        offset, end, count = self._left, len(buffer), 0
+        while offset + _PREFIX <= end:
+            offset += _PREFIX + _read_length(buffer, offset)[0]
             count += 1
-        self._head = buffer[at:] if at < end else b""
-        self._left = max(0, at - end)
+        self._head = buffer[offset:] if offset < end else b""
+        self._left = max(0, offset - end)
         self.count += count
         if count and self._series is not None:
             self._series.value += count

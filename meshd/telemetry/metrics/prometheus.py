@@ -80,8 +80,8 @@ def overflow_label_values(
         labels: The values of the series, or its own names and values.
     """
     values: dict[str, str] = {}
-    for at, each in enumerate(labels):
-        name, value = each if isinstance(each, tuple) else (names[at], each)
+    for index, each in enumerate(labels):
+        name, value = each if isinstance(each, tuple) else (names[index], each)
         values[name] = value
     return tuple([_status_class(name, values.get(name, "")) for name in names])
 
@@ -187,14 +187,14 @@ class Histogram:
     def observe_all(self, values: list[float] | list[int]) -> None:
         """Count several observations. They are sorted first, so that a few searches are enough."""
         values.sort()
-        at, many, bounds = 0, len(values), self._bounds
-        while at < many:
-            bucket = bisect_left(bounds, values[at] + 0.0)
+        index, many, bounds = 0, len(values), self._bounds
+        while index < many:
+            bucket = bisect_left(bounds, values[index] + 0.0)
             # Many bodies have the same size, for example 0.
             last = bucket == len(bounds) or values[-1] <= bounds[bucket]
-            end = many if last else bisect_right(values, bounds[bucket], at)
-            self._counts[bucket] += end - at
-            at = end
+            end = many if last else bisect_right(values, bounds[bucket], index)
+            self._counts[bucket] += end - index
+            index = end
         self.total += sum(values)
 
     def take(self) -> tuple[list[int], float] | None:
@@ -220,8 +220,8 @@ class Histogram:
         Raises:
             ValueError: it has other buckets.
         """
-        for at, (current, more) in enumerate(zip(self._counts, counts, strict=True)):
-            self._counts[at] = current + more
+        for index, (current, more) in enumerate(zip(self._counts, counts, strict=True)):
+            self._counts[index] = current + more
         self.total += total
 
     @property

@@ -97,16 +97,16 @@ def _number(query: Mapping[str, str], name: str, default: float) -> float:
     return float(text)
 
 
-def render_records(recorder: Recorder, wanted: RecordFilter, *, now: float, wall: float) -> Iterator[bytes]:
+def render_records(recorder: Recorder, selection: RecordFilter, *, now: float, wall: float) -> Iterator[bytes]:
     """The matching records as JSON, newest first, one per line, in slices.
 
     Args:
         recorder: The request recorder.
-        wanted: The filter.
+        selection: The filter.
         now: The time of trio's clock.
         wall: The wall clock at the same moment.
     """
-    records = _records(recorder, wanted, wall - now)
+    records = _records(recorder, selection, wall - now)
     yield b'{"recorded": %d, "requests": [' % recorder.count
     between = "\n"
     while lines := [json.dumps(record) for record in islice(records, RECORDS_PER_STEP)]:
@@ -115,17 +115,17 @@ def render_records(recorder: Recorder, wanted: RecordFilter, *, now: float, wall
     yield b"\n]}\n"
 
 
-def _records(recorder: Recorder, wanted: RecordFilter, offset: float) -> Iterator[dict[str, Any]]:
+def _records(recorder: Recorder, selection: RecordFilter, offset: float) -> Iterator[dict[str, Any]]:
     found = size = 0
     show = clock()
     for entry in entries(recorder):
         # The records are in the order of their ends.
-        if entry.ended + offset < wanted.since or found >= wanted.limit or size > MAX_RESPONSE_SIZE:
+        if entry.ended + offset < selection.since or found >= selection.limit or size > MAX_RESPONSE_SIZE:
             return
-        if _matches(entry, wanted):
+        if _matches(entry, selection):
             record = _record(entry, offset, show(entry.started + offset))
-            if record["id"].startswith(wanted.id) or record["trace"].startswith(wanted.id):
-                if wanted.id and not entry.reason and is_application_error(entry):
+            if record["id"].startswith(selection.id) or record["trace"].startswith(selection.id):
+                if selection.id and not entry.reason and is_application_error(entry):
                     # Only `meshd why` needs this search.
                     record["reason"] = mask(application_reason(entry, entries(recorder)))
                 found += 1
@@ -138,15 +138,15 @@ def entries(recorder: Recorder) -> Iterator[Entry]:
     return (Entry(*fields) for fields in recorder.newest_first())
 
 
-def _matches(entry: Entry, wanted: RecordFilter) -> bool:
+def _matches(entry: Entry, selection: RecordFilter) -> bool:
     status = str(entry.status)
-    if wanted.status and status != wanted.status and f"{status[0]}xx" != wanted.status:
+    if selection.status and status != selection.status and f"{status[0]}xx" != selection.status:
         return False
-    if wanted.id and (key := wanted.id.encode()) not in entry.request_id and key not in entry.head:
+    if selection.id and (key := selection.id.encode()) not in entry.request_id and key not in entry.head:
         # Most records do not match, so they need not be converted.
         return False
     path = entry.original_path or entry.target
-    return not wanted.path or (bool(entry.method) and decode_text(path).startswith(wanted.path))
+    return not selection.path or (bool(entry.method) and decode_text(path).startswith(selection.path))
 
 
 def _record(entry: Entry, offset: float, started: str) -> dict[str, Any]:

@@ -280,8 +280,8 @@ def operation(exchange: Exchange, *, client: bool) -> str:
         return f"egress {host}" if client else "ingress"
     cluster = route.action.clusters[0].cluster if len(route.action.clusters) == 1 else ""
     found = parse_cluster_name(cluster)
-    place = f"{found.host}:{found.port}" if found is not None and found.host else exchange.virtual_host
-    return f"{place}{_path(route)}"
+    authority = f"{found.host}:{found.port}" if found is not None and found.host else exchange.virtual_host
+    return f"{authority}{_path(route)}"
 
 
 def _path(route: Route) -> str:

@@ -50,7 +50,7 @@ class IdGenerator:
         if not self._ready:
             size = _DIGITS * _BATCH
             digits = hexlify(self._rng.getrandbits(4 * size).to_bytes(size // 2, "big"))
-            self._ready = [digits[at : at + _DIGITS] for at in range(0, size, _DIGITS)]
+            self._ready = [digits[offset : offset + _DIGITS] for offset in range(0, size, _DIGITS)]
         return self._ready.pop()
 
     def lines(self, template: bytes) -> list[bytes]:

@@ -53,15 +53,15 @@ def _compare_text(name: str, expect: Expect, explanation: Explanation) -> Iterat
 
 
 def _compare_route(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
-    wanted, route = expect.route or Route(), explanation.hops[0].decision.route
+    expected, route = expect.route or Route(), explanation.hops[0].decision.route
     resource = route.resource if route is not None else ""
-    if wanted.resource is not None and _qualify_resource(wanted.resource) != resource:
-        yield Mismatch("route", wanted.resource or NONE_TEXT, resource or NONE_TEXT)
+    if expected.resource is not None and _qualify_resource(expected.resource) != resource:
+        yield Mismatch("route", expected.resource or NONE_TEXT, resource or NONE_TEXT)
         return
-    if wanted.rule is not None and (route is None or route.rule != wanted.rule):
-        yield Mismatch("route.rule", str(wanted.rule), NONE_TEXT if route is None else str(route.rule))
-    if wanted.name is not None and (route is None or route.name != wanted.name):
-        yield Mismatch("route.name", wanted.name, NONE_TEXT if route is None else route.name or NONE_TEXT)
+    if expected.rule is not None and (route is None or route.rule != expected.rule):
+        yield Mismatch("route.rule", str(expected.rule), NONE_TEXT if route is None else str(route.rule))
+    if expected.name is not None and (route is None or route.name != expected.name):
+        yield Mismatch("route.name", expected.name, NONE_TEXT if route is None else route.name or NONE_TEXT)
 
 
 def _compare_destination(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
@@ -69,33 +69,33 @@ def _compare_destination(expect: Expect, explanation: Explanation) -> Iterator[M
         destination(explanation.hops[0].decision.cluster)
     ]
     host, slash, subset = (expect.destination or "").partition("/")
-    wanted = f"{resolve(host, 'default')}{slash}{subset}"
-    if wanted not in got:
+    expected = f"{resolve(host, 'default')}{slash}{subset}"
+    if expected not in got:
         yield Mismatch(
             "destination", expect.destination or NONE_TEXT, " or ".join(each for each in got if each) or NONE_TEXT
         )
 
 
 def _compare_policy(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
-    wanted, got = expect.policy or "", policy_of(explanation)
-    if wanted != (got if "/" in wanted or not got else got.partition("/")[2]):
-        yield Mismatch("policy", wanted or NONE_TEXT, got or NONE_TEXT)
+    expected, got = expect.policy or "", policy_of(explanation)
+    if expected != (got if "/" in expected or not got else got.partition("/")[2]):
+        yield Mismatch("policy", expected or NONE_TEXT, got or NONE_TEXT)
 
 
 def _compare_timeout(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
-    wanted, got = expect.timeout or 0.0, explanation.hops[0].decision.timeout
-    if abs(wanted - got) >= MILLISECONDS:
-        yield Mismatch("timeout", _format_seconds(wanted), _format_seconds(got))
+    expected, got = expect.timeout or 0.0, explanation.hops[0].decision.timeout
+    if abs(expected - got) >= MILLISECONDS:
+        yield Mismatch("timeout", _format_seconds(expected), _format_seconds(got))
 
 
 def _compare_retries(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
-    wanted, got = expect.retries, explanation.hops[0].decision.retry
-    assert wanted is not None
+    expected, got = expect.retries, explanation.hops[0].decision.retry
+    assert expected is not None
     attempts, on = (got.attempts, got.on) if got is not None else (0, ())
-    if wanted.attempts is not None and wanted.attempts != attempts:
-        yield Mismatch("retries.attempts" if wanted.retryOn else "retries", str(wanted.attempts), str(attempts))
-    if wanted.retryOn is not None and set(wanted.retryOn) != set(on):
-        yield Mismatch("retries.retryOn", ", ".join(wanted.retryOn) or NONE_TEXT, ", ".join(on) or NONE_TEXT)
+    if expected.attempts is not None and expected.attempts != attempts:
+        yield Mismatch("retries.attempts" if expected.retryOn else "retries", str(expected.attempts), str(attempts))
+    if expected.retryOn is not None and set(expected.retryOn) != set(on):
+        yield Mismatch("retries.retryOn", ", ".join(expected.retryOn) or NONE_TEXT, ", ".join(on) or NONE_TEXT)
 
 
 COMPARISONS: dict[str, Callable[[Expect, Explanation], Iterator[Mismatch]]] = {
@@ -149,8 +149,8 @@ def compare_shares(
     if sum(shares.values()) >= COMPLETE_PERCENT:
         others = sorted({names[0] for names in seen if not shares.keys() & set(names)})
         if others:
-            wanted = ", ".join(shares)
-            yield Mismatch(field, f"only {wanted}", ", ".join(name or "the calling proxy itself" for name in others))
+            expected = ", ".join(shares)
+            yield Mismatch(field, f"only {expected}", ", ".join(name or "the calling proxy itself" for name in others))
 
 
 def _share_tolerance(percent: float, calls: int) -> float:

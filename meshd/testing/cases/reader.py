@@ -62,8 +62,8 @@ class Suite:
     @property
     def configuration(self) -> tuple[Path, ...]:
         """The paths of the tested configuration."""
-        here = self.file.parent
-        return (here,) if self.test.config is None else tuple(here / each for each in self.test.config)
+        directory = self.file.parent
+        return (directory,) if self.test.config is None else tuple(directory / each for each in self.test.config)
 
 
 @attrs.frozen

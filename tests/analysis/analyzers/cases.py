@@ -25,7 +25,7 @@ def loaded_context(source: str, *, complete: bool = True, now: datetime | None =
     """The facts of a text; what breaks a rule is judged too."""
     loaded = load(["-"], stdin=source)
     return AnalyzerContext.of(
-        loaded.documents, refused=loaded.refused, unreadable_keys=loaded.unreadable_keys, complete=complete, now=now
+        loaded.documents, invalid=loaded.refused, unreadable_keys=loaded.unreadable_keys, complete=complete, now=now
     )
 
 
@@ -95,7 +95,7 @@ def context_of(*sources: str) -> AnalyzerContext:
     assert not unread, unread
     return AnalyzerContext.of(
         [entry.document for entry in entries if entry.document is not None],
-        refused=[entry.refused for entry in entries if entry.refused is not None],
+        invalid=[entry.refused for entry in entries if entry.refused is not None],
     )
 
 

@@ -163,8 +163,8 @@ def test_growth(shape: Callable[[int], list[str]]) -> None:
     too_much = []
     for analysis in ANALYZERS:
         # The first run in a process also imports modules and fills caches.
-        list(analysis.run(AnalyzerContext.of(read[0].documents, refused=[])))
-        small, middle, large = (work(analysis.run, AnalyzerContext.of(each.documents, refused=[])) for each in read)
+        list(analysis.run(AnalyzerContext.of(read[0].documents, invalid=[])))
+        small, middle, large = (work(analysis.run, AnalyzerContext.of(each.documents, invalid=[])) for each in read)
         if large - middle > MOST * (middle - small) + TRIFLE:
             too_much.append(f"{analysis.name}: {small}, {middle}, {large}")
     assert not too_much, "\n".join(too_much)

@@ -94,7 +94,7 @@ async def test_the_step_and_the_cause(name: str, nursery: trio.Nursery, autojump
         now=time.time(), roots=(CA.certificate,), trust_domains=("cluster.local",), purpose="server"
     )
     chain = tuple(load_certificates(identity.chain_pem)) if identity else ()
-    found = diagnose(tried, expected, ours=chain, alpn=("istio",))
+    found = diagnose(tried, expected, client_chain=chain, alpn=("istio",))
     assert [each.name for each in found.steps if each.ok is False] == [step] * bool(step)
     assert message in "".join(each.message for each in found.faults[:1])
     assert bool(found.faults) is bool(step)

@@ -241,7 +241,7 @@ def gone(harness: RunningProxy) -> None:
 def left_alone(harness: RunningProxy) -> None:
     upstream = harness.engine.upstreams["c"]
     next(host for host in upstream.hosts.values() if host.name == A).healthy = False
-    upstream.review()
+    upstream.rebalance()
 
 
 @pytest.mark.parametrize("leave", [gone, left_alone])

@@ -82,7 +82,7 @@ async def test_a_host_that_cannot_serve_leaves_its_sessions_to_another(nursery, 
     upstream = harness.engine.upstreams["c"]
     if harm == "sick":
         next(host for host in upstream.hosts.values() if host.name == one.name).healthy = False
-        upstream.review()
+        upstream.rebalance()
     elif harm == "dead":
         one.stop()
         await trio.sleep(1)
@@ -108,7 +108,7 @@ async def test_a_host_that_is_seen_in_two_protocols_is_sick_in_both(nursery, aut
     assert (await by_cookie(harness, token(ADDRESSES[0]), http2=True)).body.decode() == ADDRESSES[0]
     upstream = harness.engine.upstreams["c"]
     next(iter(upstream.hosts.values())).healthy = False
-    upstream.review()
+    upstream.rebalance()
     got = await by_cookie(harness, token(ADDRESSES[0]), http2=True)
     assert got.status == 200
     assert got.body.decode() in ADDRESSES[1:]

@@ -48,15 +48,15 @@ async def test_only_healthy_hosts_are_asked(nursery, autojump_clock):
     upstream = harness.engine.upstreams["c"]
     one, other = upstream.hosts.values()
     one.healthy = False
-    upstream.review()
+    upstream.rebalance()
     await together(harness, 10)
     assert [backend.connections > 0 for backend in backends] == [False, True]
     other.healthy = False
-    upstream.review()
+    upstream.rebalance()
     answer = await harness.get()
     assert (answer.status, (answer.headers.get(b"x-meshd-reason") or b"")[:2]) == (503, b"UH")
     one.healthy = True
-    upstream.review()
+    upstream.rebalance()
     assert (await harness.get()).status == 200
 
 

@@ -50,7 +50,7 @@ def fail(cluster: Members, count: int, locality: str = "") -> None:
     """So many hosts of a locality are ejected."""
     for host in [host for host in cluster.hosts.values() if host.endpoint.locality == locality][:count]:
         host.healthy = False
-    cluster.review()
+    cluster.rebalance()
 
 
 def shares(cluster: Members, picks: int = 1000) -> dict[str, float]:
@@ -132,7 +132,7 @@ async def test_a_new_host_grows_warm(autojump_clock, balancing: Balancing) -> No
     cluster.set_endpoints([*place("old", 1), *place("new", 1, 2)])
     for wait, percent in ((0, 9), (30, 33), (15, 43), (15, 50)):
         await trio.sleep(wait)
-        cluster.review()
+        cluster.rebalance()
         assert shares(cluster)["new"] == pytest.approx(percent, abs=3 if wait else 1)
 
 
@@ -226,7 +226,7 @@ async def test_requests_go_to_who_is_there_and_well(nursery, autojump_clock, see
             case 2:
                 for host in upstream.hosts.values():
                     host.healthy = rng.random() < 0.6
-                upstream.review()
+                upstream.rebalance()
             case 3:
                 await trio.testing.wait_all_tasks_blocked()
             case _:

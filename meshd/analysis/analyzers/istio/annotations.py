@@ -288,8 +288,8 @@ def invalid_annotations(_context: AnalyzerContext, document: Document) -> Iterat
             continue
         # With both the annotation and the new label, the annotation is there for older versions.
         if annotation.deprecated and not (name == INJECT and INJECT in document.labels):
-            instead = f'; use the label "{INJECT}" instead' if name == INJECT else ""
-            yield DEPRECATED.problem(path, f'the annotation "{name}" is deprecated{instead}')
+            replacement = f'; use the label "{INJECT}" instead' if name == INJECT else ""
+            yield DEPRECATED.problem(path, f'the annotation "{name}" is deprecated{replacement}')
         if ANY_KIND in annotation.kinds:
             continue
         if document.kind not in annotation.kinds:

@@ -113,9 +113,9 @@ def check_service_association(context: AnalyzerContext, document: Document) -> I
     workload = known_workload(document)
     if workload is None or document.labels.get(MANAGED_LABEL) == WAYPOINT_CONTROLLER or not in_mesh(workload, context):
         return
-    own = selecting_services(context, workload)
-    yield from _check_port_protocols(document, own)
-    yield from _check_target_ports(document, own)
+    selecting = selecting_services(context, workload)
+    yield from _check_port_protocols(document, selecting)
+    yield from _check_target_ports(document, selecting)
 
 
 def _by_first_label(service: Document) -> Iterable[Hashable]:

@@ -94,7 +94,7 @@ def check_waypoint_policies(context: AnalyzerContext) -> Iterable[Finding]:
                 what = f"this policy for all traffic ({each.cause})"
                 replacement = "a policy with a selector for workloads with sidecars, or for an egress gateway"
                 part = UnsupportedPart(
-                    _target_refs_path(document), what, protects=policy in protections, instead=replacement
+                    _target_refs_path(document), what, protects=policy in protections, alternative=replacement
                 )
                 yield finding_of(document, unsupported_problem(document, part))
     external = [mesh.waypoints.services.get((each.host, each.namespace)) for each in mesh.services if each.external]
@@ -182,11 +182,11 @@ def _bindings(mesh: Mesh, workload: KnownWorkload) -> list[tuple[Service | None,
 def _bypassed_policies(mesh: Mesh, workload: KnownWorkload) -> Iterator[Difference]:
     """The sidecar of a workload applies the policies of waypoints also to the calls that pass none in Istio."""
     bindings, root = _bindings(mesh, workload), mesh.root_namespace
-    workload_policies = (
+    applied = (
         each for each in mesh.authorization_policies if applies_to(each, workload.namespace, workload.labels, root)
     )
     # The workload's own ALLOW policy decides about such calls in both systems, and usually refuses them.
-    is_open = not any(each.resource.action is Action.ALLOW for each in workload_policies)
+    is_open = not any(each.resource.action is Action.ALLOW for each in applied)
     for service, binding in bindings:
         if binding.waypoint is None or not binding.waypoint.account:
             continue
@@ -343,14 +343,12 @@ def _waypoint_caller_differences(
         bound = _bindings(mesh, workload)
         bindings = [each for _, each in bound]
         has_gateway = any(each and each.host in published and not one.for_ingress for each, one in bound)
-        workload_policies = [
+        applied = [
             each for each in mesh.authorization_policies if applies_to(each, namespace, labels, mesh.root_namespace)
         ]
         for waypoint in dict.fromkeys(each.waypoint for each in bindings if each.waypoint and each.waypoint.account):
             caller = waypoint_caller(waypoint, domain)
-            allowing = [
-                each for each in workload_policies if each.resource.action is Action.ALLOW and each.resource.rules
-            ]
+            allowing = [each for each in applied if each.resource.action is Action.ALLOW and each.resource.rules]
             compiled = compile_authorization(tuple(allowing), (domain,), tcp=False, tokens=True)
             rules = (rule for each in (compiled and compiled.allow) or () for rule in each.rules)
             if not any(caller.matches(AuthorizationRule(each.sources)) for each in rules):
@@ -359,7 +357,7 @@ def _waypoint_caller_differences(
             elif has_gateway or has_sidecars:
                 message = f"in Istio, gateways and pods with sidecars do not pass the waypoint {waypoint.name}, and need a rule of their own; in meshd, the rule for the waypoint allows them"
                 yield from ((str(each), message) for each in allowing)
-            for each in workload_policies:
+            for each in applied:
                 sources = (one.source for rule in each.resource.rules for one in rule.from_ if one.source)
                 names_callers = any(
                     one.principals or one.namespaces or one.serviceAccounts or one.ipBlocks for one in sources

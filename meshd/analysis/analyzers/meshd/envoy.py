@@ -62,7 +62,7 @@ def with_envoy(
     selected = [each for workloads in raw.workloads for each in _pod_annotations(workloads, context)]
     if _chooses_envoy(document.annotations) or (selected and all(map(_chooses_envoy, selected))):
         return (), _envoy_problems(document)
-    return [attrs.evolve(each, instead=_USE_ENVOY) for each in unsupported], ()
+    return [attrs.evolve(each, alternative=_USE_ENVOY) for each in unsupported], ()
 
 
 def _chooses_envoy(annotations: Map[str, str]) -> bool:

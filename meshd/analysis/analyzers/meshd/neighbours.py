@@ -55,10 +55,7 @@ def missing_neighbours(context: AnalyzerContext) -> Iterable[Finding]:
                 continue
             name = neighbour_of(patch)
             having = [
-                one
-                for other, added_names in added.get(name, ())
-                if other.directions & patch.directions
-                for one in added_names
+                one for other, names in added.get(name, ()) if other.directions & patch.directions for one in names
             ]
             having += of_policies.get(name, ()) if patch.directions & POLICY_DIRECTIONS else ()
             optional = name in _CREATORS or (name and name not in ISTIO_NAMES)

@@ -138,7 +138,7 @@ def _may_be_unsupported(document: Document) -> Iterable[Hashable]:
 def unsupported_problem(document: Document, part: UnsupportedPart) -> Problem:
     """The finding for an unsupported part."""
     if part.protects and not accepts_unenforced(document):
-        fix = f"replace it by {part.instead}" if part.instead else "remove it"
+        fix = f"replace it by {part.alternative}" if part.alternative else "remove it"
         message = (
             f"meshd cannot carry out {part.what}, which could refuse requests, so the proxies refuse all traffic that it "
             f"selects: {fix}, or {_ACCEPT_HINT} to serve this traffic without it"
@@ -147,7 +147,7 @@ def unsupported_problem(document: Document, part: UnsupportedPart) -> Problem:
     if part.protects:
         code, summary = ACCEPTED, f"{part.what}, and serves the traffic without it, as {ACCEPT_UNENFORCED} allows"
     else:
-        replacement = f"; replace it by {part.instead}" if part.instead else ""
+        replacement = f"; replace it by {part.alternative}" if part.alternative else ""
         code, summary = NOT_SUPPORTED, f"{part.what}: it has no effect{replacement}"
     return code.problem(part.path, f"meshd cannot carry out {summary}", summary=summary)
 

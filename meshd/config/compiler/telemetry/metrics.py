@@ -95,10 +95,8 @@ def compile_measures(telemetries: Iterable[NamedResource[Telemetry]], config: Me
     for name in sorted(providers):
         provider = provider_named(name, config)
         if provider is not None and provider.prometheus is not None:
-            metric_overrides = [override for named, override in overrides if name in named]
-            found = BothMeasures(
-                _measures(metric_overrides, WorkloadMode.CLIENT), _measures(metric_overrides, WorkloadMode.SERVER)
-            )
+            matching = [override for named, override in overrides if name in named]
+            found = BothMeasures(_measures(matching, WorkloadMode.CLIENT), _measures(matching, WorkloadMode.SERVER))
             return None if found == BothMeasures() else found
     nothing = Measures(disabled=True)
     return BothMeasures(nothing, nothing)

@@ -79,8 +79,8 @@ def view_of_cluster(
     another service here, the service gets an unused one, because a service without an address would match all traffic
     to its port.
     """
-    local_addresses = {address for each in services for address in each.addresses_in(cluster)}
-    seen = tuple(_with_own_addresses(each, cluster, local_addresses) for each in services)
+    local = {address for each in services for address in each.addresses_in(cluster)}
+    seen = tuple(_with_own_addresses(each, cluster, local) for each in services)
     visible = {**backends}
     for service in services:
         key = (service.host, service.namespace)
@@ -106,14 +106,12 @@ def _unique_hostnames(listed: tuple[Backend, ...], cluster: str) -> tuple[Backen
     )
 
 
-def _with_own_addresses(service: Service, cluster: str, local_addresses: set[str]) -> Service:
+def _with_own_addresses(service: Service, cluster: str, local: set[str]) -> Service:
     if not service.cluster_addresses:
         return service
     addresses = service.addresses_in(cluster)
     if not addresses and service.addresses:
-        addresses = tuple(each for each in service.addresses if each not in local_addresses) or (
-            _unused_address(service.host),
-        )
+        addresses = tuple(each for each in service.addresses if each not in local) or (_unused_address(service.host),)
     return service if addresses == service.addresses else attrs.evolve(service, addresses=addresses)
 
 

@@ -277,7 +277,7 @@ def unsupported_route_filters(document: Document) -> Iterator[UnsupportedPart]:
             if each.type.value in UNSUPPORTED_FILTERS:
                 what = f"the filter {each.type.value}"
                 yield UnsupportedPart(
-                    ("spec", "rules", index), what, instead="an AuthorizationPolicy or an external authorizer"
+                    ("spec", "rules", index), what, alternative="an AuthorizationPolicy or an external authorizer"
                 )
 
 

@@ -81,12 +81,12 @@ def proxy_labels(gateway: Document) -> Labels:
     Istio also copies the labels of the Gateway itself. But with a label such as ``app: web``, the proxies would get the
     requests for the application ``web``.
     """
-    gateway_labels = {
+    required = {
         GATEWAY_NAME: gateway.name,
         OLD_NAME_LABEL: gateway.name,
         CLASS_NAME: gateway.resource.gatewayClassName,
     }
-    return Map({**_inherited_metadata(_infrastructure(gateway).labels), **gateway_labels})
+    return Map({**_inherited_metadata(_infrastructure(gateway).labels), **required})
 
 
 def proxy_annotations(gateway: Document) -> Labels:

@@ -153,10 +153,8 @@ class Annotations:
         self, name: str, form: str = URL, reach: RefusalScope = RefusalScope.NOTHING, *, service: bool = False
     ) -> str:
         """A text with nginx's variables. With ``service``, the caller replaces those of ``SERVICE_VARIABLE``."""
-        ingress_variables = {"namespace": self.document.namespace, "ingress_name": self.document.name}
-        value = _INGRESS_VARIABLE.sub(
-            lambda found: ingress_variables[found[1] or found[2]], self.text(name, form, reach=reach)
-        )
+        variables = {"namespace": self.document.namespace, "ingress_name": self.document.name}
+        value = _INGRESS_VARIABLE.sub(lambda found: variables[found[1] or found[2]], self.text(name, form, reach=reach))
         try:
             compile_text(SERVICE_VARIABLE.sub("", value) if service else value, self.variables)
         except ConfigError as error:
@@ -187,7 +185,7 @@ class Annotations:
         path, protects = of_ingress if self._prefix else ("data", key), reach is not RefusalScope.NOTHING
         self.add(
             UnsupportedPart(
-                path, f"{what} {detail}".rstrip(), protects, instead=replacement if protects or detail else ""
+                path, f"{what} {detail}".rstrip(), protects, alternative=replacement if protects or detail else ""
             ),
             reach,
         )

@@ -136,7 +136,7 @@ class ControllerMaps:
             return None
         replacement = "a gateway with an internal load balancer (ingressNginx.otherControllers)"
         return UnsupportedPart(
-            ("spec",), f"the internal load balancer of {of_class[0].key}", protects=is_public, instead=replacement
+            ("spec",), f"the internal load balancer of {of_class[0].key}", protects=is_public, alternative=replacement
         )
 
     def unused(self) -> Iterator[tuple[Document, UnsupportedPart]]:
@@ -154,10 +154,10 @@ class ControllerMaps:
             if each not in served:
                 what = "these TCP ports without knowing their controller"
                 replacement = f"ingressNginx.tcpServices: {each.namespace}/{each.name}"
-                yield each, UnsupportedPart(("data",), what, protects=False, instead=replacement)
+                yield each, UnsupportedPart(("data",), what, protects=False, alternative=replacement)
         for each in self._port_maps("udp"):
             what, replacement = "the UDP ports of ingress-nginx (udp-services)", "a Service of the type LoadBalancer"
-            yield each, UnsupportedPart(("data",), what, protects=False, instead=replacement)
+            yield each, UnsupportedPart(("data",), what, protects=False, alternative=replacement)
 
 
 def _is_internal(service: Document) -> bool:

@@ -99,7 +99,7 @@ class Controller:
         document = self.settings.document
         if self.problem:
             return UnsupportedPart(
-                ("spec",), self.problem, instead="the name of an existing ConfigMap in ingressNginx.configMap"
+                ("spec",), self.problem, alternative="the name of an existing ConfigMap in ingressNginx.configMap"
             )
         keys = dict.fromkeys(
             str(part.path[-1])
@@ -107,9 +107,9 @@ class Controller:
             if part.protects and reach is not RefusalScope.BLOCK
         )
         if document.stands_in:
-            return UnsupportedPart(("spec",), f"the invalid {document.key}", instead="a valid one")
+            return UnsupportedPart(("spec",), f"the invalid {document.key}", alternative="a valid one")
         return (
-            UnsupportedPart(("spec",), f"{', '.join(keys)} in {document.key}", instead=REPLACEMENT)
+            UnsupportedPart(("spec",), f"{', '.join(keys)} in {document.key}", alternative=REPLACEMENT)
             if keys and not accepts_unenforced(document)
             else None
         )

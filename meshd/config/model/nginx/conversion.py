@@ -148,7 +148,7 @@ class HostGroup:
                     replacement = "a secretName, or set ingressNginx.defaultCertificate"
                     settings.annotations.add(
                         UnsupportedPart(
-                            ("spec", "tls"), "HTTPS without a secretName", protects=False, instead=replacement
+                            ("spec", "tls"), "HTTPS without a secretName", protects=False, alternative=replacement
                         )
                     )
         refusing_part = self._controller.refusing_part()

@@ -234,7 +234,7 @@ def _regex(path: str, location: Location) -> StringMatch | None:
     annotations = location.settings.annotations
     what = "a path that is not a supported regular expression"
     annotations.add(
-        UnsupportedPart((*location.field_path, "path"), what, instead="a valid expression of PCRE"),
+        UnsupportedPart((*location.field_path, "path"), what, alternative="a valid expression of PCRE"),
         RefusalScope.PATHS,
     )
     # Otherwise a shorter path, perhaps without protection, would get the requests.

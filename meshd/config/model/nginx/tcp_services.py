@@ -47,7 +47,9 @@ def convert_tcp_services(
     """
     parts: list[Conversion] = []
     if document.resource.data and (protection := _lost_protection(context, ingresses)):
-        parts.append(Conversion.of_unsupported(document, UnsupportedPart(("data",), protection, instead=REPLACEMENT)))
+        parts.append(
+            Conversion.of_unsupported(document, UnsupportedPart(("data",), protection, alternative=REPLACEMENT))
+        )
         if not accepts_unenforced(document):
             return parts[0]
     published = {
@@ -62,7 +64,7 @@ def convert_tcp_services(
 
 
 def _warning(document: Document, key: str, detail: str, replacement: str) -> Conversion:
-    part = UnsupportedPart(("data", key), f"the TCP port {key} {detail}", protects=False, instead=replacement)
+    part = UnsupportedPart(("data", key), f"the TCP port {key} {detail}", protects=False, alternative=replacement)
     return Conversion.of_unsupported(document, part)
 
 

@@ -107,44 +107,41 @@ def merge_matches(
     return tuple(found)
 
 
-def _merged_match(root: HTTPMatchRequest, delegate_match: HTTPMatchRequest) -> HTTPMatchRequest:
+def _merged_match(root: HTTPMatchRequest, leaf: HTTPMatchRequest) -> HTTPMatchRequest:
     single = (*_TEXT_CONDITIONS, "port", "sourceNamespace", "gateways", "statPrefix")
-    fields = {name: getattr(delegate_match, name) or getattr(root, name) for name in single}
-    fields |= {
-        name: Map({**getattr(root, name), **getattr(delegate_match, name)})
-        for name in (*_MAP_CONDITIONS, "sourceLabels")
-    }
-    return attrs.evolve(delegate_match, name=_join_names(root.name, delegate_match.name), **fields)
+    fields = {name: getattr(leaf, name) or getattr(root, name) for name in single}
+    fields |= {name: Map({**getattr(root, name), **getattr(leaf, name)}) for name in (*_MAP_CONDITIONS, "sourceLabels")}
+    return attrs.evolve(leaf, name=_join_names(root.name, leaf.name), **fields)
 
 
-def contradicts(root: HTTPMatchRequest, delegate_match: HTTPMatchRequest) -> bool:
+def contradicts(root: HTTPMatchRequest, leaf: HTTPMatchRequest) -> bool:
     """Whether a match of the delegate allows requests that the match of the root route does not."""
-    compared = [(getattr(root, name), getattr(delegate_match, name)) for name in _TEXT_CONDITIONS]
+    compared = [(getattr(root, name), getattr(leaf, name)) for name in _TEXT_CONDITIONS]
     for field in _MAP_CONDITIONS:
-        compared += [(getattr(root, field).get(name), match) for name, match in getattr(delegate_match, field).items()]
+        compared += [(getattr(root, field).get(name), match) for name, match in getattr(leaf, field).items()]
     return (
         any(_is_outside_root(outer, inner) for outer, inner in compared)
-        or root.ignoreUriCase != delegate_match.ignoreUriCase
-        or bool(root.port and delegate_match.port and root.port != delegate_match.port)
-        or bool(root.sourceNamespace and delegate_match.sourceNamespace != root.sourceNamespace)
-        or any(root.sourceLabels.get(key, value) != value for key, value in delegate_match.sourceLabels.items())
-        or bool(root.gateways and not set(delegate_match.gateways) <= set(root.gateways))
+        or root.ignoreUriCase != leaf.ignoreUriCase
+        or bool(root.port and leaf.port and root.port != leaf.port)
+        or bool(root.sourceNamespace and leaf.sourceNamespace != root.sourceNamespace)
+        or any(root.sourceLabels.get(key, value) != value for key, value in leaf.sourceLabels.items())
+        or bool(root.gateways and not set(leaf.gateways) <= set(root.gateways))
     )
 
 
-def _is_outside_root(root: StringMatch | None, delegate_match: StringMatch | None) -> bool:
+def _is_outside_root(root: StringMatch | None, leaf: StringMatch | None) -> bool:
     """Regular expressions cannot be compared, so one of them on either side counts as outside.
 
     A check for presence is only within no condition at all.
     """
-    if root is None or delegate_match is None:
+    if root is None or leaf is None:
         return False
-    if root.regex or delegate_match.regex:
+    if root.regex or leaf.regex:
         return True
     if root.exact:
-        return delegate_match.exact != root.exact
+        return leaf.exact != root.exact
     if root.prefix:
-        inner = delegate_match.prefix or delegate_match.exact
+        inner = leaf.prefix or leaf.exact
         return not (inner and inner.startswith(root.prefix))
     return True
 

@@ -197,12 +197,10 @@ def _rules_by_host(patterns: frozenset[str], ingress: _Ingress, *services: Servi
 def _merge_rules(exported: tuple[str, ...], *entries: _HostRules) -> NamedResource[VirtualService] | None:
     """The VirtualService for the host of the first entry. Entries for another host are those for all hosts."""
     host = entries[0].host
-    host_rules = _sort_rules([rule for each in entries if each.host == host for rule in each.rules])
+    ordered = _sort_rules([rule for each in entries if each.host == host for rule in each.rules])
     others = _sort_rules([rule for each in entries if each.host != host for rule in each.rules])
     return (
-        _virtual_service(host, entries[0].document, _host_rules(host, host_rules, others), exported)
-        if host_rules
-        else None
+        _virtual_service(host, entries[0].document, _host_rules(host, ordered, others), exported) if ordered else None
     )
 
 

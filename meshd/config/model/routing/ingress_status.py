@@ -91,10 +91,8 @@ def _addresses(kinds: Mapping[str, list[Document]], config: MeshConfig, trusted:
         return _node_addresses(pods, kinds.get("Node", ())) if pods else None
 
     def selects_gateway(service: Document) -> bool:
-        service_selector = service.resource.selector.items()
-        return bool(service_selector) and any(
-            pod.namespace == service.namespace and selects(service_selector, pod.labels) for pod in pods
-        )
+        labels = service.resource.selector.items()
+        return bool(labels) and any(pod.namespace == service.namespace and selects(labels, pod.labels) for pod in pods)
 
     services = kinds.get("Service", [])
     # Every team can create a Service with any address. So the Services of other namespaces come last.

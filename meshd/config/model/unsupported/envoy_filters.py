@@ -69,7 +69,7 @@ def protecting_patches(document: Document, targets: Targets) -> Iterator[Unsuppo
             selections = targets.select(document, directions_of(patch), traffic_of(patch))
             name = look_up_text(patch, "patch", "value", "name") if _patched_part(patch) == "HTTP_FILTER" else ""
             yield UnsupportedPart(
-                ("spec", "configPatches", index), what, selections=selections, filter=name, instead=REPLACEMENT
+                ("spec", "configPatches", index), what, selections=selections, filter=name, alternative=REPLACEMENT
             )
 
 
@@ -194,4 +194,4 @@ def unsupported_plugin(document: Document, targets: Targets) -> Iterator[Unsuppo
     for directions, port in plugin_traffic(spec):
         selections += targets.select(document, directions, Chains(port, tcp=tcp))
     what = "the Wasm module" if script is None else "the Lua script"
-    yield UnsupportedPart(("spec",), what, selections=tuple(selections), instead=REPLACEMENT)
+    yield UnsupportedPart(("spec",), what, selections=tuple(selections), alternative=REPLACEMENT)

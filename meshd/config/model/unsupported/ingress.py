@@ -82,7 +82,7 @@ def unsupported_ingress_parts(document: Document) -> Iterator[UnsupportedPart]:
     for name, reach in annotation_scopes(document.annotations):
         protects = reach is not RefusalScope.NOTHING
         yield UnsupportedPart(
-            ("metadata", "annotations", name), f"the annotation {name}", protects, instead=REPLACEMENT
+            ("metadata", "annotations", name), f"the annotation {name}", protects, alternative=REPLACEMENT
         )
     if document.resource.get("spec", "defaultBackend") is not None:
         yield UnsupportedPart(("spec", "defaultBackend"), "the default backend", protects=False)

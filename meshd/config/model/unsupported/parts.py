@@ -119,7 +119,7 @@ class UnsupportedPart:
     """Empty if the conversion of the resource already refuses the traffic."""
     filter: str = ""
     """The name under which routes can disable it, if it is a filter of Envoy."""
-    instead: str = ""
+    alternative: str = ""
     """What to use instead."""
 
 

@@ -62,7 +62,7 @@ def unsupported_waypoint_targets(document: Document, targets: Targets) -> Iterat
                 ("spec", "targetRefs" if reference in document.resource.targetRefs else "targetRef"),
                 f"the rules for the waypoint of {reference.kind} {reference.name}",
                 selections=tuple(targets.behind_waypoint(document.namespace, reference)),
-                instead=f"a selector for the workloads, which need sidecars, or set {SETTING}",
+                alternative=f"a selector for the workloads, which need sidecars, or set {SETTING}",
             )
 
 
@@ -101,7 +101,7 @@ def unsupported_pseudo_headers(document: Document) -> Iterator[UnsupportedPart]:
         for at, match in enumerate(rule.match if _refuses(rule) else ()):
             for name in (each for each in match.headers if each.startswith(":")):
                 path = ("spec", "http", index, "match", at, "headers", name)
-                yield UnsupportedPart(path, f"the condition on {name}", instead="uri, method, scheme or authority")
+                yield UnsupportedPart(path, f"the condition on {name}", alternative="uri, method, scheme or authority")
 
 
 def unsupported_invalid_resource(document: Document, targets: Targets) -> Iterator[UnsupportedPart]:
@@ -122,7 +122,7 @@ def unsupported_installation(document: Document, targets: Targets) -> Iterator[U
     if document.resource.get(*path) == "REGISTRY_ONLY" and current_mode is not OutboundTrafficPolicyMode.REGISTRY_ONLY:
         selections = (Selection(Workloads(), OUTBOUND, UNKNOWN_HOSTS),)
         yield UnsupportedPart(
-            path, "REGISTRY_ONLY", selections=selections, instead="the same setting in the ConfigMap istio"
+            path, "REGISTRY_ONLY", selections=selections, alternative="the same setting in the ConfigMap istio"
         )
 
 
@@ -165,7 +165,7 @@ def unsupported_authentication(document: Document, _targets: Targets) -> Iterato
             # A policy for a gateway names the gateway's Service.
             selections.append(Selection(workloads, INBOUND, clusters))
     what = "the required token" if tokens else "the required mutual TLS"
-    yield UnsupportedPart(("spec",), what, selections=tuple(selections), instead=CONVERT_HINT)
+    yield UnsupportedPart(("spec",), what, selections=tuple(selections), alternative=CONVERT_HINT)
 
 
 def _is_permissive(settings: Any) -> bool:
@@ -189,4 +189,4 @@ def unsupported_rbac(document: Document, _targets: Targets) -> Iterator[Unsuppor
     else:
         parts = [(Workloads(excluded_namespaces=namespaces), Clusters(excluded_services=services))]
     selections = tuple(Selection(workloads, INBOUND, clusters) for workloads, clusters in parts)
-    yield UnsupportedPart(("spec", "mode"), "the access control", selections=selections, instead=CONVERT_HINT)
+    yield UnsupportedPart(("spec", "mode"), "the access control", selections=selections, alternative=CONVERT_HINT)

@@ -43,14 +43,14 @@ class ConnectionDeadlines:
         expired: Called once when a deadline has passed.
     """
 
-    __slots__ = ("_expired", "_shortest", "_timer", "_timers", "now", "reading", "writing")
+    __slots__ = ("_expired", "_shortest", "_timer", "_timers", "now", "read_deadline", "write_deadline")
 
     def __init__(self, timers: Timers, shortest: float, expired: Callable[[], None]) -> None:
         # Both deadlines are times of trio's clock, and infinite without a wait.
         self.now = trio.lowlevel.current_clock().current_time
         """The method of trio's clock, which saves several calls."""
-        self.reading = math.inf
-        self.writing = math.inf
+        self.read_deadline = math.inf
+        self.write_deadline = math.inf
         self._timers = timers
         self._shortest = shortest
         self._expired: Callable[[], None] | None = expired
@@ -58,13 +58,13 @@ class ConnectionDeadlines:
 
     def _check(self) -> None:
         now = self.now()
-        due = min(self.reading, self.writing)
-        if due <= now:
+        deadline = min(self.read_deadline, self.write_deadline)
+        if deadline <= now:
             assert self._expired is not None
             self._timer = None
             self._expired()
             return
-        self._timer = self._timers.at(min(due, now + self._shortest), self._check)
+        self._timer = self._timers.at(min(deadline, now + self._shortest), self._check)
 
     def after(self, seconds: float, callback: Callable[[], None]) -> None:
         """Call ``callback`` after this number of seconds, even when the connection has ended by then."""
@@ -120,17 +120,17 @@ class H1Transport:
         deadlines = self.deadlines
         if deadlines is None:
             return await self.connection.receive()
-        deadlines.reading = deadlines.now() + self._stream_idle
+        deadlines.read_deadline = deadlines.now() + self._stream_idle
         try:
             return await self.connection.receive()
         finally:
-            deadlines.reading = math.inf
+            deadlines.read_deadline = math.inf
 
     def set_reading(self, *, waits: bool) -> None:
         """A wait for data of a body begins or ends."""
         deadlines = self.deadlines
         if deadlines is not None:
-            deadlines.reading = deadlines.now() + self._stream_idle if waits else math.inf
+            deadlines.read_deadline = deadlines.now() + self._stream_idle if waits else math.inf
 
     async def receive_head(self, data: bytes, *, limit: int, check: Callable[[bytes], None] | None = None) -> bytes:
         """The head at the beginning of ``data``. The data after it is stored.
@@ -172,9 +172,9 @@ class H1Transport:
             return
         try:
             # A large response to a slow client is sent in slices, because the deadline applies to each slice.
-            for at in range(0, len(wire), SEND_SLICE_SIZE):
-                deadlines.writing = deadlines.now() + self._send_timeout
-                await self.connection.send(wire[at : at + SEND_SLICE_SIZE])
+            for offset in range(0, len(wire), SEND_SLICE_SIZE):
+                deadlines.write_deadline = deadlines.now() + self._send_timeout
+                await self.connection.send(wire[offset : offset + SEND_SLICE_SIZE])
         finally:
             self._sent(deadlines)
 
@@ -192,7 +192,7 @@ class H1Transport:
         connection, deadlines = self.connection, self.deadlines
         assert isinstance(connection, SocketConnection), "see net/http/relay.py"
         assert deadlines is not None, "a client's stream does it by itself"
-        deadlines.writing = deadlines.now() + self._send_timeout
+        deadlines.write_deadline = deadlines.now() + self._send_timeout
         try:
             while size:
                 size -= await connection.splice_from(pipe, size)
@@ -200,10 +200,10 @@ class H1Transport:
             self._sent(deadlines)
 
     def _sent(self, deadlines: ConnectionDeadlines) -> None:
-        deadlines.writing = math.inf
-        if deadlines.reading < math.inf:
+        deadlines.write_deadline = math.inf
+        if deadlines.read_deadline < math.inf:
             # A body or tunnel is idle only if neither side sends data.
-            deadlines.reading = deadlines.now() + self._stream_idle
+            deadlines.read_deadline = deadlines.now() + self._stream_idle
 
     def abort(self, error: Exception) -> None:
         """Abort the running exchange and its connection."""

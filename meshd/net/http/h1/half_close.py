@@ -153,7 +153,7 @@ class HalfClosedProbe:
 
     def _send_ahead(self) -> None:
         transport, stream = self._transport, self._stream
-        if transport.deadlines is None or transport.deadlines.writing != math.inf:
+        if transport.deadlines is None or transport.deadlines.write_deadline != math.inf:
             # Data that is being sent has the same effect.
             return
         if not transport.state.answerable:

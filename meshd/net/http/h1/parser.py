@@ -166,8 +166,8 @@ def _length_of(digits: bytes) -> int:
     if not 0 < len(digits) <= MAX_LENGTH_DIGITS:
         return -1
     length = 0
-    for at in range(len(digits)):
-        digit = digits[at] - _ZERO
+    for index in range(len(digits)):
+        digit = digits[index] - _ZERO
         if not 0 <= digit <= 9:
             return -1
         length = length * 10 + digit
@@ -219,8 +219,8 @@ class _Fields:
         if size != len(raw) or lines[count]:
             return False
         self.first, headers = lines[0], self.headers
-        for at in range(1, count):
-            line = lines[at]
+        for index in range(1, count):
+            line = lines[index]
             name = _name_of(line)
             if name.kind == _PLAIN:
                 headers.put(name.lower, line)

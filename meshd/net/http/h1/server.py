@@ -150,7 +150,7 @@ class H1ServerStream:
     async def _inform(self, wire: bytes) -> None:
         """Send an informational response. Sends nothing while another task sends, for a client that does not read."""
         deadlines = self._transport.deadlines
-        if deadlines is None or deadlines.writing == math.inf:
+        if deadlines is None or deadlines.write_deadline == math.inf:
             await self._transport.send(wire)
 
     def _begin_response(self) -> bool:
@@ -346,9 +346,9 @@ class H1ServerConnection:
                 if not data:
                     if drain.ending and self._requests:
                         return False
-                    deadlines.reading = deadlines.now() + self._idle_timeout
+                    deadlines.read_deadline = deadlines.now() + self._idle_timeout
                     data = await connection.receive()
-                    deadlines.reading = math.inf
+                    deadlines.read_deadline = math.inf
                     if not data:
                         return False
                 try:
@@ -529,14 +529,14 @@ class H1ServerConnection:
         stream, deadlines = self._stream, self._deadlines
         if stream is None:
             return []
-        if deadlines.writing < math.inf:
-            return [BlockedExchange(stream, deadlines.writing, stream.disconnect)]
-        if stream.bytes_received and not (stream.body.ended or stream.ended) and deadlines.reading == math.inf:
+        if deadlines.write_deadline < math.inf:
+            return [BlockedExchange(stream, deadlines.write_deadline, stream.disconnect)]
+        if stream.bytes_received and not (stream.body.ended or stream.ended) and deadlines.read_deadline == math.inf:
             return [BlockedExchange(stream, stream.bytes_received, stream.disconnect)]
         return []
 
     def idle_until(self) -> float | None:
-        return self._deadlines.reading if self._transport.state is IDLE else None
+        return self._deadlines.read_deadline if self._transport.state is IDLE else None
 
     def end_idle(self) -> None:
         transport = self._transport

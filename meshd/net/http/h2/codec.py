@@ -66,8 +66,8 @@ class H2Codec:
         state, limits = self._state, self._limits
         if state.client:
             state.put(PREFACE)
-        ours = frames.write_settings(limits, client=state.client, extended_connect=self._extended_connect)
-        state.put(frame(SETTINGS, 0, 0, ours))
+        settings = frames.write_settings(limits, client=state.client, extended_connect=self._extended_connect)
+        state.put(frame(SETTINGS, 0, 0, settings))
         more = limits.h2_connection_window - DEFAULT_WINDOW
         if more > 0:
             state.credit += more
@@ -222,9 +222,9 @@ class H2Codec:
             state.put(frame_header(DATA, last, stream_id, size))
             state.put(data)
             return
-        for at in range(0, size, max_size):
-            piece = data[at : at + max_size]
-            state.put(frame_header(DATA, last if at + max_size >= size else 0, stream_id, len(piece)))
+        for offset in range(0, size, max_size):
+            piece = data[offset : offset + max_size]
+            state.put(frame_header(DATA, last if offset + max_size >= size else 0, stream_id, len(piece)))
             state.put(piece)
 
     def _end_sending(self, stream_id: int, stream: Stream) -> None:

@@ -197,8 +197,8 @@ class Stream(Protocol):
     stream_id: int
     room: Waiter | None
     """Waits for the window of the peer or the socket. Created when first needed."""
-    reading: float
-    writing: float
+    read_deadline: float
+    write_deadline: float
     """The deadline of the current wait for the peer (trio's clock)."""
 
     def abort(self, error: Exception) -> None:
@@ -457,11 +457,11 @@ class H2Engine:
             return
         next_check = min(now + self._check_interval, header_due, self._send_due)
         for stream in list(self.streams.values()):
-            due = min(stream.reading, stream.writing)
-            if due <= now:
+            deadline = min(stream.read_deadline, stream.write_deadline)
+            if deadline <= now:
                 stream.abort(DeadlineExceeded("stream idle timeout"))
             else:
-                next_check = min(next_check, due)
+                next_check = min(next_check, deadline)
         if self.deadline <= now:
             self.deadline = math.inf
             self.on_deadline()

@@ -92,9 +92,9 @@ def head_frames(stream_id: int, block: bytes, *, end: bool) -> bytes:
     if len(block) <= MAX_FRAME:
         return frame(HEADERS, flags | END_HEADERS, stream_id, block)
     frames = [frame(HEADERS, flags, stream_id, block[:MAX_FRAME])]
-    for at in range(MAX_FRAME, len(block), MAX_FRAME):
-        last = END_HEADERS if at + MAX_FRAME >= len(block) else 0
-        frames.append(frame(CONTINUATION, last, stream_id, block[at : at + MAX_FRAME]))
+    for offset in range(MAX_FRAME, len(block), MAX_FRAME):
+        last = END_HEADERS if offset + MAX_FRAME >= len(block) else 0
+        frames.append(frame(CONTINUATION, last, stream_id, block[offset : offset + MAX_FRAME]))
     return b"".join(frames)
 
 

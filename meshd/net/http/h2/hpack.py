@@ -124,15 +124,15 @@ class HpackDecoder:
         """
         fields: list[Field] = []
         left = self.max_list
-        at, size = 0, len(block)
+        offset, size = 0, len(block)
         try:
-            while at < size:
-                first = block[at]
-                at += 1
+            while offset < size:
+                first = block[offset]
+                offset += 1
                 if 0x80 < first < 0xFF:
                     field = self._entry(first - 0x80)
                 else:
-                    self._at = at
+                    self._at = offset
                     if first == 0xFF:
                         field = self._entry(self._more(block, 0x7F))
                     elif 0x40 <= first < 0x80 or first < 0x20:
@@ -143,9 +143,9 @@ class HpackDecoder:
                         )
                     else:
                         self._resize(self._more(block, 0x1F) if first == 0x3F else first & 0x1F)
-                        at = self._at
+                        offset = self._at
                         continue
-                    at = self._at
+                    offset = self._at
                 left -= field.size
                 if left >= 0:
                     fields.append(field)
@@ -273,10 +273,10 @@ class HpackEncoder:
             pieces = [encode_integer(size, _RESIZE, 0x1F) for size in self._resized]
             self._resized.clear()
         places = self._places
-        for at, line in enumerate(headers.lines):
+        for index, line in enumerate(headers.lines):
             place = places.get(line)
             if place is None:
-                pieces.append(self._literal(headers.names[at], line))
+                pieces.append(self._literal(headers.names[index], line))
             else:
                 # The newest line has the lowest number.
                 pieces.append(_INDEXED_FIELDS[-place if place < 0 else FIRST_DYNAMIC + self._added - place])

@@ -115,13 +115,13 @@ class H2Reader:
         """
         if self._held:
             data = self._held + data
-        at = self._read_preface(data) if self._preface else 0
+        offset = self._read_preface(data) if self._preface else 0
         last = len(data) - HEADER_SIZE
-        while at <= last:
+        while offset <= last:
             # Compiled code reads single bytes several times as fast as it calls ``struct``.
-            kind, flags = data[at + 3], data[at + 4]
-            start = at + HEADER_SIZE
-            end = start + (data[at] * 0x100 + data[at + 1]) * 0x100 + data[at + 2]
+            kind, flags = data[offset + 3], data[offset + 4]
+            start = offset + HEADER_SIZE
+            end = start + (data[offset] * 0x100 + data[offset + 1]) * 0x100 + data[offset + 2]
             if not self._begun:
                 if kind != SETTINGS or flags & ACK:
                     raise H2Error("the received data is not HTTP/2")
@@ -130,8 +130,10 @@ class H2Reader:
                 raise H2Error("a frame is too large", code=FRAME_SIZE_ERROR)
             if end > len(data):
                 break
-            stream_id = (((data[at + 5] & 0x7F) * 0x100 + data[at + 6]) * 0x100 + data[at + 7]) * 0x100 + data[at + 8]
-            at = end
+            stream_id = (
+                ((data[offset + 5] & 0x7F) * 0x100 + data[offset + 6]) * 0x100 + data[offset + 7]
+            ) * 0x100 + data[offset + 8]
+            offset = end
             if self.block_of and (kind != CONTINUATION or stream_id != self.block_of):
                 raise H2Error("another frame interrupts a header block")
             if kind == HEADERS:
@@ -142,7 +144,7 @@ class H2Reader:
                 self._state.count_idle()
             else:
                 read(self, stream_id, flags, data[start:end], events)
-        self._held = data[at:]
+        self._held = data[offset:]
 
     @property
     def unfinished_head(self) -> int:

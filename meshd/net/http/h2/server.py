@@ -206,7 +206,7 @@ class H2ServerStream(H2StreamBase):
 
     def end_with(self, error: Exception, *, at_once: bool) -> None:
         """The stream is over. Inform the waiting task, or otherwise the handler's callback."""
-        waiting = min(self.reading, self.writing) != math.inf
+        waiting = min(self.read_deadline, self.write_deadline) != math.inf
         self.fail_sending(error)
         if isinstance(self.body, H2Body):
             self.body.fail(error, at_once=at_once)
@@ -551,7 +551,7 @@ class H2ServerConnection(Side):
         found = []
         for stream in self.engine.streams.values():
             assert isinstance(stream, H2ServerStream)
-            if stream.writing < math.inf or (isinstance(stream.body, H2Body) and stream.body.has_unread_data):
+            if stream.write_deadline < math.inf or (isinstance(stream.body, H2Body) and stream.body.has_unread_data):
                 found.append(BlockedExchange(stream, stream.bytes_sent + stream.bytes_received, stream.disconnect))
         return found
 

@@ -28,10 +28,10 @@ class H2Body:
 
     __slots__ = (
         "_arrived",
-        "_before",
         "_complete",
         "_error",
         "_expected",
+        "_on_first_read",
         "_pieces",
         "_stream",
         "_trailers",
@@ -51,7 +51,7 @@ class H2Body:
         self._error: Exception | None = None
         self._waiter: Waiter | None = None
         self._trailers: Headers | None = None
-        self._before: Callable[[], Awaitable[None]] | None = None
+        self._on_first_read: Callable[[], Awaitable[None]] | None = None
         self.ended = complete
         self.received = 0
         """Number of bytes that were read so far."""
@@ -124,7 +124,7 @@ class H2Body:
 
     def before_first_read(self, before: Callable[[], Awaitable[None]]) -> None:
         """Call ``before`` when the body is first read."""
-        self._before = before
+        self._on_first_read = before
 
     # Called by the user of the stream
 
@@ -135,19 +135,19 @@ class H2Body:
                 return piece
             if self._error is not None:
                 raise self._error
-            if self._before is not None:
-                before, self._before = self._before, None
+            if self._on_first_read is not None:
+                before, self._on_first_read = self._on_first_read, None
                 await before()
                 continue
             if self._waiter is None:
                 self._waiter = Waiter()
             stream = self._stream
             assert stream is not None
-            stream.reading = trio.current_time() + stream.engine.stream_idle
+            stream.read_deadline = trio.current_time() + stream.engine.stream_idle
             try:
                 await self._waiter.wait()
             finally:
-                stream.reading = math.inf
+                stream.read_deadline = math.inf
 
     def receive_nowait(self) -> bytes:
         pieces = self._pieces
@@ -187,19 +187,19 @@ class H2StreamBase(ABC):
         "aborted",
         "bytes_sent",
         "engine",
-        "reading",
+        "read_deadline",
         "room",
         "send_ended",
         "stream_id",
-        "writing",
+        "write_deadline",
     )
 
     def __init__(self, engine: H2Engine, stream_id: int) -> None:
         self.engine = engine
         self.stream_id = stream_id
         self.room: Waiter | None = None
-        self.reading = math.inf
-        self.writing = math.inf
+        self.read_deadline = math.inf
+        self.write_deadline = math.inf
         self.send_ended = False
         self.aborted = False
         self.bytes_sent = 0
@@ -248,25 +248,25 @@ class H2StreamBase(ABC):
     async def write(self, data: bytes, *, end: bool) -> None:
         """Send bytes of the body, as fast as the windows and the socket allow."""
         engine, codec = self.engine, self.engine.codec
-        at, size = 0, len(data)
-        due = math.inf
+        offset, size = 0, len(data)
+        deadline = math.inf
         try:
             self.check()
-            while at < size:
+            while offset < size:
                 room = engine.room(self.stream_id)
                 if room <= 0:
-                    if due == math.inf:
+                    if deadline == math.inf:
                         # One deadline for the whole piece, so that a peer gains no time by opening its window byte by
                         # byte.
-                        due = trio.current_time() + engine.send_timeout
-                    self.writing = due
+                        deadline = trio.current_time() + engine.send_timeout
+                    self.write_deadline = deadline
                     await engine.wait_room(self)
-                    self.writing = math.inf
+                    self.write_deadline = math.inf
                     self.check()
                     continue
-                piece = data[at : at + room]
-                at += len(piece)
-                self.send_ended = end and at == size
+                piece = data[offset : offset + room]
+                offset += len(piece)
+                self.send_ended = end and offset == size
                 codec.send_data(self.stream_id, piece, end=self.send_ended)
                 self._count_sent(len(piece))
             if end and not self.send_ended:
@@ -274,7 +274,7 @@ class H2StreamBase(ABC):
                 self.send_ended = True
                 engine.flush()
         finally:
-            self.writing = math.inf
+            self.write_deadline = math.inf
             # A stream that stops sending wakes the next one, so that all room is used.
             engine.pass_room_on()
 
@@ -289,9 +289,9 @@ class H2StreamBase(ABC):
 
     def _count_sent(self, size: int) -> None:
         self.bytes_sent += size
-        if self.reading < math.inf:
+        if self.read_deadline < math.inf:
             # A stream is idle only if neither side sends data.
-            self.reading = trio.current_time() + self.engine.stream_idle
+            self.read_deadline = trio.current_time() + self.engine.stream_idle
         self.engine.flush()
 
     def write_trailers(self, trailers: Headers) -> None:

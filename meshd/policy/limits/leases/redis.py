@@ -187,8 +187,8 @@ class RedisLeaseStore:
     async def request_leases(self, allowance: Allowance, reports: Sequence[LeaseReport]) -> Sequence[Lease]:
         self._client.keep(self._start)
         try:
-            begun, end = await self._period(allowance) if allowance.period else (0, 0)
-            common = (allowance.amount, repr(allowance.per_second / 1000), begun, end)
+            start, end = await self._period(allowance) if allowance.period else (0, 0)
+            common = (allowance.amount, repr(allowance.per_second / 1000), start, end)
             calls = [(_keys(allowance, report), (*common, *_arguments(report))) for report in reports]
             responses = await self._client.evaluate_all(LEASE_SCRIPT, calls, within=TIMEOUT)
         except ServiceError as error:

@@ -161,7 +161,7 @@ class _Compiler:
         if isinstance(node, Attribute):
             found = self._vocabulary.get(node.name)
             if found is None:
-                raise ExpressionError(f"there is no attribute {node.name}", node.at)
+                raise ExpressionError(f"there is no attribute {node.name}", node.offset)
             return found
         function = _function(node)
         common = None
@@ -171,7 +171,7 @@ class _Compiler:
             found = self._expect(argument, expected or common, f"{node.name} needs")
             common = common or (found if expected is None else None)
         if common is not None and common not in function.on:
-            raise ExpressionError(f"{node.name} does not support values of type {common}", node.at)
+            raise ExpressionError(f"{node.name} does not support values of type {common}", node.offset)
         returned = function.returns or common
         assert returned is not None
         return returned
@@ -180,7 +180,7 @@ class _Compiler:
         found = self.type_of(node)
         if expected not in (None, found):
             raise ExpressionError(
-                f"{what} {expected}, but this value has the type {found}{_hint(node, found)}", node.at
+                f"{what} {expected}, but this value has the type {found}{_hint(node, found)}", node.offset
             )
         return found
 
@@ -245,13 +245,13 @@ def _function(node: Call) -> Function:
     """
     function = FUNCTIONS.get(node.name)
     if function is None:
-        raise ExpressionError(f"there is no function {node.name}", node.at)
+        raise ExpressionError(f"there is no function {node.name}", node.offset)
     if (function.target is None) != (node.target is None):
         way = f"{node.name}(value)" if function.target is None else f"value.{node.name}(...)"
-        raise ExpressionError(f"call {node.name} as {way}", node.at)
+        raise ExpressionError(f"call {node.name} as {way}", node.offset)
     if len(node.arguments) != len(function.arguments):
-        wanted, got = len(function.arguments), len(node.arguments)
-        raise ExpressionError(f"{node.name} takes {wanted} argument{'s' * (wanted != 1)}, not {got}", node.at)
+        expected, got = len(function.arguments), len(node.arguments)
+        raise ExpressionError(f"{node.name} takes {expected} argument{'s' * (expected != 1)}, not {got}", node.offset)
     return function
 
 

@@ -25,11 +25,11 @@ MAX_OPERATORS = 300
 
 
 class ExpressionError(ConfigError):
-    """An expression is invalid. ``at``: the position of the wrong character, from 0."""
+    """An expression is invalid. ``offset``: the position of the wrong character, from 0."""
 
-    def __init__(self, message: str, at: int) -> None:
-        super().__init__(message, path=f"character {at + 1}")
-        self.at = at
+    def __init__(self, message: str, offset: int) -> None:
+        super().__init__(message, path=f"character {offset + 1}")
+        self.offset = offset
 
 
 @attrs.frozen
@@ -38,7 +38,7 @@ class Constant:
 
     type: ValueType
     value: Any
-    at: int
+    offset: int
 
 
 @attrs.frozen
@@ -46,7 +46,7 @@ class Attribute:
     """The name of an attribute."""
 
     name: str
-    at: int
+    offset: int
 
 
 @attrs.frozen
@@ -55,7 +55,7 @@ class Call:
 
     name: str
     arguments: tuple[Node, ...]
-    at: int
+    offset: int
     target: Node | None = None
 
 
@@ -81,7 +81,7 @@ class Token:
 
     kind: str
     text: str
-    at: int
+    offset: int
 
 
 def parse(text: str) -> Node:
@@ -100,20 +100,20 @@ def parse(text: str) -> Node:
     rest = reader.take()
     if rest.kind != "end":
         hint = "; use == to compare values" if rest.text == "=" else ""
-        raise ExpressionError(f"unexpected {rest.text!r}{hint}", rest.at)
+        raise ExpressionError(f"unexpected {rest.text!r}{hint}", rest.offset)
     return found
 
 
 def _tokens(text: str) -> list[Token]:
-    found, at = [], 0
-    while at < len(text):
-        match = _TOKEN.match(text, at)
+    found, offset = [], 0
+    while offset < len(text):
+        match = _TOKEN.match(text, offset)
         if match is None:
-            what = "the string has no closing quote" if text[at] in "\"'`" else f"unexpected {text[at]!r}"
-            raise ExpressionError(what, at)
+            what = "the string has no closing quote" if text[offset] in "\"'`" else f"unexpected {text[offset]!r}"
+            raise ExpressionError(what, offset)
         if match.lastgroup != "space":
-            found.append(Token(str(match.lastgroup), match[0], at))
-        at = match.end()
+            found.append(Token(str(match.lastgroup), match[0], offset))
+        offset = match.end()
     return [*found, Token("end", "the end", len(text))]
 
 
@@ -138,13 +138,13 @@ class _Reader:
     def _expect(self, text: str) -> None:
         token = self.take()
         if token.kind != "mark" or token.text != text:
-            raise ExpressionError(f"expected {text!r}, found {token.text!r}", token.at)
+            raise ExpressionError(f"expected {text!r}, found {token.text!r}", token.offset)
 
     def expression(self, lowest: int) -> Node:
         """Parse an expression whose operators have a higher precedence than ``lowest``."""
         self._depth += 1
         if self._depth > MAX_DEPTH:
-            raise ExpressionError(f"more than {MAX_DEPTH} nested levels", self._tokens[self._next].at)
+            raise ExpressionError(f"more than {MAX_DEPTH} nested levels", self._tokens[self._next].offset)
         left = self._operand()
         while True:
             token = self._tokens[self._next]
@@ -154,8 +154,8 @@ class _Reader:
             self.take()
             self._operators += 1
             if self._operators > MAX_OPERATORS:
-                raise ExpressionError(f"more than {MAX_OPERATORS} operators", token.at)
-            left = Call(token.text, (left, self.expression(precedence)), token.at)
+                raise ExpressionError(f"more than {MAX_OPERATORS} operators", token.offset)
+            left = Call(token.text, (left, self.expression(precedence)), token.offset)
         self._depth -= 1
         return left
 
@@ -171,8 +171,8 @@ class _Reader:
             return self._postfix(found, grouped=True)
         if token.text in {"!", "-"}:
             other = "write == false instead" if token.text == "!" else "negative literals are not supported"
-            raise ExpressionError(f"{token.text!r} before a value is not supported; {other}", token.at)
-        raise ExpressionError(f"expected a value, found {token.text!r}", token.at)
+            raise ExpressionError(f"{token.text!r} before a value is not supported; {other}", token.offset)
+        raise ExpressionError(f"expected a value, found {token.text!r}", token.offset)
 
     def _name(self, first: Token) -> Node:
         """Parse an attribute, a function call or a method call on an attribute."""
@@ -181,35 +181,35 @@ class _Reader:
             self.take()
             names.append(self._member().text)
         if self._is_next("("):
-            target = Attribute(".".join(names[:-1]), first.at) if names[1:] else None
-            return Call(names[-1], self._arguments(), first.at, target)
+            target = Attribute(".".join(names[:-1]), first.offset) if names[1:] else None
+            return Call(names[-1], self._arguments(), first.offset, target)
         if names[1:] or first.text.lower() not in {"true", "false"}:
-            return Attribute(".".join(names), first.at)
-        return Constant(ValueType.BOOL, first.text.lower() == "true", first.at)
+            return Attribute(".".join(names), first.offset)
+        return Constant(ValueType.BOOL, first.text.lower() == "true", first.offset)
 
     def _postfix(self, found: Node, *, grouped: bool) -> Node:
         """Parse ``["key"]`` and ``.method(...)`` after an operand."""
         grouped = grouped or isinstance(found, Call)
         while True:
-            at = self._tokens[self._next].at
+            offset = self._tokens[self._next].offset
             if self._is_next("["):
                 self.take()
                 key = self.expression(0)
                 self._expect("]")
-                found, grouped = Call("[]", (found, key), at), False
+                found, grouped = Call("[]", (found, key), offset), False
             elif self._is_next("."):
                 if not grouped:
-                    raise ExpressionError("put the value before the method into parentheses", at)
+                    raise ExpressionError("put the value before the method into parentheses", offset)
                 self.take()
                 name = self._member()
-                found = Call(name.text, self._arguments(), name.at, found)
+                found = Call(name.text, self._arguments(), name.offset, found)
             else:
                 return found
 
     def _member(self) -> Token:
         token = self.take()
         if token.kind != "name":
-            raise ExpressionError(f"expected a name, found {token.text!r}", token.at)
+            raise ExpressionError(f"expected a name, found {token.text!r}", token.offset)
         return token
 
     def _arguments(self) -> tuple[Node, ...]:
@@ -225,18 +225,18 @@ class _Reader:
 
 def _constant(token: Token) -> Constant:
     if token.kind == "float":
-        return Constant(ValueType.DOUBLE, float(token.text), token.at)
+        return Constant(ValueType.DOUBLE, float(token.text), token.offset)
     if token.kind == "int":
         number = int(token.text[:20])
         if number > _MAX_INTEGER or len(token.text) > len(str(_MAX_INTEGER)):
-            raise ExpressionError("the number does not fit into 64 bits", token.at)
-        return Constant(ValueType.INT64, number, token.at)
+            raise ExpressionError("the number does not fit into 64 bits", token.offset)
+        return Constant(ValueType.INT64, number, token.offset)
     text = _unquote(token)
     try:
         # As in Mixer, every string that Go accepts as a duration is a duration: "10s", and also "0".
-        return Constant(ValueType.DURATION, parse_duration(text), token.at)
+        return Constant(ValueType.DURATION, parse_duration(text), token.offset)
     except ValueError:
-        return Constant(ValueType.STRING, text, token.at)
+        return Constant(ValueType.STRING, text, token.offset)
 
 
 def _unquote(token: Token) -> str:
@@ -249,5 +249,5 @@ def _unquote(token: Token) -> str:
     except (ValueError, SyntaxError):
         found = None
     if not isinstance(found, str):
-        raise ExpressionError("the string contains an unknown escape sequence", token.at)
+        raise ExpressionError("the string contains an unknown escape sequence", token.offset)
     return found

@@ -296,8 +296,8 @@ def http_filters(
             "Envoy cannot call an external authorizer for requests whose route depends on a token: start "
             "this proxy without --envoy, or remove claims from the matches of its VirtualServices"
         )
-    wanted = {type(each) for route in routes for each in route.filters}
-    return result + [each.idle for kind, each in PER_ROUTE_FILTERS.items() if kind in wanted]
+    route_types = {type(each) for route in routes for each in route.filters}
+    return result + [each.idle for kind, each in PER_ROUTE_FILTERS.items() if kind in route_types]
 
 
 def route_filters(filters: Sequence[FilterSpec], omit: ReportOmission) -> Json:

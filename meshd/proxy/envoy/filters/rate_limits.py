@@ -154,8 +154,8 @@ def _counting_filter(limits: Sequence[RateLimit]) -> Json:
         f"{COUNTER}.tried" if dry_run else COUNTER,
         f"{_FILTERS}.local_ratelimit.v3.LocalRateLimit",
         stat_prefix=STATISTICS,
-        filter_enabled=_runtime_fraction(all_=True),
-        filter_enforced=_runtime_fraction(all_=not dry_run),
+        filter_enabled=_runtime_fraction(enabled=True),
+        filter_enforced=_runtime_fraction(enabled=not dry_run),
         max_dynamic_descriptors=MAX_BUCKETS,
         rate_limited_as_resource_exhausted=True,
         response_headers_to_add=_RATE_LIMITED_HEADERS,
@@ -164,8 +164,8 @@ def _counting_filter(limits: Sequence[RateLimit]) -> Json:
     )
 
 
-def _runtime_fraction(*, all_: bool) -> Json:
-    return {"default_value": {"numerator": 100 if all_ else 0}}
+def _runtime_fraction(*, enabled: bool) -> Json:
+    return {"default_value": {"numerator": 100 if enabled else 0}}
 
 
 def _limit_descriptors(limit: RateLimit) -> tuple[Json, Json]:
@@ -248,7 +248,7 @@ def _service_filter(spec: RateLimitService, limits: Sequence[Json]) -> Json:
         rate_limited_as_resource_exhausted=True,
         rate_limit_service={"grpc_service": service, "transport_api_version": "V3"},
         enable_x_ratelimit_headers="DRAFT_VERSION_03" if spec.adds_headers else "OFF",
-        filter_enforced=_runtime_fraction(all_=not spec.dry_run),
+        filter_enforced=_runtime_fraction(enabled=not spec.dry_run),
         rate_limits=list(limits),
     )
 

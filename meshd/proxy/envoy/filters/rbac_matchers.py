@@ -200,8 +200,8 @@ def methods(values: Values, refuses: bool) -> Json:  # noqa: FBT001
     """Compares the method, and the method from a header that the application may use instead."""
     direct = [_header(":method", string_matcher(each)) for each in values]
     if refuses:
-        wanted = [each for each in METHODS if _matches(values, each)]
-        return PERMISSIONS.any_of(direct + _override_matchers(wanted))
+        matching = [each for each in METHODS if _matches(values, each)]
+        return PERMISSIONS.any_of(direct + _override_matchers(matching))
     others = [each for each in METHODS if not _matches(values, each)]
     one = PERMISSIONS.any_of(direct)
     return PERMISSIONS.all_of([one, PERMISSIONS.no(PERMISSIONS.any_of(_override_matchers(others)))]) if others else one

@@ -59,7 +59,7 @@ def _placeholders(*names: str) -> list[Json]:
 
 
 def _first_index(filters: list[Json], names: Collection[str], start: int = 0) -> int:
-    return next((at for at in range(start, len(filters)) if filters[at].get("name") in names), len(filters))
+    return next((index for index in range(start, len(filters)) if filters[index].get("name") in names), len(filters))
 
 
 def _add_security_phases(filters: list[Json], family: str, end: int) -> None:
@@ -83,14 +83,14 @@ def add_network_anchors(filters: list[Json]) -> None:
 
 def add_http_anchors(filters: list[Json]) -> None:
     """Add the placeholders to HTTP filters, and the filters for faults and CORS, which patches of routes may need."""
-    at = _first_index(filters, _AFTER_CORS)
-    filters[at:at] = _placeholders("istio.stats")
+    index = _first_index(filters, _AFTER_CORS)
+    filters[index:index] = _placeholders("istio.stats")
     for kind, before in ((Cors, "istio.stats"), (Fault, f"{HTTP}cors")):
         idle = PER_ROUTE_FILTERS[kind].idle
         if _first_index(filters, {idle["name"]}) == len(filters):
             filters.insert(_first_index(filters, {before}), idle)
-    at = _first_index(filters, {f"{HTTP}fault"})
-    filters[at:at] = _placeholders(f"{HTTP}grpc_stats", "istio.alpn")
+    index = _first_index(filters, {f"{HTTP}fault"})
+    filters[index:index] = _placeholders(f"{HTTP}grpc_stats", "istio.alpn")
     _add_security_phases(filters, HTTP, _first_index(filters, {f"{HTTP}grpc_web", f"{HTTP}grpc_stats"}))
 
 

@@ -73,13 +73,13 @@ def edit_list(entries: list[Json], patch: EnvoyPatch, is_anchor: Callable[[Json]
     if operation == "INSERT_FIRST" or (operation == "INSERT_BEFORE" and is_anchor is None):
         entries.insert(0, value_of(patch))
         return True
-    at = next((index for index, each in enumerate(entries) if is_anchor is not None and is_anchor(each)), None)
-    if at is None or is_anchor is None:
+    position = next((index for index, each in enumerate(entries) if is_anchor is not None and is_anchor(each)), None)
+    if position is None or is_anchor is None:
         return False
     if operation == "REMOVE":
         entries[:] = [each for each in entries if not is_anchor(each)]
     elif operation == "REPLACE":
-        entries[at] = value_of(patch)
+        entries[position] = value_of(patch)
     else:
-        entries.insert(at + (operation == "INSERT_AFTER"), value_of(patch))
+        entries.insert(position + (operation == "INSERT_AFTER"), value_of(patch))
     return True

@@ -80,13 +80,9 @@ def _patch_chain(chain: Json, patches: list[EnvoyPatch], attempt: PatchAttempt) 
             return False
         if patch.apply_to == "FILTER_CHAIN" and patch.operation in MERGES:
             value = value_of(patch)
-            socket, chain_socket = get(value, "transport_socket"), get(chain, "transport_socket")
-            same = (
-                isinstance(socket, dict)
-                and isinstance(chain_socket, dict)
-                and socket.get("name") == chain_socket.get("name")
-            )
-            if same and merge_extension(chain_socket, socket):
+            socket, current = get(value, "transport_socket"), get(chain, "transport_socket")
+            same = isinstance(socket, dict) and isinstance(current, dict) and socket.get("name") == current.get("name")
+            if same and merge_extension(current, socket):
                 del value[key_of(value, "transport_socket")]
             merge(chain, value, replace_lists=patch.operation != "MERGE")
     filters = messages(chain, "filters")

@@ -98,11 +98,9 @@ def _is_host(condition: RouteCondition, host: Json, place: TablePlace) -> bool:
 
 def _is_route(condition: RouteCondition, route: Json) -> bool:
     name = str(route.get("name", ""))
-    is_generated = name.startswith(UNENFORCED) or (
-        name == _TUNNEL and get(route, "match", "connect_matcher") is not None
-    )
+    generated = name.startswith(UNENFORCED) or (name == _TUNNEL and get(route, "match", "connect_matcher") is not None)
     action = _ACTIONS.get(condition.action)
-    return not is_generated and condition.name in {"", name} and (action is None or get(route, action) is not None)
+    return not generated and condition.name in {"", name} and (action is None or get(route, action) is not None)
 
 
 def _patch_host(host: Json, place: TablePlace, patches: list[EnvoyPatch], attempt: PatchAttempt) -> bool:

@@ -261,16 +261,14 @@ def _clusters(forward: Forward, first: Edits) -> Json:
 
 def _weighted_cluster(weighted: WeightedCluster, first: Edits) -> Json:
     result: Json = {"name": weighted.cluster, "weight": weighted.weight}
-    for side, cluster_edits, more in zip(
-        SIDES, (weighted.request_headers, weighted.response_headers), first, strict=True
-    ):
-        if reads_removed(cluster_edits, side):
+    for side, base, more in zip(SIDES, (weighted.request_headers, weighted.response_headers), first, strict=True):
+        if reads_removed(base, side):
             raise ConfigError(
                 "Envoy removes headers before it reads them: move the header removals of destination "
                 f"{weighted.cluster} to the headers of the whole rule"
             )
         result |= header_edits(
-            HeaderOperations(cluster_edits.remove, (*cluster_edits.set, *more.set), (*cluster_edits.add, *more.add)),
+            HeaderOperations(base.remove, (*base.set, *more.set), (*base.add, *more.add)),
             side,
         )
     return result | non_empty(host_rewrite_literal=weighted.host_rewrite)
@@ -307,8 +305,8 @@ def _hash_settings(forward: Forward, hashing: Mapping[str, Hashing]) -> Iterator
     """The hash settings: with several destinations, those of any of them (``proxy/upstream/affinity.py``)."""
     certain = len(forward.clusters) == 1
     for each in forward.clusters:
-        wanted = hashing.get(each.cluster) if certain or each.weight else None
-        policy = hash_policy(wanted) if wanted is not None else None
+        settings = hashing.get(each.cluster) if certain or each.weight else None
+        policy = hash_policy(settings) if settings is not None else None
         if policy is not None:
             yield policy
 

@@ -64,17 +64,17 @@ def split_route(route: Route, port: int, scheme: str) -> Iterator[Route]:
         yield route
 
 
-def add_header_condition(route: Route, name: str, wanted: StringMatch) -> Route:
+def add_header_condition(route: Route, name: str, condition: StringMatch) -> Route:
     """A route with one more header condition."""
-    headers = (*route.match.headers, HeaderMatch(name, wanted))
+    headers = (*route.match.headers, HeaderMatch(name, condition))
     return attrs.evolve(route, match=attrs.evolve(route.match, headers=headers))
 
 
 def _split_redirect(route: Route, redirect: Redirect, port: int, scheme: str) -> Iterator[Route]:
     """Envoy writes every port of a redirect, as in ``http://shop:80/``. So it gets no default port."""
-    wanted = port if redirect.port_from_request else redirect.port
-    with_port = attrs.evolve(route, action=attrs.evolve(redirect, port=wanted, port_from_request=False))
-    if not wanted or wanted != _DEFAULT_PORTS.get(redirect.scheme or scheme):
+    new_port = port if redirect.port_from_request else redirect.port
+    with_port = attrs.evolve(route, action=attrs.evolve(redirect, port=new_port, port_from_request=False))
+    if not new_port or new_port != _DEFAULT_PORTS.get(redirect.scheme or scheme):
         yield with_port
         return
     without_port = attrs.evolve(route, action=attrs.evolve(redirect, port=0, port_from_request=False))
@@ -156,7 +156,9 @@ def route_match(match: RouteMatch) -> Json:
     """A ``RouteMatch`` for the same requests."""
     pseudo_headers = ((":method", match.method), (":authority", match.authority), (":scheme", match.scheme))
     headers = [header_matcher(each) for each in match.headers]
-    headers += [header_matcher(HeaderMatch(name, wanted)) for name, wanted in pseudo_headers if wanted is not None]
+    headers += [
+        header_matcher(HeaderMatch(name, condition)) for name, condition in pseudo_headers if condition is not None
+    ]
     return path_match(match.path) | non_empty(
         headers=headers,
         query_parameters=[_query_matcher(each) for each in match.query],
@@ -197,10 +199,10 @@ def _query_matcher(parameter: QueryMatch) -> Json:
     return {"name": parameter.name, "string_match": string_matcher(parameter.match)}
 
 
-def _claim_matcher(wanted: HeaderMatch) -> Json:
+def _claim_matcher(condition: HeaderMatch) -> Json:
     """A condition on a verified token. Requests without a token have no values."""
-    result: Json = claim_principal(claim_path(wanted.name), wanted.match)["sourced_metadata"]["metadata_matcher"]
-    return result | non_empty(invert=wanted.invert)
+    result: Json = claim_principal(claim_path(condition.name), condition.match)["sourced_metadata"]["metadata_matcher"]
+    return result | non_empty(invert=condition.invert)
 
 
 # Virtual hosts and their routes in Envoy's form.
@@ -333,7 +335,7 @@ def operation_name(route: Route, virtual_host: str) -> str:
     forward, path = route.action, route.match.path
     only = forward.clusters[0].cluster if isinstance(forward, Forward) and len(forward.clusters) == 1 else ""
     found = parse_cluster_name(only)
-    place = f"{found.host}:{found.port}" if found is not None and found.host else virtual_host
+    authority = f"{found.host}:{found.port}" if found is not None and found.host else virtual_host
     if path is None:
-        return f"{place}/*"
-    return f"{place}{path.value}{'*' if path.kind in {MatchKind.PREFIX, MatchKind.PATH_PREFIX} else ''}"
+        return f"{authority}/*"
+    return f"{authority}{path.value}{'*' if path.kind in {MatchKind.PREFIX, MatchKind.PATH_PREFIX} else ''}"

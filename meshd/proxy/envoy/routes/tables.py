@@ -257,8 +257,8 @@ def _virtual_hosts(hosts: Mapping[str, VirtualHost], opened: Tunnels, context: R
 def _authority_routes(default: _Table, others: _Table) -> Iterator[Route]:
     """Routes for cases that domains cannot express: wildcards at any port, and unknown hosts without a port."""
     for domain in sorted(others.wildcards, key=len, reverse=True):
-        wanted = StringMatch(MatchKind.REGEX, f".+{re.escape(domain[1:])}:[0-9]+")
-        yield from _routes_only_for(wanted, others.wildcards[domain])
+        condition = StringMatch(MatchKind.REGEX, f".+{re.escape(domain[1:])}:[0-9]+")
+        yield from _routes_only_for(condition, others.wildcards[domain])
     if default.rest != others.rest:
         yield from _routes_only_for(WITHOUT_PORT, default.rest)
 
@@ -390,8 +390,8 @@ def routing(
     others = any(other is not chain and other.match != chain.match for other in listener.every_chain)
     if not (refuse_misdirected and listener.direction is Direction.GATEWAY and chain.tls is not None and others):
         return Routing(name, http, http.filters)
-    at = next(index for index, each in enumerate(listener.every_chain) if each is chain)
-    return Routing(f"{name}@{listener.name}/{at}", http, http.filters, server=(listener, chain))
+    position = next(index for index, each in enumerate(listener.every_chain) if each is chain)
+    return Routing(f"{name}@{listener.name}/{position}", http, http.filters, server=(listener, chain))
 
 
 def _own_hosts(virtual_hosts: list[Json], listener: Listener, chain: FilterChain) -> Iterator[Json]:

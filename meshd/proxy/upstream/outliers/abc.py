@@ -24,11 +24,11 @@ class Watcher(Protocol):
         """Replace the hosts of the cluster."""
         ...
 
-    def cut(self, name: str) -> None:
+    def aborted(self, name: str) -> None:
         """The host with this address aborted a response that had begun."""
         ...
 
-    def eject(self, name: str, row: ConsecutiveErrors) -> None:
+    def eject(self, name: str, errors: ConsecutiveErrors) -> None:
         """Another process of this proxy reports that a host fails."""
         ...
 

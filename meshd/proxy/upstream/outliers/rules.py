@@ -90,7 +90,7 @@ class Record(Outcomes):
         super().silent(reason)
         self._count_missing(504 if reason is NoResponse.TIMEOUT else 503)
 
-    def cut(self) -> None:
+    def aborted(self) -> None:
         """The host aborted a response that had begun. The failure was counted at that time."""
         self._count_missing(503)
 
@@ -175,7 +175,7 @@ class Detector:
         self._records.discard(record)
         self.ejected.discard(record)
 
-    def eject(self, record: Record, row: ConsecutiveErrors) -> bool | None:
+    def eject(self, record: Record, errors: ConsecutiveErrors) -> bool | None:
         """Eject a host with enough consecutive errors.
 
         Returns:
@@ -191,7 +191,7 @@ class Detector:
         if record.times * base < self._longest + base:
             record.times += 1
         ends = self._now() + min(record.times * base, self._longest)
-        record.ejection = Ejection(row, _error_threshold(row, settings), self._interval_end(ceil, ends))
+        record.ejection = Ejection(errors, _error_threshold(errors, settings), self._interval_end(ceil, ends))
         self.ejected.add(record)
         return True
 
@@ -223,8 +223,8 @@ class Detector:
         return self._started + rounded((time - self._started) / interval) * interval
 
 
-def _error_threshold(row: ConsecutiveErrors, settings: OutlierDetection) -> int:
-    match row:
+def _error_threshold(errors: ConsecutiveErrors, settings: OutlierDetection) -> int:
+    match errors:
         case ConsecutiveErrors.SERVER:
             return settings.consecutive_5xx
         case ConsecutiveErrors.GATEWAY:

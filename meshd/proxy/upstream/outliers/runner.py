@@ -83,22 +83,22 @@ class Outliers:
 
     # Results of hosts.
 
-    def cut(self, name: str) -> None:
+    def aborted(self, name: str) -> None:
         record = self._record(name)
         if record is not None:
-            record.cut()
+            record.aborted()
 
-    def eject(self, name: str, row: ConsecutiveErrors) -> None:
+    def eject(self, name: str, errors: ConsecutiveErrors) -> None:
         record = self._record(name)
-        if record is not None and self._detector.eject(record, row):
+        if record is not None and self._detector.eject(record, errors):
             self._mark_ejected(record)
 
     def _record(self, name: str) -> Record | None:
         return next((record for record, host in self._hosts.items() if host.name == name), None)
 
-    def _on_errors(self, record: Record, row: ConsecutiveErrors) -> None:
+    def _on_errors(self, record: Record, errors: ConsecutiveErrors) -> None:
         """A host has enough consecutive errors."""
-        ejected = self._detector.eject(record, row)
+        ejected = self._detector.eject(record, errors)
         if ejected is None:
             return
         host, cluster, registry = self._hosts[record], self._members.cluster.name, self._deps.registry
@@ -108,14 +108,14 @@ class Outliers:
                 "Failing hosts that were not ejected, because maxEjectionPercent of the cluster's hosts were already ejected.",
                 ("cluster",),
             ).labels(cluster).inc()
-            most = f"maxEjectionPercent is {self.settings.max_ejection_percent}, and the cluster has {len(self._hosts)} hosts"
-            self._log(logging.INFO, "failing host not ejected", host, reason=row.value, most=most)
+            limit_text = f"maxEjectionPercent is {self.settings.max_ejection_percent}, and the cluster has {len(self._hosts)} hosts"
+            self._log(logging.INFO, "failing host not ejected", host, reason=errors.value, most=limit_text)
             return
         registry.counter(
             "meshd_outlier_ejections_total",
             "Hosts ejected by outlier detection, by kind of error.",
             ("cluster", "reason"),
-        ).labels(cluster, row.value).inc()
+        ).labels(cluster, errors.value).inc()
         self._mark_ejected(record)
         assert host.ejection is not None
         seconds = round(host.ejection.until - trio.current_time(), 1)
@@ -142,13 +142,13 @@ class Outliers:
 
     def _changed(self) -> None:
         self._update_gauge()
-        self._members.review()
+        self._members.rebalance()
         self._schedule()
 
     def _schedule(self) -> None:
-        due = self._detector.due() if self._timer is None else None
-        if due is not None:
-            self._timer = self._deps.timers.at(due, self._check)
+        deadline = self._detector.due() if self._timer is None else None
+        if deadline is not None:
+            self._timer = self._deps.timers.at(deadline, self._check)
 
     # Explanations and metrics.
 

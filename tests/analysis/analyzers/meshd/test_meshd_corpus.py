@@ -37,6 +37,6 @@ def test_broken_documents_are_judged_without_failing() -> None:
             document = entry.document or entry.refused
             if document is not None:
                 refused.append(document)
-                list(run(AnalyzerContext.of([], refused=[document]), MESHD_ANALYZERS))
+                list(run(AnalyzerContext.of([], invalid=[document]), MESHD_ANALYZERS))
     assert len(refused) > 150
-    list(run(AnalyzerContext.of([], refused=refused), MESHD_ANALYZERS))
+    list(run(AnalyzerContext.of([], invalid=refused), MESHD_ANALYZERS))

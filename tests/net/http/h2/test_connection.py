@@ -120,12 +120,12 @@ async def test_patience_is_exact(timers: Timers, autojump_clock: MockClock) -> N
     expired: list[float] = []
     patience = ConnectionDeadlines(timers, 10, lambda: expired.append(trio.current_time()))
     await trio.sleep(7)
-    patience.reading = trio.current_time() + 10
+    patience.read_deadline = trio.current_time() + 10
     await trio.sleep(9)
-    patience.reading = math.inf
+    patience.read_deadline = math.inf
     await trio.sleep(100)
     assert not expired
-    patience.writing = trio.current_time() + 35
+    patience.write_deadline = trio.current_time() + 35
     await trio.sleep(100)
     assert expired == [pytest.approx(151)]
     patience.end()
@@ -136,7 +136,7 @@ async def test_ended_patience_does_nothing(timers: Timers, autojump_clock: MockC
     del autojump_clock
     expired: list[float] = []
     patience = ConnectionDeadlines(timers, 10, lambda: expired.append(1))
-    patience.reading = 5
+    patience.read_deadline = 5
     patience.end()
     await trio.sleep(100)
     assert not expired

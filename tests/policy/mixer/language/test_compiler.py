@@ -166,7 +166,7 @@ def test_what_has_none(text: str, why: str) -> None:
 def test_an_error_says_where() -> None:
     with pytest.raises(ExpressionError, match="character 17: == needs STRING, but") as caught:
         compile_expression("request.path == 5", VOCABULARY)
-    assert caught.value.at == 16
+    assert caught.value.offset == 16
 
 
 @pytest.mark.parametrize("kind", ValueType)

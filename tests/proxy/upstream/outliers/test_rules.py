@@ -63,7 +63,7 @@ def happen(record: Record, event: str) -> None:
             record.silent(NoResponse.CUT)
         case ["cut"]:
             record.answered(200)
-            record.cut()
+            record.aborted()
         case ["idle"]:
             record.missed(NoResponse.TIMEOUT)
         case ["unreachable"]:

@@ -127,13 +127,9 @@ def _read_route(config: Message) -> _Settings | str:
 
 
 def _with_prefixes(settings: _Settings, route: _Settings | None = None) -> Iterator[RbacRules]:
-    effective = route or settings
-    for each in effective.rules:
-        prefix = (
-            (effective.shadow_prefix or settings.shadow_prefix)
-            if each.shadow
-            else (effective.prefix or settings.prefix)
-        )
+    source = route or settings
+    for each in source.rules:
+        prefix = (source.shadow_prefix or settings.shadow_prefix) if each.shadow else (source.prefix or settings.prefix)
         yield attrs.evolve(each, prefix=prefix)
 
 
