@@ -74,13 +74,10 @@ class PublishedConfig:
     @classmethod
     def of(cls, proxy_half: SnapshotHalf, shared: SnapshotHalf | None, joined: Joined) -> PublishedConfig:
         """Create a configuration from two joined halves."""
-        halves = (proxy_half.snapshot,) if shared is None else (proxy_half.snapshot, shared.snapshot)
+        halves = (proxy_half,) if shared is None else (proxy_half, shared)
         # Most sidecars use no secrets, and may have thousands of listeners.
-        servers = (
-            server_certificates(*halves)
-            if any(half.secrets for half in (proxy_half, shared) if half is not None)
-            else ()
-        )
+        has_secrets = any(half.secrets for half in halves)
+        servers = server_certificates(*(half.snapshot for half in halves)) if has_secrets else ()
         if shared is None:
             return cls(joined, proxy_half.secrets, proxy_half.allowances, servers)
         packed = shared.packed if isinstance(shared, PackedHalf) else None
@@ -100,10 +97,10 @@ def _merge(of_proxy: Mapping[str, T], shared: Mapping[str, T]) -> Mapping[str, T
 
 @attrs.define
 class _Entry:
-    # The newest version is last.
     generation: int = 0
     deviation: Deviation = NO_DEVIATION
     versions: list[PublishedConfig] = attrs.field(factory=list)
+    """The newest version is last."""
 
 
 class Publisher(Generic[M, S]):

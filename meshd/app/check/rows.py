@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from operator import attrgetter
 from typing import Any
 
 from meshd.certs.spiffe.svid import utc_text
@@ -14,6 +15,8 @@ NOT_RECONNECTED = "it has not connected since the control plane started"
 SHORT_VERSION_LENGTH = 12
 """Characters of a version in the table."""
 
+_proxy_key = attrgetter("namespace", "name", "service_account")
+
 
 def status_rows(answer: NodesResponse, names: Sequence[str] = ()) -> list[dict[str, Any]]:
     """One row per proxy of a control plane. With ``names``, only the proxies with these names.
@@ -21,19 +24,19 @@ def status_rows(answer: NodesResponse, names: Sequence[str] = ()) -> list[dict[s
     Raises:
         MeshdError: no proxy has one of the names.
     """
-    behind = {(each.namespace, each.name, each.service_account): each for each in answer.behind}
-    ejecting = {(each.namespace, each.name, each.service_account): each.hosts for each in answer.ejecting}
-    placed = {(each.namespace, each.name, each.service_account): each.cluster for each in answer.placed}
-    problems = {(each.namespace, each.name, each.service_account): each.problem for each in answer.unhealthy}
-    absent = {(each.namespace, each.name, each.service_account): each.reason for each in answer.absent}
-    starting = {(each.namespace, each.name, each.service_account) for each in answer.starting}
+    behind = {_proxy_key(each): each for each in answer.behind}
+    ejecting = {_proxy_key(each): each.hosts for each in answer.ejecting}
+    placed = {_proxy_key(each): each.cluster for each in answer.placed}
+    problems = {_proxy_key(each): each.problem for each in answer.unhealthy}
+    absent = {_proxy_key(each): each.reason for each in answer.absent}
+    starting = {_proxy_key(each) for each in answer.starting}
     served: dict[str, list[str]] = {}
     for certificate in answer.certificates:
         for proxy in certificate.proxies if certificate.state == "error" else ():
             served.setdefault(proxy, []).append(f"{certificate.name}: {certificate.problem}")
 
     def row(node: NodeStatus, since: float = 0.0) -> dict[str, Any]:
-        key = (node.namespace, node.name, node.service_account)
+        key = _proxy_key(node)
         # An older control plane does not report absent proxies, but the time of the last request is enough.
         away = _last_request_text(node, since) if since else absent.get(key, "" if node.last_seen else NOT_RECONNECTED)
         found = _row(node, behind.get(key), problems.get(key, ""))

@@ -40,7 +40,7 @@ SCHEME: Final = "etcd:"
 PREFIX: Final = "meshd"
 PORT: Final = 2379
 LIMITS: Final = Limits(answer=10.0, total=20.0, body=256 * 1024 * 1024, tries=2)
-"""Maximum bytes of a response. A page has at most 200 values of 1.5 MiB, in base64."""
+"""``body`` limits one page, which has at most 200 values of 1.5 MiB, in base64."""
 FILES = "files"
 ETCD_MARK: Final = "etcd-configuration"
 """The file of a state directory that records that etcd had a configuration."""
@@ -124,7 +124,7 @@ def find_etcd(url: str, environ: Mapping[str, str]) -> EtcdSettings:
 
 
 def services_of(etcd: EtcdSettings, limits: Limits = LIMITS) -> tuple[Service, ...]:
-    """The clients for its servers.
+    """The address and the credential of each server.
 
     Raises:
         ConfigError: a file cannot be read.

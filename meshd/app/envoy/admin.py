@@ -27,12 +27,12 @@ MAX_RESPONSE_SIZE = 256 * MIB
 
 EJECTIONS: Final = ";[.]outlier_detection[.]ejections_"
 EJECTION_STATISTICS: Final = f"{EJECTIONS}(active|enforced_consecutive_.*)$"
-_ROWS: Final = {
+_THRESHOLD_FIELDS: Final = {
     ConsecutiveErrors.SERVER: "consecutive_5xx",
     ConsecutiveErrors.GATEWAY: "consecutive_gateway_errors",
     ConsecutiveErrors.LOCAL: "consecutive_local_errors",
 }
-"""The fields of ``OutlierDetection`` with the duration of each ejection."""
+"""The fields of ``OutlierDetection`` with the number of errors that causes each kind of ejection."""
 
 POLL_INTERVAL = 0.05 * SECONDS
 IDLE_PERIOD = 0.5 * SECONDS
@@ -134,9 +134,9 @@ def _ejected_endpoints(page: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
 
 def _ejection(cluster: str, detection: OutlierDetection, stats: Mapping[str, int]) -> Ejection:
     """Envoy does not report the reason for one endpoint. This is the most likely one for its cluster."""
-    started = f"cluster.{cluster}{EJECTIONS.replace('[.]', '.')}enforced_"
-    row = max(ConsecutiveErrors, key=lambda each: stats.get(f"{started}{each}", 0))
-    return Ejection(row, getattr(detection, _ROWS[row]), trio.current_time() + detection.base_ejection_time)
+    prefix = f"cluster.{cluster}{EJECTIONS.replace('[.]', '.')}enforced_"
+    row = max(ConsecutiveErrors, key=lambda each: stats.get(f"{prefix}{each}", 0))
+    return Ejection(row, getattr(detection, _THRESHOLD_FIELDS[row]), trio.current_time() + detection.base_ejection_time)
 
 
 def count_activity(stats: Mapping[str, int]) -> tuple[int, int]:

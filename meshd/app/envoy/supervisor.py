@@ -140,18 +140,17 @@ class EnvoyDataPlane:
         Raises:
             ConfigError: the snapshot has a security setting that Envoy does not support.
         """
-        return self._translate(snapshot, self._planned(snapshot))
+        return self._translate(snapshot, self._planned_addresses(snapshot))
 
     def adopt(self, snapshot: Snapshot, packed: Resources) -> None:
-        """Let Envoy run the snapshot that the engine has accepted."""
-        if self._planned(snapshot) != self._engine.addresses:
+        if self._planned_addresses(snapshot) != self._engine.addresses:
             # A port 0 has become a real port.
             packed = self._translate(snapshot, self._engine.addresses)
         if self.count == AUTO:
             self.count = workers_for(snapshot.concurrency, self._max_workers)
         self._want(snapshot, packed)
 
-    def _planned(self, snapshot: Snapshot) -> dict[str, Address]:
+    def _planned_addresses(self, snapshot: Snapshot) -> dict[str, Address]:
         bindings = self._engine.deps.bindings.plan(snapshot.listeners)
         return {name: binding.address for name, binding in bindings.items()}
 
@@ -187,7 +186,6 @@ class EnvoyDataPlane:
         self._engine.deps.on_problem("Envoy", kind, reason)
 
     async def wait_done(self) -> None:
-        """Wait until Envoy runs the current snapshot, but not longer than a limit."""
         with trio.move_on_after(APPLY_TIMEOUT):
             await self._manager.wait_done()
 
@@ -217,7 +215,7 @@ class EnvoyDataPlane:
                 envoy_nursery.start_soon(self._watch)
                 envoy_nursery.start_soon(self._patcher.run, self._send)
                 envoy_nursery.start_soon(self._send_commands)
-                envoy_nursery.start_soon(self._count)
+                envoy_nursery.start_soon(self._poll_counters)
                 envoy_nursery.start_soon(self._probe)
                 envoy_nursery.start_soon(self._engine.certificate_check.run)
                 envoy_nursery.start_soon(self._manager.run, self._restarted.inc)
@@ -235,7 +233,7 @@ class EnvoyDataPlane:
         self._metrics.begin()
         return command(self._program, str(file), workers=self.count, level=self._level)
 
-    async def _count(self) -> None:
+    async def _poll_counters(self) -> None:
         while True:
             started = trio.current_time()
             await self._metrics.poll()
@@ -315,7 +313,6 @@ class EnvoyDataPlane:
         return "" if self._was_ready else "a Wasm module is loading"
 
     def set_level(self, level: str) -> None:
-        """Set Envoy's log level."""
         self._level = level
         self._queue_command("/logging", {"level": ENVOY_LEVELS[level]})
 
@@ -342,7 +339,6 @@ class EnvoyDataPlane:
         return Page(b'{"requests": []}\n', content_type="application/json")
 
     def pages(self) -> dict[str, Action]:
-        """Admin pages that Envoy serves, not the supervisor."""
         return self._pages.pages()
 
 

@@ -90,11 +90,15 @@ def handled_signals() -> tuple[int, ...]:
     return tuple(sorted(number for number in possible if number != signal.SIGRTMAX or _can_handle(number)))
 
 
+def _ignore(_number: int, _frame: object) -> None:
+    """A handler instead of SIG_IGN, which the programs that this process starts would inherit."""
+
+
 def _can_handle(number: int) -> bool:
     """Whether the system lets this process handle a signal. Valgrind keeps the last one for itself."""
     try:
         # Valgrind accepts the default action, and refuses only a handler.
-        before = signal.signal(number, lambda _number, _frame: None)
+        before = signal.signal(number, _ignore)
         signal.signal(number, before or signal.SIG_DFL)
     except OSError:
         return False
@@ -172,8 +176,7 @@ def _is_same_file(path: Path, descriptor: int) -> bool:
 def survive_log_rotation() -> None:
     """Ignore SIGUSR1 until the program handles it. `systemctl kill` also sends it to the workers of a proxy."""
     if threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGUSR1) is signal.SIG_DFL:
-        # Not SIG_IGN: the programs that this process starts would inherit it.
-        signal.signal(signal.SIGUSR1, lambda _number, _frame: None)
+        signal.signal(signal.SIGUSR1, _ignore)
 
 
 def report_signals() -> None:
@@ -190,7 +193,7 @@ def report_signals() -> None:
         if number == signal.SIGINT:
             continue
         ignored = effect_of(number) in {Effect.NONE, Effect.REOPEN}
-        signal.signal(number, (lambda _number, _frame: None) if ignored else end)
+        signal.signal(number, _ignore if ignored else end)
 
 
 def leave_signals_to_parent() -> None:
@@ -203,6 +206,5 @@ def leave_signals_to_parent() -> None:
         if effect_of(number) is Effect.REOPEN:
             signal.signal(number, lambda _number, _frame: streams.reopen())
         elif effect_of(number) is not Effect.END:
-            # Not SIG_IGN: the programs that this process starts would inherit it.
-            signal.signal(number, lambda _number, _frame: None)
+            signal.signal(number, _ignore)
     handle_faults_and_timers()

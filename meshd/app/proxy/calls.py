@@ -14,11 +14,7 @@ if TYPE_CHECKING:
 
 
 class OnDemandCallCounter:
-    """Created with the engine that handles the traffic, or before it.
-
-    Args:
-        wall_clock: Seconds since the epoch.
-    """
+    """Stands for a ``CallCounter``, which it creates when it is first wanted."""
 
     def __init__(self, wall_clock: Callable[[], float]) -> None:
         self._wall_clock = wall_clock
@@ -34,7 +30,7 @@ class OnDemandCallCounter:
         if self._counter is None:
             if names is None:
                 return
-            # Other control planes do not want them, and a sidecar loads only what it uses.
+            # Older control planes do not want them, and a sidecar loads only what it uses.
             from meshd.telemetry.calls.counter import CallCounter
 
             self._counter = CallCounter(self._wall_clock)

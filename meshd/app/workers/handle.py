@@ -25,6 +25,7 @@ from meshd.app.workers.sockets import SharedListener
 from meshd.certs.x509.keygen import child_environment
 from meshd.errors import ConfigError, ConnectionLost
 from meshd.internals.switch import without_settings
+from meshd.net.batches import split_by_size
 from meshd.net.handover import Channel
 from meshd.units import MIB, SECONDS
 
@@ -34,11 +35,7 @@ if TYPE_CHECKING:
 
 COMMAND = (sys.executable, "-m", "meshd.app.process.launcher", "meshd.app.workers.program")
 SILENCE_TIMEOUT = 60 * SECONDS
-"""Seconds.
-
-A worker reports every second. One that is silent for this time hangs, and is replaced (Envoy's watchdog would kill
-it).
-"""
+"""A worker reports every second. One that is silent for this time hangs, and is replaced, as by Envoy's watchdog."""
 EXIT_TIMEOUT = 2 * SECONDS
 """Seconds for a process to end when it is no longer needed. Then it is killed."""
 PAGE_TIMEOUT = 2 * SECONDS
@@ -320,15 +317,7 @@ class WorkerHandle:
 
 async def _send_parts(channel: Channel, parts: list[bytes]) -> None:
     """Send in messages of a limited size, because a large one would delay the traffic of the worker."""
-    batch: list[bytes] = []
-    size = 0
-    for part in parts:
-        if batch and size + len(part) > MAX_BATCH_SIZE:
-            await channel.send(messages.encode(messages.Parts(), b"\n".join(batch)))
-            batch, size = [], 0
-        batch.append(part)
-        size += len(part)
-    if batch:
+    for batch in split_by_size(parts, len, MAX_BATCH_SIZE):
         await channel.send(messages.encode(messages.Parts(), b"\n".join(batch)))
 
 

@@ -206,7 +206,7 @@ class SharedCounts(trio.abc.Instrument):
         self.notes = SharedNotes(memory, place.count * SLOTS * COUNTER_SIZE, place, ahead=ahead)
         numbers = memoryview(memory)[: place.count * SLOTS * COUNTER_SIZE].cast("q")
         rows = [numbers[index * SLOTS : (index + 1) * SLOTS] for index in range(place.count)]
-        self._local_table = rows.pop(place.index)
+        self._local_row = rows.pop(place.index)
         self._others = rows
         self._slots: Mapping[str, int] = {}
         self._taken: dict[str, int | None] = {}
@@ -265,21 +265,21 @@ class SharedCounts(trio.abc.Instrument):
         for slot in before.difference(slot for slot, _ in self._usages):
             # Other workers may still have this cluster.
             for at in range(slot, slot + len(THRESHOLDS)):
-                self._local_table[at] = 0
+                self._local_row[at] = 0
 
     def before_io_wait(self, timeout: float) -> None:  # noqa: ARG002 - trio's form
-        """The end of a cycle."""
+        """Write this worker's row. Trio calls this at the end of each cycle."""
         engine = self._engine
         if engine is not None and (engine.upstreams is not self._watched or len(self._watched) != self._watched_count):
             # The engine has loaded or removed clusters of packs.
             self.watch(engine, self._slots)
-        local_table = self._local_table
+        row = self._local_row
         if self._engine is not None:
-            local_table[TOTAL_SLOT] = self._engine.open_connections()
+            row[TOTAL_SLOT] = self._engine.open_connections()
         for slot, acceptor in self._acceptors:
-            local_table[slot] = acceptor.open
+            row[slot] = acceptor.open
         for slot, usage in self._usages:
-            local_table[slot] = usage.connections
-            local_table[slot + 1] = usage.pending
-            local_table[slot + 2] = usage.active
-            local_table[slot + 3] = usage.retries
+            row[slot] = usage.connections
+            row[slot + 1] = usage.pending
+            row[slot + 2] = usage.active
+            row[slot + 3] = usage.retries

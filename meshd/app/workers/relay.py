@@ -9,7 +9,6 @@ several proxies.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
 from typing import Final
 
 import attrs
@@ -45,7 +44,7 @@ class RateLimitRelay:
         # The worker gets the reason of a failed request. Every other failure is a bug and ends the proxy.
         async with trio.open_nursery() as relay_nursery:
             async for request, reply in self._requests:
-                relay_nursery.start_soon(partial(self._relay, request, reply))
+                relay_nursery.start_soon(self._relay, request, reply)
 
     async def _relay(self, request: LeaseRequest, reply: Reply) -> None:
         try:

@@ -14,13 +14,19 @@ from pathlib import Path
 
 import attrs
 
-from meshd.certs import files
 from meshd.certs.spiffe.bundle import write_bundle
 from meshd.control.api.requests import JSON, Request, Response, Routes
+from meshd.control.autosave import load_json, save_json
 from meshd.control.ca.authority import Authority
 from meshd.control.ca.jwt import JwtAuthority
 
 log = logging.getLogger(__name__)
+
+
+@attrs.frozen
+class _Sequence:
+    version: str
+    sequence: int
 
 
 @attrs.define(eq=False)
@@ -32,8 +38,7 @@ class BundleEndpoint:
     authority: Authority
     tokens: JwtAuthority
     wall_clock: Callable[[], float]
-    _version: str = attrs.field(default="", init=False)
-    _sequence: int = attrs.field(default=0, init=False)
+    _last: _Sequence = attrs.field(default=_Sequence("", 0), init=False)
 
     @property
     def routes(self) -> Routes:
@@ -43,28 +48,20 @@ class BundleEndpoint:
         """``GET /v1/spiffe-bundle``: for every client."""
         roots, keys = self.authority.bundle.roots, self.tokens.jwks
         version = hashlib.sha256("".join([*sorted(roots), keys]).encode()).hexdigest()
-        if version != self._version:
+        if version != self._last.version:
             self._assign_sequence(version)
         tokens = [{**key, "use": "jwt-svid"} for key in json.loads(keys)["keys"]]
-        return Response(200, write_bundle(roots, self._sequence, tokens=tokens), (JSON,))
+        return Response(200, write_bundle(roots, self._last.sequence, tokens=tokens), (JSON,))
 
     def _assign_sequence(self, version: str) -> None:
-        known, last = self._last()
-        if known != version:
+        self._last = load_json(self.path, _Sequence) or _Sequence("", 0)
+        if self._last.version != version:
             # The clock keeps the numbers of control planes with separate directories nearly equal.
-            last = max(last + 1, int(self.wall_clock()))
+            self._last = _Sequence(version, max(self._last.sequence + 1, int(self.wall_clock())))
             try:
-                files.write(self.path, json.dumps({"version": version, "sequence": last}).encode())
+                save_json(self.path, _Sequence, self._last)
             except OSError as error:
                 log.warning(
                     "the sequence number of the published trust bundle cannot be stored",
                     extra={"error": error.strerror},
                 )
-        self._version, self._sequence = version, last
-
-    def _last(self) -> tuple[str, int]:
-        try:
-            plain = json.loads(files.read(self.path) or b"{}")
-            return str(plain.get("version", "")), int(plain.get("sequence", 0))
-        except (OSError, ValueError, TypeError, AttributeError):
-            return "", 0

@@ -57,7 +57,7 @@ class IssueRates:
 
 
 class Issuer:
-    """Issues certificates."""
+    """Decides about the certificate requests of proxies and node agents."""
 
     def __init__(
         self,
@@ -66,14 +66,13 @@ class Issuer:
         audit: AuditLog,
         *,
         local_secret: str = "",
-        rates: IssueRates | None = None,
+        rates: IssueRates = IssueRates(),
     ) -> None:
         """``local_secret``: the credential in the local descriptor, "" if there is none."""
         self._authority = authority
         self._tokens = tokens
         self._audit = audit
         self._local_secret = local_secret
-        rates = rates or IssueRates()
         self._requests = Buckets(rates.per_caller)
         self._failures = Buckets(rates.failures)
         self.issued = 0
@@ -200,7 +199,8 @@ class Issuer:
     def _refuse(self, caller: Caller, by: str, error: IdentityError, now: float) -> Refusal:
         self.refused += 1
         self._failures.take(caller.peer.host, now)
-        self._record_refusal(caller, by, str(error))
+        identity, peer = str(caller.spiffe or ""), str(caller.peer)
+        self._audit.write("certificate_refused", identity=identity, by=by, node=caller.node, peer=peer, why=str(error))
         if caller.spiffe is None and not self._is_banned(caller.node):
             self.locked_out.count(_name_of(caller), str(error), now)
         if caller.spiffe is None and not caller.bearer:
@@ -212,16 +212,6 @@ class Issuer:
 
     def _is_banned(self, node: str) -> bool:
         return any(ban.key == (NODE, node) for ban in self._authority.bans.all)
-
-    def _record_refusal(self, caller: Caller, by: str, reason: str) -> None:
-        self._audit.write(
-            "certificate_refused",
-            identity=str(caller.spiffe or ""),
-            by=by,
-            node=caller.node,
-            peer=str(caller.peer),
-            why=reason,
-        )
 
 
 def _name_of(caller: Caller) -> str:

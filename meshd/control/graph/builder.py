@@ -27,6 +27,7 @@ from typing import Final
 
 import attrs
 
+from meshd.config.kinds.fields import grouped
 from meshd.protocol.messages.graph import CLIENT, HELD, LOST, SERVER, TIMES, Signals, TrafficRow
 from meshd.protocol.messages.operator import GraphEdge, GraphNode, Minute
 
@@ -89,20 +90,20 @@ def add_counters(to: Counters, more: Mapping[int, int]) -> None:
         to[what] = to.get(what, 0) + count
 
 
-def slice_counters(figures: Mapping[int, int], begin: float, end: float) -> Counters:
+def slice_counters(counters: Mapping[int, int], begin: float, end: float) -> Counters:
     """Return the part of counters between two fractions of their time.
 
     The parts of the whole time add up to the whole.
     """
     if end - begin == 1:
-        return dict(figures)
-    parts = ((what, int(count * end + 0.5) - int(count * begin + 0.5)) for what, count in figures.items())
+        return dict(counters)
+    parts = ((what, int(count * end + 0.5) - int(count * begin + 0.5)) for what, count in counters.items())
     return {what: count for what, count in parts if count}
 
 
-def pack_counters(figures: Mapping[int, int]) -> bytes:
+def pack_counters(counters: Mapping[int, int]) -> bytes:
     """Return the counters as bytes, which need a tenth of the memory of a mapping."""
-    numbers = tuple(chain.from_iterable(figures.items()))
+    numbers = tuple(chain.from_iterable(counters.items()))
     try:
         return array("I", numbers).tobytes()
     except OverflowError:
@@ -116,20 +117,20 @@ def unpack_counters(packed: bytes) -> Counters:
     return dict(zip(numbers[::2], numbers[1::2], strict=True))
 
 
-def mean_duration(figures: Mapping[int, int]) -> float:
+def mean_duration(counters: Mapping[int, int]) -> float:
     """Return the mean duration of requests in milliseconds, 0 if there was no request."""
-    counts = {what - FIRST_BUCKET: count for what, count in figures.items() if what >= FIRST_BUCKET}
+    counts = {what - FIRST_BUCKET: count for what, count in counters.items() if what >= FIRST_BUCKET}
     bounds = (0.0, *TIMES, TIMES[-1])
     took = sum(count * (bounds[at] + bounds[at + 1]) / 2 for at, count in counts.items())
     return took / sum(counts.values()) if counts else 0.0
 
 
-def duration_quantile(figures: Mapping[int, int], share: float) -> float:
+def duration_quantile(counters: Mapping[int, int], share: float) -> float:
     """Return the milliseconds within which this fraction of the requests ended, 0 if there was no request."""
-    buckets = sorted(what for what in figures if what >= FIRST_BUCKET)
-    wanted = share * sum(figures[bucket] for bucket in buckets)
+    buckets = sorted(what for what in counters if what >= FIRST_BUCKET)
+    wanted = share * sum(counters[bucket] for bucket in buckets)
     for bucket in buckets:
-        count = figures[bucket]
+        count = counters[bucket]
         if count >= wanted:
             at = bucket - FIRST_BUCKET
             if at == len(TIMES):
@@ -232,10 +233,10 @@ class CounterSeries:
     _present: Counters = attrs.field(factory=dict, init=False)
     """The counters of the latest interval, to which most new values are added."""
 
-    def add(self, figures: Counters, begin: float, end: float) -> None:
+    def add(self, counters: Counters, begin: float, end: float) -> None:
         """Distribute counters over the intervals of their time."""
         for number, done, end_fraction in overlapping_intervals(begin, end, self.length):
-            part = slice_counters(figures, done, end_fraction)
+            part = slice_counters(counters, done, end_fraction)
             if not part:
                 continue
             if number > self._newest:
@@ -247,7 +248,6 @@ class CounterSeries:
                 self._packed[number] = pack_counters(part)
 
     def _begin_interval(self, number: int) -> None:
-        """Begin a new interval."""
         if self._present:
             self._packed[self._newest] = pack_counters(self._present)
         self._newest, self._present = number, {}
@@ -279,11 +279,11 @@ class Account:
     _minutes: CounterSeries = attrs.field(factory=lambda: CounterSeries(MINUTE, MINUTES), init=False)
     _slots: CounterSeries = attrs.field(factory=lambda: CounterSeries(SLOT, SLOTS), init=False)
 
-    def add(self, figures: Counters, begin: float, end: float) -> None:
+    def add(self, counters: Counters, begin: float, end: float) -> None:
         """Add the traffic between two moments."""
         self.last = end
-        self._minutes.add(figures, begin, end)
-        self._slots.add(figures, begin, end)
+        self._minutes.add(counters, begin, end)
+        self._slots.add(counters, begin, end)
 
     def within(self, window: Window) -> Counters:
         """Return the traffic within a window."""
@@ -301,8 +301,8 @@ class Account:
 class CallReports:
     """The reports of all proxies within the last hour."""
 
-    def __init__(self, limits: GraphLimits | None = None) -> None:
-        self._limits = limits or GraphLimits()
+    def __init__(self, limits: GraphLimits = GraphLimits()) -> None:
+        self._limits = limits
         self._accounts: dict[CallReportKey, Account] = {}
         self._account_counts: Counter[str] = Counter()
         self.nodes: dict[str, GraphNode] = {}
@@ -362,10 +362,10 @@ class CallReports:
             account = self._accounts[call_key] = Account(call_key)
             self._account_counts[reporter] += 1
             self._add_peer(other, seen)
-        figures = counters_of(seen)
-        if figures.get(REQUESTS) or not account.last:
+        counters = counters_of(seen)
+        if counters.get(REQUESTS) or not account.last:
             account.secure = seen.secure
-        account.add(figures, begin, now)
+        account.add(counters, begin, now)
 
     def _add_peer(self, other: str, seen: TrafficRow) -> None:
         """Store the facts about the other end. It may have no proxy that reports them itself."""
@@ -401,20 +401,24 @@ class ReportedGraphEdge:
     protocol: str
     accounts: tuple[Account, ...]
 
+    def within(self, window: Window) -> Counters:
+        """Return the traffic within a window, with each call counted once."""
+        return merge_edge_counters((account.key.way, account.within(window)) for account in self.accounts)
+
 
 def merge_edge_counters(reports: EdgeReports) -> Counters:
     """Return the counters of an edge, with each call counted once."""
     ways: dict[str, Counters] = {}
-    for way, figures in reports:
-        add_counters(ways.setdefault(way, {}), figures)
+    for way, counters in reports:
+        add_counters(ways.setdefault(way, {}), counters)
     found, held = ways.pop(SERVER, {}), ways.get(HELD, {})
     if found:
         ways.pop(CLIENT, None)
         if held:
             # The server has counted these calls, too, but without the delay.
             found = slice_counters(found, 0.0, 1 - min(1.0, held.get(REQUESTS, 0) / max(found.get(REQUESTS, 0), 1)))
-    for figures in ways.values():
-        add_counters(found, figures)
+    for counters in ways.values():
+        add_counters(found, counters)
     return found
 
 
@@ -465,10 +469,7 @@ def _is_reported_by_callers(source: str, clients: Iterable[str]) -> bool:
 
 def _workload_finder(nodes: Mapping[str, GraphNode]) -> Callable[[str], GraphNode]:
     """Return a function that finds the called workload if only the service is known."""
-    serving: dict[str, list[GraphNode]] = {}
-    for node in nodes.values():
-        if node.service:
-            serving.setdefault(node.service, []).append(node)
+    serving = grouped((node.service, node) for node in nodes.values() if node.service)
 
     def find(service: str) -> GraphNode:
         found = serving.get(service, ())
@@ -483,16 +484,13 @@ def _workload_finder(nodes: Mapping[str, GraphNode]) -> Callable[[str], GraphNod
 
 def edge_traffic(each: ReportedGraphEdge, window: Window) -> GraphEdge:
     """Return the traffic of an edge within a window."""
-    figures, seconds = (
-        merge_edge_counters((account.key.way, account.within(window)) for account in each.accounts),
-        window.seconds,
-    )
-    requests = figures.get(REQUESTS, 0)
+    counters, seconds = each.within(window), window.seconds
+    requests = counters.get(REQUESTS, 0)
     if each.source is UNKNOWN_CALLERS:
         # The other side of a gateway used TLS.
         secure = 0.0
-    elif arrived := figures.get(ARRIVED, 0):
-        secure = figures.get(SECURE, 0) / arrived
+    elif arrived := counters.get(ARRIVED, 0):
+        secure = counters.get(SECURE, 0) / arrived
     else:
         # A connection that has been open for a long time, or a caller that reaches no server now.
         secure = float(any(account.secure for account in each.accounts))
@@ -501,14 +499,14 @@ def edge_traffic(each: ReportedGraphEdge, window: Window) -> GraphEdge:
         target=each.target.id,
         protocol=each.protocol,
         rate=requests / seconds,
-        errors=min(1.0, figures.get(ERRORS, 0) / requests) if requests else 0.0,
-        p50_ms=round(duration_quantile(figures, 0.5), 3),
-        p90_ms=round(duration_quantile(figures, 0.9), 3),
-        p99_ms=round(duration_quantile(figures, 0.99), 3),
-        bytes_rate=figures.get(BYTES, 0) / seconds,
+        errors=min(1.0, counters.get(ERRORS, 0) / requests) if requests else 0.0,
+        p50_ms=round(duration_quantile(counters, 0.5), 3),
+        p90_ms=round(duration_quantile(counters, 0.9), 3),
+        p99_ms=round(duration_quantile(counters, 0.99), 3),
+        bytes_rate=counters.get(BYTES, 0) / seconds,
         mutual_tls=min(1.0, secure),
-        mean_ms=round(mean_duration(figures), 3),
-        refused=min(1.0, figures.get(REFUSED, 0) / requests) if requests else 0.0,
+        mean_ms=round(mean_duration(counters), 3),
+        refused=min(1.0, counters.get(REFUSED, 0) / requests) if requests else 0.0,
     )
 
 
@@ -516,16 +514,16 @@ def edge_history(each: ReportedGraphEdge) -> Iterator[Minute]:
     """Yield the traffic of an edge for each minute of the last hour with traffic."""
     by_minute: dict[int, list[tuple[str, Counters]]] = {}
     for account in each.accounts:
-        for number, figures in account.minutes():
-            by_minute.setdefault(number, []).append((account.key.way, figures))
+        for number, counters in account.minutes():
+            by_minute.setdefault(number, []).append((account.key.way, counters))
     for number in sorted(by_minute):
-        figures = merge_edge_counters(by_minute[number])
+        counters = merge_edge_counters(by_minute[number])
         yield Minute(
             at=number * MINUTE,
-            requests=figures.get(REQUESTS, 0),
-            errors=figures.get(ERRORS, 0),
-            p50_ms=round(duration_quantile(figures, 0.5), 3),
-            p99_ms=round(duration_quantile(figures, 0.99), 3),
-            bytes=figures.get(BYTES, 0),
-            refused=figures.get(REFUSED, 0),
+            requests=counters.get(REQUESTS, 0),
+            errors=counters.get(ERRORS, 0),
+            p50_ms=round(duration_quantile(counters, 0.5), 3),
+            p99_ms=round(duration_quantile(counters, 0.99), 3),
+            bytes=counters.get(BYTES, 0),
+            refused=counters.get(REFUSED, 0),
         )

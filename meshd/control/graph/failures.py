@@ -17,7 +17,6 @@ from meshd.control.graph.builder import (
     ReportedGraphEdge,
     Window,
     add_counters,
-    merge_edge_counters,
 )
 from meshd.protocol.messages.health import ERROR, RECENT_PERIOD, SAMPLE_SIZE, RecentRequests
 
@@ -59,10 +58,10 @@ def _count_requests(
     for age in range(int((RECENT_PERIOD + interval) // SLOT)):
         window = Window(range(0), range(newest - age, newest - age + 1), SLOT)
         for edge in edges:
-            figures = merge_edge_counters((each.key.way, each.within(window)) for each in edge.accounts)
-            add_counters(total, figures)
+            counters = edge.within(window)
+            add_counters(total, counters)
             # Everybody can send requests without a credential to a gateway.
-            refused += figures.get(REFUSED, 0) if edge.source.kind == "sidecar" else 0
+            refused += counters.get(REFUSED, 0) if edge.source.kind == "sidecar" else 0
         # The newest slots have only the reports of some proxies.
         if total.get(REQUESTS, 0) >= SAMPLE_SIZE and age * SLOT >= 2 * interval:
             break

@@ -14,7 +14,7 @@ from meshd.control.ca.new_root import ExistingMesh
 from meshd.control.ca.signing.roots import root_id, root_id_of_pin
 from meshd.control.kubernetes.admission.ca_bundle import GROUP, KINDS
 from meshd.control.kubernetes.injection.selection import PROXY, find_container, object_at
-from meshd.control.sources.kubernetes.client import FORBIDDEN, MISSING, ApiServer
+from meshd.control.sources.kubernetes.client import FORBIDDEN, MISSING, ApiServer, list_objects
 from meshd.control.sources.kubernetes.kinds import Resource
 from meshd.errors import IdentityError
 from meshd.net.clients.service import suppress_status
@@ -51,15 +51,10 @@ async def _find_in_webhook(server: ApiServer, name: str) -> ExistingMesh | None:
 async def _find_in_pods(server: ApiServer, control: str) -> ExistingMesh | None:
     """The pods outlive ``helm uninstall``. The newest one has the last root."""
     found: list[tuple[str, str, str]] = []
-    after = ""
-    while True:
-        pods, _, after = await server.page(Resource("", "v1", "pods", "Pod"), after)
-        for pod in pods:
-            metadata = pod["metadata"]
-            if not metadata.get("deletionTimestamp") and (root := _root_of(pod, control)):
-                found.append((metadata["creationTimestamp"], f"{metadata['namespace']}/{metadata['name']}", root))
-        if not after:
-            break
+    async for pod in list_objects(server, Resource("", "v1", "pods", "Pod")):
+        metadata = pod["metadata"]
+        if not metadata.get("deletionTimestamp") and (root := _root_of(pod, control)):
+            found.append((metadata["creationTimestamp"], f"{metadata['namespace']}/{metadata['name']}", root))
     if not found:
         return None
     _, name, root = max(found)

@@ -3,7 +3,7 @@
 Each line of the file contains the latest value of one key: ``["Quota default/plans", "alice", 1795392000, 117]``.
 Invalid lines, for example after a crash, are skipped.
 
-``SharedQuotas`` is also a ``Pool`` for proxies in the same process.
+``SharedQuotas`` is also a ``LeaseStore`` for proxies in the same process.
 """
 
 from __future__ import annotations
@@ -179,7 +179,7 @@ class SharedQuotas:
         return self.lend(allowance, reports)
 
     def lend(self, allowance: Allowance, reports: Sequence[LeaseReport]) -> tuple[Lease, ...]:
-        """Respond to holders as ``ask`` does, but without a checkpoint."""
+        """Respond to holders as ``request_leases`` does, but without a checkpoint."""
         leases = self.accounts.request_leases(allowance, reports, trio.current_time(), self._wall_clock())
         if allowance.period:
             self._changed.set()

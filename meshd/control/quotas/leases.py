@@ -332,8 +332,6 @@ class Accounts:
             else row.begun + round(MAX_PERIOD)
         )
 
-    # Functions for storing and showing.
-
     def take_changes(self) -> tuple[Row, ...]:
         """Return the budgets that were used since the last call."""
         changed, self._changed = self._changed, {}

@@ -40,7 +40,8 @@ from meshd.certs import files
 from meshd.control.replicas.changes import ChangeLog, Step, parse_change_log
 from meshd.control.replicas.client import KeyValueClient
 from meshd.errors import ConfigError
-from meshd.net.clients.etcd import Compare, Event, split_into_requests
+from meshd.net.batches import split_by_size
+from meshd.net.clients.etcd import Compare, Event
 from meshd.units import KIB
 
 log = logging.getLogger(__name__)
@@ -490,7 +491,7 @@ class StateStore:
 
     async def write_lines(self, lines: Iterable[tuple[bytes, float]]) -> bool:
         """Write any number of log lines, each with the time until which it is kept. Return as ``write``."""
-        for part in split_into_requests(lines, lambda each: len(each[0]), MAX_FILE_SIZE):
+        for part in split_by_size(lines, lambda each: len(each[0]), MAX_FILE_SIZE):
             if not await self.write({}, b"".join(line for line, _ in part), max(end for _, end in part)):
                 return False
         return True
@@ -568,6 +569,4 @@ class StateStore:
 def _split_files(contents: Files) -> Iterator[dict[str, bytes | None]]:
     """Divide files into requests of the allowed size. The files of the signing CA come first, and together."""
     ordered = sorted(contents.items(), key=lambda each: (each[0].startswith(("tokens/", "bans/")), each[0]))
-    return map(
-        dict, split_into_requests(ordered, lambda each: len(each[1] or b""), MAX_REQUEST_SIZE, MAX_FILES_PER_REQUEST)
-    )
+    return map(dict, split_by_size(ordered, lambda each: len(each[1] or b""), MAX_REQUEST_SIZE, MAX_FILES_PER_REQUEST))

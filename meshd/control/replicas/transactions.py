@@ -15,7 +15,7 @@ import logging
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final, TypeVar, cast
 
 import attrs
 import outcome
@@ -66,7 +66,7 @@ LOG_TAIL_SIZE: Final = 1024 * 1024
 class _Transaction:
     act: Callable[[], object]
     lines: list[bytes] = attrs.field(factory=list)
-    found: outcome.Value[object] | outcome.Error | None = None
+    result: outcome.Value[object] | outcome.Error | None = None
     done: trio.Event = attrs.field(factory=trio.Event)
 
 
@@ -89,12 +89,7 @@ class Replica:
     _advanced: trio.Event = attrs.field(factory=trio.Event, init=False)
 
     async def settle(self, act: Callable[[], T]) -> T:
-        found: list[T] = []
-
-        def keep() -> None:
-            found[:] = [act()]
-
-        transaction = _Transaction(keep)
+        transaction = _Transaction(act)
         self._pending.append(transaction)
         self._wake.set()
         try:
@@ -102,9 +97,8 @@ class Replica:
         finally:
             with contextlib.suppress(ValueError):
                 self._pending.remove(transaction)
-        assert transaction.found is not None
-        transaction.found.unwrap()
-        return found[0]
+        assert transaction.result is not None
+        return cast("T", transaction.result.unwrap())
 
     async def wait_log(self) -> None:
         with trio.move_on_after(LOG_TIMEOUT):
@@ -173,11 +167,11 @@ class Replica:
             self._set_problem(problem)
             for transaction in batch:
                 transaction.lines = []
-                transaction.found = outcome.Error(SharedStateUnavailable(problem))
+                transaction.result = outcome.Error(SharedStateUnavailable(problem))
         else:
             self._set_problem("")
         for transaction in batch:
-            if isinstance(transaction.found, outcome.Error) and self.audit is not None and transaction.lines:
+            if isinstance(transaction.result, outcome.Error) and self.audit is not None and transaction.lines:
                 # Other control planes do not need the records of rejected requests, and unknown clients could cause
                 # many of them.
                 with contextlib.suppress(MeshdError):
@@ -222,8 +216,8 @@ class Replica:
         lines: list[bytes] = []
         for transaction in batch:
             with self._holding() as transaction.lines:
-                transaction.found = outcome.capture(transaction.act)
-            if isinstance(transaction.found, outcome.Value):
+                transaction.result = outcome.capture(transaction.act)
+            if isinstance(transaction.result, outcome.Value):
                 lines += transaction.lines
         return lines
 

@@ -62,7 +62,7 @@ class SourceStatus:
     """Whether it has published a set since then."""
 
     @property
-    def stays(self) -> str:
+    def failure_effect(self) -> str:
         """The effect of a failure, for messages."""
         return (
             f"its last {self.objects} resources stay in force" if self.objects else "it has not published anything yet"
@@ -103,7 +103,7 @@ class Supervisor:
     def findings(self) -> tuple[Finding, ...]:
         """The findings about failing sources."""
         return tuple(
-            Finding(CANNOT_BE_READ, Level.WARNING, f"{each.problem}; {each.stays}", origin=Origin(each.name))
+            Finding(CANNOT_BE_READ, Level.WARNING, f"{each.problem}; {each.failure_effect}", origin=Origin(each.name))
             for each in self.status.values()
             if each.state is State.FAILING
         )
@@ -197,7 +197,7 @@ class Supervisor:
         if is_new or (bug is not None and status.problem != problem):
             log.error(
                 "a source fails and is retried; %s",
-                status.stays,
+                status.failure_effect,
                 extra={"source": name, "error": problem},
                 exc_info=bug,
             )

@@ -212,7 +212,6 @@ def _remove_staged(staged: str) -> None:
 
 
 def _remove_empty_directories(directory: Path) -> None:
-    """Remove empty directories."""
     for path, _, _ in os.walk(directory, topdown=False):
         with contextlib.suppress(OSError):
             Path(path).rmdir()

@@ -37,7 +37,8 @@ from meshd.control.store.changes import (
 )
 from meshd.control.store.plan import ConcurrentChange, NotWritable, StoreContent, digest_of
 from meshd.errors import ConfigError
-from meshd.net.clients.etcd import Compare, EtcdClient, split_into_requests
+from meshd.net.batches import split_by_size
+from meshd.net.clients.etcd import Compare, EtcdClient
 from meshd.net.clients.service import ServiceError
 from meshd.protocol.snapshot.codec import read_json
 from meshd.units import KIB, MIB
@@ -262,7 +263,7 @@ class EtcdStore:
 
     async def _put(self, client: EtcdClient, texts: Mapping[str, bytes]) -> None:
         """Write texts, also existing ones: cleaning up deletes only texts that are older than the head."""
-        for part in split_into_requests(texts, lambda digest: len(texts[digest]), MAX_VALUE_SIZE, MAX_KEYS_PER_REQUEST):
+        for part in split_by_size(texts, lambda digest: len(texts[digest]), MAX_VALUE_SIZE, MAX_KEYS_PER_REQUEST):
             await client.change((), {f"{self.prefix}texts/{digest}": texts[digest] for digest in part})
 
     async def _revision_of(self, client: EtcdClient, head: bytes) -> int:

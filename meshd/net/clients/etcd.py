@@ -14,9 +14,8 @@ reports these cases with different errors (``rpctypes/error.go``). Its own clien
 from __future__ import annotations
 
 import json
-import math
 from base64 import b64decode, b64encode
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from types import MappingProxyType
@@ -400,22 +399,6 @@ class EtcdClient:
             self._auth_disabled = True
             return ""
         return str(_parse_response(client, response.body).get("token", ""))
-
-
-def split_into_requests(
-    items: Iterable[T], size_of: Callable[[T], int], max_size: int, max_count: float = math.inf
-) -> Iterator[list[T]]:
-    """Divide items into groups within the limits of one request, in their order. A larger item is alone in its group."""
-    group: list[T] = []
-    size = 0
-    for item in items:
-        if group and (len(group) == max_count or size + size_of(item) > max_size):
-            yield group
-            group, size = [], 0
-        group.append(item)
-        size += size_of(item)
-    if group:
-        yield group
 
 
 async def _send(path: str, request: object, client: StreamingServiceClient, headers: RequestHeaders) -> dict[str, Any]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -14,7 +14,7 @@ from meshd.app.control.backup.archive import Files
 from meshd.app.control.backup.directory import read_stable
 from meshd.config.documents.text import to_yaml
 from meshd.config.yaml.document import Key
-from meshd.control.sources.kubernetes.client import CONFLICT, MISSING, ApiServer
+from meshd.control.sources.kubernetes.client import CONFLICT, MISSING, ApiServer, list_objects
 from meshd.control.sources.kubernetes.conversion import is_of_mesh, user_written_content
 from meshd.control.sources.kubernetes.kinds import POLICY_GROUPS, WATCHED_KINDS, Family, Resource, group_version_path
 from meshd.control.sources.kubernetes.source import discover_resources
@@ -29,20 +29,10 @@ SERVER_ERROR: Final = 500
 READY_TIMEOUT: Final = 120 * SECONDS
 
 
-async def _list(server: ApiServer, resource: Resource) -> AsyncIterator[dict[str, Any]]:
-    after = ""
-    while True:
-        items, _, after = await server.page(resource, after)
-        for item in items:
-            yield {"apiVersion": resource.api_version, "kind": resource.kind, **item}
-        if not after:
-            return
-
-
 async def running_control_planes(server: ApiServer, namespace: str) -> list[str]:
     """The names of the pods of the chart's control plane."""
     pods = Resource("", "v1", "pods", "Pod", namespace, labels="app=meshd-control")
-    return [pod["metadata"]["name"] async for pod in _list(server, pods)]
+    return [pod["metadata"]["name"] async for pod in list_objects(server, pods)]
 
 
 async def create_namespace(server: ApiServer, namespace: Mapping[str, Any]) -> None:
@@ -75,10 +65,6 @@ class ClusterConfiguration:
     server: ApiServer
     place: str = "the cluster"
 
-    def close(self) -> None:
-        """Close the connections."""
-        self.server.close()
-
     async def _resources(self) -> dict[Family, Resource]:
         return {each.family: each for each in (*await discover_resources(self.server, MESH_KINDS), MESH_CONFIG)}
 
@@ -102,13 +88,13 @@ class ClusterConfiguration:
             objects = [
                 (resource, value)
                 for resource in resources.values()
-                async for value in _list(self.server, resource)
+                async for value in list_objects(self.server, resource)
                 if not value["metadata"].get("ownerReferences")
             ]
             used = {value["metadata"].get("namespace") for _, value in objects}
             objects += [
                 (NAMESPACES, value)
-                async for value in _list(self.server, NAMESPACES)
+                async for value in list_objects(self.server, NAMESPACES)
                 if value["metadata"]["name"] in used
             ]
             return dict(_file_of(*each) for each in objects)

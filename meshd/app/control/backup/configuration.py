@@ -148,5 +148,5 @@ async def open_configuration(
     else:
         named = str(location.store).removeprefix(kubernetes.SCHEME)
         kubernetes.read_service(named, os.environ)
-        with closing(ClusterConfiguration(kubernetes.server_for_url(named, deps))) as cluster:
-            yield cluster
+        with closing(kubernetes.server_for_url(named, deps)) as server:
+            yield ClusterConfiguration(server)

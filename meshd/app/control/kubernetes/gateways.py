@@ -75,13 +75,12 @@ class StatusWriterInput:
         self._documents, self._nodes_changed = self.documents(), self.nodes.changed
         self._faults = self._current_faults()
         mesh = self.mesh()
-        ours = any(
-            each.kind == "GatewayClass" and each.resource.controllerName == OWN_CONTROLLER for each in self._documents
-        )
         if mesh is None:
             return ()
         found: tuple[Status, ...] = ()
-        if ours:
+        if any(
+            each.kind == "GatewayClass" and each.resource.controllerName == OWN_CONTROLLER for each in self._documents
+        ):
             proxies = tuple(node.scope for node in self.nodes)
             known = GatewayDeployments(self.faults is not None, faults=self._faults)
             found += await self.work(partial(_gateway_statuses, self._documents, mesh, proxies, known))

@@ -117,13 +117,13 @@ class ControlFeed:
     def _headers(self) -> tuple[tuple[bytes, bytes], ...]:
         """Additional data for the control plane."""
         ejected = () if self._ejections is None else self._ejections.headers()
-        ejected = (*ejected, *self._capabilities, *self._file_certificates())
+        headers = (*ejected, *self._capabilities, *self._file_certificates())
         problems = [
             *self._agent_problems(),
             *((resource, problem) for (resource, _), problem in self._problems.items()),
         ]
         if not problems:
-            return ejected
+            return headers
         from meshd.protocol.messages.reports import (
             MAX_PROBLEMS,
             PROBLEMS_HEADER,
@@ -133,7 +133,7 @@ class ControlFeed:
         )
 
         rows = (ReportedProblem(one_line(resource), one_line(problem)) for resource, problem in problems)
-        return (*ejected, (PROBLEMS_HEADER, write(ProblemReport(tuple(islice(rows, MAX_PROBLEMS))))))
+        return (*headers, (PROBLEMS_HEADER, write(ProblemReport(tuple(islice(rows, MAX_PROBLEMS))))))
 
     def _agent_problems(self) -> Iterator[tuple[str, str]]:
         """The problems of the agent that its connection to the control plane does not show."""
@@ -173,7 +173,7 @@ class ControlFeed:
         if not names:
             proxy.count_calls(None)
             return None
-        # Other control planes do not want them, and a sidecar loads only what it uses.
+        # Older control planes do not want them, and a sidecar loads only what it uses.
         from meshd.protocol.messages.calls import ComparedNames
         from meshd.proxy.agent.call_sender import CallKindSender
 

@@ -27,9 +27,7 @@ NO_CONTROL_PLANE = (
 
 @attrs.define(eq=False)
 class JoiningFeed:
-    """Before there is a control plane, this feed has a fixed snapshot, or none.
-
-    Afterwards it has the control plane's.
+    """A feed with a fixed snapshot, or none, until it finds a control plane and passes everything to that feed.
 
     It is its own identity and secret source, because other parts ask for these sources only once.
     """

@@ -13,6 +13,7 @@ import json
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from functools import cache, partial
 from importlib import resources
+from typing import NamedTuple
 from urllib.parse import parse_qsl
 
 import attrs
@@ -77,16 +78,22 @@ NO_EXTRA_HANDLERS: Mapping[str, Callable[[Mapping[str, str]], Awaitable[bytes]]]
 LOCAL_NAMES = frozenset({"localhost", "127.0.0.1", "::1"})
 
 
+class _StaticFile(NamedTuple):
+    content_type: bytes
+    etag: bytes
+    content: bytes
+
+
 @cache
-def _load_files() -> dict[str, tuple[bytes, bytes, bytes]]:
-    """Return every file by its path: content type, entity tag, content."""
+def _load_files() -> dict[str, _StaticFile]:
+    """Return every file of the console by its path."""
     found = {}
     for file in resources.files("meshd.control").joinpath("console").iterdir():
         kind = CONTENT_TYPES.get(file.name.rpartition(".")[2])
         if kind is not None:
             content = file.read_bytes()
             path = "/" if file.name == INDEX_PAGE else PREFIX + file.name
-            found[path] = (kind, f'"{hashlib.sha256(content).hexdigest()[:16]}"'.encode(), content)
+            found[path] = _StaticFile(kind, f'"{hashlib.sha256(content).hexdigest()[:16]}"'.encode(), content)
     return found
 
 
@@ -114,7 +121,6 @@ class OperatorApi:
 
     _context: ApiContext
     _api: ControlApi
-    """Returns the status of the proxies."""
     _ready: Callable[[], str]
     """Returns why the control plane is not ready, "" if it is ready."""
     _metrics: Callable[[], Iterator[bytes]]

@@ -303,7 +303,7 @@ class Health:
         retried: list[str] = []
         for each in self.supervisor.status.values():
             age = self.context.wall_clock() - each.since
-            detail = f"{each.name}: {each.problem or 'it has not responded yet'}; {each.stays}"
+            detail = f"{each.name}: {each.problem or 'it has not responded yet'}; {each.failure_effect}"
             if each.state is State.FAILING and each.has_worked and 0 <= age < RETRY_PERIOD:
                 retried.append(detail)
             elif each.state is State.FAILING or (each.state is State.WAITING and age > START_TIMEOUT):

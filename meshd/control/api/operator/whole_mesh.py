@@ -1,6 +1,6 @@
 """Answers operators for the whole mesh, when each proxy is connected to only one of several control planes.
 
-The own handler runs first, and checks the operator's rights. Only then are the other control planes asked. They answer
+The local handler runs first, and checks the operator's rights. Only then are the other control planes asked. They answer
 a control plane only about their own proxies. If one of them does not respond, the result says so.
 
 One control plane counts the shared limits for all: the one with the lowest name.
@@ -45,7 +45,7 @@ T = TypeVar("T")
 PEER_TIMEOUT: Final = 5 * SECONDS
 """A control plane waits up to 3 s for its proxies."""
 LEND_TIMEOUT: Final = 0.5 * SECONDS
-"""Requests may wait for a lease. After this time, the own counters decide."""
+"""Requests may wait for a lease. After this time, the local counters decide."""
 BAD_REQUEST: Final = 400
 """The status of a request that names something unknown."""
 
@@ -89,7 +89,7 @@ class WholeMesh:
         return {(b"POST", EXCHANGE_PATH): self._exchange, (b"POST", LEND_PATH): self._lend}
 
     async def answer(self, request: Request, local_handler: Handler) -> Response:
-        """Respond with the own handler, and add what the other control planes know."""
+        """Respond with the local handler, and add what the other control planes know."""
         if request.caller.is_control_plane or not self.exchange.links:
             return await local_handler(request)
         extension = EXTENSIONS.get(request.path)

@@ -381,7 +381,6 @@ class OwnCa:
         self.remove_successor()
 
     def remove_successor(self) -> None:
-        """Remove the successor."""
         if self._next.exists():
             # Remove the plan first: without it, the remaining files are not used as a successor.
             files.remove(self._next / PLAN)

@@ -32,6 +32,7 @@ from meshd.certs.spiffe.svid import utc_text
 from meshd.certs.x509.ca_keys import MAX_BACKDATE
 from meshd.certs.x509.crl import list_blocks
 from meshd.certs.x509.crypto import load_certificates
+from meshd.control.autosave import load_json
 from meshd.control.ca.authority import SIGNING_ROOT, Authority, cross_sign_root
 from meshd.control.ca.signing.roots import OwnCa, Roots, Successor, lock_roots, root_id
 from meshd.control.ca.signing.schedule import RotationState, Step, due_step, external_root_step
@@ -40,6 +41,7 @@ from meshd.control.replicas.agreement import SharedStateUnavailable, SingleContr
 from meshd.errors import ConfigError, MeshdError
 from meshd.net import clock_jumps
 from meshd.protocol.snapshot.codec import read_json
+from meshd.text import format_count
 from meshd.units import MIB, SECONDS
 
 log = logging.getLogger(__name__)
@@ -77,7 +79,7 @@ class ProxiesWithoutRoot:
         return bool(self.names or self.others or self.untold)
 
     def __str__(self) -> str:
-        others = f"{self.others} other{'s' if self.others > 1 else ''}" if self.others else ""
+        others = format_count(self.others, "other") if self.others else ""
         uninformed = "proxies that have not received it yet" if self.untold else ""
         return " and ".join(filter(None, (", ".join(self.names), others, uninformed)))
 
@@ -87,7 +89,7 @@ class Report:
     """The report of one control plane."""
 
     source: str = ""
-    """``own_ca``, ``files``, or the name of the service that signs its CA certificate."""
+    """``own``, ``files``, or the name of the service that signs its CA certificate."""
     origin: str = ""
     root: str = ""
     """The ID of the root above its certificates."""
@@ -169,11 +171,7 @@ def proxies_without_root(reports: Iterable[Report], root: str) -> ProxiesWithout
 
 
 def _read_report(path: Path) -> Report | None:
-    try:
-        return read_json(files.read(path) or b"", Report)
-    except (OSError, ConfigError) as error:
-        log.warning("the report of a control plane cannot be read", extra={"file": str(path), "error": str(error)})
-        return None
+    return load_json(path, Report, warning="the report of a control plane cannot be read")
 
 
 class RotationRefused(MeshdError):
@@ -182,7 +180,7 @@ class RotationRefused(MeshdError):
 
 @attrs.frozen
 class RotationSteps:
-    """The steps. The class has no state.
+    """The steps from one root of the mesh to the next. Their state is in the files.
 
     All of them raise ``ConfigError``, ``IdentityError`` or ``OSError`` if files cannot be used.
     """
@@ -328,7 +326,6 @@ class RootRotation:
     """Updates the signing CA and the trusted roots while ``run`` runs."""
 
     _authority: Authority
-    """The authority to update."""
     _steps: RotationSteps
     """The steps on the same state directory."""
     _nodes: Iterable[Node]

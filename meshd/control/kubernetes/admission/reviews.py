@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 import attrs
@@ -31,15 +31,14 @@ class AdmissionRequest:
     old_object: Mapping[str, Any] = attrs.field(factory=dict)
     """The stored object, if the operation is an update."""
 
-    def answer(self, **fields: Any) -> bytes:
+    def answer(self, warnings: Sequence[str] = (), **fields: Any) -> bytes:
         """Return a complete response. The object is allowed unless ``fields`` say otherwise."""
-        response = {"uid": self.uid, "allowed": True, **fields}
+        response = {"uid": self.uid, "allowed": True, **fields} | ({"warnings": warnings} if warnings else {})
         return json.dumps({"apiVersion": VERSION, "kind": "AdmissionReview", "response": response}).encode()
 
-    def refuse(self, message: str, warnings: list[str] | None = None) -> bytes:
+    def refuse(self, message: str, warnings: Sequence[str] = ()) -> bytes:
         """Reject the object. ``kubectl apply`` shows this message to its user."""
-        more = {"warnings": warnings} if warnings else {}
-        return self.answer(allowed=False, status={"code": 422, "reason": "Invalid", "message": message}, **more)
+        return self.answer(warnings, allowed=False, status={"code": 422, "reason": "Invalid", "message": message})
 
 
 def read(body: bytes) -> AdmissionRequest:
@@ -81,4 +80,4 @@ def admit_pod(request: AdmissionRequest, sidecar: Sidecar) -> bytes:
         if injected[name] != request.object.get(name)
     ]
     encoded = base64.b64encode(json.dumps(patch).encode()).decode()
-    return request.answer(patchType="JSONPatch", patch=encoded, **({"warnings": warnings} if warnings else {}))
+    return request.answer(warnings, patchType="JSONPatch", patch=encoded)

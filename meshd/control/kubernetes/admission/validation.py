@@ -53,7 +53,7 @@ def validate(request: AdmissionRequest, controllers: Controllers = Controllers()
     messages = _truncate_warnings(
         [*(UNUSABLE + each for each in _format_findings(errors)), *_format_findings(warnings)]
     )
-    return request.answer(warnings=messages) if messages else request.answer()
+    return request.answer(messages)
 
 
 def _metadata(value: Mapping[str, Any]) -> dict[str, Any]:

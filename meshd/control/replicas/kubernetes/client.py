@@ -17,7 +17,7 @@ import attrs
 import trio
 
 from meshd.control.replicas.kubernetes.layout import Content, Entry, Group, Layout, group_of_part
-from meshd.control.sources.kubernetes.client import CONFLICT, FORBIDDEN, MISSING, ApiServer
+from meshd.control.sources.kubernetes.client import CONFLICT, FORBIDDEN, MISSING, ApiServer, list_objects
 from meshd.control.sources.kubernetes.kinds import STATE_SECRET, Resource
 from meshd.errors import ConfigError
 from meshd.net.clients.etcd import Compare, Event, Item, WatchBatch
@@ -157,13 +157,8 @@ class SecretClient:
 
     async def repair(self) -> None:
         """Create the parts again that somebody has deleted, and delete those of interrupted writes."""
-        stored: set[str] = set()
-        after = ""
-        while True:
-            items, _, after = await self.server.page(self._resource(f"type={STATE_SECRET}"), after, PARTS_PER_PAGE)
-            stored.update(str(item["metadata"]["name"]) for item in items)
-            if not after:
-                break
+        listed = list_objects(self.server, self._resource(f"type={STATE_SECRET}"), PARTS_PER_PAGE)
+        stored = {str(secret["metadata"]["name"]) async for secret in listed}
         layout = await self._read()
         if not layout.revision:
             return

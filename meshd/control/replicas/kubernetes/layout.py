@@ -16,6 +16,7 @@ from typing import Final
 import attrs
 
 from meshd.errors import ConfigError
+from meshd.net.batches import split_by_size
 from meshd.units import KIB
 
 MAX_PART_SIZE: Final = 512 * KIB
@@ -128,15 +129,8 @@ def _size(entries: Entries) -> int:
 
 
 def _split_entries(entries: Entries) -> Iterator[Entries]:
-    part: dict[str, Entry] = {}
-    size = 0
-    for key, entry in sorted(entries.items(), key=lambda each: (each[1].revision, each[0])):
-        if part and size + _entry_size(key, entry) > MAX_PART_SIZE:
-            yield part
-            part, size = {}, 0
-        part[key] = entry
-        size += _entry_size(key, entry)
-    yield part
+    ordered = sorted(entries.items(), key=lambda each: (each[1].revision, each[0]))
+    return map(dict, split_by_size(ordered, lambda each: _entry_size(*each), MAX_PART_SIZE))
 
 
 @attrs.frozen

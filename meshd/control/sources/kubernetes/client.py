@@ -20,7 +20,7 @@ from __future__ import annotations
 import json
 import math
 import re
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from functools import partial
 from random import Random
 from typing import Any, NamedTuple, TypeGuard, TypeVar
@@ -321,6 +321,19 @@ class ApiServer:
                 else MultiplexedClient(service, self._context, nursery)
             )
         return self._client
+
+
+async def list_objects(
+    server: ApiServer, resource: Resource, page_size: int = PAGE_SIZE
+) -> AsyncIterator[dict[str, Any]]:
+    """Yield the objects of all pages, each with its type, which lists leave out. Raises ServiceError."""
+    after = ""
+    while True:
+        items, _, after = await server.page(resource, after, page_size)
+        for item in items:
+            yield {"apiVersion": resource.api_version, "kind": resource.kind, **item}
+        if not after:
+            return
 
 
 def _failed_checks(error: ServiceError) -> set[str]:

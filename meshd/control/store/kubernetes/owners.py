@@ -36,7 +36,7 @@ def fields_of_other_owners(metadata: Mapping[str, Any], *, whole: bool = False) 
     """Return the fields of an object that others have written and we have not. They stay when we apply.
 
     Args:
-        metadata: The object's.
+        metadata: The metadata of the object.
         whole: Whether to include labels and annotations. Many programs add them to objects of others.
     """
     ours: Tree = {}
@@ -165,7 +165,6 @@ def _parse_step(name: str) -> str | int:
 
 
 def _merge_trees(one: Tree, other: Tree) -> dict[str, Any]:
-    """Merge two trees."""
     return {
         name: _merge_trees(one.get(name) or {}, other.get(name) or {}) for name in (*one, *(other.keys() - one.keys()))
     }
