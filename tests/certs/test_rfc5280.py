@@ -9,7 +9,6 @@ from __future__ import annotations
 import base64
 import re
 import shutil
-import subprocess
 import time
 from pathlib import Path
 
@@ -26,6 +25,7 @@ from meshd.certs.x509.ca_keys import CaMaterial, backdate_root, make_root
 from meshd.certs.x509.crypto import extension, load_certificates, make_key_and_request, start_certificate
 from meshd.control.ca.serials import machine_prefix
 from tests.support.builders.pki import DAY, REVIEWS, key_to_pem, make_ca, to_pem
+from tests.support.system.programs import run_command
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")]
 
@@ -50,7 +50,7 @@ def issue(ca, subject=SUBJECTS["workload"]):
 
 
 def openssl(*arguments, text):
-    done = subprocess.run(["openssl", *arguments], input=text, capture_output=True, text=True, check=False)
+    done = run_command(["openssl", *arguments], input=text)
     assert done.returncode == 0, done.stderr
     assert "OK" in done.stdout + done.stderr
 

@@ -27,7 +27,6 @@ import ssl
 import threading
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
@@ -36,6 +35,8 @@ import trustme
 
 from tests.support.builders.envoy import Patch
 from tests.support.servers.envoy import envoy_path
+from tests.support.servers.web import listens
+from tests.support.system.http import Handler, ThreadedServer, fetch, until_connected
 from tests.support.system.ports import free_port
 from tests.support.system.programs import PATIENCE, running, until
 
@@ -85,7 +86,7 @@ class Seen:
     """The ports of the proxy and of the backend in their connection."""
 
 
-class _Backend(ThreadingHTTPServer):
+class _Backend(ThreadedServer):
     requests: list[tuple[str, list[tuple[str, str]], bytes, tuple[int, int]]]
     stopped: threading.Event
 
@@ -93,23 +94,13 @@ class _Backend(ThreadingHTTPServer):
         """A proxy closes its connection after a timeout."""
 
 
-def read_body(handler: BaseHTTPRequestHandler) -> bytes:
-    if "transfer-encoding" not in handler.headers:
-        return handler.rfile.read(int(handler.headers.get("content-length", "0")))
-    body = b""
-    while size := int(handler.rfile.readline(), 16):
-        body += handler.rfile.read(size + 2)[:-2]
-    handler.rfile.readline()
-    return body
-
-
-class _Handler(BaseHTTPRequestHandler):
+class _Handler(Handler):
     protocol_version = "HTTP/1.1"
     server: _Backend
 
     def do_GET(self) -> None:
         ports = (self.client_address[1], self.server.server_port)
-        self.server.requests.append((self.path, self.headers.items(), read_body(self), ports))
+        self.server.requests.append((self.path, self.headers.items(), self.read_body(), ports))
         self.server.stopped.wait(float(self.headers.get("x-delay", "0")))
         body = b"backend " * int(self.headers.get("x-repeat", "1"))
         self.send_response_only(int(self.headers.get("x-status", "200")))
@@ -118,7 +109,7 @@ class _Handler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(body)
 
-    do_POST = do_PUT = do_OPTIONS = do_GET  # noqa: N815 - the names of http.server
+    do_POST = do_PUT = do_OPTIONS = do_GET
 
 
 def _compared(lines: Sequence[tuple[str, str]], ignored: frozenset[str]) -> dict[str, str]:
@@ -213,7 +204,7 @@ def service(host: str, *ports: int, protocol: str = "HTTP") -> str:
     return resource("ServiceEntry", host, spec)
 
 
-def _for_port(each: Patch, port: int) -> Patch:
+def for_port(each: Patch, port: int) -> Patch:
     match = {"context": "GATEWAY", **each.get("match", {})}
     if name := _MATCHES.get(each["applyTo"]):
         match[name] = {"portNumber": port, **match.get(name, {})}
@@ -233,7 +224,7 @@ def _case(port: int, case: Case, servers: Mapping[str, int], tls: Mapping[str, s
     text += resource("Gateway", name, {"selector": {"istio": "ingressgateway"}, "servers": [server]})
     text += resource("VirtualService", name, {"hosts": [HOST], "gateways": [name], **routes})
     for at, priority in enumerate(dict.fromkeys(each.get("priority", 0) for each in case.patches)):
-        patches = [_for_port(each, port) for each in case.patches if each.get("priority", 0) == priority]
+        patches = [for_port(each, port) for each in case.patches if each.get("priority", 0) == priority]
         text += resource("EnvoyFilter", f"{name}-{at}", {"priority": priority, "configPatches": patches})
     return text.replace(f'"{BACKEND_PORT}"', str(servers["first"]))
 
@@ -256,19 +247,11 @@ def _certificates(home: Path) -> tuple[dict[str, str], ssl.SSLContext]:
 
 def _backends(stack: ExitStack) -> tuple[_Backend, _Backend]:
     """Two servers with one list of requests."""
-    first, second = (stack.enter_context(_Backend(("127.0.0.1", 0), _Handler)) for _ in range(2))
+    first, second = (stack.enter_context(_Backend(_Handler)) for _ in range(2))
     first.requests = second.requests = []
     first.stopped = second.stopped = threading.Event()
-    for each in (first, second):
-        threading.Thread(target=each.serve_forever, args=(0.05,), daemon=True).start()
-        stack.callback(each.shutdown)
     stack.callback(first.stopped.set)
     return first, second
-
-
-def _listens(port: int) -> bool:
-    with socket.socket() as connection:
-        return connection.connect_ex(("127.0.0.1", port)) == 0
 
 
 @contextmanager
@@ -318,22 +301,14 @@ def gateway_pair(
             stack.callback(gateway.stop)
             ready.append((gateway, health))
         for gateway, health in ready:
-            until(lambda gateway=gateway, health=health: gateway.process.poll() is not None or _is_ready(health))
+            url = f"http://127.0.0.1:{health}/healthz/ready"
+            until_connected(
+                lambda gateway=gateway, url=url: gateway.process.poll() is not None or fetch(url).status == 200
+            )
             assert gateway.process.poll() is None, gateway.text
-        until(lambda: all(_listens(port) for pair in ports.values() for port in pair))
+        until(lambda: all(listens(port) for pair in ports.values() for port in pair))
         secure = (port for name, each in complete.items() if each.protocol == "HTTPS" for port in ports[name])
         yield GatewayPair(ports, backend, dict.fromkeys(secure, client), [gateway for gateway, _ in ready])
-
-
-def _is_ready(port: int) -> bool:
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE)
-    try:
-        connection.request("GET", "/healthz/ready")
-        return connection.getresponse().status == http.HTTPStatus.OK
-    except OSError:
-        return False
-    finally:
-        connection.close()
 
 
 def until_closed(rig: GatewayPair, port: int, data: bytes, patience: float = PATIENCE) -> bytes:

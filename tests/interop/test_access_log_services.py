@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import http.client
 import http.server
-import threading
 import time
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
@@ -16,15 +14,18 @@ from typing import Any
 import grpc
 import pytest
 
-from tests.support.builders.envoy import http_listener, listener
+from tests.support.builders.envoy import HTTP2, http_listener, static_cluster, tcp_listener
+from tests.support.builders.resources import HTTP_AND_TCP
 from tests.support.fakes.telemetry import read_entries, read_records
 from tests.support.servers.envoy import real_envoy
+from tests.support.servers.web import grpc_server
 from tests.support.system import programs
+from tests.support.system.http import Handler, ThreadedServer
+from tests.support.system.programs import NO_SERVERS
 
 pytestmark = pytest.mark.slow
 
 LOGGERS = "type.googleapis.com/envoy.extensions.access_loggers."
-OPTIONS = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
 LINE, LABELS = "%REQ(:METHOD)% %REQ(:PATH)% %RESPONSE_CODE%", {"absent": "%REQ(ABSENT)%", "status": "%RESPONSE_CODE%"}
 MESH = """
 apiVersion: v1
@@ -46,36 +47,6 @@ data:
         additionalRequestHeadersToLog: [X-Who, x-absent]
         additionalResponseHeadersToLog: [x-up]
     - {name: tcp, envoyTcpAls: {service: 127.0.0.1, port: PORT, logName: mine}}
----
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: back}
-spec:
-  hosts: [back.example]
-  ports: [{number: 80, name: http, protocol: HTTP, targetPort: BACK}, {number: 81, name: tcp, protocol: TCP, targetPort: BACK}]
-  resolution: STATIC
-  endpoints: [{address: 127.0.0.1}]
----
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: door}
-spec:
-  selector: {istio: ingressgateway}
-  servers:
-  - {port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}
-  - {port: {number: 81, name: tcp, protocol: TCP}, hosts: ["*"]}
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: back}
-spec:
-  hosts: ["*"]
-  gateways: [door]
-  http:
-  - {name: none, match: [{uri: {prefix: /none}}], directResponse: {status: 404}}
-  - {name: all, route: [{destination: {host: back.example, port: {number: 80}}}]}
-  tcp:
-  - {match: [{port: 81}], route: [{destination: {host: back.example, port: {number: 81}}}]}
 """
 
 
@@ -101,44 +72,20 @@ class Service(grpc.GenericRpcHandler):
         return grpc.unary_unary_rpc_method_handler(single)
 
 
-class Backend(http.server.BaseHTTPRequestHandler):
+class Backend(Handler):
     protocol_version = "HTTP/1.1"
 
     def do_POST(self) -> None:
-        self.rfile.read(int(self.headers["content-length"]))
-        self.send_response(200)
-        self.send_header("content-length", "5")
-        self.send_header("x-up", "1")
-        self.end_headers()
-        self.wfile.write(b"hello")
-
-    def log_message(self, *_: object) -> None: ...
+        self.read_body()
+        self.reply(200, b"hello", [("x-up", "1")])
 
 
 @contextmanager
 def serving() -> Iterator[tuple[Service, int, int]]:
     """A service for access logs, its port, and a backend's."""
     service = Service()
-    server = grpc.server(ThreadPoolExecutor(8), handlers=[service])
-    port = server.add_insecure_port("127.0.0.1:0")
-    server.start()
-    backend = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Backend)
-    thread = threading.Thread(target=backend.serve_forever)
-    thread.start()
-    try:
+    with grpc_server(service) as port, ThreadedServer(Backend) as backend:
         yield service, port, backend.server_port
-    finally:
-        server.stop(0)
-        backend.shutdown()
-        thread.join()
-        backend.server_close()
-
-
-def cluster(name: str, port: int, **more: object) -> dict[str, object]:
-    """At loopback."""
-    address = {"socket_address": {"address": "127.0.0.1", "port_value": port}}
-    endpoints = [{"lb_endpoints": [{"endpoint": {"address": address}}]}]
-    return {"name": name, "load_assignment": {"cluster_name": name, "endpoints": endpoints}, **more}
 
 
 def loggers() -> list[dict[str, object]]:
@@ -219,24 +166,18 @@ def settled(entry: dict[str, Any]) -> dict[str, Any]:
 
 def of_envoy(folder: Path) -> dict[str, Any]:
     with serving() as (service, port, backend):
-        http2 = {
-            OPTIONS: {"@type": f"type.googleapis.com/{OPTIONS}", "explicit_http_config": {"http2_protocol_options": {}}}
-        }
         routes = [
             {"name": "none", "match": {"prefix": "/none"}, "direct_response": {"status": 404}},
             {"name": "all", "match": {"prefix": "/"}, "route": {"cluster": "back"}},
         ]
-        proxy = {
-            "@type": "type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy",
-            "stat_prefix": "tcp",
-            "cluster": "back",
-            "access_log": loggers(),
-        }
         resources = {
-            "clusters": [cluster("logs", port, typed_extension_protocol_options=http2), cluster("back", backend)],
+            "clusters": [
+                static_cluster("logs", port, typed_extension_protocol_options=HTTP2),
+                static_cluster("back", backend),
+            ],
             "listeners": [
                 http_listener("http", routes, access_log=loggers(), use_remote_address=True),
-                listener("tcp", "tcp_proxy", proxy),
+                tcp_listener("tcp", "back", access_log=loggers()),
             ],
         }
         with real_envoy(
@@ -248,19 +189,8 @@ def of_envoy(folder: Path) -> dict[str, Any]:
 
 def of_meshd(folder: Path, *flags: str) -> dict[str, Any]:
     with serving() as (service, port, backend):
-        (folder / "mesh.yaml").write_text(MESH.replace("PORT", str(port)).replace("BACK", str(backend)))
-        more = (
-            "--admin",
-            "off",
-            "--health",
-            "off",
-            "--stats",
-            "off",
-            "--port",
-            "80=127.0.0.1:0",
-            "--port",
-            "81=127.0.0.1:0",
-        )
+        (folder / "mesh.yaml").write_text(MESH.replace("PORT", str(port)) + HTTP_AND_TCP.replace("BACK", str(backend)))
+        more = (*NO_SERVERS, "--port", "80=127.0.0.1:0", "--port", "81=127.0.0.1:0")
         with programs.running(folder, "gateway", "--config", "mesh.yaml", *more, *flags) as program:
             ready = program.wait_for(r"INFO ready .*listeners=0\.0\.0\.0_80=\S+?:(\d+),0\.0\.0\.0_81=\S+?:(\d+)")
             call({"http": int(ready[1]), "tcp": int(ready[2])})

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Iterator, Mapping
 
 import attrs
@@ -11,10 +10,10 @@ import pytest
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.policy.authz.filter import RequestAuthorization
 from meshd.request.exchange import Exchange
-from tests.support.builders.envoy import FILTERS, http_listener
+from tests.support.builders.envoy import ANSWER, ROUTER, http_listener, named, typed
 from tests.support.builders.exchanges import connection
 from tests.support.builders.paths import ENVOY_MODES, ENVOYS, MODES, authorization
-from tests.support.servers.envoy import raw_get, real_envoy
+from tests.support.servers.envoy import raw_request, real_envoy
 
 pytestmark = pytest.mark.slow
 
@@ -42,12 +41,7 @@ FORBIDDEN = [
 
 def listener_of(name: str, rules: Mapping[str, object], **more: object) -> dict[str, object]:
     """An HTTP listener whose requests one RBAC filter judges."""
-    filters = [
-        {"name": "rbac", "typed_config": {"@type": f"{FILTERS}.http.rbac.v3.RBAC", "rules": rules}},
-        {"name": "router", "typed_config": {"@type": f"{FILTERS}.http.router.v3.Router"}},
-    ]
-    routes = [{"match": {"prefix": "/"}, "direct_response": {"status": 200}}]
-    return http_listener(name, routes, http_filters=filters, **more)
+    return http_listener(name, ANSWER, http_filters=[named("rbac", typed("rbac.v3.RBAC", rules=rules)), ROUTER], **more)
 
 
 @pytest.fixture(scope="module")
@@ -62,7 +56,7 @@ def envoy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, int]]:
 def test_what_is_written_down_is_what_envoy_does(envoy: dict[str, int]) -> None:
     for verdicts, targets in ENVOYS.items():
         for target in targets:
-            found = [raw_get(envoy[mode], target)[0] for mode in MODES]
+            found = [raw_request(envoy[mode], target)[0] for mode in MODES]
             assert found == [STATUSES[verdict] for verdict in verdicts], target
 
 
@@ -148,12 +142,8 @@ def asked(
     port: int, *, method: bytes = b"GET", target: bytes = b"/", host: bytes = b"h", lines: bytes = b""
 ) -> tuple[bool, Exchange]:
     """Whether Envoy lets a request pass; and the request for ourselves."""
-    with socket.create_connection(("127.0.0.1", port), timeout=60) as client:
-        client.sendall(b"%b %b HTTP/1.1\r\nhost: %b\r\n%b\r\n" % (method, target, host, lines))
-        answer = b""
-        while b"\r\n" not in answer:
-            answer += client.recv(65536)
-    return answer[9:12] == b"200", Exchange(connection(), RequestHead(method, target, host, Headers(lines)), 0.0)
+    status = raw_request(port, target, *lines.splitlines(), host=host, method=method)[0]
+    return status == 200, Exchange(connection(), RequestHead(method, target, host, Headers(lines)), 0.0)
 
 
 def test_nothing_passes_that_envoy_stops(tmp_path_factory: pytest.TempPathFactory) -> None:

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Iterator
-from http.client import HTTPConnection
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
@@ -14,56 +11,34 @@ from meshd.protocol.snapshot.filters import AuthorizationPolicy, AuthorizationRu
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.proxy.envoy.filters.chain import http_filters, network_filters
 from meshd.proxy.envoy.grpc import CLUSTER_SUFFIX
-from meshd.proxy.envoy.values import Json
-from tests.support.builders.envoy import FILTERS, http_listener, listener
+from tests.support.builders.envoy import ANSWER, FILTERS, ROUTER, http_listener, listener, static_cluster
 from tests.support.servers.envoy import real_envoy
+from tests.support.system.http import Handler, ThreadedServer, fetch
 
 pytestmark = pytest.mark.slow
 
-ROUTER = {"name": "router", "typed_config": {"@type": f"{FILTERS}.http.router.v3.Router"}}
-ANSWER = [{"match": {"prefix": "/"}, "direct_response": {"status": 200}}]
 ADMIN = AuthorizationRule(operations=(Operation(paths=(StringMatch(MatchKind.PREFIX, "/admin"),)),))
 ASKED = (AuthorizationPolicy("ns[default]-policy[p]", (ADMIN,)),)
 
 
-class Guard(BaseHTTPRequestHandler):
+class Guard(Handler):
     """Lets in who says ``please``, and tells what it was told."""
 
     def do_GET(self) -> None:
         polite = self.headers["x-say"] == "please"
-        self.send_response(200 if polite else 401)
-        for name, value in (
-            ("x-told", f"{self.path} {self.headers['x-secret']}"),
-            ("x-other", "1"),
-            ("content-length", "0"),
-        ):
-            self.send_header(name, value)
-        self.end_headers()
-
-    def log_message(self, *_: object) -> None:
-        """Nothing."""
+        told = f"{self.path} {self.headers['x-secret']}"
+        self.reply(200 if polite else 401, headers=[("x-told", told), ("x-other", "1")])
 
 
 @pytest.fixture
 def guard() -> Iterator[int]:
     """Its port."""
-    server = ThreadingHTTPServer(("127.0.0.1", 0), Guard)
-    threading.Thread(target=server.serve_forever, daemon=True).start()
-    yield server.server_port
-    server.shutdown()
-    server.server_close()
-
-
-def cluster(name: str, port: int) -> Json:
-    endpoint = {"endpoint": {"address": {"socket_address": {"address": "127.0.0.1", "port_value": port}}}}
-    return {"name": name, "load_assignment": {"cluster_name": name, "endpoints": [{"lb_endpoints": [endpoint]}]}}
+    with ThreadedServer(Guard) as server:
+        yield server.server_port
 
 
 def ask(port: int, target: str, **headers: str) -> tuple[int, str | None, str | None]:
-    client = HTTPConnection("127.0.0.1", port, timeout=60)
-    client.request("GET", target, headers={name.replace("_", "-"): value for name, value in headers.items()})
-    answer = client.getresponse()
-    client.close()
+    answer = fetch(f"http://127.0.0.1:{port}{target}", **headers)
     return answer.status, answer.headers["x-told"], answer.headers["x-other"]
 
 
@@ -88,7 +63,7 @@ def test_who_is_asked_decides(guard: int, tmp_path: Path) -> None:
     ]
     opaque = listener("opaque", "echo", {"@type": f"{FILTERS}.network.echo.v3.Echo"})
     opaque["filter_chains"][0]["filters"][:0] = network_filters((by_grpc,))  # type: ignore[index]
-    clusters = [cluster("guard", guard), cluster(f"nobody{CLUSTER_SUFFIX}", guard)]
+    clusters = [static_cluster("guard", guard), static_cluster(f"nobody{CLUSTER_SUFFIX}", guard)]
     with real_envoy(tmp_path, {"listeners": [*listeners, opaque], "clusters": clusters}) as ports:
         assert ask(ports["http"], "/") == (200, None, None), "nobody is asked"
         assert ask(ports["http"], "/admin?a") == (401, "/check/admin?a None", None)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -23,8 +22,9 @@ from meshd.proxy.envoy.routes.tables import route_configuration
 from meshd.proxy.envoy.tracing import tracing
 from meshd.proxy.envoy.values import Json
 from meshd.telemetry.logs.operators import HEADER_OPERATORS, LOG_OPERATORS
-from tests.support.builders.envoy import FILTERS, http_listener
+from tests.support.builders.envoy import ROUTER, http_listener
 from tests.support.servers.envoy import envoy_path
+from tests.support.system.programs import run_command
 
 pytestmark = pytest.mark.slow
 ARGUMENTS = {
@@ -58,10 +58,9 @@ def listeners() -> Iterator[Json]:
     [host] = route_configuration(RouteTable("80", (VirtualHost("v", ("*",), (route,)),)), leave)["virtual_hosts"]
     yield http_listener("routes", host["routes"])
 
-    router = {"name": "envoy.filters.http.router", "typed_config": {"@type": f"{FILTERS}.http.router.v3.Router"}}
     rule = HeaderRule("a", 0, request=changes, response=changes, compression=Compression())
     policies = (HeaderPolicies((rule, attrs.evolve(rule, error_page=ErrorPage("<p>100%</p>")))),)
-    filters = [*http_filters(policies, (), leave), router]
+    filters = [*http_filters(policies, (), leave), ROUTER]
     yield http_listener("policies", [], http_filters=filters, local_reply_config=local_reply_config(policies, leave))
 
     otlp = LogCollector("p", LogForm.OTLP, "l", "c", "c", labels=(("a", lines),))
@@ -80,5 +79,5 @@ def test_envoy_accepts_all_operators(tmp_path: Path) -> None:
     path = tmp_path / "envoy.json"
     path.write_text(json.dumps({"static_resources": {"clusters": named, "listeners": [*listeners()]}}))
     command = [envoy_path(), "--mode", "validate", "-l", "critical", "-c", str(path)]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    done = run_command(command)
     assert done.returncode == 0, done.stderr

@@ -4,12 +4,8 @@ from __future__ import annotations
 
 import json
 import random
-import socket
-import threading
 from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import grpc
@@ -36,18 +32,15 @@ from meshd.proxy.envoy.filters.chain import http_filters, table_filters
 from meshd.proxy.envoy.grpc import CLUSTER_SUFFIX
 from meshd.proxy.envoy.values import Json, typed
 from meshd.request.exchange import Exchange
-from tests.support.builders.envoy import FILTERS, http_listener, static_cluster
+from tests.support.builders.envoy import ANSWER, HTTP2, ROUTER, http_listener, static_cluster
 from tests.support.builders.exchanges import connection
-from tests.support.servers.envoy import real_envoy
+from tests.support.servers.envoy import raw_request, real_envoy
+from tests.support.servers.web import grpc_server
+from tests.support.system.http import Handler, ThreadedServer
 
 pytestmark = pytest.mark.slow
 
 HOUR = 3600.0
-OPTIONS = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
-SPOKEN = {"@type": f"type.googleapis.com/{OPTIONS}", "explicit_http_config": {"http2_protocol_options": {}}}
-HTTP2 = {"typed_extension_protocol_options": {OPTIONS: SPOKEN}}
-ROUTER = {"name": "router", "typed_config": {"@type": f"{FILTERS}.http.router.v3.Router"}}
-ANSWER: tuple[Json, ...] = ({"match": {"prefix": "/"}, "direct_response": {"status": 200}},)
 VIP = AuthorizationRule(conditions=(Condition("request.headers[x-plan]", (StringMatch(MatchKind.EXACT, "vip"),)),))
 POSTS = AuthorizationRule(operations=(Operation(methods=(StringMatch(MatchKind.EXACT, "POST"),)),))
 
@@ -72,9 +65,7 @@ def listener_of(name: str, *filters: FilterSpec, routes: Sequence[Json] = ANSWER
 
 
 def ask(port: int, method: bytes = b"GET", target: bytes = b"/", lines: bytes = b"") -> int:
-    with socket.create_connection(("127.0.0.1", port), timeout=60) as client:
-        client.sendall(b"%b %b HTTP/1.1\r\nhost: h\r\n%b\r\n" % (method, target, lines))
-        return int(client.recv(65536)[9:12])
+    return raw_request(port, target, *lines.splitlines(), host=b"h", method=method)[0]
 
 
 def test_requests_are_counted_as_by_our_own_proxy(tmp_path: Path) -> None:
@@ -128,34 +119,23 @@ def counter() -> Iterator[tuple[int, list[dict[str, str]]]]:
         over = any(each.get("customer") == "over" for each in found)
         return M.RateLimitResponse(overall_code=2 if over else 1).SerializeToString()  # type: ignore[no-any-return]
 
-    service, _, name = METHOD[1:].partition("/")
-    handler = grpc.method_handlers_generic_handler(service, {name: grpc.unary_unary_rpc_method_handler(decide)})
-    server = grpc.server(ThreadPoolExecutor(2), handlers=[handler])
-    port = server.add_insecure_port("127.0.0.1:0")
-    server.start()
-    yield port, asked
-    server.stop(None)
+    with grpc_server({METHOD: decide}) as port:
+        yield port, asked
 
 
 @contextmanager
 def backend() -> Iterator[int]:
     """Whatever is behind Envoy: it asks about nothing that it answers itself."""
 
-    class Backend(BaseHTTPRequestHandler):
+    class Backend(Handler):
         def do_GET(self) -> None:
-            self.send_response(200)
-            self.send_header("content-length", "0")
-            self.end_headers()
+            self.reply()
 
         def do_POST(self) -> None:
             self.do_GET()
 
-        def log_message(self, *_: object) -> None: ...
-
-    with ThreadingHTTPServer(("127.0.0.1", 0), Backend) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
+    with ThreadedServer(Backend) as server:
         yield server.server_port
-        server.shutdown()
 
 
 def test_a_service_is_asked_about_what_it_counts(counter: tuple[int, list[dict[str, str]]], tmp_path: Path) -> None:
@@ -176,7 +156,10 @@ def test_a_service_is_asked_about_what_it_counts(counter: tuple[int, list[dict[s
     routes: list[Json] = [{"match": {"prefix": "/"}, "route": {"cluster": "backend"}}]
     listener = listener_of("a", service, routes=routes)
     with backend() as address:
-        clusters = [static_cluster("backend", address), static_cluster(f"counter{CLUSTER_SUFFIX}", port, **HTTP2)]
+        clusters = [
+            static_cluster("backend", address),
+            static_cluster(f"counter{CLUSTER_SUFFIX}", port, typed_extension_protocol_options=HTTP2),
+        ]
         with real_envoy(tmp_path, {"listeners": [listener], "clusters": clusters}) as ports:
             assert ask(ports["a"]) == 200
             assert asked == [], "it is described by nothing"

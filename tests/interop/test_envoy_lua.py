@@ -3,21 +3,20 @@
 from __future__ import annotations
 
 import http.client
-import json
 import socket
 import ssl
-import threading
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 import trustme
 
-from tests.support.builders.envoy import FILTERS, http_listener
+from tests.support.builders.envoy import FILTERS, ROUTER, http_listener, static_cluster, with_tls
+from tests.support.builders.resources import resource
 from tests.support.servers.envoy import real_envoy
 from tests.support.system import programs
+from tests.support.system.http import Handler, ThreadedServer
 from tests.support.system.ports import free_port
 
 pytestmark = pytest.mark.slow
@@ -163,31 +162,24 @@ def of_route(name: str) -> dict[str, object]:
     return {"typed_per_filter_config": {NAME: {"@type": f"{TYPE}PerRoute", **settings}}, **metadata} if settings else {}
 
 
-class App(BaseHTTPRequestHandler):
+class App(Handler):
     protocol_version = "HTTP/1.1"
     wbufsize = -1
 
     def do_GET(self) -> None:
-        data = self.rfile.read(int(self.headers.get("content-length", 0)))
+        data = self.read_body()
         if self.path == "/never":
             self.rfile.read(1)
             return
         seen = sorted((name.lower(), value) for name, value in self.headers.items() if name.lower().startswith("t-"))
         body = repr((self.command, self.path, self.headers["host"], seen, len(data), data[:1000])).encode()
         body = bytes(LARGE) if self.path == "/large/a" else body
-        self.send_response(200)
-        for name, value in (("content-length", len(body)), ("t-app", "1"), ("t-app", "2")):
-            self.send_header(name, str(value))
-        self.end_headers()
-        self.wfile.write(body)
+        self.reply(200, body, [("t-app", "1"), ("t-app", "2")])
 
-    do_POST = do_PUT = do_GET  # noqa: N815
-
-    def log_message(self, *_: object) -> None:
-        pass
+    do_POST = do_PUT = do_GET
 
 
-class Server(ThreadingHTTPServer):
+class Server(ThreadedServer):
     def handle_error(self, *_: object) -> None:
         """A proxy closes the connection of a response that is too large."""
 
@@ -208,28 +200,9 @@ def envoy_resources(app: int, down: int, folder: Path) -> dict[str, list[object]
             for n in SETTINGS
         ),
     ]
-    router = {"name": "router", "typed_config": {"@type": f"{FILTERS}.http.router.v3.Router"}}
-    plain, secure = (http_listener(name, routes, http_filters=[FILTER, router]) for name in ("plain", "tls"))
-    files = {name: {"filename": str(folder / name)} for name in ("chain", "key", "ca")}
-    secure["filter_chains"][0]["transport_socket"] = {
-        "name": "tls",
-        "typed_config": {
-            "@type": "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.DownstreamTlsContext",
-            "common_tls_context": {
-                "tls_certificates": [{"certificate_chain": files["chain"], "private_key": files["key"]}],
-                "validation_context": {"trusted_ca": files["ca"]},
-            },
-        },
-    }
-    inspector = {"@type": f"{FILTERS}.listener.tls_inspector.v3.TlsInspector"}
-    secure["listener_filters"] = [{"name": "inspector", "typed_config": inspector}]
-    clusters = []
-    for name, port in ((APP, app), (DOWN, down)):
-        endpoint = {"endpoint": {"address": {"socket_address": {"address": "127.0.0.1", "port_value": port}}}}
-        clusters.append(
-            {"name": name, "load_assignment": {"cluster_name": name, "endpoints": [{"lb_endpoints": [endpoint]}]}}
-        )
-    return {"listeners": [plain, secure], "clusters": clusters}
+    plain, secure = (http_listener(name, routes, http_filters=[FILTER, ROUTER]) for name in ("plain", "tls"))
+    secure = with_tls(secure, *((folder / name).read_text() for name in ("chain", "key", "ca")))
+    return {"listeners": [plain, secure], "clusters": [static_cluster(APP, app), static_cluster(DOWN, down)]}
 
 
 def documents(app: int, down: int, folder: Path) -> Iterator[tuple[str, str, object]]:
@@ -260,16 +233,6 @@ def documents(app: int, down: int, folder: Path) -> Iterator[tuple[str, str, obj
     yield "EnvoyFilter", "scripts", {"configPatches": patches}
 
 
-@contextmanager
-def application() -> Iterator[int]:
-    with Server(("127.0.0.1", 0), App) as server:
-        threading.Thread(target=server.serve_forever, args=(0.05,)).start()
-        try:
-            yield server.server_port
-        finally:
-            server.shutdown()
-
-
 @pytest.fixture(scope="module")
 def proxies(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[list[dict[str, int]], ssl.SSLContext]]:
     """The ports of Envoy and of meshd, and the TLS settings of a client."""
@@ -280,22 +243,12 @@ def proxies(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[list[dic
     context = ssl.create_default_context()
     ca.configure_trust(context)
     ca.issue_cert("a.example", "b.example", common_name="Ann B", organization_name="Shop").configure_cert(context)
-    with application() as app, socket.socket() as down:
+    with Server(App) as app, socket.socket() as down:
         # A port that is bound and does not listen refuses connections.
         down.bind(("127.0.0.1", 0))
-        places = (app, down.getsockname()[1], folder)
-        texts = (
-            json.dumps(
-                {
-                    "apiVersion": "networking.istio.io/v1alpha3",
-                    "kind": kind,
-                    "metadata": {"name": name, "namespace": "istio-system"},
-                    "spec": spec,
-                }
-            )
-            for kind, name, spec in documents(*places)
-        )
-        (folder / "mesh.yaml").write_text("\n---\n".join(texts))
+        places = (app.server_port, down.getsockname()[1], folder)
+        texts = (resource(*each, namespace="istio-system") for each in documents(*places))
+        (folder / "mesh.yaml").write_text("".join(texts))
         own = {"plain": free_port(), "tls": free_port()}
         flags = ("--port", f"80=127.0.0.1:{own['plain']}", "--port", f"443=127.0.0.1:{own['tls']}")
         flags += ("--admin", "off", "--health", "off", "--stats", "off")

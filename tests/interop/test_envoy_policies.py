@@ -23,18 +23,14 @@ from meshd.proxy.envoy.filters.rbac import ConnectionOrigin
 from meshd.proxy.envoy.values import Json
 from meshd.request.exchange import ConnectionInfo, Exchange, namespace_of
 from tests.support.builders.documents import documents
-from tests.support.builders.envoy import FILTERS, http_listener, listener
+from tests.support.builders.envoy import ANSWER, FILTERS, ROUTER, http_listener, listener, with_tls
 from tests.support.builders.exchanges import connection
-from tests.support.builders.pki import TestCa, load_identity, make_ca
-from tests.support.servers.envoy import real_envoy
+from tests.support.builders.pki import TestCa, load_identity
+from tests.support.servers.envoy import fail_if_omitted, read_response, real_envoy
 
 pytestmark = pytest.mark.slow
 
 PORT = 9080
-ROUTER = {"name": "router", "typed_config": {"@type": f"{FILTERS}.http.router.v3.Router"}}
-ANSWER = [{"match": {"prefix": "/"}, "direct_response": {"status": 200}}]
-TLS = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.DownstreamTlsContext"
-INSPECTOR = "type.googleapis.com/envoy.extensions.filters.listener.tls_inspector.v3.TlsInspector"
 RUNTIME = """layered_runtime: {layers: [{name: a, static_layer: {re2.max_program_size.error_level: 32768}}]}"""
 """As in the bootstrap of ``envoy/``."""
 
@@ -143,11 +139,6 @@ class Client:
 
 
 @pytest.fixture(scope="module")
-def ca() -> TestCa:
-    return make_ca()
-
-
-@pytest.fixture(scope="module")
 def clients(ca: TestCa) -> list[Client]:
     def client(principal: str) -> Client:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -163,21 +154,7 @@ def clients(ca: TestCa) -> list[Client]:
 def secured(made: Json, ca: TestCa) -> Json:
     """With TLS that asks clients for a certificate."""
     server = ca.issue("spiffe://cluster.local/ns/default/sa/server", dns=["mesh"])
-    keys = {"certificate_chain": server.chain_pem, "private_key": server.key_pem}
-    common = {
-        "tls_certificates": [{name: {"inline_string": text} for name, text in keys.items()}],
-        "validation_context": {"trusted_ca": {"inline_string": ca.root_pem}},
-    }
-    made["filter_chains"][0]["transport_socket"] = {
-        "name": "tls",
-        "typed_config": {"@type": TLS, "common_tls_context": common},
-    }
-    made["listener_filters"] = [{"name": "tls", "typed_config": {"@type": INSPECTOR}}]
-    return made
-
-
-def left(what: str) -> None:
-    raise AssertionError(f"{what} was left out")
+    return with_tls(made, server.chain_pem, server.key_pem, ca.root_pem)
 
 
 def info_of(client: Client) -> ConnectionInfo:
@@ -197,7 +174,7 @@ def test_requests_are_decided_as_by_our_own_proxy(ca: TestCa, clients: list[Clie
     made = [authorization(rng, tcp=False) for _ in range(100)]
     listeners = []
     for number, (_, each) in enumerate(made):
-        filters = [*http_filters((each,), (), left, origin=ConnectionOrigin(port=PORT)), ROUTER]
+        filters = [*http_filters((each,), (), fail_if_omitted, origin=ConnectionOrigin(port=PORT)), ROUTER]
         listeners.append(secured(http_listener(str(number), ANSWER, http_filters=filters), ca))
     verdicts = set()
     with real_envoy(tmp_path, {"listeners": listeners}, "--config-yaml", RUNTIME) as ports:
@@ -210,22 +187,10 @@ def test_requests_are_decided_as_by_our_own_proxy(ca: TestCa, clients: list[Clie
                         connected.sendall(b"%b %b HTTP/1.1\r\nhost: %b\r\n%b\r\n" % (method, target, host, lines))
                         asked = Exchange(info_of(client), RequestHead(method, target, host, Headers(lines)), 0.0)
                         ours = judge.request(asked)
-                        theirs = status(connected)
+                        theirs = read_response(connected)[0]
                         assert theirs == (200 if ours is None else 403), (written, client.principal, asked.request)
                         verdicts.add(theirs)
     assert verdicts == {200, 403}
-
-
-def status(connected: socket.socket) -> int:
-    """Read one answer whole; Envoy's own have a length."""
-    answer = b""
-    while b"\r\n\r\n" not in answer:
-        answer += connected.recv(65536)
-    head, _, body = answer.partition(b"\r\n\r\n")
-    length = next((int(line[15:]) for line in head.lower().split(b"\r\n") if line.startswith(b"content-length:")), 0)
-    while len(body) < length:
-        body += connected.recv(65536)
-    return int(head[9:12])
 
 
 def test_connections_are_decided_as_by_our_own_proxy(ca: TestCa, clients: list[Client], tmp_path: Path) -> None:

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import http.client
 import http.server
-import threading
 import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
@@ -18,19 +16,16 @@ import pytest
 
 from meshd.policy.limits.service import MESSAGES as M
 from meshd.policy.limits.service import METHOD
-from tests.support.builders.envoy import FILTERS, http_listener, static_cluster
+from tests.support.builders.envoy import HTTP2, ROUTER, http_listener, named, static_cluster, typed
+from tests.support.builders.resources import resource, static_service
 from tests.support.servers.envoy import real_envoy
+from tests.support.servers.web import grpc_server
 from tests.support.system import programs
+from tests.support.system.http import Handler, ThreadedServer
 
 pytestmark = pytest.mark.slow
 
-LOCAL = """
----
-apiVersion: meshd.dev/v1
-kind: RateLimit
-metadata: {name: local}
-spec: {rateLimitHeaders: true, limits: [{requests: 6, per: minute, burst: 3}]}
-"""
+LOCAL = resource("RateLimit", "local", "{rateLimitHeaders: true, limits: [{requests: 6, per: minute, burst: 3}]}")
 ASKED = """
 ---
 apiVersion: meshd.dev/v1
@@ -47,17 +42,6 @@ spec:
     descriptors:
     - entries: [{key: generic_key, value: all}, {key: customer, by: "request.headers[x-customer]"}]
 """
-HOSTS = """
----
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: NAME}
-spec:
-  hosts: [NAME.example]
-  ports: [{number: NUMBER, name: PROTOCOL, protocol: PROTOCOL, targetPort: PORT}]
-  resolution: STATIC
-  endpoints: [{address: 127.0.0.1}]
-"""
 
 
 @attrs.frozen
@@ -70,18 +54,14 @@ class Around:
     asked: list[bytes]
 
 
-class Backend(http.server.BaseHTTPRequestHandler):
+class Backend(Handler):
     """Keeps what the service has told it."""
 
     protocol_version = "HTTP/1.1"
 
     def do_GET(self) -> None:
         self.server.heard.append(tuple(self.headers.get_all("x-told", [])))  # type: ignore[attr-defined]
-        self.send_response(200)
-        self.send_header("content-length", "0")
-        self.end_headers()
-
-    def log_message(self, *_: object) -> None: ...
+        self.reply()
 
 
 def answers(asked: list[bytes]) -> Any:
@@ -103,45 +83,28 @@ def answers(asked: list[bytes]) -> Any:
         said.response_headers_to_add.add(key="X-Said", value="b")
         return said.SerializeToString()  # type: ignore[no-any-return]
 
-    service, _, name = METHOD[1:].partition("/")
-    return grpc.method_handlers_generic_handler(service, {name: grpc.unary_unary_rpc_method_handler(decide)})
+    return {METHOD: decide}
 
 
 @pytest.fixture(scope="module")
 def around() -> Iterator[Around]:
     heard: list[tuple[str, ...]] = []
     asked: list[bytes] = []
-    server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Backend)
-    server.heard = heard  # type: ignore[attr-defined]
-    threading.Thread(target=server.serve_forever, daemon=True).start()
-    counter = grpc.server(ThreadPoolExecutor(4), handlers=[answers(asked)])
-    port = counter.add_insecure_port("127.0.0.1:0")
-    counter.start()
-    try:
+    with ThreadedServer(Backend) as server, grpc_server(answers(asked)) as port:
+        server.heard = heard
         yield Around(server.server_port, port, heard, asked)
-    finally:
-        counter.stop(None)
-        server.shutdown()
-        server.server_close()
 
 
 @contextmanager
 def theirs(home: Path, around: Around, settings: dict[str, object], actions: list[object]) -> Iterator[int]:
     """An Envoy with one filter before its router; gives its port."""
     kind = "local_ratelimit.v3.LocalRateLimit" if "token_bucket" in settings else "ratelimit.v3.RateLimit"
-    filters = [
-        {"name": "limits", "typed_config": {"@type": f"{FILTERS}.http.{kind}", **settings}},
-        {"name": "router", "typed_config": {"@type": f"{FILTERS}.http.router.v3.Router"}},
-    ]
+    filters = [named("limits", typed(kind, **settings)), ROUTER]
     route = {"cluster": "backend", "rate_limits": [{"actions": actions}] if actions else []}
     listener = http_listener("door", [{"match": {"prefix": "/"}, "route": route}], http_filters=filters)
-    options = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
-    http2 = {
-        options: {"@type": f"type.googleapis.com/{options}", "explicit_http_config": {"http2_protocol_options": {}}}
-    }
     clusters = [
         static_cluster("backend", around.backend),
-        static_cluster("counter", around.counter, typed_extension_protocol_options=http2),
+        static_cluster("counter", around.counter, typed_extension_protocol_options=HTTP2),
     ]
     with real_envoy(home, {"listeners": [listener], "clusters": clusters}) as ports:
         yield ports["door"]
@@ -154,12 +117,8 @@ def ours(home: Path, around: Around, limits: str) -> Iterator[int]:
     text = door.replace("ROUTE", "[{destination: {host: backend.example}}]") + limits.replace(
         "metadata: {", "metadata: {namespace: istio-system, "
     )
-    for name, number, protocol, port in (
-        ("backend", 80, "HTTP", around.backend),
-        ("counter", 8081, "GRPC", around.counter),
-    ):
-        entry = HOSTS.replace("NAME", name).replace("NUMBER", str(number)).replace("PROTOCOL", protocol)
-        text += entry.replace("PORT", str(port))
+    text += static_service("backend.example", target=around.backend)
+    text += static_service("counter.example", number=8081, protocol="GRPC", target=around.counter)
     (home / "mesh.yaml").write_text(text)
     arguments = ("gateway", "--config", "mesh.yaml", "--port", "8080=127.0.0.1:0", "--admin", "off", "--health", "off")
     with programs.running(home, *arguments, "--stats", "off") as program:

@@ -19,7 +19,7 @@ from tests.support.builders.envoy import http_listener
 from tests.support.builders.exchanges import gateway_exchange
 from tests.support.builders.paths import ENVOY_MODES
 from tests.support.builders.routes import exact, route, table
-from tests.support.servers.envoy import raw_get, real_envoy
+from tests.support.servers.envoy import raw_request, real_envoy
 
 pytestmark = pytest.mark.slow
 
@@ -132,7 +132,7 @@ def test_paths(envoy: dict[str, int], mode: str) -> None:
             ours = b""
         if intended(path, mode != "BASE"):
             continue
-        status, headers, _ = raw_get(envoy[mode], path)
+        status, headers, _ = raw_request(envoy[mode], path)
         theirs = headers.get(b"x-path", b"") if status != 400 else b""
         assert ours == theirs, path
         compared += 1
@@ -161,7 +161,7 @@ def test_headers(envoy: dict[str, int]) -> None:
             if name == "joined" and values == ["b", "c"]:
                 continue  # Istio's text joins the values; Envoy 1.40 looks at each.
             lines = [f"{said.name}: {value}".encode() for value in values]
-            _, _, body = raw_get(envoy["BASE"], b"/headers/" + name.encode(), *lines)
+            _, _, body = raw_request(envoy["BASE"], b"/headers/" + name.encode(), *lines)
             headers = Headers.of((said.name.encode(), value.encode()) for value in values)
             matched = isinstance(select(RequestHead(b"GET", b"/", b"e", headers)), RouteEntry)
             assert matched == (body == b"yes"), (name, values)
@@ -175,6 +175,6 @@ def test_redirects(envoy: dict[str, int]) -> None:
             head = RequestHead(b"GET", target, host)
             entry = select(head)
             assert not isinstance(entry, Reply)
-            status, headers, _ = raw_get(envoy["BASE"], target, host=host)
+            status, headers, _ = raw_request(envoy["BASE"], target, host=host)
             reply = entry.reply(gateway_exchange(head))
             assert (reply.status, dict(reply.headers)[b"location"]) == (status, headers[b"location"]), (redirect, host)

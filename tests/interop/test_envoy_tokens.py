@@ -28,15 +28,13 @@ from meshd.protocol.snapshot.filters import (
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.proxy.envoy.filters.chain import http_filters
 from meshd.request.exchange import Exchange, HeadFilter
-from tests.support.builders.envoy import FILTERS, http_listener
+from tests.support.builders.envoy import ANSWER, ROUTER, http_listener
 from tests.support.builders.exchanges import connection
 from tests.support.builders.tokens import Signer
 from tests.support.servers.envoy import real_envoy
 
 pytestmark = pytest.mark.slow
 
-ROUTER = {"name": "router", "typed_config": {"@type": f"{FILTERS}.http.router.v3.Router"}}
-ANSWER = [{"match": {"prefix": "/"}, "direct_response": {"status": 200}}]
 MINE, YOURS, NOBODYS = Signer(), Signer("RS256", "k2"), Signer()
 LISTS = ("permission", "scope")
 ONE = TokenRules((TokenRule("me", keys=MINE.jwks, lists=LISTS),))

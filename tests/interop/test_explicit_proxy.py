@@ -5,9 +5,8 @@ from __future__ import annotations
 import shutil
 import ssl
 import subprocess
-import threading
 from collections.abc import Iterator
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -19,39 +18,21 @@ from tests.support.builders.snapshots import NODE, cluster, tcp
 from tests.support.fakes.connections import receive_until_closed
 from tests.support.mesh.sidecars import LOOPBACK, LoopbackMesh
 from tests.support.servers.web import find, listening
+from tests.support.system.http import Handler, ThreadedServer
 from tests.support.system.ports import free_port
+from tests.support.system.programs import PATIENCE
 
-PATIENCE = 120.0
 
-
-class Site(BaseHTTPRequestHandler):
+class Site(Handler):
     def do_GET(self) -> None:
-        body = f"{self.headers['host']}{self.path}".encode()
-        self.send_response(200)
-        self.send_header("content-length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def log_message(self, *arguments: object) -> None: ...
+        self.reply(200, f"{self.headers['host']}{self.path}".encode())
 
 
 @pytest.fixture
 def serve() -> Iterator[object]:
     """Begin to serve; gives the port."""
-    servers: list[ThreadingHTTPServer] = []
-
-    def begin(context: ssl.SSLContext | None = None) -> int:
-        server = ThreadingHTTPServer((LOOPBACK, 0), Site)
-        if context is not None:
-            server.socket = context.wrap_socket(server.socket, server_side=True)
-        servers.append(server)
-        threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.05}).start()
-        return server.server_address[1]
-
-    yield begin
-    for server in servers:
-        server.shutdown()
-        server.server_close()
+    with ExitStack() as stack:
+        yield lambda tls=None: stack.enter_context(ThreadedServer(Site, tls=tls)).server_port
 
 
 @pytest.mark.slow

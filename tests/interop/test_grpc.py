@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from queue import SimpleQueue
 from typing import Any
 
@@ -19,12 +18,12 @@ from meshd.protocol.snapshot.route import DirectResponse, RetryPolicy
 from tests.support.builders.snapshots import cluster, forward, gateway, route
 from tests.support.mesh.engine import RunningProxy
 from tests.support.mesh.sidecars import LOOPBACK, WEB_TLS, LoopbackMesh
+from tests.support.servers.web import grpc_server
+from tests.support.system.programs import PATIENCE
 
 pytestmark = pytest.mark.slow
 
 
-PATIENCE = 60.0
-"""Seconds for anything on a busy machine."""
 LARGE = 3 * 2**20
 UNLIMITED = (("grpc.max_receive_message_length", -1), ("grpc.max_send_message_length", -1))
 
@@ -102,13 +101,9 @@ def talk() -> Talk:
 @pytest.fixture
 def port(talk: Talk) -> Iterator[int]:
     """Of a server that runs in threads of its own."""
-    with ThreadPoolExecutor(8) as pool:
-        server = grpc.server(pool, handlers=(talk,), options=UNLIMITED)
-        port = server.add_insecure_port(f"{LOOPBACK}:0")
-        server.start()
+    with grpc_server(talk, options=UNLIMITED) as port:
         yield port
         talk.cancelled.set()
-        server.stop(None).wait(PATIENCE)
 
 
 @attrs.frozen

@@ -16,10 +16,10 @@ from tests.support.mesh.engine import RunningProxy
 from tests.support.mesh.sidecars import LOOPBACK, WEB_TLS, LoopbackMesh
 from tests.support.servers.web import find, listening, nginx
 from tests.support.system.ports import free_port
+from tests.support.system.programs import PATIENCE
 
 pytestmark = pytest.mark.slow
 
-PATIENCE = 120.0
 SITE = """
 root {home}; default_type text/plain; gzip on; gzip_min_length 0; gzip_types text/plain;
 location = / { return 200 "$request_method $host$request_uri $content_length"; }

@@ -8,16 +8,15 @@ from __future__ import annotations
 import http.client
 import json
 import re
-import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
 from meshd.testing import respond
 from tests.support.mesh.nginx import SETTING, config_map, ingress, without_sidecar
 from tests.support.servers.web import LOOPBACK, nginx
+from tests.support.system.http import Handler, ThreadedServer
 
 pytestmark = pytest.mark.slow
 
@@ -268,7 +267,7 @@ async def from_meshd(mesh, server: str, paths: dict[str, str], auth: str | None,
 
 @contextmanager
 def backend() -> Iterator[int]:
-    class Handler(BaseHTTPRequestHandler):
+    class Page(Handler):
         def do_GET(self) -> None:
             status, body, headers = application(self.requestline.split()[1], by_name(self.headers.items()))
             self.send_response_only(status)
@@ -277,16 +276,10 @@ def backend() -> Iterator[int]:
             self.end_headers()
             self.wfile.write(body.encode())
 
-        do_POST = do_GET  # noqa: N815 - a name of the library
+        do_POST = do_GET
 
-    with HTTPServer((LOOPBACK, 0), Handler) as server:
-        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
-        thread.start()
-        try:
-            yield server.server_port
-        finally:
-            server.shutdown()
-            thread.join()
+    with ThreadedServer(Page) as server:
+        yield server.server_port
 
 
 def from_nginx(home, server: str, paths: dict[str, str], auth: str | None, text: str) -> dict:

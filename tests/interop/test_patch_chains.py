@@ -6,9 +6,7 @@ import json
 import re
 import ssl
 import sys
-import threading
 from collections.abc import Iterator
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
 import pytest
@@ -20,7 +18,6 @@ from tests.interop.gateway_pair import (
     Case,
     GatewayPair,
     gateway_pair,
-    read_body,
     resource,
     service,
     until_closed,
@@ -41,6 +38,7 @@ from tests.support.builders.envoy import (
     script,
     typed,
 )
+from tests.support.system.http import Handler, ThreadedServer
 from tests.support.system.programs import until
 
 pytestmark = [
@@ -158,28 +156,23 @@ RESOURCES = (
 SPANS: list[dict[str, Any]] = []
 
 
-class Helper(BaseHTTPRequestHandler):
+class Helper(Handler):
     """An authorizer that refuses everybody, and a collector of spans."""
 
     def do_GET(self) -> None:
-        self.send_response_only(401)
-        self.send_header("content-length", "0")
-        self.end_headers()
+        self.reply(401)
 
     def do_POST(self) -> None:
-        SPANS.extend(json.loads(read_body(self)))
-        self.send_response_only(202)
-        self.end_headers()
+        SPANS.extend(json.loads(self.read_body()))
+        self.reply(202)
 
 
 @pytest.fixture(scope="module")
 def rig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GatewayPair]:
-    with ThreadingHTTPServer(("127.0.0.1", 0), Helper) as helper:
-        threading.Thread(target=helper.serve_forever, args=(0.05,), daemon=True).start()
+    with ThreadedServer(Helper) as helper:
         resources = RESOURCES + service("helper.test", helper.server_port)
         with gateway_pair(tmp_path_factory.mktemp("rig"), CASES, resources, access_log="-") as found:
             yield found
-        helper.shutdown()
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from socketserver import BaseRequestHandler, ThreadingTCPServer
+from socketserver import BaseRequestHandler
 from typing import Any
 
 import pytest
@@ -44,6 +44,7 @@ from tests.support.builders.envoy import (
     HAS_ROLE,
     JWT_ROUTE,
     MUTATION,
+    OPTIONS,
     OWN_TOKENS,
     PREFLIGHT,
     RBAC,
@@ -68,6 +69,7 @@ from tests.support.builders.envoy import (
     stored,
     typed,
 )
+from tests.support.system.http import ThreadedServer
 from tests.support.system.programs import until
 
 pytestmark = [
@@ -91,7 +93,6 @@ SHORT = "0.2s"
 SOON = 9.0
 """Seconds for a wait that ends after ``SHORT``. All default timeouts are longer."""
 PROBE_AFTER = 1000
-OPTIONS = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
 
 
 def changes(level: str) -> dict[str, Any]:
@@ -317,13 +318,11 @@ POLICIES = resource(
 ) + resource("RequestAuthentication", "tokens", {"jwtRules": [{"issuer": "me", "jwks": SIGNER.jwks}]}, "security")
 
 
-class Http2Server(ThreadingTCPServer):
+class Http2Server(ThreadedServer):
     """Responds with the proxy's port of the connection. Requests for ``/pair`` wait until there are two."""
 
-    daemon_threads = True
-
     def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), Http2Handler)
+        super().__init__(Http2Handler)
         self.pair = threading.Barrier(2, timeout=SOON)
         self.pinged: set[int] = set()
 
@@ -350,9 +349,7 @@ class Http2Handler(BaseRequestHandler):
 @pytest.fixture(scope="module")
 def http2_server() -> Iterator[Http2Server]:
     with Http2Server() as server:
-        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
         yield server
-        server.shutdown()
 
 
 @pytest.fixture(scope="module")

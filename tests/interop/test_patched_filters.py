@@ -12,11 +12,8 @@ import http.client
 import json
 import re
 import ssl
-import threading
 from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
 import attrs
@@ -27,11 +24,11 @@ import yaml
 
 from meshd.policy.ext_authz import grpc as authorization
 from meshd.policy.limits import service as limits
+from tests.interop.gateway_pair import for_port
 from tests.support.builders.envoy import (
     ADDED,
     AUTHZ_ROUTE,
     CORS,
-    FILTERS,
     GRPC_PORT,
     GZIP,
     JWT_ROUTE,
@@ -47,17 +44,25 @@ from tests.support.builders.envoy import (
     bucket,
     by_header,
     global_limit,
+    http_filter,
     http_listener,
     local_limit,
+    manager,
+    named,
     names,
     option,
+    patch,
     per_filter,
+    route_patch,
     static_cluster,
     status_is,
     typed,
 )
+from tests.support.builders.resources import manifest
 from tests.support.servers.envoy import real_envoy
+from tests.support.servers.web import grpc_server
 from tests.support.system import programs
+from tests.support.system.http import Handler, ThreadedServer
 
 pytestmark = pytest.mark.slow
 
@@ -76,13 +81,13 @@ def compared(headers: Any) -> list[tuple[str, str]]:
     return sorted(((name.lower(), value) for name, value in headers if is_compared(name)), key=lambda each: each[0])
 
 
-class Backend(BaseHTTPRequestHandler):
+class Backend(Handler):
     """The application, the HTTP authorizer and the server of the keys. Each response describes its request."""
 
     protocol_version = "HTTP/1.1"
 
     def do_GET(self) -> None:
-        body = self.rfile.read(int(self.headers["content-length"] or 0)) or self._chunks()
+        body = self.read_body()
         seen = json.dumps([self.command, self.path, compared(self.headers.items()), body.decode()])
         status, headers = 200, [("content-type", self.headers["x-type"] or "text/plain"), ("x-app", "1")]
         if self.path == "/keys":
@@ -105,16 +110,7 @@ class Backend(BaseHTTPRequestHandler):
         lines = "".join(f"{name}: {value}\r\n" for name, value in (*headers, ("content-length", len(body))))
         self.wfile.write(f"HTTP/1.1 {status} Status\r\n{lines}\r\n".encode() + body)
 
-    do_POST = do_OPTIONS = do_GET  # noqa: N815 - the names of the base class
-
-    def _chunks(self) -> bytes:
-        body = b""
-        while self.headers["transfer-encoding"]:
-            chunk = self.rfile.read(int(self.rfile.readline(), 16) + 2)[:-2]
-            if not chunk:
-                break
-            body += chunk
-        return body
+    do_POST = do_OPTIONS = do_GET
 
 
 def check(message: bytes, context: grpc.ServicerContext) -> bytes:
@@ -693,11 +689,8 @@ def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Json]:
         "sni": "login.example",
         "common_tls_context": {"validation_context": {"trusted_ca": {"filename": str(home / "root.pem")}}},
     }
-    with ThreadingHTTPServer(("127.0.0.1", 0), Backend) as backend:
-        backend.socket = context.wrap_socket(backend.socket, server_side=True)
-        threading.Thread(target=backend.serve_forever, daemon=True).start()
+    with ThreadedServer(Backend, tls=context) as backend:
         yield static_cluster("secure", backend.server_port, transport_socket={"name": "tls", "typed_config": settings})
-        backend.shutdown()
 
 
 def envoy_listener(name: str, case: Case) -> Json:
@@ -720,17 +713,7 @@ def envoy_listener(name: str, case: Case) -> Json:
 
 
 def resource(kind: str, name: str, **spec: object) -> Json:
-    version = "v1alpha3" if kind == "EnvoyFilter" else "v1"
-    metadata = {"name": name, "namespace": "istio-system"}
-    return {"apiVersion": f"networking.istio.io/{version}", "kind": kind, "metadata": metadata, "spec": spec}
-
-
-def patch(part: str, operation: str, value: Json, **match: object) -> Json:
-    return {
-        "applyTo": part,
-        "match": {"context": "GATEWAY", **match},
-        "patch": {"operation": operation, "value": value},
-    }
+    return manifest(kind, name, spec, namespace="istio-system")
 
 
 def meshd_resources(port: int, case: Case) -> Iterator[Json]:
@@ -746,45 +729,21 @@ def meshd_resources(port: int, case: Case) -> Iterator[Json]:
         }
     )
     yield resource("VirtualService", name, hosts=["*"], gateways=[name], http=rules)
-    manager = {"name": "envoy.filters.network.http_connection_manager"}
-    listener = {
-        "portNumber": port,
-        "filterChain": {"filter": {**manager, "subFilter": {"name": "envoy.filters.http.router"}}},
-    }
-    patches = [
-        patch("HTTP_FILTER", "INSERT_BEFORE", {"name": each, "typed_config": config}, listener=listener)
-        for each, config in case.filters.items()
-    ]
-    for route, value in case.routes.items():
-        table = {"portNumber": port, "vhost": {"route": {"name": route}}}
-        patches.append(patch("HTTP_ROUTE", "MERGE", value, routeConfiguration=table))
+    patches = [http_filter(named(*each)) for each in case.filters.items()]
+    patches += [route_patch(*each) for each in case.routes.items()]
     if case.host:
-        patches.append(patch("VIRTUAL_HOST", "MERGE", case.host, routeConfiguration={"portNumber": port}))
+        patches.append(patch("VIRTUAL_HOST", "MERGE", case.host))
     if case.manager:
-        config = {"@type": f"{FILTERS}.network.http_connection_manager.v3.HttpConnectionManager", **case.manager}
-        listener = {"portNumber": port, "filterChain": {"filter": manager}}
-        patches.append(patch("NETWORK_FILTER", "MERGE", {"typed_config": config}, listener=listener))
-    yield resource("EnvoyFilter", name, configPatches=patches)
+        patches.append(manager(case.manager))
+    yield resource("EnvoyFilter", name, configPatches=[for_port(each, port) for each in patches])
 
 
 @pytest.fixture(scope="module")
 def servers() -> Iterator[tuple[int, int]]:
     """The ports of the HTTP server and the gRPC server."""
-    backend = ThreadingHTTPServer(("127.0.0.1", 0), Backend)
-    threading.Thread(target=backend.serve_forever, daemon=True).start()
-    handlers = []
-    for method, function in ((authorization.METHOD, check), (limits.METHOD, should_limit)):
-        service, _, name = method[1:].partition("/")
-        handlers.append(
-            grpc.method_handlers_generic_handler(service, {name: grpc.unary_unary_rpc_method_handler(function)})
-        )
-    server = grpc.server(ThreadPoolExecutor(2), handlers=handlers)
-    port = server.add_insecure_port("127.0.0.1:0")
-    server.start()
-    yield backend.server_port, port
-    server.stop(None)
-    backend.shutdown()
-    backend.server_close()
+    methods = {authorization.METHOD: check, limits.METHOD: should_limit}
+    with ThreadedServer(Backend) as backend, grpc_server(methods) as port:
+        yield backend.server_port, port
 
 
 @pytest.fixture(scope="module")
@@ -808,7 +767,11 @@ def ports(
     )
     documents = [
         entry,
-        resource("EnvoyFilter", "added", configPatches=[patch("CLUSTER", "ADD", each) for each in (ADDED, secure)]),
+        resource(
+            "EnvoyFilter",
+            "added",
+            configPatches=[patch("CLUSTER", "ADD", each, context="GATEWAY") for each in (ADDED, secure)],
+        ),
     ]
     documents += [each for name, case in CASES.items() for each in meshd_resources(numbers[name], case)]
     (home / "mesh.yaml").write_text(yaml.safe_dump_all(with_port(documents)))

@@ -27,7 +27,7 @@ from tests.support.system.pages import (
     install_commands,
     place,  # noqa: F401
 )
-from tests.support.system.programs import PATIENCE, until
+from tests.support.system.programs import PATIENCE, run_command, until
 from tests.support.system.releases import released
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
@@ -170,14 +170,7 @@ def requests_all_the_time(machine: UnitMachine) -> Iterator[None]:
 
 def command(machine: UnitMachine, *arguments: str, program: str = "meshd.new") -> subprocess.CompletedProcess[str]:
     """Run a command of the new version, or of the installed one: ``bin/meshd``."""
-    return subprocess.run(
-        [str(machine.root / program), *arguments],
-        env=machine.environment,
-        cwd=machine.root,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    return run_command([str(machine.root / program), *arguments], env=machine.environment, cwd=machine.root)
 
 
 def meshd(machine: UnitMachine, *arguments: str, program: str = "meshd.new") -> Any:

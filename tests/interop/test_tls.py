@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import smtplib
 import socketserver
-import threading
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -23,8 +22,9 @@ from tests.support.builders.tls import FakeSecret
 from tests.support.mesh.engine import RunningProxy
 from tests.support.mesh.sidecars import LOOPBACK, WEB, WEB_TLS, LoopbackMesh
 from tests.support.servers.web import find, nginx
+from tests.support.system.http import ThreadedServer
+from tests.support.system.programs import PATIENCE
 
-PATIENCE = 120.0
 SECURE = """
 ssl_certificate {home}/web.pem; ssl_certificate_key {home}/web.pem; ssl_client_certificate {home}/roots.pem;
 location / {{ return 200 "$ssl_server_name $ssl_client_verify $scheme"; }}
@@ -163,12 +163,8 @@ class Mail(socketserver.StreamRequestHandler):
 
 @pytest.fixture
 def mail() -> Iterator[int]:
-    with socketserver.ThreadingTCPServer((LOOPBACK, 0), Mail) as server:
-        thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.05})
-        thread.start()
-        yield server.server_address[1]
-        server.shutdown()
-        thread.join()
+    with ThreadedServer(Mail) as server:
+        yield server.server_port
 
 
 async def test_a_server_that_speaks_first_behind_two_sidecars(street: LoopbackMesh, mail: int) -> None:

@@ -34,9 +34,8 @@ from tests.support.builders.snapshots import gateway_to
 from tests.support.fakes.http2 import Peer
 from tests.support.mesh.engine import RunningProxy, active_requests
 from tests.support.mesh.sidecars import LOOPBACK, WEB_TLS, LoopbackMesh
+from tests.support.system.programs import PATIENCE
 
-PATIENCE = 60.0
-"""Seconds for anything on a busy machine."""
 CHAT = Subprotocol("chat")
 LARGE = bytes(range(256)) * 1200
 

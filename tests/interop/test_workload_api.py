@@ -10,6 +10,7 @@ import ssl
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
@@ -26,15 +27,17 @@ from meshd.certs.workload_api.server import WorkloadApiServer, open_socket
 from meshd.certs.x509.roots import der
 from meshd.net.timers import Timers
 from meshd.protocol.messages.node import Selectors
+from tests.support.builders.envoy import named, static_cluster
 from tests.support.builders.pki import load_identity
 from tests.support.fakes.workload_api import BATCH, OURS, PARTNER, WEB, FakeKeyring
 from tests.support.mesh.sidecars import LoopbackMesh
 from tests.support.servers.envoy import real_envoy
 from tests.support.system import programs
+from tests.support.system.http import fetch
+from tests.support.system.programs import PATIENCE
 
 pytestmark = pytest.mark.slow
 
-PATIENCE = 120.0
 EXAMPLE = Path(__file__).parents[2] / "examples" / "security" / "envoy.yaml"
 STRICT = """
 {apiVersion: security.istio.io/v1, kind: PeerAuthentication, metadata: {name: default, namespace: istio-system},
@@ -180,13 +183,7 @@ def calling(path: Path, port: int) -> dict[str, list[Any]]:
         "@type": "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext",
         "common_tls_context": secrets,
     }
-    place = {"endpoint": {"address": {"socket_address": {"address": "127.0.0.1", "port_value": port}}}}
-    cluster = {
-        "name": "sidecar",
-        "type": "STATIC",
-        "transport_socket": {"name": "envoy.transport_sockets.tls", "typed_config": tls},
-        "load_assignment": {"cluster_name": "sidecar", "endpoints": [{"lb_endpoints": [place]}]},
-    }
+    cluster = static_cluster("sidecar", port, transport_socket=named("envoy.transport_sockets.tls", tls))
     (host,) = chain["filters"][0]["typed_config"]["route_config"]["virtual_hosts"]
     host["routes"] = [{"match": {"prefix": "/"}, "route": {"cluster": "sidecar"}}]
     return {**found, "clusters": [*found["clusters"], cluster]}
@@ -224,11 +221,6 @@ async def test_an_envoy_and_a_sidecar_know_each_other_without_a_control_plane(ag
 
 def ask(host: str, port: int) -> int:
     """The status of an answer, 0 for none."""
-    client = http.client.HTTPConnection(host, port, timeout=60)
-    try:
-        client.request("GET", "/")
-        return client.getresponse().status
-    except (OSError, http.client.HTTPException):
-        return 0
-    finally:
-        client.close()
+    with suppress(OSError, http.client.HTTPException):
+        return fetch(f"http://{host}:{port}/").status
+    return 0

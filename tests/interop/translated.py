@@ -22,8 +22,8 @@ from meshd.proxy.envoy.context import EnvoySockets
 from meshd.proxy.envoy.endpoints import load_assignment, request_filters, workload_metadata_match
 from meshd.proxy.envoy.sans import revoked_certificate_filters
 from meshd.proxy.envoy.tls import accepted_identities, downstream_socket, opaque_alpn, secret, secrets_of
-from meshd.proxy.envoy.values import Json, extension, typed
-from tests.support.builders.envoy import FILTERS, http_listener, listener
+from meshd.proxy.envoy.values import Json, typed
+from tests.support.builders.envoy import ROUTER, http_listener, tcp_listener
 from tests.support.servers.envoy import real_envoy
 
 
@@ -77,8 +77,7 @@ def calling(
     made = clusters_of(snapshot, folder, identity, held)
     listeners: list[dict[str, Any]] = []
     for each in snapshot.clusters:
-        router = extension("envoy.filters.http.router", "envoy.extensions.filters.http.router.v3.Router")
-        filters = [*request_filters([each]), router]
+        filters = [*request_filters([each]), ROUTER]
         listeners += [http_listener(each.name, [_everything(each.name)], http_filters=filters), _bytes(each)]
     for group in snapshot.endpoints:
         one = next(each for each in snapshot.clusters if each.name == group.cluster)
@@ -117,7 +116,6 @@ def _everything(name: str) -> Json:
 
 def _bytes(cluster: Cluster, address: str = "") -> dict[str, Any]:
     name = f"tcp {cluster.name} {address}".strip()
-    proxy = {"@type": f"{FILTERS}.network.tcp_proxy.v3.TcpProxy", "stat_prefix": name, "cluster": cluster.name}
-    made: dict[str, Any] = listener(name, "tcp_proxy", proxy | workload_metadata_match(cluster, address))
+    made = tcp_listener(name, cluster.name, **workload_metadata_match(cluster, address))
     made["filter_chains"][0]["filters"].insert(0, opaque_alpn())
     return made

@@ -34,11 +34,6 @@ async def ends() -> AsyncIterator[tuple[Channel, Channel]]:
     other.close()
 
 
-def listening(host: str = "127.0.0.1") -> BoundSocket:
-    sock = socket.create_server((host, 0))
-    return BoundSocket(Address(host, sock.getsockname()[1]), sock)
-
-
 async def test_messages_keep_their_bounds(ends: tuple[Channel, Channel]) -> None:
     one, other = ends
     sent = [b"", b"a", b"b" * 500_000, b"c"]
@@ -126,7 +121,7 @@ async def test_who_is_at_the_other_end(ends: tuple[Channel, Channel]) -> None:
 
 async def test_other_things_than_sockets_are_refused(ends: tuple[Channel, Channel]) -> None:
     one, other = ends
-    with open(os.devnull) as file, listening().sock as sock:  # noqa: ASYNC230, PTH123 - it never blocks
+    with open(os.devnull) as file, open_listening().sock as sock:  # noqa: ASYNC230, PTH123 - it never blocks
         for data, descriptors in (
             (b"[]", [sock.fileno()]),
             (b'[["", 1, false]]', []),

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
-import subprocess
 import sys
 
 import pytest
 
 from tests.support.system.namespaces import PATH, reason_against
+from tests.support.system.programs import run_command
 
 REASON = reason_against()
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(REASON), reason=REASON)]
@@ -66,5 +66,5 @@ trio.run(main)
 @pytest.mark.long
 def test_a_dead_server_is_found_and_one_that_does_not_read_stays():
     command = ["unshare", "--net", sys.executable, "-c", SCRIPT]
-    done = subprocess.run(command, env=os.environ | {"PATH": PATH}, capture_output=True, text=True, check=False)
+    done = run_command(command, env=os.environ | {"PATH": PATH})
     assert done.stdout.split() == 2 * ["ConnectionResetError"] + 2 * ["TimeoutError"], done.stderr

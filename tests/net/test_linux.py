@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import socket
 import struct
-import subprocess
 import sys
 from pathlib import Path
 
@@ -21,7 +20,7 @@ from meshd.net.linux import (
     parse_sockaddr,
 )
 from tests.support.system.namespaces import PATH, reason_against
-from tests.support.system.programs import PATIENCE
+from tests.support.system.programs import PATIENCE, run_command
 
 WHY_NOT = reason_against()
 
@@ -72,13 +71,8 @@ def test_what_counts(probes: int, backoff: int, unacknowledged: int, found: bool
 @pytest.mark.slow
 @pytest.mark.skipif(bool(WHY_NOT), reason=WHY_NOT)
 def test_a_machine_that_is_gone() -> None:
-    done = subprocess.run(
-        ["unshare", "--net", sys.executable, "-c", TALK],
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=PATIENCE,
-        env={**os.environ, "PATH": PATH},
+    done = run_command(
+        ["unshare", "--net", sys.executable, "-c", TALK], timeout=PATIENCE, env={**os.environ, "PATH": PATH}
     )
     assert done.stdout.split() == ["False", "True"], done.stderr
 

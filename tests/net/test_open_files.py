@@ -11,9 +11,8 @@ import pytest
 
 from meshd.certs.workload_api.server import ServerLimits
 from meshd.control.api.listener import ServingLimits
-from tests.support.system.programs import answering, running, until
+from tests.support.system.programs import NO_SERVERS, answering, running, until
 
-QUIET = ("--admin", "off", "--health", "off", "--stats", "off")
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads the limits of other processes")
 
 
@@ -26,7 +25,7 @@ def limited(soft, hard):
 def gateway(home, python, *flags):
     (home / "gateway.yaml").write_text(answering(8080))
     config = ("--config", str(home / "gateway.yaml"), "--port", "8080=127.0.0.1:0")
-    return running(home, "gateway", *config, *QUIET, *flags, python=python)
+    return running(home, "gateway", *config, *NO_SERVERS, *flags, python=python)
 
 
 @pytest.mark.slow
@@ -52,7 +51,7 @@ def test_a_gateway_closes_idle_connections_before_it_runs_out_of_files(tmp_path)
 
 @pytest.mark.slow
 def test_an_application_gets_the_original_limit(tmp_path):
-    flags = ("--upstream", ":1", "--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0", *QUIET)
+    flags = ("--upstream", ":1", "--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0", *NO_SERVERS)
     script = "echo application $(ulimit -Sn) sidecar $(grep 'open files' /proc/$PPID/limits) >&2"
     with running(tmp_path, "run", *flags, "--", "sh", "-c", script, python=limited(100, 900)) as program:
         found = until(lambda: re.search(r"application (\d+) sidecar \D+(\d+) ", program.text))

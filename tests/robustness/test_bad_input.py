@@ -12,18 +12,17 @@ import re
 import shutil
 import socket
 import ssl
-import subprocess
 import sys
 import time
-import urllib.request
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from pathlib import Path
 
 import pytest
 
 from tests.support.builders.pki import make_ca
-from tests.support.system.programs import Program, answering, environment, finished, running, until
+from tests.support.system.http import get
+from tests.support.system.programs import QUIET, Program, answering, finished, running, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -67,36 +66,18 @@ BAD: dict[str, tuple[str | bytes, str]] = {
 }  # fmt: skip
 
 
-@contextmanager
-def unprivileged(home: Path, *arguments: str) -> Iterator[Program]:
+def unprivileged(home: Path, *arguments: str) -> AbstractContextManager[Program]:
     """A program that may not read what is closed to it, also when root runs the tests."""
     if os.geteuid() != 0:
-        with running(home, *arguments) as program:
-            yield program
-        return
+        return running(home, *arguments)
     tool = shutil.which("setpriv")
     if tool is None:
         pytest.skip("root can read everything, and there is no setpriv (package util-linux)")
     gone = "-dac_override,-dac_read_search"
     wrapper = (tool, "--bounding-set", gone, "--inh-caps", gone, sys.executable)
-    program = Program.__new__(Program)
-    program.output = home / f"output-{time.monotonic_ns()}"
-    with program.output.open("wb") as file:
-        program.process = subprocess.Popen(
-            [*wrapper, "-m", "meshd", *arguments], env=environment(home), stdout=file, stderr=file, cwd=home
-        )
-    try:
-        yield program
-    finally:
-        if program.process.poll() is None:
-            program.process.kill()
-        program.process.wait()
-
-
-def get(url: str) -> str:
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with opener.open(url, timeout=60) as answer:
-        return str(answer.read(), "utf-8")
+    return running(
+        home, *arguments, python=("-c", f"import os, sys; os.execv({tool!r}, [*{wrapper!r}, *sys.argv[1:]])")
+    )
 
 
 @pytest.fixture(scope="module")
@@ -121,8 +102,7 @@ def control(home: Path) -> Iterator[Program]:
 
 @pytest.fixture(scope="module")
 def url(home: Path, control: Program) -> Iterator[str]:
-    quiet = ("--admin", "off", "--health", "off", "--stats", "off", "--access-log", "off")
-    with running(home, "gateway", "--port", "80=127.0.0.1:0", "--service-account", "door", *quiet) as program:
+    with running(home, "gateway", "--port", "80=127.0.0.1:0", "--service-account", "door", *QUIET) as program:
         where = program.wait_for(r"0\.0\.0\.0_80=(\S+)")[1]
         yield f"http://{where}/"
         assert program.stop() == 0

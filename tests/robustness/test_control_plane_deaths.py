@@ -16,20 +16,17 @@ import pytest
 
 from meshd.control.ca.tokens import TokenStore
 from tests.support.system.load import under_load
-from tests.support.system.programs import PATIENCE, Program, answering, running_forked
+from tests.support.system.programs import PATIENCE, QUIET, Program, Waiting, answering, replace_file, running_forked
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 DEATHS = 4
-QUIET = ("--admin", "off", "--stats", "off", "--health", "off", "--access-log", "off")
 TROUBLE = re.compile(r"Traceback|ERROR|left aside|cannot be|broken")
 
 
 def change(store: Path, state: Path, number: int) -> None:
     """Something new for everything that a control plane keeps: the store's last good, tokens, known services."""
-    temporary = store / ".new"
-    temporary.write_text(answering(8080).replace("TEXT", f"answer {number}"))
-    temporary.replace(store / "ingress.yaml")
+    replace_file(store / "ingress.yaml", answering(8080).replace("TEXT", f"answer {number}"))
     TokenStore(state / "tokens", time.time).create("default", f"account-{number}")
 
 
@@ -109,10 +106,9 @@ def test_deaths_in_the_middle_of_writing(tmp_path: Path) -> None:
             last = next(numbers)
             change(store, state, last)
             gateway.wait_for(r"(?s)failed.*(?:control plane responds|poll works again)")
-            deadline = time.monotonic() + PATIENCE
+            waiting = Waiting()
             while being_written(state):
-                assert time.monotonic() < deadline, "what the dead had begun is still there"
-                time.sleep(0.05)
+                waiting.pause("what the dead had begun is still there")
             tokens = TokenStore(state / "tokens", time.time).list()
             assert [each.service_account for each in tokens] == [f"account-{each}" for each in range(last + 1)]
             assert components.stop() == 0

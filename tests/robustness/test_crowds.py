@@ -11,11 +11,10 @@ from pathlib import Path
 import pytest
 
 from tests.support.system.load import Footprint, descriptors, needs_proc, resident, under_load
-from tests.support.system.programs import PATIENCE, Program, answering, running
+from tests.support.system.programs import PATIENCE, QUIET, Program, answering, running
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_proc]
 
-QUIET = ("--admin", "off", "--stats", "off", "--health", "off", "--access-log", "off")
 IDLE = 200
 SHORT = 3_000
 """Connections to each proxy, one request each."""

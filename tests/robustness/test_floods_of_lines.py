@@ -9,11 +9,10 @@ from pathlib import Path
 import pytest
 
 from meshd.net.log_limit import BURST
-from tests.support.system.programs import PATIENCE, Program, answering, running
+from tests.support.system.programs import PATIENCE, QUIET, Program, answering, running
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
-QUIET = ("--admin", "off", "--stats", "off", "--health", "off", "--access-log", "off")
 TIMES = 300
 
 

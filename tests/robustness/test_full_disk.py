@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.system.load import disk, fill, under_load
-from tests.support.system.programs import answering, running, until
+from tests.support.system.programs import NO_SERVERS, answering, running, until
 
 __all__ = ["disk"]
 
@@ -18,8 +18,6 @@ pytestmark = [
     pytest.mark.timeout(300),
     pytest.mark.skipif(os.geteuid() != 0, reason="only root may mount a small disk"),
 ]
-
-QUIET = ("--admin", "off", "--health", "off", "--stats", "off")
 
 
 @pytest.mark.long
@@ -30,7 +28,16 @@ def test_full_and_free_again(tmp_path: Path, disk: Path) -> None:
     config.write_text(answering(8080).replace("TEXT", "before"))
     control = ("control", "--store", str(store), "--state", str(disk / "control"), "--listen", "127.0.0.1:0")
     log, manifest = disk / "access.log", disk / "gateway" / "manifest.json"
-    door = ("gateway", "--port", "8080=127.0.0.1:0", "--state", str(disk / "gateway"), "--access-log", str(log), *QUIET)
+    door = (
+        "gateway",
+        "--port",
+        "8080=127.0.0.1:0",
+        "--state",
+        str(disk / "gateway"),
+        "--access-log",
+        str(log),
+        *NO_SERVERS,
+    )
     kept = disk / "control" / "last-good" / "index.json"
     with ExitStack() as programs:
         components = programs.enter_context(running(tmp_path, *control, "--console", "off"))

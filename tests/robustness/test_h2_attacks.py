@@ -8,10 +8,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.net.address import Address
-from tests.support.builders.snapshots import gateway_to
 from tests.support.fakes.raw_http import (
-    BACKEND,
     SMUGGLED,
     Field,
     H2Request,
@@ -129,18 +126,6 @@ ATTACKS = [
     H2Request("cookies in crumbs", h2_fields((b"cookie", b"a=b"), (b"cookie", b"c=d")), reached=(b"/x",)),
     H2Request("te: trailers", h2_fields((b"te", b"trailers")), reached=(b"/x",)),
 ]  # fmt: skip
-
-
-@pytest.fixture
-async def recorder() -> Recorder:
-    return Recorder()
-
-
-@pytest.fixture
-async def harness(nursery, recorder) -> RunningProxy:
-    made = await RunningProxy.start(nursery, gateway_to(BACKEND, http={"path_normalization": "BASE"}))
-    await nursery.start(recorder.upstream.run, made.network, Address.parse(BACKEND))
-    return made
 
 
 @pytest.mark.parametrize("attack", ATTACKS, ids=lambda attack: attack.name.replace(" ", "_"))

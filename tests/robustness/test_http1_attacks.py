@@ -12,10 +12,7 @@ import pytest
 import trio
 
 from meshd.errors import ConnectionLost
-from meshd.net.address import Address
-from tests.support.builders.snapshots import gateway_to
 from tests.support.fakes.raw_http import (
-    BACKEND,
     GET,
     SMUGGLED,
     Recorder,
@@ -199,26 +196,14 @@ ATTACKS = [
 ]  # fmt: skip
 
 
-@pytest.fixture
-async def recorder() -> Recorder:
-    return Recorder()
-
-
-@pytest.fixture
-async def rig(nursery, recorder) -> RunningProxy:
-    made = await RunningProxy.start(nursery, gateway_to(BACKEND, http={"path_normalization": "BASE"}))
-    await nursery.start(recorder.upstream.run, made.network, Address.parse(BACKEND))
-    return made
-
-
 @pytest.mark.parametrize("attack", ATTACKS, ids=lambda attack: attack.name.replace(" ", "_"))
-async def test_attack(autojump_clock, rig: RunningProxy, recorder: Recorder, attack: Attack) -> None:
-    statuses, _ = await send_http1(rig, attack.sent)
+async def test_attack(autojump_clock, harness: RunningProxy, recorder: Recorder, attack: Attack) -> None:
+    statuses, _ = await send_http1(harness, attack.sent)
     check(recorder, attack, statuses)
     recorder.clear()
-    assert (await send_http1(rig, GET))[0] == [200], "others are served"
+    assert (await send_http1(harness, GET))[0] == [200], "others are served"
     assert recorder.messages[0].target == b"/good"
-    assert bugs(rig) == 0
+    assert bugs(harness) == 0
 
 
 def check(recorder: Recorder, attack: Attack, statuses: list[int]) -> None:
@@ -230,22 +215,22 @@ def check(recorder: Recorder, attack: Attack, statuses: list[int]) -> None:
 
 
 @pytest.mark.parametrize("rate", [1, 7])
-async def test_attacks_in_small_pieces(autojump_clock, rig: RunningProxy, recorder: Recorder, rate: int) -> None:
+async def test_attacks_in_small_pieces(autojump_clock, harness: RunningProxy, recorder: Recorder, rate: int) -> None:
     """How the bytes are cut changes nothing that reaches the backend."""
     for attack in (each for each in ATTACKS if len(each.sent) < 500):
         recorder.clear()
-        statuses, _ = await send_http1(rig, attack.sent, rate=rate)
+        statuses, _ = await send_http1(harness, attack.sent, rate=rate)
         try:
             check(recorder, attack, statuses)
         except AssertionError as error:
             raise AssertionError(attack.name) from error
 
 
-async def test_a_request_cut_anywhere_is_none(autojump_clock, rig: RunningProxy, recorder: Recorder) -> None:
+async def test_a_request_cut_anywhere_is_none(autojump_clock, harness: RunningProxy, recorder: Recorder) -> None:
     whole = post(b"Content-Length: 5", body=b"12345")
     for end in range(1, len(whole)):
         recorder.clear()
-        await send_http1(rig, whole[:end], end=True)
+        await send_http1(harness, whole[:end], end=True)
         assert recorder.messages == []
         assert recorder.malformed == []
 
@@ -261,9 +246,9 @@ async def test_a_request_cut_anywhere_is_none(autojump_clock, rig: RunningProxy,
     ids=["silent", "slow head", "slow body", "slow chunk"],
 )
 async def test_slow_clients_are_given_up(
-    autojump_clock, rig: RunningProxy, sent: bytes, status: int | None, most: float
+    autojump_clock, harness: RunningProxy, sent: bytes, status: int | None, most: float
 ) -> None:
-    connection = await rig.connect(sent)
+    connection = await harness.connect(sent)
     got = b""
     start = trio.current_time()
     with trio.fail_after(most):
@@ -274,11 +259,11 @@ async def test_slow_clients_are_given_up(
             pass
     assert statuses_of(got) == ([] if status is None else [status])
     assert trio.current_time() - start <= most
-    assert bugs(rig) == 0
+    assert bugs(harness) == 0
 
 
-async def test_a_byte_a_second_is_no_head(autojump_clock, rig: RunningProxy, recorder: Recorder) -> None:
-    connection = await rig.connect()
+async def test_a_byte_a_second_is_no_head(autojump_clock, harness: RunningProxy, recorder: Recorder) -> None:
+    connection = await harness.connect()
     start = trio.current_time()
 
     async def dribble() -> None:
@@ -293,9 +278,9 @@ async def test_a_byte_a_second_is_no_head(autojump_clock, rig: RunningProxy, rec
 
 
 async def test_who_never_reads_holds_little_and_not_for_ever(
-    autojump_clock, rig: RunningProxy, recorder: Recorder
+    autojump_clock, harness: RunningProxy, recorder: Recorder
 ) -> None:
-    connection = await rig.connect()
+    connection = await harness.connect()
     start = trio.current_time()
 
     async def pour() -> None:
@@ -332,9 +317,9 @@ SPOOFED = [
 ]
 
 
-async def test_who_a_stranger_says_he_is(autojump_clock, rig: RunningProxy, recorder: Recorder) -> None:
+async def test_who_a_stranger_says_he_is(autojump_clock, harness: RunningProxy, recorder: Recorder) -> None:
     statuses, _ = await send_http1(
-        rig, head(*SPOOFED, b"x-request-id: chosen", b"x-forwarded-for: 127.0.0.1", b"x-forwarded-proto: https")
+        harness, head(*SPOOFED, b"x-request-id: chosen", b"x-forwarded-for: 127.0.0.1", b"x-forwarded-proto: https")
     )
     assert statuses == [200]
     (message,) = recorder.messages

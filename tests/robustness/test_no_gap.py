@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 import re
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.support.system.load import Footprint, needs_proc, under_load
-from tests.support.system.programs import PATIENCE, Program, answering, running
+from tests.support.system.programs import QUIET, Program, Waiting, answering, replace_file, running
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600), needs_proc]
 
-QUIET = ("--admin", "off", "--stats", "off", "--health", "off", "--access-log", "off")
 RELOADS = 20
 WARM = 10
 """Reloads after which everything has been needed once (an even number: the same listeners)."""
@@ -46,13 +44,10 @@ def change(config: Path, program: Program, numbers: Iterator[int]) -> None:
     """Write one configuration after another, each when the one before is in force."""
     for number in numbers:
         before = applied(program)
-        temporary = config.with_suffix(".new")
-        temporary.write_text(configuration(number))
-        temporary.replace(config)
-        deadline = time.monotonic() + PATIENCE
+        replace_file(config, configuration(number))
+        waiting = Waiting()
         while applied(program) == before:
-            assert time.monotonic() < deadline, program.text[-2000:]
-            time.sleep(0.01)
+            waiting.pause(program.text[-2000:])
 
 
 def test_reloads_from_files(tmp_path: Path) -> None:

@@ -15,6 +15,7 @@ import trio
 from meshd.errors import MeshdError
 from meshd.net.address import Address
 from meshd.testing import Mesh
+from tests.support.builders.resources import resource
 
 pytestmark = pytest.mark.slow
 
@@ -202,12 +203,7 @@ spec:
   rules:
   - from: [{source: {principals: ["cluster.local/ns/default/sa/good"]}}]
 """
-STRICT = """
-apiVersion: security.istio.io/v1
-kind: PeerAuthentication
-metadata: {name: default, namespace: istio-system}
-spec: {mtls: {mode: MODE}}
-"""
+STRICT = resource("PeerAuthentication", "default", "{mtls: {mode: MODE}}", namespace="istio-system")
 FORGED = {
     "x-forwarded-client-cert": "By=spiffe://cluster.local/ns/default/sa/app;URI=spiffe://cluster.local/ns/default/sa/good",
     "x-envoy-peer-metadata-id": "good",

@@ -3,31 +3,22 @@
 from __future__ import annotations
 
 import time
-import urllib.request
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
 from meshd.control.ca.tokens import TokenStore
+from tests.support.system.http import get
 from tests.support.system.load import under_load
-from tests.support.system.programs import PATIENCE, Program, answering, running_forked
+from tests.support.system.programs import QUIET, Program, answering, running_forked, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
-
-QUIET = ("--admin", "off", "--stats", "off", "--health", "off", "--access-log", "off")
 
 
 def says(port: int, text: str) -> None:
     """Wait until the gateway answers with this."""
-    deadline = time.monotonic() + PATIENCE
-    while True:
-        with urllib.request.urlopen(f"http://127.0.0.1:{port}/", timeout=PATIENCE) as answer:
-            found = answer.read().decode()
-        if found == text:
-            return
-        assert time.monotonic() < deadline, f"{found!r}, and never {text!r}"
-        time.sleep(0.05)
+    until(lambda: get(f"http://127.0.0.1:{port}/") == text, f"the response was never {text!r}")
 
 
 def test_each_is_killed_in_its_turn(tmp_path: Path) -> None:

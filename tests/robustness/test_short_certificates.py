@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
-import time
-import urllib.error
-import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from tests.support.system.http import application, fetch
 from tests.support.system.load import under_load
-from tests.support.system.programs import PATIENCE
+from tests.support.system.programs import QUIET, Waiting
 from tests.support.system.programs import running_forked as running
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
@@ -31,43 +27,25 @@ spec:
   trafficPolicy: {connectionPool: {http: {maxRequestsPerConnection: 1}}}
 """
 """An open connection outlives its certificates, so every request has one of its own."""
-QUIET = ("--admin", "off", "--health", "off", "--stats", "off", "--access-log", "off")
 
 
 @pytest.fixture
-def app(tmp_path: Path) -> Iterator[int]:
+def app() -> Iterator[int]:
     """A service that knows nothing of the mesh."""
-    port = tmp_path / "port"
-    code = "import sys, http.server as h; s = h.ThreadingHTTPServer(('127.0.0.1', 0), h.SimpleHTTPRequestHandler); "
-    code += (
-        "open('port.new', 'w').write(str(s.server_port)); import os; os.rename('port.new', 'port'); s.serve_forever()"
-    )
-    log = subprocess.DEVNULL
-    with subprocess.Popen([sys.executable, "-c", code], cwd=tmp_path, stderr=log) as process:
-        deadline = time.monotonic() + PATIENCE
-        while not port.exists():
-            assert time.monotonic() < deadline
-            time.sleep(0.02)
-        yield int(port.read_text())
-        process.kill()
+    with application() as server:
+        yield server.server_port
 
 
 def call(port: int) -> tuple[int, str]:
     """Status, and what the mesh says of a failure."""
-    request = urllib.request.Request("http://hello/port")
-    request.set_proxy(f"127.0.0.1:{port}", "http")
-    try:
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=PATIENCE) as answer:
-            return answer.status, ""
-    except urllib.error.HTTPError as error:
-        return error.code, error.headers["x-meshd-reason"] or ""
+    response = fetch("http://hello/port", proxy=f"127.0.0.1:{port}")
+    return response.status, response.headers["x-meshd-reason"] or ""
 
 
 def wait_status(port: int, status: int) -> str:
-    deadline = time.monotonic() + PATIENCE
+    waiting = Waiting()
     while (got := call(port))[0] != status:
-        assert time.monotonic() < deadline, got
-        time.sleep(0.1)
+        waiting.pause(got)
     return got[1]
 
 

@@ -12,56 +12,17 @@ from pathlib import Path
 import attrs
 import pytest
 
-from tests.support.system.programs import PATIENCE, Program, running
+from tests.support.builders.resources import HTTP_AND_TCP
+from tests.support.system.load import MIB, resident
+from tests.support.system.programs import PATIENCE, QUIET, Program, running
 
 pytestmark = pytest.mark.slow
 
 
-MIB = 1024 * 1024
 SIZE = 100 * MIB
 BLOCK = bytes(range(256)) * 4096
 ROOM = 24 * MIB
 """What the proxy may grow by: buffers of sockets are the kernel's, and a heap has its moods."""
-
-CONFIG = """
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: door}
-spec:
-  selector: {istio: ingressgateway}
-  servers:
-  - port: {number: 80, name: http, protocol: HTTP}
-    hosts: ["*"]
-  - port: {number: 81, name: tcp, protocol: TCP}
-    hosts: ["*"]
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: through}
-spec:
-  hosts: ["*"]
-  gateways: [door]
-  http:
-  - route:
-    - destination: {host: backend.example, port: {number: 80}}
-  tcp:
-  - match: [{port: 81}]
-    route:
-    - destination: {host: backend.example, port: {number: 81}}
----
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: backend}
-spec:
-  hosts: [backend.example]
-  location: MESH_EXTERNAL
-  resolution: STATIC
-  ports:
-  - {number: 80, name: http, protocol: HTTP, targetPort: BACKEND}
-  - {number: 81, name: tcp, protocol: TCP, targetPort: BACKEND}
-  endpoints:
-  - address: 127.0.0.1
-"""
 
 
 @attrs.define
@@ -132,16 +93,10 @@ def door(tmp_path_factory) -> Iterator[tuple[Program, socket.socket]]:
     home: Path = tmp_path_factory.mktemp("door")
     with socket.create_server(("127.0.0.1", 0)) as backend:
         backend.settimeout(PATIENCE)
-        (home / "mesh.yaml").write_text(CONFIG.replace("BACKEND", str(backend.getsockname()[1])))
+        (home / "mesh.yaml").write_text(HTTP_AND_TCP.replace("BACK", str(backend.getsockname()[1])))
         ports = ("--port", "80=127.0.0.1:0", "--port", "81=127.0.0.1:0")
-        off = ("--admin", "off", "--health", "off", "--stats", "off", "--access-log", "off")
-        with running(home, "gateway", "--config", str(home / "mesh.yaml"), *ports, *off) as program:
+        with running(home, "gateway", "--config", str(home / "mesh.yaml"), *ports, *QUIET) as program:
             yield program, backend
-
-
-def resident(program: Program) -> int:
-    """Bytes."""
-    return int(Path(f"/proc/{program.process.pid}/statm").read_text().split()[1]) * 4096
 
 
 def read_all(sock: socket.socket, *, chunked: bool) -> str:

@@ -12,11 +12,10 @@ from meshd.app.proxy import discovery
 from meshd.app.settings import ControlAccess
 from meshd.app.state import remember_control
 from meshd.errors import StartError
-from tests.support.system.programs import finished
+from tests.support.system.programs import NO_SERVERS, finished
 from tests.support.system.programs import running_forked as running
 
 SIDECAR = ("sidecar", "--upstream", ":1", "--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0")
-QUIET = ("--admin", "off", "--health", "off", "--stats", "off")
 
 
 def test_what_is_remembered_is_no_secret(tmp_path: Path) -> None:
@@ -65,7 +64,7 @@ def test_another_port_is_no_other_proxy(tmp_path: Path) -> None:
 def test_a_restart_without_its_control_plane(tmp_path: Path) -> None:
     (tmp_path / "store").mkdir()
     control = ("control", "--store", "store", "--state", "control", "--listen", "127.0.0.1:0", "--console", "off")
-    sidecar = (*SIDECAR, *QUIET, "--service", "s", "--state", "sidecar")
+    sidecar = (*SIDECAR, *NO_SERVERS, "--service", "s", "--state", "sidecar")
     with running(tmp_path, *control) as components:
         components.wait_for("INFO serving")
         with running(tmp_path, *sidecar) as program:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import base64
-
 import pytest
 import trio
 
@@ -13,6 +11,7 @@ from meshd.protocol.snapshot.cluster import TlsMode
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import mesh_config
 from tests.support.builders.tls import CA, OTHER_CA, issue, needs_messages, secret_of, tls_client
+from tests.support.builders.tokens import basic
 from tests.support.fakes.backends import answer, reset
 from tests.support.mesh.nginx import TLS, certificate, config_map, ingress, secret
 from tests.support.mesh.proxies import CLIENT, CLOSED, GATEWAY, SERVICES, start_proxy
@@ -24,10 +23,6 @@ BASIC = {"auth-type": "basic", "auth-secret": "users"}
 AUTH_URL = {"auth-url": "http://login.default.svc.cluster.local/check", "auth-response-headers": "x-user"}
 INSIDE, OUTSIDE = {"whitelist-source-range": f"{CLIENT}/32"}, {"whitelist-source-range": "192.0.2.0/24"}
 ANY = {"satisfy": "any"}
-
-
-def login(credentials: str) -> dict[str, str]:
-    return {"authorization": f"Basic {base64.b64encode(credentials.encode()).decode()}"}
 
 
 def site(**annotations: dict[str, str]) -> str:
@@ -72,12 +67,12 @@ async def test_a_client_forges_no_header_of_the_gateway(nursery: trio.Nursery, a
 async def test_passwords(nursery: trio.Nursery, autojump_clock) -> None:
     passwords = [PASSWORDS]
     proxy = await start_proxy(nursery, site(a=BASIC), GATEWAY, secret=lambda _name: passwords[0])
-    assert await proxy.status("/a", login("ann:right")) == 200
+    assert await proxy.status("/a", basic("ann:right")) == 200
     assert proxy.received("authorization") is None
-    for headers in ({}, *map(login, ("ann:wrong", "ann:wrong", "ann:", "bob:right", "#eve:right", "nobody:right"))):
+    for headers in ({}, *map(basic, ("ann:wrong", "ann:wrong", "ann:", "bob:right", "#eve:right", "nobody:right"))):
         assert await proxy.status("/a", headers) == 401, headers
     for passwords[0], status in (("ann:{PLAIN}changed", 401), ("", 503)):
-        assert await proxy.status("/a", login("ann:right")) == status
+        assert await proxy.status("/a", basic("ann:right")) == status
 
 
 async def test_the_authorization_service(nursery: trio.Nursery, autojump_clock) -> None:
@@ -107,11 +102,11 @@ async def test_several_checks(nursery: trio.Nursery, autojump_clock) -> None:
         return [each for each in paths if await proxy.status(f"/{each}", {"x-user": "forged", **headers}) == 200]
 
     assert await served({}) == ["inside", "service"]
-    assert await served(login("ann:right")) == ["all", "inside", "password", "service"]
+    assert await served(basic("ann:right")) == ["all", "inside", "password", "service"]
     proxy.login.default = answer(403)
     assert await served({}) == ["inside"]
     assert proxy.received("x-user") is None
-    assert await served(login("ann:right")) == ["inside", "password", "service"]
+    assert await served(basic("ann:right")) == ["inside", "password", "service"]
     assert proxy.received("x-user") is None
 
 

@@ -8,7 +8,7 @@ import pytest
 import trio
 import trio.testing
 
-from tests.support.builders.envoy import typed
+from tests.support.builders.envoy import bearer, typed
 from tests.support.builders.envoy_filters import envoy_filter, inserted, security
 from tests.support.builders.tokens import Signer
 from tests.support.fakes.backends import answer, hang, reset
@@ -23,10 +23,6 @@ PREFLIGHT = {"origin": "http://b.test", "access-control-request-method": "GET"}
 TOKEN_REQUIRED = security(
     "AuthorizationPolicy", {"rules": [{"from": [{"source": {"requestPrincipals": ["me/anna"]}}]}]}
 )
-
-
-def bearer(signer: Signer, **claims: Any) -> dict[str, str]:
-    return {"authorization": f"Bearer {signer.token(**claims)}"}
 
 
 def authentication(**rule: Any) -> str:

@@ -11,6 +11,7 @@ import pytest
 
 import meshd.testing
 from tests.support.builders.resources import virtual_service
+from tests.support.system.programs import run_command
 
 ROOT = Path(__file__).parents[2]
 
@@ -50,13 +51,10 @@ def test_others_are_left_alone():
 def run(directory: Path, *more: str) -> str:
     """The output of a pytest without the plugins of this machine: their imports, and the rewriting of meshd, take long."""
     alone = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": str(ROOT), "COLUMNS": "150"}
-    result = subprocess.run(
+    result = run_command(
         [sys.executable, "-m", "pytest", "-p", "meshd.testing.plugin", "-p", "no:cacheprovider", "-rA", *more],
         cwd=directory,
         env={**os.environ, **alone},
-        capture_output=True,
-        text=True,
-        check=False,
     )
     return result.stdout + result.stderr
 

@@ -10,19 +10,19 @@ import shutil
 import socket
 import ssl
 import subprocess
-import threading
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, closing, contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
 
 from tests.support.builders.pki import make_ca
 from tests.support.fakes.acme import HOST, SITE
+from tests.support.servers.web import listens
+from tests.support.system.http import Handler, ThreadedServer
 from tests.support.system.namespaces import alone_with
-from tests.support.system.programs import PATIENCE, Program, running, until
+from tests.support.system.programs import PATIENCE, QUIET, Program, running, until
 
 pytestmark = pytest.mark.slow
 
@@ -43,11 +43,6 @@ def home(tmp_path: Path) -> Iterator[Path]:
         yield tmp_path
 
 
-def listens() -> bool:
-    with socket.socket() as client:
-        return client.connect_ex(("127.0.0.1", AUTHORITY)) == 0
-
-
 @contextmanager
 def server(home: Path, *command: str) -> Iterator[None]:
     """A program that finds the host at the loopback address."""
@@ -59,7 +54,7 @@ def server(home: Path, *command: str) -> Iterator[None]:
         ["unshare", "--mount", "sh", "-c", script, "-", *command], cwd=home, env=environment
     ) as child:
         try:
-            until(listens, f"{command[0]} does not listen")
+            until(lambda: listens(AUTHORITY), f"{command[0]} does not listen")
             yield
         finally:
             child.kill()
@@ -99,11 +94,11 @@ def relay(home: Path) -> Iterator[Counter[str]]:
     steps: Counter[str] = Counter()
     trusting = ssl.create_default_context(cafile=home / "roots.pem")
 
-    class Handler(BaseHTTPRequestHandler):
+    class Page(Handler):
         protocol_version = "HTTP/1.1"
 
         def forward(self) -> None:
-            body = self.rfile.read(int(self.headers.get("content-length") or 0))
+            body = self.read_body()
             connection = http.client.HTTPSConnection("localhost", AUTHORITY, context=trusting, timeout=PATIENCE)
             with closing(connection):
                 connection.request(self.command, self.path, body, dict(self.headers))
@@ -115,37 +110,33 @@ def relay(home: Path) -> Iterator[Counter[str]]:
             if steps[step] == 1:
                 self.close_connection = True
                 return
-            self.send_response(response.status)
-            for name in ("replay-nonce", "location", "retry-after", "content-type"):
-                if value := response.getheader(name):
-                    self.send_header(name, value)
-            self.send_header("content-length", str(len(data)))
-            self.end_headers()
-            self.wfile.write(data)
+            names = ("replay-nonce", "location", "retry-after", "content-type")
+            self.reply(response.status, data, [each for each in response.getheaders() if each[0].lower() in names])
 
-        do_GET = do_HEAD = do_POST = forward  # noqa: N815 - the names of the standard library
+        do_GET = do_HEAD = do_POST = forward
 
-        def log_message(self, *_: object) -> None:
-            """Tests read the log of the gateway."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(home / "server.pem")
+    with ThreadedServer(Page, port=RELAY, tls=context):
+        yield steps
 
-    with ThreadingHTTPServer(("127.0.0.1", RELAY), Handler) as front:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        context.load_cert_chain(home / "server.pem")
-        front.socket = context.wrap_socket(front.socket, server_side=True)
-        threading.Thread(target=front.serve_forever, daemon=True).start()
-        try:
-            yield steps
-        finally:
-            front.shutdown()
+
+def port_server(port: int) -> ThreadedServer:
+    """An HTTP server that responds with its port and the path."""
+
+    class Page(Handler):
+        def do_GET(self) -> None:
+            self.reply(200, f"{port} {self.path}".encode())
+
+    return ThreadedServer(Page, port=port)
 
 
 def gateway(
     home: Path, directory: str, *, https: int = 443, site: tuple[str, ...] = ("--config", "site.yaml")
 ) -> AbstractContextManager[Program]:
     ports = ("--port", "80=127.0.0.1:80", "--port", f"443=127.0.0.1:{https}")
-    small = ("--admin", "off", "--health", "off", "--stats", "off", "--access-log", "off")
     acme = ("--acme", "you@example.com", "--acme-directory", directory, "--acme-ca-file", "roots.pem")
-    return running(home, "gateway", *site, "--state", "state", *ports, *small, *acme)
+    return running(home, "gateway", *site, "--state", "state", *ports, *QUIET, *acme)
 
 
 @pytest.mark.parametrize("start", [pebble, step_ca])
@@ -182,24 +173,6 @@ def test_a_published_site_needs_no_file(home: Path) -> None:
         assert fetch(http.client.HTTPConnection("127.0.0.1"), "/")[0] == 301
         assert fetch(http.client.HTTPConnection("127.0.0.1"), "/", "localhost") == (200, b"4000 /")
         assert fetch(http.client.HTTPConnection("127.0.0.1"), "/", "other.example.com")[0] == 404
-
-
-@contextmanager
-def port_server(port: int) -> Iterator[None]:
-    """An HTTP server that responds with its port and the path."""
-
-    class Handler(BaseHTTPRequestHandler):
-        def do_GET(self) -> None:
-            self.send_response(200)
-            self.end_headers()
-            self.wfile.write(f"{port} {self.path}".encode())
-
-    with ThreadingHTTPServer(("127.0.0.1", port), Handler) as backend:
-        threading.Thread(target=backend.serve_forever, daemon=True).start()
-        try:
-            yield
-        finally:
-            backend.shutdown()
 
 
 @pytest.mark.long

@@ -11,16 +11,16 @@ import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from hashlib import sha256
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import attrs
 import pytest
 from cryptography import x509
 
-from tests.support.builders.pki import make_ca
+from tests.support.builders.pki import make_ca, tls_server
 from tests.support.fakes.acme import HOST, SITE, FakeAuthority, Wanted
-from tests.support.system.programs import PATIENCE, Program, running_forked
+from tests.support.system.http import Handler, ThreadedServer
+from tests.support.system.programs import PATIENCE, QUIET, Program, running_forked
 
 PROOF = x509.ObjectIdentifier("1.3.6.1.5.5.7.1.31")
 
@@ -81,46 +81,30 @@ def serving(directory: Path) -> Iterator[Site]:
     ca, lock = make_ca(), threading.Lock()
     identity = ca.issue(dns=["localhost"])
     (directory / "roots.pem").write_text(ca.pem)
-    (directory / "server.pem").write_text(identity.chain_pem + identity.key_pem)
 
-    class Handler(BaseHTTPRequestHandler):
+    class Page(Handler):
         protocol_version = "HTTP/1.1"
 
         def answer(self) -> None:
-            body = self.rfile.read(int(self.headers.get("content-length") or 0))
+            body = self.read_body()
             with lock:
                 status, headers, data = site.authority.respond(self.command, self.path, body)
-            self.send_response(status)
-            for name, value in {**headers, "content-length": str(len(data))}.items():
-                self.send_header(name, value)
-            self.end_headers()
-            self.wfile.write(data if self.command != "HEAD" else b"")
+            self.reply(status, data if self.command != "HEAD" else b"", headers.items())
 
-        do_GET = do_HEAD = do_POST = answer  # noqa: N815 - the names of the standard library
+        do_GET = do_HEAD = do_POST = answer
 
-        def log_message(self, *_: object) -> None:
-            """Tests read the log of the gateway."""
-
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        context.load_cert_chain(directory / "server.pem")
-        server.socket = context.wrap_socket(server.socket, server_side=True)
+    with ThreadedServer(Page, tls=tls_server(identity)) as server:
         site = Site(FakeAuthority(f"https://localhost:{server.server_port}", time.time))
         site.authority.check = site.verify
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        try:
-            yield site
-        finally:
-            server.shutdown()
+        yield site
 
 
 def gateway(directory: Path, site: Site) -> tuple[str, ...]:
     (directory / "site.yaml").write_text(SITE)
     ports = ("--port", "80=127.0.0.1:0", "--port", "443=127.0.0.1:0")
-    small = ("--admin", "off", "--health", "off", "--stats", "off", "--access-log", "off")
     acme = ("--acme", "you@example.com", "--acme-directory", f"{site.authority.url}/directory")
     files = ("--config", str(directory / "site.yaml"), "--state", str(directory / "state"))
-    return ("gateway", *files, *ports, *small, *acme, "--acme-ca-file", str(directory / "roots.pem"))
+    return ("gateway", *files, *ports, *QUIET, *acme, "--acme-ca-file", str(directory / "roots.pem"))
 
 
 @pytest.mark.slow

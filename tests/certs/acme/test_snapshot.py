@@ -16,15 +16,14 @@ from meshd.certs.acme.snapshot import (
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.documents.source import read_entries
 from meshd.config.model.mesh import Mesh
-from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
 from meshd.config.yaml.loader import Loader
 from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
 from meshd.protocol.snapshot.matching import select_virtual_host
 from meshd.protocol.snapshot.root import SecretRef, Snapshot
 from meshd.protocol.snapshot.route import VirtualHost
+from tests.support.builders.compiled import GATEWAY
 
-SCOPE = ProxyAttributes(kind="gateway", namespace="istio-system", labels=(("istio", "ingressgateway"),))
 HTTPS = "port: {number: 443, name: https, protocol: HTTPS}"
 HTTP = "port: {number: 80, name: http, protocol: HTTP}"
 
@@ -55,7 +54,7 @@ spec:
             assert entry.document is not None, entry.findings
             yield entry.document
 
-    return compile_snapshot(Mesh.of(tuple(documents())), SCOPE)
+    return compile_snapshot(Mesh.of(tuple(documents())), GATEWAY)
 
 
 def chain(snapshot: Snapshot, name: str, alpn: str = "h2") -> str:

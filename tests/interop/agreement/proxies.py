@@ -14,8 +14,6 @@ import pytest
 import trio
 import trio.testing
 
-from meshd.config.compiler.snapshot import compile_snapshot
-from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
@@ -26,9 +24,9 @@ from tests.interop.agreement import istiod
 from tests.interop.agreement.calls import LOG, Called, Outcome, Stage, backend, domain, outcome, play
 from tests.interop.agreement.scenario import AUTHORIZER, Host, Scenario
 from tests.interop.translated import clusters_of
-from tests.support.builders.compiled import GATEWAY
-from tests.support.builders.documents import documents
+from tests.support.builders.compiled import GATEWAY, compiled
 from tests.support.builders.envoy import http_listener
+from tests.support.builders.resources import manifest
 from tests.support.fakes.connections import open_sockets
 from tests.support.mesh.engine import RunningProxy
 from tests.support.servers.envoy import real_envoy
@@ -274,7 +272,7 @@ def _compiled(scenario: Scenario, places: Places) -> Snapshot:
     """What its caller's proxy must do."""
     labels = (("topology.istio.io/locality", scenario.here),) if scenario.here else ()
     scope = GATEWAY if scenario.authorizer else ProxyAttributes(labels=labels)
-    return compile_snapshot(Mesh.of(documents(_documents(scenario, places))), scope)
+    return compiled(_documents(scenario, places), scope)
 
 
 def _documents(scenario: Scenario, places: Places) -> str:
@@ -293,17 +291,17 @@ def _documents(scenario: Scenario, places: Places) -> str:
         ]
         port = {"number": 80, "name": "web", "protocol": _protocol(scenario, service)}
         spec = {"hosts": [name], "location": "MESH_EXTERNAL", "resolution": "STATIC", "ports": [port]}
-        made.append(_document("ServiceEntry", name, spec | {"endpoints": endpoints}))
+        made.append(manifest("ServiceEntry", name, spec | {"endpoints": endpoints}))
         if scenario.session and not service:
             *_, header = scenario.session.rpartition("header ")
             label = "istio.io/persistent-session" + ("-header" if header != scenario.session else "")
             made[-1]["metadata"]["labels"] = {label: header}
     called = domain(scenario)
     if scenario.policy:
-        made.append(_document("DestinationRule", called, {"host": called, "trafficPolicy": scenario.policy}))
+        made.append(manifest("DestinationRule", called, {"host": called, "trafficPolicy": scenario.policy}))
     http = _named(scenario, {"route": [{"destination": {"host": ""}}], **scenario.http})
     bound = {"gateways": ["default/edge"]} if scenario.authorizer else {}
-    made.append(_document("VirtualService", called, {"hosts": [called], "http": [http], **bound}))
+    made.append(manifest("VirtualService", called, {"hosts": [called], "http": [http], **bound}))
     if scenario.authorizer:
         made += _asking(scenario)
     return "\n---\n".join(json.dumps(each) for each in made)
@@ -313,22 +311,13 @@ def _asking(scenario: Scenario) -> list[dict[str, Any]]:
     """A gateway that asks about everything."""
     ((kind, given),) = scenario.authorizer.items()
     provider = {"name": "p", kind: {"service": domain(scenario, AUTHORIZER), "port": 80, **given}}
-    settings = {
-        "apiVersion": "v1",
-        "kind": "ConfigMap",
-        "metadata": {"name": "istio", "namespace": "istio-system"},
-        "data": {"mesh": json.dumps({"extensionProviders": [provider]})},
-    }
+    mesh = json.dumps({"extensionProviders": [provider]})
+    settings = manifest("ConfigMap", "istio", {"mesh": mesh}, namespace="istio-system")
     server = {"port": {"number": 80, "name": "http", "protocol": "HTTP"}, "hosts": ["*"]}
-    policy = _document("AuthorizationPolicy", "ask", {"action": "CUSTOM", "provider": {"name": "p"}, "rules": [{}]})
-    policy["apiVersion"] = "security.istio.io/v1"
+    policy = manifest("AuthorizationPolicy", "ask", {"action": "CUSTOM", "provider": {"name": "p"}, "rules": [{}]})
     policy["metadata"]["namespace"] = "istio-system"
-    gateway = _document("Gateway", "edge", {"selector": {"istio": "ingressgateway"}, "servers": [server]})
+    gateway = manifest("Gateway", "edge", {"selector": {"istio": "ingressgateway"}, "servers": [server]})
     return [settings, policy, gateway]
-
-
-def _document(kind: str, name: str, spec: Mapping[str, Any]) -> dict[str, Any]:
-    return {"apiVersion": "networking.istio.io/v1", "kind": kind, "metadata": {"name": name}, "spec": spec}
 
 
 def _named(scenario: Scenario, value: Any) -> Any:

@@ -22,6 +22,7 @@ from tests.support.builders.compiled import GATEWAY, compiled
 from tests.support.builders.corpus import corpus_path
 from tests.support.builders.exchanges import exchange
 from tests.support.builders.mixer import HTTPBIN_ENTRY, HTTPBIN_GATEWAY, MODEL, POLICY, program, settings, template
+from tests.support.builders.resources import resource
 from tests.support.fakes import backends as fakes
 from tests.support.mesh.engine import RunningProxy
 
@@ -171,12 +172,7 @@ async def test_without_an_answer_nobody_passes(mesh: Mesh, caplog: pytest.LogCap
     assert b"meshd_mixer_adapter_calls_total" + counted in page
 
 
-MESH = """
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: istio, namespace: istio-system}
-data: {mesh: "policyCheckFailOpen: true"}
-"""
+MESH = resource("ConfigMap", "istio", '{mesh: "policyCheckFailOpen: true"}', namespace="istio-system")
 
 
 async def test_policies_may_fail_open(mesh: Mesh) -> None:

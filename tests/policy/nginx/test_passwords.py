@@ -10,6 +10,7 @@ import pytest
 from meshd.control.sources.kubernetes.cache import is_relevant_object
 from meshd.policy.nginx.passwords import verify
 from tests.support.builders.compiled import GATEWAY, compiled
+from tests.support.builders.tokens import basic
 from tests.support.mesh.nginx import SETTING, ingress, secret, seen, serve
 
 # OpenSSL computed these hashes of "secret".
@@ -23,10 +24,6 @@ HASHES = (
 )
 BCRYPT = bcrypt.hashpw(b"secret", bcrypt.gensalt(4)).decode().replace("$2b$", "$2y$")
 LOGIN = {"auth-type": "basic", "auth-secret": "users", "auth-realm": "Staff only"}
-
-
-def basic(credentials: str) -> dict[str, str]:
-    return {"authorization": f"Basic {base64.b64encode(credentials.encode()).decode()}"}
 
 
 @pytest.mark.parametrize("hashed", [*HASHES, BCRYPT, "{PLAIN}secret"], ids=lambda each: each[:3])

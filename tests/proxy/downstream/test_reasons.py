@@ -6,22 +6,16 @@ import ssl
 
 import pytest
 
-from meshd.config.compiler.snapshot import compile_snapshot
-from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import IdentityError, TlsFault
 from meshd.net.tls.connection import _convert_ssl_error
 from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, Listener
 from meshd.proxy.downstream.reasons import handshake_reason, no_chain_reason
-from tests.support.builders.documents import documents
+from tests.support.builders.compiled import compiled
+from tests.support.builders.resources import resource
 
-STRICT = """
-apiVersion: security.istio.io/v1
-kind: PeerAuthentication
-metadata: {name: default, namespace: istio-system}
-spec: {mtls: {mode: STRICT}}
-"""
+STRICT = resource("PeerAuthentication", "default", "{mtls: {mode: STRICT}}", namespace="istio-system")
 SERVICE = """
 apiVersion: v1
 kind: Service
@@ -58,7 +52,7 @@ spec:
 
 def listener(text: str, kind: str = "sidecar", name: str = "virtualInbound") -> Listener:
     scope = ProxyAttributes(kind, "default", labels=(("app", "web"),), address="10.0.0.1", app_ports=(8080,))  # type: ignore[arg-type]
-    found = compile_snapshot(Mesh.of(documents(text)), scope)
+    found = compiled(text, scope)
     return next(each for each in found.listeners if each.name == name)
 
 

@@ -9,7 +9,7 @@ import http.client
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from http.server import ThreadingHTTPServer
 from pathlib import Path
 from threading import Thread
 from typing import Any
@@ -23,9 +23,10 @@ from meshd.protocol.snapshot.route import Forward, Route, RouteMatch, RouteTable
 from meshd.proxy.envoy.filters.chain import SESSION_FILTER
 from meshd.proxy.http.router import RouteEntry, Selector, Target
 from meshd.request.exchange import Reply
-from tests.support.builders.envoy import FILTERS, http_listener
+from tests.support.builders.envoy import FILTERS, ROUTER, http_listener
 from tests.support.builders.exchanges import gateway_exchange
 from tests.support.servers.envoy import real_envoy
+from tests.support.system.http import Handler
 
 ADDED = frozenset(
     (
@@ -68,14 +69,14 @@ class Seen:
     """The request as its server got it, the first line as ``:method`` and so on."""
 
 
-class _EchoHandler(BaseHTTPRequestHandler):
+class _EchoHandler(Handler):
     """Answers with what it was asked."""
 
     protocol_version = "HTTP/1.1"
     wbufsize = -1
 
     def answer(self) -> None:
-        self.rfile.read(int(self.headers.get("content-length") or 0))
+        self.read_body()
         # ``path`` has fewer slashes at its beginning than were sent.
         pseudo_headers = [
             (":method", self.command),
@@ -89,10 +90,7 @@ class _EchoHandler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(b"" if self.command == "HEAD" else body)
 
-    do_GET = do_POST = do_PUT = do_DELETE = do_OPTIONS = do_HEAD = answer  # noqa: N815 - the library's spelling
-
-    def log_message(self, *_: object) -> None:
-        """Nobody reads it."""
+    do_GET = do_POST = do_PUT = do_DELETE = do_OPTIONS = do_HEAD = answer
 
 
 @contextmanager
@@ -104,10 +102,9 @@ def asked(
     server.daemon_threads = True
     Thread(target=server.serve_forever, daemon=True).start()
     reported = [{"header": {"key": name, "value": value}} for name, value in REPORT_HEADERS.items()]
-    router = {"name": "envoy.filters.http.router", "typed_config": {"@type": f"{FILTERS}.http.router.v3.Router"}}
     listeners = [
         http_listener(
-            name, [], route_config={**each, "response_headers_to_add": reported}, http_filters=[*filters, router]
+            name, [], route_config={**each, "response_headers_to_add": reported}, http_filters=[*filters, ROUTER]
         )
         for name, each in configurations.items()
     ]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -14,6 +13,7 @@ from meshd.proxy.envoy.resources import LISTENERS, Translator
 from tests.support.builders.compiled import compiled
 from tests.support.builders.configurations import LOG_PROVIDERS, LOGGING_SIDECAR, golden_snapshot
 from tests.support.servers.envoy import envoy_path, static_bootstrap, translated
+from tests.support.system.programs import run_command
 
 
 def values(found: Any, name: str) -> Iterator[Any]:
@@ -49,5 +49,5 @@ def test_envoy_takes_it(case: str, tmp_path: Path) -> None:
     file = tmp_path / "envoy.json"
     file.write_text(json.dumps(static_bootstrap(translated(snapshot, str(tmp_path)), str(tmp_path))))
     command = [envoy_path(), "--mode", "validate", "-c", str(file), "-l", "error"]
-    judged = subprocess.run(command, capture_output=True, text=True, check=False)
+    judged = run_command(command)
     assert judged.returncode == 0, judged.stderr

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import textwrap
+import json
 
 import pytest
 import trio
@@ -12,15 +12,15 @@ from meshd.certs.tls.contexts import Credential, TlsContexts
 from meshd.certs.tls.servers import gateway_server
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
-from meshd.config.model.proxy import ProxyAttributes
 from meshd.proxy.tls.handshakes import TlsKeys
 from meshd.proxy.tls.provider import MeshTls
+from tests.support.builders.compiled import GATEWAY
 from tests.support.builders.documents import documents
 from tests.support.builders.pki import make_crl
+from tests.support.builders.resources import manifest, resource
 from tests.support.builders.tls import CA, OTHER_CA, IdentityHolder, issue
 from tests.support.mesh.engine import EPOCH, RunningProxy
 
-EDGE = ProxyAttributes(kind="gateway", namespace="istio-system", labels=(("istio", "ingressgateway"),))
 TEXT = """
 apiVersion: gateway.networking.k8s.io/v1
 kind: Gateway
@@ -56,23 +56,17 @@ OURS, THEIRS = (f"caCertificateRefs: [{{group: '', kind: ConfigMap, name: {name}
 WEB = issue(None, dns=["pay.example"], uris=["https://pay"])
 
 
-def block(text: str) -> str:
-    return textwrap.indent(text, "    ").strip()
-
-
 def mesh(policy: str) -> Mesh:
     shown = issue(None, dns=["edge"])
-    maps = "".join(
-        f"---\napiVersion: v1\nkind: ConfigMap\nmetadata: {{name: {name}, namespace: shop}}\n"
-        f"data:\n  ca.crt: |\n    {block(roots)}\n"
-        for name, roots in (("ours", CA.root_pem), ("theirs", OTHER_CA.root_pem), ("lists", CA.root_pem))
-    )
-    maps += f"  ca.crl: |\n    {block(make_crl(CA, WEB, next_update=EPOCH + 600))}\n"
-    secret = (
-        "---\napiVersion: v1\nkind: Secret\nmetadata: {name: edge, namespace: shop}\n"
-        f"stringData:\n  tls.crt: |\n    {block(shown.chain_pem)}\n  tls.key: |\n    {block(shown.key_pem)}\n"
-    )
-    return Mesh.of(documents(TEXT + POLICY % policy + maps + secret))
+    files = {
+        "ours": {"ca.crt": CA.root_pem},
+        "theirs": {"ca.crt": OTHER_CA.root_pem},
+        "lists": {"ca.crt": CA.root_pem, "ca.crl": make_crl(CA, WEB, next_update=EPOCH + 600)},
+    }
+    maps = "".join(resource("ConfigMap", *each, namespace="shop") for each in files.items())
+    pair = {"tls.crt": shown.chain_pem, "tls.key": shown.key_pem}
+    secret = manifest("Secret", "edge", namespace="shop") | {"stringData": pair}
+    return Mesh.of(documents(TEXT + POLICY % policy + maps + json.dumps(secret)))
 
 
 @pytest.mark.parametrize(
@@ -97,8 +91,8 @@ async def test_only_who_shows_the_right_certificate_gets_requests(
     """And it is shown the gateway's."""
     documents_, keys = mesh(validation), IdentityHolder(None)
     contexts = TlsContexts(keys, wall_clock=lambda: EPOCH + trio.current_time())
-    snapshot = compile_snapshot(documents_, EDGE)
-    tls = MeshTls(lambda: TlsKeys(contexts, keys, MeshSecrets(EDGE, documents_), read_file=str))
+    snapshot = compile_snapshot(documents_, GATEWAY)
+    tls = MeshTls(lambda: TlsKeys(contexts, keys, MeshSecrets(GATEWAY, documents_), read_file=str))
     harness = await RunningProxy.start(nursery, snapshot, tls=tls)
     backend = await harness.upstream(
         "10.0.0.9:443",

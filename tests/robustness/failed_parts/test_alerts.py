@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import shutil
-import subprocess
 from pathlib import Path
 
 import pytest
@@ -13,6 +12,7 @@ import yaml
 
 from meshd.protocol.messages.health import Check
 from tests.robustness.failed_parts.mesh import DEADLINE, open_failing_mesh, part_of, start_etcd
+from tests.support.system.programs import run_command
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("promtool"), reason="needs promtool")]
 
@@ -35,7 +35,7 @@ def expect_alerts(directory: Path, cases: list[tuple[list[str], set[str]]]) -> N
         tests.append({"interval": "1m", "input_series": series, "promql_expr_test": [query]})
     file = directory / "test.json"
     file.write_text(json.dumps({"rule_files": [str(RULES)], "tests": tests}))
-    result = subprocess.run(["promtool", "test", "rules", str(file)], capture_output=True, text=True, check=False)
+    result = run_command(["promtool", "test", "rules", str(file)])
     assert result.returncode == 0, result.stdout + result.stderr
 
 

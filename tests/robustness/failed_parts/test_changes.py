@@ -14,17 +14,13 @@ from meshd.net.address import Address
 from meshd.net.http.headers import Headers
 from meshd.proxy.agent.poller import Poller
 from tests.robustness.failed_parts.mesh import Part, open_failing_mesh, part_of, start_dependencies, start_etcd
+from tests.support.builders.resources import resource
 
 pytestmark = pytest.mark.slow
 
 DOWNTIME = 6
 """Seconds between the stop and the start of a process."""
-ROUTE = """
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: web}
-spec: {hosts: [web], http: [{timeout: %ds, route: [{destination: {host: web}}]}]}
-"""
+ROUTE = resource("VirtualService", "web", "{hosts: [web], http: [{timeout: %ds, route: [{destination: {host: web}}]}]}")
 
 
 async def restart(world, process, *, green_for: float = 20) -> None:

@@ -8,6 +8,12 @@ from typing import Any
 from tests.support.builders.tokens import Signer
 
 FILTERS = "type.googleapis.com/envoy.extensions.filters"
+ROUTER = {"name": "envoy.filters.http.router", "typed_config": {"@type": f"{FILTERS}.http.router.v3.Router"}}
+ANSWER = ({"match": {"prefix": "/"}, "direct_response": {"status": 200}},)
+"""The routes of a listener that responds by itself."""
+OPTIONS = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
+HTTP2 = {OPTIONS: {"@type": f"type.googleapis.com/{OPTIONS}", "explicit_http_config": {"http2_protocol_options": {}}}}
+"""The ``typed_extension_protocol_options`` of a cluster for gRPC."""
 MANAGER = "envoy.filters.network.http_connection_manager"
 TYPES = "type.googleapis.com/envoy.extensions"
 Patch = dict[str, Any]
@@ -39,12 +45,11 @@ def listener(name: str, filter_name: str, settings: Mapping[str, object]) -> dic
 
 def http_listener(name: str, routes: Sequence[Mapping[str, object]], **more: object) -> dict[str, object]:
     """An HTTP connection manager with one virtual host; ``more`` are fields of it."""
-    router = {"name": "envoy.filters.http.router", "typed_config": {"@type": f"{FILTERS}.http.router.v3.Router"}}
     manager = {
         "@type": f"{FILTERS}.network.http_connection_manager.v3.HttpConnectionManager",
         "stat_prefix": name,
         "route_config": {"virtual_hosts": [{"name": "all", "domains": ["*"], "routes": routes}]},
-        "http_filters": [router],
+        "http_filters": [ROUTER],
         **more,
     }
     return listener(name, "http_connection_manager", manager)
@@ -162,3 +167,19 @@ OWN_TOKENS = typed(
     providers={"own": {"issuer": "me", "local_jwks": {"inline_string": SIGNER.jwks}, "from_headers": [{"name": "x-token"}], "payload_in_metadata": "claims"}},
     rules=[{"match": {"prefix": "/"}, "requires": {"allow_missing_or_failed": {}}}],
 )  # fmt: skip
+
+
+def tcp_listener(name: str, cluster: str, **more: object) -> Json:
+    settings = {"@type": f"{FILTERS}.network.tcp_proxy.v3.TcpProxy", "stat_prefix": name, "cluster": cluster}
+    return listener(name, "tcp_proxy", settings | more)
+
+
+def with_tls(plain: Json, chain: str, key: str, roots: str) -> Json:
+    """Give a listener TLS that asks clients for a certificate. The arguments are PEM."""
+    common = {
+        "tls_certificates": [{"certificate_chain": {"inline_string": chain}, "private_key": {"inline_string": key}}],
+        "validation_context": {"trusted_ca": {"inline_string": roots}},
+    }
+    context = {"@type": f"{TYPES}.transport_sockets.tls.v3.DownstreamTlsContext", "common_tls_context": common}
+    plain["filter_chains"][0]["transport_socket"] = named("tls", context)
+    return plain | {"listener_filters": [named("tls", {"@type": f"{FILTERS}.listener.tls_inspector.v3.TlsInspector"})]}

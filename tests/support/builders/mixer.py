@@ -19,6 +19,7 @@ from meshd.net.http.abc import ServerStream
 from meshd.policy.mixer.language.protobuf import write
 from meshd.testing import respond
 from meshd.testing.apps import Action, Received
+from tests.support.builders.resources import HTTP_GATEWAY, static_service
 
 Fields = Mapping[str, tuple[int, str]]
 POLICY, MODEL = "istio.policy.v1beta1", "istio.mixer.adapter.model.v1beta1"
@@ -63,14 +64,7 @@ SHARED: Mapping[str, Mapping[str, Fields]] = {
         "ReportResult": {},
     },
 }
-HTTPBIN_GATEWAY = """
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: door}
-spec:
-  selector: {istio: ingressgateway}
-  servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}]
----
+HTTPBIN_ROUTES = """
 apiVersion: networking.istio.io/v1
 kind: VirtualService
 metadata: {name: httpbin}
@@ -83,16 +77,8 @@ spec:
   - match: [{uri: {prefix: /status}}]
     directResponse: {status: 418}
 """
-HTTPBIN_ENTRY = """
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: httpbin}
-spec:
-  hosts: [httpbin.default.svc.cluster.local]
-  ports: [{number: 80, name: http, protocol: HTTP}]
-  resolution: STATIC
-  endpoints: [{address: 10.0.0.1}]
-"""
+HTTPBIN_GATEWAY = f"{HTTP_GATEWAY}---{HTTPBIN_ROUTES}"
+HTTPBIN_ENTRY = static_service("httpbin.default.svc.cluster.local", "10.0.0.1")
 
 
 def _file(package: str, messages: Mapping[str, Fields], imports: tuple[str, ...] = ()) -> Any:

@@ -120,3 +120,49 @@ def direct_response(answer: str) -> dict[str, Any]:
 
 def peer_authentication(spec: str, namespace: str = "default") -> str:
     return resource("PeerAuthentication", "p", spec, namespace=namespace)
+
+
+def static_service(
+    host: str, address: str = "127.0.0.1", *, number: int = 80, protocol: str = "HTTP", target: int = 0
+) -> str:
+    """A ServiceEntry with one port and one endpoint. Its name is the first label of the host."""
+    port = {"number": number, "name": protocol.lower(), "protocol": protocol} | (
+        {"targetPort": target} if target else {}
+    )
+    spec = {"hosts": [host], "ports": [port], "resolution": "STATIC", "endpoints": [{"address": address}]}
+    return resource("ServiceEntry", host.partition(".")[0], spec)
+
+
+HTTP_AND_TCP = """
+---
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: {name: back}
+spec:
+  hosts: [back.example]
+  ports: [{number: 80, name: http, protocol: HTTP, targetPort: BACK}, {number: 81, name: tcp, protocol: TCP, targetPort: BACK}]
+  resolution: STATIC
+  endpoints: [{address: 127.0.0.1}]
+---
+apiVersion: networking.istio.io/v1
+kind: Gateway
+metadata: {name: door}
+spec:
+  selector: {istio: ingressgateway}
+  servers:
+  - {port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}
+  - {port: {number: 81, name: tcp, protocol: TCP}, hosts: ["*"]}
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: back}
+spec:
+  hosts: ["*"]
+  gateways: [door]
+  http:
+  - {name: none, match: [{uri: {prefix: /none}}], directResponse: {status: 404}}
+  - {name: all, route: [{destination: {host: back.example, port: {number: 80}}}]}
+  tcp:
+  - {match: [{port: 81}], route: [{destination: {host: back.example, port: {number: 81}}}]}
+"""
+"""A gateway with HTTP at port 80 and TCP at port 81, before the port ``BACK`` of loopback."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 from base64 import urlsafe_b64encode
 from collections.abc import Callable, Mapping
@@ -89,3 +90,7 @@ def _make(algorithm: str, bits: int) -> tuple[Callable[[bytes], bytes], dict[str
         padding.PKCS1v15() if algorithm[:2] == "RS" else padding.PSS(padding.MGF1(digest), padding.PSS.DIGEST_LENGTH)
     )
     return lambda data: key.sign(data, filled, digest), {"kty": "RSA", "n": number(numbers.n), "e": number(numbers.e)}
+
+
+def basic(credentials: str) -> dict[str, str]:
+    return {"authorization": f"Basic {base64.b64encode(credentials.encode()).decode()}"}

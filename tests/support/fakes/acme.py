@@ -11,7 +11,7 @@ import hmac
 import json
 import math
 import random
-from base64 import urlsafe_b64decode, urlsafe_b64encode
+from base64 import urlsafe_b64decode
 from collections import Counter, deque
 from collections.abc import Callable
 from pathlib import Path
@@ -39,6 +39,7 @@ from meshd.net.timers import Timers
 from meshd.protocol.snapshot.root import ACME_CHALLENGE
 from meshd.telemetry.metrics.prometheus import Registry
 from tests.support.builders.pki import DAY, TestCa, make_ca
+from tests.support.builders.tokens import b64
 from tests.support.fakes.backends import Behaviour, FakeUpstream, Received, answer, read_body
 
 PREFIX = "urn:ietf:params:acme:error:"
@@ -279,13 +280,13 @@ class FakeAuthority:
         return 200, self._later(), shown
 
     def _token(self, number: str, kind: str) -> str:
-        return _encode(hashlib.sha256(f"{number}{kind}".encode()).digest())
+        return b64(hashlib.sha256(f"{number}{kind}".encode()).digest())
 
     def _validate(self, number: str, order: _Order) -> None:
         jwk = self.accounts[order.account]["jwk"]
         thumbprint = hashlib.sha256(json.dumps(jwk, separators=(",", ":"), sort_keys=True).encode()).digest()
         token = self._token(number, order.kind)
-        problem = self.check(Wanted(order.host, order.kind, token, f"{token}.{_encode(thumbprint)}"))
+        problem = self.check(Wanted(order.host, order.kind, token, f"{token}.{b64(thumbprint)}"))
         order.looks = 0
         order.status = "invalid" if problem else "ready"
         if problem:
@@ -327,10 +328,6 @@ class FakeAuthority:
 def _decode(text: str) -> bytes:
     assert "=" not in text
     return urlsafe_b64decode(text + "=" * (-len(text) % 4))
-
-
-def _encode(data: bytes) -> str:
-    return urlsafe_b64encode(data).rstrip(b"=").decode()
 
 
 NAME = f"acme:{HOST}"

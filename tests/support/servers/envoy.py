@@ -10,6 +10,7 @@ import subprocess
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from http.client import HTTPResponse
 from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
@@ -89,21 +90,21 @@ def envoy_path() -> str:
     return found
 
 
-def raw_get(port: int, target: bytes, *lines: bytes, host: bytes = b"e") -> tuple[int, dict[bytes, bytes], bytes]:
-    """Status, headers and body."""
-    head = b"\r\n".join([b"GET %b HTTP/1.1" % target, b"host: %b" % host, *lines, b"connection: close", b"", b""])
+def raw_request(
+    port: int, target: bytes = b"/", *lines: bytes, host: bytes = b"e", method: bytes = b"GET"
+) -> tuple[int, dict[bytes, bytes], bytes]:
+    """Send a request exactly as it is given."""
     with socket.create_connection(("127.0.0.1", port), timeout=60) as client:
-        client.sendall(head)
-        data = b""
-        while b"\r\n\r\n" not in data:
-            data += client.recv(65536)
-        start, _, body = data.partition(b"\r\n\r\n")
-        status, *fields = start.split(b"\r\n")
-        headers = dict(field.split(b": ", 1) for field in fields)
-        # Envoy closes a second later; its answer is complete before.
-        while len(body) < int(headers.get(b"content-length", b"0")):
-            body += client.recv(65536)
-    return int(status[9:12]), headers, body
+        client.sendall(b"\r\n".join([b"%b %b HTTP/1.1" % (method, target), b"host: %b" % host, *lines, b"", b""]))
+        return read_response(client)
+
+
+def read_response(client: socket.socket) -> tuple[int, dict[bytes, bytes], bytes]:
+    """The status, the headers and the body."""
+    with HTTPResponse(client) as response:
+        response.begin()
+        headers = {name.encode(): value.encode("latin-1") for name, value in response.getheaders()}
+        return response.status, headers, response.read()
 
 
 def translated(

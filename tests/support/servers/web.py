@@ -1,19 +1,22 @@
-"""A real nginx or HAProxy on a free port of loopback."""
+"""A real nginx, HAProxy or gRPC server on a free port of loopback."""
 
 from __future__ import annotations
 
 import shutil
 import socket
 import subprocess
-import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
+import grpc
 import pytest
 
 from tests.support.mesh.sidecars import LOOPBACK
 from tests.support.system.ports import free_port
+from tests.support.system.programs import PATIENCE, until
 
 NGINX = """
 daemon off; master_process off; pid {home}/pid; error_log {home}/errors;
@@ -51,12 +54,8 @@ def listening(command: list[str], port: int) -> Iterator[int]:
     """A server that is there; gives its port."""
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as server:
         try:
-            for _ in range(200):
-                assert server.poll() is None, f"{command[0]} did not start"
-                with socket.socket() as sock:
-                    if sock.connect_ex((LOOPBACK, port)) == 0:
-                        break
-                time.sleep(0.05)
+            until(lambda: server.poll() is not None or listens(port), f"{command[0]} does not listen")
+            assert server.poll() is None, f"{command[0]} did not start"
             yield port
         finally:
             server.kill()
@@ -80,3 +79,25 @@ def haproxy(home: Path, frontend: str) -> Iterator[int]:
     config.write_text(HAPROXY.format(host=LOOPBACK, port=port, frontend=frontend))
     with listening([find("haproxy"), "-db", "-f", str(config)], port):
         yield port
+
+
+@contextmanager
+def grpc_server(methods: Any, **options: Any) -> Iterator[int]:
+    """``methods``: a handler of grpcio, or the functions for unary calls by their paths. Gives the port."""
+
+    class Unary(grpc.GenericRpcHandler):
+        def service(self, call: Any) -> Any:
+            return grpc.unary_unary_rpc_method_handler(methods[call.method]) if call.method in methods else None
+
+    server = grpc.server(ThreadPoolExecutor(8), [Unary() if isinstance(methods, dict) else methods], **options)
+    port = server.add_insecure_port(f"{LOOPBACK}:0")
+    server.start()
+    try:
+        yield port
+    finally:
+        server.stop(None).wait(PATIENCE)
+
+
+def listens(port: int) -> bool:
+    with socket.socket() as connection:
+        return connection.connect_ex(("127.0.0.1", port)) == 0

@@ -67,7 +67,13 @@ def text_or_status(url: str, **options: Any) -> str:
 
 class Handler(BaseHTTPRequestHandler):
     def read_body(self) -> bytes:
-        return self.rfile.read(int(self.headers["content-length"] or 0))
+        if "transfer-encoding" not in self.headers:
+            return self.rfile.read(int(self.headers["content-length"] or 0))
+        body = b""
+        while size := int(self.rfile.readline(), 16):
+            body += self.rfile.read(size + 2)[:-2]
+        self.rfile.readline()
+        return body
 
     def reply(self, status: int = 200, body: bytes = b"", headers: Iterable[tuple[str, str]] = ()) -> None:
         self.send_response(status)

@@ -23,7 +23,7 @@ from meshd.errors import MeshdError
 from meshd.net.address import Address
 from meshd.net.network import open_socket_network
 from tests.support.fakes.backends import FakeClient
-from tests.support.system.programs import PATIENCE, Program
+from tests.support.system.programs import PATIENCE, Program, Waiting
 
 REQUEST = b"GET / HTTP/1.1\r\nhost: %b\r\n\r\n"
 PAUSE = 0.05
@@ -183,10 +183,9 @@ class Footprint:
 
     def wait_back(self, *, spare: int = 0) -> None:
         """Until the program has no more open than then, but for ``spare``; its memory is compared as well."""
-        deadline = time.monotonic() + PATIENCE
+        waiting = Waiting()
         while descriptors(self.program) > self.descriptors + spare:
-            assert time.monotonic() < deadline, f"{descriptors(self.program)} open, {self.descriptors} before"
-            time.sleep(0.05)
+            waiting.pause(f"{descriptors(self.program)} open, {self.descriptors} before")
         grown = resident(self.program) - self.resident
         assert grown < HEAP, f"{grown / MIB:.1f} MiB more than before"
 

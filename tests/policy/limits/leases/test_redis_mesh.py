@@ -5,24 +5,15 @@ from __future__ import annotations
 import pytest
 
 from meshd.testing import Mesh
+from tests.support.builders.resources import resource
 from tests.support.fakes.backends import RawUpstream
 from tests.support.fakes.redis import REDIS_HOST, bridge, redis_at
 from tests.support.servers.redis import needs_redis
 
 __all__ = ["bridge"]
 
-QUOTA = """
-apiVersion: meshd.dev/v1
-kind: Quota
-metadata: {name: plans}
-spec: {amount: 10, per: month, by: [source.principal], redis: "SERVER:6379"}
-"""
-LIMIT = """
-apiVersion: meshd.dev/v1
-kind: RateLimit
-metadata: {name: ratings}
-spec: {shared: true, redis: "SERVER:6379", limits: [{requests: 10, per: minute}]}
-"""
+QUOTA = resource("Quota", "plans", '{amount: 10, per: month, by: [source.principal], redis: "SERVER:6379"}')
+LIMIT = resource("RateLimit", "ratings", '{shared: true, redis: "SERVER:6379", limits: [{requests: 10, per: minute}]}')
 
 
 @needs_redis

@@ -35,14 +35,11 @@ from meshd.proxy.envoy.routes.actions import hash_policy, split_header_operation
 from meshd.proxy.envoy.routes.tables import explicit_proxy, route_configuration, single_virtual_host_configuration
 from meshd.proxy.envoy.values import Json
 from tests.support.builders.routes import exact, route, table
-
-
-def silent(_what: str) -> None:
-    raise AssertionError("nothing of this is left out")
+from tests.support.servers.envoy import fail_if_omitted
 
 
 def routes(*listed: Route, hashing: Mapping[str, Hashing] | None = None) -> list[Json]:
-    made = route_configuration(table(*listed, name="http.80"), silent, hashing=hashing or {})
+    made = route_configuration(table(*listed, name="http.80"), fail_if_omitted, hashing=hashing or {})
     (host,) = made["virtual_hosts"]
     found: list[Json] = host["routes"]
     return found
@@ -57,19 +54,19 @@ def action(**values: Any) -> Json:
 
 def test_a_domain_is_the_first_virtual_host_s_that_has_it() -> None:
     hosts = (VirtualHost("a", ("A.shop", "b"), ()), VirtualHost("b", ("b", "*"), ()), VirtualHost("c", ("a.shop",), ()))
-    made = route_configuration(RouteTable("80", hosts), silent)
+    made = route_configuration(RouteTable("80", hosts), fail_if_omitted)
     assert [(each["name"], each["domains"]) for each in made["virtual_hosts"]] == [("a", ["a.shop", "b"]), ("b", ["*"])]
     assert made["ignore_port_in_host_matching"]
 
 
 def test_a_pinned_virtual_host_takes_every_host() -> None:
     made = single_virtual_host_configuration(
-        RouteTable("80", (VirtualHost("a", ("a",), ()), VirtualHost("b", ("b",), ()))), "b", silent
+        RouteTable("80", (VirtualHost("a", ("a",), ()), VirtualHost("b", ("b",), ()))), "b", fail_if_omitted
     )
     assert made["name"] == "80/b"
     assert [(each["name"], each["domains"]) for each in made["virtual_hosts"]] == [("b", ["*"])]
     with pytest.raises(ConfigError, match="no virtual host 'c'"):
-        single_virtual_host_configuration(RouteTable("80", ()), "c", silent)
+        single_virtual_host_configuration(RouteTable("80", ()), "c", fail_if_omitted)
 
 
 def test_an_explicit_proxy_says_ports_in_domains() -> None:
@@ -79,14 +76,14 @@ def test_an_explicit_proxy_says_ports_in_domains() -> None:
         RouteTable("9080", (VirtualHost("a:9080", ("a", "b"), ()), rest)),
         RouteTable("http_proxy", (rest,)),
     ]
-    made = explicit_proxy(tables, silent)
+    made = explicit_proxy(tables, fail_if_omitted)
     assert {each["name"]: set(each["domains"]) for each in made["virtual_hosts"]} == {
         "a:80": {"a:80", "a"},
         "a:9080": {"a:9080", "b:9080", "b"},
         "rest": {"*:80", "*:9080", "*"},
     }
     with pytest.raises(ConfigError, match="the ports of a"):
-        explicit_proxy([RouteTable("80", (VirtualHost("a", ("a.*",), ()),))], silent)
+        explicit_proxy([RouteTable("80", (VirtualHost("a", ("a.*",), ()),))], fail_if_omitted)
 
 
 def test_a_tunnel_leads_to_the_named_one_of_several_databases() -> None:
@@ -99,7 +96,7 @@ def test_a_tunnel_leads_to_the_named_one_of_several_databases() -> None:
     first = FilterChain("first", tcp=TcpProxy(((names["orders"], 1),)))
     listener = Listener("0.0.0.0_3306", 3306, Direction.OUTBOUND, (first,), bound=False)
     snapshot = with_shared_tcp_ports(Snapshot(clusters=clusters, listeners=(listener,)))
-    made = explicit_proxy((), silent, listeners=snapshot.listeners, namespace="shop")
+    made = explicit_proxy((), fail_if_omitted, listeners=snapshot.listeners, namespace="shop")
     found = {
         domain: each["routes"][0]["route"]
         for each in made["virtual_hosts"]
@@ -216,8 +213,12 @@ def test_sessions() -> None:
 
 def test_what_is_given_by_tls_comes_back_by_tls() -> None:
     forward = Forward((WeightedCluster("a"), WeightedCluster("b")), session=Session("stay", guarded=True))
-    assert "Secure" not in json.dumps(route_configuration(table(route("r", action=forward), name="http.80"), silent))
-    made = json.dumps(route_configuration(table(route("r", action=forward), name="https.443.web.gw.shop"), silent))
+    assert "Secure" not in json.dumps(
+        route_configuration(table(route("r", action=forward), name="http.80"), fail_if_omitted)
+    )
+    made = json.dumps(
+        route_configuration(table(route("r", action=forward), name="https.443.web.gw.shop"), fail_if_omitted)
+    )
     # Two destinations with a route each, and a third one that draws: their own cookies, and two that it tells.
     assert made.count("Secure") == 5
 
@@ -250,7 +251,7 @@ def test_redirects_write_no_port_that_goes_without_saying() -> None:
 
 
 def test_a_long_body_is_allowed_for() -> None:
-    made = route_configuration(table(route("r", action=DirectResponse(200, "é" * 3000))), silent)
+    made = route_configuration(table(route("r", action=DirectResponse(200, "é" * 3000))), fail_if_omitted)
     assert made["max_direct_response_body_size_bytes"] == 6000
 
 
