@@ -322,7 +322,7 @@ class SessionRunner(TestRunner):
         for test in self.ways.order(mutant_name, sorted(tests, key=rank)):
             if time.process_time() > MAX_TEST_TIME:
                 break
-            signal.setitimer(signal.ITIMER_PROF, 1 + 4 * state().duration_by_test[test])
+            signal.setitimer(signal.ITIMER_PROF, 0.4 + 2 * state().duration_by_test[test])
             self.passes(test)
         return SURVIVED
 

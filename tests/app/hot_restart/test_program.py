@@ -221,3 +221,14 @@ def test_words_keep_their_meaning() -> None:
     assert Greeting.read(greeting.write()) == greeting
     belongings = HandedOverResources({"admin": Address("::1", 80), "port 80=": Address("", 8080)}, ("/a/lock",))
     assert HandedOverResources.read(belongings.write()) == belongings
+
+
+async def test_another_user_gets_no_sockets(start: Start, tmp_path: Path, monkeypatch) -> None:
+    await start("old")
+    await eventually(lambda: list(tmp_path.rglob("*.sock")))
+    (path,) = await trio.Path(tmp_path).rglob("*.sock")
+    assert (await path.stat()).st_mode & 0o777 == 0o600
+    monkeypatch.setattr("meshd.net.handover.Channel.peer_user", 54321)
+    monkeypatch.chdir(path.parent)
+    async with await trio.open_unix_socket(path.name) as stream:
+        assert await stream.receive_some() == b""

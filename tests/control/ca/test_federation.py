@@ -14,6 +14,7 @@ from meshd.certs.spiffe.federation import FederatedTrust, read_federated_roots
 from meshd.config.kinds.mesh.config import CertificateData
 from meshd.control.ca.federation import FIRST_RETRY_INTERVAL, Endpoint, FederatedDomains
 from meshd.errors import ConnectionLost
+from meshd.net import clock_jumps
 from tests.support.builders.pki import REVIEWS, make_ca
 
 FIRST, SECOND, OWN = make_ca("first"), make_ca("second"), make_ca("own")
@@ -133,3 +134,13 @@ async def test_an_endpoint_that_nobody_can_judge_is_not_asked(
     assert harness.publisher.asked == []
     (reported,) = caplog.records
     assert "add the first roots of other.example to caCertificates as pem" in vars(reported)["error"]
+
+
+async def test_the_roots_are_fetched_again_after_a_sleep_of_the_machine(autojump_clock, nursery, make):
+    nursery.start_soon(clock_jumps.watch, lambda: trio.current_time() + 86400 * (trio.current_time() > 5))
+    harness = make()
+    harness.domains.adopt((PUBLISHED,))
+    for number, root in enumerate((FIRST, SECOND)):
+        harness.publisher.answer = write_bundle([root.pem], number, refresh=3600)
+        await trio.sleep(5)
+    assert (harness.roots, len(harness.publisher.asked)) == ({"other.example": SECOND.pem}, 2)

@@ -31,9 +31,6 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.testing import Mesh
 from meshd.testing.config import MemoryStore
 
-pytestmark = pytest.mark.slow
-
-
 ANNA = Operator("anna", Role.EDITOR)
 EVA = Operator("eva", Role.VIEWER)
 ROUTE = """\
@@ -92,6 +89,7 @@ def open_shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Open:
     return open_it
 
 
+@pytest.mark.slow
 async def test_what_is_applied_is_in_force_when_the_answer_comes(mesh: Mesh, open_shop: Open) -> None:
     shop = await open_shop(mesh)
     answer = await shop.apply(ROUTE)
@@ -133,6 +131,7 @@ async def test_who_may_look_changes_nothing(mesh: Mesh, open_shop: Open) -> None
     assert list(shop.store.iterdir()) == []
 
 
+@pytest.mark.slow
 async def test_the_past_can_be_seen_and_had_again(mesh: Mesh, open_shop: Open) -> None:
     shop = await open_shop(mesh)
     (shop.store / "mine.yaml").write_text(f"# mine\n{ROUTE}")
@@ -161,6 +160,7 @@ async def test_the_past_can_be_seen_and_had_again(mesh: Mesh, open_shop: Open) -
     assert (shop.store / "mine.yaml").read_text() == f"# mine, later, with a remark\n{OTHER}"
 
 
+@pytest.mark.slow
 async def test_objects_are_taken_away_unless_others_need_them(mesh: Mesh, open_shop: Open) -> None:
     shop = await open_shop(mesh)
     service = "apiVersion: v1\nkind: Service\nmetadata: {name: shop}\nspec: {ports: [{name: http, port: 80}]}\n"
@@ -176,6 +176,7 @@ async def test_objects_are_taken_away_unless_others_need_them(mesh: Mesh, open_s
     assert "changes" not in await shop.ask("delete", attrs.evolve(everything, missing=True))
 
 
+@pytest.mark.slow
 async def test_a_service_that_a_sidecar_also_registers_can_be_deleted(mesh: Mesh, open_shop: Open) -> None:
     shop = await open_shop(mesh)
     await shop.apply(ROUTE)
@@ -186,6 +187,7 @@ async def test_a_service_that_a_sidecar_also_registers_can_be_deleted(mesh: Mesh
     assert await shop.said() == "hello"
 
 
+@pytest.mark.slow
 async def test_a_version_that_was_seen_must_still_be_in_force(mesh: Mesh, open_shop: Open) -> None:
     shop = await open_shop(mesh)
     seen = (await shop.apply(ROUTE))["version"]
@@ -195,6 +197,7 @@ async def test_a_version_that_was_seen_must_still_be_in_force(mesh: Mesh, open_s
     assert raised.value.code == "conflict"
 
 
+@pytest.mark.slow
 async def test_a_proxy_that_does_not_run_it_is_named(mesh: Mesh, open_shop: Open) -> None:
     shop = await open_shop(mesh)
     await shop.apply(ROUTE)
@@ -208,6 +211,7 @@ async def test_a_proxy_that_does_not_run_it_is_named(mesh: Mesh, open_shop: Open
         await shop.ask("wait", WaitRequest("3f2a9c", 3))
 
 
+@pytest.mark.slow
 async def test_wait_reads_a_change_that_no_notification_has_reported(mesh: Mesh, open_shop: Open) -> None:
     shop = await open_shop(mesh)
     for text, said in ((ROUTE, "hello"), (OTHER, "good morning")):
@@ -217,6 +221,7 @@ async def test_wait_reads_a_change_that_no_notification_has_reported(mesh: Mesh,
         assert await shop.said() == said
 
 
+@pytest.mark.slow
 async def test_wait_names_an_edit_that_is_not_in_force(mesh: Mesh, open_shop: Open) -> None:
     shop = await open_shop(mesh)
     (shop.store / "route.yaml").write_text(ROUTE)
@@ -227,6 +232,7 @@ async def test_wait_names_an_edit_that_is_not_in_force(mesh: Mesh, open_shop: Op
     assert await shop.said() == "hello"
 
 
+@pytest.mark.slow
 async def test_wait_confirms_nothing_while_the_store_hangs(mesh: Mesh, open_shop: Open) -> None:
     shop = await open_shop(mesh)
     assert (await shop.ask("wait", WaitRequest("", 10)))["done"]
@@ -240,6 +246,7 @@ async def test_wait_confirms_nothing_while_the_store_hangs(mesh: Mesh, open_shop
         await shop.ask("wait", WaitRequest("", 10))
 
 
+@pytest.mark.slow
 async def test_a_killed_proxy_does_not_run_it(mesh: Mesh, open_shop: Open) -> None:
     shop = await open_shop(mesh)
     assert (await shop.ask("wait", WaitRequest("", 10)))["done"]
@@ -250,6 +257,7 @@ async def test_a_killed_proxy_does_not_run_it(mesh: Mesh, open_shop: Open) -> No
     assert "its connection to the control plane ended" in found["reason"]
 
 
+@pytest.mark.slow
 async def test_nobody_waits_for_a_proxy_that_has_refused(mesh: Mesh, open_shop: Open) -> None:
     shop = await open_shop(mesh)
     await shop.apply(ROUTE)
@@ -272,6 +280,7 @@ async def test_nobody_waits_for_a_proxy_that_has_refused(mesh: Mesh, open_shop: 
     ]
 
 
+@pytest.mark.slow
 async def test_two_who_change_at_once_come_one_after_the_other(mesh: Mesh, open_shop: Open) -> None:
     shop = await open_shop(mesh)
     found: list[Any] = []
@@ -288,6 +297,7 @@ async def test_two_who_change_at_once_come_one_after_the_other(mesh: Mesh, open_
     assert len(list((shop.store / "applied/default").iterdir())) == 3
 
 
+@pytest.mark.slow
 async def test_the_audit_log_says_who_did_what(mesh: Mesh, open_shop: Open) -> None:
     shop = await open_shop(mesh)
     await shop.apply(ROUTE)

@@ -7,6 +7,7 @@ import json
 import pytest
 import trio
 
+from meshd.policy.jwt.jwks import MAX_AGE
 from meshd.policy.outages import OUTAGE_DELAY
 from meshd.protocol.snapshot.filters import TokenRule, TokenRules
 from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, StringMatch
@@ -14,6 +15,7 @@ from meshd.protocol.snapshot.route import RouteMatch
 from tests.support.builders.snapshots import forward, gateway, route
 from tests.support.builders.tokens import Signer
 from tests.support.fakes.backends import Behaviour, FakeUpstream, answer, hang
+from tests.support.mesh import engine
 from tests.support.mesh.engine import RunningProxy
 
 A, B, ISSUER = "10.0.0.1:9080", "10.0.0.2:9080", "10.0.0.9:80"
@@ -123,3 +125,18 @@ async def test_metrics_show_the_outcome_and_no_connection_stays(nursery, autojum
     assert f'outcome="{"answered" if works else "failed"}"}} 1' in metrics
     assert ('meshd_dependency_down{dependency="the keys of http://10.0.0.9/"} 1' in metrics) != works
     assert issuer.open == 0
+
+
+@pytest.mark.parametrize(
+    ("behaviour", "slept", "status"),
+    [(keys(Signer()), 3600, 401), (answer(500), MAX_AGE + 1, 401), (answer(500), 3600, 200)],
+)
+async def test_keys_also_age_while_the_machine_sleeps(nursery, autojump_clock, monkeypatch, behaviour, slept, status):
+    signer = Signer()
+    harness, issuer = await start(nursery, behaviour=keys(signer))
+    assert (await ask(harness, signer))[0] == 200
+    issuer.default = behaviour
+    monkeypatch.setattr(engine, "EPOCH", engine.EPOCH + slept)
+    await ask(harness, signer, exp=10**10)
+    await trio.sleep(10)
+    assert (await ask(harness, signer, exp=10**10))[0] == status

@@ -69,7 +69,6 @@ async def test_what_it_may_do_without_is_left_aside_and_told_once(
     assert [record.parts for record in records] == ["Cluster.later"]  # type: ignore[attr-defined]
 
 
-@pytest.mark.slow
 async def test_what_it_may_not_do_without_is_refused_and_the_control_plane_hears_why(
     control: RunningControl, autojump_clock: MockClock, sidecar: RunningAgent
 ) -> None:

@@ -240,7 +240,6 @@ async def test_a_banned_machine_has_nothing_to_give(
     await until(agent, has("shop/payments"))
 
 
-@pytest.mark.slow
 async def test_a_banned_identity_is_not_handed_out(
     control: RunningControl, make: Callable[..., NodeAgent], nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
@@ -334,7 +333,6 @@ async def test_workloads_get_new_certificates_when_their_root_is_removed(
     assert accept(found.key_pem, found.chain_pem, found.bundle_pem).serial != before.serial
 
 
-@pytest.mark.slow
 async def test_programs_get_valid_keys_soon_after_a_jump_of_the_clock(
     network, clock, tmp_path, nursery, autojump_clock
 ) -> None:

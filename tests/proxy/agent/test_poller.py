@@ -28,8 +28,6 @@ from tests.support.mesh.control import (
     snapshot,
 )
 
-pytestmark = pytest.mark.slow
-
 
 def etag(body: bytes) -> str:
     return f'"{merkle.digest(body)}"'
@@ -86,6 +84,7 @@ GARBAGE = {
 QUICK = {"truncated JSON", "no end", "no answer", "a redirect", "another mesh's configuration"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "what", [what if what in QUICK else pytest.param(what, marks=pytest.mark.slow) for what in GARBAGE]
 )
@@ -119,6 +118,7 @@ async def test_garbage_is_refused_as_a_whole(
     assert len(warnings) <= 3, "a line for each new problem, not for each try"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "parts",
     [
@@ -146,6 +146,7 @@ async def test_wrong_parts_leave_the_last_good_configuration(
     assert [mark_of(each) for each in sidecar.applied] == ["one", "two"]
 
 
+@pytest.mark.slow
 async def test_unchanged_without_waiting_does_not_keep_us_busy(
     control: RunningControl, autojump_clock: MockClock, sidecar: RunningAgent
 ) -> None:
@@ -175,6 +176,7 @@ async def test_an_older_answer_of_the_same_control_plane_is_refused(
     assert "sent an older configuration than before" in sidecar.agent.status.problem
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "reply",
     [
@@ -224,6 +226,7 @@ async def test_alien_roots_do_not_replace_ours(
 
 
 @pytest.mark.slow
+@pytest.mark.slow
 async def test_renewal_that_fails_is_tried_again_and_alarms(
     control: RunningControl, launch: Launch, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -249,6 +252,7 @@ async def test_renewal_that_fails_is_tried_again_and_alarms(
     assert "expired" in sidecar.agent.status.reason or "not valid" in sidecar.agent.status.reason
 
 
+@pytest.mark.slow
 async def test_a_local_credential_heals_an_expired_certificate(
     control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
@@ -265,6 +269,7 @@ async def test_a_local_credential_heals_an_expired_certificate(
     assert sidecar.agent.status.ready
 
 
+@pytest.mark.slow
 async def test_a_renewed_token_file_heals_an_expired_certificate(
     control: RunningControl, launch: Launch, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
@@ -287,6 +292,7 @@ async def test_a_renewed_token_file_heals_an_expired_certificate(
     assert sidecar.agent.status.ready
 
 
+@pytest.mark.slow
 async def test_a_bug_while_reading_does_not_end_the_proxy(
     control: RunningControl, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, sidecar: RunningAgent
 ) -> None:
@@ -304,6 +310,7 @@ async def test_a_bug_while_reading_does_not_end_the_proxy(
     assert [mark_of(each) for each in sidecar.applied] == ["one", "two"]
 
 
+@pytest.mark.slow
 @pytest.mark.slow
 async def test_cut_at_any_moment_it_comes_back(
     control: RunningControl, autojump_clock: MockClock, sidecar: RunningAgent

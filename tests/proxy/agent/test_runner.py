@@ -355,7 +355,6 @@ async def test_goes_on_with_what_it_has_while_the_control_plane_is_gone(
     assert sidecar.agent.status.connected
 
 
-@pytest.mark.slow
 async def test_starts_from_the_disk_when_no_control_plane_answers(
     control: RunningControl, launch: Launch, tmp_path: Path, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
@@ -408,7 +407,6 @@ async def start_a_day_later(control: RunningControl, clock: WallClock, nursery: 
     control.publish(reviews=snapshot("one"))
 
 
-@pytest.mark.slow
 async def test_a_saved_identity_that_has_expired_is_not_used(
     control: RunningControl,
     launch: Launch,
@@ -428,7 +426,6 @@ async def test_a_saved_identity_that_has_expired_is_not_used(
     assert again.agent.status.ready
 
 
-@pytest.mark.slow
 async def test_a_saved_identity_of_another_mesh_is_left_aside(
     control: RunningControl,
     launch: Launch,
@@ -716,7 +713,6 @@ async def test_parts_on_disk_are_those_in_use(
     assert len(sidecar.applied) == 3
 
 
-@pytest.mark.slow
 async def test_a_full_disk_keeps_the_old_whole_until_there_is_room_for_the_new(
     control: RunningControl, launch: Launch, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:

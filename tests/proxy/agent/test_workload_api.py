@@ -171,7 +171,6 @@ async def test_which_of_several_is_taken_when_none_is_expected_is_told(
     assert logged.taken == RATINGS
 
 
-@pytest.mark.slow
 async def test_whom_the_mesh_has_banned_stays_banned(
     control: RunningControl,
     launch: Launch,

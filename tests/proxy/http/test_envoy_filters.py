@@ -10,8 +10,6 @@ from meshd.testing import Mesh, respond
 from tests.support.builders.envoy import route_patch, typed
 from tests.support.builders.envoy_filters import authorizer, envoy_filter, guard, inserted
 
-pytestmark = pytest.mark.slow
-
 ROUTES = guard("networking.istio.io/v1", "VirtualService", {"hosts": ["web"], "http": [
     {"name": "gold", "match": [{"headers": {"x-plan": {"exact": "gold"}}}], "route": [{"destination": {"host": "gold"}}]},
     {"name": "rest", "route": [{"destination": {"host": "web"}}]},
@@ -28,6 +26,7 @@ def with_login(mesh: Mesh, *more: dict[str, Any], reroute: bool) -> Any:
     return mesh.service("login", respond(200, headers={"x-plan": "gold"}))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("reroute", "service"), [(True, b"gold"), (False, b"web")])
 async def test_an_authorizer_changes_the_route_and_is_asked_once(mesh: Mesh, *, reroute: bool, service: bytes) -> None:
     login = with_login(mesh, reroute=reroute)

@@ -20,9 +20,8 @@ from tests.support.builders.compiled import GATEWAY, compiled
 from tests.support.builders.documents import documents
 from tests.support.mesh.nginx import SETTING, TLS, TRUST, backend, certificate, ingress, mirror, secret, seen, serve
 
-pytestmark = pytest.mark.slow
 
-
+@pytest.mark.slow
 async def test_the_class_needs_the_setting_and_other_classes_keep_their_behaviour(mesh) -> None:
     mesh.service("web")
     gateway = mesh.gateway()
@@ -38,6 +37,7 @@ async def test_the_class_needs_the_setting_and_other_classes_keep_their_behaviou
     assert (await gateway.call("POST http://b.test/", body=b"x" * 1_100_000)).status == before.status == 200
 
 
+@pytest.mark.slow
 async def test_hosts(mesh) -> None:
     gateway = await serve(
         mesh,
@@ -66,6 +66,7 @@ async def test_hosts(mesh) -> None:
         assert (await gateway.call(f"GET http://{url}")).body == body
 
 
+@pytest.mark.slow
 async def test_https(mesh) -> None:
     gateway = await serve(
         mesh,
@@ -86,6 +87,7 @@ async def test_https(mesh) -> None:
     assert (seen(answer)["x-forwarded-port"], seen(answer)["x-scheme"]) == ("443", "https")
 
 
+@pytest.mark.slow
 async def test_the_default_certificate(mesh) -> None:
     mesh.service("web")
     gateway = mesh.gateway()
@@ -107,6 +109,7 @@ def test_only_the_namespaces_of_gateways_get_secrets() -> None:
             assert (find_secret(model.secrets, scope, name, model.gateway_secrets) is not None) == allowed
 
 
+@pytest.mark.slow
 async def test_canaries(mesh) -> None:
     rules = {"canary": "true", "canary-by-header": "X-Try", "canary-by-cookie": "try", "canary-weight": "50"}
     gateway = await serve(
@@ -133,6 +136,7 @@ async def test_canaries(mesh) -> None:
     assert 10 <= counts[b"new"] <= 40
 
 
+@pytest.mark.slow
 async def test_affinity_and_hashing(mesh) -> None:
     mesh.service("many", v1=b"1", v2=b"2", v3=b"3")
     cookie = {"session-cookie-name": "route", "session-cookie-max-age": "60", "session-cookie-samesite": "Strict"}
@@ -191,6 +195,7 @@ VERIFIED = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("mode", "annotations", "url", "protocol"),
     [
@@ -210,6 +215,7 @@ async def test_backends_with_tls(mesh, mode, annotations, url, protocol) -> None
     assert (await gateway.call("GET", url, trust=TRUST)).headers.get("x-protocol") == protocol
 
 
+@pytest.mark.slow
 def test_findings_name_the_annotation() -> None:
     annotations = {
         "enable-cors": "true",
@@ -234,6 +240,7 @@ def test_envoy_refuses_them() -> None:
         route_filters(table.virtual_hosts[0].routes[0].filters, print)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("annotations", "attempts"),
     [({}, 2), ({"proxy-next-upstream-tries": "5"}, 4), ({"proxy-next-upstream": "off"}, None)],
@@ -244,6 +251,7 @@ def test_retries(annotations, attempts) -> None:
     assert (retry and retry.attempts) == attempts
 
 
+@pytest.mark.slow
 def test_the_analysis_reports_only_what_is_lost() -> None:
     annotations = {
         "whitelist-source-range": "10.0.0.0/8",
@@ -254,6 +262,7 @@ def test_the_analysis_reports_only_what_is_lost() -> None:
     assert (finding.code, "configuration-snippet" in finding.message) == ("MD0160", True)
 
 
+@pytest.mark.slow
 async def test_the_host_header_selects_the_ingress_whatever_the_server_name_is(mesh, monkeypatch) -> None:
     mesh.service("web", mirror)
     gateway = mesh.gateway()
@@ -285,6 +294,7 @@ spec:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("other", "expected"), [("", "default"), (OTHER_GATEWAY, "kubernetes://own")], ids=["alone", "shared"]
 )
@@ -294,6 +304,7 @@ def test_the_default_certificate_does_not_replace_the_server_of_another_gateway(
     assert [each.tls.certificate for each in chains] == [expected]
 
 
+@pytest.mark.slow
 async def test_a_canary_without_endpoints_gets_no_requests(mesh) -> None:
     rules = {"canary": "true", "canary-by-header": "x-try", "canary-weight": "100"}
     empty = "---\n{apiVersion: v1, kind: Service, metadata: {name: new}, spec: {selector: {app: new}, ports: [{port: 9080}]}}"
@@ -302,6 +313,7 @@ async def test_a_canary_without_endpoints_gets_no_requests(mesh) -> None:
         assert (await gateway.call("GET http://a.test/", headers=headers)).body == b"old"
 
 
+@pytest.mark.slow
 def test_the_port_of_a_backend_can_be_the_target_port() -> None:
     service = (
         "---\n{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {ports: [{port: 80, targetPort: 9080}]}}"
@@ -310,6 +322,7 @@ def test_the_port_of_a_backend_can_be_the_target_port() -> None:
     assert table.virtual_hosts[-1].routes[0].action.clusters[0].cluster.startswith("outbound|80|")
 
 
+@pytest.mark.slow
 def test_unknown_annotations_are_ignored() -> None:
     text = ingress({"add-base-url": "true", "description": "a"}).replace(
         '"annotations": {', '"annotations": {"nginx.org/a": "b", '

@@ -165,7 +165,6 @@ spec:
 """
 
 
-@pytest.mark.slow
 async def test_a_new_route_does_not_skip_the_filters_before_the_router(mesh) -> None:
     gateway = await serve(mesh, ingress({"server-snippet": "rewrite ^/old /new last;"}), LAST_FILTER)
     for path in ("/old", "/new"):

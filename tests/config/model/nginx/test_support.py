@@ -15,6 +15,7 @@ from meshd.config.model.nginx.annotations import Annotations
 from meshd.config.model.nginx.support import ANNOTATIONS, DIRECTIVES, FLAGS, KEYS, Support
 from tests.support.builders.documents import documents
 from tests.support.mesh.nginx import SETTING, config_map, ingress
+from tools.reference import ingress_nginx
 
 INDEX = tomllib.loads(Path(__file__).with_name("index.toml").read_text())
 FINDINGS = {Support.TUNING: [], Support.IGNORED: [False], Support.PROTECTING: [True]}
@@ -107,3 +108,7 @@ def test_each_supported_flag_has_a_field() -> None:
     fields = dict(re.findall(r"\| `(\w+)` \| `--([\w-]+)` \|", page.read_text()))
     assert set(fields.values()) == carried_out(FLAGS)
     assert all(hasattr(IngressNginxController(), each) for each in fields)
+
+
+def test_no_name_leaves_its_group_in_the_manual() -> None:
+    assert (Path(__file__).parents[4] / "docs/reference/ingress-nginx-index.md").read_text() == ingress_nginx.page()

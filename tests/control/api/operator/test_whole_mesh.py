@@ -31,7 +31,6 @@ from tests.support.mesh.control_client import (
     run_now,
 )
 
-pytestmark = pytest.mark.slow
 PLANS_NAME = "default/plans"
 
 
@@ -100,6 +99,7 @@ async def pair(tmp_path, nursery, autojump_clock):
     return one, other
 
 
+@pytest.mark.slow
 async def test_each_one_has_the_proxies_and_the_endpoints_of_both(autojump_clock, pair):
     for replica in pair:
         assert replica.endpoints == ["left", "right"]
@@ -115,6 +115,7 @@ async def test_each_one_has_the_proxies_and_the_endpoints_of_both(autojump_clock
     assert pair[0].endpoints == ["left"]
 
 
+@pytest.mark.slow
 async def test_a_proxy_that_has_moved_is_not_missing(autojump_clock, pair):
     one, other = pair
     moved = Client(other.control, identity_of(other.control, "reviews"))
@@ -126,6 +127,7 @@ async def test_a_proxy_that_has_moved_is_not_missing(autojump_clock, pair):
     assert [row["name"] for row in (await one.ask("GET", "/v1/nodes")).json["nodes"]].count("left") == 1
 
 
+@pytest.mark.slow
 async def test_a_control_plane_that_does_not_respond_is_named(autojump_clock, pair):
     one, other = pair
     await other.control.stop()
@@ -140,6 +142,7 @@ async def test_a_control_plane_that_does_not_respond_is_named(autojump_clock, pa
     assert "right" not in one.endpoints
 
 
+@pytest.mark.slow
 async def test_one_of_them_counts_a_limit_and_the_other_continues(autojump_clock, pair):
     one, other = pair
     granted = [
@@ -151,6 +154,7 @@ async def test_one_of_them_counts_a_limit_and_the_other_continues(autojump_clock
     assert (await lease(other.proxy, "right", key="b", wanted=5, needed=5))["granted"] == 5
 
 
+@pytest.mark.slow
 async def test_a_quota_is_shown_and_reset_at_the_control_plane_that_does_not_count(autojump_clock, pair):
     _, other = pair
     name = {"name": PLANS_NAME}
@@ -162,6 +166,7 @@ async def test_a_quota_is_shown_and_reset_at_the_control_plane_that_does_not_cou
     assert (await lease(other.proxy, "right", key="anna", used=100, wanted=5, needed=5))["granted"] == 5
 
 
+@pytest.mark.slow
 async def test_a_silent_proxy_is_forgotten_at_any_control_plane(autojump_clock, pair):
     one, other = pair
     await trio.sleep(other.control.nodes.limits.ttl + other.control.nodes.limits.grace + 5)
@@ -170,6 +175,7 @@ async def test_a_silent_proxy_is_forgotten_at_any_control_plane(autojump_clock, 
     assert not other.control.nodes.silent.rows
 
 
+@pytest.mark.slow
 async def test_a_change_that_misses_a_control_plane_is_an_error(autojump_clock, pair):
     one, other = pair
     await lease(one.proxy, "left", key="anna", used=5)

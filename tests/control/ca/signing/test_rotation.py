@@ -5,8 +5,10 @@ from __future__ import annotations
 import json
 import time
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
+import trio
 
 from meshd.certs import files
 from meshd.certs.authority import Subject
@@ -15,14 +17,17 @@ from meshd.certs.x509.crypto import load_certificates, verify_path
 from meshd.control.ca.authority import Authority, RevocationLists, open_authority
 from meshd.control.ca.signing.roots import OwnCa, Roots
 from meshd.control.ca.signing.rotation import (
+    PROPAGATION_TIME,
     REPORT_TTL,
     ProxiesWithoutRoot,
     Report,
     Reports,
+    RootRotation,
     RotationRefused,
     RotationSteps,
 )
 from meshd.errors import ConfigError
+from meshd.net import clock_jumps
 from tests.support.builders.pki import REVIEWS, key_to_pem, load_ca, make_ca, make_crl
 from tests.support.fakes.authorities import StaticSource
 
@@ -217,3 +222,34 @@ def test_a_root_that_signs_in_a_moment_is_not_taken_for_an_old_one(tmp_path: Pat
     assert steps.signing == name
     with pytest.raises(RotationRefused, match="there is no old root"):
         steps.forget(force=True)
+
+
+@pytest.mark.parametrize("jump", [0, -60])
+def test_the_connections_of_a_removed_root_end_once_also_if_the_clock_is_set_back(tmp_path, clock, jump):
+    authority, steps, ended = open_at(tmp_path, clock), steps_at(tmp_path, clock, "one"), Mock()
+    steps.prepare()
+    steps.activate(force=True)
+    rotation = RootRotation(authority, steps, (), leaf_life=DAY, on_change=Mock(), on_root_removed=ended)
+    rotation.refresh()
+    steps.forget(force=True)
+    for seconds, calls in ((0, 0), (jump, 0), (PROPAGATION_TIME + 1, 1), (PROPAGATION_TIME + 1, 1)):
+        clock.now += seconds
+        rotation.refresh()
+        assert ended.call_count == calls
+    clock.now -= DAY
+    assert not Reports(tmp_path, clock).read()[1], "a report from the future is of no running control plane"
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+async def test_only_a_single_control_plane_repairs_its_root_after_a_jump(
+    tmp_path, clock, nursery, autojump_clock, is_shared
+):
+    authority, steps = open_at(tmp_path, clock), steps_at(tmp_path, clock, "one")
+    if is_shared:
+        authority.agreement = Mock(settle=authority.agreement.settle)
+    nursery.start_soon(clock_jumps.watch, lambda: clock() + trio.current_time())
+    nursery.start_soon(RootRotation(authority, steps, (), leaf_life=DAY, on_change=Mock()).run)
+    await trio.sleep(1)
+    clock.now -= DAY
+    await trio.sleep(clock_jumps.CHECK_INTERVAL)
+    assert steps.own_ca.is_from_future() == is_shared

@@ -118,7 +118,6 @@ async def test_a_missing_right_is_told_and_the_rest_goes_on(harness: RunningSour
     assert harness.state == (State.WORKING, "")
 
 
-@pytest.mark.slow
 async def test_a_right_that_is_taken_back_takes_no_object_with_it(
     harness: RunningSource, autojump_clock: MockClock
 ) -> None:

@@ -235,7 +235,6 @@ async def _mistakes(cluster: Cluster, store: ClusterStore) -> None:
         await late.write()
 
 
-@pytest.mark.slow
 async def test_what_a_server_has_really_said(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
     cluster, store = await play(nursery)
     await tell_who_may_not(store)
