@@ -116,7 +116,8 @@ class Bytecode:
         # smaller when both are freed after the start, but the next classes can use memory that is freed now.
         linecache.cache.pop(filename, None)
         if self._used and len(self._used) % _CLASSES_PER_GC == 0:
-            gc.collect(0)
+            # The class under construction survives each collection, so some include the next generation.
+            gc.collect(0 if len(self._used) % (4 * _CLASSES_PER_GC) else 1)
         source = _SALT.sub("hash((0,", source)
         digest = hashlib.sha256(f"{filename}\n{source}".encode()).digest()
         self._used.append(digest)
@@ -147,8 +148,8 @@ class Bytecode:
 
 def _define_methods(code: CodeType, names: dict[str, object], methods: dict[str, object] | None = None) -> None:
     # attrs gives each class a copy of all names of its module, for ``get_type_hints(cls.__init__)``. Only the classes
-    # of other packages may need that.
-    if methods is not None and str(names.get("__name__")).startswith("meshd."):
+    # of users may need that.
+    if methods is not None and str(names.get("__name__")).startswith(("meshd.", "trio.")):
         names = {name: names[name] for name in ("__name__", *_names_in(code)) if name in names}
     exec(code, names, methods)  # noqa: S102
 
