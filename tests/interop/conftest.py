@@ -1,4 +1,4 @@
-"""What tests with other people's programs share."""
+"""Proxies on loopback for tests with other programs."""
 
 from __future__ import annotations
 
@@ -10,5 +10,5 @@ from tests.support.mesh.sidecars import LoopbackMesh
 
 
 @pytest.fixture
-async def street(nursery: trio.Nursery) -> LoopbackMesh:
+async def loopback(nursery: trio.Nursery) -> LoopbackMesh:
     return LoopbackMesh(nursery, await open_sockets(nursery))

@@ -3,12 +3,12 @@
 One pair of gateways serves all cases of a test module. Each case has its own port, routes, service and EnvoyFilter::
 
     @pytest.fixture(scope="module")
-    def rig(tmp_path_factory):
-        with patch_rig(tmp_path_factory.mktemp("rig"), {"hops": [manager({"xff_num_trusted_hops": 1})]}) as found:
+    def pair(tmp_path_factory):
+        with gateway_pair(tmp_path_factory.mktemp("pair"), {"hops": [manager({"xff_num_trusted_hops": 1})]}) as found:
             yield found
 
-    def test_hops(rig):
-        assert rig.compare("hops", headers={"x-forwarded-for": "192.0.2.1"}).upstream["x-envoy-external-address"]
+    def test_hops(pair):
+        assert pair.compare("hops", headers={"x-forwarded-for": "192.0.2.1"}).upstream["x-envoy-external-address"]
 
 A ``Case`` can have another protocol, other servers and further fields for its routes. Patches with different values
 of the key ``priority`` become different resources.
@@ -47,7 +47,7 @@ CLIENT = "127.0.0.2"
 """For 127.0.0.1, Envoy would write the address of the machine into x-forwarded-for."""
 CLIENT_NAMES = ("client.test",)
 BACKEND_PORT = "BACKEND_PORT"
-"""In a patch, the rig replaces this text by the port of the backend."""
+"""In a patch, the pair replaces this text by the port of the backend."""
 DIFFERENT = frozenset({"date", "server", "x-request-id", "content-length", "transfer-encoding", "connection"})
 """Headers that differ between the proxies without any patch, as those of ``OWN`` do."""
 OWN = ("x-meshd-", "x-envoy-peer-", "x-envoy-decorator-", "x-envoy-upstream-", "x-envoy-expected-")
@@ -266,7 +266,7 @@ def gateway_pair(
 
     Args:
         home: An empty directory.
-        cases: The patches of each case. The rig limits them to the port of the case.
+        cases: The patches of each case. The pair limits them to the port of the case.
         resources: Further YAML, such as the result of ``service``.
         servers: The ports of further servers, by their names in the cases.
         access_log: The value of ``--access-log``.
@@ -311,10 +311,10 @@ def gateway_pair(
         yield GatewayPair(ports, backend, dict.fromkeys(secure, client), [gateway for gateway, _ in ready])
 
 
-def until_closed(rig: GatewayPair, port: int, data: bytes, patience: float = PATIENCE) -> bytes:
+def until_closed(pair: GatewayPair, port: int, data: bytes, patience: float = PATIENCE) -> bytes:
     """All that a proxy sends before it closes the connection."""
     received = b""
-    with rig.connect(port, patience) as connection, suppress(ConnectionError):
+    with pair.connect(port, patience) as connection, suppress(ConnectionError):
         connection.sendall(data)
         while part := connection.recv(4096):
             received += part

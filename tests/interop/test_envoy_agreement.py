@@ -14,7 +14,7 @@ from tests.interop.agreement.hashing import HASHING
 from tests.interop.agreement.localities import LOCALITIES
 from tests.interop.agreement.outliers import OUTLIERS
 from tests.interop.agreement.pools import POOLS
-from tests.interop.agreement.proxies import Played, by_envoy, by_meshd
+from tests.interop.agreement.proxies import EnvoyResult, by_envoy, by_meshd
 from tests.interop.agreement.retries import RETRIES
 from tests.interop.agreement.routes import ROUTES
 from tests.interop.agreement.scenario import Scenario
@@ -34,18 +34,18 @@ OWN_TIME = {
 
 
 @pytest.fixture(scope="module")
-def envoy(tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, Played]:
+def envoy(tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, EnvoyResult]:
     return by_envoy(SCENARIOS, tmp_path_factory.mktemp("envoy"))
 
 
 @pytest.fixture(scope="module")
-def translated(tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, Played]:
+def translated(tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, EnvoyResult]:
     """Envoy again, with what meshd would tell it."""
     return by_envoy(AGAIN, tmp_path_factory.mktemp("translated"), translated=True)
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.name)
-def test_meshd_does_as_envoy(envoy: Mapping[str, Played], scenario: Scenario, tmp_path: Path) -> None:
+def test_meshd_does_as_envoy(envoy: Mapping[str, EnvoyResult], scenario: Scenario, tmp_path: Path) -> None:
     if _disagreements(scenario, envoy[scenario.name]):
         # Envoy lives in real time, and a busy machine can be late. Who differs each time, differs.
         for number in range(3):
@@ -58,7 +58,7 @@ def test_meshd_does_as_envoy(envoy: Mapping[str, Played], scenario: Scenario, tm
 
 @pytest.mark.parametrize("scenario", AGAIN, ids=lambda scenario: scenario.name)
 def test_so_does_envoy_with_a_snapshot(
-    envoy: Mapping[str, Played], translated: Mapping[str, Played], scenario: Scenario, tmp_path: Path
+    envoy: Mapping[str, EnvoyResult], translated: Mapping[str, EnvoyResult], scenario: Scenario, tmp_path: Path
 ) -> None:
     """Where meshd differs from Envoy on purpose, either will do."""
     if _odd(scenario, translated[scenario.name], envoy[scenario.name]):
@@ -66,7 +66,7 @@ def test_so_does_envoy_with_a_snapshot(
         assert not _odd(scenario, again, envoy[scenario.name]), (again.outcome, envoy[scenario.name].outcome)
 
 
-def _odd(scenario: Scenario, played: Played, before: Played) -> bool:
+def _odd(scenario: Scenario, played: EnvoyResult, before: EnvoyResult) -> bool:
     pairs = zip(played.outcome.lines, before.outcome.lines, strict=True)
     own = OWN_TIME.get(scenario.name)
     same = all(
@@ -82,7 +82,7 @@ def _without_ports(line: str) -> str:
     return re.sub('="[^"]+"', "", line)
 
 
-def _disagreements(scenario: Scenario, played: Played) -> str:
+def _disagreements(scenario: Scenario, played: EnvoyResult) -> str:
     return "\n".join(disagreements(scenario, played.outcome, by_meshd(scenario, played.places)))
 
 

@@ -21,7 +21,7 @@ ADMIN = AuthorizationRule(operations=(Operation(paths=(StringMatch(MatchKind.PRE
 ASKED = (AuthorizationPolicy("ns[default]-policy[p]", (ADMIN,)),)
 
 
-class Guard(Handler):
+class Authorizer(Handler):
     """Lets in who says ``please``, and tells what it was told."""
 
     def do_GET(self) -> None:
@@ -33,7 +33,7 @@ class Guard(Handler):
 @pytest.fixture
 def guard() -> Iterator[int]:
     """Its port."""
-    with ThreadedServer(Guard) as server:
+    with ThreadedServer(Authorizer) as server:
         yield server.server_port
 
 

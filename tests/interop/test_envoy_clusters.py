@@ -26,7 +26,7 @@ from meshd.protocol.snapshot.listener import (
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import DirectResponse
-from tests.interop.agreement.calls import Calling
+from tests.interop.agreement.calls import ClientNetwork
 from tests.interop.translated import calling, clusters_of, serving
 from tests.support.builders.compiled import compiled
 from tests.support.builders.configurations import GOLDEN_SNAPSHOTS, SECTION_BREAK, scope_of
@@ -53,14 +53,14 @@ pytestmark = pytest.mark.slow
 HTTP_ALPN = ("istio-http/1.0", "istio-http/1.1", "istio-h2")
 
 
-async def application(street: LoopbackMesh) -> tuple[FakeUpstream, int]:
+async def application(loopback: LoopbackMesh) -> tuple[FakeUpstream, int]:
     """One that speaks both versions of HTTP."""
     served = FakeUpstream("ratings")
-    address = await street.nursery.start(served.run, street.network, Address(LOOPBACK, 0))
+    address = await loopback.nursery.start(served.run, loopback.network, Address(LOOPBACK, 0))
     return served, address.port
 
 
-async def sniffing_sidecar(street: LoopbackMesh, app: int) -> RunningProxy:
+async def sniffing_sidecar(loopback: LoopbackMesh, app: int) -> RunningProxy:
     """A sidecar before an application that has not said what it speaks: ALPN says whether it is HTTP."""
     manager = HttpManager(route_table="in")
     match = FilterChainMatch(destination_port=app, transport_protocol="tls")
@@ -71,7 +71,9 @@ async def sniffing_sidecar(street: LoopbackMesh, app: int) -> RunningProxy:
     listener = Listener("virtualInbound", 15006, Direction.INBOUND, chains, default_destination_port=app)
     tables = (table(route(forward("inbound")), name="in"),)
     there = {"inbound": [f"{LOOPBACK}:{app}"]}
-    return await street.proxy(assemble((listener,), tables, [cluster("inbound", client_protocol=True)], there), RATINGS)
+    return await loopback.proxy(
+        assemble((listener,), tables, [cluster("inbound", client_protocol=True)], there), RATINGS
+    )
 
 
 def leading(server: Endpoint) -> Snapshot:
@@ -89,13 +91,13 @@ def leading(server: Endpoint) -> Snapshot:
     return assemble((), (), known, there)
 
 
-async def test_envoy_calls_the_mesh(street: LoopbackMesh, tmp_path: Path) -> None:
-    served, app = await application(street)
-    into = await sniffing_sidecar(street, app)
+async def test_envoy_calls_the_mesh(loopback: LoopbackMesh, tmp_path: Path) -> None:
+    served, app = await application(loopback)
+    into = await sniffing_sidecar(loopback, app)
     server = endpoint(str(into.address("virtualInbound")), mtls=True, identity=RATINGS)
-    calls = Calling(street.network)
-    client = FakeClient(calls, street.nursery)
-    with calling(tmp_path, leading(server), street.ca.issue(REVIEWS)) as ports:
+    calls = ClientNetwork(loopback.network)
+    client = FakeClient(calls, loopback.nursery)
+    with calling(tmp_path, leading(server), loopback.ca.issue(REVIEWS)) as ports:
         for name, http2, version in (
             ("http1", False, "HTTP/1.1"),
             ("http2", False, "HTTP/2"),
@@ -113,10 +115,10 @@ async def test_envoy_calls_the_mesh(street: LoopbackMesh, tmp_path: Path) -> Non
     calls.close()
 
 
-async def test_the_mesh_calls_envoy(street: LoopbackMesh, tmp_path: Path) -> None:
-    served, app = await application(street)
-    calls = Calling(street.network)
-    client = FakeClient(calls, street.nursery)
+async def test_the_mesh_calls_envoy(loopback: LoopbackMesh, tmp_path: Path) -> None:
+    served, app = await application(loopback)
+    calls = ClientNetwork(loopback.network)
+    client = FakeClient(calls, loopback.nursery)
     here = assemble((), (), [cluster("inbound", client_protocol=True)], {"inbound": [f"{LOOPBACK}:{app}"]})
     ways = {
         "anybody": MUTUAL,
@@ -124,8 +126,8 @@ async def test_the_mesh_calls_envoy(street: LoopbackMesh, tmp_path: Path) -> Non
         "ratings": attrs.evolve(MUTUAL, subject_alt_names=(RATINGS,)),
         "others": attrs.evolve(MUTUAL, trust_domains=("elsewhere",)),
     }
-    between = street.ca.intermediate()
-    own = attrs.evolve(between.issue(RATINGS), crl_pem=make_crl(street.ca) + make_crl(between))
+    between = loopback.ca.intermediate()
+    own = attrs.evolve(between.issue(RATINGS), crl_pem=make_crl(loopback.ca) + make_crl(between))
     with serving(tmp_path, here, ways, own) as ports:
         for way, http2, status in (
             ("anybody", False, 200),
@@ -136,7 +138,7 @@ async def test_the_mesh_calls_envoy(street: LoopbackMesh, tmp_path: Path) -> Non
         ):
             server = endpoint(f"{LOOPBACK}:{ports[way]}", mtls=True, identity=RATINGS)
             known = cluster("ratings", tls=MESH_TLS, http2=http2)
-            out = await street.proxy(
+            out = await loopback.proxy(
                 outbound(route(forward("ratings")), clusters=[known], endpoints={"ratings": [server]}), REVIEWS
             )
             got = await client.get(out.address("virtualOutbound"))
@@ -148,13 +150,13 @@ async def test_the_mesh_calls_envoy(street: LoopbackMesh, tmp_path: Path) -> Non
     calls.close()
 
 
-async def test_envoy_calls_servers_outside_the_mesh(street: LoopbackMesh, tmp_path: Path) -> None:
-    shown = street.ca.issue(dns=["a.example"])
-    street.secrets["a"] = FakeSecret(shown.chain_pem, shown.key_pem, street.ca.root_pem)
-    held = {"kubernetes://x": street.secrets["a"], "kubernetes://x-cacert": street.secrets["a"]}
+async def test_envoy_calls_servers_outside_the_mesh(loopback: LoopbackMesh, tmp_path: Path) -> None:
+    shown = loopback.ca.issue(dns=["a.example"])
+    loopback.secrets["a"] = FakeSecret(shown.chain_pem, shown.key_pem, loopback.ca.root_pem)
+    held = {"kubernetes://x": loopback.secrets["a"], "kubernetes://x-cacert": loopback.secrets["a"]}
     roots = tmp_path / "roots.pem"
-    roots.write_text(street.ca.root_pem)
-    there = await street.proxy(gateway(route(DirectResponse(200)), tls=DownstreamTls("a", "a", True)))
+    roots.write_text(loopback.ca.root_pem)
+    there = await loopback.proxy(gateway(route(DirectResponse(200)), tls=DownstreamTls("a", "a", True)))
     mutual = UpstreamTls(TlsMode.MUTUAL, credential="kubernetes://x", validation="kubernetes://x-cacert")
     simple = UpstreamTls(TlsMode.SIMPLE, ca_certificates=str(roots))
     table = (
@@ -170,8 +172,8 @@ async def test_envoy_calls_servers_outside_the_mesh(street: LoopbackMesh, tmp_pa
     server = str(there.address())
     known = [cluster(name, service=service, tls=tls) for name, service, tls, _ in table]
     snapshot = assemble((), (), known, {each.name: [server] for each in known})
-    calls = Calling(street.network)
-    client = FakeClient(calls, street.nursery)
+    calls = ClientNetwork(loopback.network)
+    client = FakeClient(calls, loopback.nursery)
     with calling(tmp_path, snapshot, held=held) as ports:
         for name, _, _, expected in table:
             for host, status in expected.items():
@@ -180,14 +182,14 @@ async def test_envoy_calls_servers_outside_the_mesh(street: LoopbackMesh, tmp_pa
     calls.close()
 
 
-async def test_workloads_that_are_called_one_by_one(street: LoopbackMesh, tmp_path: Path) -> None:
+async def test_workloads_that_are_called_one_by_one(loopback: LoopbackMesh, tmp_path: Path) -> None:
     servers = {f"db-{at}": FakeUpstream(f"db-{at}") for at in range(2)}
     there = []
     for at, (name, served) in enumerate(servers.items()):
-        address = await street.nursery.start(served.run, street.network, Address(f"127.0.0.{at + 2}", 0))
+        address = await loopback.nursery.start(served.run, loopback.network, Address(f"127.0.0.{at + 2}", 0))
         there.append(endpoint(str(address), hostname=name))
     known = cluster("db", service="db.default.svc.cluster.local", headless=True)
-    calls = Calling(street.network)
+    calls = ClientNetwork(loopback.network)
     client = FakeClient(calls)
     with calling(tmp_path, assemble((), (), [known], {"db": there})) as ports:
         for _ in range(3):
@@ -202,16 +204,16 @@ async def test_workloads_that_are_called_one_by_one(street: LoopbackMesh, tmp_pa
     calls.close()
 
 
-async def test_clients_of_an_envoy_prove_who_they_are(street: LoopbackMesh, tmp_path: Path) -> None:
-    other, web, gone = make_ca("other"), street.ca.issue(dns=["web"]), street.ca.issue(dns=["gone"])
+async def test_clients_of_an_envoy_prove_who_they_are(loopback: LoopbackMesh, tmp_path: Path) -> None:
+    other, web, gone = make_ca("other"), loopback.ca.issue(dns=["web"]), loopback.ca.issue(dns=["gone"])
     digest = hashlib.sha256(ssl.PEM_cert_to_DER_cert(web.chain_pem)).hexdigest()
     banned = "spiffe://cluster.local/ns/a/sa/banned"
     # An even and an odd number of digits, and a number whose encoding in the certificate begins with a zero byte.
-    singles = [street.ca.issue(REVIEWS, serial=each << 144 | 0xAB) for each in (0x7ABC, 0xABC, 0xAB)]
+    singles = [loopback.ca.issue(REVIEWS, serial=each << 144 | 0xAB) for each in (0x7ABC, 0xABC, 0xAB)]
     bans = [banned, *(f"serial {each.serial}" for each in singles)]
-    own = attrs.evolve(street.ca.issue(RATINGS), banned="\n".join(bans))
+    own = attrs.evolve(loopback.ca.issue(RATINGS), banned="\n".join(bans))
     own = attrs.evolve(own, foreign_pem=f"# spiffe://other.example\n{other.root_pem}")
-    held = {"web": street.web, "roots": FakeSecret("", "", street.ca.root_pem, make_crl(street.ca, gone))}
+    held = {"web": loopback.web, "roots": FakeSecret("", "", loopback.ca.root_pem, make_crl(loopback.ca, gone))}
     ways = {
         "anybody": DownstreamTls("web", "", False),
         "listed": DownstreamTls("web", "roots", revocations="roots"),
@@ -223,14 +225,14 @@ async def test_clients_of_an_envoy_prove_who_they_are(street: LoopbackMesh, tmp_
         "nobody": (None, {"anybody", "shown"}),
         "web": (web, {"anybody", "listed", "known", "shown"}),
         "gone": (gone, {"anybody", "shown"}),
-        "reviews": (street.ca.issue(REVIEWS), {"anybody", "listed", "mesh", "shown"}),
+        "reviews": (loopback.ca.issue(REVIEWS), {"anybody", "listed", "mesh", "shown"}),
         "friend": (other.issue("spiffe://other.example/ns/a/sa/b"), {"anybody", "mesh", "shown"}),
         "liar": (other.issue(REVIEWS), {"anybody", "shown"}),
-        "banned": (street.ca.issue(banned), {"anybody", "listed", "shown"}),
+        "banned": (loopback.ca.issue(banned), {"anybody", "listed", "shown"}),
         **{f"banned certificate {each.serial}": (each, {"anybody"}) for each in singles},
-        "machine": (street.ca.issue("spiffe://cluster.local/meshd/node/a"), {"anybody", "listed", "shown"}),
+        "machine": (loopback.ca.issue("spiffe://cluster.local/meshd/node/a"), {"anybody", "listed", "shown"}),
     }
-    _, app = await application(street)
+    _, app = await application(loopback)
     here = assemble((), (), ["inbound"], {"inbound": [f"{LOOPBACK}:{app}"]})
     contexts = TlsContexts(IdentityHolder(None), wall_clock=time.time)
     with serving(tmp_path, here, ways, own, held) as ports:
@@ -239,7 +241,7 @@ async def test_clients_of_an_envoy_prove_who_they_are(street: LoopbackMesh, tmp_
             context = contexts.web_client(credential=credential, insecure_skip_verify=True)
             found = set()
             for way in ways:
-                calls = Calling(street.network)
+                calls = ClientNetwork(loopback.network)
                 with contextlib.suppress(MeshdError):
                     await FakeClient(calls).get(Address(LOOPBACK, ports[way]), context=context)
                     found.add(way)

@@ -74,17 +74,19 @@ GRADES = (("a", 3, 0, True), ("a", 3, 0, False), ("b", 1, 0, True), ("c", 1, 1, 
 
 
 @attrs.frozen
-class Place:
+class WeightedHost:
     name: str
     weight: int
     active: int = 0
 
 
-class Street:
+class HashingEnvoy:
     """Backends that answer with their address, and an Envoy before them."""
 
     def __init__(self, backends: list[socket.socket], ports: dict[str, int]) -> None:
-        self.places = [Place("{}:{}".format(*each.getsockname()), w) for each, w in zip(backends, WEIGHTS, strict=True)]
+        self.places = [
+            WeightedHost("{}:{}".format(*each.getsockname()), w) for each, w in zip(backends, WEIGHTS, strict=True)
+        ]
         self._ports = ports
         self._tables: dict[Hashing, ConsistentHashBalancer] = {}
 
@@ -153,7 +155,7 @@ def _graded(backends: list[socket.socket]) -> dict[str, object]:
 
 
 @pytest.fixture(scope="module")
-def street(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Street]:
+def envoy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[HashingEnvoy]:
     routes = [
         {"match": {"prefix": f"/{table}/{key}"}, "route": {"cluster": table, "hash_policy": theirs}}
         for table in TABLES
@@ -179,12 +181,12 @@ def street(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Street]:
                 *(_cluster(name, policy, backends) for name, (_, policy) in TABLES.items()),
             ],
         }
-        yield Street(backends, stack.enter_context(real_envoy(tmp_path_factory.mktemp("envoy"), resources)))
+        yield HashingEnvoy(backends, stack.enter_context(real_envoy(tmp_path_factory.mktemp("envoy"), resources)))
 
 
 @pytest.mark.parametrize("key", KEYS)
 @pytest.mark.parametrize("table", TABLES)
-def test_a_key_goes_where_envoy_sends_it(street: Street, table: str, key: str) -> None:
+def test_a_key_goes_where_envoy_sends_it(envoy: HashingEnvoy, table: str, key: str) -> None:
     rng = random.Random(key)
     hashed = KEYS[key][0]
     found = set()
@@ -195,9 +197,9 @@ def test_a_key_goes_where_envoy_sends_it(street: Street, table: str, key: str) -
         request = RequestHead(b"GET", f"/{table}/{key}?a=b&u={word.decode()}&u=c".encode(), word, Headers.of(headers))
         lines = b"".join(b"%b: %b\r\n" % each for each in [(b"host", word), *headers])
         sent = b"GET %b HTTP/1.1\r\n%b\r\n" % (request.target, lines)
-        answer, connection = street.ask("http", sent, f"127.0.{at}.{at + 1}")
+        answer, connection = envoy.ask("http", sent, f"127.0.{at}.{at + 1}")
         served = answer.rpartition(b"\r\n")[2][:-1].decode()
-        assert street.chosen(TABLES[table][0], RequestSource(Exchange(connection, request, 0.0), hashed)) == served, (
+        assert envoy.chosen(TABLES[table][0], RequestSource(Exchange(connection, request, 0.0), hashed)) == served, (
             at,
             answer,
         )
@@ -205,26 +207,26 @@ def test_a_key_goes_where_envoy_sends_it(street: Street, table: str, key: str) -
     assert len(found) > 2
 
 
-def test_a_client_without_a_cookie_gets_the_one_that_envoy_would_make(street: Street) -> None:
+def test_a_client_without_a_cookie_gets_the_one_that_envoy_would_make(envoy: HashingEnvoy) -> None:
     for _ in range(20):
-        answer, connection = street.ask("http", b"GET /ring/cookie HTTP/1.1\r\nhost: a\r\n\r\n")
+        answer, connection = envoy.ask("http", b"GET /ring/cookie HTTP/1.1\r\nhost: a\r\n\r\n")
         exchange = Exchange(connection, RequestHead(b"GET", b"/ring/cookie", b"a"), 0.0)
         assert new_cookies([Hashing(cookie=COOKIE)] * 2, exchange) in answer
-        assert street.chosen(Hashing(cookie=COOKIE), RequestSource(exchange)).encode() in answer
+        assert envoy.chosen(Hashing(cookie=COOKIE), RequestSource(exchange)).encode() in answer
 
 
-def test_opaque_connections_go_by_their_source(street: Street) -> None:
+def test_opaque_connections_go_by_their_source(envoy: HashingEnvoy) -> None:
     for at in range(20):
-        answer, connection = street.ask("tcp", b"hello", f"127.0.0.{at + 1}")
+        answer, connection = envoy.ask("tcp", b"hello", f"127.0.0.{at + 1}")
         exchange = Exchange(connection, RequestHead(b"", b""), 0.0)
-        assert street.chosen(Hashing(source=True), RequestSource(exchange)).encode() in answer
+        assert envoy.chosen(Hashing(source=True), RequestSource(exchange)).encode() in answer
 
 
-def test_priorities_localities_and_health_count_as_for_envoy(street: Street) -> None:
+def test_priorities_localities_and_health_count_as_for_envoy(envoy: HashingEnvoy) -> None:
     hashing = Hashing("x-user", table=HashTable.MAGLEV, size=101)
     members = Members(Cluster("graded", hashing=hashing), random.Random(1).random)
     endpoints = []
-    for each, (locality, weight, priority, _) in zip(street.places, GRADES, strict=True):
+    for each, (locality, weight, priority, _) in zip(envoy.places, GRADES, strict=True):
         address = Address.parse(each.name)
         more = {"locality": locality, "locality_weight": weight, "priority": priority}
         endpoints.append(Endpoint(address.host, address.port, **more))  # type: ignore[arg-type]
@@ -235,7 +237,7 @@ def test_priorities_localities_and_health_count_as_for_envoy(street: Street) -> 
     found = set()
     for at in range(200):
         request = RequestHead(b"GET", b"/graded", b"a", Headers.of([(b"x-user", b"%d" % at)]))
-        answer, connection = street.ask("http", b"GET /graded HTTP/1.1\r\nhost: a\r\nx-user: %d\r\n\r\n" % at)
+        answer, connection = envoy.ask("http", b"GET /graded HTTP/1.1\r\nhost: a\r\nx-user: %d\r\n\r\n" % at)
         served = answer.rpartition(b"\r\n")[2][:-1].decode()
         assert members.pick(RequestSource(Exchange(connection, request, 0.0), (hashing,))).name == served
         found.add(served)

@@ -45,7 +45,7 @@ spec:
 
 
 @attrs.frozen
-class Around:
+class Servers:
     """What stands behind both proxies, and what it has got."""
 
     backend: int
@@ -87,38 +87,38 @@ def answers(asked: list[bytes]) -> Any:
 
 
 @pytest.fixture(scope="module")
-def around() -> Iterator[Around]:
+def servers() -> Iterator[Servers]:
     heard: list[tuple[str, ...]] = []
     asked: list[bytes] = []
     with ThreadedServer(Backend) as server, grpc_server(answers(asked)) as port:
         server.heard = heard
-        yield Around(server.server_port, port, heard, asked)
+        yield Servers(server.server_port, port, heard, asked)
 
 
 @contextmanager
-def theirs(home: Path, around: Around, settings: dict[str, object], actions: list[object]) -> Iterator[int]:
+def theirs(home: Path, servers: Servers, settings: dict[str, object], actions: list[object]) -> Iterator[int]:
     """An Envoy with one filter before its router; gives its port."""
     kind = "local_ratelimit.v3.LocalRateLimit" if "token_bucket" in settings else "ratelimit.v3.RateLimit"
     filters = [named("limits", typed(kind, **settings)), ROUTER]
     route = {"cluster": "backend", "rate_limits": [{"actions": actions}] if actions else []}
     listener = http_listener("door", [{"match": {"prefix": "/"}, "route": route}], http_filters=filters)
     clusters = [
-        static_cluster("backend", around.backend),
-        static_cluster("counter", around.counter, typed_extension_protocol_options=HTTP2),
+        static_cluster("backend", servers.backend),
+        static_cluster("counter", servers.counter, typed_extension_protocol_options=HTTP2),
     ]
     with real_envoy(home, {"listeners": [listener], "clusters": clusters}) as ports:
         yield ports["door"]
 
 
 @contextmanager
-def ours(home: Path, around: Around, limits: str) -> Iterator[int]:
+def ours(home: Path, servers: Servers, limits: str) -> Iterator[int]:
     """A meshd gateway with a RateLimit; gives its port."""
     door = programs.answering(8080).replace('directResponse: {status: 200, body: {string: "TEXT"}}', "route: ROUTE")
     text = door.replace("ROUTE", "[{destination: {host: backend.example}}]") + limits.replace(
         "metadata: {", "metadata: {namespace: istio-system, "
     )
-    text += static_service("backend.example", target=around.backend)
-    text += static_service("counter.example", number=8081, protocol="GRPC", target=around.counter)
+    text += static_service("backend.example", target=servers.backend)
+    text += static_service("counter.example", number=8081, protocol="GRPC", target=servers.counter)
     (home / "mesh.yaml").write_text(text)
     arguments = ("gateway", "--config", "mesh.yaml", "--port", "8080=127.0.0.1:0", "--admin", "off", "--health", "off")
     with programs.running(home, *arguments, "--stats", "off") as program:
@@ -136,7 +136,7 @@ def ask(port: int, customer: str = "") -> dict[str, object]:
             return {"status": answer.status, "body": answer.read(), **told}
 
 
-def test_a_limit_of_ones_own(tmp_path: Path, around: Around) -> None:
+def test_a_limit_of_ones_own(tmp_path: Path, servers: Servers) -> None:
     always = {"default_value": {"numerator": 100, "denominator": "HUNDRED"}}
     settings: dict[str, object] = {
         "stat_prefix": "limits",
@@ -145,7 +145,7 @@ def test_a_limit_of_ones_own(tmp_path: Path, around: Around) -> None:
         "filter_enabled": always,
         "filter_enforced": always,
     }
-    with theirs(tmp_path, around, settings, []) as envoy_port, ours(tmp_path, around, LOCAL) as port:
+    with theirs(tmp_path, servers, settings, []) as envoy_port, ours(tmp_path, servers, LOCAL) as port:
         began = time.monotonic()
         for _ in range(5):
             expected, found = ask(envoy_port), ask(port)
@@ -160,7 +160,7 @@ def test_a_limit_of_ones_own(tmp_path: Path, around: Around) -> None:
 
 
 @pytest.mark.parametrize("deny", [False, True])
-def test_a_service_that_counts(tmp_path: Path, around: Around, deny: bool) -> None:
+def test_a_service_that_counts(tmp_path: Path, servers: Servers, deny: bool) -> None:
     settings: dict[str, object] = {
         "domain": "shop",
         "timeout": "5s",
@@ -174,11 +174,11 @@ def test_a_service_that_counts(tmp_path: Path, around: Around, deny: bool) -> No
     header = {"header_name": "x-customer", "descriptor_key": "customer"}
     actions: list[object] = [{"generic_key": {"descriptor_value": "all"}}, {"request_headers": header}]
     limits = ASKED.replace("DENY", str(deny).lower())
-    with theirs(tmp_path, around, settings, actions) as envoy_port, ours(tmp_path, around, limits) as port:
+    with theirs(tmp_path, servers, settings, actions) as envoy_port, ours(tmp_path, servers, limits) as port:
         for customer in ("good", "over", "broken", ""):
             found = []
             for each in (envoy_port, port):
-                around.heard.clear()
-                around.asked.clear()
-                found.append((ask(each, customer), tuple(around.heard), tuple(around.asked)))
+                servers.heard.clear()
+                servers.asked.clear()
+                found.append((ask(each, customer), tuple(servers.heard), tuple(servers.asked)))
             assert found[0] == found[1], customer

@@ -37,14 +37,14 @@ def serve() -> Iterator[object]:
 
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
-async def test_curl(street: LoopbackMesh, serve, tmp_path: Path) -> None:
-    (tmp_path / "web.pem").write_text(street.web.certificate_pem + street.web.key_pem)
-    (tmp_path / "roots.pem").write_text(street.ca.root_pem)
+async def test_curl(loopback: LoopbackMesh, serve, tmp_path: Path) -> None:
+    (tmp_path / "web.pem").write_text(loopback.web.certificate_pem + loopback.web.key_pem)
+    (tmp_path / "roots.pem").write_text(loopback.ca.root_pem)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(tmp_path / "web.pem")
     secure, plain = serve(context), serve()
-    rig = await street.proxy(plain_snapshot(None, NODE))
-    proxy = f"http://{rig.address('virtualOutbound')}"
+    running = await loopback.proxy(plain_snapshot(None, NODE))
+    proxy = f"http://{running.address('virtualOutbound')}"
     environment = {"PATH": "/usr/bin:/bin", "https_proxy": proxy, "http_proxy": proxy}
     for url, host in (
         (f"https://localhost:{secure}/x", f"localhost:{secure}"),
@@ -59,7 +59,7 @@ async def test_curl(street: LoopbackMesh, serve, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_bytes_go_through_tinyproxy(street: LoopbackMesh, serve, tmp_path: Path) -> None:
+async def test_bytes_go_through_tinyproxy(loopback: LoopbackMesh, serve, tmp_path: Path) -> None:
     """A DestinationRule's ``tunnel``, with somebody else's proxy."""
     port, there = free_port(), serve()
     config = tmp_path / "tinyproxy.conf"
@@ -67,8 +67,8 @@ async def test_bytes_go_through_tinyproxy(street: LoopbackMesh, serve, tmp_path:
     with listening([find("tinyproxy"), "-d", "-c", str(config)], port):
         for target, works in ((there, True), (1, False)):
             through = cluster("c", tunnel=Tunnel(f"{LOOPBACK}:{target}"))
-            rig = await street.proxy(tcp(("c", 1), endpoints={"c": [f"{LOOPBACK}:{port}"]}, more=[through]))
-            connection = await rig.connect(b"GET /x HTTP/1.0\r\nhost: h\r\n\r\n")
+            proxy = await loopback.proxy(tcp(("c", 1), endpoints={"c": [f"{LOOPBACK}:{port}"]}, more=[through]))
+            connection = await proxy.connect(b"GET /x HTTP/1.0\r\nhost: h\r\n\r\n")
             with trio.fail_after(PATIENCE):
                 data = await receive_until_closed(connection)
             assert data.endswith(b"h/x") is works

@@ -28,7 +28,7 @@ LARGE = 3 * 2**20
 UNLIMITED = (("grpc.max_receive_message_length", -1), ("grpc.max_send_message_length", -1))
 
 
-class Talk(grpc.GenericRpcHandler):
+class GrpcService(grpc.GenericRpcHandler):
     """A service whose messages are bytes. Its methods are named for what they do."""
 
     def __init__(self) -> None:
@@ -94,24 +94,24 @@ class Talk(grpc.GenericRpcHandler):
 
 
 @pytest.fixture
-def talk() -> Talk:
-    return Talk()
+def service() -> GrpcService:
+    return GrpcService()
 
 
 @pytest.fixture
-def port(talk: Talk) -> Iterator[int]:
+def port(service: GrpcService) -> Iterator[int]:
     """Of a server that runs in threads of its own."""
-    with grpc_server(talk, options=UNLIMITED) as port:
+    with grpc_server(service, options=UNLIMITED) as port:
         yield port
-        talk.cancelled.set()
+        service.cancelled.set()
 
 
 @attrs.frozen
-class Door:
+class GrpcClient:
     """Where a client's channel goes, and the proxies behind it, the first one first."""
 
     target: str
-    rigs: tuple[RunningProxy, ...]
+    proxies: tuple[RunningProxy, ...]
     credentials: grpc.ChannelCredentials | None = None
 
     async def call(self, use: Callable[[grpc.Channel], Any]) -> Any:
@@ -127,7 +127,7 @@ class Door:
             return use(channel)
 
 
-async def open_gateway(street: LoopbackMesh, port: int, tls: DownstreamTls | None = None, **more: Any) -> Door:
+async def open_gateway(loopback: LoopbackMesh, port: int, tls: DownstreamTls | None = None, **more: Any) -> GrpcClient:
     """A gateway before the server; ``more``: of its route, ``filters`` of its chain."""
     filters = more.pop("filters", ())
     snapshot = gateway(
@@ -137,21 +137,21 @@ async def open_gateway(street: LoopbackMesh, port: int, tls: DownstreamTls | Non
         filters=filters,
         tls=tls,
     )
-    harness = await street.proxy(snapshot)
-    credentials = grpc.ssl_channel_credentials(street.ca.root_pem.encode()) if tls is not None else None
-    return Door(str(harness.address()), (harness,), credentials)
+    proxy = await loopback.proxy(snapshot)
+    credentials = grpc.ssl_channel_credentials(loopback.ca.root_pem.encode()) if tls is not None else None
+    return GrpcClient(str(proxy.address()), (proxy,), credentials)
 
 
 @pytest.fixture(params=["gateway", "gateway with TLS", "sidecars", "sidecars that are told nothing"])
-async def door(request: pytest.FixtureRequest, street: LoopbackMesh, port: int) -> Door:
+async def client(request: pytest.FixtureRequest, loopback: LoopbackMesh, port: int) -> GrpcClient:
     if "sidecars" in request.param:
         told = request.param == "sidecars"
-        rigs = await street.pair(port, http2=told, client_protocol=not told)
-        return Door(str(rigs[0].address("virtualOutbound")), rigs)
-    return await open_gateway(street, port, None if request.param == "gateway" else WEB_TLS)
+        proxies = await loopback.pair(port, http2=told, client_protocol=not told)
+        return GrpcClient(str(proxies[0].address("virtualOutbound")), proxies)
+    return await open_gateway(loopback, port, None if request.param == "gateway" else WEB_TLS)
 
 
-async def test_all_four_kinds_of_call(door: Door, talk: Talk) -> None:
+async def test_all_four_kinds_of_call(client: GrpcClient, service: GrpcService) -> None:
     def use(channel: grpc.Channel) -> None:
         answer, call = channel.unary_unary("/talk.Talk/Reverse").with_call(
             b"abc", metadata=(("x-mine", "1"), ("x-mine-bin", b"\0\xfe")), timeout=PATIENCE
@@ -162,11 +162,11 @@ async def test_all_four_kinds_of_call(door: Door, talk: Talk) -> None:
         assert channel.stream_unary("/talk.Talk/Join")(iter([b"a", b"", b"bc"]), timeout=PATIENCE) == b"abc"
         assert list(channel.unary_stream("/talk.Talk/Split")(b"abc", timeout=PATIENCE)) == [b"a", b"b", b"c"]
 
-    await door.call(use)
-    assert talk.calls == ["Reverse", "Join", "Split"]
+    await client.call(use)
+    assert service.calls == ["Reverse", "Join", "Split"]
 
 
-async def test_both_sides_speak_in_turn(door: Door) -> None:
+async def test_both_sides_speak_in_turn(client: GrpcClient) -> None:
     """Each question is asked only once the answer before it is here: nothing may be held back on the way."""
 
     def use(channel: grpc.Channel) -> None:
@@ -183,11 +183,11 @@ async def test_both_sides_speak_in_turn(door: Door) -> None:
             more.release()
         assert heard == [b"ONE", b"TWO", b"THREE", b"bye"]
 
-    await door.call(use)
+    await client.call(use)
 
 
-async def test_cancelled_watches_do_not_end_another_stream(street: LoopbackMesh, port: int) -> None:
-    door = await open_gateway(street, port)
+async def test_cancelled_watches_do_not_end_another_stream(loopback: LoopbackMesh, port: int) -> None:
+    client = await open_gateway(loopback, port)
 
     def use(channel: grpc.Channel) -> None:
         def watch() -> tuple[SimpleQueue[bytes | None], Any]:
@@ -207,20 +207,20 @@ async def test_cancelled_watches_do_not_end_another_stream(street: LoopbackMesh,
             lasting_questions.put(None)
         assert list(lasting) == [b"bye"]
 
-    await door.call(use)
+    await client.call(use)
 
 
-async def test_messages_larger_than_every_window(door: Door) -> None:
+async def test_messages_larger_than_every_window(client: GrpcClient) -> None:
     message = bytes(range(256)) * (LARGE // 256)
 
     def use(channel: grpc.Channel) -> None:
         calls = [channel.unary_unary("/talk.Talk/Reverse").future(message, timeout=PATIENCE) for _ in range(3)]
         assert all(call.result() == message[::-1] for call in calls)
 
-    await door.call(use)
+    await client.call(use)
 
 
-async def test_a_refusal_comes_whole(door: Door) -> None:
+async def test_a_refusal_comes_whole(client: GrpcClient) -> None:
     """A trailers-only answer: status, message and metadata in its one header section."""
 
     def use(channel: grpc.Channel) -> None:
@@ -234,10 +234,10 @@ async def test_a_refusal_comes_whole(door: Door) -> None:
             channel.unary_unary("/talk.Talk/Nothing")(b"", timeout=PATIENCE)
         assert unknown.value.code() is grpc.StatusCode.UNIMPLEMENTED
 
-    await door.call(use)
+    await client.call(use)
 
 
-async def test_a_server_that_breaks_off_says_so_at_the_end(door: Door) -> None:
+async def test_a_server_that_breaks_off_says_so_at_the_end(client: GrpcClient) -> None:
     def use(channel: grpc.Channel) -> None:
         call = channel.unary_stream("/talk.Talk/Break")(b"", timeout=PATIENCE)
         assert next(call) == b"half"
@@ -245,33 +245,33 @@ async def test_a_server_that_breaks_off_says_so_at_the_end(door: Door) -> None:
             next(call)
         assert broken.value.code() is grpc.StatusCode.DATA_LOSS
 
-    await door.call(use)
-    assert 'grpc_response_status="15"' in door.rigs[0].metrics()
+    await client.call(use)
+    assert 'grpc_response_status="15"' in client.proxies[0].metrics()
 
 
-async def test_the_server_hears_of_a_client_that_cancels(door: Door, talk: Talk) -> None:
+async def test_the_server_hears_of_a_client_that_cancels(client: GrpcClient, service: GrpcService) -> None:
     def use(channel: grpc.Channel) -> None:
         call = channel.unary_unary("/talk.Talk/Hang").future(b"", timeout=PATIENCE)
-        assert talk.began.wait(PATIENCE)
-        assert not talk.cancelled.is_set()
+        assert service.began.wait(PATIENCE)
+        assert not service.cancelled.is_set()
         call.cancel()
-        assert talk.cancelled.wait(PATIENCE)
+        assert service.cancelled.wait(PATIENCE)
 
-    await door.call(use)
+    await client.call(use)
 
 
 @pytest.mark.slow
-async def test_a_deadline_reaches_the_server(door: Door, talk: Talk) -> None:
+async def test_a_deadline_reaches_the_server(client: GrpcClient, service: GrpcService) -> None:
     def use(channel: grpc.Channel) -> None:
         channel.unary_unary("/talk.Talk/Reverse")(b"", timeout=PATIENCE)
-        assert talk.left is not None
-        assert PATIENCE / 2 < talk.left <= PATIENCE
+        assert service.left is not None
+        assert PATIENCE / 2 < service.left <= PATIENCE
         with pytest.raises(grpc.RpcError) as late:
             channel.unary_unary("/talk.Talk/Hang")(b"", timeout=2)
         assert late.value.code() is grpc.StatusCode.DEADLINE_EXCEEDED
-        assert talk.cancelled.wait(PATIENCE)
+        assert service.cancelled.wait(PATIENCE)
 
-    await door.call(use)
+    await client.call(use)
 
 
 STATUSES = {
@@ -286,51 +286,55 @@ STATUSES = {
 
 
 @pytest.mark.parametrize("status", STATUSES)
-async def test_what_a_proxy_answers_itself_is_a_grpc_status(street: LoopbackMesh, status: int) -> None:
-    door = await open_gateway(street, 1, action=DirectResponse(status, "100 % sorry"))
+async def test_what_a_proxy_answers_itself_is_a_grpc_status(loopback: LoopbackMesh, status: int) -> None:
+    client = await open_gateway(loopback, 1, action=DirectResponse(status, "100 % sorry"))
 
     def use(channel: grpc.Channel) -> None:
         with pytest.raises(grpc.RpcError) as refused:
             channel.unary_unary("/talk.Talk/Reverse")(b"", timeout=PATIENCE)
         assert (refused.value.code(), refused.value.details()) == (STATUSES[status], "100 % sorry")
 
-    await door.call(use)
+    await client.call(use)
 
 
-async def test_policies_and_absent_servers_are_told_apart(street: LoopbackMesh, talk: Talk, port: int) -> None:
+async def test_policies_and_absent_servers_are_told_apart(
+    loopback: LoopbackMesh, service: GrpcService, port: int
+) -> None:
     def code_of(channel: grpc.Channel) -> grpc.StatusCode:
         with pytest.raises(grpc.RpcError) as refused:
             channel.unary_unary("/talk.Talk/Reverse")(b"", timeout=PATIENCE)
         return refused.value.code()
 
-    nobody_may = await open_gateway(street, port, filters=(Authorization(allow=()),))
+    nobody_may = await open_gateway(loopback, port, filters=(Authorization(allow=()),))
     assert await nobody_may.call(code_of) is grpc.StatusCode.PERMISSION_DENIED
-    nobody_there = await open_gateway(street, 1)
+    nobody_there = await open_gateway(loopback, 1)
     assert await nobody_there.call(code_of) is grpc.StatusCode.UNAVAILABLE
-    assert talk.calls == []
+    assert service.calls == []
 
 
-async def test_a_status_that_calls_for_another_try(street: LoopbackMesh, port: int, talk: Talk) -> None:
-    door = await open_gateway(street, port, retry=RetryPolicy(attempts=2, on=("unavailable",)))
+async def test_a_status_that_calls_for_another_try(loopback: LoopbackMesh, port: int, service: GrpcService) -> None:
+    client = await open_gateway(loopback, port, retry=RetryPolicy(attempts=2, on=("unavailable",)))
 
     def use(channel: grpc.Channel) -> None:
         busy = channel.unary_unary("/talk.Talk/Busy")
         assert busy(b"2", timeout=PATIENCE) == b"3"
-        talk.calls.clear()
+        service.calls.clear()
         with pytest.raises(grpc.RpcError) as refused:
             busy(b"3", timeout=PATIENCE)
         assert (refused.value.code(), refused.value.details()) == (grpc.StatusCode.UNAVAILABLE, "busy")
 
-    await door.call(use)
-    assert talk.calls == ["Busy"] * 3
+    await client.call(use)
+    assert service.calls == ["Busy"] * 3
 
 
 @pytest.mark.parametrize("door", ["sidecars"], indirect=True)
-async def test_the_server_answers_keepalive_pings_and_does_not_count_them(door: Door) -> None:
+async def test_the_server_answers_keepalive_pings_and_does_not_count_them(client: GrpcClient) -> None:
     options = {"keepalive_time_ms": 600, "http2.ping_timeout_ms": 2500, "http2.max_pings_without_data": 0}
 
     def call() -> grpc.StatusCode:
-        with grpc.insecure_channel(door.target, [(f"grpc.{key}", value) for key, value in options.items()]) as channel:
+        with grpc.insecure_channel(
+            client.target, [(f"grpc.{key}", value) for key, value in options.items()]
+        ) as channel:
             return channel.unary_unary("/talk.Talk/Hang").future(b"", timeout=5).code()
 
     assert await trio.to_thread.run_sync(call) is grpc.StatusCode.DEADLINE_EXCEEDED

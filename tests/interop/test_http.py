@@ -11,7 +11,6 @@ import pytest
 import trio
 
 from meshd.protocol.snapshot.listener import DownstreamTls
-from tests.support.builders.snapshots import gateway_to
 from tests.support.mesh.engine import RunningProxy
 from tests.support.mesh.sidecars import LOOPBACK, WEB_TLS, LoopbackMesh
 from tests.support.servers.web import find, listening, nginx
@@ -39,14 +38,14 @@ def site(tmp_path: Path) -> Iterator[int]:
 
 
 async def open_gateway(
-    street: LoopbackMesh, port: int, *, tls: DownstreamTls | None = None, **http: object
+    loopback: LoopbackMesh, port: int, *, tls: DownstreamTls | None = None, **http: object
 ) -> RunningProxy:
-    return await street.proxy(gateway_to(f"{LOOPBACK}:{port}", tls=tls, http=http))
+    return await loopback.gateway(port, tls=tls, http=http)
 
 
-async def curl(harness: RunningProxy, path: str, *flags: str, scheme: str = "http") -> tuple[list[str], str]:
+async def curl(proxy: RunningProxy, path: str, *flags: str, scheme: str = "http") -> tuple[list[str], str]:
     """The status lines and headers of every answer and trailer, and the body."""
-    url = f"{scheme}://localhost:{harness.address().port}{path}"
+    url = f"{scheme}://localhost:{proxy.address().port}{path}"
     command = [find("curl"), "-sS", "-k", "--max-time", "10", "-D", "/dev/stderr", *flags, url]
     with trio.fail_after(PATIENCE):
         done = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
@@ -59,13 +58,13 @@ async def curl(harness: RunningProxy, path: str, *flags: str, scheme: str = "htt
     [(["--http1.1"], "HTTP/1.1"), (["--http2-prior-knowledge"], "HTTP/2"), (["--http2", "TLS"], "HTTP/2")],
     ids=["http1", "h2c", "h2"],
 )
-async def test_curl_and_nginx(street: LoopbackMesh, site: int, flags: list[str], version: str) -> None:
+async def test_curl_and_nginx(loopback: LoopbackMesh, site: int, flags: list[str], version: str) -> None:
     tls = "TLS" in flags
-    harness = await open_gateway(street, site, tls=WEB_TLS if tls else None)
+    proxy = await open_gateway(loopback, site, tls=WEB_TLS if tls else None)
     flags = [flag for flag in flags if flag != "TLS"]
 
     async def ask(path: str, *more: str) -> tuple[list[str], str]:
-        head, body = await curl(harness, path, *flags, *more, scheme="https" if tls else "http")
+        head, body = await curl(proxy, path, *flags, *more, scheme="https" if tls else "http")
         assert all(line.startswith(version) for line in head if line.startswith("HTTP/"))
         return head, body
 
@@ -85,42 +84,42 @@ async def test_curl_and_nginx(street: LoopbackMesh, site: int, flags: list[str],
     assert "x-last: bye" in head[head.index("") :]
 
 
-async def test_a_large_upload_waits_to_be_asked(street: LoopbackMesh, site: int, tmp_path: Path) -> None:
+async def test_a_large_upload_waits_to_be_asked(loopback: LoopbackMesh, site: int, tmp_path: Path) -> None:
     (tmp_path / "large").write_bytes(bytes(3_000_000))
-    harness = await open_gateway(street, site)
+    proxy = await open_gateway(loopback, site)
     upload = ["--data-binary", f"@{tmp_path / 'large'}", "-H", "expect: 100-continue"]
-    head, body = await curl(harness, "/", *upload)
+    head, body = await curl(proxy, "/", *upload)
     assert [line for line in head if line.startswith("HTTP/")] == ["HTTP/1.1 413 Request Entity Too Large"], (
         "the server decides before the body has gone"
     )
     assert "413" in body
-    head, _ = await curl(harness, "/small", "--data-binary", f"@{tmp_path / 'large'}", "-H", "expect:")
+    head, _ = await curl(proxy, "/small", "--data-binary", f"@{tmp_path / 'large'}", "-H", "expect:")
     assert head[0].split()[1] == "413", "the answer comes before the body has gone"
 
 
-async def test_requests_that_are_not_ordinary(street: LoopbackMesh, site: int) -> None:
-    harness = await open_gateway(street, site)
-    head, _ = await curl(harness, "/", "-X", "OPTIONS", "--request-target", "*")
+async def test_requests_that_are_not_ordinary(loopback: LoopbackMesh, site: int) -> None:
+    proxy = await open_gateway(loopback, site)
+    head, _ = await curl(proxy, "/", "-X", "OPTIONS", "--request-target", "*")
     assert head[0] == "HTTP/1.1 404 Not Found"
-    _, body = await curl(harness, "/", "--request-target", "http://other.example.com/")
+    _, body = await curl(proxy, "/", "--request-target", "http://other.example.com/")
     assert body == "GET other.example.com/ "
 
 
-async def test_http_1_0_by_a_setting(street: LoopbackMesh, site: int) -> None:
-    harness = await open_gateway(street, site)
-    head, _ = await curl(harness, "/", "--http1.0")
+async def test_http_1_0_by_a_setting(loopback: LoopbackMesh, site: int) -> None:
+    proxy = await open_gateway(loopback, site)
+    head, _ = await curl(proxy, "/", "--http1.0")
     assert head[0].startswith("HTTP/1.1 426 ")
-    harness = await open_gateway(street, site, accept_http_10=True)
-    head, body = await curl(harness, "/trailers.txt", "--http1.0", "--compressed")
+    proxy = await open_gateway(loopback, site, accept_http_10=True)
+    head, body = await curl(proxy, "/trailers.txt", "--http1.0", "--compressed")
     assert (head[0], body) == ("HTTP/1.0 200 OK", TEXT)
     assert "transfer-encoding: chunked" not in head
 
 
-async def test_pipelined_requests(street: LoopbackMesh, site: int) -> None:
-    harness = await open_gateway(street, site)
+async def test_pipelined_requests(loopback: LoopbackMesh, site: int) -> None:
+    proxy = await open_gateway(loopback, site)
 
     def talk() -> bytes:
-        with socket.create_connection((LOOPBACK, harness.address().port), PATIENCE) as sock:
+        with socket.create_connection((LOOPBACK, proxy.address().port), PATIENCE) as sock:
             lines = b"".join(b"GET /?%d HTTP/1.1\r\nhost: a\r\n\r\n" % at for at in range(5))
             sock.sendall(lines + b"GET /?5 HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n")
             return b"".join(iter(lambda: sock.recv(65536), b""))
@@ -133,17 +132,17 @@ async def test_pipelined_requests(street: LoopbackMesh, site: int) -> None:
     assert data.count(b"HTTP/1.1 200 OK") == 6
 
 
-async def test_python_on_both_sides(street: LoopbackMesh, tmp_path: Path) -> None:
+async def test_python_on_both_sides(loopback: LoopbackMesh, tmp_path: Path) -> None:
     """Its server speaks HTTP/1.0: a body ends with the connection."""
     (tmp_path / "dir").mkdir()
     (tmp_path / "file.txt").write_text(TEXT)
     port = free_port()
     command = [find("python3"), "-m", "http.server", str(port), "--bind", LOOPBACK, "--directory", str(tmp_path)]
     with listening(command, port):
-        harness = await open_gateway(street, port)
+        proxy = await open_gateway(loopback, port)
 
         def talk() -> None:
-            client = http.client.HTTPConnection(LOOPBACK, harness.address().port, timeout=PATIENCE)
+            client = http.client.HTTPConnection(LOOPBACK, proxy.address().port, timeout=PATIENCE)
             for method, path, status, size in (
                 ("GET", "/file.txt", 200, len(TEXT)),
                 ("HEAD", "/file.txt", 200, 0),

@@ -168,10 +168,10 @@ class Helper(Handler):
 
 
 @pytest.fixture(scope="module")
-def rig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GatewayPair]:
+def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GatewayPair]:
     with ThreadedServer(Helper) as helper:
         resources = RESOURCES + service("helper.test", helper.server_port)
-        with gateway_pair(tmp_path_factory.mktemp("rig"), CASES, resources, access_log="-") as found:
+        with gateway_pair(tmp_path_factory.mktemp("pair"), CASES, resources, access_log="-") as found:
             yield found
 
 
@@ -179,66 +179,66 @@ def rig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GatewayPair]:
     ("case", "expected"),
     [("before the rules", [401, 401]), ("after the rules", [401, 200]), ("before the authorizer", [401, 200])],
 )
-def test_the_order_beside_a_custom_policy(rig: GatewayPair, case: str, expected: list[int]) -> None:
-    assert [rig.compare(case, headers=each, ignore=TRACE).status for each in ({}, {"x-internal": "yes"})] == expected
+def test_the_order_beside_a_custom_policy(pair: GatewayPair, case: str, expected: list[int]) -> None:
+    assert [pair.compare(case, headers=each, ignore=TRACE).status for each in ({}, {"x-internal": "yes"})] == expected
 
 
-def test_tls_params(rig: GatewayPair) -> None:
-    for port in rig.ports["old tls"]:
-        with rig.connect(port) as connection:
+def test_tls_params(pair: GatewayPair) -> None:
+    for port in pair.ports["old tls"]:
+        with pair.connect(port) as connection:
             assert connection.cipher()[:2] == (SUITE, "TLSv1.2")
-    assert rig.compare("new tls", ignore=TRACE).status == 200
-    for port in rig.ports["new tls"]:
-        rig.tls[port].maximum_version = ssl.TLSVersion.TLSv1_2
+    assert pair.compare("new tls", ignore=TRACE).status == 200
+    for port in pair.ports["new tls"]:
+        pair.tls[port].maximum_version = ssl.TLSVersion.TLSv1_2
         with pytest.raises((ssl.SSLError, ConnectionError)):
-            rig.connect(port)
+            pair.connect(port)
 
 
 @pytest.mark.parametrize(("case", "status"), [("allowed", 200), ("not allowed", 0), ("denied", 0)])
-def test_the_network_filter_rbac(rig: GatewayPair, case: str, status: int) -> None:
-    assert rig.compare(case, ignore=TRACE).status == status
+def test_the_network_filter_rbac(pair: GatewayPair, case: str, status: int) -> None:
+    assert pair.compare(case, ignore=TRACE).status == status
 
 
-def test_request_timeout_ends_a_slow_request_but_not_a_slow_response(rig: GatewayPair) -> None:
-    for port in rig.ports["slow body"]:
+def test_request_timeout_ends_a_slow_request_but_not_a_slow_response(pair: GatewayPair) -> None:
+    for port in pair.ports["slow body"]:
         sent = REQUEST.replace(b"\r\n\r\n", b"\r\ncontent-length: 9\r\n\r\npart")
-        assert until_closed(rig, port, sent, 20).startswith(b"HTTP/1.1 408")
-        assert until_closed(rig, port, REQUEST.removesuffix(b"\r\n"), 20).startswith(b"HTTP/1.1 408")
-    assert rig.compare("slow body", headers={"x-delay": "1.2"}, ignore=TRACE).status == 200
+        assert until_closed(pair, port, sent, 20).startswith(b"HTTP/1.1 408")
+        assert until_closed(pair, port, REQUEST.removesuffix(b"\r\n"), 20).startswith(b"HTTP/1.1 408")
+    assert pair.compare("slow body", headers={"x-delay": "1.2"}, ignore=TRACE).status == 200
 
 
 @pytest.mark.parametrize("sent", [{}, dict.fromkeys(("x-a", "x-b", "x-c", "x-d"), "client")])
-def test_headers_with_conditions(rig: GatewayPair, sent: dict[str, str]) -> None:
-    rig.compare("headers", "GET /admin", headers=sent, ignore=TRACE)
-    seen = rig.compare("headers", headers=sent, ignore=TRACE)
+def test_headers_with_conditions(pair: GatewayPair, sent: dict[str, str]) -> None:
+    pair.compare("headers", "GET /admin", headers=sent, ignore=TRACE)
+    seen = pair.compare("headers", headers=sent, ignore=TRACE)
     assert (seen.headers["content-type"], seen.headers["x-a"]) == ("text/plain", "host")
     assert (seen.upstream["x-a"], seen.upstream.get("x-c")) == (("client", "/") if sent else ("host", None))
 
 
-def test_a_later_patch_matches_the_new_name_of_a_route(rig: GatewayPair) -> None:
-    assert rig.compare("renamed", "GET /admin", ignore=TRACE).status == 410
+def test_a_later_patch_matches_the_new_name_of_a_route(pair: GatewayPair) -> None:
+    assert pair.compare("renamed", "GET /admin", ignore=TRACE).status == 410
 
 
-def test_a_decorator_names_the_span(rig: GatewayPair) -> None:
+def test_a_decorator_names_the_span(pair: GatewayPair) -> None:
     # Envoy sends its spans at once when it has five. One proxy alone cannot send more than five with the name.
     for _ in range(5):
-        rig.both("decorator", "GET /admin", headers=dict(zip(TRACE, ("1" * 16, "2" * 16, "3" * 16, "1"), strict=True)))
+        pair.both("decorator", "GET /admin", headers=dict(zip(TRACE, ("1" * 16, "2" * 16, "3" * 16, "1"), strict=True)))
     until(lambda: sum(each["name"] == "own name" for each in SPANS) > 5)
 
 
-def test_the_access_log_of_a_tcp_proxy(rig: GatewayPair) -> None:
+def test_the_access_log_of_a_tcp_proxy(pair: GatewayPair) -> None:
     sent = REQUEST.replace(b"\r\n\r\n", b"\r\nconnection: close\r\n\r\n")
-    for port in rig.ports["tcp log"]:
-        assert until_closed(rig, port, sent, 20).startswith(b"HTTP/1.1 200")
-    for gateway in rig.gateways:
+    for port in pair.ports["tcp log"]:
+        assert until_closed(pair, port, sent, 20).startswith(b"HTTP/1.1 200")
+    for gateway in pair.gateways:
         until(lambda gateway=gateway: f"\nbytes {len(sent)}\n" in gateway.text)
 
 
-def test_access_logs(rig: GatewayPair) -> None:
-    rig.both("allowed", "GET /other-port")
+def test_access_logs(pair: GatewayPair) -> None:
+    pair.both("allowed", "GET /other-port")
     for target, tenant, status in (("/a", "blue", 200), ("/b", "blue", 404), ("/c", "red", 404), ("/cel", "red", 200)):
-        rig.both("logs", f"GET {target}", headers={"x-tenant": tenant, "x-status": str(status)})
-    for gateway in rig.gateways:
+        pair.both("logs", f"GET {target}", headers={"x-tenant": tenant, "x-status": str(status)})
+    for gateway in pair.gateways:
         until(lambda gateway=gateway: len(re.findall(r'(?m)^(?:audit|\{"audit")', gateway.text)) >= 8)
         assert sorted(re.findall(r"(?m)^audit (.*)", gateway.text)) == [
             *("all /a blue 200", "all /b blue 404", "all /c red 404", "all /cel red 200"),

@@ -353,13 +353,13 @@ def http2_server() -> Iterator[Http2Server]:
 
 
 @pytest.fixture(scope="module")
-def rig(tmp_path_factory: pytest.TempPathFactory, http2_server: Http2Server) -> Iterator[GatewayPair]:
+def pair(tmp_path_factory: pytest.TempPathFactory, http2_server: Http2Server) -> Iterator[GatewayPair]:
     with ExitStack() as stack:
         # Linux ignores new connections while the queue of a listener is full.
         full = stack.enter_context(socket.create_server(("127.0.0.1", 0), backlog=0))
         stack.enter_context(socket.create_connection(full.getsockname()))
         servers = {"http2": http2_server.server_address[1], "full": full.getsockname()[1]}
-        yield stack.enter_context(gateway_pair(tmp_path_factory.mktemp("rig"), CASES, POLICIES, servers))
+        yield stack.enter_context(gateway_pair(tmp_path_factory.mktemp("pair"), CASES, POLICIES, servers))
 
 
 def tcp_socket(local: int, remote: int) -> list[str] | None:
@@ -377,29 +377,29 @@ def next_probe(local: int, remote: int) -> float:
 
 @pytest.mark.parametrize("version", ["V1", "V2"])
 @pytest.mark.parametrize("case", ["proxy", "optional"])
-def test_the_proxy_protocol_names_the_client(rig: GatewayPair, case: str, version: str) -> None:
+def test_the_proxy_protocol_names_the_client(pair: GatewayPair, case: str, version: str) -> None:
     first = render(version, Address("192.0.2.7", 4000), Address("192.0.2.8", 80))
-    assert rig.compare(case, before=first).upstream["x-forwarded-for"] == "192.0.2.7"
+    assert pair.compare(case, before=first).upstream["x-forwarded-for"] == "192.0.2.7"
 
 
 @pytest.mark.parametrize(("case", "status"), [("proxy", 0), ("optional", 200)])
-def test_a_client_without_the_header(rig: GatewayPair, case: str, status: int) -> None:
-    assert rig.compare(case, "POST /", body=b"data").status == status
+def test_a_client_without_the_header(pair: GatewayPair, case: str, status: int) -> None:
+    assert pair.compare(case, "POST /", body=b"data").status == status
 
 
-def test_trusted_hops_and_the_request_id(rig: GatewayPair) -> None:
+def test_trusted_hops_and_the_request_id(pair: GatewayPair) -> None:
     sent = {"x-forwarded-for": "192.0.2.1,192.0.2.2,192.0.2.3", "x-request-id": "mine"}
-    upstream = rig.compare("manager", headers=sent, also=["x-request-id"]).upstream
+    upstream = pair.compare("manager", headers=sent, also=["x-request-id"]).upstream
     assert (upstream["x-envoy-external-address"], upstream["x-request-id"]) == ("192.0.2.2", "mine")
 
 
 @pytest.mark.parametrize(("case", "name"), [("manager", "shop"), ("strict", "app")])
-def test_the_server_header(rig: GatewayPair, case: str, name: str) -> None:
-    assert rig.compare(case, also=["server"]).headers["server"] == name
+def test_the_server_header(pair: GatewayPair, case: str, name: str) -> None:
+    assert pair.compare(case, also=["server"]).headers["server"] == name
 
 
-def test_paths_and_the_case_of_headers(rig: GatewayPair) -> None:
-    for seen in rig.both("manager", "GET /a//b", headers={"X-MiXed": "1"}):
+def test_paths_and_the_case_of_headers(pair: GatewayPair) -> None:
+    for seen in pair.both("manager", "GET /a//b", headers={"X-MiXed": "1"}):
         assert (seen.target, "X-MiXed" in seen.names) == ("/a/b", True)
 
 
@@ -414,23 +414,23 @@ def test_paths_and_the_case_of_headers(rig: GatewayPair) -> None:
     ],
     ids=["large", "too large", "too many", "small limit", "underscore"],
 )
-def test_limits_of_heads(rig: GatewayPair, case: str, headers: dict[str, str], status: int) -> None:
-    assert [each.status for each in rig.both(case, headers=headers)] == [status, status]
+def test_limits_of_heads(pair: GatewayPair, case: str, headers: dict[str, str], status: int) -> None:
+    assert [each.status for each in pair.both(case, headers=headers)] == [status, status]
 
 
-def test_more_headers_than_the_default(rig: GatewayPair, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_more_headers_than_the_default(pair: GatewayPair, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("http.client._MAXHEADERS", 200)
-    assert rig.compare("manager", headers={f"x-{at}": "1" for at in range(130)}).upstream["x-129"] == "1"
+    assert pair.compare("manager", headers={f"x-{at}": "1" for at in range(130)}).upstream["x-129"] == "1"
 
 
-def test_the_last_request_of_a_connection(rig: GatewayPair) -> None:
-    assert rig.compare("strict", also=["connection"]).headers["connection"] == "close"
+def test_the_last_request_of_a_connection(pair: GatewayPair) -> None:
+    assert pair.compare("strict", also=["connection"]).headers["connection"] == "close"
 
 
-def test_the_settings_of_http2(rig: GatewayPair) -> None:
-    for port in rig.ports["http2"]:
+def test_the_settings_of_http2(pair: GatewayPair) -> None:
+    for port in pair.ports["http2"]:
         frames: dict[int, bytes] = {}
-        with rig.connect(port) as connection, connection.makefile("rb") as stream:
+        with pair.connect(port) as connection, connection.makefile("rb") as stream:
             connection.sendall(PREFACE)
             while WINDOW_UPDATE not in frames:
                 head = stream.read(9)
@@ -441,181 +441,181 @@ def test_the_settings_of_http2(rig: GatewayPair) -> None:
 
 
 @pytest.mark.parametrize("case", ["idle", "aged", "tcp"])
-def test_a_connection_is_closed_after_its_response(rig: GatewayPair, case: str) -> None:
-    for port in rig.ports[case]:
+def test_a_connection_is_closed_after_its_response(pair: GatewayPair, case: str) -> None:
+    for port in pair.ports[case]:
         # On a busy machine, the timeout can end before the proxy has read the request.
-        response = until(lambda port=port: until_closed(rig, port, REQUEST))
+        response = until(lambda port=port: until_closed(pair, port, REQUEST))
         assert (response[:12], response[-8:]) == (b"HTTP/1.1 200", b"backend ")
 
 
 @pytest.mark.parametrize(
     ("case", "data", "start"), [("no header", b"", b""), ("slow head", REQUEST[:-2], b"HTTP/1.1 408")]
 )
-def test_a_slow_client_is_disconnected(rig: GatewayPair, case: str, data: bytes, start: bytes) -> None:
-    assert [until_closed(rig, port, data, SOON)[:12] for port in rig.ports[case]] == [start, start]
+def test_a_slow_client_is_disconnected(pair: GatewayPair, case: str, data: bytes, start: bytes) -> None:
+    assert [until_closed(pair, port, data, SOON)[:12] for port in pair.ports[case]] == [start, start]
 
 
-def test_keep_alive_on_both_sides(rig: GatewayPair) -> None:
-    for port in rig.ports["probes"]:
-        with rig.connect(port) as connection:
+def test_keep_alive_on_both_sides(pair: GatewayPair) -> None:
+    for port in pair.ports["probes"]:
+        with pair.connect(port) as connection:
             connection.sendall(REQUEST)
             assert connection.recv(12) == b"HTTP/1.1 200"
-            for ports in ((port, connection.getsockname()[1]), rig.backend.requests[-1][-1]):
+            for ports in ((port, connection.getsockname()[1]), pair.backend.requests[-1][-1]):
                 assert PROBE_AFTER / 2 < until(lambda ports=ports: next_probe(*ports)) <= PROBE_AFTER
 
 
 @pytest.mark.parametrize(("size", "status"), [(100, 200), (40_000, 413)])
-def test_the_buffer_limit(rig: GatewayPair, size: int, status: int) -> None:
-    assert [each.status for each in rig.both("buffers", "POST /", body=b"a" * size)] == [status, status]
+def test_the_buffer_limit(pair: GatewayPair, size: int, status: int) -> None:
+    assert [each.status for each in pair.both("buffers", "POST /", body=b"a" * size)] == [status, status]
 
 
-def test_the_server_header_of_the_proxy_itself(rig: GatewayPair) -> None:
-    assert rig.compare("plain", also=["server"]).headers["server"] == "app"
-    assert {each.headers["server"] for each in rig.both("plain", headers={"host": "a.test"}, also=["server"])} == {
+def test_the_server_header_of_the_proxy_itself(pair: GatewayPair) -> None:
+    assert pair.compare("plain", also=["server"]).headers["server"] == "app"
+    assert {each.headers["server"] for each in pair.both("plain", headers={"host": "a.test"}, also=["server"])} == {
         "shop"
     }
 
 
 @pytest.mark.parametrize(("case", "status"), [("plain", 426), ("lenient", 200)])
-def test_http_10(rig: GatewayPair, case: str, status: int) -> None:
-    assert [each.status for each in rig.both(case, "GET / HTTP/1.0")] == [status, status]
+def test_http_10(pair: GatewayPair, case: str, status: int) -> None:
+    assert [each.status for each in pair.both(case, "GET / HTTP/1.0")] == [status, status]
 
 
 @pytest.mark.parametrize(("case", "target"), [("plain", "/b%2Fc//d"), ("lenient", "/b/c/d")])
-def test_normalized_paths(rig: GatewayPair, case: str, target: str) -> None:
-    assert rig.compare(case, "GET /a/../b%2Fc//d").target == target
+def test_normalized_paths(pair: GatewayPair, case: str, target: str) -> None:
+    assert pair.compare(case, "GET /a/../b%2Fc//d").target == target
 
 
 @pytest.mark.parametrize(("case", "parts"), [("plain", 0), ("lenient", 1), ("FORWARD_ONLY", 1), ("APPEND_FORWARD", 2)])
-def test_the_header_with_client_certificates(rig: GatewayPair, case: str, parts: int) -> None:
+def test_the_header_with_client_certificates(pair: GatewayPair, case: str, parts: int) -> None:
     name = "x-forwarded-client-cert"
-    value = rig.compare(case, headers={name: "Hash=own"}).upstream.get(name, "")
+    value = pair.compare(case, headers={name: "Hash=own"}).upstream.get(name, "")
     assert (value.count("Hash="), value.startswith("Hash=own")) == (parts, bool(parts))
 
 
-def test_each_stream_gets_its_own_connection(rig: GatewayPair) -> None:
+def test_each_stream_gets_its_own_connection(pair: GatewayPair) -> None:
     last = b"GET /pair HTTP/1.1\r\nhost: site.test\r\nconnection: close\r\n\r\n"
     with ThreadPoolExecutor(2) as pool:
-        for port in rig.ports["one stream"]:
-            responses = list(pool.map(until_closed, [rig] * 2, [port] * 2, [last] * 2))
+        for port in pair.ports["one stream"]:
+            responses = list(pool.map(until_closed, [pair] * 2, [port] * 2, [last] * 2))
             assert [each[:12] for each in responses] == [b"HTTP/1.1 200"] * 2
             assert len({each[-5:] for each in responses}) == 2
 
 
-def test_pings_to_a_server(rig: GatewayPair, http2_server: Http2Server) -> None:
-    ports = {int(each.body) for each in rig.both("pings")}
+def test_pings_to_a_server(pair: GatewayPair, http2_server: Http2Server) -> None:
+    ports = {int(each.body) for each in pair.both("pings")}
     assert until(lambda: ports <= http2_server.pinged and len(ports)) == 2
 
 
-def test_a_cluster_with_the_version_of_the_client(rig: GatewayPair) -> None:
-    for port in rig.ports["as the client"]:
+def test_a_cluster_with_the_version_of_the_client(pair: GatewayPair) -> None:
+    for port in pair.ports["as the client"]:
         client, events = H2Connection(), []
         client.initiate_connection()
         head = [(":method", "GET"), (":scheme", "http"), (":authority", HOST), (":path", "/")]
         client.send_headers(1, head, end_stream=True)
-        with rig.connect(port) as connection:
+        with pair.connect(port) as connection:
             connection.sendall(client.data_to_send())
             while not (heads := [each.headers for each in events if hasattr(each, "headers")]):
                 events += client.receive_data(connection.recv(4096) or pytest.fail("the connection has ended"))
         assert heads[0][0] == (b":status", b"200")
 
 
-def test_the_connect_timeout_ends_before_that_of_the_route(rig: GatewayPair) -> None:
-    assert [each.status for each in rig.both("unreachable")] == [503, 503]
+def test_the_connect_timeout_ends_before_that_of_the_route(pair: GatewayPair) -> None:
+    assert [each.status for each in pair.both("unreachable")] == [503, 503]
 
 
-def test_round_robin(rig: GatewayPair) -> None:
-    for seen in zip(*(rig.both("in turn") for _ in range(12)), strict=True):
+def test_round_robin(pair: GatewayPair) -> None:
+    for seen in zip(*(pair.both("in turn") for _ in range(12)), strict=True):
         servers = [each.ports[1] for each in seen]
         assert (len(set(servers)), servers) == (2, servers[:2] * 6)
 
 
 @pytest.mark.parametrize(("case", "connections"), [("plain", 1), ("one request", 3)])
-def test_requests_for_each_connection_to_a_server(rig: GatewayPair, case: str, connections: int) -> None:
-    rounds = [rig.both(case) for _ in range(3)]
+def test_requests_for_each_connection_to_a_server(pair: GatewayPair, case: str, connections: int) -> None:
+    rounds = [pair.both(case) for _ in range(3)]
     assert [len({each.ports for each in seen}) for seen in zip(*rounds, strict=True)] == [connections, connections]
 
 
 @pytest.mark.parametrize("case", ["idle upstream", "aged upstream"])
-def test_a_connection_to_a_server_is_closed(rig: GatewayPair, case: str) -> None:
-    first = rig.both(case)
+def test_a_connection_to_a_server_is_closed(pair: GatewayPair, case: str) -> None:
+    first = pair.both(case)
     assert [each.status for each in first] == [200, 200]
     until(lambda: not any(tcp_socket(*each.ports) for each in first))
-    assert {each.ports for each in first}.isdisjoint(each.ports for each in rig.both(case))
+    assert {each.ports for each in first}.isdisjoint(each.ports for each in pair.both(case))
 
 
-def test_an_added_cluster_with_a_name_in_dns(rig: GatewayPair) -> None:
-    assert [(each.status, each.calls) for each in rig.both("added")] == [(202, 1), (202, 1)]
+def test_an_added_cluster_with_a_name_in_dns(pair: GatewayPair) -> None:
+    assert [(each.status, each.calls) for each in pair.both("added")] == [(202, 1), (202, 1)]
 
 
 GRPC = {"content-type": "application/grpc", "grpc-timeout": "100S"}
 
 
 @pytest.mark.parametrize(("case", "status"), [("timeout", 504), ("shorter", 504), ("silent", 504)])
-def test_timeouts(rig: GatewayPair, case: str, status: int) -> None:
-    assert [each.status for each in rig.both(case, "GET /admin", headers={"x-delay": str(SOON)})] == [status, status]
+def test_timeouts(pair: GatewayPair, case: str, status: int) -> None:
+    assert [each.status for each in pair.both(case, "GET /admin", headers={"x-delay": str(SOON)})] == [status, status]
 
 
 @pytest.mark.parametrize("case", ["timeout", "shorter"])
-def test_the_timeout_of_a_grpc_request(rig: GatewayPair, case: str) -> None:
-    for seen in rig.both(case, "POST /admin", headers={"x-delay": str(SOON), **GRPC}):
+def test_the_timeout_of_a_grpc_request(pair: GatewayPair, case: str) -> None:
+    for seen in pair.both(case, "POST /admin", headers={"x-delay": str(SOON), **GRPC}):
         assert seen.headers["grpc-status"] in ("4", "14")
 
 
 @pytest.mark.parametrize("request_line", ["GET /admin", "GET /"])
-def test_a_timeout_is_removed(rig: GatewayPair, request_line: str) -> None:
-    assert rig.compare("longer", request_line, headers={"x-delay": "0.15"}).status == 200
+def test_a_timeout_is_removed(pair: GatewayPair, request_line: str) -> None:
+    assert pair.compare("longer", request_line, headers={"x-delay": "0.15"}).status == 200
 
 
 @pytest.mark.parametrize(("path", "added"), [("/", "host,table"), ("/admin", "route,host,table")])
-def test_header_changes_of_all_levels(rig: GatewayPair, path: str, added: str) -> None:
-    seen = rig.compare("headers", f"GET {path}", headers={"x-secret": "1", "x-set": "client"})
+def test_header_changes_of_all_levels(pair: GatewayPair, path: str, added: str) -> None:
+    seen = pair.compare("headers", f"GET {path}", headers={"x-secret": "1", "x-set": "client"})
     assert seen.headers == {"x-added": added, "x-set": "table"}
     assert (seen.upstream["x-added"], seen.upstream["x-set"], "x-secret" in seen.upstream) == (added, "table", False)
 
 
-def test_rewrites(rig: GatewayPair) -> None:
-    seen = rig.compare("routes", "GET /admin/a?b", ignore=["x-envoy-original-path", "x-envoy-original-host"])
+def test_rewrites(pair: GatewayPair) -> None:
+    seen = pair.compare("routes", "GET /admin/a?b", ignore=["x-envoy-original-path", "x-envoy-original-host"])
     assert (seen.target, seen.upstream["host"]) == ("/inner/a?b", "inner.test")
 
 
 @pytest.mark.parametrize(("path", "calls"), [("/", 4), ("/admin", 1)])
-def test_retries_of_one_route(rig: GatewayPair, path: str, calls: int) -> None:
-    assert [each.calls for each in rig.both("routes", f"GET {path}", headers={"x-status": "500"})] == [calls, calls]
+def test_retries_of_one_route(pair: GatewayPair, path: str, calls: int) -> None:
+    assert [each.calls for each in pair.both("routes", f"GET {path}", headers={"x-status": "500"})] == [calls, calls]
 
 
-def test_new_routes(rig: GatewayPair) -> None:
-    closed, moved = rig.compare("routes", "GET /closed"), rig.compare("routes", "GET /old/a")
+def test_new_routes(pair: GatewayPair) -> None:
+    closed, moved = pair.compare("routes", "GET /closed"), pair.compare("routes", "GET /old/a")
     assert (closed.status, closed.body, closed.calls) == (403, b"no", 0)
     assert (moved.status, moved.headers["location"]) == (302, "http://site.test/new")
 
 
-def test_routes_that_now_respond_themselves(rig: GatewayPair) -> None:
-    assert rig.compare("answers", "GET /admin").status == 410
-    assert rig.compare("answers", "GET /a?b").headers["location"] == "https://new.test/v2/a?b"
-    assert rig.compare("only tls", "GET /a").headers["location"] == "https://site.test/a"
+def test_routes_that_now_respond_themselves(pair: GatewayPair) -> None:
+    assert pair.compare("answers", "GET /admin").status == 410
+    assert pair.compare("answers", "GET /a?b").headers["location"] == "https://new.test/v2/a?b"
+    assert pair.compare("only tls", "GET /a").headers["location"] == "https://site.test/a"
 
 
-def test_retries_of_a_host_and_a_rewrite_with_an_expression(rig: GatewayPair) -> None:
-    seen = rig.both("host", "GET /admin/ab?c", headers={"x-status": "409"})
+def test_retries_of_a_host_and_a_rewrite_with_an_expression(pair: GatewayPair) -> None:
+    seen = pair.both("host", "GET /admin/ab?c", headers={"x-status": "409"})
     assert [(each.calls, each.target) for each in seen] == [(3, "/a/xb?c")] * 2
 
 
 @pytest.mark.parametrize(("case", "target", "methods"), [("cors", "/", "PUT"), ("route cors", "/admin", "PUT"), ("route cors", "/", None)])  # fmt: skip
-def test_cors_of_a_table_and_of_a_route(rig: GatewayPair, case: str, target: str, methods: str | None) -> None:
+def test_cors_of_a_table_and_of_a_route(pair: GatewayPair, case: str, target: str, methods: str | None) -> None:
     assert (
-        rig.compare(case, f"OPTIONS {target}", headers=PREFLIGHT, ignore=["vary"]).headers.get(
+        pair.compare(case, f"OPTIONS {target}", headers=PREFLIGHT, ignore=["vary"]).headers.get(
             "access-control-allow-methods"
         )
         == methods
     )
 
 
-def marks(rig: GatewayPair, case: str, target: str, **headers: str) -> tuple[int, str]:
+def marks(pair: GatewayPair, case: str, target: str, **headers: str) -> tuple[int, str]:
     """The status, and the filters that the request has passed."""
     own, of_envoy = (
         (each.status, each.headers.get("x-passed", ""), each.headers.get("x-marks"))
-        for each in rig.both(case, f"GET {target}", headers=headers)
+        for each in pair.both(case, f"GET {target}", headers=headers)
     )
     assert own == of_envoy
     return own[:2]
@@ -632,39 +632,43 @@ def marks(rig: GatewayPair, case: str, target: str, **headers: str) -> tuple[int
         ("priority", ["abc", "", ""]),
     ],
 )
-def test_positions_and_priority(rig: GatewayPair, case: str, passed: list[str]) -> None:
+def test_positions_and_priority(pair: GatewayPair, case: str, passed: list[str]) -> None:
     """A refused request passes only the filters before the policy, but its response passes all of them."""
-    found = [marks(rig, case, "/"), marks(rig, case, "/forbidden"), marks(rig, case, "/", authorization="Bearer bad")]
+    found = [
+        marks(pair, case, "/"),
+        marks(pair, case, "/forbidden"),
+        marks(pair, case, "/", authorization="Bearer bad"),
+    ]
     assert found == list(zip((200, 403, 401), passed, strict=True))
 
 
-def test_a_route_enables_and_disables_filters(rig: GatewayPair) -> None:
-    assert [marks(rig, "one route", each) for each in ("/", "/admin")] == [(200, "b"), (200, "a")]
-    assert [marks(rig, "one route", each, authorization="Bearer bad")[0] for each in ("/", "/admin")] == [401, 200]
+def test_a_route_enables_and_disables_filters(pair: GatewayPair) -> None:
+    assert [marks(pair, "one route", each) for each in ("/", "/admin")] == [(200, "b"), (200, "a")]
+    assert [marks(pair, "one route", each, authorization="Bearer bad")[0] for each in ("/", "/admin")] == [401, 200]
 
 
 @pytest.mark.parametrize(("target", "value"), [("/", "usual"), ("/admin", "gold")])
-def test_the_script_and_the_metadata_of_a_route(rig: GatewayPair, target: str, value: str) -> None:
-    assert rig.compare("scripts", f"GET {target}").upstream["x-script"] == value
+def test_the_script_and_the_metadata_of_a_route(pair: GatewayPair, target: str, value: str) -> None:
+    assert pair.compare("scripts", f"GET {target}").upstream["x-script"] == value
 
 
 @pytest.mark.parametrize(("target", "status"), [("/", 418), ("/admin", 200)])
-def test_an_authorizer_changes_the_route(rig: GatewayPair, target: str, status: int) -> None:
-    assert [each.status for each in rig.both("new route", f"GET {target}", headers={"x-say": "200"})] == [status] * 2
+def test_an_authorizer_changes_the_route(pair: GatewayPair, target: str, status: int) -> None:
+    assert [each.status for each in pair.both("new route", f"GET {target}", headers={"x-say": "200"})] == [status] * 2
 
 
 @pytest.mark.parametrize(("target", "headers"), [("/admin", {}), ("/", {"x-stop": "1"})])
 def test_scripts_change_the_responses_of_earlier_filters(
-    rig: GatewayPair, target: str, headers: dict[str, str]
+    pair: GatewayPair, target: str, headers: dict[str, str]
 ) -> None:
-    for seen in rig.both("own page", f"GET {target}", headers=headers):
+    for seen in pair.both("own page", f"GET {target}", headers=headers):
         assert (seen.status, seen.body, seen.headers["x-was"]) == (403, b"log in", "403")
 
 
-def test_zstd(rig: GatewayPair) -> None:
+def test_zstd(pair: GatewayPair) -> None:
     if find_zstd() is None:
         pytest.skip("this Python has no library for zstd")
-    for seen in rig.both("zstd", headers={"accept-encoding": "zstd", "x-repeat": "100"}):
+    for seen in pair.both("zstd", headers={"accept-encoding": "zstd", "x-repeat": "100"}):
         assert (seen.headers["content-encoding"], seen.body[:4]) == ("zstd", b"\x28\xb5\x2f\xfd")
 
 
@@ -701,10 +705,10 @@ def with_roles(roles: object) -> dict[str, Any]:
         ("login", "GET /admin", with_roles("admin"), 403),
     ],
 )
-def test_rbac(rig: GatewayPair, case: str, request_line: str, more: dict[str, Any], status: int) -> None:
-    assert rig.compare(case, request_line, **more).status == status
+def test_rbac(pair: GatewayPair, case: str, request_line: str, more: dict[str, Any], status: int) -> None:
+    assert pair.compare(case, request_line, **more).status == status
 
 
 @pytest.mark.parametrize(("target", "status"), [("/in", 401), ("/in/free", 200), ("/", 200)])
-def test_the_first_shadow_policy_by_name_selects_the_authorizer(rig: GatewayPair, target: str, status: int) -> None:
-    assert [each.status for each in rig.both("login", f"GET {target}", headers={"x-say": "401"})] == [status, status]
+def test_the_first_shadow_policy_by_name_selects_the_authorizer(pair: GatewayPair, target: str, status: int) -> None:
+    assert [each.status for each in pair.both("login", f"GET {target}", headers={"x-say": "401"})] == [status, status]

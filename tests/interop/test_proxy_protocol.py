@@ -43,23 +43,23 @@ def port(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[int]:
         yield port
 
 
-async def ask(harness: RunningProxy) -> tuple[str, str]:
+async def ask(proxy: RunningProxy) -> tuple[str, str]:
     """What the server says, and what it should."""
-    connection = await harness.connect(b"GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n")
+    connection = await proxy.connect(b"GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n")
     data = await receive_all(connection)
     connection.close()
-    return data.rpartition(b"\r\n")[2].decode(), f"{connection.local} {harness.address().port}"
+    return data.rpartition(b"\r\n")[2].decode(), f"{connection.local} {proxy.address().port}"
 
 
 @pytest.mark.parametrize("version", ["V1", "V2"])
-async def test_they_know_the_client(street: LoopbackMesh, port: int, version: str) -> None:
+async def test_they_know_the_client(loopback: LoopbackMesh, port: int, version: str) -> None:
     there = {"c": [f"{LOOPBACK}:{port}"]}
     told = cluster("c", proxy_protocol=version)
     for snapshot in (
         gateway(route(forward("c")), clusters=[told], endpoints=there),
         tcp(("c", 1), more=[told], endpoints=there),
     ):
-        harness = await street.proxy(snapshot)
+        proxy = await loopback.proxy(snapshot)
         for _ in range(3):
-            said, meant = await ask(harness)
+            said, meant = await ask(proxy)
             assert said == meant

@@ -41,18 +41,18 @@ class Files:
 
 
 @pytest.fixture
-def files(street: LoopbackMesh, tmp_path: Path) -> Files:
+def files(loopback: LoopbackMesh, tmp_path: Path) -> Files:
     web, roots = tmp_path / "web.pem", tmp_path / "roots.pem"
-    web.write_text(street.web.certificate_pem + street.web.key_pem)
-    roots.write_text(street.ca.root_pem)
+    web.write_text(loopback.web.certificate_pem + loopback.web.key_pem)
+    roots.write_text(loopback.ca.root_pem)
     return Files(tmp_path, str(web), str(roots))
 
 
 async def curl(
-    harness: RunningProxy, *flags: str, scheme: str = "https", listener: str = "0.0.0.0_80"
+    proxy: RunningProxy, *flags: str, scheme: str = "https", listener: str = "0.0.0.0_80"
 ) -> tuple[int, str]:
     """Exit code and body."""
-    url = f"{scheme}://localhost:{harness.address(listener).port}/"
+    url = f"{scheme}://localhost:{proxy.address(listener).port}/"
     with trio.fail_after(PATIENCE):
         done = await trio.run_process(
             [find("curl"), "-sS", "--max-time", "10", *flags, url],
@@ -64,23 +64,23 @@ async def curl(
 
 
 @pytest.mark.slow
-async def test_tls_ends_at_a_gateway(street: LoopbackMesh, files: Files) -> None:
+async def test_tls_ends_at_a_gateway(loopback: LoopbackMesh, files: Files) -> None:
     answer = route(DirectResponse(200, "safe"))
-    simple = await street.proxy(gateway(answer, tls=WEB_TLS))
+    simple = await loopback.proxy(gateway(answer, tls=WEB_TLS))
     assert await curl(simple, "--cacert", files.roots) == (0, "safe")
     assert await curl(simple) == (60, ""), "curl does not know this authority"
     assert await curl(simple, "--cacert", files.roots, "--tls-max", "1.1") == (35, "")
-    mutual = await street.proxy(gateway(answer, tls=DownstreamTls(WEB, validation=WEB)))
+    mutual = await loopback.proxy(gateway(answer, tls=DownstreamTls(WEB, validation=WEB)))
     assert await curl(mutual, "--cacert", files.roots, "--cert", files.web) == (0, "safe")
     assert (await curl(mutual, "--cacert", files.roots))[0] != 0, "it has shown no certificate"
 
 
 @pytest.mark.slow
-async def test_openssl_gets_the_certificate_whose_signatures_it_knows(street: LoopbackMesh) -> None:
-    old = street.ca.issue(dns=["localhost"], key=rsa.generate_private_key(65537, 2048))
-    street.secrets["old"] = FakeSecret(old.chain_pem, old.key_pem)
-    harness = await street.proxy(gateway(route(DirectResponse(200)), tls=attrs.evolve(WEB_TLS, certificates=("old",))))
-    address = f"localhost:{harness.address().port}"
+async def test_openssl_gets_the_certificate_whose_signatures_it_knows(loopback: LoopbackMesh) -> None:
+    old = loopback.ca.issue(dns=["localhost"], key=rsa.generate_private_key(65537, 2048))
+    loopback.secrets["old"] = FakeSecret(old.chain_pem, old.key_pem)
+    proxy = await loopback.proxy(gateway(route(DirectResponse(200)), tls=attrs.evolve(WEB_TLS, certificates=("old",))))
+    address = f"localhost:{proxy.address().port}"
     for version in ("-tls1_2", "-tls1_3"):
         for algorithm, kind in (("rsa_pss_rsae_sha256", "RSA-PSS"), ("ecdsa_secp256r1_sha256", "ECDSA")):
             with trio.fail_after(PATIENCE):
@@ -94,25 +94,25 @@ async def test_openssl_gets_the_certificate_whose_signatures_it_knows(street: Lo
 
 
 @pytest.mark.slow
-async def test_curl_is_kept_out_when_revoked_and_let_in_when_anyone_is(street: LoopbackMesh, files: Files) -> None:
+async def test_curl_is_kept_out_when_revoked_and_let_in_when_anyone_is(loopback: LoopbackMesh, files: Files) -> None:
     answer = route(DirectResponse(200, "safe"))
-    gone, stranger = street.ca.issue(dns=["gone"]), make_ca("other").issue(dns=["stranger"])
-    street.secrets["lists"] = FakeSecret("", "", crl_pem=make_crl(street.ca, gone))
+    gone, stranger = loopback.ca.issue(dns=["gone"]), make_ca("other").issue(dns=["stranger"])
+    loopback.secrets["lists"] = FakeSecret("", "", crl_pem=make_crl(loopback.ca, gone))
     for name, identity in (("gone", gone), ("stranger", stranger)):
         (files.home / name).write_text(identity.chain_pem + identity.key_pem)
     mutual = DownstreamTls(WEB, validation=WEB, revocations="lists")
-    harness = await street.proxy(gateway(answer, tls=mutual))
+    proxy = await loopback.proxy(gateway(answer, tls=mutual))
     for certificate, let_in in ((files.web, True), (files.home / "gone", False), (files.home / "stranger", False)):
-        code, _ = await curl(harness, "--cacert", files.roots, "--cert", str(certificate))
+        code, _ = await curl(proxy, "--cacert", files.roots, "--cert", str(certificate))
         assert (code == 0) == let_in, certificate
-    harness = await street.proxy(gateway(answer, tls=attrs.evolve(mutual, trust_anyone=True)))
+    proxy = await loopback.proxy(gateway(answer, tls=attrs.evolve(mutual, trust_anyone=True)))
     for certificate in (files.web, files.home / "gone", files.home / "stranger"):
-        assert await curl(harness, "--cacert", files.roots, "--cert", str(certificate)) == (0, "safe")
+        assert await curl(proxy, "--cacert", files.roots, "--cert", str(certificate)) == (0, "safe")
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("mutual", [False, True], ids=["simple", "mutual"])
-async def test_tls_begins_here(street: LoopbackMesh, files: Files, mutual: bool) -> None:
+async def test_tls_begins_here(loopback: LoopbackMesh, files: Files, mutual: bool) -> None:
     verify = f"ssl_verify_client {'on' if mutual else 'off'};"
     with nginx(files.home, SECURE.format(home=files.home) + verify, listen="ssl") as port:
         tls = UpstreamTls(
@@ -122,15 +122,15 @@ async def test_tls_begins_here(street: LoopbackMesh, files: Files, mutual: bool)
             client_certificate=files.web,
             private_key=files.web,
         )
-        harness = await street.proxy(
+        proxy = await loopback.proxy(
             gateway(route(forward("c")), clusters=[cluster("c", tls=tls)], endpoints={"c": [f"{LOOPBACK}:{port}"]})
         )
         verified = "SUCCESS" if mutual else "NONE"
-        assert await curl(harness, scheme="http") == (0, f"localhost {verified} https")
+        assert await curl(proxy, scheme="http") == (0, f"localhost {verified} https")
 
 
 @pytest.mark.slow
-async def test_tls_is_passed_on_by_its_server_name(street: LoopbackMesh, files: Files) -> None:
+async def test_tls_is_passed_on_by_its_server_name(loopback: LoopbackMesh, files: Files) -> None:
     """Not a byte of it is changed: the certificate is the backend's."""
     chains = [
         FilterChain(name, FilterChainMatch(server_names=(name,), transport_protocol="tls"), tcp=TcpProxy(((name, 1),)))
@@ -139,9 +139,9 @@ async def test_tls_is_passed_on_by_its_server_name(street: LoopbackMesh, files: 
     with nginx(files.home, SECURE.format(home=files.home), listen="ssl") as port:
         listener = Listener("0.0.0.0_443", 443, Direction.GATEWAY, tuple(chains))
         there = {"localhost": [f"{LOOPBACK}:{port}"], "elsewhere.example.com": [f"{LOOPBACK}:1"]}
-        harness = await street.proxy(assemble((listener,), (), [], there))
-        assert await curl(harness, "--cacert", files.roots, listener=listener.name) == (0, "localhost NONE https")
-        other = ["--connect-to", f"elsewhere.example.com::localhost:{harness.address(listener.name).port}"]
+        proxy = await loopback.proxy(assemble((listener,), (), [], there))
+        assert await curl(proxy, "--cacert", files.roots, listener=listener.name) == (0, "localhost NONE https")
+        other = ["--connect-to", f"elsewhere.example.com::localhost:{proxy.address(listener.name).port}"]
         with trio.fail_after(PATIENCE):
             done = await trio.run_process(
                 [find("curl"), "-sS", *other, "https://elsewhere.example.com/"], check=False, capture_stderr=True
@@ -167,8 +167,8 @@ def mail() -> Iterator[int]:
         yield server.server_port
 
 
-async def test_a_server_that_speaks_first_behind_two_sidecars(street: LoopbackMesh, mail: int) -> None:
-    out, into = await street.opaque_pair(mail)
+async def test_a_server_that_speaks_first_behind_two_sidecars(loopback: LoopbackMesh, mail: int) -> None:
+    out, into = await loopback.opaque_pair(mail)
 
     def talk() -> None:
         address = out.address("virtualOutbound")

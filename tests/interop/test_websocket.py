@@ -29,10 +29,8 @@ from websockets.sync.server import ServerConnection, serve
 from websockets.typing import Subprotocol
 
 from meshd.net.address import Address
-from meshd.protocol.snapshot.listener import DownstreamTls
-from tests.support.builders.snapshots import gateway_to
 from tests.support.fakes.http2 import Peer
-from tests.support.mesh.engine import RunningProxy, active_requests
+from tests.support.mesh.engine import active_requests
 from tests.support.mesh.sidecars import LOOPBACK, WEB_TLS, LoopbackMesh
 from tests.support.system.programs import PATIENCE
 
@@ -199,14 +197,8 @@ async def talk_over_http2(socket: Http2Socket) -> None:
     assert (close.opcode, close.data[:2]) == (Opcode.CLOSE, (4000).to_bytes(2, "big"))
 
 
-async def open_gateway(
-    street: LoopbackMesh, port: int, *, http2: bool, tls: DownstreamTls | None = None
-) -> RunningProxy:
-    return await street.proxy(gateway_to(f"{LOOPBACK}:{port}", http2=http2, tls=tls))
-
-
-async def http2_client(street: LoopbackMesh, address: Address) -> Http2Socket:
-    connection = await street.network.connect(address)
+async def http2_client(loopback: LoopbackMesh, address: Address) -> Http2Socket:
+    connection = await loopback.network.connect(address)
     peer = Peer(connection, client=True)
     await peer.start()
 
@@ -216,56 +208,56 @@ async def http2_client(street: LoopbackMesh, address: Address) -> Http2Socket:
         finally:
             connection.close()
 
-    street.nursery.start_soon(run)
+    loopback.nursery.start_soon(run)
     return Http2Socket(peer)
 
 
 # Hypercorn leaves a stream of HTTP/2 open after a WebSocket's last frame, and the client waits for seconds.
 @pytest.mark.parametrize("upstream", ["http1_server", pytest.param("http2_server", marks=pytest.mark.slow)])
-async def test_from_http1(street: LoopbackMesh, upstream: str, http1_server, http2_server) -> None:
+async def test_from_http1(loopback: LoopbackMesh, upstream: str, http1_server, http2_server) -> None:
     port, http2 = (http2_server, True) if upstream == "http2_server" else (http1_server, False)
-    harness = await open_gateway(street, port, http2=http2)
+    proxy = await loopback.gateway(port, http2=http2)
     with trio.fail_after(3 * PATIENCE):
-        await trio.to_thread.run_sync(talk_over_http1, f"ws://{harness.address()}/")
+        await trio.to_thread.run_sync(talk_over_http1, f"ws://{proxy.address()}/")
 
 
 @pytest.mark.parametrize("upstream", ["http1_server", "http2_server"])
-async def test_from_http2(street: LoopbackMesh, upstream: str, http1_server, http2_server) -> None:
+async def test_from_http2(loopback: LoopbackMesh, upstream: str, http1_server, http2_server) -> None:
     port, http2 = (http2_server, True) if upstream == "http2_server" else (http1_server, False)
-    harness = await open_gateway(street, port, http2=http2)
+    proxy = await loopback.gateway(port, http2=http2)
     with trio.fail_after(3 * PATIENCE):
-        await talk_over_http2(await http2_client(street, harness.address()))
+        await talk_over_http2(await http2_client(loopback, proxy.address()))
 
 
 @pytest.mark.parametrize("http2", [False, True], ids=["http1_server", "http2_server"])
-async def test_a_refusal_is_passed_on(street: LoopbackMesh, http2: bool, http1_server, http2_server) -> None:
-    harness = await open_gateway(street, http2_server if http2 else http1_server, http2=http2)
+async def test_a_refusal_is_passed_on(loopback: LoopbackMesh, http2: bool, http1_server, http2_server) -> None:
+    proxy = await loopback.gateway(http2_server if http2 else http1_server, http2=http2)
 
     def refused() -> int:
-        with pytest.raises(InvalidStatus) as answer, connect(f"ws://{harness.address()}/no", proxy=None):
+        with pytest.raises(InvalidStatus) as answer, connect(f"ws://{proxy.address()}/no", proxy=None):
             pass
         return answer.value.response.status_code
 
     with trio.fail_after(3 * PATIENCE):
         assert await trio.to_thread.run_sync(refused) == 403
-        socket = await http2_client(street, harness.address())
+        socket = await http2_client(loopback, proxy.address())
         assert (await socket.open("/no"))[b":status"] == b"403"
 
 
-async def test_a_server_may_close(street: LoopbackMesh, http1_server: int) -> None:
-    harness = await open_gateway(street, http1_server, http2=False)
+async def test_a_server_may_close(loopback: LoopbackMesh, http1_server: int) -> None:
+    proxy = await loopback.gateway(http1_server, http2=False)
     with trio.fail_after(3 * PATIENCE):
-        await trio.to_thread.run_sync(be_closed_over_http1, f"ws://{harness.address()}/")
-        socket = await http2_client(street, harness.address())
+        await trio.to_thread.run_sync(be_closed_over_http1, f"ws://{proxy.address()}/")
+        socket = await http2_client(loopback, proxy.address())
         await socket.open("/")
         await socket.send(Frame(Opcode.TEXT, b"close"))
         close = await socket.receive()
         assert (close.opcode, close.data) == (Opcode.CLOSE, (4001).to_bytes(2, "big") + b"as you wish")
 
 
-async def test_through_two_sidecars(street: LoopbackMesh, http1_server: int) -> None:
+async def test_through_two_sidecars(loopback: LoopbackMesh, http1_server: int) -> None:
     for http2 in (False, True):
-        out, _ = await street.pair(http1_server, between=http2)
+        out, _ = await loopback.pair(http1_server, between=http2)
         with trio.fail_after(3 * PATIENCE):
             await trio.to_thread.run_sync(talk_over_http1, f"ws://{out.address('virtualOutbound')}/")
 
@@ -278,7 +270,7 @@ socket.onmessage = event => fetch("/heard/" + event.data);
 
 
 @pytest.mark.slow
-async def test_a_browser_opens_them_over_http2(street: LoopbackMesh, nursery: trio.Nursery, tmp_path: Path) -> None:
+async def test_a_browser_opens_them_over_http2(loopback: LoopbackMesh, nursery: trio.Nursery, tmp_path: Path) -> None:
     """Chromium does so when the server offers it on a connection that it has already."""
     browser = shutil.which("chromium") or shutil.which("google-chrome")
     if browser is None:
@@ -294,9 +286,9 @@ async def test_a_browser_opens_them_over_http2(street: LoopbackMesh, nursery: tr
         await send({"type": "http.response.start", "status": 200, "headers": [(b"content-type", b"text/html")]})
         await send({"type": "http.response.body", "body": PAGE if scope["path"] == "/" else b""})
 
-    harness = await open_gateway(street, await start_hypercorn(nursery, site), http2=True, tls=WEB_TLS)
+    proxy = await loopback.gateway(await start_hypercorn(nursery, site), http2=True, tls=WEB_TLS)
     flags = ["--headless", "--no-sandbox", "--disable-gpu", "--ignore-certificate-errors", "--remote-debugging-port=0"]
-    command = [browser, *flags, f"--user-data-dir={tmp_path}", f"https://localhost:{harness.address().port}/"]
+    command = [browser, *flags, f"--user-data-dir={tmp_path}", f"https://localhost:{proxy.address().port}/"]
 
     async def kill(process: trio.Process) -> None:
         process.kill()
@@ -307,8 +299,8 @@ async def test_a_browser_opens_them_over_http2(street: LoopbackMesh, nursery: tr
             browsing.start_soon(partial(trio.run_process, command, deliver_cancel=kill, **quiet))
             await heard.wait()
             browsing.cancel_scope.cancel()
-        while active_requests(harness.engine):  # noqa: ASYNC110 - the browser's connections break
+        while active_requests(proxy.engine):  # noqa: ASYNC110 - the browser's connections break
             await trio.sleep(0.01)
-    lines = await harness.logs()
+    lines = await proxy.logs()
     assert {line["protocol"] for line in lines} == {"HTTP/2"}
     assert 101 in {line["response_code"] for line in lines}

@@ -59,13 +59,13 @@ class Agent:
 
 
 @pytest.fixture
-async def agent(street: LoopbackMesh, tmp_path: Path) -> Agent:
+async def agent(loopback: LoopbackMesh, tmp_path: Path) -> Agent:
     ring, path, timers = FakeKeyring(time.time()), tmp_path / "run" / "agent.sock", Timers()
     await trio.Path(path.parent).mkdir(mode=0o700)
     for_us = Selectors(uids=(os.geteuid(),))
     ring.change(entries=tuple(attrs.evolve(each, selectors=for_us) for each in ring.snapshot.entries))
-    street.nursery.start_soon(timers.run)
-    street.nursery.start_soon(WorkloadApiServer(ring, timers, time.time).serve, open_socket(street.network, path))
+    loopback.nursery.start_soon(timers.run)
+    loopback.nursery.start_soon(WorkloadApiServer(ring, timers, time.time).serve, open_socket(loopback.network, path))
     return Agent(path, ring)
 
 

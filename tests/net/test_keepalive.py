@@ -55,8 +55,8 @@ async def main():
     snapshot = tcp(("c", 1), endpoints={"c": ["127.0.0.1:5432"]})
     snapshot = attrs.evolve(snapshot, listeners=(attrs.evolve(snapshot.listeners[0], direction=Direction.OUTBOUND),))
     async with open_socket_network() as network, trio.open_nursery() as nursery:
-        harness = await RunningProxy.start(nursery, snapshot, network=network)
-        await trio.to_thread.run_sync(calls, harness.address())
+        proxy = await RunningProxy.start(nursery, snapshot, network=network)
+        await trio.to_thread.run_sync(calls, proxy.address())
         nursery.cancel_scope.cancel()
 
 trio.run(main)

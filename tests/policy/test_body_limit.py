@@ -13,26 +13,24 @@ from tests.support.mesh.engine import RunningProxy
 
 async def started(nursery, *, hold: bool) -> RunningProxy:
     limit = BodyLimit("Ingress default/web", 10, hold)
-    harness = await RunningProxy.start(nursery, gateway_to(A, filters=(limit,)))
-    await harness.upstream(A, behaviour=answer(200, b"ok"))
-    return harness
+    proxy = await RunningProxy.start(nursery, gateway_to(A, filters=(limit,)))
+    await proxy.upstream(A, behaviour=answer(200, b"ok"))
+    return proxy
 
 
 @pytest.mark.parametrize("hold", [False, True])
 @pytest.mark.parametrize(("size", "status"), [(0, 200), (10, 200), (11, 413)])
 async def test_a_declared_length(nursery, autojump_clock, hold, size, status) -> None:
-    harness = await started(nursery, hold=hold)
-    assert (await harness.request("POST", "/", body=b"x" * size)).status == status
+    proxy = await started(nursery, hold=hold)
+    assert (await proxy.request("POST", "/", body=b"x" * size)).status == status
 
 
 @pytest.mark.parametrize("hold", [False, True])
 @pytest.mark.parametrize("pause", [False, True])
 @pytest.mark.parametrize(("rest", "status"), [(b"5\r\n67890", b"200"), (b"6\r\n678901", b"413")])
 async def test_an_unknown_length(nursery, autojump_clock, hold, pause, rest, status) -> None:
-    harness = await started(nursery, hold=hold)
-    connection = await harness.connect(
-        b"POST / HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n5\r\n12345\r\n"
-    )
+    proxy = await started(nursery, hold=hold)
+    connection = await proxy.connect(b"POST / HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n5\r\n12345\r\n")
     if pause:
         await trio.sleep(1)
     await connection.send(rest + b"\r\n0\r\n\r\n")

@@ -29,25 +29,25 @@ async def started(nursery, *rules: HeaderRule, action: object = None) -> Running
 @pytest.mark.parametrize("http2", [False, True], ids=["h1", "h2"])
 async def test_only_browsers_get_the_page(nursery, autojump_clock, http2) -> None:
     secure = HeaderRule("HeaderPolicy default/errors", 1, response=HeaderOperations(set=(("x-frame-options", "DENY"),)))
-    harness = await started(nursery, SORRY, secure)
-    got = await harness.get(headers=BROWSER, http2=http2)
+    proxy = await started(nursery, SORRY, secure)
+    got = await proxy.get(headers=BROWSER, http2=http2)
     assert (got.status, got.body.decode(), got.header("content-type")) == (503, PAGE, HTML)
     for accept in ([], [(b"accept", b"*/*")], [(b"accept", b"application/json")]):
-        text = await harness.get(headers=accept, http2=http2)
+        text = await proxy.get(headers=accept, http2=http2)
         assert (text.status, text.header("content-type")) == (503, "text/plain")
         assert text.body.startswith(b"upstream connect error")
         assert text.header("x-frame-options") == got.header("x-frame-options") == "DENY"
 
 
 async def test_only_errors_of_proxies_get_the_page(nursery, autojump_clock) -> None:
-    harness = await started(nursery)
+    proxy = await started(nursery)
     kind = (b"content-type", b"text/plain")
-    backend = await harness.upstream(A, behaviour=answer(503, b"own", [kind]))
-    assert (await harness.get(headers=BROWSER)).body == b"own"
+    backend = await proxy.upstream(A, behaviour=answer(503, b"own", [kind]))
+    assert (await proxy.get(headers=BROWSER)).body == b"own"
     backend.default = answer(503, b"of its sidecar", [kind, (b"x-meshd-reason", b"UF; connection refused")])
-    assert (await harness.get(headers=BROWSER)).body.decode() == PAGE
+    assert (await proxy.get(headers=BROWSER)).body.decode() == PAGE
     backend.default = answer(404, b"own", [kind])
-    assert (await harness.get(headers=BROWSER)).body == b"own"
+    assert (await proxy.get(headers=BROWSER)).body == b"own"
 
 
 async def test_the_last_rule_for_a_status_applies(nursery, autojump_clock) -> None:
@@ -56,21 +56,21 @@ async def test_the_last_rule_for_a_status_applies(nursery, autojump_clock) -> No
         HeaderRule("HeaderPolicy a/b", 0, error_page=ErrorPage("all", (503, 504))),
         HeaderRule("HeaderPolicy a/b", 1, admin, error_page=ErrorPage("admin", (503,)), compression=Compression()),
     )
-    harness = await started(nursery, *rules)
-    assert (await harness.get("/admin", headers=BROWSER)).body == b"admin"
-    assert (await harness.get("/", headers=BROWSER)).body == b"all"
+    proxy = await started(nursery, *rules)
+    assert (await proxy.get("/admin", headers=BROWSER)).body == b"admin"
+    assert (await proxy.get("/", headers=BROWSER)).body == b"all"
 
 
 async def test_maintenance(nursery, autojump_clock) -> None:
-    harness = await started(nursery, action=DirectResponse(503, "Back at 10:00"))
-    assert (await harness.get(headers=BROWSER)).body.decode() == PAGE
-    assert (await harness.get()).body == b"Back at 10:00"
+    proxy = await started(nursery, action=DirectResponse(503, "Back at 10:00"))
+    assert (await proxy.get(headers=BROWSER)).body.decode() == PAGE
+    assert (await proxy.get()).body == b"Back at 10:00"
 
 
 async def test_a_fixed_response_keeps_its_own_page(nursery, autojump_clock) -> None:
     own = HeaderRule("HeaderPolicy a/b", 1, response=HeaderOperations(set=(("content-type", "text/html"),)))
-    harness = await started(nursery, SORRY, own, action=DirectResponse(503, "<p>Back at 10:00</p>"))
-    assert (await harness.get(headers=BROWSER)).body == b"<p>Back at 10:00</p>"
+    proxy = await started(nursery, SORRY, own, action=DirectResponse(503, "<p>Back at 10:00</p>"))
+    assert (await proxy.get(headers=BROWSER)).body == b"<p>Back at 10:00</p>"
 
 
 REFUSALS = HeaderRule("HeaderPolicy a/b", 0, error_page=ErrorPage("page", (400, 403, 408, 414, 431, 503)))
@@ -98,8 +98,8 @@ INVALID = {
 
 @pytest.mark.parametrize(("sent", "status", "page"), INVALID.values(), ids=INVALID.keys())
 async def test_requests_that_reach_no_filter(nursery, autojump_clock, sent, status, page) -> None:
-    harness = await started(nursery, REFUSALS, SHOP)
-    connection = await harness.connect(sent)
+    proxy = await started(nursery, REFUSALS, SHOP)
+    connection = await proxy.connect(sent)
     head, _, body = (await connection.receive()).partition(b"\r\n\r\n")
     assert head.startswith(b"HTTP/1.1 %d " % status)
     assert b"content-length: %d\r\n" % len(body) in head + b"\r\n"
@@ -112,16 +112,16 @@ async def test_requests_that_reach_no_filter(nursery, autojump_clock, sent, stat
     ids=["long URL", "cookies", "many headers"],
 )
 async def test_invalid_heads_over_http2(nursery, autojump_clock, target, headers, status) -> None:
-    harness = await started(nursery, REFUSALS)
-    got = await harness.get(target, headers=[*BROWSER, *headers], http2=True)
+    proxy = await started(nursery, REFUSALS)
+    got = await proxy.get(target, headers=[*BROWSER, *headers], http2=True)
     assert (got.status, got.body, got.header("content-type")) == (status, b"page", HTML)
 
 
 async def test_overload(nursery, autojump_clock) -> None:
     machine = FakeMemory(used=101 * MIB)
     snapshot = gateway(route(DirectResponse(200, "hi")), filters=(HeaderPolicies((SORRY,)),))
-    harness = await RunningProxy.start(nursery, snapshot, limits=MEMORY_LIMITS, memory=machine.memory)
-    await harness.get()
+    proxy = await RunningProxy.start(nursery, snapshot, limits=MEMORY_LIMITS, memory=machine.memory)
+    await proxy.get()
     await trio.sleep(1.01)
-    got = await harness.get(headers=BROWSER)
+    got = await proxy.get(headers=BROWSER)
     assert (got.status, got.body.decode()) == (503, PAGE)

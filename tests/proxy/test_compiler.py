@@ -51,47 +51,47 @@ def of_route(version: str, *more: str) -> Snapshot:
     return gateway(*routes, route(forward("a"), filters=(HeaderEdit(),)), version=version, **BACKEND)
 
 
-async def asked(harness: RunningProxy) -> str | None:
-    return (await harness.get()).header("x-asked")
+async def asked(proxy: RunningProxy) -> str | None:
+    return (await proxy.get()).header("x-asked")
 
 
 async def test_a_snapshot_that_is_refused_leaves_nothing(nursery, autojump_clock, let_go):
-    harness = await RunningProxy.start(nursery, gateway(route(forward("a")), **BACKEND))
-    harness.network.listen(Address("", 81))
+    proxy = await RunningProxy.start(nursery, gateway(route(forward("a")), **BACKEND))
+    proxy.network.listen(Address("", 81))
     with pytest.raises(ConfigError, match="cannot listen"):
-        harness.engine.prepare(of_chain("3", port=81))
+        proxy.engine.prepare(of_chain("3", port=81))
     assert let_go == ["0 requests"]
     broken = of_chain("4")
     with pytest.raises(ConfigError, match="two listeners"):
-        harness.engine.prepare(attrs.evolve(broken, listeners=broken.listeners * 2))
+        proxy.engine.prepare(attrs.evolve(broken, listeners=broken.listeners * 2))
     assert let_go == ["0 requests"] * 2
 
 
 async def test_what_a_refused_snapshot_shares_with_the_present_one_stays(nursery, autojump_clock, let_go):
-    harness = await RunningProxy.start(nursery, of_chain("1"), backends=[A])
-    assert await asked(harness) == "1"
-    harness.network.listen(Address("", 81))
+    proxy = await RunningProxy.start(nursery, of_chain("1"), backends=[A])
+    assert await asked(proxy) == "1"
+    proxy.network.listen(Address("", 81))
     with pytest.raises(ConfigError, match="cannot listen"):
-        harness.engine.prepare(of_chain("2", port=81))
-    assert await asked(harness) == "2"
+        proxy.engine.prepare(of_chain("2", port=81))
+    assert await asked(proxy) == "2"
     assert let_go == []
 
 
 @pytest.mark.parametrize("later", [("b",), ()], ids=["compiled anew", "taken over"])
 async def test_a_routes_filter_remembers_too(nursery, autojump_clock, let_go, later):
-    harness = await RunningProxy.start(nursery, of_route("1"), backends=[A])
-    assert await asked(harness) == "1"
-    harness.apply(of_route("2", *later))
+    proxy = await RunningProxy.start(nursery, of_route("1"), backends=[A])
+    assert await asked(proxy) == "1"
+    proxy.apply(of_route("2", *later))
     await trio.sleep(DRAINED)
-    assert (await asked(harness), let_go) == ("2", [])
-    harness.apply(gateway(route(forward("a")), version="3", **BACKEND))
-    assert (await asked(harness), let_go) == (None, [])
+    assert (await asked(proxy), let_go) == ("2", [])
+    proxy.apply(gateway(route(forward("a")), version="3", **BACKEND))
+    assert (await asked(proxy), let_go) == (None, [])
     await trio.sleep(DRAINED)
     assert let_go == ["2 requests"]
 
 
 async def test_everything_is_let_go_with_the_engine(nursery, autojump_clock, let_go):
-    harness = await RunningProxy.start(nursery, of_chain("1"))
-    await harness.engine.drain(0)
+    proxy = await RunningProxy.start(nursery, of_chain("1"))
+    await proxy.engine.drain(0)
     await trio.testing.wait_all_tasks_blocked()
     assert let_go == ["0 requests"]

@@ -32,17 +32,17 @@ SNAPSHOT = gateway_to(A)
 
 
 async def test_responses_without_one_get_one(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, SNAPSHOT)
-    refused = await harness.get()
+    proxy = await RunningProxy.start(nursery, SNAPSHOT)
+    refused = await proxy.get()
     assert refused.status == 503
     assert parsedate_to_datetime(refused.headers.get(b"date").decode()).timestamp() == pytest.approx(EPOCH, abs=5)
-    await harness.upstream(A)
-    forwarded = await harness.get()
+    await proxy.upstream(A)
+    forwarded = await proxy.get()
     assert forwarded.status == 200
     assert len(forwarded.headers.get_all(b"date")) == 1
 
 
 async def test_the_backend_s_own_is_kept(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, SNAPSHOT)
-    await harness.upstream(A, behaviour=answer(200, headers=[(b"Date", b"Sun, 06 Nov 1994 08:49:37 GMT")]))
-    assert (await harness.get()).headers.get_all(b"date") == [b"Sun, 06 Nov 1994 08:49:37 GMT"]
+    proxy = await RunningProxy.start(nursery, SNAPSHOT)
+    await proxy.upstream(A, behaviour=answer(200, headers=[(b"Date", b"Sun, 06 Nov 1994 08:49:37 GMT")]))
+    assert (await proxy.get()).headers.get_all(b"date") == [b"Sun, 06 Nov 1994 08:49:37 GMT"]

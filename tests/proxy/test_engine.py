@@ -36,82 +36,72 @@ from tests.support.mesh.engine import RunningProxy, active_requests
 
 
 async def test_not_ready_says_why(nursery, autojump_clock):
-    harness = RunningProxy(nursery, MemoryNetwork())
-    assert (bool(harness.engine.ready), harness.engine.ready.reason) == (False, "no configuration yet")
-    harness.apply(gateway_to(A))
-    assert harness.engine.ready.reason == "the proxy is still starting"
-    await nursery.start(harness.engine.run)
-    assert harness.engine.ready
+    proxy = RunningProxy(nursery, MemoryNetwork())
+    assert (bool(proxy.engine.ready), proxy.engine.ready.reason) == (False, "no configuration yet")
+    proxy.apply(gateway_to(A))
+    assert proxy.engine.ready.reason == "the proxy is still starting"
+    await nursery.start(proxy.engine.run)
+    assert proxy.engine.ready
 
 
 async def test_a_listener_for_the_mesh_needs_a_certificate(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, gateway_to(A, tls=MUTUAL))
-    assert harness.engine.ready.reason == "no TLS here"
+    proxy = await RunningProxy.start(nursery, gateway_to(A, tls=MUTUAL))
+    assert proxy.engine.ready.reason == "no TLS here"
 
 
 async def test_a_connection_lives_through_a_change_and_its_next_request_by_the_new_one(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "one"))))
-    client = await harness.client.connection(harness.address())
+    proxy = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "one"))))
+    client = await proxy.client.connection(proxy.address())
     for version, expected in (("1", b"one"), ("2", b"two"), ("3", b"three")):
-        harness.apply(gateway(route(DirectResponse(200, expected.decode())), version=version))
+        proxy.apply(gateway(route(DirectResponse(200, expected.decode())), version=version))
         stream = client.open()
         await stream.send_head(RequestHead(b"GET", b"/", b"x"), end=True)
         assert (await read_answer(stream)).body == expected
         stream.finish()
         assert client.is_available()
-    assert harness.engine.config.snapshot.version == "3"
+    assert proxy.engine.config.snapshot.version == "3"
 
 
 async def test_new_trust_in_hops_holds_for_the_next_request_of_a_connection(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, gateway_to(A))
-    backend = await harness.upstream(A)
+    proxy = await RunningProxy.start(nursery, gateway_to(A))
+    backend = await proxy.upstream(A)
     forwarded = [(b"x-forwarded-for", b"198.51.100.7")]
-    await harness.get(headers=forwarded)
-    harness.apply(gateway_to(A, version="2", http={"trusted_hops": 1}))
-    await harness.get(headers=forwarded)
+    await proxy.get(headers=forwarded)
+    proxy.apply(gateway_to(A, version="2", http={"trusted_hops": 1}))
+    await proxy.get(headers=forwarded)
     assert [r.headers.get(b"x-envoy-external-address") for r in backend.requests] == [b"127.0.0.1", b"198.51.100.7"]
-    assert harness.engine.open_connections() == 1
+    assert proxy.engine.open_connections() == 1
 
 
 async def test_a_request_ends_with_the_configuration_it_began_with(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, gateway_to(A))
-    await harness.upstream(A, "old", answer(200, b"old", delay=10.0))
-    await harness.upstream(B, "new")
-    got: list[bytes] = []
-
-    async def ask() -> None:
-        got.append((await harness.get()).body)
-
+    proxy = await RunningProxy.start(nursery, gateway_to(A))
+    await proxy.upstream(A, "old", answer(200, b"old", delay=10.0))
+    await proxy.upstream(B, "new")
     async with trio.open_nursery() as asking:
-        asking.start_soon(ask)
+        got = proxy.get_soon(asking)
         await trio.sleep(5)
-        harness.apply(gateway_to(B, version="2"))
-        assert (await harness.get()).body == b"new"
+        proxy.apply(gateway_to(B, version="2"))
+        assert (await proxy.get()).body == b"new"
         assert got == []
-    assert got == [b"old"]
+    assert [each.body for each in got] == [b"old"]
     await trio.testing.wait_all_tasks_blocked()
-    assert harness.engine.upstreams["c"].leaving == set()
-    assert harness.engine.upstreams["c"].usage.connections == 1
+    assert proxy.engine.upstreams["c"].leaving == set()
+    assert proxy.engine.upstreams["c"].usage.connections == 1
 
 
 async def test_a_cluster_and_a_listener_removed_under_a_request(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, gateway_to(A))
-    backend = await harness.upstream(A, behaviour=pieces([b"x"] * 10, gap=1.0))
-    got: list[bytes] = []
-
-    async def ask() -> None:
-        got.append((await harness.get()).body)
-
+    proxy = await RunningProxy.start(nursery, gateway_to(A))
+    backend = await proxy.upstream(A, behaviour=pieces([b"x"] * 10, gap=1.0))
     async with trio.open_nursery() as asking:
-        asking.start_soon(ask)
+        got = proxy.get_soon(asking)
         await trio.sleep(5)
-        address = harness.address()
-        harness.apply(assemble((), (), (), None, version="2"))
+        address = proxy.address()
+        proxy.apply(assemble((), (), (), None, version="2"))
         with pytest.raises(ConnectionLost):
-            await harness.network.connect(address)
-    assert got == [b"x" * 10]
+            await proxy.network.connect(address)
+    assert [each.body for each in got] == [b"x" * 10]
     await trio.testing.wait_all_tasks_blocked()
-    assert (backend.open, harness.engine.open_connections()) == (0, 0)
+    assert (backend.open, proxy.engine.open_connections()) == (0, 0)
 
 
 @pytest.mark.slow
@@ -127,15 +117,15 @@ async def test_200_changes_under_load_lose_nothing(nursery, autojump_clock):
             version="d",
         ),
     ]
-    harness = await RunningProxy.start(nursery, snapshots[0])
-    await harness.upstream(A, "a", answer(200, b"ok", delay=0.05))
-    await harness.upstream(B, "b", answer(200, b"ok", delay=0.02))
+    proxy = await RunningProxy.start(nursery, snapshots[0])
+    await proxy.upstream(A, "a", answer(200, b"ok", delay=0.05))
+    await proxy.upstream(B, "b", answer(200, b"ok", delay=0.02))
     statuses: list[int] = []
     stop = False
 
     async def load() -> None:
         while not stop:
-            got = await harness.get()
+            got = await proxy.get()
             statuses.append(got.status)
             assert got.body == b"ok"
 
@@ -144,41 +134,41 @@ async def test_200_changes_under_load_lose_nothing(nursery, autojump_clock):
             loading.start_soon(load)
         for turn in range(200):
             await trio.sleep(0.013)
-            harness.apply(snapshots[turn % len(snapshots)])
+            proxy.apply(snapshots[turn % len(snapshots)])
         stop = True
     assert len(statuses) > 300
     assert set(statuses) == {200}
     await trio.testing.wait_all_tasks_blocked()
-    assert active_requests(harness.engine) == 0
+    assert active_requests(proxy.engine) == 0
 
 
 async def test_unchanged_hosts_keep_their_connections(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, gateway_to(A))
-    backend = await harness.upstream(A)
-    await harness.get()
-    host = next(iter(harness.engine.upstreams["c"].hosts.values()))
-    harness.apply(gateway_to(A, B, version="2"))
-    harness.apply(gateway_to(A, version="3"))
-    await harness.get()
+    proxy = await RunningProxy.start(nursery, gateway_to(A))
+    backend = await proxy.upstream(A)
+    await proxy.get()
+    host = next(iter(proxy.engine.upstreams["c"].hosts.values()))
+    proxy.apply(gateway_to(A, B, version="2"))
+    proxy.apply(gateway_to(A, version="3"))
+    await proxy.get()
     assert backend.connections == 1
-    assert next(iter(harness.engine.upstreams["c"].hosts.values())) is host
+    assert next(iter(proxy.engine.upstreams["c"].hosts.values())) is host
     assert host.outcomes.requests == 2
 
 
 async def test_a_cluster_that_speaks_otherwise_gets_new_connections(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, gateway_to(A))
-    backend = await harness.upstream(A)
-    await harness.get()
-    harness.apply(gateway_to(A, http2=True, version="2"))
-    await harness.get()
+    proxy = await RunningProxy.start(nursery, gateway_to(A))
+    backend = await proxy.upstream(A)
+    await proxy.get()
+    proxy.apply(gateway_to(A, http2=True, version="2"))
+    await proxy.get()
     await trio.testing.wait_all_tasks_blocked()
     assert [r.version for r in backend.requests] == ["HTTP/1.1", "HTTP/2"]
     assert backend.open == 1
 
 
 async def test_a_bad_snapshot_changes_nothing(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "good"))))
-    listeners = harness.engine.config.snapshot.listeners
+    proxy = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "good"))))
+    listeners = proxy.engine.config.snapshot.listeners
     twice = assemble(listeners + listeners, (table(name="http.80"),), (), None)
     neither = assemble((Listener("x", 81, Direction.GATEWAY, (FilterChain("c"),)),), (), (), None)
     no_table = assemble(
@@ -187,19 +177,19 @@ async def test_a_bad_snapshot_changes_nothing(nursery, autojump_clock):
     clusters = assemble((), (), ["c", "c"], None)
     for bad, word in ((twice, "two"), (neither, "either HTTP or TCP"), (no_table, "none"), (clusters, "two clusters")):
         with pytest.raises(ConfigError) as caught:
-            harness.engine.prepare(bad)
+            proxy.engine.prepare(bad)
         assert word in str(caught.value)
-    assert (await harness.get()).body == b"good"
-    assert len(harness.engine.addresses) == 1
+    assert (await proxy.get()).body == b"good"
+    assert len(proxy.engine.addresses) == 1
 
 
 async def test_a_taken_port_is_an_error_that_says_so(nursery, autojump_clock):
     network = MemoryNetwork()
     network.listen(Address("", 8080))
     bindings = Bindings(ports=((80, Binding(Address("", 8080))),))
-    harness = await RunningProxy.start(nursery, network=network, bindings=bindings)
+    proxy = await RunningProxy.start(nursery, network=network, bindings=bindings)
     with pytest.raises(ConfigError) as caught:
-        harness.engine.prepare(gateway_to(A))
+        proxy.engine.prepare(gateway_to(A))
     assert ":8080" in str(caught.value)
     assert "already in use" in str(caught.value)
 
@@ -208,18 +198,18 @@ async def test_a_default_port_that_is_taken_moves_on(nursery, autojump_clock):
     network = MemoryNetwork()
     network.listen(Address("", 80))
     bindings = Bindings(ports=((80, Binding(Address("", 80), movable=True)),))
-    harness = await RunningProxy.start(nursery, gateway_to(A), network=network, bindings=bindings)
-    assert harness.engine.addresses["0.0.0.0_80"].port == 81
-    harness.apply(gateway_to(A, version="2"))
-    assert harness.engine.addresses["0.0.0.0_80"].port == 81
+    proxy = await RunningProxy.start(nursery, gateway_to(A), network=network, bindings=bindings)
+    assert proxy.engine.addresses["0.0.0.0_80"].port == 81
+    proxy.apply(gateway_to(A, version="2"))
+    assert proxy.engine.addresses["0.0.0.0_80"].port == 81
 
 
 async def test_two_listeners_cannot_have_one_address(nursery, autojump_clock):
     chain = FilterChain("c", http=HttpManager(route_table="t"))
     listeners = [Listener(name, 80, Direction.GATEWAY, (chain,)) for name in ("a", "b")]
-    harness = await RunningProxy.start(nursery)
+    proxy = await RunningProxy.start(nursery)
     with pytest.raises(ConfigError, match="listener a uses"):
-        harness.engine.prepare(assemble(listeners, (table(name="t"),), (), None))
+        proxy.engine.prepare(assemble(listeners, (table(name="t"),), (), None))
 
 
 async def test_one_address_of_a_port_and_all_others(nursery, autojump_clock):
@@ -234,26 +224,26 @@ async def test_one_address_of_a_port_and_all_others(nursery, autojump_clock):
         return assemble(listeners, tables, (), None, version=str(hosts))
 
     async def answers() -> list[bytes]:
-        return [(await harness.client.get(Address(host, 80))).body for host in ("10.0.0.1", "10.0.0.2")]
+        return [(await proxy.client.get(Address(host, 80))).body for host in ("10.0.0.1", "10.0.0.2")]
 
-    harness = await RunningProxy.start(nursery, bound(""))
+    proxy = await RunningProxy.start(nursery, bound(""))
     assert await answers() == [b"any", b"any"]
-    harness.client = FakeClient(harness.network)
-    harness.apply(bound("", "10.0.0.1"))
+    proxy.client = FakeClient(proxy.network)
+    proxy.apply(bound("", "10.0.0.1"))
     assert await answers() == [b"10.0.0.1", b"any"]
-    harness.client = FakeClient(harness.network)
-    harness.apply(bound("10.0.0.1"))
-    harness.apply(bound("10.0.0.1", ""))
+    proxy.client = FakeClient(proxy.network)
+    proxy.apply(bound("10.0.0.1"))
+    proxy.apply(bound("10.0.0.1", ""))
     assert await answers() == [b"10.0.0.1", b"any"]
 
 
 async def test_a_renamed_listener_keeps_its_socket(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "one"))))
-    renamed = harness.engine.config.snapshot
+    proxy = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "one"))))
+    renamed = proxy.engine.config.snapshot
     listener = renamed.listeners[0]
     chain = FilterChain("other", http=listener.chains[0].http)
-    await harness.get()
-    harness.apply(
+    await proxy.get()
+    proxy.apply(
         assemble(
             (Listener("renamed", 80, Direction.GATEWAY, (chain,)),),
             (table(route(DirectResponse(200, "two"))),),
@@ -261,20 +251,20 @@ async def test_a_renamed_listener_keeps_its_socket(nursery, autojump_clock):
             None,
         )
     )
-    assert list(harness.engine.addresses) == ["renamed"]
-    got = await harness.client.get(harness.address("renamed"))
+    assert list(proxy.engine.addresses) == ["renamed"]
+    got = await proxy.client.get(proxy.address("renamed"))
     assert got.body in (b"one", b"two")
-    got = await harness.client.get(harness.address("renamed"))
+    got = await proxy.client.get(proxy.address("renamed"))
     assert got.body == b"two", "a connection whose chain is gone serves one request more, and closes"
 
 
 async def test_a_connection_whose_chain_is_gone_is_served_once_more_as_before(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, gateway_to(A))
-    await harness.upstream(A, "as before")
-    client = await harness.client.connection(harness.address())
+    proxy = await RunningProxy.start(nursery, gateway_to(A))
+    await proxy.upstream(A, "as before")
+    client = await proxy.client.connection(proxy.address())
     await trio.testing.wait_all_tasks_blocked()
     chain = FilterChain("other", http=HttpManager(route_table="t"))
-    harness.apply(
+    proxy.apply(
         assemble((Listener("0.0.0.0_80", 80, Direction.GATEWAY, (chain,)),), (table(name="t"),), (), None, version="2")
     )
     stream = client.open()
@@ -282,53 +272,48 @@ async def test_a_connection_whose_chain_is_gone_is_served_once_more_as_before(nu
     assert (await read_answer(stream)).body == b"as before"
     stream.finish()
     assert client.is_closed()
-    assert (await harness.get()).status == 404
+    assert (await proxy.get()).status == 404
 
 
 # Drain.
 
 
 async def test_a_drain_lets_requests_end_and_then_the_engine_ends(nursery, autojump_clock):
-    harness = RunningProxy(nursery, MemoryNetwork())
-    nursery.start_soon(harness.timers.run)
+    proxy = RunningProxy(nursery, MemoryNetwork())
+    nursery.start_soon(proxy.timers.run)
     ended = trio.Event()
 
     async def run(task_status=trio.TASK_STATUS_IGNORED):
-        await harness.engine.run(task_status)
+        await proxy.engine.run(task_status)
         ended.set()
 
     await nursery.start(run)
-    harness.apply(gateway_to(A))
-    await harness.upstream(A, behaviour=answer(200, b"done", delay=10.0))
-    got = []
-
-    async def ask() -> None:
-        got.append(await harness.get())
-
-    await harness.client.connection(harness.address())
+    proxy.apply(gateway_to(A))
+    await proxy.upstream(A, behaviour=answer(200, b"done", delay=10.0))
+    await proxy.client.connection(proxy.address())
     async with trio.open_nursery() as asking:
-        asking.start_soon(ask)
+        got = proxy.get_soon(asking)
         await trio.sleep(1)
-        asking.start_soon(harness.engine.drain)
+        asking.start_soon(proxy.engine.drain)
         await trio.sleep(0.1)
-        assert harness.engine.ready.reason == "draining"
+        assert proxy.engine.ready.reason == "draining"
         with pytest.raises(ConnectionLost):
-            await harness.connect()
+            await proxy.connect()
     assert (got[0].status, got[0].body) == (200, b"done")
     await ended.wait()
-    assert harness.engine.open_connections() == 0
-    assert "istio_requests_total{" in harness.metrics(), "what it has counted is asked for even now"
+    assert proxy.engine.open_connections() == 0
+    assert "istio_requests_total{" in proxy.metrics(), "what it has counted is asked for even now"
 
 
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 async def test_a_drain_cuts_what_does_not_end(nursery, autojump_clock, down):
-    harness = await RunningProxy.start(nursery, gateway_to(A), limits=ProxyLimits(drain_timeout=5.0))
-    await harness.upstream(A, behaviour=hang())
+    proxy = await RunningProxy.start(nursery, gateway_to(A), limits=ProxyLimits(drain_timeout=5.0))
+    await proxy.upstream(A, behaviour=hang())
     failures = []
 
     async def ask() -> None:
         try:
-            await harness.get(http2=down)
+            await proxy.get(http2=down)
         except MeshdError as error:
             failures.append((trio.current_time(), error))
 
@@ -336,35 +321,35 @@ async def test_a_drain_cuts_what_does_not_end(nursery, autojump_clock, down):
     async with trio.open_nursery() as asking:
         asking.start_soon(ask)
         await trio.sleep(1)
-        await harness.engine.drain()
+        await proxy.engine.drain()
     assert len(failures) == 1
     assert failures[0][0] - start == 6.0
 
 
 async def test_a_drain_with_grace_is_unready_before_it_refuses(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, gateway_to(A), limits=ProxyLimits(drain_grace=3.0), backends=[A])
+    proxy = await RunningProxy.start(nursery, gateway_to(A), limits=ProxyLimits(drain_grace=3.0), backends=[A])
     async with trio.open_nursery() as draining:
-        draining.start_soon(harness.engine.drain)
+        draining.start_soon(proxy.engine.drain)
         await trio.sleep(1)
-        assert not harness.engine.ready
-        assert (await harness.get()).status == 200
+        assert not proxy.engine.ready
+        assert (await proxy.get()).status == 200
         await trio.sleep(3)
         with pytest.raises(ConnectionLost):
-            await harness.network.connect(Address("127.0.0.1", 80))
+            await proxy.network.connect(Address("127.0.0.1", 80))
 
 
 async def test_handing_over_hurries_nobody(nursery, autojump_clock):
     """Another process accepts: who asks again is told to connect anew, who does not is let go in the end."""
-    harness = await RunningProxy.start(nursery, gateway_to(A), limits=ProxyLimits(drain_timeout=5.0), backends=[A])
-    asking, silent = [await harness.client.connection(harness.address()) for _ in range(2)]
+    proxy = await RunningProxy.start(nursery, gateway_to(A), limits=ProxyLimits(drain_timeout=5.0), backends=[A])
+    asking, silent = [await proxy.client.connection(proxy.address()) for _ in range(2)]
     await trio.sleep(1)
-    assert harness.engine.open_connections() == 2
+    assert proxy.engine.open_connections() == 2
     start = trio.current_time()
     async with trio.open_nursery() as leaving:
-        leaving.start_soon(harness.engine.hand_over)
+        leaving.start_soon(proxy.engine.hand_over)
         await trio.sleep(1)
         with pytest.raises(ConnectionLost):
-            await harness.connect()
+            await proxy.connect()
         stream = asking.open()
         await stream.send_head(RequestHead(b"GET", b"/", b"example.com", length=0), end=True)
         assert (await read_answer(stream)).status == 200
@@ -372,7 +357,7 @@ async def test_handing_over_hurries_nobody(nursery, autojump_clock):
         assert asking.is_closed()
         assert not silent.is_closed()
     assert trio.current_time() - start == 5.0
-    assert harness.engine.open_connections() == 0
+    assert proxy.engine.open_connections() == 0
 
 
 # What a change costs.
@@ -380,10 +365,10 @@ async def test_handing_over_hurries_nobody(nursery, autojump_clock):
 
 @pytest.mark.slow
 async def test_a_connection_does_not_hold_the_configurations_that_it_outlives(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "hi"))))
-    client = await harness.client.connection(harness.address())
-    before = weakref.ref(harness.engine.config)
-    harness.apply(gateway(route(DirectResponse(200, "hi")), version="2"))
+    proxy = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "hi"))))
+    client = await proxy.client.connection(proxy.address())
+    before = weakref.ref(proxy.engine.config)
+    proxy.apply(gateway(route(DirectResponse(200, "hi")), version="2"))
     stream = client.open()
     await stream.send_head(RequestHead(b"GET", b"/", b"x"), end=True)
     await read_answer(stream)
@@ -402,10 +387,10 @@ async def test_what_is_equal_is_taken_over_as_it_is(nursery, autojump_clock):
         one = gateway(endpoints={"c": [A]}, version=version)
         return assemble(one.listeners, (RouteTable("http.80", hosts),), (), {"c": [A]}, version=version)
 
-    harness = await RunningProxy.start(nursery, snapshot("one", "1"))
-    before = {entry.virtual_host: entry for entry in harness.engine.config.router.entries()}
-    harness.apply(snapshot("two", "2"))
-    after = {entry.virtual_host: entry for entry in harness.engine.config.router.entries()}
+    proxy = await RunningProxy.start(nursery, snapshot("one", "1"))
+    before = {entry.virtual_host: entry for entry in proxy.engine.config.router.entries()}
+    proxy.apply(snapshot("two", "2"))
+    after = {entry.virtual_host: entry for entry in proxy.engine.config.router.entries()}
     assert after["a"] is before["a"]
     assert after["b"] is not before["b"]
-    assert (await harness.get(host="b.example")).body == b"two"
+    assert (await proxy.get(host="b.example")).body == b"two"

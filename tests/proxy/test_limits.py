@@ -63,8 +63,8 @@ BACKEND = gateway_to(A)
 GET = b"GET / HTTP/1.1\r\nHost: h\r\n\r\n"
 
 
-async def refused(harness: RunningProxy, machine: str) -> bool:
-    connection = await harness.network.machine(machine).connect(PUBLIC)
+async def refused(proxy: RunningProxy, machine: str) -> bool:
+    connection = await proxy.network.machine(machine).connect(PUBLIC)
     await trio.testing.wait_all_tasks_blocked()
     try:
         await connection.send(GET)
@@ -76,57 +76,57 @@ async def refused(harness: RunningProxy, machine: str) -> bool:
 
 
 async def test_connections_of_a_source_are_bounded(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, HELLO, limits=ProxyLimits(connections_per_source=2))
-    outsider = harness.network.machine("203.0.113.9")
+    proxy = await RunningProxy.start(nursery, HELLO, limits=ProxyLimits(connections_per_source=2))
+    outsider = proxy.network.machine("203.0.113.9")
     held = [await outsider.connect(PUBLIC) for _ in range(2)]
     await trio.testing.wait_all_tasks_blocked()
-    assert await refused(harness, "203.0.113.9")
-    assert not await refused(harness, "203.0.113.10"), "others are served"
-    assert 'refused_total{listener="0.0.0.0_80",reason="source_limit"} 1' in harness.metrics()
+    assert await refused(proxy, "203.0.113.9")
+    assert not await refused(proxy, "203.0.113.10"), "others are served"
+    assert 'refused_total{listener="0.0.0.0_80",reason="source_limit"} 1' in proxy.metrics()
     held[0].close()
     await trio.testing.wait_all_tasks_blocked()
-    assert not await refused(harness, "203.0.113.9"), "it recovers"
+    assert not await refused(proxy, "203.0.113.9"), "it recovers"
 
 
 async def test_a_burst_is_counted_while_it_is_accepted(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, HELLO, limits=ProxyLimits(connections_per_source=5))
+    proxy = await RunningProxy.start(nursery, HELLO, limits=ProxyLimits(connections_per_source=5))
     for _ in range(20):
-        await harness.connect()
+        await proxy.connect()
     await trio.testing.wait_all_tasks_blocked()
-    assert harness.engine.open_connections() == 5
+    assert proxy.engine.open_connections() == 5
 
 
 @pytest.mark.parametrize("http2", [False, True], ids=["h1", "h2"])
 async def test_an_old_connection_ends_politely(nursery, autojump_clock, http2):
-    harness = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(connection_age=100))
+    proxy = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(connection_age=100))
     release = trio.Event()
 
     async def slow(stream, received):
         await release.wait()
         await answer(200, b"done")(stream, received)
 
-    await harness.upstream(A, behaviour=slow)
-    connection = await harness.client.connection(harness.address(), http2=http2)
+    await proxy.upstream(A, behaviour=slow)
+    connection = await proxy.client.connection(proxy.address(), http2=http2)
     got: list[int] = []
 
     async def ask():
-        got.append((await harness.get(http2=http2)).status)
+        got.append((await proxy.get(http2=http2)).status)
 
-    harness.client._free[(harness.address(), http2, None)] = [connection]
+    proxy.client._free[(proxy.address(), http2, None)] = [connection]
     nursery.start_soon(ask)
     await trio.sleep(111)
-    assert 'connections_aged_total{listener="0.0.0.0_80"} 1' in harness.metrics()
+    assert 'connections_aged_total{listener="0.0.0.0_80"} 1' in proxy.metrics()
     assert got == [], "what is under way goes on"
     release.set()
     await trio.sleep(1)
     assert got == [200]
     assert connection.is_closed()
-    assert harness.engine.open_connections() == 0
+    assert proxy.engine.open_connections() == 0
 
 
 async def test_an_idle_old_connection_is_closed_and_a_young_one_not(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, HELLO, limits=ProxyLimits(connection_age=100))
-    connection = await harness.connect()
+    proxy = await RunningProxy.start(nursery, HELLO, limits=ProxyLimits(connection_age=100))
+    connection = await proxy.connect()
     await trio.sleep(89)
     await connection.send(GET)
     assert (await connection.receive()).startswith(b"HTTP/1.1 200")
@@ -135,11 +135,11 @@ async def test_an_idle_old_connection_is_closed_and_a_young_one_not(nursery, aut
 
 
 async def test_ages_differ_so_that_not_all_end_at_once(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, HELLO, limits=ProxyLimits(connection_age=1000))
+    proxy = await RunningProxy.start(nursery, HELLO, limits=ProxyLimits(connection_age=1000))
     ends: list[float] = []
 
     async def watch():
-        connection = await harness.connect()
+        connection = await proxy.connect()
         assert await connection.receive() == b""
         ends.append(trio.current_time())
 
@@ -150,8 +150,8 @@ async def test_ages_differ_so_that_not_all_end_at_once(nursery, autojump_clock):
 
 
 async def test_requests_of_a_connection_are_bounded(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, HELLO, http_limits=HttpLimits(max_requests=2))
-    connection = await harness.connect(GET * 3)
+    proxy = await RunningProxy.start(nursery, HELLO, http_limits=HttpLimits(max_requests=2))
+    connection = await proxy.connect(GET * 3)
     data = await receive_until_closed(connection)
     assert data.count(b"HTTP/1.1 200") == 2
     assert data.count(b"connection: close") == 1
@@ -162,9 +162,9 @@ async def test_requests_of_a_connection_are_bounded(nursery, autojump_clock):
 HEAD = b"POST / HTTP/1.1\r\nHost: h\r\n"
 
 
-async def slow_post(harness: RunningProxy, head: bytes, piece: bytes, every: float, until: float) -> bytes:
+async def slow_post(proxy: RunningProxy, head: bytes, piece: bytes, every: float, until: float) -> bytes:
     """What comes back when a body is sent piece by piece."""
-    connection = await harness.connect(head)
+    connection = await proxy.connect(head)
     with suppress(MeshdError, trio.ClosedResourceError), trio.move_on_after(until):
         async with trio.open_nursery() as talk:
 
@@ -187,32 +187,32 @@ async def slow_post(harness: RunningProxy, head: bytes, piece: bytes, every: flo
     ids=["length", "chunked"],
 )
 async def test_a_body_that_drips_is_408(nursery, autojump_clock, head):
-    harness = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=60), backends=[A])
-    got = await slow_post(harness, head, b"1\r\nx\r\n", 1.0, 200)
+    proxy = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=60), backends=[A])
+    got = await slow_post(proxy, head, b"1\r\nx\r\n", 1.0, 200)
     assert got.startswith(b"HTTP/1.1 408 Request Timeout\r\n")
     assert trio.current_time() == pytest.approx(60, abs=1.5)
-    assert 'slow_bodies_total{listener="0.0.0.0_80"} 1' in harness.metrics()
-    (line,) = await harness.logs()
+    assert 'slow_bodies_total{listener="0.0.0.0_80"} 1' in proxy.metrics()
+    (line,) = await proxy.logs()
     assert line["response_code_details"] == "request_body_timeout"
 
 
 async def test_a_silent_body_is_408(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=60), backends=[A])
-    connection = await harness.connect(HEAD + b"Content-Length: 10\r\n\r\n")
+    proxy = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=60), backends=[A])
+    connection = await proxy.connect(HEAD + b"Content-Length: 10\r\n\r\n")
     assert (await connection.receive()).startswith(b"HTTP/1.1 408 ")
     assert trio.current_time() == pytest.approx(60)
 
 
 async def test_a_body_that_comes_fast_enough_may_take_its_time(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=60), backends=[A])
+    proxy = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=60), backends=[A])
     size = 300 * 600
-    got = await slow_post(harness, HEAD + b"Content-Length: %d\r\n\r\n" % size, b"x" * 300, 1.0, 3600)
+    got = await slow_post(proxy, HEAD + b"Content-Length: %d\r\n\r\n" % size, b"x" * 300, 1.0, 3600)
     assert got.startswith(b"HTTP/1.1 200 ")
     assert trio.current_time() > 590
 
 
 async def test_a_slow_backend_is_not_the_clients_fault(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=10))
+    proxy = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=10))
 
     async def slow(connection, raw):
         while raw.received.count(b"x") < 1_000_000:
@@ -220,15 +220,15 @@ async def test_a_slow_backend_is_not_the_clients_fault(nursery, autojump_clock):
             raw.received += await connection.receive()
         await connection.send(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")
 
-    await harness.raw_upstream(A, slow)
-    got = await harness.client.post(harness.address(), "/", b"x" * 1_000_000)
+    await proxy.raw_upstream(A, slow)
+    got = await proxy.client.post(proxy.address(), "/", b"x" * 1_000_000)
     assert got.status == 200
     assert trio.current_time() > 60
 
 
 async def test_a_stream_of_grpc_may_be_silent(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=10), backends=[A])
-    client = await harness.client.connection(harness.address(), http2=True)
+    proxy = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=10), backends=[A])
+    client = await proxy.client.connection(proxy.address(), http2=True)
     stream = client.open()
     await stream.send_head(
         RequestHead(b"POST", b"/s/m", b"h", Headers.of([(b"content-type", b"application/grpc")]), length=None),
@@ -244,22 +244,22 @@ async def test_a_stream_of_grpc_may_be_silent(nursery, autojump_clock):
 
 
 async def test_a_client_that_does_not_read_is_let_go(nursery, autojump_clock):
-    harness = await RunningProxy.start(
+    proxy = await RunningProxy.start(
         nursery, BACKEND, http_limits=HttpLimits(send_timeout=20, stream_idle_timeout=3600)
     )
-    await harness.upstream(A, behaviour=answer(200, b"x" * 3_000_000))
-    connection = await harness.connect(GET)
+    await proxy.upstream(A, behaviour=answer(200, b"x" * 3_000_000))
+    connection = await proxy.connect(GET)
     await trio.sleep(45)
-    assert harness.engine.open_connections() == 0
+    assert proxy.engine.open_connections() == 0
     assert len(await receive_until_closed(connection)) < 3_000_000
 
 
 async def test_a_client_that_reads_slowly_gets_everything(nursery, autojump_clock):
-    harness = await RunningProxy.start(
+    proxy = await RunningProxy.start(
         nursery, BACKEND, http_limits=HttpLimits(send_timeout=20, stream_idle_timeout=3600)
     )
-    await harness.upstream(A, behaviour=answer(200, b"x" * 600_000))
-    connection = await harness.connect(GET)
+    await proxy.upstream(A, behaviour=answer(200, b"x" * 600_000))
+    connection = await proxy.connect(GET)
     data = b""
     while data.count(b"x") < 600_000:
         await trio.sleep(3)

@@ -248,9 +248,9 @@ async def test_a_client_that_never_ends_its_handshake_is_let_go(nursery, autojum
 async def test_a_gateway_terminates_tls(nursery, autojump_clock):
     tls = DownstreamTls("kubernetes://web", validation="", require_client_certificate=False)
     side = proxy_tls(IdentityHolder(None), {"kubernetes://web": web_secret("shop.example")})
-    harness = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "safe")), tls=tls), tls=side)
-    assert harness.engine.ready
-    got = await harness.get(context=web_context(), server_name="shop.example")
+    proxy = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "safe")), tls=tls), tls=side)
+    assert proxy.engine.ready
+    got = await proxy.get(context=web_context(), server_name="shop.example")
     assert (got.status, got.body) == (200, b"safe")
 
 
@@ -268,25 +268,25 @@ async def test_a_gateway_terminates_tls(nursery, autojump_clock):
 async def test_who_means_another_protocol_is_not_answered_by_http(nursery, autojump_clock, offered, served):
     tls = DownstreamTls("kubernetes://web", validation="", require_client_certificate=False)
     side = proxy_tls(IdentityHolder(None), {"kubernetes://web": web_secret("shop.example")})
-    harness = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "safe")), tls=tls), tls=side)
+    proxy = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "safe")), tls=tls), tls=side)
     context = web_context()
     context.set_alpn_protocols(list(offered))
     if served:
-        assert (await harness.get(context=context, server_name="shop.example", http2="h2" in offered)).status == 200
+        assert (await proxy.get(context=context, server_name="shop.example", http2="h2" in offered)).status == 200
         return
     with pytest.raises(MeshdError) as caught:
-        await harness.get(context=context, server_name="shop.example")
+        await proxy.get(context=context, server_name="shop.example")
     assert str(caught.value) == "the peer ended TLS with the alert: no application protocol"
-    assert 'refused_total{listener="0.0.0.0_80",reason="tls_handshake"} 1' in harness.metrics()
+    assert 'refused_total{listener="0.0.0.0_80",reason="tls_handshake"} 1' in proxy.metrics()
 
 
 async def test_a_mutual_gateway_wants_a_certificate(nursery, autojump_clock):
     tls = DownstreamTls("kubernetes://web", validation="kubernetes://web")
     side = proxy_tls(IdentityHolder(None), {"kubernetes://web": web_secret("shop.example")})
-    harness = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "safe")), tls=tls), tls=side)
+    proxy = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "safe")), tls=tls), tls=side)
     with pytest.raises(MeshdError):
-        await harness.get(context=web_context(), server_name="shop.example")
-    got = await harness.get(context=web_context(issue(None, dns=["client"])), server_name="shop.example")
+        await proxy.get(context=web_context(), server_name="shop.example")
+    got = await proxy.get(context=web_context(issue(None, dns=["client"])), server_name="shop.example")
     assert got.status == 200
 
 
@@ -294,10 +294,10 @@ async def test_what_a_gateway_shows_is_on_its_page_and_no_key(nursery, autojump_
     tls = DownstreamTls("web", validation="", require_client_certificate=False, certificates=("gone",))
     web = web_secret("shop.example")
     both = FakeSecret(web.key_pem + web.certificate_pem, web.key_pem)
-    harness = await RunningProxy.start(
+    proxy = await RunningProxy.start(
         nursery, gateway(route(DirectResponse(200)), tls=tls), tls=proxy_tls(IdentityHolder(None), {"web": both})
     )
-    admin = Admin(harness.engine, None, lambda: EPOCH, quit=str, set_level=print, ready=str)
+    admin = Admin(proxy.engine, None, lambda: EPOCH, quit=str, set_level=print, ready=str)
     page = admin.certs({})
     missing, shown = json.loads(page.body)["certificates"]
     assert missing == {"secret": "gone", "error": "the secret is missing or contains no certificate"}
@@ -307,12 +307,12 @@ async def test_what_a_gateway_shows_is_on_its_page_and_no_key(nursery, autojump_
 
 async def test_a_gateway_without_its_secret_refuses_and_says_so(nursery, autojump_clock):
     tls = DownstreamTls("kubernetes://gone", validation="", require_client_certificate=False)
-    harness = await RunningProxy.start(
+    proxy = await RunningProxy.start(
         nursery, gateway(route(DirectResponse(200, "safe")), tls=tls), tls=proxy_tls(IdentityHolder(None))
     )
     with pytest.raises(MeshdError):
-        await harness.get(context=web_context(), server_name="shop.example")
-    assert 'reason="tls_handshake"} 1' in harness.metrics()
+        await proxy.get(context=web_context(), server_name="shop.example")
+    assert 'reason="tls_handshake"} 1' in proxy.metrics()
 
 
 # TLS to the outside.
@@ -333,13 +333,13 @@ async def test_simple_tls_to_a_web_server(nursery, autojump_clock, tmp_path):
     ):
         tls = UpstreamTls(TlsMode.SIMPLE, sni=sni, **trusted)
         snapshot = gateway(route(forward("c")), clusters=[cluster("c", tls=tls)], endpoints={"c": ["10.0.0.9:443"]})
-        harness = await RunningProxy.start(nursery, snapshot, tls=proxy_tls(IdentityHolder(None), named))
-        await harness.upstream(
+        proxy = await RunningProxy.start(nursery, snapshot, tls=proxy_tls(IdentityHolder(None), named))
+        await proxy.upstream(
             "10.0.0.9:443",
             behaviour=answer(200, b"api"),
             context=lambda: gateway_server(contexts, Credential(web.chain_pem, web.key_pem), alpn=("http/1.1",)),
         )
-        got = await harness.get()
+        got = await proxy.get()
         assert got.status == status
 
 
@@ -375,16 +375,16 @@ async def wildcard(nursery, tmp_path, *, tcp_only: bool = False, **settings: obj
     if tcp_only:
         snapshot = tcp(("c", 1), endpoints=endpoints, more=clusters)
     resolver = StaticResolver({"b.cdn.example": ["10.0.0.9"]})
-    harness = await RunningProxy.start(nursery, snapshot, tls=proxy_tls(IdentityHolder(None)), resolver=resolver)
+    proxy = await RunningProxy.start(nursery, snapshot, tls=proxy_tls(IdentityHolder(None)), resolver=resolver)
     cdn = Cdn("a.cdn.example", "b.cdn.example")
-    await harness.upstream("10.0.0.9:443", behaviour=answer(200, b"cdn"), context=cdn.context)
-    return harness, cdn
+    await proxy.upstream("10.0.0.9:443", behaviour=answer(200, b"cdn"), context=cdn.context)
+    return proxy, cdn
 
 
 async def test_the_server_of_a_pattern_is_called_what_the_request_calls_it(nursery, autojump_clock, tmp_path):
-    harness, cdn = await wildcard(nursery, tmp_path)
+    proxy, cdn = await wildcard(nursery, tmp_path)
     hosts = ["a.cdn.example", "B.cdn.example:80", "a.cdn.example.", "b.cdn.example", "c.cdn.example"]
-    got = [(await harness.get(host=host)).status for host in hosts]
+    got = [(await proxy.get(host=host)).status for host in hosts]
     assert got == [200, 200, 200, 200, 503]
     assert cdn.called == ["a.cdn.example", "b.cdn.example", "c.cdn.example"], (
         "a connection serves one name, and is kept"
@@ -392,12 +392,12 @@ async def test_the_server_of_a_pattern_is_called_what_the_request_calls_it(nurse
 
 
 async def test_names_keep_their_connections_while_hosts_change(nursery, autojump_clock, tmp_path):
-    harness, cdn = await wildcard(nursery, tmp_path)
-    await harness.get(host="a.cdn.example")
-    upstream = harness.engine.upstreams["c"]
+    proxy, cdn = await wildcard(nursery, tmp_path)
+    await proxy.get(host="a.cdn.example")
+    upstream = proxy.engine.upstreams["c"]
     upstream.set_endpoints([endpoint("10.0.0.9:443", weight=2), endpoint("10.0.0.8:443")])
     upstream.set_endpoints([endpoint("10.0.0.9:443")])
-    await harness.get(host="a.cdn.example")
+    await proxy.get(host="a.cdn.example")
     assert cdn.called == ["a.cdn.example"]
     upstream.set_endpoints([])
     await trio.testing.wait_all_tasks_blocked()
@@ -406,23 +406,23 @@ async def test_names_keep_their_connections_while_hosts_change(nursery, autojump
 
 async def test_names_are_bounded(nursery, autojump_clock, tmp_path, monkeypatch):
     monkeypatch.setattr("meshd.proxy.upstream.views.MAX_SERVER_NAMES", 1)
-    harness, cdn = await wildcard(nursery, tmp_path)
+    proxy, cdn = await wildcard(nursery, tmp_path)
     for name in ("a", "b", "a"):
-        assert (await harness.get(host=f"{name}.cdn.example")).status == 200
+        assert (await proxy.get(host=f"{name}.cdn.example")).status == 200
     assert len(cdn.called) == 3
-    assert len(harness.engine.upstreams["c"].hosts) == 2
+    assert len(proxy.engine.upstreams["c"].hosts) == 2
 
 
 async def test_bytes_to_a_pattern_call_no_name(nursery, autojump_clock, tmp_path):
-    harness, cdn = await wildcard(nursery, tmp_path, tcp_only=True)
-    assert (await harness.get()).body == b"cdn"
+    proxy, cdn = await wildcard(nursery, tmp_path, tcp_only=True)
+    assert (await proxy.get()).body == b"cdn"
     assert cdn.called == [None]
 
 
 async def test_where_the_client_was_going_has_the_name_that_it_called(nursery, autojump_clock, tmp_path):
-    harness, cdn = await wildcard(nursery, tmp_path, discovery=Discovery.ORIGINAL_DESTINATION)
+    proxy, cdn = await wildcard(nursery, tmp_path, discovery=Discovery.ORIGINAL_DESTINATION)
     for _ in range(2):
-        assert (await harness.get(host="b.cdn.example:443")).status == 200
+        assert (await proxy.get(host="b.cdn.example:443")).status == 200
     assert cdn.called == ["b.cdn.example"]
 
 

@@ -43,14 +43,14 @@ async def captured(nursery, port: int) -> RunningProxy:
     """A sidecar whose clients were going to a virtual address, which leads nowhere."""
     network = MemoryNetwork()
     network.silent.add("2001:db8::1")
-    harness = await RunningProxy.start(nursery, snapshot(), network=network, resolver=StaticResolver(NAMES))
+    proxy = await RunningProxy.start(nursery, snapshot(), network=network, resolver=StaticResolver(NAMES))
 
     def mark(wire: Wire) -> None:
         if wire.client.peer.port == 15001:
             wire.captured_from = Address(VIRTUAL, port)
 
     network.on_wire = mark
-    return harness
+    return proxy
 
 
 @pytest.mark.parametrize(
@@ -62,9 +62,9 @@ async def captured(nursery, port: int) -> RunningProxy:
     ],
 )
 async def test_a_request_goes_where_its_host_is(nursery, autojump_clock, host, server) -> None:
-    harness = await captured(nursery, 80)
-    backend = await harness.upstream(server)
-    assert (await harness.client.get(harness.address("virtualOutbound"), host=host)).status == 200
+    proxy = await captured(nursery, 80)
+    backend = await proxy.upstream(server)
+    assert (await proxy.client.get(proxy.address("virtualOutbound"), host=host)).status == 200
     assert [request.authority.decode() for request in backend.requests] == [host]
 
 
@@ -72,22 +72,22 @@ async def test_a_request_goes_where_its_host_is(nursery, autojump_clock, host, s
     ("host", "flag"), [("nowhere.example.test", "DF"), ("proxy.example.test:15001", "UH"), ("a:b", "")]
 )
 async def test_who_names_nothing_that_is_there_hears_it(nursery, autojump_clock, host, flag) -> None:
-    harness = await captured(nursery, 80)
-    reply = await harness.client.get(harness.address("virtualOutbound"), host=host)
+    proxy = await captured(nursery, 80)
+    reply = await proxy.client.get(proxy.address("virtualOutbound"), host=host)
     assert reply.status == (503 if flag else 400)
     assert (reply.header("x-meshd-reason") or "").startswith(flag)
 
 
 async def test_a_handshake_goes_where_its_server_name_is(nursery, autojump_clock) -> None:
-    harness = await captured(nursery, 443)
-    listener = harness.network.listen(Address("10.0.0.2", 443))
+    proxy = await captured(nursery, 443)
+    listener = proxy.network.listen(Address("10.0.0.2", 443))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 
     async def call(name: str | None) -> None:
         context.check_hostname = name is not None
         with pytest.raises(ConnectionLost):
             await wrap_client(
-                await harness.network.connect(harness.address("virtualOutbound")), context, server_hostname=name
+                await proxy.network.connect(proxy.address("virtualOutbound")), context, server_hostname=name
             )
 
     nursery.start_soon(call, "other.example.test")
@@ -96,9 +96,9 @@ async def test_a_handshake_goes_where_its_server_name_is(nursery, autojump_clock
     connection.abort(ConnectionLost("seen enough"))
     await call("nowhere.example.test")
     await call(None)
-    await harness.log_writer.flush()
-    assert b"nowhere.example.test: " in harness.sink.data
-    assert b"has no server name (SNI)" in harness.sink.data
+    await proxy.log_writer.flush()
+    assert b"nowhere.example.test: " in proxy.sink.data
+    assert b"has no server name (SNI)" in proxy.sink.data
 
 
 async def test_a_dropped_address_of_the_other_family_gets_no_more_requests(nursery, autojump_clock) -> None:
@@ -109,10 +109,10 @@ async def test_a_dropped_address_of_the_other_family_gets_no_more_requests(nurse
             return ("2001:db8::1", self.ipv4)
 
     names = Names()
-    harness = await RunningProxy.start(nursery, snapshot(), resolver=names)
-    backends = {address: await harness.upstream(f"{address}:80") for address in ("10.0.0.1", "10.0.0.2")}
+    proxy = await RunningProxy.start(nursery, snapshot(), resolver=names)
+    backends = {address: await proxy.upstream(f"{address}:80") for address in ("10.0.0.1", "10.0.0.2")}
     for address, backend in backends.items():
         names.ipv4 = address
         for _ in range(2):
-            assert (await harness.client.get(harness.address("virtualOutbound"), host="api.example.test")).status == 200
+            assert (await proxy.client.get(proxy.address("virtualOutbound"), host="api.example.test")).status == 200
         assert len(backend.requests) == 2

@@ -44,9 +44,9 @@ IDS = range(1, 2 * EXCHANGES, 2)
 GET = b"GET / HTTP/1.1\r\nHost: h\r\n\r\n"
 
 
-async def cut(harness: RunningProxy, sent: bytes, then: bytes = b"") -> None:
+async def cut(proxy: RunningProxy, sent: bytes, then: bytes = b"") -> None:
     """Ask, wait until everybody waits, and go."""
-    connection = await harness.connect(sent)
+    connection = await proxy.connect(sent)
     await trio.testing.wait_all_tasks_blocked()
     if then:
         await connection.send(then)
@@ -55,19 +55,19 @@ async def cut(harness: RunningProxy, sent: bytes, then: bytes = b"") -> None:
     await trio.testing.wait_all_tasks_blocked()
 
 
-async def h2_connection(harness: RunningProxy) -> None:
-    await cut(harness, ZERO_WINDOW + b"".join(map(head, IDS)))
+async def h2_connection(proxy: RunningProxy) -> None:
+    await cut(proxy, ZERO_WINDOW + b"".join(map(head, IDS)))
 
 
-async def h2_resets(harness: RunningProxy) -> None:
+async def h2_resets(proxy: RunningProxy) -> None:
     await cut(
-        harness, ZERO_WINDOW + b"".join(map(head, IDS)), b"".join(frame(RST_STREAM, 0, each, number(8)) for each in IDS)
+        proxy, ZERO_WINDOW + b"".join(map(head, IDS)), b"".join(frame(RST_STREAM, 0, each, number(8)) for each in IDS)
     )
 
 
-async def h1_connections(harness: RunningProxy) -> None:
+async def h1_connections(proxy: RunningProxy) -> None:
     for _ in range(EXCHANGES):
-        await cut(harness, GET)
+        await cut(proxy, GET)
 
 
 def served(
@@ -108,16 +108,16 @@ QUICK = {
 )
 async def test_nothing_is_left(nursery, autojump_clock, case: str) -> None:
     clients, behaviour, upstream = CASES[case]
-    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), clusters=[upstream], endpoints={"c": [A]}))
+    proxy = await RunningProxy.start(nursery, gateway(route(forward("c")), clusters=[upstream], endpoints={"c": [A]}))
     if behaviour is not None:
-        await harness.upstream(A, behaviour=behaviour)
-    await clients(harness)
+        await proxy.upstream(A, behaviour=behaviour)
+    await clients(proxy)
     gc.collect()
     # Held, so that it cannot be taken for what is left from here on, be it of this test or of an earlier one.
     before = [each for each in gc.get_objects() if type(each) in OF_A_PROXY]
     gc.disable()
     try:
-        await clients(harness)
+        await clients(proxy)
         gc.set_debug(gc.DEBUG_SAVEALL)
         gc.collect()
         # The backend is made of the same parts; these are only in a proxy.

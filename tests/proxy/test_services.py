@@ -42,14 +42,14 @@ WEB = "outbound|80|v1|web.default.svc.cluster.local"
 class Sidecar:
     """An engine with the servers of the mesh. Each server responds with its address."""
 
-    def __init__(self, harness: RunningProxy, problems: list[str]) -> None:
-        self.harness, self.engine, self.apply, self.problems = harness, harness.engine, harness.apply, problems
+    def __init__(self, proxy: RunningProxy, problems: list[str]) -> None:
+        self.proxy, self.engine, self.apply, self.problems = proxy, proxy.engine, proxy.apply, problems
 
     @classmethod
     async def start(cls, nursery: trio.Nursery, snapshot: Snapshot) -> Sidecar:
         problems: list[str] = []
         more = {"limits": ProxyLimits(connect=True), "on_problem": lambda *problem: problems.append(problem[2])}
-        harness = await RunningProxy.start(nursery, snapshot, **more)
+        proxy = await RunningProxy.start(nursery, snapshot, **more)
 
         async def answer(address: str, connection: Connection) -> None:
             await connection.send(address.encode())
@@ -59,16 +59,16 @@ class Sidecar:
                 await answer(address, await listener.accept())
 
         for address in HTTP_SERVERS:
-            await harness.upstream(address)
+            await proxy.upstream(address)
         for address in TCP_SERVERS:
-            nursery.start_soon(serve, address, harness.network.listen(Address.parse(address)))
-        return cls(harness, problems)
+            nursery.start_soon(serve, address, proxy.network.listen(Address.parse(address)))
+        return cls(proxy, problems)
 
     async def get(self, host: str) -> tuple[int, str]:
         """A request to the outbound port: the status, and the server or the details in the log."""
-        answer = await self.harness.client.get(OUTBOUND, host=host)
-        await self.harness.log_writer.flush()
-        details = self.harness.sink.data.decode().splitlines()[-1].split()[6]
+        answer = await self.proxy.client.get(OUTBOUND, host=host)
+        await self.proxy.log_writer.flush()
+        details = self.proxy.sink.data.decode().splitlines()[-1].split()[6]
         return answer.status, answer.body.decode() if answer.status == 200 else details
 
     async def connect(self, destination: str, data: bytes) -> Connection:
@@ -77,9 +77,9 @@ class Sidecar:
         def mark(wire: Wire) -> None:
             wire.captured_from = Address.parse(destination)
 
-        self.harness.network.on_wire = mark
-        connection = await self.harness.network.connect(OUTBOUND)
-        self.harness.network.on_wire = None
+        self.proxy.network.on_wire = mark
+        connection = await self.proxy.network.connect(OUTBOUND)
+        self.proxy.network.on_wire = None
         await connection.send(data)
         return connection
 
@@ -147,7 +147,7 @@ async def test_all_kinds_of_calls_reach_the_same_servers(nursery, autojump_clock
     assert "outbound|80|v2|web.default.svc.cluster.local" in packed.loaded(), "the destination of the mirror"
     await trio.sleep(1)
     counted = [
-        {line for line in each.harness.metrics().splitlines() if line.startswith(("istio_requests_", "istio_tcp_conn"))}
+        {line for line in each.proxy.metrics().splitlines() if line.startswith(("istio_requests_", "istio_tcp_conn"))}
         for each in (packed, whole)
     ]
     assert counted[0] == counted[1]
@@ -274,7 +274,7 @@ async def test_an_invalid_route_affects_only_its_requests(
         sidecar.engine.commit(sidecar.engine.prepare(packed if packs else sender.whole(), isolate=True))
 
     async def status(target: str) -> int:
-        return (await sidecar.harness.client.get(OUTBOUND, target, host="web")).status
+        return (await sidecar.proxy.client.get(OUTBOUND, target, host="web")).status
 
     valid = web_routes("match: [{uri: {prefix: /a}}]")
     sidecar = await Sidecar.start(nursery, sender.send(valid))
@@ -318,4 +318,4 @@ async def test_a_loaded_route_has_its_own_metrics(nursery, autojump_clock, sende
     counted = route("web", "host: web, subset: v1", ", match: [{uri: {prefix: /}, statPrefix: counted}]")
     sidecar = await Sidecar.start(nursery, sender.send(mesh_text(web_route=counted)))
     await sidecar.get("web")
-    assert "counted" in sidecar.harness.metrics()
+    assert "counted" in sidecar.proxy.metrics()

@@ -16,7 +16,7 @@ async def recorder() -> Recorder:
 
 
 @pytest.fixture
-async def harness(nursery, recorder) -> RunningProxy:
+async def proxy(nursery, recorder) -> RunningProxy:
     made = await RunningProxy.start(nursery, gateway_to(BACKEND, http={"path_normalization": "BASE"}))
     await nursery.start(recorder.upstream.run, made.network, Address.parse(BACKEND))
     return made

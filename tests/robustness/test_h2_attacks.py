@@ -129,8 +129,8 @@ ATTACKS = [
 
 
 @pytest.mark.parametrize("attack", ATTACKS, ids=lambda attack: attack.name.replace(" ", "_"))
-async def test_attack(autojump_clock, harness: RunningProxy, recorder: Recorder, attack: H2Request) -> None:
-    outcome = await send_http2(harness, frames(attack))
+async def test_attack(autojump_clock, proxy: RunningProxy, recorder: Recorder, attack: H2Request) -> None:
+    outcome = await send_http2(proxy, frames(attack))
     assert recorder.malformed == []
     assert tuple(message.target for message in recorder.messages) == attack.reached
     assert attack.unfinished or not recorder.unfinished
@@ -141,6 +141,6 @@ async def test_attack(autojump_clock, harness: RunningProxy, recorder: Recorder,
         assert 200 not in outcome
     recorder.clear()
     good = H2Request("good", h2_fields(path=b"/good"))
-    assert (await send_http2(harness, frames(good)))[0] == 200, "others are served"
+    assert (await send_http2(proxy, frames(good)))[0] == 200, "others are served"
     assert [message.target for message in recorder.messages] == [b"/good"]
-    assert bugs(harness) == 0
+    assert bugs(proxy) == 0

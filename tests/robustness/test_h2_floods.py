@@ -162,9 +162,9 @@ ATTACKS: dict[str, Callable[[], Iterator[bytes]]] = {
 }
 
 
-async def attack(harness: RunningProxy, frames: Iterator[bytes]) -> int:
+async def attack(proxy: RunningProxy, frames: Iterator[bytes]) -> int:
     """Send until sent away; how many pieces went."""
-    connection = await harness.connect()
+    connection = await proxy.connect()
     sent = 0
     async with trio.open_nursery() as talk:
 
@@ -197,30 +197,30 @@ async def attack(harness: RunningProxy, frames: Iterator[bytes]) -> int:
 )
 async def test_whoever_floods_is_sent_away_and_others_are_served(nursery, autojump_clock, name):
     snapshot = gateway_to(A)
-    harness = await RunningProxy.start(nursery, snapshot, http_limits=HttpLimits(h2_max_streams=128))
-    await harness.upstream(A, behaviour=answer(200, b"x" * 200_000))
-    assert (await harness.get(http2=True)).status == 200
+    proxy = await RunningProxy.start(nursery, snapshot, http_limits=HttpLimits(h2_max_streams=128))
+    await proxy.upstream(A, behaviour=answer(200, b"x" * 200_000))
+    assert (await proxy.get(http2=True)).status == 200
     served: list[int] = []
     over = trio.Event()
 
     async def bystander() -> None:
         while not over.is_set():
-            served.append((await harness.get()).status)
+            served.append((await proxy.get()).status)
             await trio.lowlevel.checkpoint()
 
     nursery.start_soon(bystander)
     began = time.process_time()
     with trio.fail_after(600):
-        sent = await attack(harness, ATTACKS[name]())
+        sent = await attack(proxy, ATTACKS[name]())
     cost = time.process_time() - began
     over.set()
     assert sent < ROUNDS, "nobody stopped it"
     await trio.testing.wait_all_tasks_blocked()
     assert served
     assert set(served) == {200}
-    assert harness.engine.open_connections() <= 2, "the bystanders alone"
-    assert (await harness.get(http2=True)).status == 200
-    assert "meshd_bugs_total 0" in harness.metrics()
+    assert proxy.engine.open_connections() <= 2, "the bystanders alone"
+    assert (await proxy.get(http2=True)).status == 200
+    assert "meshd_bugs_total 0" in proxy.metrics()
     assert cost < 20
 
 
@@ -228,13 +228,13 @@ async def test_streams_that_never_end_are_bounded(nursery, autojump_clock):
     """No answer is read and no request ends: so many streams, then no more, and not for ever."""
     snapshot = gateway_to(A)
     limits = HttpLimits(h2_max_streams=100, stream_idle_timeout=60, send_timeout=30)
-    harness = await RunningProxy.start(nursery, snapshot, http_limits=limits)
-    backend = await harness.upstream(A, behaviour=answer(200, b"x" * 100_000))
-    connection = await harness.connect(PREFACE + frame(SETTINGS, 0, 0, b"\0\4" + number(0)))
+    proxy = await RunningProxy.start(nursery, snapshot, http_limits=limits)
+    backend = await proxy.upstream(A, behaviour=answer(200, b"x" * 100_000))
+    connection = await proxy.connect(PREFACE + frame(SETTINGS, 0, 0, b"\0\4" + number(0)))
     await connection.send(b"".join(head(stream_id) for stream_id in range(1, 400, 2)))
     await trio.testing.wait_all_tasks_blocked()
     assert len(backend.requests) <= 100
-    assert (await harness.get(http2=True)).status == 200
+    assert (await proxy.get(http2=True)).status == 200
     await trio.sleep(95)
-    upstream = harness.engine.upstreams["c"]
+    upstream = proxy.engine.upstreams["c"]
     assert upstream.usage.active == 0, "the backend's streams were given back"

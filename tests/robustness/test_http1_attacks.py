@@ -197,13 +197,13 @@ ATTACKS = [
 
 
 @pytest.mark.parametrize("attack", ATTACKS, ids=lambda attack: attack.name.replace(" ", "_"))
-async def test_attack(autojump_clock, harness: RunningProxy, recorder: Recorder, attack: Attack) -> None:
-    statuses, _ = await send_http1(harness, attack.sent)
+async def test_attack(autojump_clock, proxy: RunningProxy, recorder: Recorder, attack: Attack) -> None:
+    statuses, _ = await send_http1(proxy, attack.sent)
     check(recorder, attack, statuses)
     recorder.clear()
-    assert (await send_http1(harness, GET))[0] == [200], "others are served"
+    assert (await send_http1(proxy, GET))[0] == [200], "others are served"
     assert recorder.messages[0].target == b"/good"
-    assert bugs(harness) == 0
+    assert bugs(proxy) == 0
 
 
 def check(recorder: Recorder, attack: Attack, statuses: list[int]) -> None:
@@ -215,22 +215,22 @@ def check(recorder: Recorder, attack: Attack, statuses: list[int]) -> None:
 
 
 @pytest.mark.parametrize("rate", [1, 7])
-async def test_attacks_in_small_pieces(autojump_clock, harness: RunningProxy, recorder: Recorder, rate: int) -> None:
+async def test_attacks_in_small_pieces(autojump_clock, proxy: RunningProxy, recorder: Recorder, rate: int) -> None:
     """How the bytes are cut changes nothing that reaches the backend."""
     for attack in (each for each in ATTACKS if len(each.sent) < 500):
         recorder.clear()
-        statuses, _ = await send_http1(harness, attack.sent, rate=rate)
+        statuses, _ = await send_http1(proxy, attack.sent, rate=rate)
         try:
             check(recorder, attack, statuses)
         except AssertionError as error:
             raise AssertionError(attack.name) from error
 
 
-async def test_a_request_cut_anywhere_is_none(autojump_clock, harness: RunningProxy, recorder: Recorder) -> None:
+async def test_a_request_cut_anywhere_is_none(autojump_clock, proxy: RunningProxy, recorder: Recorder) -> None:
     whole = post(b"Content-Length: 5", body=b"12345")
     for end in range(1, len(whole)):
         recorder.clear()
-        await send_http1(harness, whole[:end], end=True)
+        await send_http1(proxy, whole[:end], end=True)
         assert recorder.messages == []
         assert recorder.malformed == []
 
@@ -246,9 +246,9 @@ async def test_a_request_cut_anywhere_is_none(autojump_clock, harness: RunningPr
     ids=["silent", "slow head", "slow body", "slow chunk"],
 )
 async def test_slow_clients_are_given_up(
-    autojump_clock, harness: RunningProxy, sent: bytes, status: int | None, most: float
+    autojump_clock, proxy: RunningProxy, sent: bytes, status: int | None, most: float
 ) -> None:
-    connection = await harness.connect(sent)
+    connection = await proxy.connect(sent)
     got = b""
     start = trio.current_time()
     with trio.fail_after(most):
@@ -259,11 +259,11 @@ async def test_slow_clients_are_given_up(
             pass
     assert statuses_of(got) == ([] if status is None else [status])
     assert trio.current_time() - start <= most
-    assert bugs(harness) == 0
+    assert bugs(proxy) == 0
 
 
-async def test_a_byte_a_second_is_no_head(autojump_clock, harness: RunningProxy, recorder: Recorder) -> None:
-    connection = await harness.connect()
+async def test_a_byte_a_second_is_no_head(autojump_clock, proxy: RunningProxy, recorder: Recorder) -> None:
+    connection = await proxy.connect()
     start = trio.current_time()
 
     async def dribble() -> None:
@@ -278,9 +278,9 @@ async def test_a_byte_a_second_is_no_head(autojump_clock, harness: RunningProxy,
 
 
 async def test_who_never_reads_holds_little_and_not_for_ever(
-    autojump_clock, harness: RunningProxy, recorder: Recorder
+    autojump_clock, proxy: RunningProxy, recorder: Recorder
 ) -> None:
-    connection = await harness.connect()
+    connection = await proxy.connect()
     start = trio.current_time()
 
     async def pour() -> None:
@@ -317,9 +317,9 @@ SPOOFED = [
 ]
 
 
-async def test_who_a_stranger_says_he_is(autojump_clock, harness: RunningProxy, recorder: Recorder) -> None:
+async def test_who_a_stranger_says_he_is(autojump_clock, proxy: RunningProxy, recorder: Recorder) -> None:
     statuses, _ = await send_http1(
-        harness, head(*SPOOFED, b"x-request-id: chosen", b"x-forwarded-for: 127.0.0.1", b"x-forwarded-proto: https")
+        proxy, head(*SPOOFED, b"x-request-id: chosen", b"x-forwarded-for: 127.0.0.1", b"x-forwarded-proto: https")
     )
     assert statuses == [200]
     (message,) = recorder.messages

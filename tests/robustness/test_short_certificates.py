@@ -14,7 +14,6 @@ from tests.support.system.programs import running_forked as running
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
-ROOT = Path(__file__).parents[2]
 TTL = 16
 """Seconds that a certificate lives; it is renewed at half of that."""
 RENEWALS = 3

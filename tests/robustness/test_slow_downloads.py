@@ -104,7 +104,7 @@ async def start(nursery, protocol: str, *, tls=False, age=0.0, buffer=16 * KIB) 
     network = await open_sockets(nursery)
     endpoints = {"c": [str(await nursery.start(RawUpstream(send_body).run, network, LOOPBACK))]}
     snapshot = gateway(route(forward("c")), endpoints=endpoints, tls=DownstreamTls() if tls else None)
-    harness = await RunningProxy.start(
+    proxy = await RunningProxy.start(
         nursery,
         tcp(("c", 1), endpoints=endpoints) if "tcp" in protocol else snapshot,
         network=network,
@@ -112,12 +112,12 @@ async def start(nursery, protocol: str, *, tls=False, age=0.0, buffer=16 * KIB) 
         bindings=Bindings(ports=((80, Binding(Address("127.0.0.1", 0))),)),
         limits=ProxyLimits(drain_timeout=DRAIN_TIMEOUT, connection_age=age),
     )
-    connection = await network.connect(harness.address())
+    connection = await network.connect(proxy.address())
     connection._sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, buffer)
     download = Download(await wrap_client(connection, tls_contexts()[0]) if tls else connection, protocol)
     await download.begin()
     await wait_all_tasks_blocked(0.01)
-    return harness, download
+    return proxy, download
 
 
 async def pass_time(clock: MockClock, seconds: float) -> None:
@@ -126,17 +126,17 @@ async def pass_time(clock: MockClock, seconds: float) -> None:
     await wait_all_tasks_blocked(0.001)
 
 
-async def do_nothing(harness: RunningProxy) -> None:
+async def do_nothing(proxy: RunningProxy) -> None:
     pass
 
 
-async def remove_listener(harness: RunningProxy) -> None:
-    harness.apply(assemble((), (), (), None, version="2"))
+async def remove_listener(proxy: RunningProxy) -> None:
+    proxy.apply(assemble((), (), (), None, version="2"))
 
 
 ENDS: dict[str, Callable[[RunningProxy], Awaitable[None]]] = {
-    "stop": lambda harness: harness.engine.drain(),
-    "hot restart": lambda harness: harness.engine.hand_over(),
+    "stop": lambda proxy: proxy.engine.drain(),
+    "hot restart": lambda proxy: proxy.engine.hand_over(),
     "removed listener": remove_listener,
     "connection age": do_nothing,
 }
@@ -149,25 +149,25 @@ CASES = [
 
 @pytest.mark.parametrize(("protocol", "tls", "end"), CASES)
 async def test_a_slow_download_finishes(nursery, mock_clock, protocol, tls, end) -> None:
-    harness, download = await start(nursery, protocol, tls=tls, age=5.0 if end == "connection age" else 0.0)
+    proxy, download = await start(nursery, protocol, tls=tls, age=5.0 if end == "connection age" else 0.0)
     with contextlib.closing(download.connection):
-        nursery.start_soon(ENDS[end], harness)
+        nursery.start_soon(ENDS[end], proxy)
         while download.size < SIZE:
             await pass_time(mock_clock, 10)
             if download.size < SIZE // 4:
                 # The end of a container removes its network, so the process must still wait.
-                assert harness.engine.open_connections() == 1
+                assert proxy.engine.open_connections() == 1
             await download.send_more()
             await download.read()
-    while harness.engine.open_connections():
+    while proxy.engine.open_connections():
         await pass_time(mock_clock, 1)
     assert trio.current_time() < DRAIN_TIMEOUT
 
 
 async def test_an_http2_client_may_pause_while_its_socket_has_all_data(nursery, mock_clock) -> None:
-    harness, download = await start(nursery, "http2", buffer=4 * MIB)
+    proxy, download = await start(nursery, "http2", buffer=4 * MIB)
     with contextlib.closing(download.connection):
-        nursery.start_soon(harness.engine.drain)
+        nursery.start_soon(proxy.engine.drain)
         for _ in range(5):
             await pass_time(mock_clock, LINGER_TIMEOUT / 10)
         while download.size < SIZE:
@@ -176,20 +176,20 @@ async def test_an_http2_client_may_pause_while_its_socket_has_all_data(nursery, 
 
 @pytest.mark.parametrize("protocol", ["http2", "http1", "pipelined", "half-closed tcp"])
 async def test_a_client_that_reads_nothing_delays_the_end_only_for_a_limited_time(nursery, mock_clock, protocol):
-    harness, download = await start(nursery, protocol)
+    proxy, download = await start(nursery, protocol)
     with contextlib.closing(download.connection):
-        nursery.start_soon(harness.engine.drain)
-        while harness.engine.open_connections():
+        nursery.start_soon(proxy.engine.drain)
+        while proxy.engine.open_connections():
             await pass_time(mock_clock, LINGER_TIMEOUT / 4)
         assert trio.current_time() < DRAIN_TIMEOUT / 2
 
 
 @pytest.mark.parametrize("protocol", ["http1", "half-closed tcp"])
 async def test_the_kernel_delivers_a_complete_response_after_the_drain_timeout(nursery, mock_clock, protocol) -> None:
-    harness, download = await start(nursery, protocol)
+    proxy, download = await start(nursery, protocol)
     with contextlib.closing(download.connection):
-        nursery.start_soon(harness.engine.drain, 5)
-        while harness.engine.open_connections():
+        nursery.start_soon(proxy.engine.drain, 5)
+        while proxy.engine.open_connections():
             await pass_time(mock_clock, 1)
         while download.size < SIZE:
             await download.read()

@@ -127,10 +127,10 @@ async def exchange(connection: Connection, request: bytes) -> tuple[bytes, bool]
 
 @pytest.mark.parametrize("answer", ANSWERS, ids=lambda answer: answer.name.replace(" ", "_"))
 async def test_answers_that_are_none(nursery, autojump_clock, answer: Answer) -> None:
-    harness = await RunningProxy.start(nursery, gateway_to(BACKEND))
+    proxy = await RunningProxy.start(nursery, gateway_to(BACKEND))
     scripted = Scripted(answer)
-    await nursery.start(scripted.upstream.run, harness.network, Address.parse(BACKEND))
-    connection = await harness.connect()
+    await nursery.start(scripted.upstream.run, proxy.network, Address.parse(BACKEND))
+    connection = await proxy.connect()
     got, reset = await exchange(connection, GET.replace(b"GET", answer.method))
     # What is said before an answer is passed on, as much as there may be.
     got = re.sub(rb"\A(HTTP/1\.1 1[0-9]{2} [^\r]*\r\n\r\n){,16}", b"", got)
@@ -147,10 +147,10 @@ async def test_answers_that_are_none(nursery, autojump_clock, answer: Answer) ->
         assert got.count(b"HTTP/") == 1
     # Others, and this client on another connection, are served, and by clean connections.
     for _ in range(2):
-        other, _ = await exchange(await harness.connect(), GET)
+        other, _ = await exchange(await proxy.connect(), GET)
         assert statuses_of(other) == [200]
         assert other.endswith(b"ok")
-    assert bugs(harness) == 0
+    assert bugs(proxy) == 0
 
 
 def statuses_of_start(got: bytes) -> list[int]:
@@ -159,7 +159,7 @@ def statuses_of_start(got: bytes) -> list[int]:
 
 async def test_an_answer_that_nobody_asked_for(nursery, autojump_clock) -> None:
     """A backend that sends on an idle connection cannot answer the next request before it is made."""
-    harness = await RunningProxy.start(nursery, gateway_to(BACKEND))
+    proxy = await RunningProxy.start(nursery, gateway_to(BACKEND))
     poison = trio.Event()
     poisoned = trio.Event()
 
@@ -174,8 +174,8 @@ async def test_an_answer_that_nobody_asked_for(nursery, autojump_clock) -> None:
         while await connection.receive():
             await connection.send(EVIL if first else OK)
 
-    upstream = await harness.raw_upstream(BACKEND, behave)
-    connection = await harness.connect()
+    upstream = await proxy.raw_upstream(BACKEND, behave)
+    connection = await proxy.connect()
     got, _ = await exchange(connection, GET)
     assert got.endswith(b"ok")
     poison.set()

@@ -26,7 +26,7 @@ STRICT = security("PeerAuthentication", {"mtls": {"mode": "STRICT"}})
 class GuardedApp:
     """One proxy. Made by ``start_guarded``."""
 
-    rig: RunningProxy
+    proxy: RunningProxy
     app: Recorder
     strangers: MemoryNetwork
     address: Address
@@ -44,11 +44,11 @@ class GuardedApp:
         connection = await self.strangers.machine(STRANGER).connect(self.address)
         if http2:
             fields = h2_fields(*headers, method=method, path=target, authority=host)
-            found = await send_http2(self.rig, frames(H2Request("", fields)), connection)
+            found = await send_http2(self.proxy, frames(H2Request("", fields)), connection)
             return next((status for status in found if isinstance(status, int)), 0)
         lines = b"".join(b"%b: %b\r\n" % each for each in headers)
         head = b"%b %b HTTP/1.1\r\nhost: %b\r\nconnection: close\r\n%b\r\n" % (method, target, host, lines)
-        statuses, _ = await send_http1(self.rig, head, connection)
+        statuses, _ = await send_http1(self.proxy, head, connection)
         return statuses[0] if statuses else 0
 
 
@@ -62,7 +62,7 @@ async def start_guarded(
         name = "inbound|9080||"
         snapshot = inbound(route(forward(name)), endpoints={name: [APP]}, permissive=True, filters=filters, http=http)
     network = MemoryNetwork()
-    rig = await RunningProxy.start(nursery, snapshot, network=network.machine(HOST))
+    proxy = await RunningProxy.start(nursery, snapshot, network=network.machine(HOST))
     app = Recorder()
-    await nursery.start(app.upstream.run, rig.network, Address.parse(APP))
-    return GuardedApp(rig, app, network, Address(HOST, rig.address(LISTENERS[place]).port))
+    await nursery.start(app.upstream.run, proxy.network, Address.parse(APP))
+    return GuardedApp(proxy, app, network, Address(HOST, proxy.address(LISTENERS[place]).port))

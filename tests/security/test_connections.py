@@ -43,14 +43,14 @@ WEB = {"selector": {"matchLabels": {"app": "web"}}}
 async def test_each_captured_port_has_its_own_mode(nursery: trio.Nursery, autojump_clock) -> None:
     modes = {**WEB, "mtls": {"mode": "STRICT"}, "portLevelMtls": {"9080": {"mode": "PERMISSIVE"}}}
     proxy = await start_proxy(nursery, security("PeerAuthentication", modes))
-    await proxy.harness.upstream(f"{HOST}:9081")
+    await proxy.running.upstream(f"{HOST}:9081")
     request = b"GET / HTTP/1.1\r\nhost: a.test\r\n\r\n"
     assert [await proxy.forwards(request, port=each) for each in (9080, 9081, 9080)] == [True, False, True]
 
 
 async def test_policies_apply_to_the_connections_of_every_port(nursery: trio.Nursery, autojump_clock) -> None:
     proxy = await start_proxy(nursery, "", UNDECLARED)
-    await proxy.harness.upstream(f"{HOST}:9081")
+    await proxy.running.upstream(f"{HOST}:9081")
     for text, is_served in (("", True), (authorization("DENY", {"ports": ["9080", "9081"]}), False)):
         proxy.load(text)
         assert [await proxy.forwards(port=each) for each in (9080, 9081)] == [is_served] * 2
@@ -194,7 +194,7 @@ async def start_server(nursery: trio.Nursery, proxy: Any, identity: Any) -> Fake
     """A server at 10.0.0.8. Without an identity it has no TLS."""
     contexts = TlsContexts(IdentityHolder(identity), wall_clock=lambda: EPOCH)
     upstream = FakeUpstream(context=identity and contexts.mesh_server)
-    await nursery.start(upstream.run, proxy.harness.network.network.machine("10.0.0.8"), Address("10.0.0.8", 80))
+    await nursery.start(upstream.run, proxy.running.network.network.machine("10.0.0.8"), Address("10.0.0.8", 80))
     return upstream
 
 

@@ -91,7 +91,7 @@ async def test_a_revocation_ends_open_connections(
     contexts = [PEER_CONTEXTS["friend"], PEER_CONTEXTS["other namespace"]]
     assert [await proxy.status(context=each) for each in contexts] == [200, 200]
     proxy.identity.current = attrs.evolve(proxy.identity.current, **change)
-    proxy.harness.engine.deps.tls.close_revoked()
+    proxy.running.engine.deps.tls.close_revoked()
     assert [await proxy.status(context=each) == 200 for each in contexts] == served
     # These requests have new connections.
     assert [await proxy.status(context=each) == 200 for each in contexts] == served

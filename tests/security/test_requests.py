@@ -236,11 +236,11 @@ CASES = [
     [pytest.param(case, place, id=f"{case.name}, {place}") for case in CASES for place in case.places],
 )
 async def test_no_other_words_help(nursery, autojump_clock, case: Case, place: str) -> None:
-    door = await start_guarded(nursery, place, authorization(case.spec), http=case.http)
+    guarded = await start_guarded(nursery, place, authorization(case.spec), http=case.http)
     for http2 in (False, True):
         for asked in case.stopped:
-            assert await door.ask(**asked, http2=http2) in {400, 403}, (asked, http2)
-            assert door.app.messages == [], (asked, http2)
+            assert await guarded.ask(**asked, http2=http2) in {400, 403}, (asked, http2)
+            assert guarded.app.messages == [], (asked, http2)
         for asked in case.passed:
-            assert await door.ask(**asked, http2=http2) == 200, (asked, http2)
-        door.app.clear()
+            assert await guarded.ask(**asked, http2=http2) == 200, (asked, http2)
+        guarded.app.clear()

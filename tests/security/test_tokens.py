@@ -93,7 +93,7 @@ async def test_concurrent_requests_share_one_load(proxy: Proxy, autojump_clock) 
     async with trio.open_nursery() as nursery:
         for _ in range(2):
             nursery.start_soon(
-                lambda: proxy.harness.client.get(proxy.harness.address("virtualInbound"), headers=headers)
+                lambda: proxy.running.client.get(proxy.running.address("virtualInbound"), headers=headers)
             )
     assert (len(proxy.app.requests), len(proxy.login.requests)) == (2, 1)
 

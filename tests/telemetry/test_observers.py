@@ -95,21 +95,21 @@ async def test_requests_and_connections_go_the_same_way(
 ) -> None:
     notes = Notes()
     observers = (Observer("broken", lambda _: fails), Observer("notes", lambda _: notes.observe))
-    harness = await RunningProxy.start(nursery, HELLO, observers=observers)
-    assert (await harness.get()).body == b"hi"
-    harness.apply(tcp(("c", 1), endpoints={"c": ["10.0.0.1:9080"]}))
+    proxy = await RunningProxy.start(nursery, HELLO, observers=observers)
+    assert (await proxy.get()).body == b"hi"
+    proxy.apply(tcp(("c", 1), endpoints={"c": ["10.0.0.1:9080"]}))
 
     async def greet(connection, raw) -> None:
         await connection.send(b"220 ready")
 
-    await nursery.start(RawUpstream(greet).run, harness.network, Address.parse("10.0.0.1:9080"))
-    connection = await harness.connect()
+    await nursery.start(RawUpstream(greet).run, proxy.network, Address.parse("10.0.0.1:9080"))
+    connection = await proxy.connect()
     assert await connection.receive() == b"220 ready"
     connection.close()
     await trio.testing.wait_all_tasks_blocked()
     assert [method for method, _ in notes.all] == ["GET", ""]
-    assert len(await harness.logs()) == 2
-    assert "meshd_bugs_total 2" in harness.metrics()
+    assert len(await proxy.logs()) == 2
+    assert "meshd_bugs_total 2" in proxy.metrics()
 
 
 async def test_an_observer_goes_with_its_snapshot(
@@ -122,11 +122,11 @@ async def test_an_observer_goes_with_its_snapshot(
         made.append(weakref.ref(notes))
         return notes.observe
 
-    harness = await RunningProxy.start(nursery, HELLO, observers=(Observer("notes", make),))
-    await harness.get()
-    harness.apply(gateway(route(DirectResponse(200, "again")), version="2"))
-    await harness.get()
-    assert len(await harness.logs()) == 2, "the log has read the exchanges too"
+    proxy = await RunningProxy.start(nursery, HELLO, observers=(Observer("notes", make),))
+    await proxy.get()
+    proxy.apply(gateway(route(DirectResponse(200, "again")), version="2"))
+    await proxy.get()
+    assert len(await proxy.logs()) == 2, "the log has read the exchanges too"
     gc.collect()
     assert [notes() is not None for notes in made] == [False, True]
 
@@ -216,15 +216,15 @@ async def test_a_failure_costs_one_exchange_of_one_reader(caplog: pytest.LogCapt
 
 
 async def test_whoever_looks_sees_everything(nursery: trio.Nursery, autojump_clock: trio.testing.MockClock) -> None:
-    harness = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "hi"))))
-    nursery.start_soon(harness.log_writer.run)
+    proxy = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "hi"))))
+    nursery.start_soon(proxy.log_writer.run)
     for number in (2, 4, 6):
-        await harness.get()
-        assert harness.engine.deps.recorder.count == number - 1
-        await harness.get()
-        _, _, counted = harness.metrics().partition("istio_requests_total{")
+        await proxy.get()
+        assert proxy.engine.deps.recorder.count == number - 1
+        await proxy.get()
+        _, _, counted = proxy.metrics().partition("istio_requests_total{")
         assert counted.splitlines()[0].endswith(f"}} {number}")
-        assert harness.log_writer.statistics().buffered == 2
-        before = harness.sink.data.count(b"\n")
+        assert proxy.log_writer.statistics().buffered == 2
+        before = proxy.sink.data.count(b"\n")
         await trio.sleep(1.01)
-        assert harness.sink.data.count(b"\n") == before + 2, "a line is there within a second"
+        assert proxy.sink.data.count(b"\n") == before + 2, "a line is there within a second"

@@ -47,10 +47,6 @@ def forged() -> Identity:
     return attrs.evolve(issued, chain_pem=pem)
 
 
-def shown_with(ca: TestCa, **changes: str) -> Identity:
-    return attrs.evolve(ca.issue(REVIEWS), **changes)
-
-
 def without_middle() -> Identity:
     whole = MIDDLE.issue(REVIEWS)
     return attrs.evolve(whole, chain_pem=to_pem(load_certificates(whole.chain_pem)[0]))

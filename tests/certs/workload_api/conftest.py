@@ -1,4 +1,4 @@
-"""An agent's door over memory connections."""
+"""The Workload API of an agent, over connections in memory."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ def ring() -> FakeKeyring:
 
 
 @pytest.fixture
-async def visiting(ring: FakeKeyring, nursery: trio.Nursery, timers: Timers) -> ConnectCaller:
+async def connect(ring: FakeKeyring, nursery: trio.Nursery, timers: Timers) -> ConnectCaller:
     return partial(connect_caller, WorkloadApiServer(ring, timers, lambda: ring.now), timers, nursery)
 
 
 @pytest.fixture
-async def client(visiting: ConnectCaller) -> H2ClientConnection:
-    return await visiting(FakeCaller())
+async def client(connect: ConnectCaller) -> H2ClientConnection:
+    return await connect(FakeCaller())

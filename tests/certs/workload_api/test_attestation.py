@@ -189,10 +189,10 @@ def gone(folder: Path) -> AttestedCaller:
     return Process(peer, Attestor(Programs(time.time)), make_thread_runner(), LogLimit(Timers()))
 
 
-async def test_who_cannot_be_known_gets_nothing_and_may_ask_again(visiting: ConnectCaller, tmp_path: Path) -> None:
+async def test_who_cannot_be_known_gets_nothing_and_may_ask_again(connect: ConnectCaller, tmp_path: Path) -> None:
     for caller, why in ((UnknownCaller("it is far away"), "far away"), (gone(tmp_path), "another process has its ID")):
         with pytest.raises(CallFailed, match=why) as caught:
-            await call_unary(call(await visiting(caller), "FetchX509SVID"), b"")
+            await call_unary(call(await connect(caller), "FetchX509SVID"), b"")
         assert caught.value.code is Code.UNAVAILABLE
 
 
@@ -204,10 +204,10 @@ async def test_who_cannot_be_known_gets_nothing_and_may_ask_again(visiting: Conn
     ],
 )
 async def test_an_agent_that_knows_nothing_yet_refuses_nobody(
-    visiting: ConnectCaller, ring: FakeKeyring, tmp_path: Path, missing: dict[str, object], why: str
+    connect: ConnectCaller, ring: FakeKeyring, tmp_path: Path, missing: dict[str, object], why: str
 ) -> None:
     ring.change(**missing)
-    client = await visiting(gone(tmp_path))
+    client = await connect(gone(tmp_path))
     for method in ("FetchX509SVID", "ValidateJWTSVID"):
         request = WORKLOAD.ValidateJWTSVIDRequest(audience="shop", svid="a.b.c").SerializeToString()
         with pytest.raises(CallFailed, match=why) as caught:

@@ -24,11 +24,11 @@ from tests.support.fakes.workload_api import BATCH, WEB, FakeKeyring, call
 
 
 @attrs.frozen(eq=False)
-class Place:
+class AgentSocket:
     """An agent, and how to get there."""
 
     path: Path
-    door: WorkloadApiServer
+    server: WorkloadApiServer
     network: SocketNetwork
     timers: Timers
     nursery: trio.Nursery
@@ -39,12 +39,12 @@ class Place:
 
 
 @pytest.fixture
-async def place(ring: FakeKeyring, tmp_path: Path, nursery: trio.Nursery, timers: Timers) -> AsyncIterator[Place]:
+async def agent(ring: FakeKeyring, tmp_path: Path, nursery: trio.Nursery, timers: Timers) -> AsyncIterator[AgentSocket]:
     path = tmp_path / "agent.sock"
-    door = WorkloadApiServer(ring, timers, time.time, limits=ServerLimits(max_of_user=2, max_calls_of_user=2))
+    server = WorkloadApiServer(ring, timers, time.time, limits=ServerLimits(max_of_user=2, max_calls_of_user=2))
     async with open_socket_network() as network:
-        nursery.start_soon(door.serve, open_socket(network, path))
-        yield Place(path, door, network, timers, nursery)
+        nursery.start_soon(server.serve, open_socket(network, path))
+        yield AgentSocket(path, server, network, timers, nursery)
         nursery.cancel_scope.cancel()
 
 
@@ -65,8 +65,10 @@ async def names(client: H2ClientConnection) -> list[str]:
     return [each.spiffe_id for each in answer.svids]
 
 
-async def test_a_process_gets_what_is_for_it(ring: FakeKeyring, place: Place, caplog: pytest.LogCaptureFixture) -> None:
-    client = await place.enter()
+async def test_a_process_gets_what_is_for_it(
+    ring: FakeKeyring, agent: AgentSocket, caplog: pytest.LogCaptureFixture
+) -> None:
+    client = await agent.enter()
     select(ring, Selectors(uids=(os.geteuid(),), paths=(PROGRAM,)), Selectors(uids=(os.geteuid() + 1,)))
     assert await names(client) == [WEB]
     select(ring, Selectors(sha256=("0" * 64,)), Selectors(gids=(os.getegid(), 4_000_000)))
@@ -79,10 +81,10 @@ async def test_a_process_gets_what_is_for_it(ring: FakeKeyring, place: Place, ca
     assert (record.uid, record.path) == (os.geteuid(), PROGRAM)  # type: ignore[attr-defined]
 
 
-async def test_one_user_does_not_crowd_out_others(ring: FakeKeyring, place: Place) -> None:
-    both = [await place.enter(), await place.enter()]
+async def test_one_user_does_not_crowd_out_others(ring: FakeKeyring, agent: AgentSocket) -> None:
+    both = [await agent.enter(), await agent.enter()]
     with pytest.raises(ConnectionLost):
-        await place.enter()
+        await agent.enter()
     entry = Selectors(uids=(os.geteuid(),))
     select(ring, entry, entry)
     calls = [call(client, "FetchX509SVID") for client in (*both, both[0])]
@@ -94,6 +96,6 @@ async def test_one_user_does_not_crowd_out_others(ring: FakeKeyring, place: Plac
         with pytest.raises(CallFailed, match="has too many open calls"):
             await calls[2].receive()
     both[0].close()
-    while place.door.connections > 1:  # noqa: ASYNC110 - the kernel tells the other side, which has no event
+    while agent.server.connections > 1:  # noqa: ASYNC110 - the kernel tells the other side, which has no event
         await trio.sleep(0.001)
-    await place.enter()
+    await agent.enter()

@@ -96,8 +96,8 @@ async def test_a_certificate_that_has_not_come_yet_is_waited_for(
 
 
 @pytest.mark.parametrize("method", ["FetchX509SVID", "FetchX509Bundles", "FetchJWTBundles", "FetchJWTSVID"])
-async def test_who_has_no_identity_gets_nothing(visiting: ConnectCaller, method: str) -> None:
-    client = await visiting(FakeCaller(uid=7))
+async def test_who_has_no_identity_gets_nothing(connect: ConnectCaller, method: str) -> None:
+    client = await connect(FakeCaller(uid=7))
     request = WORKLOAD.JWTSVIDRequest(audience=["x"]).SerializeToString() if method == "FetchJWTSVID" else b""
     assert await refusal(client, method, request) == (Code.PERMISSION_DENIED, "no identity issued")
 
@@ -168,8 +168,8 @@ async def test_keys_for_tokens(ring: FakeKeyring, client: H2ClientConnection) ->
     assert json.loads(answer.bundles[f"spiffe://{OURS}"])["keys"][0]["kid"] == "ours"
 
 
-async def test_a_token_is_judged_for_anybody(ring: FakeKeyring, visiting: ConnectCaller) -> None:
-    client = await visiting(FakeCaller(uid=7))
+async def test_a_token_is_judged_for_anybody(ring: FakeKeyring, connect: ConnectCaller) -> None:
+    client = await connect(FakeCaller(uid=7))
     token = ring.signer.token(sub=WEB, aud="shop", exp=ring.now + 60, team="one")
     request = WORKLOAD.ValidateJWTSVIDRequest(audience="shop", svid=token).SerializeToString()
     answer = WORKLOAD.ValidateJWTSVIDResponse.FromString(await call_unary(call(client, "ValidateJWTSVID"), request))
@@ -235,13 +235,13 @@ async def test_roots_for_an_envoy_that_wants_no_validator(ring: FakeKeyring, cli
         await fetch(client, request("ALL", plain=True))
 
 
-async def test_a_name_of_somebody_else(client: H2ClientConnection, visiting: ConnectCaller) -> None:
+async def test_a_name_of_somebody_else(client: H2ClientConnection, connect: ConnectCaller) -> None:
     with pytest.raises(CallFailed) as caught:
         await fetch(client, request("default", "spiffe://cluster.local/ns/default/sa/bank"))
     assert caught.value.code is Code.INVALID_ARGUMENT
     assert "sa/bank" in caught.value.message
     with pytest.raises(CallFailed, match="no identity issued"):
-        await fetch(await visiting(FakeCaller(uid=7)), request("default"))
+        await fetch(await connect(FakeCaller(uid=7)), request("default"))
 
 
 async def test_a_certificate_that_is_not_there_yet(ring: FakeKeyring, client: H2ClientConnection) -> None:

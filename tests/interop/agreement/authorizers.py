@@ -1,4 +1,4 @@
-"""Whom a gateway asks before it lets a request in, and what comes of the answers."""
+"""Scenarios with external authorizers."""
 
 from __future__ import annotations
 

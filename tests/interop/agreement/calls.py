@@ -1,4 +1,4 @@
-"""A scenario's calls, by whatever proxy, and what came of them as lines that can be compared."""
+"""Sends the calls of a scenario to a proxy, and compares the outcomes of two proxies."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class Outcome:
     """Requests of the last ask by host."""
 
 
-class Calling:
+class ClientNetwork:
     """A network for calls, whose connections can all be closed in the end."""
 
     def __init__(self, network: Network) -> None:
@@ -84,7 +84,7 @@ def backend(name: str, host: Host) -> FakeUpstream:
 
 
 @attrs.frozen
-class Stage:
+class ScenarioNetwork:
     """Where a scenario is played."""
 
     network: Network
@@ -93,9 +93,9 @@ class Stage:
     """Where the hosts are."""
 
 
-async def play(scenario: Scenario, stage: Stage, nursery: trio.Nursery) -> list[list[Called]]:
+async def run_scenario(scenario: Scenario, stage: ScenarioNetwork, nursery: trio.Nursery) -> list[list[Called]]:
     """Make the calls, ask by ask."""
-    calling = Calling(stage.network)
+    calling = ClientNetwork(stage.network)
     client = FakeClient(calling, nursery)
     began = trio.current_time()
     asked = []
@@ -122,7 +122,7 @@ async def play(scenario: Scenario, stage: Stage, nursery: trio.Nursery) -> list[
     return asked
 
 
-async def _call(client: FakeClient, stage: Stage, scenario: Scenario, ask: Ask, name: str) -> Answer | None:
+async def _call(client: FakeClient, stage: ScenarioNetwork, scenario: Scenario, ask: Ask, name: str) -> Answer | None:
     headers = [(CALL.encode(), name.encode())]
     headers += [(key.encode(), value.encode()) for key, value in ask.headers.items()]
     number = name.rpartition("/")[2]

@@ -1,4 +1,4 @@
-"""Which host a key goes to, also when that host is not there."""
+"""Scenarios for consistent hashing, also with failed hosts."""
 
 from __future__ import annotations
 

@@ -1,17 +1,16 @@
-"""Who gets which part of the calls: by weight, by where hosts are, and by how many of them are well."""
+"""Scenarios for the share of each host: weights, localities and health."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from tests.interop.agreement.scenario import Ask, Host, Scenario, host
+from tests.interop.agreement.scenario import NEVER, Ask, Host, Scenario, host
 from tests.support.fakes.backends import answer
 
 CALLS = (Ask(400),)
 AFTERWARDS = (Ask(40, prelude=True), Ask(400))
 """The first find out who is ill."""
 HERE = "r1/z1/s1"
-NEVER = {"retries": {"attempts": 0}}
 
 
 def near(distribute: Any = None, failover: Any = None, **more: Any) -> dict[str, Any]:

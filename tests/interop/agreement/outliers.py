@@ -1,13 +1,11 @@
-"""Who is left alone for its errors, for how long, and what is done when too few are left."""
+"""Scenarios for outlier detection and the panic mode."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from tests.interop.agreement.scenario import Ask, Scenario, grpc, host
+from tests.interop.agreement.scenario import NEVER, Ask, Scenario, grpc, host
 from tests.support.fakes.backends import GRPC, answer, hang, pieces, reset
-
-NEVER = {"retries": {"attempts": 0}}
 
 
 def ejecting(errors: int | None = 3, **more: Any) -> dict[str, Any]:

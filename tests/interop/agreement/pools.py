@@ -1,15 +1,14 @@
-"""How much may be under way, and what happens to the rest."""
+"""Scenarios for the limits of connection pools."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from tests.interop.agreement.scenario import Ask, Scenario, host
+from tests.interop.agreement.scenario import NEVER, Ask, Scenario, host
 from tests.support.fakes.backends import answer, reset
 
 SLOW = answer(delay=0.3)
 TWO, FOUR = (Ask(2, together=True),), (Ask(4, together=True),)
-NEVER = {"retries": {"attempts": 0}}
 ALWAYS = {"retries": {"attempts": 2, "retryOn": "5xx", "backoff": "0.001s"}}
 TOLD = ("x-envoy-overloaded", "content-type")
 

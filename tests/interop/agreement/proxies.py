@@ -21,7 +21,7 @@ from meshd.protocol.snapshot.root import AccessLog, Snapshot
 from meshd.proxy.envoy.http import restore_application_headers, save_application_headers
 from meshd.proxy.envoy.routes.tables import route_configuration
 from tests.interop.agreement import istiod
-from tests.interop.agreement.calls import LOG, Called, Outcome, Stage, backend, domain, outcome, play
+from tests.interop.agreement.calls import LOG, Called, Outcome, ScenarioNetwork, backend, domain, outcome, run_scenario
 from tests.interop.agreement.scenario import AUTHORIZER, Host, Scenario
 from tests.interop.translated import clusters_of
 from tests.support.builders.compiled import GATEWAY, compiled
@@ -57,14 +57,14 @@ def _everybody(scenario: Scenario) -> dict[str, Host]:
 
 
 @attrs.frozen
-class Played:
+class EnvoyResult:
     """A scenario as Envoy did it, and where its hosts were: hashes go by that."""
 
     outcome: Outcome
     places: Places
 
 
-def by_envoy(scenarios: Sequence[Scenario], folder: Path, *, translated: bool = False) -> dict[str, Played]:
+def by_envoy(scenarios: Sequence[Scenario], folder: Path, *, translated: bool = False) -> dict[str, EnvoyResult]:
     """What becomes of all scenarios, by name.
 
     Args:
@@ -75,7 +75,7 @@ def by_envoy(scenarios: Sequence[Scenario], folder: Path, *, translated: bool = 
     return trio.run(_by_envoy, scenarios, folder, translated)
 
 
-async def _by_envoy(scenarios: Sequence[Scenario], folder: Path, translated: bool) -> dict[str, Played]:
+async def _by_envoy(scenarios: Sequence[Scenario], folder: Path, translated: bool) -> dict[str, EnvoyResult]:
     asked: dict[str, list[list[Called]]] = {}
     limit = trio.CapacityLimiter(AT_ONCE)
     with ExitStack() as stack:
@@ -105,7 +105,9 @@ async def _by_envoy(scenarios: Sequence[Scenario], folder: Path, translated: boo
             async def one(scenario: Scenario) -> None:
                 async with limit:
                     proxy = Address(LOOPBACK, ports[_listener(scenario)])
-                    asked[scenario.name] = await play(scenario, Stage(network, proxy, places[scenario.name]), nursery)
+                    asked[scenario.name] = await run_scenario(
+                        scenario, ScenarioNetwork(network, proxy, places[scenario.name]), nursery
+                    )
 
             async with trio.open_nursery() as playing:
                 for each in scenarios:
@@ -113,7 +115,7 @@ async def _by_envoy(scenarios: Sequence[Scenario], folder: Path, translated: boo
             logged = await _logged(log, {call.name for found in asked.values() for calls in found for call in calls})
             nursery.cancel_scope.cancel()
     return {
-        each.name: Played(outcome(each, asked[each.name], backends[each.name], logged), places[each.name])
+        each.name: EnvoyResult(outcome(each, asked[each.name], backends[each.name], logged), places[each.name])
         for each in scenarios
     }
 
@@ -261,9 +263,9 @@ async def _by_meshd(scenario: Scenario, places: Places) -> Outcome:
                 network.silent.add(places[name].host)
             elif not host.refuses:
                 await nursery.start(backends[name].run, network, places[name])
-        harness = await RunningProxy.start(nursery, attrs.evolve(snapshot, telemetry=logging), network=network)
-        asked = await play(scenario, Stage(network, harness.address(listener), places), nursery)
-        logged = _by_call(await harness.logs())
+        proxy = await RunningProxy.start(nursery, attrs.evolve(snapshot, telemetry=logging), network=network)
+        asked = await run_scenario(scenario, ScenarioNetwork(network, proxy.address(listener), places), nursery)
+        logged = _by_call(await proxy.logs())
         nursery.cancel_scope.cancel()
     return outcome(scenario, asked, backends, logged)
 

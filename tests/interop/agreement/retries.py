@@ -1,11 +1,10 @@
-"""What is tried again, how often, and what is said when nothing helped."""
+"""Scenarios for retries and timeouts."""
 
 from __future__ import annotations
 
-from tests.interop.agreement.scenario import Ask, Scenario, grpc, host
+from tests.interop.agreement.scenario import NEVER, Ask, Scenario, grpc, host
 from tests.support.fakes.backends import answer, early, echo, hang, pieces, reset
 
-NEVER = {"retries": {"attempts": 0}}
 ENDED = (
     "'upstream connect error or disconnect/reset before headers. reset reason: connection termination' [UC] "
     "upstream_reset_before_response_started{connection_termination"

@@ -1,4 +1,4 @@
-"""Copies, shares, faults and what else a route does to its calls."""
+"""Scenarios for mirrors, weights, faults and the other settings of routes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a scenario is: services whose hosts answer as they are told, settings, calls."""
+"""The parts of a scenario: hosts with scripted responses, settings and calls."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ Json = Mapping[str, Any]
 NOTHING: Json = MappingProxyType({})
 AUTHORIZER = "auth"
 """The service that is asked."""
+NEVER = {"retries": {"attempts": 0}}
 
 
 def grpc(status: int, *, last: bool = False) -> Behaviour:

@@ -39,7 +39,6 @@ from tests.support.system.namespaces import NEW_NETWORK
 
 Serve = Callable[[Connection], Awaitable[None]]
 
-TLS_VERSIONS = {"TLSv1.3": "TLSv1.3", "TLSv1.2": "TLSv1.2"}
 UNITS = {"ms": 0.001, "s": 1.0, "m": 60.0}
 
 

@@ -81,10 +81,10 @@ async def _by_meshd(calls: Sequence[Call], keys: str) -> dict[str, Answered]:
     network = MemoryNetwork()
     async with trio.open_nursery() as nursery:
         await nursery.start(RawUpstream(application).run, network, APP)
-        rigs = [await RunningProxy.start(nursery, each, network=network) for each in snapshots(APP, CLOSED, keys)]
-        bound = {name: harness.address(name) for harness in rigs for name in harness.engine.addresses}
+        proxies = [await RunningProxy.start(nursery, each, network=network) for each in snapshots(APP, CLOSED, keys)]
+        bound = {name: proxy.address(name) for proxy in proxies for name in proxy.engine.addresses}
         seen = await _play(network, {way: bound[name] for way, name in LISTENERS.items()}, calls)
-        lines = [line for harness in rigs for line in map(json.dumps, await harness.logs())]
+        lines = [line for proxy in proxies for line in map(json.dumps, await proxy.logs())]
         nursery.cancel_scope.cancel()
     return with_logs(seen, lines)
 

@@ -1,4 +1,4 @@
-"""A world in memory, and one service in it; on virtual time where a test asks for ``autojump_clock``."""
+"""A network in memory, and one service in it; on virtual time where a test asks for ``autojump_clock``."""
 
 from __future__ import annotations
 
@@ -17,21 +17,21 @@ from tests.support.fakes.backends import FakeUpstream
 from tests.support.fakes.services import HOST, ServiceNetwork
 
 
-class Middle(random.Random):
-    """Chance without surprises: pauses are exact."""
+class NoJitter(random.Random):
+    """Makes pauses exact."""
 
     def random(self) -> float:
         return 1.0
 
 
 @pytest.fixture
-async def place(nursery: trio.Nursery, timers: Timers) -> ServiceNetwork:
+async def remote(nursery: trio.Nursery, timers: Timers) -> ServiceNetwork:
     network = MemoryNetwork()
     resolver = StaticResolver({"service": ("10.0.0.9", HOST)})
     wall_clock: Callable[[], float] = time.time
     upstream = FakeUpstream()
     found = ServiceNetwork(
-        ClientContext(network, resolver, timers, Middle(), wall_clock, client_tls),
+        ClientContext(network, resolver, timers, NoJitter(), wall_clock, client_tls),
         network,
         resolver.names,
         nursery,

@@ -75,22 +75,22 @@ class Gateway:
 
 
 @pytest.fixture
-async def gateway(place: ServiceNetwork) -> Gateway:
+async def gateway(remote: ServiceNetwork) -> Gateway:
     gateway = Gateway()
-    await place.serve(FakeUpstream(behaviour=gateway.behave), 2379)
+    await remote.serve(FakeUpstream(behaviour=gateway.behave), 2379)
     return gateway
 
 
-def client_of(place: ServiceNetwork, login: tuple[str, str] | None = ("root", "pass"), *ports: int) -> EtcdClient:
+def client_of(remote: ServiceNetwork, login: tuple[str, str] | None = ("root", "pass"), *ports: int) -> EtcdClient:
     services = [Service("etcd", f"http://10.0.0.1:{port}/v3/") for port in ports or (2379,)]
-    return EtcdClient(services, login, place.context)
+    return EtcdClient(services, login, remote.context)
 
 
 @pytest.mark.parametrize("error", [OLD, EMPTY, INVALID])
 async def test_a_token_that_is_not_valid_any_more_is_renewed(
-    place: ServiceNetwork, gateway: Gateway, error: str, autojump_clock: MockClock
+    remote: ServiceNetwork, gateway: Gateway, error: str, autojump_clock: MockClock
 ) -> None:
-    client = client_of(place)
+    client = client_of(remote)
     assert await client.get("a") == (None, 7)
     gateway.token, gateway.stale = "t1", error
     assert await client.get("a") == (None, 7)
@@ -103,9 +103,9 @@ async def test_a_token_that_is_not_valid_any_more_is_renewed(
 
 
 async def test_a_login_that_changes_nothing_is_not_repeated_forever(
-    place: ServiceNetwork, gateway: Gateway, autojump_clock: MockClock
+    remote: ServiceNetwork, gateway: Gateway, autojump_clock: MockClock
 ) -> None:
-    client = client_of(place)
+    client = client_of(remote)
     gateway.busy = True
     with pytest.raises(ServiceError, match="revision of auth store is old"):
         await client.get("a")
@@ -115,10 +115,10 @@ async def test_a_login_that_changes_nothing_is_not_repeated_forever(
 
 
 async def test_an_etcd_without_authentication_needs_no_login(
-    place: ServiceNetwork, gateway: Gateway, autojump_clock: MockClock
+    remote: ServiceNetwork, gateway: Gateway, autojump_clock: MockClock
 ) -> None:
     gateway.secured = False
-    client = client_of(place)
+    client = client_of(remote)
     assert await client.get("a") == (None, 7)
     assert await client.get("a") == (None, 7)
     gateway.secured = True
@@ -139,7 +139,7 @@ async def test_an_etcd_without_authentication_needs_no_login(
     ],
 )
 async def test_an_etcd_that_cannot_be_used_is_explained(
-    place: ServiceNetwork,
+    remote: ServiceNetwork,
     gateway: Gateway,
     login: tuple[str, str] | None,
     refusal: tuple[int, bytes] | None,
@@ -148,15 +148,15 @@ async def test_an_etcd_that_cannot_be_used_is_explained(
 ) -> None:
     gateway.refusal = refusal
     with pytest.raises(ServiceError, match=hint):
-        await client_of(place, login).get("a")
+        await client_of(remote, login).get("a")
 
 
 async def test_a_watch_leaves_a_server_that_has_lost_its_cluster(
-    place: ServiceNetwork, gateway: Gateway, autojump_clock: MockClock
+    remote: ServiceNetwork, gateway: Gateway, autojump_clock: MockClock
 ) -> None:
     other = Gateway()
-    await place.serve(FakeUpstream(behaviour=other.behave), 2380)
-    client = client_of(place, ("root", "pass"), 2379, 2380)
+    await remote.serve(FakeUpstream(behaviour=other.behave), 2380)
+    client = client_of(remote, ("root", "pass"), 2379, 2380)
     found: list[WatchBatch] = []
 
     async def watch() -> None:

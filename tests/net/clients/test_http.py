@@ -32,11 +32,11 @@ class Count:
     number: int
 
 
-async def test_a_request(place: ServiceNetwork) -> None:
-    client = place.client("http://service/v1/", headers=(SECRET,))
+async def test_a_request(remote: ServiceNetwork) -> None:
+    client = remote.client("http://service/v1/", headers=(SECRET,))
     response = await client.request("PUT", "/x?y=z", headers=(("x-a", "b"),), body=b"hello")
     assert (response.status, response.body) == (200, b"upstream")
-    (request,) = place.upstream.requests
+    (request,) = remote.upstream.requests
     assert (request.method, request.target, request.authority, request.body) == (
         b"PUT",
         b"/v1/x?y=z",
@@ -49,143 +49,143 @@ async def test_a_request(place: ServiceNetwork) -> None:
     client.close()
 
 
-async def test_a_url_without_a_path_is_asked_as_it_is(place: ServiceNetwork) -> None:
-    await place.client("http://service/keys/").request("GET")
-    assert place.upstream.requests[0].target == b"/keys/"
+async def test_a_url_without_a_path_is_asked_as_it_is(remote: ServiceNetwork) -> None:
+    await remote.client("http://service/keys/").request("GET")
+    assert remote.upstream.requests[0].target == b"/keys/"
 
 
-async def test_questions_in_json(place: ServiceNetwork) -> None:
-    place.upstream.default = answer(body=b'{"number": 5, "more": 1}')
-    client = place.client()
+async def test_questions_in_json(remote: ServiceNetwork) -> None:
+    remote.upstream.default = answer(body=b'{"number": 5, "more": 1}')
+    client = remote.client()
     assert await client.fetch_json(Count, "/count") == Count(5)
     assert await client.fetch_json(Count, "/count", body=b"{}") == Count(5)
-    assert [request.method for request in place.upstream.requests] == [b"GET", b"POST"]
-    place.upstream.default = answer(body=b'{"number": "5"}')
+    assert [request.method for request in remote.upstream.requests] == [b"GET", b"POST"]
+    remote.upstream.default = answer(body=b'{"number": "5"}')
     with pytest.raises(ServiceError, match=r"the service sent an unexpected response.*: number: expected a whole"):
         await client.fetch_json(Count, "/count")
 
 
-async def test_what_passes_is_tried_again_with_pauses(place: ServiceNetwork, autojump_clock: MockClock) -> None:
-    place.upstream.script(reset(), answer(503), answer())
-    assert (await place.client().request("GET")).status == 200
-    assert [request.at for request in place.upstream.requests] == pytest.approx([0, 0.1, 0.3])
+async def test_what_passes_is_tried_again_with_pauses(remote: ServiceNetwork, autojump_clock: MockClock) -> None:
+    remote.upstream.script(reset(), answer(503), answer())
+    assert (await remote.client().request("GET")).status == 200
+    assert [request.at for request in remote.upstream.requests] == pytest.approx([0, 0.1, 0.3])
     assert autojump_clock.current_time() == pytest.approx(0.3)
 
 
-async def test_only_so_often(place: ServiceNetwork, autojump_clock: MockClock) -> None:
+async def test_only_so_often(remote: ServiceNetwork, autojump_clock: MockClock) -> None:
     del autojump_clock
-    place.upstream.default = answer(503, b'{"message": "sealed"}')
+    remote.upstream.default = answer(503, b'{"message": "sealed"}')
     with pytest.raises(ServiceError, match=r"^the service responded with status 503: sealed$") as raised:
-        await place.client(limits=Limits(tries=4)).request("GET")
-    assert (raised.value.status, len(place.upstream.requests)) == (503, 4)
+        await remote.client(limits=Limits(tries=4)).request("GET")
+    assert (raised.value.status, len(remote.upstream.requests)) == (503, 4)
 
 
 @pytest.mark.parametrize("status", [400, 403, 404, 500, 501])
-async def test_what_stays_is_not_tried_again(place: ServiceNetwork, status: int) -> None:
-    place.upstream.default = answer(status)
+async def test_what_stays_is_not_tried_again(remote: ServiceNetwork, status: int) -> None:
+    remote.upstream.default = answer(status)
     with pytest.raises(ServiceError, match=str(status)):
-        await place.client().request("GET")
-    assert len(place.upstream.requests) == 1
+        await remote.client().request("GET")
+    assert len(remote.upstream.requests) == 1
 
 
-async def test_what_may_not_be_repeated(place: ServiceNetwork, autojump_clock: MockClock) -> None:
-    place.upstream.script(reset())
+async def test_what_may_not_be_repeated(remote: ServiceNetwork, autojump_clock: MockClock) -> None:
+    remote.upstream.script(reset())
     with pytest.raises(ServiceError, match="did not respond"):
-        await place.client().request("POST", body=b"x")
-    assert len(place.upstream.requests) == 1
-    place.upstream.script(reset())
-    assert (await place.client().request("POST", body=b"x", repeatable=True)).status == 200
+        await remote.client().request("POST", body=b"x")
+    assert len(remote.upstream.requests) == 1
+    remote.upstream.script(reset())
+    assert (await remote.client().request("POST", body=b"x", repeatable=True)).status == 200
 
     # Nobody was there, so nobody has seen it.
     late = FakeUpstream()
-    place.nursery.start_soon(later, place, late)
-    assert (await place.client("http://service:81").request("POST", body=b"x")).status == 200
+    remote.nursery.start_soon(later, remote, late)
+    assert (await remote.client("http://service:81").request("POST", body=b"x")).status == 200
     assert len(late.requests) == 1
     assert autojump_clock.current_time() < 1
 
 
-async def later(place: ServiceNetwork, upstream: FakeUpstream) -> None:
+async def later(remote: ServiceNetwork, upstream: FakeUpstream) -> None:
     await trio.sleep(0.05)
-    await place.serve(upstream, 81)
+    await remote.serve(upstream, 81)
 
 
-async def test_the_service_says_when(place: ServiceNetwork, autojump_clock: MockClock) -> None:
-    place.upstream.script(answer(429, headers=[(b"retry-after", b"5")]))
-    assert (await place.client().request("GET")).status == 200
+async def test_the_service_says_when(remote: ServiceNetwork, autojump_clock: MockClock) -> None:
+    remote.upstream.script(answer(429, headers=[(b"retry-after", b"5")]))
+    assert (await remote.client().request("GET")).status == 200
     assert autojump_clock.current_time() == pytest.approx(6)
-    date = formatdate(place.context.wall_clock() + 10, usegmt=True).encode()
-    place.upstream.script(answer(503, headers=[(b"retry-after", date)]))
-    await place.client().request("GET")
+    date = formatdate(remote.context.wall_clock() + 10, usegmt=True).encode()
+    remote.upstream.script(answer(503, headers=[(b"retry-after", date)]))
+    await remote.client().request("GET")
     assert 6 + 8 < autojump_clock.current_time() <= 6 + 12
 
 
 async def test_a_service_that_says_when_is_asked_as_long_as_there_is_time(
-    place: ServiceNetwork, autojump_clock: MockClock
+    remote: ServiceNetwork, autojump_clock: MockClock
 ) -> None:
-    place.upstream.default = answer(503, headers=[(b"retry-after", b"2")])
+    remote.upstream.default = answer(503, headers=[(b"retry-after", b"2")])
     with pytest.raises(ServiceError, match="the next request in 2 s"):
-        await place.client(limits=Limits(total=20)).request("GET")
+        await remote.client(limits=Limits(total=20)).request("GET")
     assert 12 < autojump_clock.current_time() < 20
-    assert len(place.upstream.requests) > Limits().tries
+    assert len(remote.upstream.requests) > Limits().tries
 
 
-async def test_who_would_be_too_late_does_not_wait(place: ServiceNetwork, autojump_clock: MockClock) -> None:
-    place.upstream.default = answer(503, headers=[(b"retry-after", b"60")])
+async def test_who_would_be_too_late_does_not_wait(remote: ServiceNetwork, autojump_clock: MockClock) -> None:
+    remote.upstream.default = answer(503, headers=[(b"retry-after", b"60")])
     with pytest.raises(ServiceError, match="the next request in 60 s") as raised:
-        await place.client().request("GET")
+        await remote.client().request("GET")
     assert raised.value.retry_after == 60
     assert autojump_clock.current_time() == 0
 
 
-async def test_each_try_and_all_of_them_have_a_deadline(place: ServiceNetwork, autojump_clock: MockClock) -> None:
-    place.upstream.default = hang()
+async def test_each_try_and_all_of_them_have_a_deadline(remote: ServiceNetwork, autojump_clock: MockClock) -> None:
+    remote.upstream.default = hang()
     with pytest.raises(ServiceError, match="did not respond: timeout after 2 s"):
-        await place.client(limits=Limits(answer=2, total=60, tries=2)).request("GET")
+        await remote.client(limits=Limits(answer=2, total=60, tries=2)).request("GET")
     assert autojump_clock.current_time() == pytest.approx(4.1)
     with pytest.raises(ServiceError, match="did not respond: timeout after 5 s"):
-        await place.client(limits=Limits(answer=3, total=5)).request("GET")
+        await remote.client(limits=Limits(answer=3, total=5)).request("GET")
     assert autojump_clock.current_time() == pytest.approx(9.1)
 
 
-async def test_an_answer_that_trickles(place: ServiceNetwork, autojump_clock: MockClock) -> None:
-    place.upstream.default = pieces([b"x"] * 100, gap=1)
+async def test_an_answer_that_trickles(remote: ServiceNetwork, autojump_clock: MockClock) -> None:
+    remote.upstream.default = pieces([b"x"] * 100, gap=1)
     with pytest.raises(ServiceError, match="timeout after 15 s"):
-        await place.client(limits=Limits(tries=1)).request("GET")
+        await remote.client(limits=Limits(tries=1)).request("GET")
     assert autojump_clock.current_time() == pytest.approx(15)
 
 
-async def test_an_answer_is_bounded_while_it_comes(place: ServiceNetwork) -> None:
-    place.upstream.default = pieces([bytes(1000)] * 100)
+async def test_an_answer_is_bounded_while_it_comes(remote: ServiceNetwork) -> None:
+    remote.upstream.default = pieces([bytes(1000)] * 100)
     with pytest.raises(ServiceError, match="more than 5000 bytes, which is the limit"):
-        await place.client(limits=Limits(body=5000)).request("GET")
-    assert len(place.upstream.requests) == 1
+        await remote.client(limits=Limits(body=5000)).request("GET")
+    assert len(remote.upstream.requests) == 1
 
 
-async def test_nothing_is_decompressed(place: ServiceNetwork) -> None:
-    place.upstream.default = answer(headers=[(b"content-encoding", b"gzip")])
+async def test_nothing_is_decompressed(remote: ServiceNetwork) -> None:
+    remote.upstream.default = answer(headers=[(b"content-encoding", b"gzip")])
     with pytest.raises(ServiceError, match="content coding 'gzip'"):
-        await place.client().request("GET")
+        await remote.client().request("GET")
 
 
-async def test_connections_are_bounded_and_kept(place: ServiceNetwork, autojump_clock: MockClock) -> None:
-    place.upstream.default = answer(delay=1)
-    client = place.client(limits=Limits(connections=3))
+async def test_connections_are_bounded_and_kept(remote: ServiceNetwork, autojump_clock: MockClock) -> None:
+    remote.upstream.default = answer(delay=1)
+    client = remote.client(limits=Limits(connections=3))
     async with trio.open_nursery() as nursery:
         for _ in range(9):
             nursery.start_soon(client.request, "GET")
     assert autojump_clock.current_time() == pytest.approx(3)
-    assert (place.upstream.connections, len(place.upstream.requests)) == (3, 9)
+    assert (remote.upstream.connections, len(remote.upstream.requests)) == (3, 9)
 
 
-async def test_cancellation_closes_the_connection(place: ServiceNetwork, autojump_clock: MockClock) -> None:
+async def test_cancellation_closes_the_connection(remote: ServiceNetwork, autojump_clock: MockClock) -> None:
     del autojump_clock
-    place.upstream.default = hang()
+    remote.upstream.default = hang()
     with trio.move_on_after(1) as scope:
-        await place.client().request("GET")
+        await remote.client().request("GET")
     assert scope.cancelled_caught
     await trio.testing.wait_all_tasks_blocked()
-    assert place.upstream.open == 0
-    assert place.network.wires == ()
+    assert remote.upstream.open == 0
+    assert remote.network.wires == ()
 
 
 def redirect(location: str, status: int = 302) -> object:
@@ -193,10 +193,10 @@ def redirect(location: str, status: int = 302) -> object:
 
 
 @pytest.mark.parametrize("location", ["/there?a", "there?a", "http://service/there?a#b", "http://SERVICE:80/there?a"])
-async def test_redirects_within_the_service(place: ServiceNetwork, location: str) -> None:
-    place.upstream.script(redirect(location))
-    assert (await place.client(headers=(SECRET,)).request("GET", "/here")).status == 200
-    assert [request.target for request in place.upstream.requests] == [b"/here", b"/there?a"]
+async def test_redirects_within_the_service(remote: ServiceNetwork, location: str) -> None:
+    remote.upstream.script(redirect(location))
+    assert (await remote.client(headers=(SECRET,)).request("GET", "/here")).status == 200
+    assert [request.target for request in remote.upstream.requests] == [b"/here", b"/there?a"]
 
 
 @pytest.mark.parametrize(
@@ -212,40 +212,40 @@ async def test_redirects_within_the_service(place: ServiceNetwork, location: str
         "http://[/",
     ],
 )
-async def test_redirects_to_strangers_are_not_followed(place: ServiceNetwork, location: str) -> None:
+async def test_redirects_to_strangers_are_not_followed(remote: ServiceNetwork, location: str) -> None:
     other_servers = [FakeUpstream(), FakeUpstream(), FakeUpstream()]
-    place.names |= {"other": ("10.0.0.2",), "service.other": ("10.0.0.2",)}
-    await place.serve(other_servers[0], 80, "10.0.0.2")
-    await place.serve(other_servers[1], 81)
-    await place.serve(other_servers[2], 443)
-    place.upstream.script(redirect(location))
+    remote.names |= {"other": ("10.0.0.2",), "service.other": ("10.0.0.2",)}
+    await remote.serve(other_servers[0], 80, "10.0.0.2")
+    await remote.serve(other_servers[1], 81)
+    await remote.serve(other_servers[2], 443)
+    remote.upstream.script(redirect(location))
     with pytest.raises(
         ServiceError,
         match="and meshd does not follow redirects to other servers; if the service has moved there, configure that URL",
     ):
-        await place.client(headers=(SECRET,)).request("GET")
+        await remote.client(headers=(SECRET,)).request("GET")
     assert not any(server.connections for server in other_servers)
 
 
-async def test_redirects_of_what_changes_something_and_without_end(place: ServiceNetwork) -> None:
-    place.upstream.default = redirect("/", 307)
+async def test_redirects_of_what_changes_something_and_without_end(remote: ServiceNetwork) -> None:
+    remote.upstream.default = redirect("/", 307)
     with pytest.raises(ServiceError, match="sent more than 3 redirects"):
-        await place.client().request("GET")
-    assert len(place.upstream.requests) == 4
+        await remote.client().request("GET")
+    assert len(remote.upstream.requests) == 4
     with pytest.raises(ServiceError, match="redirects to /, and meshd does not follow redirects to other servers"):
-        await place.client().request("POST", body=b"x")
-    assert len(place.upstream.requests) == 5
+        await remote.client().request("POST", body=b"x")
+    assert len(remote.upstream.requests) == 5
 
 
-async def test_errors_say_who_what_and_what_mends_it(place: ServiceNetwork, autojump_clock: MockClock) -> None:
+async def test_errors_say_who_what_and_what_mends_it(remote: ServiceNetwork, autojump_clock: MockClock) -> None:
     del autojump_clock
 
     async def message(url: str = "http://service") -> str:
         with pytest.raises(ServiceError) as raised:
-            await place.client(url).request("GET")
+            await remote.client(url).request("GET")
         return str(raised.value)
 
-    place.names["cloud"] = ("169.254.169.254",)
+    remote.names["cloud"] = ("169.254.169.254",)
     assert await message("http://service:81") == (
         "the service did not respond: 10.0.0.1:81: connection refused; check that it is running at this address"
     )
@@ -253,11 +253,11 @@ async def test_errors_say_who_what_and_what_mends_it(place: ServiceNetwork, auto
         "the service has a forbidden address: cloud has the address 169.254.169.254, to which meshd never connects "
         "(link-local; most clouds serve the credentials of the machine there); configure the real address of the service"
     )
-    place.upstream.default = answer(403, b"")
+    remote.upstream.default = answer(403, b"")
     assert (await message()).endswith("responded with status 403; check the credentials for this service")
-    place.upstream.default = answer(404, b"<html>")
+    remote.upstream.default = answer(404, b"<html>")
     assert (await message()).endswith("responded with status 404; check the URL")
-    place.upstream.default = answer(400, b'{"errors": ["a\\u001b[1m", "b"], "mend": "do c"}')
+    remote.upstream.default = answer(400, b'{"errors": ["a\\u001b[1m", "b"], "mend": "do c"}')
     assert (await message()).endswith("status 400: a?[1m, b; do c")
 
 
@@ -286,10 +286,10 @@ def test_credentials_are_in_no_error_and_no_repr() -> None:
     assert "secret" not in str(raised.value) + repr(Service("x", "http://x", (SECRET,)))
 
 
-async def test_a_kept_connection_that_died_costs_no_try(place: ServiceNetwork) -> None:
-    client = place.client(limits=Limits(tries=1))
+async def test_a_kept_connection_that_died_costs_no_try(remote: ServiceNetwork) -> None:
+    client = remote.client(limits=Limits(tries=1))
     await client.request("GET")
-    place.network.wires[0].client.abort(ConnectionLost("cut"))
+    remote.network.wires[0].client.abort(ConnectionLost("cut"))
     assert (await client.request("GET")).status == 200
 
 
@@ -304,21 +304,21 @@ def test_only_a_structured_answer_loads_what_structures_it() -> None:
 # An answer that goes on: its lines, however they are cut, and its ends.
 
 
-def client(place: ServiceNetwork, **fields: Any) -> StreamingServiceClient:
-    return StreamingServiceClient(Service("the service", "http://service/v1", **fields), place.context)
+def client(remote: ServiceNetwork, **fields: Any) -> StreamingServiceClient:
+    return StreamingServiceClient(Service("the service", "http://service/v1", **fields), remote.context)
 
 
-async def test_lines_come_one_by_one(place: ServiceNetwork, autojump_clock: MockClock) -> None:
-    place.upstream.script(pieces([b"fir", b"st\n\nsec", b"ond\nthird\nla", b"st"], gap=20.0))
+async def test_lines_come_one_by_one(remote: ServiceNetwork, autojump_clock: MockClock) -> None:
+    remote.upstream.script(pieces([b"fir", b"st\n\nsec", b"ond\nthird\nla", b"st"], gap=20.0))
     heard: list[tuple[float, bytes]] = []
     began = trio.current_time()
 
     def hear(line: bytes) -> None:
         heard.append((round(trio.current_time() - began), line))
 
-    await client(place).follow("/events", hear, lasts=100.0, answered=lambda: hear(b"(answered)"))
+    await client(remote).follow("/events", hear, lasts=100.0, answered=lambda: hear(b"(answered)"))
     assert heard == [(0, b"(answered)"), (20, b"first"), (40, b"second"), (40, b"third"), (80, b"last")]
-    assert place.upstream.requests[0].target == b"/v1/events"
+    assert remote.upstream.requests[0].target == b"/v1/events"
 
 
 @pytest.mark.parametrize(
@@ -333,23 +333,23 @@ async def test_lines_come_one_by_one(place: ServiceNetwork, autojump_clock: Mock
     ids=["silent", "refusing", "endless", "cut", "long line"],
 )
 async def test_how_it_may_end(
-    place: ServiceNetwork, autojump_clock: MockClock, behaviour: Any, words: str, after: float
+    remote: ServiceNetwork, autojump_clock: MockClock, behaviour: Any, words: str, after: float
 ) -> None:
-    place.upstream.script(behaviour)
+    remote.upstream.script(behaviour)
     began = trio.current_time()
     with pytest.raises(ServiceError, match=words):
-        await client(place, limits=Limits(body=1000)).follow("events", lambda _line: None, lasts=100.0)
+        await client(remote, limits=Limits(body=1000)).follow("events", lambda _line: None, lasts=100.0)
     assert round(trio.current_time() - began) == after
 
 
-async def test_who_listens_may_end_it(place: ServiceNetwork) -> None:
-    place.upstream.script(pieces([b"a\n"] * 3))
+async def test_who_listens_may_end_it(remote: ServiceNetwork) -> None:
+    remote.upstream.script(pieces([b"a\n"] * 3))
 
     def enough(line: bytes) -> None:
         raise ServiceError("the service", f"says {line!r}", status=410)
 
     with pytest.raises(ServiceError, match="says b'a'") as caught:
-        await client(place).follow("events", enough, lasts=100.0)
+        await client(remote).follow("events", enough, lasts=100.0)
     assert caught.value.status == 410
 
 
@@ -369,30 +369,30 @@ class Secured:
         self.upstream = FakeUpstream(context=lambda: self.context, verify=verify_names(()) if client_roots else None)
 
 
-async def asked(place: ServiceNetwork, trust: Trust, url: str = "https://service") -> str:
+async def asked(remote: ServiceNetwork, trust: Trust, url: str = "https://service") -> str:
     try:
-        response = await place.client(url, trust=trust).request("GET")
+        response = await remote.client(url, trust=trust).request("GET")
     except ServiceError as error:
         return str(error)
     return str(response.status)
 
 
-async def test_roots(place: ServiceNetwork, ca: Any) -> None:
+async def test_roots(remote: ServiceNetwork, ca: Any) -> None:
     secured = Secured(ca.issue(None, dns=("service",)))
-    await place.serve(secured.upstream, 443)
-    assert await asked(place, Trust(ca.root_pem)) == "200"
+    await remote.serve(secured.upstream, 443)
+    assert await asked(remote, Trust(ca.root_pem)) == "200"
     assert secured.names == ["service"]
     for roots in (make_ca().root_pem, None):
-        assert "did not prove its identity: the peer's certificate is refused" in await asked(place, Trust(roots))
+        assert "did not prove its identity: the peer's certificate is refused" in await asked(remote, Trust(roots))
 
 
-async def test_roots_in_a_file_are_those_of_now(place: ServiceNetwork, ca: Any, tmp_path: Path) -> None:
-    await place.serve(Secured(ca.issue(None, dns=("service",))).upstream, 443)
+async def test_roots_in_a_file_are_those_of_now(remote: ServiceNetwork, ca: Any, tmp_path: Path) -> None:
+    await remote.serve(Secured(ca.issue(None, dns=("service",))).upstream, 443)
     roots = tmp_path / "roots.pem"
-    assert f"{roots}: cannot read the trusted root certificates: No such file" in await asked(place, Trust(roots))
+    assert f"{roots}: cannot read the trusted root certificates: No such file" in await asked(remote, Trust(roots))
     roots.write_text("nothing")
-    assert "no certificate among the trusted roots" in await asked(place, Trust(roots))
-    client = place.client("https://service", trust=Trust(roots))
+    assert "no certificate among the trusted roots" in await asked(remote, Trust(roots))
+    client = remote.client("https://service", trust=Trust(roots))
     roots.write_text(make_ca().root_pem)
     with pytest.raises(ServiceError, match="did not prove its identity"):
         await client.request("GET")
@@ -400,39 +400,39 @@ async def test_roots_in_a_file_are_those_of_now(place: ServiceNetwork, ca: Any, 
     assert (await client.request("GET")).status == 200
 
 
-async def test_the_host_name_is_checked(place: ServiceNetwork, ca: Any) -> None:
-    place.names["alias"] = (HOST,)
-    await place.serve(Secured(ca.issue(None, dns=("service",))).upstream, 443)
-    message = await asked(place, Trust(ca.root_pem), "https://alias")
+async def test_the_host_name_is_checked(remote: ServiceNetwork, ca: Any) -> None:
+    remote.names["alias"] = (HOST,)
+    await remote.serve(Secured(ca.issue(None, dns=("service",))).upstream, 443)
+    message = await asked(remote, Trust(ca.root_pem), "https://alias")
     assert "did not prove its identity" in message
     assert "alias" in message
 
 
-async def test_an_address_is_checked_and_not_sent_as_a_name(place: ServiceNetwork, ca: Any) -> None:
+async def test_an_address_is_checked_and_not_sent_as_a_name(remote: ServiceNetwork, ca: Any) -> None:
     secured = Secured(ca.issue(None, ips=(HOST,)))
-    await place.serve(secured.upstream, 443)
-    assert await asked(place, Trust(ca.root_pem), f"https://{HOST}") == "200"
+    await remote.serve(secured.upstream, 443)
+    assert await asked(remote, Trust(ca.root_pem), f"https://{HOST}") == "200"
     assert secured.names == [None]
 
 
-async def test_a_service_of_the_mesh_has_an_identity(place: ServiceNetwork, ca: Any) -> None:
-    await place.serve(Secured(ca.issue(REVIEWS)).upstream, 443)
-    assert await asked(place, Trust(ca.root_pem, spiffe_id=REVIEWS)) == "200"
-    assert f"the peer is {REVIEWS}, expected {RATINGS}" in await asked(place, Trust(ca.root_pem, spiffe_id=RATINGS))
+async def test_a_service_of_the_mesh_has_an_identity(remote: ServiceNetwork, ca: Any) -> None:
+    await remote.serve(Secured(ca.issue(REVIEWS)).upstream, 443)
+    assert await asked(remote, Trust(ca.root_pem, spiffe_id=REVIEWS)) == "200"
+    assert f"the peer is {REVIEWS}, expected {RATINGS}" in await asked(remote, Trust(ca.root_pem, spiffe_id=RATINGS))
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-async def test_a_client_certificate(place: ServiceNetwork, ca: Any, version: ssl.TLSVersion) -> None:
+async def test_a_client_certificate(remote: ServiceNetwork, ca: Any, version: ssl.TLSVersion) -> None:
     """Whether it is refused during the handshake or, as by TLS 1.3, after it, is the same to whoever reads of it."""
     secured = Secured(ca.issue(None, dns=("service",)), ca.root_pem)
     secured.context.maximum_version = version
-    await place.serve(secured.upstream, 443)
+    await remote.serve(secured.upstream, 443)
     own = ca.issue(None, dns=("me",))
-    assert await asked(place, Trust(ca.root_pem, credential=Credential(own.chain_pem, own.key_pem))) == "200"
-    assert "check which client certificate it expects" in await asked(place, Trust(ca.root_pem))
+    assert await asked(remote, Trust(ca.root_pem, credential=Credential(own.chain_pem, own.key_pem))) == "200"
+    assert "check which client certificate it expects" in await asked(remote, Trust(ca.root_pem))
     assert len(secured.upstream.requests) == 1
 
 
-async def test_a_service_without_tls(place: ServiceNetwork, ca: Any) -> None:
-    message = await asked(place, Trust(ca.root_pem), "https://service:80")
+async def test_a_service_without_tls(remote: ServiceNetwork, ca: Any) -> None:
+    message = await asked(remote, Trust(ca.root_pem), "https://service:80")
     assert "check the scheme and the port of the URL" in message

@@ -24,16 +24,16 @@ async def echo(connection: Connection, command: list[bytes]) -> None:
 
 
 @pytest.fixture
-async def client(place: ServiceNetwork, nursery: trio.Nursery) -> AsyncIterator[RedisClient]:
-    made = RedisClient(RedisServer("service"), place.context)
+async def client(remote: ServiceNetwork, nursery: trio.Nursery) -> AsyncIterator[RedisClient]:
+    made = RedisClient(RedisServer("service"), remote.context)
     made.keep(nursery.start_soon)
     yield made
     made.close()
 
 
-async def test_questions_share_a_connection(place: ServiceNetwork, client: RedisClient) -> None:
+async def test_questions_share_a_connection(remote: ServiceNetwork, client: RedisClient) -> None:
     upstream = fake_redis(echo)
-    await place.serve(upstream, 6379)
+    await remote.serve(upstream, 6379)
     answers: dict[int, object] = {}
 
     async def ask(number: int) -> None:
@@ -58,7 +58,7 @@ async def test_questions_share_a_connection(place: ServiceNetwork, client: Redis
     ],
 )
 async def test_strangers(
-    place: ServiceNetwork, client: RedisClient, autojump_clock: MockClock, says: bytes | None, message: str
+    remote: ServiceNetwork, client: RedisClient, autojump_clock: MockClock, says: bytes | None, message: str
 ) -> None:
     async def behave(connection: Connection, _: RawUpstream) -> None:
         await connection.receive()
@@ -67,7 +67,7 @@ async def test_strangers(
         elif says:
             await connection.send(says)
 
-    await place.serve(RawUpstream(behave), 6379)
+    await remote.serve(RawUpstream(behave), 6379)
     began = trio.current_time()
     with pytest.raises(ServiceError, match=message):
         await client.execute(("GET", "a"), within=0.1)
@@ -79,18 +79,18 @@ async def test_strangers(
 
 
 async def test_nobody_listens_and_then_somebody_does(
-    place: ServiceNetwork, client: RedisClient, autojump_clock: MockClock
+    remote: ServiceNetwork, client: RedisClient, autojump_clock: MockClock
 ) -> None:
     with pytest.raises(ServiceError, match=r"the Redis at service:6379 .*refused"):
         await client.execute(("ECHO", "a"), within=1)
-    await place.serve(fake_redis(echo), 6379)
+    await remote.serve(fake_redis(echo), 6379)
     await trio.sleep(5)
     assert client.problem == ""
     assert await client.execute(("ECHO", "a"), within=1) == (b"a",)
 
 
 async def test_one_that_hangs_is_waited_for_once(
-    place: ServiceNetwork, client: RedisClient, autojump_clock: MockClock
+    remote: ServiceNetwork, client: RedisClient, autojump_clock: MockClock
 ) -> None:
     hangs = True
 
@@ -100,7 +100,7 @@ async def test_one_that_hangs_is_waited_for_once(
         await echo(connection, command)
 
     upstream = fake_redis(behave)
-    await place.serve(upstream, 6379)
+    await remote.serve(upstream, 6379)
     for _ in range(2):
         with pytest.raises(ServiceError, match=r"did not respond within 0.1 s"):
             await client.execute(("ECHO", "a"), within=0.1)
@@ -112,13 +112,13 @@ async def test_one_that_hangs_is_waited_for_once(
 
 
 async def test_what_comes_late_is_nobody_elses_answer(
-    place: ServiceNetwork, client: RedisClient, autojump_clock: MockClock
+    remote: ServiceNetwork, client: RedisClient, autojump_clock: MockClock
 ) -> None:
     async def behave(connection: Connection, command: list[bytes]) -> None:
         await trio.sleep(0.2)
         await echo(connection, command)
 
-    await place.serve(fake_redis(behave), 6379)
+    await remote.serve(fake_redis(behave), 6379)
     found: dict[str, object] = {}
 
     async def ask(word: str, within: float) -> None:
@@ -138,14 +138,14 @@ async def test_what_comes_late_is_nobody_elses_answer(
     assert found["c"] == (b"c",)
 
 
-async def test_a_connection_that_ends_is_made_again(place: ServiceNetwork, client: RedisClient) -> None:
+async def test_a_connection_that_ends_is_made_again(remote: ServiceNetwork, client: RedisClient) -> None:
     async def behave(connection: Connection, command: list[bytes]) -> None:
         if command[-1] == b"end":
             raise trio.ClosedResourceError
         await echo(connection, command)
 
     upstream = fake_redis(behave)
-    await place.serve(upstream, 6379)
+    await remote.serve(upstream, 6379)
     assert await client.execute(("ECHO", "a"), within=1) == (b"a",)
     with pytest.raises(ServiceError, match="closed the connection"):
         await client.execute(("ECHO", "end"), within=1)
@@ -154,7 +154,7 @@ async def test_a_connection_that_ends_is_made_again(place: ServiceNetwork, clien
 
 
 async def test_who_gives_up_leaves_no_trace(
-    place: ServiceNetwork, client: RedisClient, autojump_clock: MockClock
+    remote: ServiceNetwork, client: RedisClient, autojump_clock: MockClock
 ) -> None:
     heard: list[bytes] = []
 
@@ -163,7 +163,7 @@ async def test_who_gives_up_leaves_no_trace(
         await trio.sleep(0.1)
         await echo(connection, command)
 
-    await place.serve(fake_redis(behave), 6379)
+    await remote.serve(fake_redis(behave), 6379)
     with trio.move_on_after(0):
         await client.execute(("ECHO", "never sent"), within=1)
     with trio.move_on_after(0.05) as scope:
@@ -173,11 +173,11 @@ async def test_who_gives_up_leaves_no_trace(
     assert heard == [b"sent", b"a"]
 
 
-async def test_closing_ends_what_is_begun(place: ServiceNetwork, autojump_clock: MockClock) -> None:
+async def test_closing_ends_what_is_begun(remote: ServiceNetwork, autojump_clock: MockClock) -> None:
     """Also a connection that is just being made."""
-    await place.serve(fake_redis(echo), 6379)
+    await remote.serve(fake_redis(echo), 6379)
     for rounds in range(12):
-        client = RedisClient(RedisServer("service"), place.context)
+        client = RedisClient(RedisServer("service"), remote.context)
         async with trio.open_nursery() as nursery:
             client.keep(nursery.start_soon)
             nursery.start_soon(give_up, client)
@@ -192,12 +192,12 @@ async def give_up(client: RedisClient) -> None:
         await client.execute(("ECHO", "a"), within=1)
 
 
-async def test_questions_are_bounded(place: ServiceNetwork, nursery: trio.Nursery) -> None:
+async def test_questions_are_bounded(remote: ServiceNetwork, nursery: trio.Nursery) -> None:
     async def behave(_: Connection, __: list[bytes]) -> None:
         await trio.sleep_forever()
 
-    await place.serve(fake_redis(behave), 6379)
-    client = RedisClient(RedisServer("service"), place.context, RedisLimits(waiting=2))
+    await remote.serve(fake_redis(behave), 6379)
+    client = RedisClient(RedisServer("service"), remote.context, RedisLimits(waiting=2))
     client.keep(nursery.start_soon)
 
     async def ask() -> None:
@@ -269,7 +269,7 @@ def test_what_is_no_url(url: str) -> None:
     ],
 )
 async def test_after_a_failover_it_finds_the_new_primary(
-    place: ServiceNetwork, client: RedisClient, error: bytes, autojump_clock: MockClock
+    remote: ServiceNetwork, client: RedisClient, error: bytes, autojump_clock: MockClock
 ) -> None:
     demoted = False
 
@@ -277,8 +277,8 @@ async def test_after_a_failover_it_finds_the_new_primary(
         await (connection.send(b"-%b\r\n" % error) if demoted else echo(connection, command))
 
     old, new = fake_redis(behave), fake_redis(echo)
-    await place.serve(old, 6379)
-    await place.serve(new, 6379, "10.0.0.2")
+    await remote.serve(old, 6379)
+    await remote.serve(new, 6379, "10.0.0.2")
     assert await client.execute(("SET", "a"), within=1) == (b"a",)
     # The old primary keeps its connections, and the name still leads to it for a moment.
     demoted = True
@@ -287,7 +287,7 @@ async def test_after_a_failover_it_finds_the_new_primary(
             await client.execute(("SET", "a"), within=1)
         await trio.sleep(0.1)
     assert 2 <= old.connections < 10, "it connects again, with pauses"
-    place.names["service"] = ("10.0.0.2",)
+    remote.names["service"] = ("10.0.0.2",)
     with contextlib.suppress(ServiceError):
         await client.execute(("SET", "a"), within=1)
     await trio.sleep(6)

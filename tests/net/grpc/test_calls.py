@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import pytest
 import trio
 
@@ -15,10 +13,8 @@ from meshd.net.http.server import serve_connection
 from meshd.net.memory import memory_pair
 from meshd.net.timers import Timers
 
-Connect = Callable[..., H2ClientConnection]
 
-
-class Talk:
+class GrpcService:
     """A service whose methods are named for what they do."""
 
     def __init__(self) -> None:
@@ -60,12 +56,12 @@ class Talk:
 
 
 @pytest.fixture
-def talk() -> Talk:
-    return Talk()
+def talk() -> GrpcService:
+    return GrpcService()
 
 
 @pytest.fixture
-async def connection(talk: Talk, nursery: trio.Nursery, autojump_clock, timers: Timers) -> H2ClientConnection:
+async def connection(talk: GrpcService, nursery: trio.Nursery, autojump_clock, timers: Timers) -> H2ClientConnection:
     near, far = memory_pair()
 
     async def serve() -> None:
@@ -102,7 +98,7 @@ async def test_many_answers(connection: H2ClientConnection) -> None:
     ],
 )
 async def test_how_calls_fail(
-    connection: H2ClientConnection, talk: Talk, name: str, message: bytes, code: Code, why: str
+    connection: H2ClientConnection, talk: GrpcService, name: str, message: bytes, code: Code, why: str
 ) -> None:
     with pytest.raises(CallFailed) as caught:
         await calls.call_unary(call(connection, name), message)
@@ -111,7 +107,7 @@ async def test_how_calls_fail(
 
 
 @pytest.mark.slow
-async def test_a_call_ends_with_its_time_on_the_servers_side(connection: H2ClientConnection, talk: Talk) -> None:
+async def test_a_call_ends_with_its_time_on_the_servers_side(connection: H2ClientConnection, talk: GrpcService) -> None:
     began = trio.current_time()
     with pytest.raises(CallFailed, match="DEADLINE_EXCEEDED"):
         await calls.call_unary(call(connection, "hang", metadata=[(b"grpc-timeout", b"2500m")]), b"")
@@ -120,7 +116,7 @@ async def test_a_call_ends_with_its_time_on_the_servers_side(connection: H2Clien
 
 
 @pytest.mark.slow
-async def test_a_client_that_goes_ends_its_call(connection: H2ClientConnection, talk: Talk) -> None:
+async def test_a_client_that_goes_ends_its_call(connection: H2ClientConnection, talk: GrpcService) -> None:
     with trio.move_on_after(1), call(connection, "hang") as asked:
         await asked.send(b"")
         await asked.receive()

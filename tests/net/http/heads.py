@@ -1,4 +1,4 @@
-"""Generated heads, ordinary and odd, for holding the grammar and guarded h11 together."""
+"""Generated and invalid heads, on which meshd's parser and h11 must agree."""
 
 from __future__ import annotations
 

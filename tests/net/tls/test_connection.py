@@ -250,14 +250,6 @@ async def test_the_bound_of_the_handshake_holds(server_context, client_context, 
     assert "too many bytes" in str(server)
 
 
-async def first_flight(client_context: ssl.SSLContext) -> bytes:
-    outgoing = ssl.MemoryBIO()
-    tls = client_context.wrap_bio(ssl.MemoryBIO(), outgoing, server_side=False)
-    with pytest.raises(ssl.SSLWantReadError):
-        tls.do_handshake()
-    return outgoing.read()
-
-
 async def test_cancelling_a_handshake_closes_the_connection(server_context):
     _, server_end = memory_pair()
     with trio.CancelScope() as scope:

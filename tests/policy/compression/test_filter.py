@@ -44,9 +44,9 @@ def gunzip(data: bytes) -> bytes:
 
 @pytest.mark.parametrize("http2", [False, True], ids=["h1", "h2"])
 async def test_a_long_body(nursery, autojump_clock, http2) -> None:
-    harness = await started(nursery)
-    await harness.upstream(A, behaviour=answer(200, TEXT, HTML))
-    got = await harness.get(headers=ACCEPTS, http2=http2)
+    proxy = await started(nursery)
+    await proxy.upstream(A, behaviour=answer(200, TEXT, HTML))
+    got = await proxy.get(headers=ACCEPTS, http2=http2)
     assert gunzip(got.body) == TEXT
     assert len(got.body) < len(TEXT) / 4
     assert len(TEXT) > 2 * CHUNK_SIZE
@@ -55,20 +55,20 @@ async def test_a_long_body(nursery, autojump_clock, http2) -> None:
 
 
 async def test_a_body_that_stays_as_it_is(nursery, autojump_clock) -> None:
-    harness = await started(nursery)
-    await harness.upstream(A, behaviour=answer(200, TEXT, HTML))
+    proxy = await started(nursery)
+    await proxy.upstream(A, behaviour=answer(200, TEXT, HTML))
     for headers in ([], [(b"accept-encoding", b"br")], [*ACCEPTS, (b"cache-control", b"no-transform")]):
-        got = await harness.get(headers=headers)
+        got = await proxy.get(headers=headers)
         assert (got.body, got.header("vary"), got.header("etag")) == (TEXT, "Accept-Encoding", '"1"')
 
 
 @pytest.mark.parametrize("http2", [False, True], ids=["h1", "h2"])
 @pytest.mark.parametrize("accepts", [ACCEPTS, []], ids=["gzip", "identity"])
 async def test_head_has_the_headers_of_get(nursery, autojump_clock, http2, accepts) -> None:
-    harness = await started(nursery)
-    await harness.upstream(A, behaviour=answer(200, TEXT, HTML))
-    head = await harness.request("HEAD", "/", headers=accepts, http2=http2)
-    got = await harness.get(headers=accepts, http2=http2)
+    proxy = await started(nursery)
+    await proxy.upstream(A, behaviour=answer(200, TEXT, HTML))
+    head = await proxy.request("HEAD", "/", headers=accepts, http2=http2)
+    got = await proxy.get(headers=accepts, http2=http2)
     assert head.body == b""
     for name in ("vary", "etag", "content-encoding"):
         assert head.header(name) == got.header(name)
@@ -90,9 +90,9 @@ async def test_the_application_gets_its_own_tags(
     nursery, autojump_clock, *, method, accepts, name, sent, received
 ) -> None:
     reads = (RouteMatch(method=StringMatch(MatchKind.EXACT, "GET")),)
-    harness = await started(nursery, HeaderRule("HeaderPolicy a/b", 0, reads, compression=Compression((GZIP,))))
-    backend = await harness.upstream(A)
-    await harness.request(method, "/", headers=[*accepts, (name, sent)])
+    proxy = await started(nursery, HeaderRule("HeaderPolicy a/b", 0, reads, compression=Compression((GZIP,))))
+    backend = await proxy.upstream(A)
+    await proxy.request(method, "/", headers=[*accepts, (name, sent)])
     assert backend.requests[0].headers.get(name) == received
 
 
@@ -107,17 +107,17 @@ async def test_the_application_gets_its_own_tags(
     ],
 )
 async def test_a_304_has_the_tag_of_the_stored_copy(nursery, autojump_clock, accepts, stored, tag) -> None:
-    harness = await started(nursery)
-    await harness.upstream(A, behaviour=answer(304, b"", [(b"etag", b'"1"')]))
-    got = await harness.get(headers=[*accepts, (b"if-none-match", stored)])
+    proxy = await started(nursery)
+    await proxy.upstream(A, behaviour=answer(304, b"", [(b"etag", b'"1"')]))
+    got = await proxy.get(headers=[*accepts, (b"if-none-match", stored)])
     headers = [got.header(name) for name in ("etag", "vary", "content-encoding")]
     assert (got.status, headers) == (304, [tag, "Accept-Encoding", None])
 
 
 async def test_a_part_is_not_compressed_and_has_vary(nursery, autojump_clock) -> None:
-    harness = await started(nursery)
-    await harness.upstream(A, behaviour=answer(206, TEXT, HTML))
-    got = await harness.get(headers=ACCEPTS)
+    proxy = await started(nursery)
+    await proxy.upstream(A, behaviour=answer(206, TEXT, HTML))
+    got = await proxy.get(headers=ACCEPTS)
     assert (got.body, got.header("vary"), got.header("etag")) == (TEXT, "Accept-Encoding", '"1"')
 
 
@@ -131,11 +131,11 @@ async def test_events_are_not_delayed(nursery, autojump_clock) -> None:
             await trio.sleep(10)
         await stream.send(b"", end=True)
 
-    harness = await started(nursery)
-    await harness.upstream(A, behaviour=behave)
+    proxy = await started(nursery)
+    await proxy.upstream(A, behaviour=behave)
     started_at, events = trio.current_time(), []
     decoder = zlib.decompressobj(wbits=31)
-    stream = (await harness.client.connection(harness.address())).open()
+    stream = (await proxy.client.connection(proxy.address())).open()
     await stream.send_head(RequestHead(b"GET", b"/", b"example.com", Headers.of(ACCEPTS)), end=True)
     await stream.receive_head()
     while not stream.body.ended:
@@ -147,12 +147,12 @@ async def test_events_are_not_delayed(nursery, autojump_clock) -> None:
 
 
 async def test_grpc_is_not_compressed(nursery, autojump_clock) -> None:
-    harness = await started(
+    proxy = await started(
         nursery, HeaderRule("HeaderPolicy a/b", 0, compression=Compression(content_types=("application/*",)))
     )
     kind = [(b"content-type", b"application/grpc")]
-    await harness.upstream(A, behaviour=answer(200, TEXT, kind, trailers=[(b"grpc-status", b"0")]))
-    got = await harness.client.post(harness.address(), "/s/m", b"", headers=[*kind, *ACCEPTS], http2=True)
+    await proxy.upstream(A, behaviour=answer(200, TEXT, kind, trailers=[(b"grpc-status", b"0")]))
+    got = await proxy.client.post(proxy.address(), "/s/m", b"", headers=[*kind, *ACCEPTS], http2=True)
     assert (got.body, got.header("vary")) == (TEXT, None)
     assert got.trailers is not None
 
@@ -166,21 +166,21 @@ async def test_the_last_matching_rule_applies_to_the_changed_response(nursery, a
         HeaderRule("HeaderPolicy a/b", 2, request=HeaderOperations(remove=("accept-encoding",))),
         HeaderRule("HeaderPolicy a/b", 3, response=HeaderOperations(set=(("content-type", "application/x-log"),))),
     )
-    harness = await started(nursery, *rules)
-    backend = await harness.upstream(A, behaviour=answer(200, b"short", HTML))
-    assert gunzip((await harness.get("/files/a", headers=ACCEPTS)).body) == b"short"
-    assert (await harness.get("/other", headers=ACCEPTS)).body == b"short"
+    proxy = await started(nursery, *rules)
+    backend = await proxy.upstream(A, behaviour=answer(200, b"short", HTML))
+    assert gunzip((await proxy.get("/files/a", headers=ACCEPTS)).body) == b"short"
+    assert (await proxy.get("/other", headers=ACCEPTS)).body == b"short"
     assert all(b"accept-encoding" not in each.headers for each in backend.requests)
 
 
 async def test_the_number_of_compressors_is_limited(nursery, autojump_clock, monkeypatch) -> None:
     monkeypatch.setattr(compression_filter, "MAX_CONCURRENT_RESPONSES", {ZSTD: 0, GZIP: 1})
-    harness = await started(nursery)
-    await harness.upstream(A, behaviour=answer(200, TEXT, HTML))
+    proxy = await started(nursery)
+    await proxy.upstream(A, behaviour=answer(200, TEXT, HTML))
     encodings: list[str | None] = []
 
     async def fetch() -> None:
-        encodings.append((await harness.get(headers=ACCEPTS)).header("content-encoding"))
+        encodings.append((await proxy.get(headers=ACCEPTS)).header("content-encoding"))
 
     async with trio.open_nursery() as both:
         both.start_soon(fetch)
@@ -196,14 +196,14 @@ async def test_a_proxy_without_zstd(nursery, autojump_clock, monkeypatch, caplog
     reports: list[tuple[str, str, str]] = []
     named = HeaderRule("HeaderPolicy a/named", 0, compression=Compression((ZSTD, GZIP)))
     by_default = HeaderRule("HeaderPolicy a/default", 0, compression=Compression())
-    harness = await started(nursery, named, by_default, on_problem=lambda *report: reports.append(report))
+    proxy = await started(nursery, named, by_default, on_problem=lambda *report: reports.append(report))
     assert reports == [("HeaderPolicy a/named", "compression", NO_ZSTD)]
     levels = [(record.levelname, record.getMessage().partition(":")[0]) for record in caplog.records]
     assert levels == [("WARNING", "HeaderPolicy a/named"), ("INFO", "HeaderPolicy a/default")]
-    await harness.upstream(A, behaviour=answer(200, TEXT, HTML))
-    got = await harness.get(headers=[(b"accept-encoding", b"gzip, zstd")])
+    await proxy.upstream(A, behaviour=answer(200, TEXT, HTML))
+    got = await proxy.get(headers=[(b"accept-encoding", b"gzip, zstd")])
     assert gunzip(got.body) == TEXT
-    harness.apply(gateway_to(A, version="2"))
+    proxy.apply(gateway_to(A, version="2"))
     await trio.sleep(60)
     assert reports[1:] == [("HeaderPolicy a/named", "compression", "")]
 
@@ -212,8 +212,8 @@ async def test_zstd_is_searched_once(nursery, autojump_clock, monkeypatch) -> No
     searches: list[None] = []
     monkeypatch.setattr(compression_filter, "find_zstd", lambda: searches.append(None))
     by_default = HeaderPolicies((HeaderRule("HeaderPolicy a/default", 0, compression=Compression()),))
-    harness = await started(nursery, *by_default.rules)
-    harness.apply(gateway(route(forward("c")), clusters=[cluster("c")], filters=(by_default,), version="2"))
+    proxy = await started(nursery, *by_default.rules)
+    proxy.apply(gateway(route(forward("c")), clusters=[cluster("c")], filters=(by_default,), version="2"))
     assert len(searches) == 1
 
 

@@ -55,9 +55,9 @@ async def test_a_yes_lets_the_request_go_on_and_a_no_is_the_answer(nursery, auto
     assert (first.method, first.target, first.authority, first.body) == (b"GET", b"/a?b=c", b"example.com", b"")
     assert first.headers.get(b"authorization") == b"Bearer x"
     assert b"cookie" not in first.headers
-    logged = (await at.rig.logs())[-1]
+    logged = (await at.proxy.logs())[-1]
     assert (logged["response_flags"], logged["response_code_details"]) == ("UAEX", "ext_authz_denied")
-    metrics = at.rig.metrics()
+    metrics = at.proxy.metrics()
     assert 'envoy_cluster_ext_authz_ok{cluster_name="app"} 1' in metrics
     assert 'envoy_cluster_ext_authz_denied{cluster_name="app"} 1' in metrics
 
@@ -122,11 +122,11 @@ async def test_without_an_answer(nursery, autojump_clock, behaviour, why, fail_o
     counted = 'envoy_cluster_ext_authz_failure_mode_allowed{cluster_name="app"} 1'
     if fail_open:
         assert got.body == b"app"
-        assert counted in at.rig.metrics()
+        assert counted in at.proxy.metrics()
         return
     assert (got.status, got.body) == (503, b"")
     assert why in (got.header("x-meshd-reason") or "")
-    assert (await at.rig.logs())[-1]["response_code_details"] == "ext_authz_error"
+    assert (await at.proxy.logs())[-1]["response_code_details"] == "ext_authz_error"
 
 
 @pytest.mark.parametrize(
@@ -160,19 +160,19 @@ async def test_a_question_that_was_lost_with_its_connection_is_asked_again(nurse
 
 async def test_a_client_that_goes_away_ends_the_question(nursery, autojump_clock) -> None:
     at = await with_service(nursery, ext_authz(), hang())
-    connection = await at.rig.network.connect(at.rig.address("virtualInbound"))
+    connection = await at.proxy.network.connect(at.proxy.address("virtualInbound"))
     await connection.send(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
     await trio.sleep(1)
     assert at.service.open == 1
     connection.abort(ConnectionLost("gone"))
     await trio.sleep(1)
     assert (at.service.open, at.app.requests) == (0, [])
-    assert active_requests(at.rig.engine) == 0
+    assert active_requests(at.proxy.engine) == 0
 
 
 async def test_a_partial_body_lets_the_rest_stream(nursery, autojump_clock) -> None:
     at = await with_service(nursery, ext_authz(max_body_size=3, partial_body=True))
-    client = await at.rig.client.connection(at.rig.address("virtualInbound"))
+    client = await at.proxy.client.connection(at.proxy.address("virtualInbound"))
     stream = client.open()
     await stream.send_head(RequestHead(b"POST", b"/", b"x", length=None), b"one", end=False)
     await trio.sleep(1)
@@ -195,9 +195,9 @@ async def test_a_grpc_caller_is_answered_in_its_own_way(nursery, autojump_clock)
 async def test_without_a_route(nursery, autojump_clock, unrouted) -> None:
     only = route(forward("app"), prefix="/a")
     snapshot = inbound(only, permissive=True, filters=(ext_authz(unrouted=unrouted),), endpoints={"auth": [AUTH]})
-    rig = await RunningProxy.start(nursery, snapshot)
-    authorizer = await rig.upstream(AUTH, "auth", answer(403))
-    got = await rig.client.get(rig.address("virtualInbound"), "/other")
+    proxy = await RunningProxy.start(nursery, snapshot)
+    authorizer = await proxy.upstream(AUTH, "auth", answer(403))
+    got = await proxy.client.get(proxy.address("virtualInbound"), "/other")
     assert (got.status, len(authorizer.requests)) == ((403, 1) if unrouted else (404, 0))
 
 
@@ -207,7 +207,7 @@ async def test_who_cannot_be_asked_denies(nursery, autojump_clock) -> None:
     got = await at.call(target="/admin")
     assert (got.status, got.body) == (403, b"RBAC: access denied")
     assert "there is no such provider" in (got.header("x-meshd-reason") or "")
-    assert "deny-due-to-bad-CUSTOM-action" in str((await at.rig.logs())[-1]["response_code_details"])
+    assert "deny-due-to-bad-CUSTOM-action" in str((await at.proxy.logs())[-1]["response_code_details"])
 
 
 async def test_the_authorizer_gets_all_values_but_no_hidden_or_forged_header(nursery, autojump_clock) -> None:
@@ -230,10 +230,10 @@ async def test_a_new_route_after_the_changes_of_the_authorizer(nursery, autojump
         clusters=["app", "auth"],
         endpoints={"app": [APP], "auth": [AUTH]},
     )
-    rig = await RunningProxy.start(nursery, snapshot)
-    await rig.upstream(APP, "app")
-    await rig.upstream(AUTH, "auth", answer(200, b"", [(b"x-user", b"ann")]))
-    assert (await rig.client.get(rig.address("virtualInbound"))).status == status
+    proxy = await RunningProxy.start(nursery, snapshot)
+    await proxy.upstream(APP, "app")
+    await proxy.upstream(AUTH, "auth", answer(200, b"", [(b"x-user", b"ann")]))
+    assert (await proxy.client.get(proxy.address("virtualInbound"))).status == status
 
 
 @pytest.mark.parametrize("marked", [False, True])
@@ -241,7 +241,7 @@ async def test_the_application_can_learn_of_a_failure(nursery, autojump_clock, m
     at = await with_service(nursery, ext_authz(fail_open=True, mark_failures=marked), answer(500))
     await at.call()
     assert (b"x-envoy-auth-failure-mode-allowed" in at.app.requests[0].headers) == marked
-    assert 'envoy_cluster_ext_authz_error{cluster_name="app"} 1' in at.rig.metrics()
+    assert 'envoy_cluster_ext_authz_error{cluster_name="app"} 1' in at.proxy.metrics()
 
 
 def test_only_the_own_port_of_the_provider_is_not_checked() -> None:
@@ -261,7 +261,7 @@ async def test_the_settings_of_an_envoy_filter(nursery, autojump_clock) -> None:
     await at.call(headers=SENT)
     assert at.service.requests[0].target == b"/check"
     assert at.app.requests[0].headers.get_all(b"x-up") == [b"client", b"a"]
-    assert await at.rig.logs() == [{"noted": '{"x-user":"ann"}'}]
+    assert await at.proxy.logs() == [{"noted": '{"x-user":"ann"}'}]
     got = await at.call()
     assert (got.header("x-envoy-auth-headers-to-remove"), got.header("content-type")) == (None, "text/html")
     assert b"inner" not in b"".join(got.headers.get_all(b"x-meshd-reason"))

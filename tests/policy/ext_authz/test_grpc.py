@@ -98,7 +98,7 @@ async def test_what_it_tells_the_log(nursery, autojump_clock) -> None:
     form = '{"user": "%DYNAMIC_METADATA(envoy.filters.http.ext_authz:user)%"}'
     at = await with_service(nursery, SETTINGS, say(message), log=AccessLog(encoding="JSON", format=form))
     assert (await at.call()).status == 200
-    assert await at.rig.logs() == [{"user": "ann"}]
+    assert await at.proxy.logs() == [{"user": "ann"}]
 
 
 async def test_another_path_host_and_method(nursery, autojump_clock) -> None:
@@ -138,7 +138,7 @@ async def test_other_answers(nursery, autojump_clock, behaviour, status, body, d
     assert (got.status, got.body, got.at <= 2.0) == (status, body, True)
     if body == b"who?":
         assert got.headers.get_all(b"x-n") == [b"1", b"2"]
-    assert (await at.rig.logs())[-1]["response_code_details"] == detail
+    assert (await at.proxy.logs())[-1]["response_code_details"] == detail
 
 
 NO = M.CheckResponse(status=M.Status(code=7))
@@ -162,13 +162,13 @@ async def test_connections(nursery, autojump_clock, behaviour, fail_open, asked,
     chain = FilterChain("tcp", filters=(asks,), tcp=TcpProxy((("app", 1),)))
     listener = Listener("0.0.0.0_80", 80, Direction.GATEWAY, (chain,))
     places = {"app": [APP], "auth": [AUTH]}
-    rig = await RunningProxy.start(nursery, assemble((listener,), (), ["app", cluster("auth", http2=True)], places))
-    await rig.upstream(APP, "app")
-    authorizer = await rig.upstream(AUTH, "auth", behaviour)
+    proxy = await RunningProxy.start(nursery, assemble((listener,), (), ["app", cluster("auth", http2=True)], places))
+    await proxy.upstream(APP, "app")
+    authorizer = await proxy.upstream(AUTH, "auth", behaviour)
     try:
-        assert (await rig.get()).body == b"app"
+        assert (await proxy.get()).body == b"app"
         assert passes
     except MeshdError:
         assert not passes
     attributes = [M.CheckRequest.FromString(each.body[5:]).attributes for each in authorizer.requests]
-    assert [each.destination.address.socket_address.port_value for each in attributes] == [rig.address().port] * asked
+    assert [each.destination.address.socket_address.port_value for each in attributes] == [proxy.address().port] * asked

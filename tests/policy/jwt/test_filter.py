@@ -67,7 +67,6 @@ def test_every_algorithm(algorithm: str) -> None:
 
 MISMATCH = "Jwks doesn't have key to match kid or alg from Jwt"
 FORM = "Jwt is not in the form of Header.Payload.Signature with two dots and 3 sections"
-PUBLIC = KEY.jwk["x"]
 
 
 @pytest.mark.parametrize(

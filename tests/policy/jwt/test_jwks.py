@@ -34,46 +34,46 @@ async def start(
     )
     claims = (HeaderMatch("[groups]", StringMatch(MatchKind.EXACT, "admin")),)
     routes = (route(forward("b"), match=RouteMatch(claims=claims)), route(forward("a")))
-    harness = await RunningProxy.start(nursery, gateway(*routes, endpoints={"a": [A], "b": [B]}, filters=(rules,)))
-    await harness.upstream(A)
-    await harness.upstream(B)
-    return harness, await harness.upstream(ISSUER, behaviour=behaviour)
+    proxy = await RunningProxy.start(nursery, gateway(*routes, endpoints={"a": [A], "b": [B]}, filters=(rules,)))
+    await proxy.upstream(A)
+    await proxy.upstream(B)
+    return proxy, await proxy.upstream(ISSUER, behaviour=behaviour)
 
 
-async def ask(harness: RunningProxy, signer: Signer, **claims: object) -> tuple[int, bytes]:
+async def ask(proxy: RunningProxy, signer: Signer, **claims: object) -> tuple[int, bytes]:
     token = signer.token(iss="http://10.0.0.9/", **claims)
-    got = await harness.get("/", headers=[(b"authorization", f"Bearer {token}".encode())])
+    got = await proxy.get("/", headers=[(b"authorization", f"Bearer {token}".encode())])
     return got.status, got.body
 
 
 async def test_keys_are_fetched_once_and_claims_choose_the_route(nursery, autojump_clock):
     signer = Signer()
-    harness, issuer = await start(nursery, behaviour=keys(signer))
-    assert (await harness.get()).status == 200
+    proxy, issuer = await start(nursery, behaviour=keys(signer))
+    assert (await proxy.get()).status == 200
     assert not issuer.requests, "nobody had a token yet"
     answers: list[tuple[int, bytes]] = []
 
     async def one() -> None:
-        answers.append(await ask(harness, signer))
+        answers.append(await ask(proxy, signer))
 
     async with trio.open_nursery() as callers:
         for _ in range(5):
             callers.start_soon(one)
     assert answers == [(200, A.encode())] * 5
-    assert await ask(harness, signer, groups=["x", "admin"]) == (200, B.encode())
+    assert await ask(proxy, signer, groups=["x", "admin"]) == (200, B.encode())
     assert [request.target for request in issuer.requests] == [b"/keys"]
 
 
 @pytest.mark.slow
 async def test_keys_are_renewed_in_time_and_outlive_their_issuer(nursery, autojump_clock):
     signer = Signer()
-    harness, issuer = await start(nursery, behaviour=keys(signer))
-    assert (await ask(harness, signer))[0] == 200
+    proxy, issuer = await start(nursery, behaviour=keys(signer))
+    assert (await ask(proxy, signer))[0] == 200
     issuer.default = hang()
     for minutes in range(1, 60):
         await trio.sleep(60)
         began = trio.current_time()
-        assert (await ask(harness, signer, minutes=minutes))[0] == 200
+        assert (await ask(proxy, signer, minutes=minutes))[0] == 200
         assert trio.current_time() - began < 1, "nobody waits for keys that are to be renewed"
     assert len(issuer.requests) > 10
 
@@ -81,13 +81,13 @@ async def test_keys_are_renewed_in_time_and_outlive_their_issuer(nursery, autoju
 @pytest.mark.parametrize("behaviour", [answer(500), answer(200, b"[]"), answer(200, b"<html>"), hang()])
 async def test_without_keys_no_token_is_good(nursery, autojump_clock, behaviour):
     signer = Signer()
-    harness, issuer = await start(nursery, behaviour=behaviour)
+    proxy, issuer = await start(nursery, behaviour=behaviour)
     began = trio.current_time()
-    assert await ask(harness, signer) == (401, FAILED)
+    assert await ask(proxy, signer) == (401, FAILED)
     assert trio.current_time() - began <= 5
     issuer.default = keys(signer)
     await trio.sleep(2)
-    assert (await ask(harness, signer))[0] == 200
+    assert (await ask(proxy, signer))[0] == 200
 
 
 KEYS_URL = {"jwks_uri": "http://10.0.0.9/there"}
@@ -107,9 +107,9 @@ KEYS_URL = {"jwks_uri": "http://10.0.0.9/there"}
 )
 async def test_the_document_of_the_issuer_names_its_keys(nursery, autojump_clock, caplog, document, problem):
     signer = Signer()
-    harness, issuer = await start(nursery, behaviour=keys(signer), url="")
+    proxy, issuer = await start(nursery, behaviour=keys(signer), url="")
     issuer.script(answer(200, json.dumps(document).encode()))
-    assert (await ask(harness, signer))[0] == (401 if problem else 200)
+    assert (await ask(proxy, signer))[0] == (401 if problem else 200)
     targets = [b"/.well-known/openid-configuration"] + ([] if problem else [b"/there"])
     assert [request.target for request in issuer.requests] == targets
     assert [problem in each.reason for each in caplog.records if each.name.endswith("jwks")] == [True] * bool(problem)
@@ -118,10 +118,10 @@ async def test_the_document_of_the_issuer_names_its_keys(nursery, autojump_clock
 @pytest.mark.parametrize("works", [True, False])
 async def test_metrics_show_the_outcome_and_no_connection_stays(nursery, autojump_clock, works):
     signer = Signer()
-    harness, issuer = await start(nursery, behaviour=keys(signer) if works else answer(200, b"[]"))
-    await ask(harness, signer)
+    proxy, issuer = await start(nursery, behaviour=keys(signer) if works else answer(200, b"[]"))
+    await ask(proxy, signer)
     await trio.sleep(OUTAGE_DELAY + 2)
-    metrics = harness.metrics()
+    metrics = proxy.metrics()
     assert f'outcome="{"answered" if works else "failed"}"}} 1' in metrics
     assert ('meshd_dependency_down{dependency="the keys of http://10.0.0.9/"} 1' in metrics) != works
     assert issuer.open == 0

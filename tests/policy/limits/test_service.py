@@ -98,8 +98,8 @@ async def test_too_many(nursery, autojump_clock) -> None:
     assert got.header("x-meshd-reason") == (
         "RL; RateLimit default/shop: the rate limit service at counter.test reported a reached limit"
     )
-    assert (await at.rig.logs())[0]["detail"] == "request_rate_limited"
-    metrics = at.rig.metrics()
+    assert (await at.proxy.logs())[0]["detail"] == "request_rate_limited"
+    metrics = at.proxy.metrics()
     assert 'envoy_cluster_ratelimit_over_limit{cluster_name="app"} 1' in metrics
     assert 'meshd_rate_limited_requests_total{policy="default/shop"} 1' in metrics
 
@@ -122,7 +122,7 @@ async def test_headers_both_ways_and_what_is_left(nursery, autojump_clock) -> No
     left = [got.header(f"x-ratelimit-{name}") for name in ("limit", "remaining", "reset")]
     assert left == ['1000, 10;w=1;name="per-ip", 1000;w=3600', "4", "1800"]
     assert (await at.call()).status == 200
-    assert [each["told"] for each in await at.rig.logs()] == [None, '{"tier":"gold"}']
+    assert [each["told"] for each in await at.proxy.logs()] == [None, '{"tier":"gold"}']
 
 
 @pytest.mark.parametrize(
@@ -143,10 +143,10 @@ async def test_without_an_answer_requests_go_on_or_not(
     at = await start(nursery, attrs.evolve(SETTINGS, failure_deny=deny), behaviour)
     began = trio.current_time()
     got = await at.call()
-    (logged,) = await at.rig.logs()
+    (logged,) = await at.proxy.logs()
     assert (got.status, got.body, logged["flags"]) == expected
     assert trio.current_time() - began < 0.05
-    metrics = at.rig.metrics()
+    metrics = at.proxy.metrics()
     assert 'envoy_cluster_ratelimit_error{cluster_name="app"} 1' in metrics
     assert ('envoy_cluster_ratelimit_failure_mode_allowed{cluster_name="app"} 1' in metrics) is not deny
 
@@ -158,9 +158,9 @@ async def test_a_dry_run_asks_and_refuses_nobody(nursery, autojump_clock) -> Non
     )
     got = [await at.call() for _ in range(3)]
     assert [(each.status, each.header("x-new")) for each in got] == [(200, None)] * 3
-    told = [json.loads(str(each["told"] or "null")) for each in await at.rig.logs()]
+    told = [json.loads(str(each["told"] or "null")) for each in await at.proxy.logs()]
     assert told == [{"dry_run_result": "denied", "dry_run_policy": "default/shop"}, {"dry_run_result": "allowed"}, None]
-    assert 'dry_run_requests_total{policy="default/shop",result="denied"} 1' in at.rig.metrics()
+    assert 'dry_run_requests_total{policy="default/shop",result="denied"} 1' in at.proxy.metrics()
 
 
 def test_an_explanation_says_what_would_be_asked() -> None:

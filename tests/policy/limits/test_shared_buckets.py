@@ -16,7 +16,7 @@ from tests.support.mesh.filters import LIMIT, limiter
 
 
 @attrs.frozen
-class One:
+class Worker:
     """One of several processes (``Processes``)."""
 
     notes: SharedNotes
@@ -28,7 +28,7 @@ def processes(count: int, *limits: RateLimit) -> list[RateLimiter]:
     books = [
         SharedNotes(memory, 0, WorkerPosition(index, count), ahead=1000.0 - 17.0 * index) for index in range(count)
     ]
-    return [limiter(*limits, processes=One(book)) for book in books]
+    return [limiter(*limits, processes=Worker(book)) for book in books]
 
 
 def ask(items: list[RateLimiter], which: int, at: float, **of: str) -> bool:

@@ -17,7 +17,7 @@ from tests.support.mesh.engine import RunningProxy
 
 BACKEND, LISTS = "10.0.0.1:9080", "10.0.0.9:80"
 ME = b"127.0.0.1\n"
-"""Whoever asks the harness."""
+"""The address of the client."""
 NAMED = 'of="AccessList default/blocked",list="http://10.0.0.9/blocked"'
 
 
@@ -29,11 +29,11 @@ def blocked(*, refresh: float = 60.0, **more: object) -> AccessLists:
 async def start(
     nursery: trio.Nursery, behaviour: Behaviour, lists: AccessLists | None = None
 ) -> tuple[RunningProxy, FakeUpstream]:
-    harness = await RunningProxy.start(nursery)
-    await harness.upstream(BACKEND)
-    server = await harness.upstream(LISTS, behaviour=behaviour)
-    harness.apply(with_lists(lists or blocked()))
-    return harness, server
+    proxy = await RunningProxy.start(nursery)
+    await proxy.upstream(BACKEND)
+    server = await proxy.upstream(LISTS, behaviour=behaviour)
+    proxy.apply(with_lists(lists or blocked()))
+    return proxy, server
 
 
 def with_lists(lists: AccessLists):
@@ -41,21 +41,21 @@ def with_lists(lists: AccessLists):
 
 
 async def test_it_is_loaded_before_the_first_request_which_waits_for_it(nursery, autojump_clock):
-    harness, server = await start(nursery, answer(200, ME))
-    assert (await harness.get()).status == 403
+    proxy, server = await start(nursery, answer(200, ME))
+    assert (await proxy.get()).status == 403
     await trio.sleep(600)
     assert 9 <= len(server.requests) <= 12, "every minute, whether anybody comes or not"
-    assert f"meshd_list_entries{{{NAMED}}} 1" in harness.metrics()
+    assert f"meshd_list_entries{{{NAMED}}} 1" in proxy.metrics()
 
 
 async def test_what_has_not_changed_is_not_sent_again(nursery, autojump_clock):
-    harness, server = await start(nursery, answer(200, ME, ((b"etag", b'"1"'),)))
-    assert (await harness.get()).status == 403
+    proxy, server = await start(nursery, answer(200, ME, ((b"etag", b'"1"'),)))
+    assert (await proxy.get()).status == 403
     server.default = answer(304)
     await trio.sleep(70)
     assert server.requests[-1].headers.get(b"if-none-match") == b'"1"'
-    assert (await harness.get()).status == 403
-    assert f'meshd_list_loads_total{{{NAMED},outcome="unchanged"}} 1' in harness.metrics()
+    assert (await proxy.get()).status == 403
+    assert f'meshd_list_loads_total{{{NAMED},outcome="unchanged"}} 1' in proxy.metrics()
 
 
 BAD = {
@@ -76,48 +76,48 @@ async def test_a_bad_answer_is_told_and_what_was_good_stays(
     nursery, autojump_clock, caplog, monkeypatch, behaviour, said
 ):
     monkeypatch.setattr(loader, "LIMITS", attrs.evolve(loader.LIMITS, body=1000))
-    harness, server = await start(nursery, answer(200, ME))
-    assert (await harness.get()).status == 403
+    proxy, server = await start(nursery, answer(200, ME))
+    assert (await proxy.get()).status == 403
     server.default = behaviour
     await trio.sleep(120)
-    assert (await harness.get()).status == 403
+    assert (await proxy.get()).status == 403
     (record,) = [each for each in caplog.records if each.levelno == logging.ERROR]
     assert record.message == "cannot load a list; the previous list remains active"
     assert record.of == "AccessList default/blocked"
     assert said in record.error
     assert "key=1" not in record.error
-    assert f'meshd_list_loads_total{{{NAMED},outcome="failed"}}' in harness.metrics()
+    assert f'meshd_list_loads_total{{{NAMED},outcome="failed"}}' in proxy.metrics()
     server.default = answer(200, b"192.0.2.1\n")
     await trio.sleep(70)
-    assert (await harness.get()).status == 200
+    assert (await proxy.get()).status == 200
 
 
 @pytest.mark.parametrize("allows", [False, True])
 @pytest.mark.parametrize("fail_open", [False, True])
 async def test_a_list_that_was_never_loaded(nursery, autojump_clock, allows, fail_open):
-    harness, server = await start(nursery, hang(), blocked(allows=allows, fail_open=fail_open))
+    proxy, server = await start(nursery, hang(), blocked(allows=allows, fail_open=fail_open))
     began = trio.current_time()
-    assert (await harness.get()).status == (200 if fail_open else 403)
+    assert (await proxy.get()).status == (200 if fail_open else 403)
     assert trio.current_time() - began == pytest.approx(5, abs=0.1)
-    assert (await harness.get()).status == (200 if fail_open else 403)
+    assert (await proxy.get()).status == (200 if fail_open else 403)
     assert trio.current_time() - began == pytest.approx(5, abs=0.1), "nobody else waits"
     server.default = answer(200, ME)
     await trio.sleep(30)
-    assert (await harness.get()).status == (200 if allows else 403)
+    assert (await proxy.get()).status == (200 if allows else 403)
 
 
 async def test_another_configuration_keeps_what_was_loaded(nursery, autojump_clock):
-    harness, server = await start(nursery, answer(200, ME))
-    assert (await harness.get()).status == 403
+    proxy, server = await start(nursery, answer(200, ME))
+    assert (await proxy.get()).status == 403
     server.default = answer(500)
-    harness.apply(with_lists(blocked(refresh=5)))
-    assert (await harness.get()).status == 403
-    harness.apply(gateway(route(forward("a")), endpoints={"a": [BACKEND]}))
+    proxy.apply(with_lists(blocked(refresh=5)))
+    assert (await proxy.get()).status == 403
+    proxy.apply(gateway(route(forward("a")), endpoints={"a": [BACKEND]}))
     await trio.sleep(700)
     asked = len(server.requests)
     await trio.sleep(300)
     assert len(server.requests) == asked, "nobody names it any more"
-    assert f"meshd_list_entries{{{NAMED}}} 0" in harness.metrics()
+    assert f"meshd_list_entries{{{NAMED}}} 0" in proxy.metrics()
 
 
 async def test_errands_survive_a_bug_and_end_when_told(nursery, autojump_clock, caplog):

@@ -95,7 +95,7 @@ def settings_of(request: Any) -> Any:
     return PARAMS.FromString(request.adapter_config.value)
 
 
-def town(mesh: Mesh, decide: Callable[[Any], Any] = look_up, *, ours: bool = True) -> list[Any]:
+def with_adapter(mesh: Mesh, decide: Callable[[Any], Any] = look_up, *, ours: bool = True) -> list[Any]:
     """A mesh with the program; returns what it is asked."""
     asked: list[Any] = []
 
@@ -122,7 +122,7 @@ async def test_what_a_program_gives_back_becomes_a_header(mesh: Mesh, ours: bool
     if not ours:
         samples = ("keyval-template.yaml", "keyval.yaml")
         mesh.load(*(corpus_path(f"istio-1.4.0/samples/httpbin/policy/{each}") for each in samples))
-    asked = town(mesh, ours=ours)
+    asked = with_adapter(mesh, ours=ours)
     answer = await get(mesh, "jason")
     assert (answer.status, answer.headers["x-known-as"]) == (200, "admin")
     (seen,) = mesh.services["httpbin"].requests
@@ -134,7 +134,7 @@ async def test_what_a_program_gives_back_becomes_a_header(mesh: Mesh, ours: bool
 
 
 async def test_answers_are_kept_as_long_as_they_say(mesh: Mesh) -> None:
-    asked = town(mesh)
+    asked = with_adapter(mesh)
     for _ in range(3):
         assert (await get(mesh, "jason")).status == 200
     assert len(asked) == 1
@@ -154,14 +154,14 @@ async def test_uses_are_counted(mesh: Mesh) -> None:
         answer.result.valid_use_count = 2
         return answer
 
-    asked = town(mesh, twice)
+    asked = with_adapter(mesh, twice)
     for _ in range(5):
         await get(mesh, "jason")
     assert len(asked) == 3
 
 
 async def test_without_an_answer_nobody_passes(mesh: Mesh, caplog: pytest.LogCaptureFixture) -> None:
-    town(mesh, lambda _: None)
+    with_adapter(mesh, lambda _: None)
     answer = await get(mesh, "jason")
     assert (answer.status, answer.body) == (503, b"UNAVAILABLE")
     assert "keyval.handler.istio-system of rule istio-system/keyval at keyval:9070 did not respond" in answer.reason
@@ -177,7 +177,7 @@ MESH = resource("ConfigMap", "istio", '{mesh: "policyCheckFailOpen: true"}', nam
 
 async def test_policies_may_fail_open(mesh: Mesh) -> None:
     mesh.apply(MESH)
-    town(mesh, lambda _: None)
+    with_adapter(mesh, lambda _: None)
     assert (await get(mesh, "jason")).status == 200
     (seen,) = mesh.services["httpbin"].requests
     assert "user-group" not in seen.headers
@@ -197,7 +197,7 @@ spec:
 
 
 async def test_a_gateway_routes_by_what_a_rule_has_made_of_the_path(mesh: Mesh) -> None:
-    town(mesh)
+    with_adapter(mesh)
     mesh.apply(REROUTE)
     gateway = mesh.gateway()
     mesh.apply(HTTPBIN_GATEWAY)
@@ -316,15 +316,13 @@ async def test_a_program_outside_the_mesh_is_found_by_its_name(nursery: trio.Nur
         ),
         GATEWAY,
     )
-    harness = await RunningProxy.start(
-        nursery, snapshot, resolver=StaticResolver({"adapter.example.com": ("10.0.0.9",)})
-    )
-    httpbin = await harness.upstream("10.0.0.1:80", "httpbin")
+    proxy = await RunningProxy.start(nursery, snapshot, resolver=StaticResolver({"adapter.example.com": ("10.0.0.9",)}))
+    httpbin = await proxy.upstream("10.0.0.1:80", "httpbin")
     answer = RESPONSE()
     answer.output.value = "admin"
     response = fakes.answer(200, frame(answer.SerializeToString()), GRPC, trailers=[(b"grpc-status", b"0")])
-    adapter = await harness.upstream("10.0.0.9:9070", "adapter", response)
-    assert (await harness.client.get(harness.address("0.0.0.0_80"), "/headers")).status == 200
+    adapter = await proxy.upstream("10.0.0.9:9070", "adapter", response)
+    assert (await proxy.client.get(proxy.address("0.0.0.0_80"), "/headers")).status == 200
     (asked,), (seen,) = adapter.requests, httpbin.requests
     assert (asked.target, asked.authority) == (KEYVAL.method.encode(), b"adapter.example.com:9070")
     assert (asked.version, asked.headers.get(b"grpc-timeout")) == ("HTTP/2", b"2000m")

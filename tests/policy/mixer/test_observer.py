@@ -124,7 +124,7 @@ spec: {actions: [{handler: log.stdio, instances: [newlog.logentry]}]}
 """
 
 
-async def logging_rig(nursery: trio.Nursery, snapshot: Snapshot, *texts: str) -> RunningProxy:
+async def logging_proxy(nursery: trio.Nursery, snapshot: Snapshot, *texts: str) -> RunningProxy:
     """A proxy whose log has only what these documents want there."""
     reports = compiled("---".join(texts)).telemetry.mixer
     assert reports is not None
@@ -134,12 +134,12 @@ async def logging_rig(nursery: trio.Nursery, snapshot: Snapshot, *texts: str) ->
 
 async def test_lines_in_the_log(nursery: trio.Nursery, autojump_clock: object) -> None:
     snapshot = gateway(route(forward("app")), endpoints={"app": [APP]})
-    harness = await logging_rig(nursery, snapshot, LOG)
-    upstream = await harness.upstream(APP, "app")
+    proxy = await logging_proxy(nursery, snapshot, LOG)
+    upstream = await proxy.upstream(APP, "app")
     upstream.script(answer(200), answer(404, b"none"))
-    await harness.get("/fine")
-    await harness.get("/none")
-    (line,) = await harness.logs()
+    await proxy.get("/fine")
+    await proxy.get("/none")
+    (line,) = await proxy.logs()
     assert line["time"].startswith("2027-01-15T08:00:0")
     del line["time"]
     assert list(line.items()) == [
@@ -173,13 +173,13 @@ spec: {match: context.protocol == "tcp", actions: [{handler: log, instances: [se
 
 
 async def test_connections_of_opaque_bytes(nursery: trio.Nursery, autojump_clock: object) -> None:
-    harness = await logging_rig(nursery, tcp(("app", 1), endpoints={"app": [APP]}), BYTES)
-    await harness.upstream(APP, "app")
-    assert (await harness.get()).status == 200
-    await harness.engine.drain(0.1)
+    proxy = await logging_proxy(nursery, tcp(("app", 1), endpoints={"app": [APP]}), BYTES)
+    await proxy.upstream(APP, "app")
+    assert (await proxy.get()).status == 200
+    await proxy.engine.drain(0.1)
     await trio.sleep(1)
-    await harness.log_writer.flush()
-    moment, level, instance, values = harness.sink.data.decode().split("\t")
+    await proxy.log_writer.flush()
+    moment, level, instance, values = proxy.sink.data.decode().split("\t")
     assert (moment[-1], level, instance) == ("Z", "info", "sent.metric.default")
     labels = json.loads(values)
     assert labels["value"] > 0

@@ -44,14 +44,12 @@ async def keep(connection: Connection, upstream: RawUpstream) -> None:
 async def test_istios_sample(nursery: trio.Nursery, autojump_clock: object) -> None:
     sample = corpus_path("istio-1.4.0/samples/bookinfo/telemetry/fluentd-istio.yaml").read_text()
     snapshot = compiled(f"{sample}---\n{HTTPBIN_GATEWAY}---\n{HTTPBIN_ENTRY}", GATEWAY)
-    harness = await RunningProxy.start(
-        nursery, snapshot, resolver=StaticResolver({"fluentd-es.logging": ("10.0.0.9",)})
-    )
-    await harness.upstream("10.0.0.1:80", "httpbin")
+    proxy = await RunningProxy.start(nursery, snapshot, resolver=StaticResolver({"fluentd-es.logging": ("10.0.0.9",)}))
+    await proxy.upstream("10.0.0.1:80", "httpbin")
     fluentd = RawUpstream(keep)
-    await nursery.start(fluentd.run, harness.network, Address("10.0.0.9", 24224))
+    await nursery.start(fluentd.run, proxy.network, Address("10.0.0.9", 24224))
     for _ in range(2):
-        assert (await harness.client.get(harness.address("0.0.0.0_80"), "/headers")).status == 200
+        assert (await proxy.client.get(proxy.address("0.0.0.0_80"), "/headers")).status == 200
     await trio.sleep(3)
     record = {
         "destination": "unknown",
@@ -69,11 +67,9 @@ async def test_istios_sample(nursery: trio.Nursery, autojump_clock: object) -> N
 async def test_a_fluentd_that_is_not_there_holds_nobody_up(nursery: trio.Nursery, autojump_clock: object) -> None:
     sample = corpus_path("istio-1.4.0/samples/bookinfo/telemetry/fluentd-istio-crd.yaml").read_text()
     snapshot = compiled(f"{sample}---\n{HTTPBIN_GATEWAY}---\n{HTTPBIN_ENTRY}", GATEWAY)
-    harness = await RunningProxy.start(
-        nursery, snapshot, resolver=StaticResolver({"fluentd-es.logging": ("10.0.0.9",)})
-    )
-    await harness.upstream("10.0.0.1:80", "httpbin")
-    assert (await harness.client.get(harness.address("0.0.0.0_80"), "/headers")).status == 200
+    proxy = await RunningProxy.start(nursery, snapshot, resolver=StaticResolver({"fluentd-es.logging": ("10.0.0.9",)}))
+    await proxy.upstream("10.0.0.1:80", "httpbin")
+    assert (await proxy.client.get(proxy.address("0.0.0.0_80"), "/headers")).status == 200
     await trio.sleep(70)
     lost = 'meshd_mixer_reports_dropped_total{rule="istio-system/newlogtofluentd",handler="handler.fluentd.istio-system"} 1'
-    assert lost in harness.metrics()
+    assert lost in proxy.metrics()

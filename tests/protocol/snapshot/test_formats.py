@@ -133,11 +133,6 @@ class Whole:
     quota: int = 0
 
 
-@attrs.frozen
-class Strict:
-    side: Old | Fancy
-
-
 NEW = (
     Feature("fancy things", 2, "Fancy", "Whole.hashing", protects=False),
     Feature("blue", 2, "Colour.BLUE", protects=False),

@@ -30,11 +30,11 @@ class Console:
     """An engine with its admin port, and what was asked of the process."""
 
     async def start(self, nursery) -> Console:
-        self.harness = await RunningProxy.start(nursery, gateway_to(A, version="v7"))
+        self.proxy = await RunningProxy.start(nursery, gateway_to(A, version="v7"))
         self.quit = False
         self.level = ""
         self.reason = ""
-        engine = self.harness.engine
+        engine = self.proxy.engine
         admin = Admin(
             engine,
             IdentityHolder(IDENTITY),
@@ -43,10 +43,10 @@ class Console:
             set_level=self._level,
             ready=lambda: engine.ready.reason or self.reason,
         )
-        network, timers = self.harness.network, self.harness.timers
+        network, timers = self.proxy.network, self.proxy.timers
         await nursery.start(admin.server(timers).serve, network.listen(ADMIN))
         await nursery.start(health_server(lambda: self.reason, timers).serve, network.listen(Address("", 15021)))
-        await nursery.start(metrics_server(self.harness.registry, timers).serve, network.listen(Address("", 15090)))
+        await nursery.start(metrics_server(self.proxy.registry, timers).serve, network.listen(Address("", 15090)))
         return self
 
     def _quit(self) -> None:
@@ -56,7 +56,7 @@ class Console:
         self.level = level
 
     async def get(self, target: str, *, method: str = "GET", host: str = "localhost:15000", **more: object):
-        return await self.harness.client.request(ADMIN, method, target, host=host, **more)
+        return await self.proxy.client.request(ADMIN, method, target, host=host, **more)
 
 
 async def test_ready_or_why_not(nursery, autojump_clock):
@@ -94,8 +94,8 @@ async def test_certificates(nursery, autojump_clock):
 
 async def test_clusters_as_text_and_as_json(nursery, autojump_clock):
     console = await Console().start(nursery)
-    await console.harness.upstream(A, behaviour=answer(500))
-    await console.harness.get()
+    await console.proxy.upstream(A, behaviour=answer(500))
+    await console.proxy.get()
     text = (await console.get("/clusters")).body.decode()
     assert f"c::{A}::rq_total::1\n" in text
     assert f"c::{A}::rq_error::1\n" in text
@@ -109,9 +109,9 @@ async def test_clusters_say_who_is_ejected_why_and_until_when(nursery, autojump_
     console = await Console().start(nursery)
     detection = OutlierDetection(consecutive_5xx=2, max_ejection_percent=100)
     clusters = [cluster("c", outlier_detection=detection)]
-    console.harness.apply(gateway(route(forward("c")), clusters=clusters, endpoints={"c": [A]}))
+    console.proxy.apply(gateway(route(forward("c")), clusters=clusters, endpoints={"c": [A]}))
     for _ in range(2):
-        await console.harness.get()
+        await console.proxy.get()
     until = utc_text(EPOCH + 130)
     text = (await console.get("/clusters")).body.decode()
     assert f"c::{A}::health_flags::/failed_outlier_check\n" in text
@@ -125,10 +125,10 @@ async def test_clusters_say_who_is_ejected_why_and_until_when(nursery, autojump_
 async def test_all_connections_of_a_host_are_shown(nursery, autojump_clock):
     console = await Console().start(nursery)
     both = cluster("c", client_protocol=True)
-    console.harness.apply(gateway(route(forward("c")), clusters=[both], endpoints={"c": [A]}, version="2"))
-    await console.harness.upstream(A)
-    await console.harness.get()
-    await console.harness.get(http2=True)
+    console.proxy.apply(gateway(route(forward("c")), clusters=[both], endpoints={"c": [A]}, version="2"))
+    await console.proxy.upstream(A)
+    await console.proxy.get()
+    await console.proxy.get(http2=True)
     assert f"c::{A}::cx_active::2\n" in (await console.get("/clusters")).body.decode()
     (shown,) = json.loads((await console.get("/clusters?format=json")).body)["clusters"]
     assert [host["connections"] for host in shown["hosts"]] == [2]
@@ -137,19 +137,19 @@ async def test_all_connections_of_a_host_are_shown(nursery, autojump_clock):
 async def test_circuit_breakers_that_are_open(nursery, autojump_clock):
     console = await Console().start(nursery)
     limited = cluster("c", max_connections=1, max_pending_requests=1)
-    console.harness.apply(
+    console.proxy.apply(
         gateway(route(forward("c")), clusters=[limited, cluster("d")], endpoints={"c": [A]}, version="2")
     )
-    await console.harness.upstream(A, behaviour=hang())
+    await console.proxy.upstream(A, behaviour=hang())
     shown = (await console.get("/clusters")).body.decode()
     assert "c::default_priority::max_connections::1\nc::default_priority::max_pending_requests::1\n" in shown
     assert "d::default_priority::max_connections::4294967295\n" in shown
     assert "_open::1\n" not in shown
     async with trio.open_nursery() as asking:
         for _ in range(2):
-            asking.start_soon(console.harness.get)
+            asking.start_soon(console.proxy.get)
             await trio.testing.wait_all_tasks_blocked()
-        assert (await console.harness.get()).status == 503
+        assert (await console.proxy.get()).status == 503
         shown = (await console.get("/clusters")).body.decode()
         assert [line for line in shown.splitlines() if "_open::1" in line] == [
             "c::default_priority::cx_open::1",
@@ -157,7 +157,7 @@ async def test_circuit_breakers_that_are_open(nursery, autojump_clock):
         ]
         (first, *_) = json.loads((await console.get("/clusters?format=json")).body)["clusters"]
         assert first["circuit_breakers"]["cx_open"]
-        metrics = console.harness.metrics()
+        metrics = console.proxy.metrics()
         assert 'envoy_cluster_circuit_breakers_default_rq_pending_open{cluster_name="c"} 1\n' in metrics
         assert "rq_retry_open" not in metrics
         assert 'envoy_cluster_upstream_rq_pending_overflow{cluster_name="c"} 1\n' in metrics
@@ -174,10 +174,10 @@ async def test_listeners(nursery, autojump_clock):
 
 async def test_metrics_on_both_ports(nursery, autojump_clock):
     console = await Console().start(nursery)
-    await console.harness.upstream(A)
-    await console.harness.get()
+    await console.proxy.upstream(A)
+    await console.proxy.get()
     one = await console.get("/stats/prometheus")
-    other = await console.harness.client.get(Address("127.0.0.1", 15090), "/stats/prometheus", host="anyone:1")
+    other = await console.proxy.client.get(Address("127.0.0.1", 15090), "/stats/prometheus", host="anyone:1")
     for got in (one, other):
         assert b"istio_requests_total{" in got.body
         assert (got.header("content-type") or "").startswith("text/plain; version=0.0.4")
@@ -186,9 +186,9 @@ async def test_metrics_on_both_ports(nursery, autojump_clock):
 async def test_health_is_for_anyone(nursery, autojump_clock):
     console = await Console().start(nursery)
     at = Address("127.0.0.1", 15021)
-    assert (await console.harness.client.get(at, "/healthz/ready", host="10.1.2.3:15021")).status == 200
+    assert (await console.proxy.client.get(at, "/healthz/ready", host="10.1.2.3:15021")).status == 200
     console.reason = "draining"
-    assert (await console.harness.client.get(at, "/healthz/ready")).status == 503
+    assert (await console.proxy.client.get(at, "/healthz/ready")).status == 503
 
 
 @pytest.mark.parametrize("path", ["/drain", "/quitquitquit", "/logging?level=debug"])
@@ -198,7 +198,7 @@ async def test_changes_need_post(nursery, autojump_clock, path):
     assert (got.status, got.headers.get(b"allow")) == (405, b"POST")
     assert not console.quit
     assert console.level == ""
-    assert console.harness.engine.ready
+    assert console.proxy.engine.ready
 
 
 async def test_looking_needs_get(nursery, autojump_clock):
@@ -242,7 +242,7 @@ async def test_drain_by_admin(nursery, autojump_clock):
     assert (await console.get("/drain", method="POST")).status == 200
     assert (await console.get("/ready")).status == 503
     with pytest.raises(ConnectionLost):
-        await console.harness.network.connect(Address("127.0.0.1", 80))
+        await console.proxy.network.connect(Address("127.0.0.1", 80))
 
 
 async def test_help_and_the_unknown(nursery, autojump_clock):
@@ -255,7 +255,7 @@ async def test_help_and_the_unknown(nursery, autojump_clock):
 
 async def test_connections_are_bounded(nursery, autojump_clock):
     console = await Console().start(nursery)
-    network = console.harness.network
+    network = console.proxy.network
     held = [await network.connect(ADMIN) for _ in range(100)]
     await trio.sleep(0.1)
     extra = await network.connect(ADMIN)
@@ -270,7 +270,7 @@ async def test_connections_are_bounded(nursery, autojump_clock):
 async def test_a_page_of_ten_thousand_series_leaves_others_their_turns(nursery, autojump_clock):
     """Counted in steps, not in time: how long a step takes is measured by ``python -m benchmarks``."""
     console = await Console().start(nursery)
-    family = console.harness.registry.counter("istio_requests_total", "", REQUEST_LABELS)
+    family = console.proxy.registry.counter("istio_requests_total", "", REQUEST_LABELS)
     for n in range(9_999):
         family.labels(str(n), *("x" * (len(REQUEST_LABELS) - 1))).inc()
     turns = 0

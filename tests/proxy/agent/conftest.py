@@ -24,10 +24,10 @@ async def clock(autojump_clock: trio.testing.MockClock) -> WallClock:
 
 @pytest.fixture
 async def control(network: MemoryNetwork, clock: WallClock, tmp_path: Path, nursery: trio.Nursery) -> RunningControl:
-    harness = RunningControl(network, tmp_path / "control", clock)
-    await harness.start(nursery)
-    harness.publish(reviews=snapshot("one"), ratings=snapshot("for-ratings"))
-    return harness
+    running = RunningControl(network, tmp_path / "control", clock)
+    await running.start(nursery)
+    running.publish(reviews=snapshot("one"), ratings=snapshot("for-ratings"))
+    return running
 
 
 @pytest.fixture
@@ -36,9 +36,9 @@ def launch(network: MemoryNetwork, clock: WallClock, nursery: trio.Nursery) -> C
         """Start an agent; with ``control``, it has a new token and the roots of this control plane."""
         if control is not None:
             options |= {"token": control.token(), "trust_bundle": control.authority.bundle.pem}
-        harness = make_agent(network, clock, **options)  # type: ignore[arg-type]
-        nursery.start_soon(harness.run)
-        return harness
+        running = make_agent(network, clock, **options)  # type: ignore[arg-type]
+        nursery.start_soon(running.run)
+        return running
 
     return launch
 

@@ -31,7 +31,7 @@ async def udp(address: str = LOOPBACK) -> trio.socket.SocketType:
     return sock
 
 
-class Harness:
+class DnsProxy:
     """A server at work, with other servers (``127.0.0.1``, ``127.0.0.2``) that answer as told."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
@@ -103,35 +103,35 @@ def silent(message: bytes) -> list[bytes]:
 
 
 async def test_names_of_the_mesh_are_answered_here(nursery):
-    harness = Harness(nursery)
-    await harness.start(answered)
-    message = await harness.ask(make_query("reviews", Kind.A, 77))
+    dns = DnsProxy(nursery)
+    await dns.start(answered)
+    message = await dns.ask(make_query("reviews", Kind.A, 77))
 
     assert message.endswith(bytes([10, 0, 0, 1]))
     assert message[:2] == b"\0\x4d"
-    assert harness.asked == []
-    assert harness.count("mesh") == 1
+    assert dns.asked == []
+    assert dns.count("mesh") == 1
 
 
 async def test_all_others_are_asked_about_elsewhere(nursery):
-    harness = Harness(nursery)
-    await harness.start(answered)
-    message = await harness.ask(make_query("example.org", Kind.A, 77))
+    dns = DnsProxy(nursery)
+    await dns.start(answered)
+    message = await dns.ask(make_query("example.org", Kind.A, 77))
 
     assert message.endswith(socket.inet_aton(ELSEWHERE))
     assert message[:2] == b"\0\x4d"
-    assert harness.asked[0][:2] != b"\0\x4d", "our own ids are not the client's"
-    assert harness.count("forwarded") == 1
+    assert dns.asked[0][:2] != b"\0\x4d", "our own ids are not the client's"
+    assert dns.count("forwarded") == 1
 
 
 async def test_a_changed_resolv_conf_is_used(nursery, mock_clock):
-    harness = Harness(nursery)
-    await harness.start(refusing, answered)
-    harness.resolv = ResolvConf(("127.0.0.1",))
-    assert (await harness.ask(make_query("example.org", Kind.A, 5)))[:4] == b"\0\x05\x81\x85"
-    harness.resolv = ResolvConf(("127.0.0.2",))
+    dns = DnsProxy(nursery)
+    await dns.start(refusing, answered)
+    dns.resolv = ResolvConf(("127.0.0.1",))
+    assert (await dns.ask(make_query("example.org", Kind.A, 5)))[:4] == b"\0\x05\x81\x85"
+    dns.resolv = ResolvConf(("127.0.0.2",))
     mock_clock.jump(5)
-    assert (await harness.ask(make_query("example.org", Kind.A))).endswith(socket.inet_aton(ELSEWHERE))
+    assert (await dns.ask(make_query("example.org", Kind.A))).endswith(socket.inet_aton(ELSEWHERE))
 
 
 def refusing(message: bytes) -> list[bytes]:
@@ -142,72 +142,72 @@ def refusing(message: bytes) -> list[bytes]:
     ("first", "limits"), [(silent, DnsLimits(dns_timeout=0.4)), (refusing, DnsLimits(dns_timeout=300))]
 )
 async def test_the_next_server_is_asked(nursery, first, limits):
-    harness = Harness(nursery)
-    await harness.start(first, answered, limits=limits)
-    assert (await harness.ask(make_query("example.org", Kind.A))).endswith(socket.inet_aton(ELSEWHERE))
-    assert len(harness.asked) == 2
+    dns = DnsProxy(nursery)
+    await dns.start(first, answered, limits=limits)
+    assert (await dns.ask(make_query("example.org", Kind.A))).endswith(socket.inet_aton(ELSEWHERE))
+    assert len(dns.asked) == 2
 
 
 async def test_when_all_refuse_the_client_hears_it(nursery):
-    harness = Harness(nursery)
-    await harness.start(refusing, refusing)
-    assert (await harness.ask(make_query("example.org", Kind.A, 5)))[:4] == b"\0\x05\x81\x85"
+    dns = DnsProxy(nursery)
+    await dns.start(refusing, refusing)
+    assert (await dns.ask(make_query("example.org", Kind.A, 5)))[:4] == b"\0\x05\x81\x85"
 
 
 async def test_what_is_no_answer_is_waited_past(nursery):
-    harness = Harness(nursery)
+    dns = DnsProxy(nursery)
 
     def forged(message: bytes) -> list[bytes]:
         other = answer(read_question(make_query("other.org", Kind.A)), ("6.6.6.6",), ttl=1)
         wrong_id = bytes([message[0] ^ 1]) + answer(read_question(message), ("6.6.6.6",), ttl=1)[1:]
         return [b"", b"x", message, wrong_id, message[:2] + other[2:], *answered(message)]
 
-    await harness.start(forged)
-    assert (await harness.ask(make_query("example.org", Kind.A))).endswith(socket.inet_aton(ELSEWHERE))
+    await dns.start(forged)
+    assert (await dns.ask(make_query("example.org", Kind.A))).endswith(socket.inet_aton(ELSEWHERE))
 
 
 @pytest.mark.parametrize("respond", [(silent,), ()])
 async def test_nobody_answers(nursery, respond):
-    harness = Harness(nursery)
-    await harness.start(*respond, limits=DnsLimits(dns_timeout=0.05))
-    assert (await harness.ask(make_query("example.org", Kind.A)))[3] & 0xF == 2
-    assert harness.count("failed") == 1
+    dns = DnsProxy(nursery)
+    await dns.start(*respond, limits=DnsLimits(dns_timeout=0.05))
+    assert (await dns.ask(make_query("example.org", Kind.A)))[3] & 0xF == 2
+    assert dns.count("failed") == 1
 
 
 async def test_questions_of_others_are_bounded(nursery):
-    harness = Harness(nursery)
-    await harness.start(silent, limits=DnsLimits(dns_questions=2, dns_timeout=60))
-    with await harness.client() as sock, trio.fail_after(30):
+    dns = DnsProxy(nursery)
+    await dns.start(silent, limits=DnsLimits(dns_questions=2, dns_timeout=60))
+    with await dns.client() as sock, trio.fail_after(30):
         for ident in range(3):
             await sock.send(make_query("example.org", Kind.A, ident))
         message = await sock.recv(512)
         assert (message[:2], message[3] & 0xF) == (b"\0\2", 2)
-    assert harness.count("limit") == 1
+    assert dns.count("limit") == 1
     # The mesh's own cost nobody anything.
-    assert (await harness.ask(make_query("reviews", Kind.A))).endswith(bytes([10, 0, 0, 1]))
+    assert (await dns.ask(make_query("reviews", Kind.A))).endswith(bytes([10, 0, 0, 1]))
 
 
 async def test_rubbish_harms_nobody(nursery):
-    harness = Harness(nursery)
-    await harness.start(answered)
-    with await harness.client() as sock:
+    dns = DnsProxy(nursery)
+    await dns.start(answered)
+    with await dns.client() as sock:
         for each in (b"", b"\0", b"\xff" * 12, bytes(12), make_query("reviews", Kind.A)[:-1], bytes(4096)):
             await sock.send(each)
-    assert (await harness.ask(make_query("reviews", Kind.A))).endswith(bytes([10, 0, 0, 1]))
+    assert (await dns.ask(make_query("reviews", Kind.A))).endswith(bytes([10, 0, 0, 1]))
 
 
 async def test_before_there_is_a_configuration_nothing_is_denied(nursery):
-    harness = Harness(nursery)
-    await harness.start(answered, table=None)
-    assert (await harness.ask(make_query("reviews", Kind.A)))[3] & 0xF == 2
+    dns = DnsProxy(nursery)
+    await dns.start(answered, table=None)
+    assert (await dns.ask(make_query("reviews", Kind.A)))[3] & 0xF == 2
 
 
 async def test_by_tcp_everything_fits(nursery):
-    harness = Harness(nursery)
-    await harness.start(answered)
-    assert (await harness.ask(make_query("big", Kind.A)))[2] & 0x02, "truncated by UDP"
+    dns = DnsProxy(nursery)
+    await dns.start(answered)
+    assert (await dns.ask(make_query("big", Kind.A)))[2] & 0x02, "truncated by UDP"
 
-    connection = await harness.network.connect(Address(LOOPBACK, 53))
+    connection = await dns.network.connect(Address(LOOPBACK, 53))
     query = make_query("big", Kind.A, 5)
     framed = struct.pack("!H", len(query)) + query
     # Two questions in odd pieces.
@@ -223,9 +223,9 @@ async def test_by_tcp_everything_fits(nursery):
 
 
 async def test_by_tcp_others_are_asked_by_tcp(nursery):
-    harness = Harness(nursery)
-    await harness.start(answered)
-    listener = harness.network.listen(Address(LOOPBACK, harness.server_port))
+    dns = DnsProxy(nursery)
+    await dns.start(answered)
+    listener = dns.network.listen(Address(LOOPBACK, dns.server_port))
 
     async def other() -> None:
         server = await listener.accept()
@@ -234,26 +234,26 @@ async def test_by_tcp_others_are_asked_by_tcp(nursery):
         await server.send(struct.pack("!H", len(found)) + found)
 
     nursery.start_soon(other)
-    connection = await harness.network.connect(Address(LOOPBACK, 53))
+    connection = await dns.network.connect(Address(LOOPBACK, 53))
     query = make_query("example.org", Kind.A, 9)
     await connection.send(struct.pack("!H", len(query)) + query)
     with trio.fail_after(30):
         message = await connection.receive()
     assert message[2:4] == b"\0\x09"
     assert message.endswith(socket.inet_aton(ELSEWHERE))
-    assert harness.asked == []
+    assert dns.asked == []
 
 
 async def test_clients_by_tcp_are_bounded_in_number_and_time(nursery, autojump_clock):
-    harness = Harness(nursery)
-    await harness.start(answered, limits=DnsLimits(dns_connections=1, dns_idle=10))
-    first = await harness.network.connect(Address(LOOPBACK, 53))
+    dns = DnsProxy(nursery)
+    await dns.start(answered, limits=DnsLimits(dns_connections=1, dns_idle=10))
+    first = await dns.network.connect(Address(LOOPBACK, 53))
     await trio.testing.wait_all_tasks_blocked()
-    second = await harness.network.connect(Address(LOOPBACK, 53))
+    second = await dns.network.connect(Address(LOOPBACK, 53))
     with trio.fail_after(30):
         assert await second.receive() == b""
         assert await first.receive() == b"", "silent for too long"
-    third = await harness.network.connect(Address(LOOPBACK, 53))
+    third = await dns.network.connect(Address(LOOPBACK, 53))
     query = make_query("reviews", Kind.A)
     await third.send(struct.pack("!H", len(query)) + query)
     assert (await third.receive()).endswith(bytes([10, 0, 0, 1]))
@@ -261,9 +261,9 @@ async def test_clients_by_tcp_are_bounded_in_number_and_time(nursery, autojump_c
 
 @pytest.mark.parametrize("framed", [b"\0\0", b"\0\x05hello", b"\xff\xff"])
 async def test_by_tcp_rubbish_ends_the_conversation(nursery, framed):
-    harness = Harness(nursery)
-    await harness.start(answered)
-    connection = await harness.network.connect(Address(LOOPBACK, 53))
+    dns = DnsProxy(nursery)
+    await dns.start(answered)
+    connection = await dns.network.connect(Address(LOOPBACK, 53))
     await connection.send(framed)
     with trio.fail_after(30):
         assert await connection.receive() == b""
@@ -286,9 +286,7 @@ REAL, MESH = socket.inet_aton(ELSEWHERE), socket.inet_aton("10.0.0.1")
     ],
 )
 async def test_a_real_host_under_a_search_domain_comes_first(nursery, *, search, name, code, address, asked) -> None:
-    harness = Harness(nursery)
-    await harness.start(
-        answered if code is None else lambda message: [make_error_response(message, code)], search=search
-    )
-    message = await harness.ask(make_query(name, Kind.A, 77))
-    assert (message[-4:] if message[7] else None, len(harness.asked)) == (address, asked)
+    dns = DnsProxy(nursery)
+    await dns.start(answered if code is None else lambda message: [make_error_response(message, code)], search=search)
+    message = await dns.ask(make_query(name, Kind.A, 77))
+    assert (message[-4:] if message[7] else None, len(dns.asked)) == (address, asked)

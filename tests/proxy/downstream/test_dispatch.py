@@ -37,8 +37,8 @@ from tests.support.builders.compiled import SIDECAR, compiled
 from tests.support.builders.snapshots import A, assemble, forward, gateway, gateway_to, route, table
 from tests.support.builders.tls import IdentityHolder, openssl_hello, proxy_tls, web_secret
 from tests.support.fakes.backends import RawUpstream, answer, read_answer
-from tests.support.fakes.connections import receive_all, receive_until_closed
-from tests.support.mesh.engine import RunningProxy
+from tests.support.fakes.connections import receive_all
+from tests.support.mesh.engine import RunningProxy, send_raw
 
 PASSTHROUGH = "PassthroughCluster"
 OUTBOUND = Address("127.0.0.1", 15001)
@@ -88,8 +88,8 @@ SNAPSHOT = Snapshot(
 class Programs:
     """Servers that say who they are and where they were called from, and a client that is captured."""
 
-    def __init__(self, harness: RunningProxy, network: MemoryNetwork, nursery: trio.Nursery) -> None:
-        self.harness, self.network, self.nursery = harness, network, nursery
+    def __init__(self, proxy: RunningProxy, network: MemoryNetwork, nursery: trio.Nursery) -> None:
+        self.proxy, self.network, self.nursery = proxy, network, nursery
 
     async def serve(self, address: str) -> None:
         listener = self.network.listen(Address.parse(address))
@@ -120,8 +120,8 @@ class Programs:
 async def start(nursery: trio.Nursery) -> Programs:
     """A proxy with programs around it."""
     network = MemoryNetwork()
-    harness = await RunningProxy.start(nursery, SNAPSHOT, network=network)
-    made = Programs(harness, network, nursery)
+    proxy = await RunningProxy.start(nursery, SNAPSHOT, network=network)
+    made = Programs(proxy, network, nursery)
     for address in ("10.0.0.2:1", "10.0.0.3:1", "127.0.0.1:8080", "93.184.0.1:5432", "10.0.0.1:9999"):
         await made.serve(address)
     return made
@@ -144,7 +144,7 @@ async def test_the_listener_for_the_destination_has_it(nursery, autojump_clock, 
 async def test_it_is_the_one_an_explanation_names(nursery, autojump_clock, destination):
     programs = await start(nursery)
     address = Address.parse(destination)
-    live = programs.harness.engine.config
+    live = programs.proxy.engine.config
     assert live is not None
     found = live.listener_for(address)
     assert found is not None
@@ -155,8 +155,8 @@ async def test_logs_and_policies_see_the_destination(nursery, autojump_clock):
     programs = await start(nursery)
     await programs.call(OUTBOUND, "93.184.0.1:5432")
     await trio.sleep(1)
-    await programs.harness.log_writer.flush()
-    assert b" 93.184.0.1:5432 127.0.0.1:" in programs.harness.sink.data
+    await programs.proxy.log_writer.flush()
+    assert b" 93.184.0.1:5432 127.0.0.1:" in programs.proxy.sink.data
 
 
 async def test_what_comes_in_is_for_the_port_it_was_sent_to(nursery, autojump_clock):
@@ -193,8 +193,8 @@ async def test_the_proxy_itself_is_no_destination(nursery, autojump_clock, port)
 async def test_own_connections_that_come_back_are_refused(nursery, autojump_clock):
     own = OwnConnections()
     network = MemoryNetwork()
-    harness = await RunningProxy.start(nursery, SNAPSHOT, network=network, own_connections=own)
-    made = Programs(harness, network, nursery)
+    proxy = await RunningProxy.start(nursery, SNAPSHOT, network=network, own_connections=own)
+    made = Programs(proxy, network, nursery)
     await made.serve("93.184.0.1:5432")
 
     def mark(wire: Wire) -> None:
@@ -208,15 +208,15 @@ async def test_own_connections_that_come_back_are_refused(nursery, autojump_cloc
         connection = await network.connect(OUTBOUND)
     with pytest.raises(ConnectionLost):
         await connection.receive()
-    assert 'reason="loop"' in b"".join(harness.registry.render()).decode()
+    assert 'reason="loop"' in b"".join(proxy.registry.render()).decode()
 
 
 async def test_a_service_may_call_itself(nursery, autojump_clock):
     """Its sidecar's call to the machine's own address is led in again."""
     own = OwnConnections()
     network = MemoryNetwork()
-    harness = await RunningProxy.start(nursery, SNAPSHOT, network=network, own_connections=own)
-    made = Programs(harness, network, nursery)
+    proxy = await RunningProxy.start(nursery, SNAPSHOT, network=network, own_connections=own)
+    made = Programs(proxy, network, nursery)
     await made.serve("127.0.0.1:8080")
     here = Address("127.0.0.1", 8080)
 
@@ -239,7 +239,7 @@ async def test_a_new_configuration_keeps_captured_connections(nursery, autojump_
     programs.network.on_wire = None
     server = await listener.accept()
 
-    programs.harness.apply(attrs.evolve(SNAPSHOT, version="2"))
+    programs.proxy.apply(attrs.evolve(SNAPSHOT, version="2"))
     await trio.sleep(100)
     await client.send(b"still here")
     assert await server.receive() == b"still here"
@@ -248,7 +248,7 @@ async def test_a_new_configuration_keeps_captured_connections(nursery, autojump_
 async def test_a_listener_that_leaves_takes_its_captured_connections_along(nursery, autojump_clock):
     programs = await start(nursery)
     listener = programs.network.listen(Address("10.0.0.4", 1))
-    programs.harness.apply(
+    programs.proxy.apply(
         attrs.evolve(SNAPSHOT, version="2", endpoints=(EndpointGroup("reviews", (Endpoint("10.0.0.4", 1),)),))
     )
     programs.network.on_wire = lambda wire: setattr(wire, "captured_from", Address("10.9.9.9", 9080))
@@ -257,7 +257,7 @@ async def test_a_listener_that_leaves_takes_its_captured_connections_along(nurse
     await listener.accept()
 
     rest = tuple(each for each in SNAPSHOT.listeners if each.name != "0.0.0.0_9080")
-    programs.harness.apply(attrs.evolve(SNAPSHOT, version="3", listeners=rest))
+    programs.proxy.apply(attrs.evolve(SNAPSHOT, version="3", listeners=rest))
     with trio.fail_after(100), pytest.raises(ConnectionLost):
         await client.receive()
 
@@ -304,10 +304,10 @@ def opaque(name: str, version: str):
 
 
 async def test_an_idle_connection_is_closed_when_the_time_is_over(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, http("one", "1"), limits=LIMITS)
-    client = await harness.client.connection(harness.address())
+    proxy = await RunningProxy.start(nursery, http("one", "1"), limits=LIMITS)
+    client = await proxy.client.connection(proxy.address())
     await trio.testing.wait_all_tasks_blocked()
-    harness.apply(http("two", "2"))
+    proxy.apply(http("two", "2"))
     await trio.sleep(GRACE - 0.1)
     assert not client.is_closed(), "a request may be on its way"
     await trio.sleep(0.2)
@@ -315,11 +315,11 @@ async def test_an_idle_connection_is_closed_when_the_time_is_over(nursery, autoj
 
 
 async def test_a_connection_whose_chain_stays_stays(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, http("one", "1"), limits=LIMITS)
-    await harness.upstream(A, "app")
-    client = await harness.client.connection(harness.address())
+    proxy = await RunningProxy.start(nursery, http("one", "1"), limits=LIMITS)
+    await proxy.upstream(A, "app")
+    client = await proxy.client.connection(proxy.address())
     await trio.testing.wait_all_tasks_blocked()
-    harness.apply(http("one", "2"))
+    proxy.apply(http("one", "2"))
     await trio.sleep(GRACE + 1)
     stream = client.open()
     await stream.send_head(RequestHead(b"GET", b"/", b"x"), end=True)
@@ -329,10 +329,10 @@ async def test_a_connection_whose_chain_stays_stays(nursery, autojump_clock):
 
 
 async def test_a_chain_of_the_same_name_that_treats_connections_otherwise_is_another(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, http("one", "1"), limits=LIMITS)
-    client = await harness.client.connection(harness.address())
+    proxy = await RunningProxy.start(nursery, http("one", "1"), limits=LIMITS)
+    client = await proxy.client.connection(proxy.address())
     await trio.testing.wait_all_tasks_blocked()
-    harness.apply(opaque("one", "2"))
+    proxy.apply(opaque("one", "2"))
     await trio.sleep(GRACE + 0.1)
     assert client.is_closed()
 
@@ -345,30 +345,30 @@ async def test_chains_of_one_name_are_told_apart_by_what_they_match(nursery, aut
     listener = Listener("0.0.0.0_80", 80, Direction.GATEWAY, chains)
     clusters = {"a": [A], "b": ["10.0.0.2:1"]}
     whole = assemble((listener,), (table(route(forward("a")), name="t"),), ["a", "b"], clusters, version="1")
-    harness = await RunningProxy.start(nursery, whole, limits=LIMITS)
-    await harness.upstream(A, "app")
-    assert (await harness.get()).body == b"app"
+    proxy = await RunningProxy.start(nursery, whole, limits=LIMITS)
+    await proxy.upstream(A, "app")
+    assert (await proxy.get()).body == b"app"
 
     async def greet(connection, raw):
         await connection.send(b"bytes for " + await connection.receive())
         connection.close()
 
-    await nursery.start(RawUpstream(greet).run, harness.network, Address("10.0.0.2", 1))
-    connection = await harness.connect(b"\x00you")
+    await nursery.start(RawUpstream(greet).run, proxy.network, Address("10.0.0.2", 1))
+    connection = await proxy.connect(b"\x00you")
     assert await connection.receive() == b"bytes for \x00you"
 
 
 async def test_an_exchange_under_way_ends_by_itself(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, http("one", "1"), limits=LIMITS)
-    await harness.upstream(A, "slow", answer(delay=60))
+    proxy = await RunningProxy.start(nursery, http("one", "1"), limits=LIMITS)
+    await proxy.upstream(A, "slow", answer(delay=60))
     got = []
 
     async def get() -> None:
-        got.append(await harness.get())
+        got.append(await proxy.get())
 
     nursery.start_soon(get)
     await trio.sleep(1)
-    harness.apply(http("two", "2"))
+    proxy.apply(http("two", "2"))
     await trio.sleep(59.5)
     assert [each.body for each in got] == [b"slow"]
 
@@ -378,26 +378,26 @@ async def test_opaque_connections_are_cut(nursery, autojump_clock):
         while await connection.receive():
             pass
 
-    harness = await RunningProxy.start(nursery, opaque("one", "1"), limits=LIMITS)
-    await harness.raw_upstream(A, listen)
-    connection = await harness.connect(b"hello")
+    proxy = await RunningProxy.start(nursery, opaque("one", "1"), limits=LIMITS)
+    await proxy.raw_upstream(A, listen)
+    connection = await proxy.connect(b"hello")
     await trio.testing.wait_all_tasks_blocked()
-    harness.apply(http("one", "2"))
+    proxy.apply(http("one", "2"))
     await trio.sleep(GRACE - 0.1)
     assert connection.receive_nowait() is None
     with pytest.raises(ConnectionLost):
         await connection.receive()
     assert trio.current_time() == pytest.approx(GRACE)
-    assert harness.engine.open_connections() == 0
+    assert proxy.engine.open_connections() == 0
 
 
 async def test_who_was_shaking_hands_meanwhile_is_not_forgotten(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, http("one", "1"), limits=LIMITS)
-    client = await harness.client.connection(harness.address())
+    proxy = await RunningProxy.start(nursery, http("one", "1"), limits=LIMITS)
+    client = await proxy.client.connection(proxy.address())
     # Applied before the connection's task has run at all, or while it looked at the first bytes.
-    harness.apply(http("two", "2"))
+    proxy.apply(http("two", "2"))
     await trio.sleep(GRACE + 0.2)
-    harness.apply(http("three", "3"))
+    proxy.apply(http("three", "3"))
     await trio.sleep(GRACE + 0.2)
     assert client.is_closed()
 
@@ -415,13 +415,13 @@ async def test_a_policy_that_arrives_during_the_handshake_applies_to_the_first_r
         listener = Listener("0.0.0.0_80", 80, Direction.GATEWAY, chains)
         return assemble((listener,), (table(route(forward("a")), name="t"),), ["a"], {"a": [A]}, version=version)
 
-    harness = await RunningProxy.start(nursery, detecting("1"), limits=LIMITS)
-    await harness.upstream(A, "app")
-    connection = await harness.connect()
+    proxy = await RunningProxy.start(nursery, detecting("1"), limits=LIMITS)
+    await proxy.upstream(A, "app")
+    connection = await proxy.connect()
     # The proxy has read a part of the request, and cannot choose the filter chain yet.
     await connection.send(b"GET")
     await trio.testing.wait_all_tasks_blocked()
-    harness.apply(detecting("2", Authorization(allow=())))
+    proxy.apply(detecting("2", Authorization(allow=())))
     for rest in (b" / HTTP/1.1\r\nhost: x\r\n\r\n", b"GET / HTTP/1.1\r\nhost: x\r\n\r\n"):
         await connection.send(rest)
         assert (await connection.receive()).startswith(b"HTTP/1.1 403 ")
@@ -431,9 +431,9 @@ ASK = b"GET / HTTP/1.0\r\nHost: example.com\r\n"
 AGAIN = b"Connection: keep-alive\r\n"
 
 
-async def say(harness: RunningProxy, address: Address, text: bytes) -> bytes:
+async def say(proxy: RunningProxy, address: Address, text: bytes) -> bytes:
     """All that comes back until the other end closes."""
-    connection = await harness.network.connect(address)
+    connection = await proxy.network.connect(address)
     await connection.send(text)
     heard = await receive_all(connection)
     connection.close()
@@ -447,14 +447,14 @@ async def served(nursery, answer: bytes, **http: object) -> RunningProxy:
         while await connection.receive():
             await connection.send(answer)
 
-    harness = await RunningProxy.start(nursery, gateway_to(A, http=http))
-    await harness.raw_upstream(A, talk)
-    return harness
+    proxy = await RunningProxy.start(nursery, gateway_to(A, http=http))
+    await proxy.raw_upstream(A, talk)
+    return proxy
 
 
 async def test_it_is_refused(nursery, autojump_clock):
-    harness = await served(nursery, b"")
-    assert (await say(harness, harness.address(), ASK + b"\r\n")).startswith(b"HTTP/1.1 426 Upgrade Required\r\n")
+    proxy = await served(nursery, b"")
+    assert (await say(proxy, proxy.address(), ASK + b"\r\n")).startswith(b"HTTP/1.1 426 Upgrade Required\r\n")
 
 
 CHUNKED = b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n3\r\nabc\r\n3\r\ndef\r\n0\r\n\r\n"
@@ -463,8 +463,8 @@ WHOLE = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"
 
 @pytest.mark.parametrize("more", [b"", AGAIN])
 async def test_an_answer_without_a_length_ends_with_the_connection(nursery, autojump_clock, more):
-    harness = await served(nursery, CHUNKED, accept_http_10=True)
-    head, _, body = (await say(harness, harness.address(), ASK + more + b"\r\n")).partition(b"\r\n\r\n")
+    proxy = await served(nursery, CHUNKED, accept_http_10=True)
+    head, _, body = (await say(proxy, proxy.address(), ASK + more + b"\r\n")).partition(b"\r\n\r\n")
     assert head.startswith(b"HTTP/1.0 200 OK\r\n")
     assert b"transfer-encoding" not in head
     assert b"connection: close" in head
@@ -472,13 +472,13 @@ async def test_an_answer_without_a_length_ends_with_the_connection(nursery, auto
 
 
 async def test_connections_are_kept_for_those_who_ask(nursery, autojump_clock):
-    harness = await served(nursery, WHOLE, accept_http_10=True)
-    heard = await say(harness, harness.address(), (ASK + AGAIN + b"\r\n") * 2 + ASK + b"\r\n")
+    proxy = await served(nursery, WHOLE, accept_http_10=True)
+    heard = await say(proxy, proxy.address(), (ASK + AGAIN + b"\r\n") * 2 + ASK + b"\r\n")
     assert (heard.count(b"connection: keep-alive"), heard.count(b"connection: close")) == (2, 1)
 
 
 async def test_where_http_is_only_found_its_bytes_pass(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, plain_snapshot(Address("127.0.0.1", 8080), Peer()))
+    proxy = await RunningProxy.start(nursery, plain_snapshot(Address("127.0.0.1", 8080), Peer()))
     seen = []
 
     async def talk(connection, raw) -> None:
@@ -486,11 +486,11 @@ async def test_where_http_is_only_found_its_bytes_pass(nursery, autojump_clock):
         await connection.send(b"HTTP/1.0 200 OK\r\n\r\nbye")
         await connection.aclose()
 
-    await nursery.start(RawUpstream(talk).run, harness.network, Address("127.0.0.1", 8080))
-    assert await say(harness, harness.address("virtualInbound"), ASK + b"\r\n") == b"HTTP/1.0 200 OK\r\n\r\nbye"
+    await nursery.start(RawUpstream(talk).run, proxy.network, Address("127.0.0.1", 8080))
+    assert await say(proxy, proxy.address("virtualInbound"), ASK + b"\r\n") == b"HTTP/1.0 200 OK\r\n\r\nbye"
     assert seen == [ASK + b"\r\n"]
     # An explicit proxy has nowhere else to send them.
-    refused = await say(harness, harness.address("virtualOutbound"), ASK + b"\r\n")
+    refused = await say(proxy, proxy.address("virtualOutbound"), ASK + b"\r\n")
     assert refused.startswith(b"HTTP/1.1 426 ")
     assert b"ISTIO_META_HTTP10 allows it" in refused
 
@@ -506,57 +506,52 @@ def behind_a_balancer(**more: object) -> Snapshot:
     )
 
 
-async def talk(harness: RunningProxy, data: bytes) -> bytes:
-    connection = await harness.connect(data)
-    return await receive_until_closed(connection)
-
-
 @pytest.mark.parametrize("version", ["V1", "V2"])
 async def test_the_client_is_who_it_says(nursery, autojump_clock, version):
-    harness = await RunningProxy.start(nursery, behind_a_balancer())
-    backend = await harness.upstream(A)
-    assert (await talk(harness, render(version, CLIENT, HERE) + GET)).startswith(b"HTTP/1.1 200")
+    proxy = await RunningProxy.start(nursery, behind_a_balancer())
+    backend = await proxy.upstream(A)
+    assert (await send_raw(proxy, render(version, CLIENT, HERE) + GET)).startswith(b"HTTP/1.1 200")
     assert backend.requests[0].headers.get(b"x-forwarded-for") == b"203.0.113.7"
-    (line,) = await harness.logs()
+    (line,) = await proxy.logs()
     assert line["downstream_remote_address"] == str(CLIENT)
 
 
 async def test_a_health_check_is_the_balancers_own(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, behind_a_balancer())
-    backend = await harness.upstream(A)
-    assert (await talk(harness, b"PROXY UNKNOWN\r\n" + GET)).startswith(b"HTTP/1.1 200")
+    proxy = await RunningProxy.start(nursery, behind_a_balancer())
+    backend = await proxy.upstream(A)
+    assert (await send_raw(proxy, b"PROXY UNKNOWN\r\n" + GET)).startswith(b"HTTP/1.1 200")
     assert backend.requests[0].headers.get(b"x-forwarded-for") == b"127.0.0.1"
 
 
 @pytest.mark.parametrize("data", [GET, b"PROXY TCP4 nonsense\r\n" + GET, b"PROXY TCP4 1.2.3.4"])
 async def test_without_a_header_nobody_is_served(nursery, autojump_clock, data):
-    harness = await RunningProxy.start(nursery, behind_a_balancer(), limits=ProxyLimits(sniff_timeout=5))
-    backend = await harness.upstream(A)
-    assert await talk(harness, data) == b""
+    proxy = await RunningProxy.start(nursery, behind_a_balancer(), limits=ProxyLimits(sniff_timeout=5))
+    backend = await proxy.upstream(A)
+    assert await send_raw(proxy, data) == b""
     assert trio.current_time() <= 5
     assert backend.requests == []
-    assert 'reason="proxy_protocol"} 1' in harness.metrics()
+    assert 'reason="proxy_protocol"} 1' in proxy.metrics()
 
 
 async def test_a_silent_balancer_is_not_waited_for_long(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, behind_a_balancer(), limits=ProxyLimits(sniff_timeout=5))
-    assert await talk(harness, b"P") == b""
+    proxy = await RunningProxy.start(nursery, behind_a_balancer(), limits=ProxyLimits(sniff_timeout=5))
+    assert await send_raw(proxy, b"P") == b""
     assert trio.current_time() == pytest.approx(5)
 
 
 async def test_sources_are_the_clients(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, behind_a_balancer(), limits=ProxyLimits(connections_per_source=1))
-    await harness.upstream(A)
-    held = await harness.connect(render("V2", CLIENT, HERE))
+    proxy = await RunningProxy.start(nursery, behind_a_balancer(), limits=ProxyLimits(connections_per_source=1))
+    await proxy.upstream(A)
+    held = await proxy.connect(render("V2", CLIENT, HERE))
     await trio.testing.wait_all_tasks_blocked()
-    assert await talk(harness, render("V2", CLIENT, HERE) + GET) == b""
-    assert 'reason="source_limit"} 1' in harness.metrics()
+    assert await send_raw(proxy, render("V2", CLIENT, HERE) + GET) == b""
+    assert 'reason="source_limit"} 1' in proxy.metrics()
     other = Address("203.0.113.8", 1)
-    assert (await talk(harness, render("V2", other, HERE) + GET)).startswith(b"HTTP/1.1 200")
+    assert (await send_raw(proxy, render("V2", other, HERE) + GET)).startswith(b"HTTP/1.1 200")
     held.close()
     for client in (CLIENT, other, CLIENT):
         await trio.testing.wait_all_tasks_blocked()
-        assert (await talk(harness, render("V2", client, HERE) + GET)).startswith(b"HTTP/1.1 200")
+        assert (await send_raw(proxy, render("V2", client, HERE) + GET)).startswith(b"HTTP/1.1 200")
 
 
 @pytest.mark.parametrize(
@@ -572,8 +567,8 @@ async def test_policies_tell_the_balancer_from_the_client(nursery, autojump_cloc
     allow = Authorization(
         allow=(AuthorizationPolicy("ns[default]-policy[p]", (AuthorizationRule(sources=(source,)),)),)
     )
-    harness = await RunningProxy.start(nursery, behind_a_balancer(filters=(allow,)), backends=[A])
-    assert (await talk(harness, render("V1", CLIENT, HERE) + GET)).startswith(b"HTTP/1.1 " + status)
+    proxy = await RunningProxy.start(nursery, behind_a_balancer(filters=(allow,)), backends=[A])
+    assert (await send_raw(proxy, render("V1", CLIENT, HERE) + GET)).startswith(b"HTTP/1.1 " + status)
 
 
 APPLICATION = Address("127.0.0.1", 7000)
@@ -589,9 +584,9 @@ def sidecar(port_name: str, mode: str = "PERMISSIVE") -> Snapshot:
 
 
 async def seconds_until_connected(nursery: trio.Nursery, snapshot: Snapshot, sent: bytes) -> float:
-    harness = await RunningProxy.start(nursery, snapshot)
-    listener = harness.network.listen(APPLICATION)
-    client = await harness.network.connect(harness.address("virtualInbound"))
+    proxy = await RunningProxy.start(nursery, snapshot)
+    listener = proxy.network.listen(APPLICATION)
+    client = await proxy.network.connect(proxy.address("virtualInbound"))
     began = trio.current_time()
     if sent:
         await client.send(sent)
@@ -635,8 +630,8 @@ def test_envoy_gets_the_short_wait(port_name: str, timeout: float) -> None:
 async def test_a_handshake_that_does_not_finish_is_refused(nursery, autojump_clock, caplog) -> None:
     tls = DownstreamTls("web", validation="", require_client_certificate=False)
     side = proxy_tls(IdentityHolder(None), {"web": web_secret("shop.example")})
-    harness = await RunningProxy.start(nursery, gateway(route(forward("a")), clusters=["a"], tls=tls), tls=side)
-    client = await harness.connect()
+    proxy = await RunningProxy.start(nursery, gateway(route(forward("a")), clusters=["a"], tls=tls), tls=side)
+    client = await proxy.connect()
     began = trio.current_time()
     await client.send(openssl_hello("shop.example"))
     with caplog.at_level(logging.INFO):
@@ -645,7 +640,7 @@ async def test_a_handshake_that_does_not_finish_is_refused(nursery, autojump_clo
         await trio.testing.wait_all_tasks_blocked()
     assert trio.current_time() - began == pytest.approx(ProxyLimits().handshake_timeout)
     assert [record.detail for record in caplog.records] == ["the TLS handshake did not finish within 10 s"]
-    assert harness.engine.open_connections() == 0
+    assert proxy.engine.open_connections() == 0
 
 
 def by_server_name(cluster: str) -> Snapshot:
@@ -655,22 +650,22 @@ def by_server_name(cluster: str) -> Snapshot:
 
 
 async def test_remembered_chains_are_limited_and_end_with_their_configuration(nursery, autojump_clock) -> None:
-    harness = (await start(nursery)).harness
+    proxy = (await start(nursery)).proxy
 
     async def server_of(name: str, alpn: tuple[str, ...] = ()) -> bytes:
-        client = await harness.network.connect(harness.address("sni"))
+        client = await proxy.network.connect(proxy.address("sni"))
         await client.send(openssl_hello(name, alpn))
         server = (await client.receive()).split()[0]
         client.close()
         return server
 
-    harness.apply(by_server_name("reviews"))
-    selected = harness.engine.config.listeners["sni"].selected
+    proxy.apply(by_server_name("reviews"))
+    selected = proxy.engine.config.listeners["sni"].selected
     assert await server_of("a.one", ("a", "b", "c", "d", "e")) == b"10.0.0.2:1"
     assert not selected
     for number in range(15):
         for name, server in ((f"{number}.one", b"10.0.0.2:1"), (f"{number}.two", b"10.0.0.3:1")):
             assert await server_of(name) == await server_of(name) == server
     assert 0 < len(selected) <= 24
-    harness.apply(by_server_name("app"))
+    proxy.apply(by_server_name("app"))
     assert await server_of("14.one") == b"127.0.0.1:8080"

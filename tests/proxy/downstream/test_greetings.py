@@ -64,9 +64,9 @@ class Server:
         connection.close()
 
     async def connect(self, side="virtualInbound"):
-        harness, inbound = self.proxy.harness, side == "virtualInbound"
-        address = self.proxy.address(0) if inbound else harness.address(side)
-        connection = await harness.network.network.machine(CLIENT if inbound else HOST).connect(address)
+        running, inbound = self.proxy.running, side == "virtualInbound"
+        address = self.proxy.address(0) if inbound else running.address(side)
+        connection = await running.network.network.machine(CLIENT if inbound else HOST).connect(address)
         connection.wire.captured_from = Address(HOST if inbound else "10.1.0.1", 1025)
         return connection
 
@@ -80,7 +80,7 @@ class Server:
 @pytest.fixture
 async def server(nursery):
     found = Server(await start_proxy(nursery, SERVICE, UNDECLARED))
-    nursery.start_soon(found.run, found.proxy.harness.network.listen(Address(HOST, 1025)), nursery)
+    nursery.start_soon(found.run, found.proxy.running.network.listen(Address(HOST, 1025)), nursery)
     return found
 
 
@@ -92,7 +92,7 @@ async def test_only_the_first_greeting_waits(server, autojump_clock, side, delay
     assert await server.greeting_time(side) < delay + 0.06
     assert server.connections == 2
     await trio.sleep(1)
-    assert not any(each.usage.connections for each in server.proxy.harness.engine.upstreams.values())
+    assert not any(each.usage.connections for each in server.proxy.running.engine.upstreams.values())
 
 
 @both_sides
@@ -253,7 +253,7 @@ async def test_no_probe_outlasts_its_client(server, autojump_clock):
         await trio.sleep(1)
         connection.close()
         await trio.sleep(30)
-    assert not any(each.usage.connections for each in server.proxy.harness.engine.upstreams.values())
+    assert not any(each.usage.connections for each in server.proxy.running.engine.upstreams.values())
 
 
 async def test_after_a_greeting_the_client_may_send_anything(server, autojump_clock):

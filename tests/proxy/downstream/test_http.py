@@ -35,8 +35,8 @@ from tests.support.builders.snapshots import (
     route,
 )
 from tests.support.fakes.backends import answer, upper_case
-from tests.support.fakes.connections import receive_body, receive_until_closed
-from tests.support.mesh.engine import RunningProxy
+from tests.support.fakes.connections import receive_body
+from tests.support.mesh.engine import RunningProxy, send_raw
 
 THERE = "192.0.2.1:443"
 
@@ -48,18 +48,18 @@ def plain() -> Snapshot:
 
 async def started(nursery, snapshot=None, **more) -> RunningProxy:
     names = StaticResolver({"api.example.com": ("192.0.2.1",)})
-    harness = await RunningProxy.start(nursery, snapshot or plain(), resolver=names, **more)
-    await harness.raw_upstream(THERE, upper_case(b"220 hello\r\n"))
-    return harness
+    proxy = await RunningProxy.start(nursery, snapshot or plain(), resolver=names, **more)
+    await proxy.raw_upstream(THERE, upper_case(b"220 hello\r\n"))
+    return proxy
 
 
 async def connect(
-    harness: RunningProxy, authority: str, *, http2: bool = False, name: str = "virtualOutbound"
+    proxy: RunningProxy, authority: str, *, http2: bool = False, name: str = "virtualOutbound"
 ) -> tuple[int, ClientStream]:
-    connection = await harness.network.connect(harness.address(name))
+    connection = await proxy.network.connect(proxy.address(name))
     client: ClientConnection = H1ClientConnection(connection)
     if http2:
-        client = await connect_h2(connection, harness.nursery, timers=harness.timers)
+        client = await connect_h2(connection, proxy.nursery, timers=proxy.timers)
     stream = client.open()
     await stream.send_head(RequestHead(b"CONNECT", b"", authority.encode()), end=False)
     head = await stream.receive_head()
@@ -69,8 +69,8 @@ async def connect(
 @pytest.mark.parametrize("http2", [False, True], ids=["http1", "http2"])
 @pytest.mark.parametrize("authority", [THERE, "api.example.com:443"])
 async def test_a_tunnel_to_anywhere(nursery, autojump_clock, http2, authority) -> None:
-    harness = await started(nursery)
-    status, stream = await connect(harness, authority, http2=http2)
+    proxy = await started(nursery)
+    status, stream = await connect(proxy, authority, http2=http2)
     assert status == 200
     assert await stream.body.receive() == b"220 hello\r\n", "a server may speak first"
     await stream.send(b"abc")
@@ -79,7 +79,7 @@ async def test_a_tunnel_to_anywhere(nursery, autojump_clock, http2, authority) -
     assert await receive_body(stream) == b"BYE"
     stream.finish()
     await trio.testing.wait_all_tasks_blocked()
-    inner, outer = await harness.logs()
+    inner, outer = await proxy.logs()
     assert (inner["upstream_host"], inner["upstream_cluster"], inner["bytes_received"]) == (
         THERE,
         "PassthroughCluster",
@@ -103,7 +103,7 @@ async def test_the_destinations_own_listener_has_it(nursery, autojump_clock) -> 
         service_namespace="shop",
         addresses=("10.0.0.9",),
     )
-    harness = await started(
+    proxy = await started(
         nursery,
         assemble(
             (own, *snapshot.listeners),
@@ -113,7 +113,7 @@ async def test_the_destinations_own_listener_has_it(nursery, autojump_clock) -> 
         ),
     )
     for authority in ("10.0.0.9:5432", "db.shop:5432"):
-        status, stream = await connect(harness, authority)
+        status, stream = await connect(proxy, authority)
         assert (status, await stream.body.receive()) == (200, b"220 hello\r\n")
         stream.finish()
 
@@ -128,8 +128,8 @@ async def test_the_destinations_own_listener_has_it(nursery, autojump_clock) -> 
     ],
 )
 async def test_where_no_tunnel_goes(nursery, autojump_clock, authority, status, why) -> None:
-    harness = await started(nursery)
-    connection = await harness.network.connect(harness.address("virtualOutbound"))
+    proxy = await started(nursery)
+    connection = await proxy.network.connect(proxy.address("virtualOutbound"))
     stream = H1ClientConnection(connection).open()
     await stream.send_head(RequestHead(b"CONNECT", b"", authority.encode()), end=False)
     head = await stream.receive_head()
@@ -146,13 +146,13 @@ async def test_a_service_is_not_looked_for_outside_at_a_port_that_it_lacks(nurse
     listener = Listener("0.0.0.0_5432", 5432, Direction.OUTBOUND, (chain,), bound=False)
     base = plain()
     whole = (*base.listeners, listener), base.route_tables, (*base.clusters, service), {name: [THERE]}
-    harness = await started(nursery, assemble(*whole))
-    status, stream = await connect(harness, f"{host}:5432")
+    proxy = await started(nursery, assemble(*whole))
+    status, stream = await connect(proxy, f"{host}:5432")
     assert (status, await stream.body.receive()) == (200, b"220 hello\r\n"), "its own port leads there"
     stream.finish()
     made_up = allocate([host])[host]
     for authority in (f"{host}:443", f"{made_up}:443"):
-        connection = await harness.network.connect(harness.address("virtualOutbound"))
+        connection = await proxy.network.connect(proxy.address("virtualOutbound"))
         stream = H1ClientConnection(connection).open()
         await stream.send_head(RequestHead(b"CONNECT", b"", authority.encode()), end=False)
         head = await stream.receive_head()
@@ -161,8 +161,8 @@ async def test_a_service_is_not_looked_for_outside_at_a_port_that_it_lacks(nurse
 
 
 async def test_a_destination_that_is_not_there_resets_the_tunnel(nursery, autojump_clock) -> None:
-    harness = await started(nursery)
-    status, stream = await connect(harness, "192.0.2.7:443")
+    proxy = await started(nursery)
+    status, stream = await connect(proxy, "192.0.2.7:443")
     assert status == 200
     with pytest.raises(Exception, match="reset"):
         await stream.body.receive()
@@ -170,7 +170,7 @@ async def test_a_destination_that_is_not_there_resets_the_tunnel(nursery, autoju
 
 
 async def test_a_client_that_is_lost_does_not_look_done(nursery, autojump_clock) -> None:
-    harness = await RunningProxy.start(nursery, plain())
+    proxy = await RunningProxy.start(nursery, plain())
     ends: list[str] = []
 
     async def behave(connection, raw) -> None:
@@ -181,8 +181,8 @@ async def test_a_client_that_is_lost_does_not_look_done(nursery, autojump_clock)
         except ConnectionLost:
             ends.append("cut")
 
-    await harness.raw_upstream(THERE, behave)
-    _, stream = await connect(harness, THERE)
+    await proxy.raw_upstream(THERE, behave)
+    _, stream = await connect(proxy, THERE)
     await stream.send(b"half")
     # Longer than it takes to find out that no TLS and no HTTP is spoken.
     await trio.sleep(60)
@@ -193,84 +193,77 @@ async def test_a_client_that_is_lost_does_not_look_done(nursery, autojump_clock)
 
 async def test_only_where_clients_are_our_own(nursery, autojump_clock) -> None:
     """A gateway is no open proxy; nor is a listener that is not an explicit proxy's."""
-    harness = await started(nursery, gateway(route(DirectResponse(200, "x"))))
-    assert (await connect(harness, THERE, name="0.0.0.0_80"))[0] == 403
-    harness = await started(nursery, outbound(route(DirectResponse(200, "x"))))
-    assert (await connect(harness, THERE))[0] == 403
+    proxy = await started(nursery, gateway(route(DirectResponse(200, "x"))))
+    assert (await connect(proxy, THERE, name="0.0.0.0_80"))[0] == 403
+    proxy = await started(nursery, outbound(route(DirectResponse(200, "x"))))
+    assert (await connect(proxy, THERE))[0] == 403
 
 
 async def test_it_can_be_turned_off(nursery, autojump_clock) -> None:
-    harness = await started(nursery, limits=ProxyLimits(connect=False))
-    assert (await connect(harness, THERE))[0] == 403
+    proxy = await started(nursery, limits=ProxyLimits(connect=False))
+    assert (await connect(proxy, THERE))[0] == 403
 
 
 async def test_tunnels_count_as_connections(nursery, autojump_clock) -> None:
-    harness = await started(nursery, limits=ProxyLimits(connections=3))
-    _, first = await connect(harness, THERE)
+    proxy = await started(nursery, limits=ProxyLimits(connections=3))
+    _, first = await connect(proxy, THERE)
     assert await first.body.receive()
-    assert (await connect(harness, THERE))[0] == 503
+    assert (await connect(proxy, THERE))[0] == 503
     first.finish()
     await trio.testing.wait_all_tasks_blocked()
-    assert (await connect(harness, THERE))[0] == 200
+    assert (await connect(proxy, THERE))[0] == 200
 
 
 GET = b"GET / HTTP/1.1\r\nHost: h\r\n\r\n"
 POST = b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 2\r\n\r\nhi"
 
 
-async def talk(harness: RunningProxy, data: bytes, *, end: bool) -> bytes:
-    connection = await harness.connect(data)
-    if end:
-        await connection.send_eof()
-    return await receive_until_closed(connection, 30)
-
-
-async def rig_with_backend(nursery):
-    harness = await RunningProxy.start(nursery, gateway_to(A))
+async def with_slow_backend(nursery):
+    proxy = await RunningProxy.start(nursery, gateway_to(A))
 
     async def slow(stream, received):
         await trio.sleep(1)
         await answer(200, b"done")(stream, received)
 
-    return harness, await harness.upstream(A, behaviour=slow)
+    return proxy, await proxy.upstream(A, behaviour=slow)
 
 
 async def test_a_client_that_has_said_all_gets_its_answers(nursery, autojump_clock):
-    harness, _ = await rig_with_backend(nursery)
+    proxy, _ = await with_slow_backend(nursery)
     for size in (1, 2):
-        assert (await talk(harness, GET * size, end=True)).count(b"HTTP/1.1 200 OK\r\n") == size
-    assert [line["response_code"] for line in await harness.logs()] == [200, 200, 200]
+        assert (await send_raw(proxy, GET * size, end=True, seconds=30)).count(b"HTTP/1.1 200 OK\r\n") == size
+    assert [line["response_code"] for line in await proxy.logs()] == [200, 200, 200]
     assert trio.current_time() == 3
 
 
 async def test_a_client_that_has_gone_is_not_waited_for(nursery, autojump_clock):
-    harness, _ = await rig_with_backend(nursery)
-    connection = await harness.connect(GET)
+    proxy, _ = await with_slow_backend(nursery)
+    connection = await proxy.connect(GET)
     await trio.sleep(0.5)
     connection.close()
     await trio.testing.wait_all_tasks_blocked()
-    [line] = await harness.logs()
+    [line] = await proxy.logs()
     assert (line["response_code"], line["response_flags"]) == (0, "DC")
     assert trio.current_time() == 0.5
 
 
 async def test_others_are_not_harmed_by_an_end_behind_a_body(nursery, autojump_clock):
-    harness, backend = await rig_with_backend(nursery)
-    assert (await talk(harness, POST, end=True)).count(b"HTTP/1.1 ") <= 1
-    assert (await harness.get()).status == 200
+    proxy, backend = await with_slow_backend(nursery)
+    assert (await send_raw(proxy, POST, end=True, seconds=30)).count(b"HTTP/1.1 ") <= 1
+    assert (await proxy.get()).status == 200
     assert [request.body for request in backend.requests if request.method == b"POST"] in ([], [b"hi"])
 
 
 async def test_an_unfinished_body_reaches_nobody_as_a_whole_one(nursery, autojump_clock):
-    harness, backend = await rig_with_backend(nursery)
-    assert b"200" not in await talk(harness, POST[:-1], end=True)
+    proxy, backend = await with_slow_backend(nursery)
+    assert b"200" not in await send_raw(proxy, POST[:-1], end=True, seconds=30)
     assert not any(request.whole for request in backend.requests)
 
 
 async def test_one_blank_line_before_a_request_is_forgiven_and_more_are_not(nursery, autojump_clock):
-    harness, _ = await rig_with_backend(nursery)
-    assert (await talk(harness, b"\r\n" + GET, end=False)).startswith(b"HTTP/1.1 200")
-    assert (await talk(harness, b"\r\n\r\n" + GET, end=False)).startswith(b"HTTP/1.1 400")
+    proxy, _ = await with_slow_backend(nursery)
+    assert (await send_raw(proxy, b"\r\n" + GET, end=False, seconds=30)).startswith(b"HTTP/1.1 200")
+    assert (await send_raw(proxy, b"\r\n\r\n" + GET, end=False, seconds=30)).startswith(b"HTTP/1.1 400")
 
 
 ENHANCE_YOUR_CALM = 11
@@ -278,13 +271,13 @@ ENHANCE_YOUR_CALM = 11
 
 async def test_a_stream_is_reset_and_its_connection_lives(nursery, autojump_clock) -> None:
     reset = route(forward("c"), "/reset", filters=(Fault(abort=FaultAbort(ALWAYS, http2_error=ENHANCE_YOUR_CALM)),))
-    harness = await RunningProxy.start(nursery, gateway(reset, route(forward("c")), endpoints={"c": [A]}))
-    backend = await harness.upstream(A)
+    proxy = await RunningProxy.start(nursery, gateway(reset, route(forward("c")), endpoints={"c": [A]}))
+    backend = await proxy.upstream(A)
     with pytest.raises(UpstreamError, match="ENHANCE_YOUR_CALM"):
-        await harness.get("/reset", http2=True)
-    assert (await harness.get("/", http2=True)).status == 200
+        await proxy.get("/reset", http2=True)
+    assert (await proxy.get("/", http2=True)).status == 200
     assert len(backend.requests) == 1
-    (cut, whole) = await harness.logs()
+    (cut, whole) = await proxy.logs()
     assert cut["response_flags"] == ResponseFlag.FAULT_INJECTED
     assert (cut["response_code"], cut["response_code_details"]) == (0, "fault_filter_abort")
     assert whole["response_flags"] == "-"
@@ -292,19 +285,19 @@ async def test_a_stream_is_reset_and_its_connection_lives(nursery, autojump_cloc
 
 async def test_over_http1_the_connection_ends(nursery, autojump_clock) -> None:
     reset = route(forward("c"), filters=(Fault(abort=FaultAbort(ALWAYS, http2_error=7)),))
-    harness = await RunningProxy.start(nursery, gateway(reset, endpoints={"c": [A]}))
+    proxy = await RunningProxy.start(nursery, gateway(reset, endpoints={"c": [A]}))
     with pytest.raises(MeshdError):
-        await harness.get("/")
-    (cut,) = await harness.logs()
+        await proxy.get("/")
+    (cut,) = await proxy.logs()
     assert (cut["response_flags"], cut["response_code"]) == ("FI", 0)
 
 
 SWITCH = b"HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n"
 
 
-async def ask(harness: RunningProxy, upgrade: bytes = b"websocket") -> tuple[int, str]:
+async def ask(proxy: RunningProxy, upgrade: bytes = b"websocket") -> tuple[int, str]:
     """Over HTTP/2: status and the reason given."""
-    client = await connect_h2(await harness.connect(), harness.nursery, timers=harness.timers)
+    client = await connect_h2(await proxy.connect(), proxy.nursery, timers=proxy.timers)
     stream = client.open()
     await stream.send_head(RequestHead(b"GET", b"/", b"h", Headers(), upgrade=upgrade), end=False)
     head = await stream.receive_head()
@@ -313,7 +306,7 @@ async def ask(harness: RunningProxy, upgrade: bytes = b"websocket") -> tuple[int
 
 
 async def started_with_upgrades(nursery, reply) -> RunningProxy:
-    harness = await RunningProxy.start(nursery, gateway_to(A))
+    proxy = await RunningProxy.start(nursery, gateway_to(A))
 
     async def behave(connection, raw) -> None:
         head = await raw.read_head(connection)
@@ -321,8 +314,8 @@ async def started_with_upgrades(nursery, reply) -> RunningProxy:
         await connection.send(reply(headers.websocket_accept(key)))
         await connection.receive()
 
-    await harness.raw_upstream(A, behave)
-    return harness
+    await proxy.raw_upstream(A, behave)
+    return proxy
 
 
 @pytest.mark.parametrize(
@@ -336,14 +329,14 @@ async def started_with_upgrades(nursery, reply) -> RunningProxy:
     ],
 )
 async def test_over_http2_only_a_server_that_has_understood_says_yes(nursery, autojump_clock, reply, status) -> None:
-    harness = await started_with_upgrades(nursery, reply)
-    found, reason = await ask(harness)
+    proxy = await started_with_upgrades(nursery, reply)
+    found, reason = await ask(proxy)
     assert found == status
     assert reason == ("UPE" if status == 502 else "")
 
 
 async def test_a_lost_client_of_an_upgrade_does_not_look_done(nursery, autojump_clock) -> None:
-    harness = await RunningProxy.start(nursery, gateway_to(A))
+    proxy = await RunningProxy.start(nursery, gateway_to(A))
     ends: list[str] = []
 
     async def behave(connection, raw) -> None:
@@ -356,10 +349,8 @@ async def test_a_lost_client_of_an_upgrade_does_not_look_done(nursery, autojump_
         except ConnectionLost:
             ends.append("cut")
 
-    await harness.raw_upstream(A, behave)
-    connection = await harness.connect(
-        b"GET / HTTP/1.1\r\nHost: h\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n"
-    )
+    await proxy.raw_upstream(A, behave)
+    connection = await proxy.connect(b"GET / HTTP/1.1\r\nHost: h\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n")
     assert (await connection.receive()).startswith(b"HTTP/1.1 101 ")
     await connection.send(b"half")
     await trio.testing.wait_all_tasks_blocked()
@@ -370,9 +361,9 @@ async def test_a_lost_client_of_an_upgrade_does_not_look_done(nursery, autojump_
 
 async def test_what_an_http1_client_only_offers_is_ignored(nursery, autojump_clock) -> None:
     """The request goes on without the offer, and the connection lives on."""
-    harness = await RunningProxy.start(nursery, gateway_to(A))
-    backend = await harness.upstream(A)
-    connection = await harness.connect()
+    proxy = await RunningProxy.start(nursery, gateway_to(A))
+    backend = await proxy.upstream(A)
+    connection = await proxy.connect()
     for _ in range(2):
         await connection.send(b"GET / HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: TLS/1.2\r\n\r\n")
         answer = await connection.receive()
@@ -382,11 +373,11 @@ async def test_what_an_http1_client_only_offers_is_ignored(nursery, autojump_clo
 
 
 async def test_an_http2_client_that_demands_another_protocol_is_refused(nursery, autojump_clock) -> None:
-    harness = await started_with_upgrades(nursery, lambda _: b"")
-    assert (await ask(harness, b"connect-udp"))[0] == 403
+    proxy = await started_with_upgrades(nursery, lambda _: b"")
+    assert (await ask(proxy, b"connect-udp"))[0] == 403
 
 
 async def test_a_backend_without_rfc_8441_is_told_of(nursery, autojump_clock) -> None:
     """Its HTTP/2 takes no upgrades."""
-    harness = await RunningProxy.start(nursery, gateway_to(A, http2=True), backends=[A])
-    assert await ask(harness) == (502, "UPE")
+    proxy = await RunningProxy.start(nursery, gateway_to(A, http2=True), backends=[A])
+    assert await ask(proxy) == (502, "UPE")

@@ -26,12 +26,12 @@ BUSY = gateway_to(A)
     [(ProxyLimits(connections_per_listener=2), "listener_limit"), (ProxyLimits(connections=2), "limit")],
 )
 async def test_beyond_the_limit_clients_wait_and_then_are_refused(nursery, autojump_clock, limits, reason):
-    harness = await RunningProxy.start(nursery, BUSY, limits=limits)
-    upstream = await harness.upstream(A, behaviour=answer(200, b"done", delay=10.0))
+    proxy = await RunningProxy.start(nursery, BUSY, limits=limits)
+    upstream = await proxy.upstream(A, behaviour=answer(200, b"done", delay=10.0))
     answers = []
 
     async def ask() -> None:
-        answers.append((trio.current_time() - start, await FakeClient(harness.network).get(harness.address())))
+        answers.append((trio.current_time() - start, await FakeClient(proxy.network).get(proxy.address())))
 
     start = trio.current_time()
     async with trio.open_nursery() as asking:
@@ -42,37 +42,37 @@ async def test_beyond_the_limit_clients_wait_and_then_are_refused(nursery, autoj
         asking.start_soon(ask)  # The first one ends in time for it.
         await trio.sleep(2)
         assert len(upstream.requests) == 3
-        refused = await harness.connect()
+        refused = await proxy.connect()
         with suppress(ConnectionLost):
             assert await refused.receive() == b""
         assert trio.current_time() - start == pytest.approx(12.6), "after a second"
-        refused = await harness.connect()
+        refused = await proxy.connect()
         with suppress(ConnectionLost):
             assert await refused.receive() == b""
         assert trio.current_time() - start == pytest.approx(12.6), "at once"
-    assert f'refused_total{{listener="0.0.0.0_80",reason="{reason}"}} 2' in harness.metrics()
-    assert (await harness.get()).status == 200, "it recovers"
+    assert f'refused_total{{listener="0.0.0.0_80",reason="{reason}"}} 2' in proxy.metrics()
+    assert (await proxy.get()).status == 200, "it recovers"
 
 
 @pytest.mark.parametrize("http2", [False, True], ids=["h1", "h2"])
 async def test_idle_connections_make_room(nursery, autojump_clock, http2):
     """The one that has been idle longest goes, as if its time had come."""
-    harness = await RunningProxy.start(nursery, HELLO, limits=ProxyLimits(connections=3))
+    proxy = await RunningProxy.start(nursery, HELLO, limits=ProxyLimits(connections=3))
     clients = []
     for _ in range(3):
-        client = FakeClient(harness.network, nursery)
-        await client.get(harness.address(), http2=http2)
+        client = FakeClient(proxy.network, nursery)
+        await client.get(proxy.address(), http2=http2)
         clients.append(client)
         await trio.sleep(1)
-    await clients[0].get(harness.address(), http2=http2)
+    await clients[0].get(proxy.address(), http2=http2)
     before = trio.current_time()
-    assert (await harness.get()).status == 200
+    assert (await proxy.get()).status == 200
     assert trio.current_time() == before
-    free = [await client.connection(harness.address(), http2=http2) for client in clients[::2]]
+    free = [await client.connection(proxy.address(), http2=http2) for client in clients[::2]]
     assert not any(each.is_closed() for each in free)
-    assert harness.engine.open_connections() == 3
-    assert "meshd_downstream_idle_connections_ended_total 1" in harness.metrics()
-    assert "refused_total{" not in harness.metrics()
+    assert proxy.engine.open_connections() == 3
+    assert "meshd_downstream_idle_connections_ended_total 1" in proxy.metrics()
+    assert "refused_total{" not in proxy.metrics()
 
 
 def detecting(**more: object) -> Listener:
@@ -86,8 +86,8 @@ def detecting(**more: object) -> Listener:
     return Listener("l", 80, Direction.GATEWAY, (http, other), **more)
 
 
-async def detecting_rig(nursery, listener: Listener):
-    harness = await RunningProxy.start(
+async def detecting_proxy(nursery, listener: Listener):
+    proxy = await RunningProxy.start(
         nursery, assemble((listener,), (table(route(DirectResponse(200, "http")), name="t"),), (), {"c": [A]})
     )
 
@@ -95,19 +95,19 @@ async def detecting_rig(nursery, listener: Listener):
         await connection.send(b"220 ready")
         raw.received += await connection.receive()
 
-    raw = await harness.raw_upstream(A, greet)
-    return harness, raw
+    raw = await proxy.raw_upstream(A, greet)
+    return proxy, raw
 
 
 @pytest.mark.parametrize("http2", [False, True])
 async def test_http_is_recognised(nursery, autojump_clock, http2):
-    harness, _ = await detecting_rig(nursery, detecting())
-    assert (await harness.client.get(harness.address("l"), http2=http2)).body == b"http"
+    proxy, _ = await detecting_proxy(nursery, detecting())
+    assert (await proxy.client.get(proxy.address("l"), http2=http2)).body == b"http"
 
 
 async def test_what_is_not_http_is_relayed_whole(nursery, autojump_clock):
-    harness, raw = await detecting_rig(nursery, detecting())
-    connection = await harness.network.connect(harness.address("l"))
+    proxy, raw = await detecting_proxy(nursery, detecting())
+    connection = await proxy.network.connect(proxy.address("l"))
     await connection.send(b"SSH-2.0-x\r\n")
     assert await connection.receive() == b"220 ready"
     await trio.testing.wait_all_tasks_blocked()
@@ -116,9 +116,9 @@ async def test_what_is_not_http_is_relayed_whole(nursery, autojump_clock):
 
 @pytest.mark.parametrize(("given", "expected"), [(0.0, 15.0), (0.1, 0.1)])
 async def test_silence_is_taken_for_a_server_that_speaks_first(nursery, autojump_clock, given, expected):
-    harness, _ = await detecting_rig(nursery, detecting(detection_timeout=given))
+    proxy, _ = await detecting_proxy(nursery, detecting(detection_timeout=given))
     start = trio.current_time()
-    connection = await harness.network.connect(harness.address("l"))
+    connection = await proxy.network.connect(proxy.address("l"))
     assert await connection.receive() == b"220 ready"
     assert trio.current_time() - start == pytest.approx(expected)
 
@@ -130,8 +130,8 @@ async def test_the_address_that_was_connected_to_chooses_before_the_first_bytes(
     here = FilterChain("here", FilterChainMatch(prefix_ranges=(narrow,)), tcp=TcpProxy((("c", 1),)))
     elsewhere = FilterChain("elsewhere", tcp=TcpProxy((("nobody", 1),)))
     listener = Listener("l", 80, Direction.OUTBOUND, (here,), host="127.0.0.1", default_chain=elsewhere)
-    harness, _ = await detecting_rig(nursery, listener)
-    connection = await harness.network.connect(harness.address("l"))
+    proxy, _ = await detecting_proxy(nursery, listener)
+    connection = await proxy.network.connect(proxy.address("l"))
     if not expected:
         with pytest.raises(ConnectionLost):
             await connection.receive()
@@ -144,43 +144,43 @@ async def test_no_chain_resets(nursery, autojump_clock):
         detecting(),
         chains=(FilterChain("x", FilterChainMatch(transport_protocol="tls"), tcp=TcpProxy((("c", 1),))),),
     )
-    harness, _ = await detecting_rig(nursery, only_tls)
-    connection = await harness.network.connect(harness.address("l"))
+    proxy, _ = await detecting_proxy(nursery, only_tls)
+    connection = await proxy.network.connect(proxy.address("l"))
     await connection.send(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n")
     with pytest.raises(ConnectionLost):
         await connection.receive()
-    assert 'reason="no_filter_chain"} 1' in harness.metrics()
+    assert 'reason="no_filter_chain"} 1' in proxy.metrics()
 
 
 async def test_a_broken_request_is_answered_and_counted(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, HELLO)
-    connection = await harness.connect(b"GET / HTTP/1.1\r\nhost: a\r\nhost: b\r\n\r\n")
+    proxy = await RunningProxy.start(nursery, HELLO)
+    connection = await proxy.connect(b"GET / HTTP/1.1\r\nhost: a\r\nhost: b\r\n\r\n")
     got = await connection.receive()
     assert got.startswith(b"HTTP/1.1 400 ")
     assert b"x-meshd-reason: DPE\r\n" in got
-    assert "meshd_downstream_protocol_errors_total" in harness.metrics()
+    assert "meshd_downstream_protocol_errors_total" in proxy.metrics()
 
 
 async def test_http_10_is_for_those_who_ask_for_it(nursery, autojump_clock):
     for accept, status in ((False, b"426"), (True, b"200")):
-        harness = await RunningProxy.start(
+        proxy = await RunningProxy.start(
             nursery, gateway(route(DirectResponse(200, "hi")), http={"accept_http_10": accept}), network=None
         )
-        connection = await harness.connect(b"GET / HTTP/1.0\r\nhost: a\r\n\r\n")
+        connection = await proxy.connect(b"GET / HTTP/1.0\r\nhost: a\r\n\r\n")
         assert (await connection.receive()).split()[1] == status
 
 
 async def test_an_idle_connection_is_closed_in_time(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "hi")), http={"idle_timeout": 20.0}))
-    connection = await harness.connect()
+    proxy = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "hi")), http={"idle_timeout": 20.0}))
+    connection = await proxy.connect()
     start = trio.current_time()
     assert await connection.receive() == b""
     assert trio.current_time() - start == pytest.approx(20.0)
 
 
 async def test_metrics_count_connections(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, HELLO)
-    await harness.get()
-    page = harness.metrics()
+    proxy = await RunningProxy.start(nursery, HELLO)
+    await proxy.get()
+    page = proxy.metrics()
     assert 'meshd_downstream_connections_total{listener="0.0.0.0_80"} 1' in page
     assert 'meshd_downstream_connections{listener="0.0.0.0_80"} 1' in page

@@ -34,38 +34,38 @@ HEADS = {
 }
 
 
-def records(harness: RunningProxy) -> list[dict[str, object]]:
+def records(proxy: RunningProxy) -> list[dict[str, object]]:
     """What `meshd tap` would show, newest first."""
-    shown = render_records(harness.engine.deps.recorder, RecordFilter(), now=trio.current_time(), wall=EPOCH)
+    shown = render_records(proxy.engine.deps.recorder, RecordFilter(), now=trio.current_time(), wall=EPOCH)
     return json.loads(b"".join(shown))["requests"]
 
 
 @pytest.mark.parametrize(("head", "status", "asked", "why"), HEADS.values(), ids=HEADS.keys())
 async def test_a_head_that_is_refused_is_told_of(nursery, autojump_clock, head, status, asked, why):
-    harness = await RunningProxy.start(nursery, HELLO, http_limits=HttpLimits(header_timeout=3))
-    connection = await harness.connect(head)
+    proxy = await RunningProxy.start(nursery, HELLO, http_limits=HttpLimits(header_timeout=3))
+    connection = await proxy.connect(head)
     assert (await connection.receive()).startswith(b"HTTP/1.1 %d " % status)
     connection.close()
-    [line] = await harness.logs()
+    [line] = await proxy.logs()
     assert f"{line['method']} {line['path']} {line['authority']}".replace("None", "-") == asked
     assert (line["response_code"], line["response_flags"]) == (status, "DPE")
-    [record] = records(harness)
+    [record] = records(proxy)
     assert why in record["reason"]
     assert record["id"], "meshd why finds it"
-    assert f'response_code="{status}"' in harness.metrics()
+    assert f'response_code="{status}"' in proxy.metrics()
 
 
 async def test_a_connection_that_nobody_takes_is_told_of(nursery, autojump_clock):
     """As Envoy writes it: in place of a request's answer stands NR, and why."""
     only_tls = FilterChain("tls", FilterChainMatch(server_names=("h",)), tcp=TcpProxy((("c", 1),)))
     listener = Listener("0.0.0.0_443", 443, Direction.GATEWAY, (only_tls,))
-    harness = await RunningProxy.start(nursery, assemble((listener,), (), ["c"], None))
+    proxy = await RunningProxy.start(nursery, assemble((listener,), (), ["c"], None))
     for data in (b"", b"hello"):
-        connection = await harness.network.connect(harness.address("0.0.0.0_443"))
+        connection = await proxy.network.connect(proxy.address("0.0.0.0_443"))
         await connection.send(data)
         connection.close()
         await trio.testing.wait_all_tasks_blocked()
-    [line] = await harness.logs()
+    [line] = await proxy.logs()
     assert (line["method"], line["response_flags"], line["response_code_details"]) == (
         None,
         "NR",
@@ -75,10 +75,10 @@ async def test_a_connection_that_nobody_takes_is_told_of(nursery, autojump_clock
 
 async def test_of_many_that_find_no_room_the_first_are_told_of(nursery, autojump_clock, caplog):
     caplog.set_level(logging.INFO)
-    harness = await RunningProxy.start(nursery, HELLO, limits=ProxyLimits(connections_per_source=1))
+    proxy = await RunningProxy.start(nursery, HELLO, limits=ProxyLimits(connections_per_source=1))
     for _ in range(50):
-        await harness.connect()
+        await proxy.connect()
     await trio.testing.wait_all_tasks_blocked()
-    logged = records(harness)
+    logged = records(proxy)
     assert len(logged) == BURST
     assert "--limit connections-per-source" in logged[0]["reason"]

@@ -29,23 +29,23 @@ from tests.support.mesh.engine import RunningProxy
 
 
 async def started(nursery, behave=upper_case(), **more):
-    harness = await RunningProxy.start(nursery, tcp(("c", 1), endpoints={"c": [A]}, **more))
-    raw = await harness.raw_upstream(A, behave)
-    return harness, raw, await harness.connect()
+    proxy = await RunningProxy.start(nursery, tcp(("c", 1), endpoints={"c": [A]}, **more))
+    raw = await proxy.raw_upstream(A, behave)
+    return proxy, raw, await proxy.connect()
 
 
 async def test_bytes_go_both_ways_and_a_half_close_passes(nursery, autojump_clock):
-    harness, _, connection = await started(nursery)
+    proxy, _, connection = await started(nursery)
     await connection.send(b"hello ")
     assert await connection.receive() == b"HELLO "
     await connection.send(b"there")
     await connection.send_eof()
     assert await receive_all(connection) == b"THEREBYE"
     await trio.testing.wait_all_tasks_blocked()
-    (line,) = await harness.logs()
+    (line,) = await proxy.logs()
     assert (line["bytes_received"], line["bytes_sent"]) == (11, 14)
     assert (line["upstream_cluster"], line["upstream_host"]) == ("c", A)
-    assert harness.engine.upstreams["c"].usage.connections == 0
+    assert proxy.engine.upstreams["c"].usage.connections == 0
 
 
 async def test_a_policy_on_trial_is_counted_and_logged(nursery, autojump_clock):
@@ -54,7 +54,7 @@ async def test_a_policy_on_trial_is_counted_and_logged(nursery, autojump_clock):
     (listener,) = snapshot.listeners
     chain = attrs.evolve(listener.chains[0], filters=(Authorization(watched=(tried,)),))
     log = AccessLog(format="%DYNAMIC_METADATA(envoy.filters.network.rbac:istio_dry_run_deny_shadow_engine_result)%")
-    harness = await RunningProxy.start(
+    proxy = await RunningProxy.start(
         nursery,
         attrs.evolve(
             snapshot,
@@ -62,24 +62,22 @@ async def test_a_policy_on_trial_is_counted_and_logged(nursery, autojump_clock):
             telemetry=attrs.evolve(snapshot.telemetry, access_log=log),
         ),
     )
-    await harness.raw_upstream(A, upper_case())
-    connection = await harness.connect()
+    await proxy.raw_upstream(A, upper_case())
+    connection = await proxy.connect()
     await connection.send_eof()
     assert await receive_all(connection) == b"BYE"
     await trio.testing.wait_all_tasks_blocked()
-    await harness.log_writer.flush()
-    assert harness.sink.data == b"denied\n"
-    assert 'authz_dry_run_action="deny",authz_dry_run_result="denied"} 1\n' in harness.metrics()
+    await proxy.log_writer.flush()
+    assert proxy.sink.data == b"denied\n"
+    assert 'authz_dry_run_action="deny",authz_dry_run_result="denied"} 1\n' in proxy.metrics()
 
 
 async def test_metrics_grow_while_the_connection_lives(nursery, autojump_clock):
     """It may live for days; Istio reports every 15 s."""
-    harness, _, connection = await started(nursery)
+    proxy, _, connection = await started(nursery)
     await connection.send(b"hello")
     assert await connection.receive() == b"HELLO"
-    moved = [
-        line for line in harness.metrics().splitlines() if line.startswith("istio_tcp_") and "bytes_total{" in line
-    ]
+    moved = [line for line in proxy.metrics().splitlines() if line.startswith("istio_tcp_") and "bytes_total{" in line]
     assert [line.rpartition(" ")[2] for line in moved] == ["5", "5"]
 
 
@@ -93,49 +91,49 @@ async def test_a_server_may_speak_first(nursery, autojump_clock):
 
 
 async def test_nobody_there_resets_the_client(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, tcp(("c", 1), endpoints={"c": [A]}))
-    connection = await harness.connect()
+    proxy = await RunningProxy.start(nursery, tcp(("c", 1), endpoints={"c": [A]}))
+    connection = await proxy.connect()
     with pytest.raises(ConnectionLost):
         await connection.receive()
     await trio.testing.wait_all_tasks_blocked()
-    assert (await harness.logs())[0]["response_flags"] == "UF,URX"
+    assert (await proxy.logs())[0]["response_flags"] == "UF,URX"
     for what in ("opened", "closed"):
-        [(labels, count)] = samples(harness.registry, f"istio_tcp_connections_{what}_total")
+        [(labels, count)] = samples(proxy.registry, f"istio_tcp_connections_{what}_total")
         assert (labels["response_flags"], count) == ("UF,URX", 1)
 
 
 async def test_who_cannot_be_reached_is_passed_over(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, tcp(("c", 1), endpoints={"c": ["10.0.0.2:9080", A]}))
-    await harness.raw_upstream(A, upper_case())
+    proxy = await RunningProxy.start(nursery, tcp(("c", 1), endpoints={"c": ["10.0.0.2:9080", A]}))
+    await proxy.raw_upstream(A, upper_case())
     for _ in range(10):
-        connection = await harness.connect(b"x")
+        connection = await proxy.connect(b"x")
         assert await connection.receive() == b"X"
         connection.close()
     await trio.testing.wait_all_tasks_blocked()
-    assert {line["response_flags"] for line in await harness.logs()} == {"-"}
-    assert harness.engine.upstreams["c"].usage.connections == 0
+    assert {line["response_flags"] for line in await proxy.logs()} == {"-"}
+    assert proxy.engine.upstreams["c"].usage.connections == 0
 
 
 async def test_who_takes_long_is_not_waited_for(nursery, autojump_clock):
     network = MemoryNetwork()
     network.silent.update(("10.0.0.2", "10.0.0.3"))
     there = ["10.0.0.2:9080", "10.0.0.3:9080", A]
-    harness = await RunningProxy.start(nursery, tcp(("c", 1), endpoints={"c": there}), network=network)
-    await harness.raw_upstream(A, upper_case())
+    proxy = await RunningProxy.start(nursery, tcp(("c", 1), endpoints={"c": there}), network=network)
+    await proxy.raw_upstream(A, upper_case())
     began = trio.current_time()
     for _ in range(6):
-        connection = await harness.connect(b"x")
+        connection = await proxy.connect(b"x")
         assert await connection.receive() == b"X"
         connection.close()
     assert trio.current_time() - began <= 6 * 2
-    upstream = harness.engine.upstreams["c"]
+    upstream = proxy.engine.upstreams["c"]
     await trio.sleep(20)
     assert upstream.usage.connections == 0
     failed = {host.name: host.outcomes.connect_failures > 0 for host in upstream.hosts.values()}
     assert failed == {"10.0.0.2:9080": True, "10.0.0.3:9080": True, A: False}, "they count as what they came to"
     network.silent.add("10.0.0.1")
     began = trio.current_time()
-    connection = await harness.connect()
+    connection = await proxy.connect()
     with pytest.raises(ConnectionLost):
         await connection.receive()
     assert trio.current_time() - began <= 12
@@ -143,12 +141,12 @@ async def test_who_takes_long_is_not_waited_for(nursery, autojump_clock):
 
 async def test_no_cluster_resets_the_client(nursery, autojump_clock):
     snapshot = tcp(("gone", 1), endpoints={}, more=[cluster("gone")])
-    harness = await RunningProxy.start(nursery, snapshot)
-    connection = await harness.connect()
+    proxy = await RunningProxy.start(nursery, snapshot)
+    connection = await proxy.connect()
     with pytest.raises(ConnectionLost):
         await connection.receive()
     await trio.testing.wait_all_tasks_blocked()
-    assert (await harness.logs())[0]["response_flags"] == "UH"
+    assert (await proxy.logs())[0]["response_flags"] == "UH"
 
 
 async def test_a_reset_passes(nursery, autojump_clock):
@@ -176,7 +174,7 @@ async def test_silence_ends_it(nursery, autojump_clock):
 
 
 async def test_a_connection_may_only_live_so_long(nursery, autojump_clock):
-    harness, _, connection = await started(nursery, more=[cluster("c", max_connection_duration=30.0)])
+    proxy, _, connection = await started(nursery, more=[cluster("c", max_connection_duration=30.0)])
     start = trio.current_time()
     for _ in range(5):
         await connection.send(b"x")
@@ -186,31 +184,31 @@ async def test_a_connection_may_only_live_so_long(nursery, autojump_clock):
         assert await connection.receive() == b""
     assert trio.current_time() - start == 30.0
     await trio.testing.wait_all_tasks_blocked()
-    assert (await harness.logs())[0]["response_flags"] == "DT"
+    assert (await proxy.logs())[0]["response_flags"] == "DT"
 
 
 async def test_a_half_closed_connection_does_not_hang_for_ever(nursery, autojump_clock):
     async def never(connection, raw):
         await trio.sleep_forever()
 
-    harness, _, connection = await started(nursery, never)
+    proxy, _, connection = await started(nursery, never)
     await connection.send_eof()
     start = trio.current_time()
     with suppress(ConnectionLost):
         await connection.receive()
     assert trio.current_time() - start == 60.0
     await trio.testing.wait_all_tasks_blocked()
-    assert harness.engine.open_connections() == 0
+    assert proxy.engine.open_connections() == 0
 
 
 async def test_weights_choose_clusters(nursery, autojump_clock):
     b = "10.0.0.2:9080"
-    harness = await RunningProxy.start(nursery, tcp(("c", 1), ("d", 3), endpoints={"c": [A], "d": [b]}))
+    proxy = await RunningProxy.start(nursery, tcp(("c", 1), ("d", 3), endpoints={"c": [A], "d": [b]}))
     c, d = RawUpstream(upper_case()), RawUpstream(upper_case())
-    await nursery.start(c.run, harness.network, Address.parse(A))
-    await nursery.start(d.run, harness.network, Address.parse(b))
+    await nursery.start(c.run, proxy.network, Address.parse(A))
+    await nursery.start(d.run, proxy.network, Address.parse(b))
     for _ in range(100):
-        connection = await harness.connect()
+        connection = await proxy.connect()
         await connection.send_eof()
         await receive_all(connection)
     assert c.connections + d.connections == 100
@@ -219,15 +217,15 @@ async def test_weights_choose_clusters(nursery, autojump_clock):
 
 async def test_too_many_connections_overflow(nursery, autojump_clock):
     snapshot = tcp(("c", 1), endpoints={"c": [A]}, more=[cluster("c", max_connections=1)])
-    harness = await RunningProxy.start(nursery, snapshot)
-    await harness.raw_upstream(A, upper_case())
-    first = await harness.connect(b"x")
+    proxy = await RunningProxy.start(nursery, snapshot)
+    await proxy.raw_upstream(A, upper_case())
+    first = await proxy.connect(b"x")
     await first.receive()
-    second = await harness.connect()
+    second = await proxy.connect()
     with pytest.raises(ConnectionLost):
         await second.receive()
     await trio.testing.wait_all_tasks_blocked()
-    assert (await harness.logs())[0]["response_flags"] == "UO"
+    assert (await proxy.logs())[0]["response_flags"] == "UO"
 
 
 @pytest.mark.parametrize(
@@ -247,10 +245,10 @@ async def test_a_sidecar_has_no_default_idle_timeout(nursery, autojump_clock, di
     limits = connection_limits(rule.resource.trafficPolicy.connectionPool)
     snapshot = tcp(("c", 1), endpoints={"c": [A]}, idle_timeout=0, more=[Cluster("c", limits=limits)])
     listener = attrs.evolve(snapshot.listeners[0], direction=direction)
-    harness = await RunningProxy.start(nursery, attrs.evolve(snapshot, listeners=(listener,)))
-    await harness.raw_upstream(A, upper_case())
+    proxy = await RunningProxy.start(nursery, attrs.evolve(snapshot, listeners=(listener,)))
+    await proxy.raw_upstream(A, upper_case())
     with trio.move_on_after(9000):
-        await receive_all(await harness.connect())
+        await receive_all(await proxy.connect())
     assert trio.current_time() == seconds
 
 

@@ -1,4 +1,4 @@
-"""A real Envoy with generated routes and meshd's own router, asked the same: who gets a request, and as what?
+"""Sends the same requests to a real Envoy with generated routes and to meshd's router.
 
 Every cluster is one server that tells what it has got. What each proxy adds to any request is left out.
 """

@@ -26,9 +26,9 @@ async def sidecar(nursery, **forwarding: object) -> RunningProxy:
     return await RunningProxy.start(nursery, outbound(route(forward("c", **forwarding)), endpoints={"c": [A]}))
 
 
-async def get(harness: RunningProxy, **values: str):
+async def get(proxy: RunningProxy, **values: str):
     headers = [(f"x-envoy-{name.replace('_', '-')}".encode(), value.encode()) for name, value in values.items()]
-    return await harness.client.get(harness.address("virtualOutbound"), "/", headers=headers)
+    return await proxy.client.get(proxy.address("virtualOutbound"), "/", headers=headers)
 
 
 @pytest.mark.parametrize(
@@ -42,10 +42,10 @@ async def get(harness: RunningProxy, **values: str):
     ],
 )
 async def test_how_long(nursery, autojump_clock, limit, values, status, after) -> None:
-    harness = await sidecar(nursery, timeout=limit)
-    backend = await harness.upstream(A, behaviour=answer(delay=20.0))
+    proxy = await sidecar(nursery, timeout=limit)
+    backend = await proxy.upstream(A, behaviour=answer(delay=20.0))
     began = autojump_clock.current_time()
-    got = await get(harness, **values)
+    got = await get(proxy, **values)
     assert (got.status, got.at - began) == (status, pytest.approx(after, abs=0.1))
     assert not [name for name, _ in backend.requests[0].headers.items() if b"upstream-rq" in name]
 
@@ -67,29 +67,29 @@ async def test_how_long(nursery, autojump_clock, limit, values, status, after) -
     ],
 )
 async def test_how_often(nursery, autojump_clock, policy, values, tries, exhausted) -> None:
-    harness = await sidecar(nursery, retry=policy)
-    backend = await harness.upstream(A, behaviour=answer(503, headers=[(b"x-busy", b"1")]))
-    assert (await get(harness, **values)).status == 503
+    proxy = await sidecar(nursery, retry=policy)
+    backend = await proxy.upstream(A, behaviour=answer(503, headers=[(b"x-busy", b"1")]))
+    assert (await get(proxy, **values)).status == 503
     assert len(backend.requests) == tries
-    assert ("URX" in (await harness.logs())[0]["response_flags"]) is exhausted
+    assert ("URX" in (await proxy.logs())[0]["response_flags"]) is exhausted
     assert {name for name, _ in backend.requests[0].headers.items() if name.startswith(b"x-envoy")} == {
         b"x-envoy-attempt-count"
     }
 
 
 async def test_another_answer_when_the_time_is_over(nursery, autojump_clock) -> None:
-    harness = await sidecar(nursery)
-    await harness.upstream(A, behaviour=hang())
-    got = await get(harness, upstream_rq_timeout_ms="500", upstream_rq_timeout_alt_response="1")
+    proxy = await sidecar(nursery)
+    await proxy.upstream(A, behaviour=hang())
+    got = await get(proxy, upstream_rq_timeout_ms="500", upstream_rq_timeout_alt_response="1")
     assert (got.status, got.body) == (204, b"")
-    assert (await harness.logs())[0]["response_flags"] == "UT"
+    assert (await proxy.logs())[0]["response_flags"] == "UT"
 
 
 async def test_strangers_are_not_heard(nursery, autojump_clock) -> None:
-    harness = await RunningProxy.start(nursery, gateway_to(A, timeout=3.0))
-    backend = await harness.upstream(A, behaviour=hang())
+    proxy = await RunningProxy.start(nursery, gateway_to(A, timeout=3.0))
+    backend = await proxy.upstream(A, behaviour=hang())
     began = autojump_clock.current_time()
-    got = await harness.get(headers=[(b"x-envoy-upstream-rq-timeout-ms", b"1000"), (b"x-envoy-max-retries", b"9")])
+    got = await proxy.get(headers=[(b"x-envoy-upstream-rq-timeout-ms", b"1000"), (b"x-envoy-max-retries", b"9")])
     assert (got.status, got.at - began) == (504, pytest.approx(3.0, abs=0.1))
     assert len(backend.requests) == 1
 
@@ -97,9 +97,9 @@ async def test_strangers_are_not_heard(nursery, autojump_clock) -> None:
 @pytest.mark.parametrize(("on", "tries"), [(("5xx",), 1), (("envoy-ratelimited",), 3)])
 @pytest.mark.parametrize("status", [429, 503])
 async def test_what_a_rate_limit_answers_is_tried_again_only_when_asked(nursery, autojump_clock, on, tries, status):
-    harness = await sidecar(nursery, retry=RetryPolicy(attempts=2, on=on))
-    backend = await harness.upstream(A, behaviour=answer(status, headers=[(b"x-envoy-ratelimited", b"true")]))
-    assert (await get(harness)).status == status
+    proxy = await sidecar(nursery, retry=RetryPolicy(attempts=2, on=on))
+    backend = await proxy.upstream(A, behaviour=answer(status, headers=[(b"x-envoy-ratelimited", b"true")]))
+    assert (await get(proxy)).status == status
     assert len(backend.requests) == tries
 
 
@@ -127,21 +127,21 @@ def test_what_a_server_is_told_fits(milliseconds: int, value: bytes) -> None:
     assert headers.get_all(GRPC_TIMEOUT) == [value]
 
 
-async def call(harness: RunningProxy, given: bytes):
-    return await harness.client.post(harness.address(), "/s/m", b"x", headers=[GRPC, (GRPC_TIMEOUT, given)])
+async def call(proxy: RunningProxy, given: bytes):
+    return await proxy.client.post(proxy.address(), "/s/m", b"x", headers=[GRPC, (GRPC_TIMEOUT, given)])
 
 
 async def test_the_callers_deadline_is_its_status(nursery, autojump_clock) -> None:
-    harness = await RunningProxy.start(nursery, gateway_to(A, timeout=9.0))
-    backend = await harness.upstream(A, behaviour=hang())
+    proxy = await RunningProxy.start(nursery, gateway_to(A, timeout=9.0))
+    backend = await proxy.upstream(A, behaviour=hang())
     start = trio.current_time()
-    got = await call(harness, b"2S")
+    got = await call(proxy, b"2S")
     assert trio.current_time() - start == pytest.approx(2.0)
     assert (got.status, got.header("grpc-status"), got.header("grpc-message")) == (200, "4", "upstream request timeout")
     assert backend.requests[0].headers.get(GRPC_TIMEOUT) == b"2000m"
     # The route's own time is up: Envoy calls that UNAVAILABLE.
     start = trio.current_time()
-    got = await call(harness, b"1H")
+    got = await call(proxy, b"1H")
     assert trio.current_time() - start == pytest.approx(9.0)
     assert got.header("grpc-status") == "14"
     assert backend.requests[1].headers.get(GRPC_TIMEOUT) == b"9000m"
@@ -149,8 +149,8 @@ async def test_the_callers_deadline_is_its_status(nursery, autojump_clock) -> No
 
 async def test_a_further_try_has_what_is_left(nursery, autojump_clock) -> None:
     policy = RetryPolicy(attempts=1, on=("unavailable",), base_interval=0.0)
-    harness = await RunningProxy.start(nursery, gateway_to(A, retry=policy))
-    backend = await harness.upstream(A)
+    proxy = await RunningProxy.start(nursery, gateway_to(A, retry=policy))
+    backend = await proxy.upstream(A)
     unavailable = answer(200, b"", [GRPC, (b"grpc-status", b"14")])
 
     async def late(stream, received) -> None:
@@ -158,23 +158,23 @@ async def test_a_further_try_has_what_is_left(nursery, autojump_clock) -> None:
         await unavailable(stream, received)
 
     backend.script(late, answer(200, b"", [GRPC, (b"grpc-status", b"0")]))
-    assert (await call(harness, b"10S")).header("grpc-status") == "0"
+    assert (await call(proxy, b"10S")).header("grpc-status") == "0"
     sent = [seen.headers.get(GRPC_TIMEOUT) for seen in backend.requests]
     assert sent[0] == b"10000m"
     assert 6900 <= int(sent[1][:-1]) <= 7000
 
 
 async def test_a_deadline_cuts_an_answer_that_has_begun(nursery, autojump_clock) -> None:
-    harness = await RunningProxy.start(nursery, gateway_to(A))
-    await harness.upstream(A, behaviour=pieces([b"a"] * 10, gap=1.0))
+    proxy = await RunningProxy.start(nursery, gateway_to(A))
+    await proxy.upstream(A, behaviour=pieces([b"a"] * 10, gap=1.0))
     with pytest.raises(ConnectionLost):
-        await call(harness, b"3S")
+        await call(proxy, b"3S")
 
 
 async def test_others_are_not_asked_how_long_they_wait(nursery, autojump_clock) -> None:
-    harness = await RunningProxy.start(nursery, gateway_to(A, timeout=5.0))
-    backend = await harness.upstream(A)
-    got = await harness.get(headers=[(GRPC_TIMEOUT, b"1m")])
+    proxy = await RunningProxy.start(nursery, gateway_to(A, timeout=5.0))
+    backend = await proxy.upstream(A)
+    got = await proxy.get(headers=[(GRPC_TIMEOUT, b"1m")])
     assert got.status == 200
     assert backend.requests[0].headers.get(GRPC_TIMEOUT) == b"1m"
 
@@ -209,11 +209,11 @@ def closing_after(answers: int, after: float = 0.0):
 async def test_a_connection_that_ends_between_two_requests(
     nursery, autojump_clock, method, answers, after, statuses, connections
 ):
-    harness = await RunningProxy.start(nursery, gateway_to(A))
-    backend = await harness.raw_upstream(A, closing_after(answers, after))
-    assert [(await harness.request(method, "/")).status for _ in range(3)] == statuses
+    proxy = await RunningProxy.start(nursery, gateway_to(A))
+    backend = await proxy.raw_upstream(A, closing_after(answers, after))
+    assert [(await proxy.request(method, "/")).status for _ in range(3)] == statuses
     assert backend.connections == connections
-    assert harness.engine.upstreams["c"].usage.connections <= 1
+    assert proxy.engine.upstreams["c"].usage.connections <= 1
 
 
 async def test_a_stream_beyond_the_server_s_last_is_sent_again(nursery, autojump_clock):
@@ -228,18 +228,18 @@ async def test_a_stream_beyond_the_server_s_last_is_sent_again(nursery, autojump
             await peer.wait_for(h2.events.RequestReceived, 3)
             await connection.send(goaway_frame(1, 0))
 
-    harness = await RunningProxy.start(nursery, gateway_to(A, http2=True))
-    backend = await harness.raw_upstream(A, behave)
-    assert [(await harness.client.post(harness.address(), "/", b"order")).status for _ in range(3)] == [200, 200, 200]
+    proxy = await RunningProxy.start(nursery, gateway_to(A, http2=True))
+    backend = await proxy.raw_upstream(A, behave)
+    assert [(await proxy.client.post(proxy.address(), "/", b"order")).status for _ in range(3)] == [200, 200, 200]
     assert backend.connections == 3
 
 
-def gone(harness: RunningProxy) -> None:
-    harness.apply(gateway_to(B, version="2"))
+def gone(proxy: RunningProxy) -> None:
+    proxy.apply(gateway_to(B, version="2"))
 
 
-def left_alone(harness: RunningProxy) -> None:
-    upstream = harness.engine.upstreams["c"]
+def left_alone(proxy: RunningProxy) -> None:
+    upstream = proxy.engine.upstreams["c"]
     next(host for host in upstream.hosts.values() if host.name == A).healthy = False
     upstream.rebalance()
 
@@ -248,32 +248,32 @@ def left_alone(harness: RunningProxy) -> None:
 async def test_who_stands_in_line_at_a_host_that_leaves_goes_to_another(
     nursery, autojump_clock, leave: Callable[[RunningProxy], None]
 ):
-    harness = await RunningProxy.start(nursery, gateway_to(A))
-    harness.network.silent.add("10.0.0.1")
-    await harness.upstream(B)
+    proxy = await RunningProxy.start(nursery, gateway_to(A))
+    proxy.network.silent.add("10.0.0.1")
+    await proxy.upstream(B)
     answers = []
 
     async def ask() -> None:
-        answers.append(await harness.client.post(harness.address(), "/", b"order"))
+        answers.append(await proxy.client.post(proxy.address(), "/", b"order"))
 
     async with trio.open_nursery() as asking:
         asking.start_soon(ask)
         asking.start_soon(ask)
         await trio.sleep(1)
-        harness.apply(gateway_to(A, B, version="1b"))
-        leave(harness)
+        proxy.apply(gateway_to(A, B, version="1b"))
+        leave(proxy)
     assert [got.status for got in answers] == [200, 200]
     assert answers[1].at < 1.1
-    assert harness.engine.upstreams["c"].usage.pending == 0
+    assert proxy.engine.upstreams["c"].usage.pending == 0
 
 
 async def test_a_long_body_that_no_server_has_been_given_can_go_to_another(nursery, autojump_clock):
     retry = RetryPolicy(attempts=5, on=("connect-failure",))
     snapshot = gateway_to(A, B, retry=retry)
-    harness = await RunningProxy.start(nursery, snapshot, limits=ProxyLimits(replay_bytes=4))
-    backend = await harness.upstream(B)
+    proxy = await RunningProxy.start(nursery, snapshot, limits=ProxyLimits(replay_bytes=4))
+    backend = await proxy.upstream(B)
     for _ in range(5):
-        stream = await harness.begin(RequestHead(b"POST", b"/", b"x", length=10), b"12345", end=False)
+        stream = await proxy.begin(RequestHead(b"POST", b"/", b"x", length=10), b"12345", end=False)
         await trio.sleep(1)
         await stream.send(b"67890", end=True)
         assert (await read_answer(stream)).status == 200
@@ -293,35 +293,35 @@ async def test_a_long_body_that_no_server_has_been_given_can_go_to_another(nurse
 )
 async def test_retries_are_a_share_of_what_is_under_way(nursery, autojump_clock, budget, under_way, tries):
     retry = RetryPolicy(attempts=2, on=("5xx",))
-    harness = await RunningProxy.start(nursery, gateway_to(A, retry=retry, **budget))
-    backend = await harness.upstream(A, behaviour=hang())
+    proxy = await RunningProxy.start(nursery, gateway_to(A, retry=retry, **budget))
+    backend = await proxy.upstream(A, behaviour=hang())
     async with trio.open_nursery() as others:
         for _ in range(under_way):
-            others.start_soon(harness.get)
+            others.start_soon(proxy.get)
         await trio.testing.wait_all_tasks_blocked()
         backend.script(*[answer(503)] * 3)
-        assert (await harness.get()).status == 503
+        assert (await proxy.get()).status == 503
         assert len(backend.requests) - under_way == tries
         others.cancel_scope.cancel()
     if tries == 1:
-        assert "UO" in str((await harness.logs())[0]["response_flags"])
+        assert "UO" in str((await proxy.logs())[0]["response_flags"])
 
 
 async def test_a_budget_may_look_back(nursery, autojump_clock):
     retry = RetryPolicy(attempts=1, on=("5xx",))
     budget = cluster("c", retry_percent=20.0, least_retries=0, retry_interval=10.0)
-    harness = await RunningProxy.start(
+    proxy = await RunningProxy.start(
         nursery, gateway(route(forward("c", retry=retry)), clusters=[budget], endpoints={"c": [A]})
     )
-    backend = await harness.upstream(A)
+    backend = await proxy.upstream(A)
     for _ in range(5):
-        await harness.get()
+        await proxy.get()
         await trio.sleep(1)
     backend.script(answer(503))
-    assert (await harness.get()).status == 200
+    assert (await proxy.get()).status == 200
     await trio.sleep(11)
     backend.script(answer(503))
-    assert (await harness.get()).status == 503
+    assert (await proxy.get()).status == 503
 
 
 @pytest.mark.parametrize(
@@ -331,20 +331,20 @@ async def test_a_budget_may_look_back(nursery, autojump_clock):
 async def test_a_proxy_that_does_not_reach_its_application_is_as_good_as_unreachable(
     nursery, autojump_clock, reason, statuses
 ):
-    harness = await RunningProxy.start(nursery, gateway_to(A, B, retry=RetryPolicy()))
-    await harness.upstream(A, behaviour=answer(503, headers=[(b"x-meshd-reason", reason)]))
-    await harness.upstream(B)
-    assert {(await harness.client.post(harness.address(), "/", b"order")).status for _ in range(20)} == statuses
+    proxy = await RunningProxy.start(nursery, gateway_to(A, B, retry=RetryPolicy()))
+    await proxy.upstream(A, behaviour=answer(503, headers=[(b"x-meshd-reason", reason)]))
+    await proxy.upstream(B)
+    assert {(await proxy.client.post(proxy.address(), "/", b"order")).status for _ in range(20)} == statuses
     # What may be done twice is asked of another one, too, when an application was told to end and did so at once.
     if b"UC" in reason:
-        assert {(await harness.get()).status for _ in range(20)} == {200}
+        assert {(await proxy.get()).status for _ in range(20)} == {200}
 
 
 async def test_a_body_is_sent_again_to_a_server_that_answers_while_it_reads(nursery, autojump_clock):
     retry = RetryPolicy(attempts=1, on=("5xx",))
-    harness = await RunningProxy.start(nursery, gateway_to(A, retry=retry))
-    backend = await harness.upstream(A, behaviour=echo())
+    proxy = await RunningProxy.start(nursery, gateway_to(A, retry=retry))
+    backend = await proxy.upstream(A, behaviour=echo())
     backend.script(answer(503))
     sent = bytes(range(256)) * 1000
     with trio.fail_after(5):
-        assert (await harness.client.post(harness.address(), "/", sent)).body == sent
+        assert (await proxy.client.post(proxy.address(), "/", sent)).body == sent

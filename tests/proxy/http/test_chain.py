@@ -180,32 +180,32 @@ async def test_errors_pass_through(autojump_clock):
 @pytest.mark.parametrize(("takes", "status", "after"), [(3.0, 200, 10.0), (5.0, 504, 11.0)])
 async def test_a_routes_time_begins_after_an_injected_delay(takes, status, after, nursery, autojump_clock):
     fault = Fault(delay=FaultDelay(7.0, ALWAYS))
-    harness = await RunningProxy.start(
+    proxy = await RunningProxy.start(
         nursery, gateway(route(forward("c", timeout=4.0), filters=(fault,)), endpoints={"c": [A]})
     )
-    await harness.upstream(A, behaviour=answer(200, b"late", delay=takes))
+    await proxy.upstream(A, behaviour=answer(200, b"late", delay=takes))
     start = trio.current_time()
-    got = await harness.get()
+    got = await proxy.get()
     assert (got.status, got.at - start) == (status, after)
-    assert "DI" in (await harness.logs())[0]["response_flags"]
+    assert "DI" in (await proxy.logs())[0]["response_flags"]
 
 
 async def test_an_abort_fault_answers(nursery, autojump_clock):
     fault = Fault(abort=FaultAbort(ALWAYS, http_status=418))
-    harness = await RunningProxy.start(nursery, gateway(route(DirectResponse(200), filters=(fault,))))
-    got = await harness.get()
+    proxy = await RunningProxy.start(nursery, gateway(route(DirectResponse(200), filters=(fault,))))
+    got = await proxy.get()
     assert (got.status, got.body) == (418, b"fault filter abort")
 
 
 async def test_a_client_that_leaves_during_a_delay(nursery, autojump_clock):
     fault = Fault(delay=FaultDelay(100.0, ALWAYS))
-    harness = await RunningProxy.start(nursery, gateway(route(forward("c"), filters=(fault,)), endpoints={"c": [A]}))
-    backend = await harness.upstream(A)
-    stream = await harness.begin(RequestHead(b"GET", b"/", b"x"), end=True)
+    proxy = await RunningProxy.start(nursery, gateway(route(forward("c"), filters=(fault,)), endpoints={"c": [A]}))
+    backend = await proxy.upstream(A)
+    stream = await proxy.begin(RequestHead(b"GET", b"/", b"x"), end=True)
     await trio.sleep(5)
     stream.abort(ConnectionLost("bye"))
     await trio.testing.wait_all_tasks_blocked()
-    (line,) = await harness.logs()
+    (line,) = await proxy.logs()
     assert (line["response_code"], backend.requests) == (0, [])
     assert "DC" in str(line["response_flags"])
     assert trio.current_time() == 5

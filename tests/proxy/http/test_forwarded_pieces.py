@@ -74,10 +74,10 @@ def run(talk, configure=lambda endpoints: gateway(route(forward("c")), endpoints
             network = await open_sockets(nursery)
             snapshot = configure({"c": [f"127.0.0.1:{peers.listener.getsockname()[1]}"]})
             bindings = Bindings(ports=((80, Binding(Address("127.0.0.1", 0))),))
-            harness = await RunningProxy.start(nursery, snapshot, network=network, bindings=bindings)
-            peers.port = harness.address().port
+            proxy = await RunningProxy.start(nursery, snapshot, network=network, bindings=bindings)
+            peers.port = proxy.address().port
             await trio.to_thread.run_sync(talk, peers)
-            while not (lines := await harness.logs()):  # noqa: ASYNC110 - the log has no event
+            while not (lines := await proxy.logs()):  # noqa: ASYNC110 - the log has no event
                 await trio.sleep(0.001)
             nursery.cancel_scope.cancel()
         return lines[0]

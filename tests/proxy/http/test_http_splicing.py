@@ -50,9 +50,9 @@ async def started(nursery, behave, opened) -> tuple[RunningProxy, Connection]:
     address = await nursery.start(RawUpstream(behave).run, network, ANY)
     ports = ((80, Binding(ANY)),)
     snapshot = gateway_to(str(address))
-    harness = await RunningProxy.start(nursery, snapshot, network=network, bindings=Bindings(ports=ports))
-    opened.append(await network.connect(harness.address()))
-    return harness, opened[0]
+    proxy = await RunningProxy.start(nursery, snapshot, network=network, bindings=Bindings(ports=ports))
+    opened.append(await network.connect(proxy.address()))
+    return proxy, opened[0]
 
 
 class Reader:
@@ -105,7 +105,7 @@ async def test_downloads_of_any_length_follow_each_other_on_one_connection(nurse
             head = b"HTTP/1.1 200 OK\r\ncontent-length: %d\r\n\r\n" % length
             await send_in_pieces(connection, head + SOME[:length], rng)
 
-    harness, connection = await started(nursery, behave, opened)
+    proxy, connection = await started(nursery, behave, opened)
     reader = Reader(connection)
     for length in LENGTHS:
         await connection.send(b"GET /%d HTTP/1.1\r\nhost: x\r\n\r\n" % length)
@@ -113,8 +113,8 @@ async def test_downloads_of_any_length_follow_each_other_on_one_connection(nurse
         assert (line, len(body)) == (b"HTTP/1.1 200 OK", length)
         assert body == SOME[:length]
     assert reader.held == b""
-    assert bool(harness.engine.deps.pipes.open) is MOVED
-    assert {line["bytes_sent"] for line in await harness.logs()} == set(LENGTHS)
+    assert bool(proxy.engine.deps.pipes.open) is MOVED
+    assert {line["bytes_sent"] for line in await proxy.logs()} == set(LENGTHS)
 
 
 @pytest.mark.slow
@@ -129,7 +129,7 @@ async def test_uploads_of_any_length_are_one_message_each_though_sent_without_a_
             got.append((line, len(body), body == SOME[: len(body)]))
             await connection.send(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok")
 
-    harness, connection = await started(nursery, behave, opened)
+    proxy, connection = await started(nursery, behave, opened)
     sent = b"".join(
         b"POST /%d HTTP/1.1\r\nhost: x\r\ncontent-length: %d\r\n\r\n%b" % (length, length, SOME[:length])
         for length in LENGTHS
@@ -139,8 +139,8 @@ async def test_uploads_of_any_length_are_one_message_each_though_sent_without_a_
     for _ in LENGTHS:
         assert await reader.message() == (b"HTTP/1.1 200 OK", b"ok")
     assert got == [(b"POST /%d HTTP/1.1" % length, length, True) for length in LENGTHS]
-    assert bool(harness.engine.deps.pipes.open) is MOVED
-    assert {line["bytes_received"] for line in await harness.logs()} == set(LENGTHS)
+    assert bool(proxy.engine.deps.pipes.open) is MOVED
+    assert {line["bytes_received"] for line in await proxy.logs()} == set(LENGTHS)
 
 
 async def test_what_a_backend_sends_too_much_reaches_nobody(nursery, opened):
@@ -167,12 +167,12 @@ async def test_a_download_that_is_cut_never_looks_whole(nursery, opened, politel
         if not politely:
             connection.abort(ConnectionLost("cut"))
 
-    harness, connection = await started(nursery, behave, opened)
+    proxy, connection = await started(nursery, behave, opened)
     await connection.send(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n")
     with pytest.raises(ConnectionLost, match="reset"):
         await Reader(connection).message()
-    await until(lambda: not harness.engine.open_connections())
-    (line,) = await harness.logs()
+    await until(lambda: not proxy.engine.open_connections())
+    (line,) = await proxy.logs()
     assert line["response_flags"] == "UPE"
 
 
@@ -187,15 +187,15 @@ async def test_a_client_that_goes_away_ends_its_download(nursery, opened):
                 await connection.send(SOME)
         gone.set()
 
-    harness, connection = await started(nursery, behave, opened)
+    proxy, connection = await started(nursery, behave, opened)
     await connection.send(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n")
     for _ in range(100):
         await connection.receive()
     connection.abort(ConnectionLost("enough"))
     with trio.fail_after(30):
         await gone.wait()
-    await until(lambda: not harness.engine.open_connections())
-    (line,) = await harness.logs()
+    await until(lambda: not proxy.engine.open_connections())
+    (line,) = await proxy.logs()
     assert line["response_flags"] == "DC"
 
 
@@ -209,13 +209,13 @@ async def test_a_client_that_goes_away_ends_its_upload(nursery, opened):
             seen.append(str(error))
             raise
 
-    harness, connection = await started(nursery, behave, opened)
+    proxy, connection = await started(nursery, behave, opened)
     await connection.send(b"POST / HTTP/1.1\r\nhost: x\r\ncontent-length: %d\r\n\r\n" % len(SOME))
     await connection.send(SOME[:-1])
     connection.close()
     await until(lambda: bool(seen))
     assert seen == ["connection reset by peer"]
-    await until(lambda: not harness.engine.open_connections())
+    await until(lambda: not proxy.engine.open_connections())
 
 
 async def test_an_early_answer_comes_though_the_upload_goes_on(nursery, opened, monkeypatch):
@@ -227,7 +227,7 @@ async def test_an_early_answer_comes_though_the_upload_goes_on(nursery, opened, 
         await connection.send(b"HTTP/1.1 413 No\r\ncontent-length: 2\r\nconnection: close\r\n\r\nno")
         await trio.sleep_forever()
 
-    harness, connection = await started(nursery, behave, opened)
+    proxy, connection = await started(nursery, behave, opened)
 
     async def send() -> None:
         with contextlib.suppress(MeshdError):
@@ -239,4 +239,4 @@ async def test_an_early_answer_comes_though_the_upload_goes_on(nursery, opened, 
     with trio.fail_after(30):
         line, body = await Reader(connection).message()
     assert (line.split()[1], body) == (b"413", b"no")
-    await until(lambda: not harness.engine.open_connections())
+    await until(lambda: not proxy.engine.open_connections())

@@ -42,9 +42,9 @@ class Setup:
 
 
 async def one_gateway(nursery, snapshot=None, addresses=(A,)):
-    harness = await RunningProxy.start(nursery, snapshot or gateway_to(*addresses))
-    servers = [await harness.upstream(address, behaviour=Intranet()) for address in addresses]
-    return Setup(nursery, [harness], harness.address(), servers)
+    proxy = await RunningProxy.start(nursery, snapshot or gateway_to(*addresses))
+    servers = [await proxy.upstream(address, behaviour=Intranet()) for address in addresses]
+    return Setup(nursery, [proxy], proxy.address(), servers)
 
 
 async def two_proxies(nursery, first, second, *, http2):

@@ -301,12 +301,12 @@ CASES: dict[str, tuple[Snapshot, dict[str, object], int, Sequence[str]]] = {
 @pytest.mark.parametrize("name", CASES)
 async def test_the_reason_has_the_cause_and_the_fix(nursery: trio.Nursery, autojump_clock: object, name: str) -> None:
     snapshot, request, status, texts = CASES[name]
-    harness = await RunningProxy.start(nursery, snapshot)
-    await harness.upstream(APP, behaviour=hang())
-    await harness.upstream("10.0.0.8:1", behaviour=reset())
+    proxy = await RunningProxy.start(nursery, snapshot)
+    await proxy.upstream(APP, behaviour=hang())
+    await proxy.upstream("10.0.0.8:1", behaviour=reset())
     more = {"host": "shop", **request}
-    got: Answer = await harness.client.request(
-        harness.address("virtualOutbound"), str(more.pop("method", "GET")), "/", **more
+    got: Answer = await proxy.client.request(
+        proxy.address("virtualOutbound"), str(more.pop("method", "GET")), "/", **more
     )
     reason = got.header("x-meshd-reason") or ""
     assert got.status == status, reason

@@ -41,13 +41,13 @@ async def gateway(nursery, listener: Listener = HTTPS_LISTENER, **deps: object) 
 
 @pytest.mark.parametrize("http2", [False, True], ids=["h1", "h2"])
 async def test_the_way_round_a_client_certificate_is_closed(nursery, autojump_clock, http2):
-    harness = await gateway(nursery)
+    proxy = await gateway(nursery)
     context = web_context()
     context.set_alpn_protocols(["h2" if http2 else "http/1.1"])
     at = Address("127.0.0.1", 443)
 
     async def ask(host: str):
-        return await harness.client.get(at, host=host, context=context, server_name="www.example.com", http2=http2)
+        return await proxy.client.get(at, host=host, context=context, server_name="www.example.com", http2=http2)
 
     assert (await ask("www.example.com")).status == 200
     assert (await ask("other.example.com:443")).status == 200, "the same server's"
@@ -57,8 +57,8 @@ async def test_the_way_round_a_client_certificate_is_closed(nursery, autojump_cl
         assert (got.status, got.body) == (421, b"Misdirected Request"), host
         assert got.header("x-meshd-reason") == "NR", "strangers are told the flag alone"
     assert (await ask("www.example.com")).status == 200, "the connection is as good as before"
-    assert 'misdirected_requests_total{listener="0.0.0.0_443"} 4' in harness.metrics()
-    logs = [line for line in await harness.logs() if line["response_code_details"] == "misdirected_request"]
+    assert 'misdirected_requests_total{listener="0.0.0.0_443"} 4' in proxy.metrics()
+    logs = [line for line in await proxy.logs() if line["response_code_details"] == "misdirected_request"]
     assert [line["response_code"] for line in logs] == [421] * 4
 
 
@@ -67,25 +67,25 @@ async def test_a_host_that_a_header_policy_has_made_is_judged_as_one_that_was_as
     policies = HeaderPolicies((to_admin,), reroute=True)
     assert OPEN_CHAIN.http is not None
     rewriting = attrs.evolve(OPEN_CHAIN, http=attrs.evolve(OPEN_CHAIN.http, filters=(policies,)))
-    harness = await gateway(nursery, attrs.evolve(HTTPS_LISTENER, chains=(rewriting, LOCKED_CHAIN, PASSTHROUGH_CHAIN)))
-    got = await harness.client.get(
+    proxy = await gateway(nursery, attrs.evolve(HTTPS_LISTENER, chains=(rewriting, LOCKED_CHAIN, PASSTHROUGH_CHAIN)))
+    got = await proxy.client.get(
         Address("127.0.0.1", 443), host="www.example.com", context=web_context(), server_name="www.example.com"
     )
     assert got.status == 421
 
 
 async def test_the_right_connection_gets_in(nursery, autojump_clock):
-    harness = await gateway(nursery)
+    proxy = await gateway(nursery)
     context = web_context(issue(None, dns=["client"]))
-    got = await harness.client.get(
+    got = await proxy.client.get(
         Address("127.0.0.1", 443), host="admin.example.com", context=context, server_name="admin.example.com"
     )
     assert got.status == 200
 
 
 async def test_the_check_can_be_switched_off(nursery, autojump_clock):
-    harness = await gateway(nursery, limits=ProxyLimits(refuse_misdirected=False))
-    got = await harness.client.get(
+    proxy = await gateway(nursery, limits=ProxyLimits(refuse_misdirected=False))
+    got = await proxy.client.get(
         Address("127.0.0.1", 443), host="admin.example.com", context=web_context(), server_name="www.example.com"
     )
     assert got.status == 200

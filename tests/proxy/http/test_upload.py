@@ -56,9 +56,9 @@ BACKEND = gateway(route(forward("a")), clusters=["a"], endpoints={"a": [A]}, fil
 @pytest.mark.parametrize("http2", [False, True])
 @pytest.mark.parametrize("trailers", [(), ((b"x-sum", b"1"),)])
 async def test_a_body_in_pieces_is_held_with_its_trailers(nursery, autojump_clock, seen, http2, trailers):
-    harness = await RunningProxy.start(nursery, BACKEND)
-    backend = await harness.upstream(A)
-    got = await harness.request("POST", "/", parts=[b"a", b"b", b"c"], trailers=trailers, http2=http2)
+    proxy = await RunningProxy.start(nursery, BACKEND)
+    backend = await proxy.upstream(A)
+    got = await proxy.request("POST", "/", parts=[b"a", b"b", b"c"], trailers=trailers, http2=http2)
     assert (got.status, seen) == (200, [b"abc"])
     (received,) = backend.requests
     assert (received.body, received.whole) == (b"abc", True)
@@ -67,38 +67,38 @@ async def test_a_body_in_pieces_is_held_with_its_trailers(nursery, autojump_cloc
 
 @pytest.mark.parametrize("seen", [True], indirect=True)
 async def test_another_filter_may_hold_more(nursery, autojump_clock, seen):
-    harness = await RunningProxy.start(nursery, BACKEND)
-    backend = await harness.upstream(A)
+    proxy = await RunningProxy.start(nursery, BACKEND)
+    backend = await proxy.upstream(A)
     parts = [b"x" * 600] * 5
-    got = await harness.request("POST", "/", parts=parts)
+    got = await proxy.request("POST", "/", parts=parts)
     assert (got.status, seen) == (200, [None, b"x" * 3000])
     assert backend.requests[0].body == b"x" * 3000
 
 
 async def test_a_body_that_comes_too_slowly_is_408(nursery, autojump_clock, seen):
-    harness = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=60))
-    backend = await harness.upstream(A)
-    connection = await harness.connect(HEAD + b"Content-Length: 10\r\n\r\nx")
+    proxy = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=60))
+    backend = await proxy.upstream(A)
+    connection = await proxy.connect(HEAD + b"Content-Length: 10\r\n\r\nx")
     assert (await connection.receive()).startswith(b"HTTP/1.1 408 ")
     assert trio.current_time() == pytest.approx(60)
     assert (backend.requests, seen) == ([], [])
 
 
 async def test_a_client_that_breaks_off_reaches_nobody(nursery, autojump_clock, seen):
-    harness = await RunningProxy.start(nursery, BACKEND)
-    backend = await harness.upstream(A, behaviour=answer())
-    connection = await harness.connect(HEAD + b"Content-Length: 10\r\n\r\nx")
+    proxy = await RunningProxy.start(nursery, BACKEND)
+    backend = await proxy.upstream(A, behaviour=answer())
+    connection = await proxy.connect(HEAD + b"Content-Length: 10\r\n\r\nx")
     await trio.sleep(1)
     connection.close()
     await trio.sleep(1)
-    (line,) = await harness.logs()
+    (line,) = await proxy.logs()
     assert (line["response_flags"], line["response_code"]) == ("DC", 0)
     assert (backend.requests, seen) == ([], [])
 
 
 async def test_a_broken_body_is_400(nursery, autojump_clock, seen):
-    harness = await RunningProxy.start(nursery, BACKEND, backends=[A])
-    connection = await harness.connect(HEAD + b"Transfer-Encoding: chunked\r\n\r\n")
+    proxy = await RunningProxy.start(nursery, BACKEND, backends=[A])
+    connection = await proxy.connect(HEAD + b"Transfer-Encoding: chunked\r\n\r\n")
     await trio.sleep(1)
     await connection.send(b"no number\r\n")
     assert (await connection.receive()).startswith(b"HTTP/1.1 400 ")
@@ -109,10 +109,10 @@ GRPC = [(b"content-type", b"application/grpc")]
 HELLO = frame(b"hello")
 
 
-def counted(harness: RunningProxy) -> tuple[float, float]:
+def counted(proxy: RunningProxy) -> tuple[float, float]:
     """Messages of requests and of responses."""
     names = ("istio_request_messages_total", "istio_response_messages_total")
-    requests, responses = (sum(value for _, value in samples(harness.registry, name)) for name in names)
+    requests, responses = (sum(value for _, value in samples(proxy.registry, name)) for name in names)
     return requests, responses
 
 
@@ -120,41 +120,41 @@ def counted(harness: RunningProxy) -> tuple[float, float]:
     "more", [{}, {"timeout": 5.0}, {"session": Session(cookie="c")}, {"mirrors": (Mirror("c", Percent(1_000_000)),)}]
 )
 async def test_a_call(nursery, autojump_clock, more) -> None:
-    harness = await RunningProxy.start(nursery, gateway(route(forward("c", **more)), endpoints={"c": [A]}))
-    await harness.upstream(A, behaviour=answer(200, HELLO * 3, GRPC, trailers=[(b"grpc-status", b"0")]))
+    proxy = await RunningProxy.start(nursery, gateway(route(forward("c", **more)), endpoints={"c": [A]}))
+    await proxy.upstream(A, behaviour=answer(200, HELLO * 3, GRPC, trailers=[(b"grpc-status", b"0")]))
     for parts in (None, [HELLO[:3], HELLO[3:], HELLO]):
-        got = await harness.request("POST", "/s/m", headers=GRPC, body=HELLO, parts=parts)
+        got = await proxy.request("POST", "/s/m", headers=GRPC, body=HELLO, parts=parts)
         assert got.body == HELLO * 3
-    assert counted(harness) == (4, 6)
-    [(labels, _)] = samples(harness.registry, "istio_request_messages_total")
+    assert counted(proxy) == (4, 6)
+    [(labels, _)] = samples(proxy.registry, "istio_request_messages_total")
     assert (labels["request_protocol"], labels["reporter"], "response_code" in labels) == ("grpc", "source", False)
 
 
 async def test_what_is_sent_again_counts_once(nursery, autojump_clock) -> None:
     policy = RetryPolicy(attempts=1, on=("unavailable",), base_interval=0.0)
-    harness = await RunningProxy.start(nursery, gateway_to(A, retry=policy))
-    backend = await harness.upstream(A)
+    proxy = await RunningProxy.start(nursery, gateway_to(A, retry=policy))
+    backend = await proxy.upstream(A)
     backend.script(answer(200, b"", [*GRPC, (b"grpc-status", b"14")]), answer(200, HELLO, GRPC))
-    await harness.client.post(harness.address(), "/s/m", HELLO, headers=GRPC)
+    await proxy.client.post(proxy.address(), "/s/m", HELLO, headers=GRPC)
     assert len(backend.requests) == 2
-    assert counted(harness) == (1, 1)
+    assert counted(proxy) == (1, 1)
 
 
 async def test_a_stream_is_counted_while_it_lasts(nursery, autojump_clock) -> None:
-    harness = await RunningProxy.start(nursery, gateway_to(A))
-    await harness.upstream(A, behaviour=echo(GRPC))
-    stream = await harness.begin(RequestHead(b"POST", b"/s/m", b"a", Headers.of(GRPC), length=None), end=False)
+    proxy = await RunningProxy.start(nursery, gateway_to(A))
+    await proxy.upstream(A, behaviour=echo(GRPC))
+    stream = await proxy.begin(RequestHead(b"POST", b"/s/m", b"a", Headers.of(GRPC), length=None), end=False)
     await stream.receive_head()
     for number in range(1, 4):
         await stream.send(HELLO)
         assert await stream.body.receive() == HELLO
         await trio.testing.wait_all_tasks_blocked()
-        assert counted(harness) == (number, number)
+        assert counted(proxy) == (number, number)
     await stream.send(b"", end=True)
     stream.finish()
 
 
 async def test_other_requests_have_no_messages(nursery, autojump_clock) -> None:
-    harness = await RunningProxy.start(nursery, gateway_to(A), backends=[A])
-    await harness.client.post(harness.address(), "/", HELLO)
-    assert "istio_request_messages_total{" not in harness.metrics()
+    proxy = await RunningProxy.start(nursery, gateway_to(A), backends=[A])
+    await proxy.client.post(proxy.address(), "/", HELLO)
+    assert "istio_request_messages_total{" not in proxy.metrics()

@@ -42,7 +42,7 @@ def clock() -> float:
     return EPOCH
 
 
-class Outside:
+class TlsCaller:
     """A proxy that calls one server by TLS."""
 
     def __init__(self, nursery: trio.Nursery, network: Network, directory: Path) -> None:
@@ -79,22 +79,22 @@ class Outside:
         one = cluster("c", service=HOST, tls=UpstreamTls(mode, **files))
         snapshot = gateway(route(forward("c")), clusters=[one], endpoints={"c": [str(address)]}, port=0)
         keys = TlsKeys(contexts, IdentityHolder(), self.secrets, lambda path: Path(path).read_text())
-        self.harness = await RunningProxy.start(self.nursery, snapshot, network=self.network, tls=MeshTls(lambda: keys))
+        self.proxy = await RunningProxy.start(self.nursery, snapshot, network=self.network, tls=MeshTls(lambda: keys))
 
     async def get(self, host: str = HOST):
-        return await self.harness.client.get(self.harness.address("0.0.0.0_0"), host=host)
+        return await self.proxy.client.get(self.proxy.address("0.0.0.0_0"), host=host)
 
 
 @pytest.fixture
-def outside(nursery, tmp_path) -> Outside:
-    return Outside(nursery, MemoryNetwork(), tmp_path)
+def outside(nursery, tmp_path) -> TlsCaller:
+    return TlsCaller(nursery, MemoryNetwork(), tmp_path)
 
 
 async def test_over_real_sockets(tmp_path) -> None:
     async with open_socket_network() as network, trio.open_nursery() as nursery:
-        outside = Outside(nursery, network, tmp_path)
+        outside = TlsCaller(nursery, network, tmp_path)
         await outside.start(ca_certificates="ca", revocations="crl")
-        client = await outside.harness.client.connection(outside.harness.address("0.0.0.0_0"))
+        client = await outside.proxy.client.connection(outside.proxy.address("0.0.0.0_0"))
         stream = client.open()
         await stream.send_head(RequestHead(b"GET", b"/", HOST.encode()), end=True)
         assert (await read_answer(stream)).status == 200
@@ -132,7 +132,7 @@ async def test_who_is_believed_and_what_is_said_if_not(outside, server, tls, why
     await outside.start(server, **tls)
     reply = await outside.get()
     assert reply.status == (503 if why else 200)
-    (line,) = await outside.harness.logs()
+    (line,) = await outside.proxy.logs()
     assert why in str(line["upstream_transport_failure_reason"])
 
 
@@ -164,14 +164,14 @@ async def test_a_secret_that_is_renewed_counts_for_new_connections(outside) -> N
             assert (await outside.get()).status == 200
         shown.append(outside.server.connections)
         if secret is first:
-            pooled = outside.harness.engine.upstreams["c"].only.pool.idle[0]
+            pooled = outside.proxy.engine.upstreams["c"].only.pool.idle[0]
             pooled.client.close()
     assert shown == [1, 2]
     outside.secrets[roots] = FakeSecret(ca_pem=CA.pem, crl_pem=make_crl(CA, SERVERS["good"], now=EPOCH))
     assert (await outside.get()).status == 200, "connections that are there live on"
-    outside.harness.engine.upstreams["c"].only.pool.idle[0].client.close()
+    outside.proxy.engine.upstreams["c"].only.pool.idle[0].client.close()
     assert (await outside.get()).status == 503
-    assert "revoked" in str((await outside.harness.logs())[-1]["upstream_transport_failure_reason"])
+    assert "revoked" in str((await outside.proxy.logs())[-1]["upstream_transport_failure_reason"])
 
 
 async def test_a_pair_of_files_of_which_only_one_is_replaced(outside) -> None:
@@ -189,7 +189,7 @@ async def test_a_pair_of_files_of_which_only_one_is_replaced(outside) -> None:
 
     async def shown() -> bytes | None:
         assert (await outside.get()).status == 200
-        outside.harness.engine.upstreams["c"].only.pool.idle[0].client.close()
+        outside.proxy.engine.upstreams["c"].only.pool.idle[0].client.close()
         return received[-1]
 
     old = await shown()
@@ -208,7 +208,7 @@ async def test_revocation_lists_stay_in_use_while_their_file_is_written(outside)
     for unfinished in (valid, "", valid[:40]):
         lists.write_text(unfinished)
         assert (await outside.get()).status == 503
-        assert "has been revoked" in str((await outside.harness.logs())[-1]["upstream_transport_failure_reason"])
+        assert "has been revoked" in str((await outside.proxy.logs())[-1]["upstream_transport_failure_reason"])
 
 
 async def test_a_file_without_revocation_lists_permits_no_server(outside) -> None:

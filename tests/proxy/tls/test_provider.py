@@ -38,12 +38,12 @@ async def test_each_fault_is_said_once(nursery, autojump_clock, tmp_path, caplog
         caplog.clear()
         tls = DownstreamTls(name, validation=name if "roots" in name else "", require_client_certificate=False)
         snapshot = gateway(route(forward("a")), clusters=clusters, tls=tls)
-        harness = await RunningProxy.start(nursery, snapshot, tls=proxy_tls(IdentityHolder(None), secrets))
+        proxy = await RunningProxy.start(nursery, snapshot, tls=proxy_tls(IdentityHolder(None), secrets))
         await trio.testing.wait_all_tasks_blocked()
         logged = warnings(caplog)
         assert logged[-1] == f"a: TLS cannot work: {tmp_path / 'none.pem'} cannot be read: No such file or directory"
         assert len(logged) == (1 if why is None else 2)
         assert why is None or (why in logged[0] and name in logged[0])
-        harness.apply(attrs.evolve(snapshot, version="2"))
+        proxy.apply(attrs.evolve(snapshot, version="2"))
         await trio.testing.wait_all_tasks_blocked()
         assert warnings(caplog) == logged

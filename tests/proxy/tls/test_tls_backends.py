@@ -93,8 +93,8 @@ async def test_only_who_shows_the_right_certificate_gets_requests(
     contexts = TlsContexts(keys, wall_clock=lambda: EPOCH + trio.current_time())
     snapshot = compile_snapshot(documents_, GATEWAY)
     tls = MeshTls(lambda: TlsKeys(contexts, keys, MeshSecrets(GATEWAY, documents_), read_file=str))
-    harness = await RunningProxy.start(nursery, snapshot, tls=tls)
-    backend = await harness.upstream(
+    proxy = await RunningProxy.start(nursery, snapshot, tls=tls)
+    backend = await proxy.upstream(
         "10.0.0.9:443",
         context=lambda: gateway_server(
             contexts,
@@ -103,5 +103,5 @@ async def test_only_who_shows_the_right_certificate_gets_requests(
             require_client_certificate=True,
         ),
     )
-    assert (await harness.get()).status == status
+    assert (await proxy.get()).status == status
     assert len(backend.requests) == (1 if status == 200 else 0)

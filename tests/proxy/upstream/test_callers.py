@@ -25,10 +25,10 @@ class Callers:
 
     async def start(self, nursery, protocol="http", host=CALLED_HOST):
         snapshot = with_original_destinations(plain_snapshot(Address(host, 80), Peer(), protocol))
-        self.harness = await RunningProxy.start(nursery, with_original_sources(snapshot), network=MemoryNetwork())
-        await self.harness.upstream(str(APPLICATION))
-        self.harness.network.on_wire = self._redirect
-        (self.upstream,) = (each for each in self.harness.engine.config.upstreams.values() if each.cluster.port == 80)
+        self.proxy = await RunningProxy.start(nursery, with_original_sources(snapshot), network=MemoryNetwork())
+        await self.proxy.upstream(str(APPLICATION))
+        self.proxy.network.on_wire = self._redirect
+        (self.upstream,) = (each for each in self.proxy.engine.config.upstreams.values() if each.cluster.port == 80)
         self.sources = []
         return self
 
@@ -41,7 +41,7 @@ class Callers:
     async def call(self, *callers, header=""):
         for caller in callers:
             self.caller = caller
-            connection = await self.harness.network.connect(self.harness.address("virtualInbound"))
+            connection = await self.proxy.network.connect(self.proxy.address("virtualInbound"))
             await connection.send(f"GET / HTTP/1.1\r\nhost: app\r\n{header}\r\n".encode())
             assert (await connection.receive()).startswith(b"HTTP/1.1 200")
             await trio.sleep(0.01)
@@ -63,8 +63,8 @@ async def test_two_addresses_never_share_an_http2_connection(nursery, autojump_c
     callers = await Callers().start(nursery, protocol)
     for caller in ["10.0.0.9", "198.51.100.7"] * 2:
         callers.caller = caller
-        client = FakeClient(callers.harness.network, nursery)
-        assert (await client.get(callers.harness.address("virtualInbound"), http2=True)).status == 200
+        client = FakeClient(callers.proxy.network, nursery)
+        assert (await client.get(callers.proxy.address("virtualInbound"), http2=True)).status == 200
     assert callers.sources == ["10.0.0.9", "198.51.100.7"]
 
 

@@ -20,197 +20,190 @@ def limited(*addresses: str, **limits: object):
     return gateway_to(*(addresses or [A]), **limits)
 
 
-async def together(harness: RunningProxy, count: int) -> list:
+async def together(proxy: RunningProxy, count: int) -> list:
     """So many requests at once, each on a connection of its own."""
-    answers = []
-
-    async def ask() -> None:
-        answers.append(await harness.get())
-
-    async with trio.open_nursery() as asking:
-        for _ in range(count):
-            asking.start_soon(ask)
-    return answers
+    async with trio.open_nursery() as nursery:
+        return proxy.get_soon(nursery, count)
 
 
 async def test_a_connection_is_used_again(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, limited())
-    backend = await harness.upstream(A)
+    proxy = await RunningProxy.start(nursery, limited())
+    backend = await proxy.upstream(A)
     for _ in range(10):
-        await harness.get()
+        await proxy.get()
     assert backend.connections == 1
-    assert harness.engine.upstreams["c"].usage.connections == 1
+    assert proxy.engine.upstreams["c"].usage.connections == 1
 
 
 async def test_only_healthy_hosts_are_asked(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, limited(A, B))
-    backends = [await harness.upstream(A), await harness.upstream(B)]
-    upstream = harness.engine.upstreams["c"]
+    proxy = await RunningProxy.start(nursery, limited(A, B))
+    backends = [await proxy.upstream(A), await proxy.upstream(B)]
+    upstream = proxy.engine.upstreams["c"]
     one, other = upstream.hosts.values()
     one.healthy = False
     upstream.rebalance()
-    await together(harness, 10)
+    await together(proxy, 10)
     assert [backend.connections > 0 for backend in backends] == [False, True]
     other.healthy = False
     upstream.rebalance()
-    answer = await harness.get()
+    answer = await proxy.get()
     assert (answer.status, (answer.headers.get(b"x-meshd-reason") or b"")[:2]) == (503, b"UH")
     one.healthy = True
     upstream.rebalance()
-    assert (await harness.get()).status == 200
+    assert (await proxy.get()).status == 200
 
 
 async def test_the_latest_used_is_used_first(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, limited())
-    backend = await harness.upstream(A, behaviour=answer(delay=1.0))
-    await together(harness, 5)
-    pool = next(iter(harness.engine.upstreams["c"].hosts.values())).pool
+    proxy = await RunningProxy.start(nursery, limited())
+    backend = await proxy.upstream(A, behaviour=answer(delay=1.0))
+    await together(proxy, 5)
+    pool = next(iter(proxy.engine.upstreams["c"].hosts.values())).pool
     assert len(pool.idle) == 5
     before = [pooled.client.requests for pooled in pool.idle]
     for _ in range(3):
-        await harness.get()
+        await proxy.get()
     assert [pooled.client.requests for pooled in pool.idle] == [*before[:-1], before[-1] + 3]
     assert backend.connections == 5
 
 
 async def test_an_idle_http2_connection_is_closed_in_time(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, limited(idle_timeout=30.0, http2=True))
-    backend = await harness.upstream(A)
-    await harness.get()
+    proxy = await RunningProxy.start(nursery, limited(idle_timeout=30.0, http2=True))
+    backend = await proxy.upstream(A)
+    await proxy.get()
     await trio.sleep(20)
-    await harness.get()
+    await proxy.get()
     await trio.sleep(29)
     assert backend.open == 1
     await trio.sleep(2)
-    assert (backend.open, harness.engine.upstreams["c"].usage.connections) == (0, 0)
+    assert (backend.open, proxy.engine.upstreams["c"].usage.connections) == (0, 0)
 
 
 async def test_http2_connections_that_the_backend_closed_are_forgotten(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, limited(http2=True, max_connections=1))
-    backend = await harness.upstream(A)
+    proxy = await RunningProxy.start(nursery, limited(http2=True, max_connections=1))
+    backend = await proxy.upstream(A)
     for _ in range(3):
-        assert (await harness.get()).status == 200
-        for wire in harness.network.wires:
+        assert (await proxy.get()).status == 200
+        for wire in proxy.network.wires:
             if wire.server.local.port == 9080:
                 wire.cut()
         await trio.testing.wait_all_tasks_blocked()
     assert backend.connections == 3
-    assert harness.engine.upstreams["c"].usage.connections == 0
+    assert proxy.engine.upstreams["c"].usage.connections == 0
 
 
 @pytest.mark.parametrize("http2", [False, True])
 async def test_idle_connections_may_stay_for_ever(nursery, autojump_clock, http2):
-    harness = await RunningProxy.start(nursery, limited(idle_timeout=0.0, http2=http2))
-    backend = await harness.upstream(A)
-    await harness.get()
+    proxy = await RunningProxy.start(nursery, limited(idle_timeout=0.0, http2=http2))
+    backend = await proxy.upstream(A)
+    await proxy.get()
     await trio.sleep(3000)
-    assert (backend.open, harness.engine.upstreams["c"].usage.connections) == (1, 1)
+    assert (backend.open, proxy.engine.upstreams["c"].usage.connections) == (1, 1)
 
 
 async def test_idle_connections_are_closed_in_time(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, limited(idle_timeout=30.0))
-    backend = await harness.upstream(A, behaviour=answer(delay=1.0))
-    await together(harness, 3)
+    proxy = await RunningProxy.start(nursery, limited(idle_timeout=30.0))
+    backend = await proxy.upstream(A, behaviour=answer(delay=1.0))
+    await together(proxy, 3)
     await trio.sleep(20)
-    await harness.get()
+    await proxy.get()
     await trio.sleep(15)
     assert backend.open == 1
     await trio.sleep(20)
     assert backend.open == 0
-    assert harness.engine.upstreams["c"].usage.connections == 0
+    assert proxy.engine.upstreams["c"].usage.connections == 0
 
 
 @pytest.mark.parametrize("http2", [False, True])
 async def test_a_connection_lives_so_long_and_no_longer(nursery, autojump_clock, http2):
-    harness = await RunningProxy.start(nursery, limited(max_connection_duration=10.0, http2=http2))
-    backend = await harness.upstream(A)
-    await harness.get()
+    proxy = await RunningProxy.start(nursery, limited(max_connection_duration=10.0, http2=http2))
+    backend = await proxy.upstream(A)
+    await proxy.get()
     await trio.sleep(11)
-    await harness.get()
-    await harness.get()
+    await proxy.get()
+    await proxy.get()
     assert backend.connections <= 3
     assert backend.connections >= 2
 
 
 @pytest.mark.parametrize("http2", [False, True])
 async def test_so_many_requests_a_connection(nursery, autojump_clock, http2):
-    harness = await RunningProxy.start(nursery, limited(max_requests_per_connection=2, http2=http2))
-    backend = await harness.upstream(A)
+    proxy = await RunningProxy.start(nursery, limited(max_requests_per_connection=2, http2=http2))
+    backend = await proxy.upstream(A)
     for _ in range(6):
-        assert (await harness.get()).status == 200
+        assert (await proxy.get()).status == 200
     assert backend.connections == 3
     await trio.testing.wait_all_tasks_blocked()
     assert backend.open == 0
 
 
 async def test_so_many_requests_a_connection_at_the_same_time(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, limited(max_requests_per_connection=2, http2=True))
-    backend = await harness.upstream(A, behaviour=answer(delay=1.0))
-    assert {got.status for got in await together(harness, 6)} == {200}
+    proxy = await RunningProxy.start(nursery, limited(max_requests_per_connection=2, http2=True))
+    backend = await proxy.upstream(A, behaviour=answer(delay=1.0))
+    assert {got.status for got in await together(proxy, 6)} == {200}
     assert backend.connections == 3
     await trio.testing.wait_all_tasks_blocked()
     assert backend.open == 0
-    assert harness.engine.upstreams["c"].usage.connections == 0
+    assert proxy.engine.upstreams["c"].usage.connections == 0
 
 
 async def test_a_connection_that_the_backend_closed_is_not_used(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, limited())
-    backend = await harness.upstream(A)
-    await harness.get()
+    proxy = await RunningProxy.start(nursery, limited())
+    backend = await proxy.upstream(A)
+    await proxy.get()
     backend.drain.begin()
     await trio.testing.wait_all_tasks_blocked()
-    assert harness.engine.upstreams["c"].usage.connections == 0
-    assert (await harness.get()).status == 200
+    assert proxy.engine.upstreams["c"].usage.connections == 0
+    assert (await proxy.get()).status == 200
 
 
 async def test_http2_shares_a_connection(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, limited(http2=True))
-    backend = await harness.upstream(A, behaviour=answer(delay=1.0))
-    answers = await together(harness, 50)
+    proxy = await RunningProxy.start(nursery, limited(http2=True))
+    backend = await proxy.upstream(A, behaviour=answer(delay=1.0))
+    answers = await together(proxy, 50)
     assert {got.status for got in answers} == {200}
     assert backend.connections == 1
     assert {got.at for got in answers} == {answers[0].at}
 
 
 async def test_each_client_s_protocol_is_spoken_over_connections_of_its_own(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, limited(client_protocol=True, max_requests_per_connection=3))
-    backend = await harness.upstream(A)
+    proxy = await RunningProxy.start(nursery, limited(client_protocol=True, max_requests_per_connection=3))
+    backend = await proxy.upstream(A)
     for http2 in (False, True, False, True):
-        assert (await harness.get(http2=http2)).status == 200
+        assert (await proxy.get(http2=http2)).status == 200
     assert [each.version for each in backend.requests] == ["HTTP/1.1", "HTTP/2"] * 2
     assert backend.connections == 2
     # The limits are the cluster's, and a host that leaves takes both with it.
-    assert harness.engine.upstreams["c"].usage.connections == 2
-    harness.apply(gateway(route(forward("c")), clusters=[cluster("c", client_protocol=True)]))
+    assert proxy.engine.upstreams["c"].usage.connections == 2
+    proxy.apply(gateway(route(forward("c")), clusters=[cluster("c", client_protocol=True)]))
     await trio.testing.wait_all_tasks_blocked()
-    assert (backend.open, harness.engine.upstreams["c"].usage.connections) == (0, 0)
+    assert (backend.open, proxy.engine.upstreams["c"].usage.connections) == (0, 0)
 
 
 async def test_what_is_passed_on_keeps_its_protocol(nursery, autojump_clock):
     passed_on = cluster("c", discovery=Discovery.ORIGINAL_DESTINATION)
-    harness = await RunningProxy.start(nursery, outbound(route(forward("c")), clusters=[passed_on]))
-    backend = await harness.upstream(A)
+    proxy = await RunningProxy.start(nursery, outbound(route(forward("c")), clusters=[passed_on]))
+    backend = await proxy.upstream(A)
     for http2 in (False, True):
-        answer = await harness.client.get(harness.address("virtualOutbound"), "/", host=A, http2=http2)
+        answer = await proxy.client.get(proxy.address("virtualOutbound"), "/", host=A, http2=http2)
         assert answer.status == 200
     assert [each.version for each in backend.requests] == ["HTTP/1.1", "HTTP/2"]
 
 
 async def test_a_limit_of_connections_makes_a_line(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, limited(max_connections=1))
-    backend = await harness.upstream(A, behaviour=answer(delay=1.0))
+    proxy = await RunningProxy.start(nursery, limited(max_connections=1))
+    backend = await proxy.upstream(A, behaviour=answer(delay=1.0))
     start = trio.current_time()
-    answers = await together(harness, 5)
+    answers = await together(proxy, 5)
     assert [got.status for got in answers] == [200] * 5
     assert sorted(got.at - start for got in answers) == [1.0, 2.0, 3.0, 4.0, 5.0]
     assert backend.connections == 1
 
 
 async def test_a_full_line_is_an_overflow(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, limited(max_connections=1, max_pending_requests=1))
-    await harness.upstream(A, behaviour=answer(delay=1.0))
-    await harness.get()
-    answers = await together(harness, 5)
+    proxy = await RunningProxy.start(nursery, limited(max_connections=1, max_pending_requests=1))
+    await proxy.upstream(A, behaviour=answer(delay=1.0))
+    await proxy.get()
+    answers = await together(proxy, 5)
     assert sorted(got.status for got in answers) == [200, 200, 503, 503, 503]
     refused = next(got for got in answers if got.status == 503)
     assert refused.body.endswith(b"reset reason: overflow")
@@ -220,24 +213,24 @@ async def test_a_full_line_is_an_overflow(nursery, autojump_clock):
 
 @pytest.mark.parametrize("http2", [False, True])
 async def test_a_limit_of_requests(nursery, autojump_clock, http2):
-    harness = await RunningProxy.start(nursery, limited(max_requests=2, http2=http2))
-    await harness.upstream(A, behaviour=answer(delay=1.0))
-    answers = await together(harness, 5)
+    proxy = await RunningProxy.start(nursery, limited(max_requests=2, http2=http2))
+    await proxy.upstream(A, behaviour=answer(delay=1.0))
+    answers = await together(proxy, 5)
     assert sorted(got.status for got in answers) == [200, 200, 503, 503, 503]
-    assert (await harness.get()).status == 200
+    assert (await proxy.get()).status == 200
 
 
 async def test_who_waits_for_a_connection_is_not_among_the_requests_that_are_limited(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, limited(max_requests=2, max_connections=1))
-    await harness.upstream(A, behaviour=answer(delay=1.0))
-    assert [got.status for got in await together(harness, 5)] == [200] * 5
+    proxy = await RunningProxy.start(nursery, limited(max_requests=2, max_connections=1))
+    await proxy.upstream(A, behaviour=answer(delay=1.0))
+    assert [got.status for got in await together(proxy, 5)] == [200] * 5
 
 
 async def test_at_the_limit_an_idle_connection_elsewhere_makes_room(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, limited(A, B, max_connections=1))
-    a, b = await harness.upstream(A), await harness.upstream(B)
+    proxy = await RunningProxy.start(nursery, limited(A, B, max_connections=1))
+    a, b = await proxy.upstream(A), await proxy.upstream(B)
     for _ in range(20):
-        assert (await harness.get()).status == 200
+        assert (await proxy.get()).status == 200
     assert len(a.requests) > 0
     assert len(b.requests) > 0
     await trio.testing.wait_all_tasks_blocked()
@@ -245,26 +238,26 @@ async def test_at_the_limit_an_idle_connection_elsewhere_makes_room(nursery, aut
 
 
 async def test_a_host_that_left_ends_what_it_has_begun_and_gets_no_more(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, limited(A, max_connections=1))
-    backend = await harness.upstream(A, behaviour=answer(delay=1.0))
-    other = await harness.upstream(B)
+    proxy = await RunningProxy.start(nursery, limited(A, max_connections=1))
+    backend = await proxy.upstream(A, behaviour=answer(delay=1.0))
+    other = await proxy.upstream(B)
     async with trio.open_nursery() as asking:
         for _ in range(3):
-            asking.start_soon(harness.get)
+            asking.start_soon(proxy.get)
         await trio.sleep(0.5)
-        harness.apply(limited(B))
-        assert (await harness.get()).status == 200
+        proxy.apply(limited(B))
+        assert (await proxy.get()).status == 200
     assert (len(backend.requests), len(other.requests)) == (1, 3)
     await trio.testing.wait_all_tasks_blocked()
     assert backend.open == 0
-    assert harness.engine.upstreams["c"].leaving == set()
+    assert proxy.engine.upstreams["c"].leaving == set()
 
 
 async def test_those_in_line_fail_together_when_nobody_listens(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, limited())
-    answers = await together(harness, 10)
+    proxy = await RunningProxy.start(nursery, limited())
+    answers = await together(proxy, 10)
     assert {got.status for got in answers} == {503}
-    upstream = harness.engine.upstreams["c"]
+    upstream = proxy.engine.upstreams["c"]
     assert (upstream.usage.active, upstream.usage.pending, upstream.usage.connections) == (0, 0, 0)
     host = next(iter(upstream.hosts.values()))
     assert host.active == 0
@@ -272,75 +265,75 @@ async def test_those_in_line_fail_together_when_nobody_listens(nursery, autojump
 
 
 async def test_nothing_is_left_of_aborted_requests(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, gateway_to(A, timeout=1.0, max_connections=3))
-    backend = await harness.upstream(A, behaviour=hang())
-    answers = await together(harness, 10)
+    proxy = await RunningProxy.start(nursery, gateway_to(A, timeout=1.0, max_connections=3))
+    backend = await proxy.upstream(A, behaviour=hang())
+    answers = await together(proxy, 10)
     assert {got.status for got in answers} == {504}
     await trio.testing.wait_all_tasks_blocked()
-    upstream = harness.engine.upstreams["c"]
+    upstream = proxy.engine.upstreams["c"]
     assert (upstream.usage.active, upstream.usage.pending, upstream.usage.connections, backend.open) == (0, 0, 0, 0)
     backend.default = answer()
-    assert (await harness.get()).status == 200
+    assert (await proxy.get()).status == 200
 
 
 async def test_an_http2_connection_that_breaks_under_several_requests_is_counted_once(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, limited(http2=True))
-    await harness.upstream(A, behaviour=hang())
+    proxy = await RunningProxy.start(nursery, limited(http2=True))
+    await proxy.upstream(A, behaviour=hang())
     async with trio.open_nursery() as asking:
         for _ in range(3):
-            asking.start_soon(harness.client.post, harness.address(), "/", b"")
+            asking.start_soon(proxy.client.post, proxy.address(), "/", b"")
         await trio.testing.wait_all_tasks_blocked()
-        for wire in harness.network.wires:
+        for wire in proxy.network.wires:
             if wire.server.local.port == 9080:
                 wire.cut()
-    usage = harness.engine.upstreams["c"].usage
+    usage = proxy.engine.upstreams["c"].usage
     assert (usage.connections, usage.active) == (0, 0)
-    assert next(iter(harness.engine.upstreams["c"].hosts.values())).pool.open == 0
+    assert next(iter(proxy.engine.upstreams["c"].hosts.values())).pool.open == 0
 
 
 async def test_what_may_be_asked_twice_survives_an_http2_connection_that_breaks(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, limited(http2=True))
-    backend = await harness.upstream(A)
-    await harness.get()
+    proxy = await RunningProxy.start(nursery, limited(http2=True))
+    backend = await proxy.upstream(A)
+    await proxy.get()
     backend.script(hang(), hang())
     got = []
 
     async def ask(method: str) -> None:
-        got.append((method, (await harness.request(method, "/")).status))
+        got.append((method, (await proxy.request(method, "/")).status))
 
     async with trio.open_nursery() as asking:
         for method in ("GET", "POST"):
             asking.start_soon(ask, method)
         await trio.testing.wait_all_tasks_blocked()
-        for wire in harness.network.wires:
+        for wire in proxy.network.wires:
             if wire.server.local.port == 9080:
                 wire.cut()
     assert sorted(got) == [("GET", 200), ("POST", 503)]
 
 
 async def test_a_connection_carries_so_many_streams_at_once(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, limited(http2=True, max_concurrent_streams=2))
-    backend = await harness.upstream(A, behaviour=answer(delay=1.0))
-    answers = await together(harness, 5)
+    proxy = await RunningProxy.start(nursery, limited(http2=True, max_concurrent_streams=2))
+    backend = await proxy.upstream(A, behaviour=answer(delay=1.0))
+    answers = await together(proxy, 5)
     assert ({got.status for got in answers}, backend.connections) == ({200}, 3)
     assert answers[-1].at - answers[0].at < 0.1
 
 
 async def test_a_server_that_answers_no_ping_has_vanished(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, limited(http2=True, pings=(10.0, 2.0)))
-    backend = await harness.upstream(A, behaviour=answer(delay=100.0))
-    got = await harness.get()
+    proxy = await RunningProxy.start(nursery, limited(http2=True, pings=(10.0, 2.0)))
+    backend = await proxy.upstream(A, behaviour=answer(delay=100.0))
+    got = await proxy.get()
     assert (got.status, backend.connections) == (200, 1)  # a server that answers is left in peace
     began = trio.current_time()
     async with trio.open_nursery() as asking:
 
         async def ask() -> None:
             nonlocal got
-            got = await harness.get()
+            got = await proxy.get()
 
         asking.start_soon(ask)
         await trio.testing.wait_all_tasks_blocked()
-        for wire in harness.network.wires:
+        for wire in proxy.network.wires:
             if wire.server.local.port == 9080:
                 wire.stall()
     assert (got.status, (got.headers.get(b"x-meshd-reason") or b"")[:2]) == (503, b"UC")
@@ -368,10 +361,10 @@ class Backend:
 
 
 async def started(nursery, snapshot) -> tuple[RunningProxy, Backend]:
-    harness = await RunningProxy.start(nursery, snapshot)
+    proxy = await RunningProxy.start(nursery, snapshot)
     backend = Backend()
-    await harness.raw_upstream(A, backend)
-    return harness, backend
+    await proxy.raw_upstream(A, backend)
+    return proxy, backend
 
 
 async def ask(connection) -> str:
@@ -382,13 +375,13 @@ async def ask(connection) -> str:
 @pytest.mark.parametrize("version", ["V1", "V2"])
 async def test_pools_are_not_mixed(nursery, autojump_clock, version) -> None:
     snapshot = gateway_to(A, proxy_protocol=version)
-    harness, backend = await started(nursery, snapshot)
-    one, two = [await harness.connect() for _ in range(2)]
+    proxy, backend = await started(nursery, snapshot)
+    one, two = [await proxy.connect() for _ in range(2)]
     assert await ask(one) == f"{one.local} 80 1"
     assert await ask(one) == f"{one.local} 80 2", "a client's own connection is used again"
     assert await ask(two) == f"{two.local} 80 1"
     assert backend.connections == [str(one.local), str(two.local)]
-    upstream = harness.engine.upstreams["c"]
+    upstream = proxy.engine.upstreams["c"]
     assert upstream.usage.connections == 2
     (host,) = [host for host in upstream.hosts.values() if not host.proxy_header]
     assert (host.outcomes.requests, host.outcomes.successes, host.outcomes.connections, host.active) == (3, 3, 2, 0)
@@ -402,19 +395,19 @@ async def test_pools_are_not_mixed(nursery, autojump_clock, version) -> None:
 
 async def test_bytes_are_introduced_too(nursery, autojump_clock) -> None:
     clusters = [cluster("c", proxy_protocol="V1")]
-    harness, backend = await started(nursery, tcp(("c", 1), endpoints={"c": [A]}, more=clusters))
-    connection = await harness.connect()
+    proxy, backend = await started(nursery, tcp(("c", 1), endpoints={"c": [A]}, more=clusters))
+    connection = await proxy.connect()
     assert await ask(connection) == f"{connection.local} 80 1"
     assert backend.connections == [str(connection.local)]
-    assert len(harness.engine.upstreams["c"].hosts) == 1
+    assert len(proxy.engine.upstreams["c"].hosts) == 1
 
 
 async def test_a_failed_host_is_avoided(nursery, autojump_clock) -> None:
     retry = RetryPolicy(attempts=1, on=("connect-failure",))
     snapshot = gateway_to(endpoint(A), endpoint(B), retry=retry, proxy_protocol="V2")
-    harness, _ = await started(nursery, snapshot)
+    proxy, _ = await started(nursery, snapshot)
     for _ in range(10):
-        connection = await harness.connect()
+        connection = await proxy.connect()
         assert (await ask(connection)).startswith(str(connection.local))
         connection.close()
 
@@ -424,18 +417,18 @@ async def test_a_cluster_that_has_left_keeps_no_connection(nursery, autojump_clo
     """A request that was begun before ends on it, on a host that is made only then."""
     slow = (Fault(delay=FaultDelay(5.0, Percent(1_000_000))),)
     first = gateway(route(forward("c"), filters=slow), clusters=[cluster("c", **settings)], endpoints={"c": [A]})
-    harness = await RunningProxy.start(nursery, first)
+    proxy = await RunningProxy.start(nursery, first)
 
     async def behave(connection, raw) -> None:
         await raw.read_head(connection)
         await connection.send(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok")
         await connection.receive()
 
-    await harness.raw_upstream(A, behave)
-    connection = await harness.connect(b"GET / HTTP/1.1\r\nhost: %b\r\n\r\n" % A.encode())
+    await proxy.raw_upstream(A, behave)
+    connection = await proxy.connect(b"GET / HTTP/1.1\r\nhost: %b\r\n\r\n" % A.encode())
     await trio.sleep(1)
-    upstream = harness.engine.upstreams["c"]
-    harness.apply(gateway(route(forward("d")), endpoints={"d": [B]}, version="2"))
+    upstream = proxy.engine.upstreams["c"]
+    proxy.apply(gateway(route(forward("d")), endpoints={"d": [B]}, version="2"))
     assert (await connection.receive()).endswith(b"ok")
     connection.close()
     await trio.testing.wait_all_tasks_blocked()
@@ -446,10 +439,10 @@ async def test_an_endpoint_that_stays_keeps_its_clients_connections(nursery, aut
     def snapshot(*endpoints: str, version: str):
         return gateway_to(*endpoints, proxy_protocol="V1", version=version)
 
-    harness, backend = await started(nursery, snapshot(A, version="1"))
-    connection = await harness.connect()
+    proxy, backend = await started(nursery, snapshot(A, version="1"))
+    connection = await proxy.connect()
     assert (await ask(connection)).endswith(" 1")
-    harness.apply(snapshot(A, B, version="2"))
-    harness.apply(snapshot(A, version="3"))
+    proxy.apply(snapshot(A, B, version="2"))
+    proxy.apply(snapshot(A, version="3"))
     assert (await ask(connection)).endswith(" 2")
     assert backend.connections == [str(connection.local)]

@@ -28,46 +28,46 @@ class Names:
         return ("10.0.0.1",)
 
 
-async def rig_with(
+async def with_resolver(
     nursery: trio.Nursery, names: object, endpoints: tuple[str, ...] = ("api:80",), **more: object
 ) -> RunningProxy:
     snapshot = gateway_to(*endpoints, discovery=Discovery.DNS, **more)
     return await RunningProxy.start(nursery, snapshot, resolver=names)
 
 
-async def served_by(harness: RunningProxy, *addresses: str) -> dict[str, FakeUpstream]:
+async def served_by(proxy: RunningProxy, *addresses: str) -> dict[str, FakeUpstream]:
     """Backends at port 80 of these addresses."""
-    return {address: await harness.upstream(f"{address}:80") for address in addresses}
+    return {address: await proxy.upstream(f"{address}:80") for address in addresses}
 
 
-async def counted(harness: RunningProxy, backends: dict[str, FakeUpstream], times: int = 12) -> dict[str, int]:
+async def counted(proxy: RunningProxy, backends: dict[str, FakeUpstream], times: int = 12) -> dict[str, int]:
     """How many of so many requests each backend gets, without those that get none."""
     before = {address: len(backend.requests) for address, backend in backends.items()}
     for _ in range(times):
-        await harness.get()
+        await proxy.get()
     counts = {address: len(backend.requests) - before[address] for address, backend in backends.items()}
     return {address: count for address, count in counts.items() if count}
 
 
 async def test_what_is_known_is_used(nursery, autojump_clock) -> None:
-    harness = await rig_with(nursery, Names(), ("silent:80", "good:80"))
-    await harness.upstream("10.0.0.1:80")
+    proxy = await with_resolver(nursery, Names(), ("silent:80", "good:80"))
+    await proxy.upstream("10.0.0.1:80")
     began = trio.current_time()
-    assert (await harness.get()).status == 200
+    assert (await proxy.get()).status == 200
     assert trio.current_time() - began < 1
     await trio.sleep(31)
-    assert harness.engine.upstreams["c"].problem == "silent cannot be resolved: no answer"
-    assert (await harness.get()).status == 200
+    assert proxy.engine.upstreams["c"].problem == "silent cannot be resolved: no answer"
+    assert (await proxy.get()).status == 200
 
 
 async def test_a_name_is_looked_up_when_its_answer_ends(nursery, autojump_clock) -> None:
     names = FakeNameService("10.0.0.1", "10.0.0.2", ttl=7)
-    harness = await rig_with(nursery, names, dns_refresh=20.0)
-    backends = await served_by(harness, "10.0.0.1", "10.0.0.2", "10.0.0.3")
-    assert set(await counted(harness, backends)) == {"10.0.0.1", "10.0.0.2"}
+    proxy = await with_resolver(nursery, names, dns_refresh=20.0)
+    backends = await served_by(proxy, "10.0.0.1", "10.0.0.2", "10.0.0.3")
+    assert set(await counted(proxy, backends)) == {"10.0.0.1", "10.0.0.2"}
     names.answer, names.ttl = ("10.0.0.3",), 0
     await trio.sleep(8)
-    assert await counted(harness, backends) == {"10.0.0.3": 12}
+    assert await counted(proxy, backends) == {"10.0.0.3": 12}
     await trio.sleep(40)
     assert names.asked == [0, 7, 27, 47]
 
@@ -79,38 +79,38 @@ async def test_a_name_is_looked_up_when_its_answer_ends(nursery, autojump_clock)
 )
 async def test_only_an_answer_takes_hosts_away(nursery, autojump_clock, answer, logical, status) -> None:
     names = FakeNameService("10.0.0.1", ttl=5)
-    harness = await rig_with(nursery, names, logical_dns=logical)
-    await harness.upstream("10.0.0.1:80")
-    assert (await harness.get()).status == 200
+    proxy = await with_resolver(nursery, names, logical_dns=logical)
+    await proxy.upstream("10.0.0.1:80")
+    assert (await proxy.get()).status == 200
     names.answer = answer
     await trio.sleep(6)
-    reply = await harness.get()
+    reply = await proxy.get()
     assert reply.status == status
     if status == 503:
-        assert harness.engine.upstreams["c"].problem == "api has no address"
+        assert proxy.engine.upstreams["c"].problem == "api has no address"
     names.answer = ("10.0.0.1",)
     await trio.sleep(2.5)
-    assert (await harness.get()).status == 200
+    assert (await proxy.get()).status == 200
 
 
 async def test_a_logical_host_is_at_another_address_for_each_connection(nursery, autojump_clock) -> None:
     names = FakeNameService("10.0.0.1", "10.0.0.2", ttl=5)
-    harness = await rig_with(nursery, names, logical_dns=True)
-    backends = await served_by(harness, "10.0.0.1", "10.0.0.2", "10.0.0.3")
-    assert await counted(harness, backends) == {"10.0.0.1": 12}
+    proxy = await with_resolver(nursery, names, logical_dns=True)
+    backends = await served_by(proxy, "10.0.0.1", "10.0.0.2", "10.0.0.3")
+    assert await counted(proxy, backends) == {"10.0.0.1": 12}
     names.answer = ("10.0.0.3",)
     await trio.sleep(6)
-    assert await counted(harness, backends) == {"10.0.0.1": 12}, "the connection that is there stays"
+    assert await counted(proxy, backends) == {"10.0.0.1": 12}, "the connection that is there stays"
     backends["10.0.0.1"].stop()
     await trio.sleep(1)
-    assert await counted(harness, backends) == {"10.0.0.3": 12}
-    assert (await harness.logs())[-1]["upstream_host"] == "api:80"
+    assert await counted(proxy, backends) == {"10.0.0.3": 12}
+    assert (await proxy.logs())[-1]["upstream_host"] == "api:80"
 
 
 async def test_a_logical_host_that_leaves_may_still_connect(nursery, autojump_clock) -> None:
-    harness = await rig_with(nursery, FakeNameService("10.0.0.1"), logical_dns=True)
+    proxy = await with_resolver(nursery, FakeNameService("10.0.0.1"), logical_dns=True)
     await trio.sleep(1)
-    upstream = harness.engine.upstreams["c"]
+    upstream = proxy.engine.upstreams["c"]
     host = upstream.only
     assert host is not None
     assert host.dial is not None
@@ -119,11 +119,11 @@ async def test_a_logical_host_that_leaves_may_still_connect(nursery, autojump_cl
 
 
 async def test_connections_of_a_logical_host_take_turns(nursery, autojump_clock) -> None:
-    harness = await rig_with(
+    proxy = await with_resolver(
         nursery, FakeNameService("10.0.0.1", "10.0.0.2"), logical_dns=True, max_requests_per_connection=1
     )
-    backends = await served_by(harness, "10.0.0.1", "10.0.0.2")
-    assert await counted(harness, backends) == {"10.0.0.1": 6, "10.0.0.2": 6}
+    backends = await served_by(proxy, "10.0.0.1", "10.0.0.2")
+    assert await counted(proxy, backends) == {"10.0.0.1": 6, "10.0.0.2": 6}
 
 
 async def test_the_other_family_is_tried_when_one_leads_nowhere(nursery, autojump_clock) -> None:
@@ -133,21 +133,21 @@ async def test_the_other_family_is_tried_when_one_leads_nowhere(nursery, autojum
     snapshot = gateway(
         route(forward("s"), "/s"), route(forward("l")), clusters=clusters, endpoints={"s": ["api:80"], "l": ["api:80"]}
     )
-    harness = await RunningProxy.start(
+    proxy = await RunningProxy.start(
         nursery, snapshot, network=network, resolver=FakeNameService("2001:db8::1", "10.0.0.1")
     )
-    await harness.upstream("10.0.0.1:80")
+    await proxy.upstream("10.0.0.1:80")
     began = trio.current_time()
     for path in ("/s", "/s", "/l"):
-        assert (await harness.get(path)).status == 200
+        assert (await proxy.get(path)).status == 200
     assert trio.current_time() - began < 1
 
 
 async def test_two_names_of_one_address_give_it_the_weight_of_both(nursery, autojump_clock) -> None:
-    harness = await rig_with(nursery, FakeNameService("10.0.0.1"), ("api:80", "also:80"))
-    await harness.upstream("10.0.0.1:80")
-    assert (await harness.get()).status == 200
-    host = harness.engine.upstreams["c"].only
+    proxy = await with_resolver(nursery, FakeNameService("10.0.0.1"), ("api:80", "also:80"))
+    await proxy.upstream("10.0.0.1:80")
+    assert (await proxy.get()).status == 200
+    host = proxy.engine.upstreams["c"].only
     assert host is not None
     assert host.weight == 2
 
@@ -160,14 +160,14 @@ async def test_a_dropped_address_of_the_other_family_gets_no_more_requests(nurse
         await answer(200, b"")(stream, received)
 
     async def slow() -> None:
-        assert (await harness.get("/slow", http2=True)).status == 200
+        assert (await proxy.get("/slow", http2=True)).status == 200
 
     names = FakeNameService("2001:db8::1", "10.0.0.1", ttl=5)
-    harness = await rig_with(nursery, names, **more)
-    old, new = [await harness.upstream(f"10.0.0.{number}:80", behaviour=behave) for number in (1, 2)]
+    proxy = await with_resolver(nursery, names, **more)
+    old, new = [await proxy.upstream(f"10.0.0.{number}:80", behaviour=behave) for number in (1, 2)]
     async with trio.open_nursery() as running:
         for _ in range(10):
-            assert (await harness.get(http2=True)).status == 200
+            assert (await proxy.get(http2=True)).status == 200
             if busy:
                 running.start_soon(slow)
         await trio.sleep(1)
@@ -175,7 +175,7 @@ async def test_a_dropped_address_of_the_other_family_gets_no_more_requests(nurse
         await trio.sleep(6)
     before = len(old.requests)
     for _ in range(20):
-        assert (await harness.get(http2=True)).status == 200
+        assert (await proxy.get(http2=True)).status == 200
     assert (len(old.requests), len(new.requests)) == (before, 20)
 
 
@@ -226,12 +226,12 @@ def test_a_service_called_as_its_namespace_is_no_workload_of_itself() -> None:
     ],
 )
 async def test_by_name_then_by_address(nursery, autojump_clock, authority, going_to, meant):
-    harness = await RunningProxy.start(
+    proxy = await RunningProxy.start(
         nursery, outbound(route(forward("db")), clusters=[DB], endpoints={"db": ENDPOINTS})
     )
     local = Address(going_to or "127.0.0.1", 5432)
     client = ConnectionInfo(Direction.OUTBOUND, Address("10.9.9.9", 1), local, 0, captured=bool(going_to))
-    upstream = harness.engine.upstreams["db"]
+    upstream = proxy.engine.upstreams["db"]
     host = upstream.requested_host(client, authority.encode())
     assert (host.name if host is not None else "") == meant
     with pytest.raises(UpstreamError, match="no healthy upstream"):

@@ -17,9 +17,9 @@ from tests.support.fakes.backends import GRPC, Behaviour, answer, hang, pieces, 
 from tests.support.mesh.engine import RunningProxy
 
 
-def counted(harness: RunningProxy) -> list[tuple[int, int, int]]:
+def counted(proxy: RunningProxy) -> list[tuple[int, int, int]]:
     """Successes, failures, timeouts, host by host."""
-    hosts: list[Host] = list(harness.engine.upstreams["c"].hosts.values())
+    hosts: list[Host] = list(proxy.engine.upstreams["c"].hosts.values())
     return [(host.outcomes.successes, host.outcomes.failures, host.outcomes.timeouts) for host in hosts]
 
 
@@ -60,37 +60,37 @@ def test_a_grpc_status_counts_as_the_http_status_it_stands_for() -> None:
 )
 @pytest.mark.parametrize("http2", [False, True])
 async def test_each_try_is_told_once(nursery, autojump_clock, behaviour: Behaviour, expected, http2: bool) -> None:
-    harness = await RunningProxy.start(nursery, gateway_to(A, timeout=1.0, http2=http2))
-    await harness.upstream(A, behaviour=behaviour)
+    proxy = await RunningProxy.start(nursery, gateway_to(A, timeout=1.0, http2=http2))
+    await proxy.upstream(A, behaviour=behaviour)
     with contextlib.suppress(ConnectionLost):
-        await harness.get()
-    assert counted(harness) == [expected]
+        await proxy.get()
+    assert counted(proxy) == [expected]
 
 
 async def test_tries_are_told_one_by_one(nursery, autojump_clock) -> None:
     retry = RetryPolicy(attempts=3, on=("5xx",), per_try_timeout=1.0)
-    harness = await RunningProxy.start(nursery, gateway_to(A, retry=retry))
-    backend = await harness.upstream(A)
+    proxy = await RunningProxy.start(nursery, gateway_to(A, retry=retry))
+    backend = await proxy.upstream(A)
     backend.script(answer(503), hang(), reset())
-    assert (await harness.get()).status == 200
-    assert counted(harness) == [(1, 3, 1)]
+    assert (await proxy.get()).status == 200
+    assert counted(proxy) == [(1, 3, 1)]
 
 
 async def test_a_host_that_cannot_be_reached_has_failed_each_that_waited(nursery, autojump_clock) -> None:
-    harness = await RunningProxy.start(nursery, gateway_to(A))
-    assert (await harness.get()).status == 503
-    assert counted(harness) == [(0, 1, 0)]
+    proxy = await RunningProxy.start(nursery, gateway_to(A))
+    assert (await proxy.get()).status == 503
+    assert counted(proxy) == [(0, 1, 0)]
 
 
 async def test_a_client_that_leaves_is_not_the_hosts_failure(nursery, autojump_clock) -> None:
-    harness = await RunningProxy.start(nursery, gateway_to(A, timeout=9.0))
-    await harness.upstream(A, behaviour=hang())
-    connection = await harness.connect(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n")
+    proxy = await RunningProxy.start(nursery, gateway_to(A, timeout=9.0))
+    await proxy.upstream(A, behaviour=hang())
+    connection = await proxy.connect(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n")
     await trio.testing.wait_all_tasks_blocked()
     connection.close()
     await trio.testing.wait_all_tasks_blocked()
-    assert counted(harness) == [(0, 0, 0)]
-    assert harness.engine.upstreams["c"].usage.active == 0
+    assert counted(proxy) == [(0, 0, 0)]
+    assert proxy.engine.upstreams["c"].usage.active == 0
 
 
 @pytest.mark.parametrize(
@@ -110,22 +110,22 @@ async def test_a_client_that_leaves_is_not_the_hosts_failure(nursery, autojump_c
 async def test_a_call_is_told_when_its_status_is_known(
     nursery, autojump_clock, behaviour: Behaviour, expected: tuple[int, int, int]
 ) -> None:
-    harness = await RunningProxy.start(nursery, gateway_to(A, timeout=5.0, http2=True))
-    await harness.upstream(A, behaviour=behaviour)
+    proxy = await RunningProxy.start(nursery, gateway_to(A, timeout=5.0, http2=True))
+    await proxy.upstream(A, behaviour=behaviour)
     with contextlib.suppress(ConnectionLost, UpstreamError):
-        await harness.client.post(harness.address(), "/s/m", b"x", headers=[GRPC], http2=True)
-    assert counted(harness) == [expected]
+        await proxy.client.post(proxy.address(), "/s/m", b"x", headers=[GRPC], http2=True)
+    assert counted(proxy) == [expected]
 
 
 async def test_a_byte_stream_goes_well_when_it_is_opened(nursery, autojump_clock) -> None:
-    harness = await RunningProxy.start(nursery, tcp(("c", 1), endpoints={"c": [A]}))
-    connection = await harness.connect()
+    proxy = await RunningProxy.start(nursery, tcp(("c", 1), endpoints={"c": [A]}))
+    connection = await proxy.connect()
     with pytest.raises(ConnectionLost):
         await connection.receive()
-    assert counted(harness) == [(0, 1, 0)]
-    await harness.upstream(A)
-    connection = await harness.connect()
+    assert counted(proxy) == [(0, 1, 0)]
+    await proxy.upstream(A)
+    connection = await proxy.connect()
     await trio.testing.wait_all_tasks_blocked()
-    assert counted(harness) == [(1, 1, 0)]
-    outcomes = next(iter(harness.engine.upstreams["c"].hosts.values())).outcomes
+    assert counted(proxy) == [(1, 1, 0)]
+    outcomes = next(iter(proxy.engine.upstreams["c"].hosts.values())).outcomes
     assert (outcomes.requests, outcomes.connections, outcomes.connect_failures) == (2, 1, 1)

@@ -54,46 +54,46 @@ async def started(nursery, snapshot: Snapshot) -> RunningProxy:
     "table", [Hashing(header="x-user"), Hashing(header="x-user", table=HashTable.MAGLEV, size=101)]
 )
 async def test_equal_headers_go_to_one_host(nursery, autojump_clock, table: Hashing) -> None:
-    harness = await started(nursery, hashed(table))
+    proxy = await started(nursery, hashed(table))
     found = {}
     for user in [b"%d" % at for at in range(20)]:
-        served = {(await harness.get(headers=[(b"x-user", user)])).body for _ in range(3)}
+        served = {(await proxy.get(headers=[(b"x-user", user)])).body for _ in range(3)}
         assert len(served) == 1
         found[user] = served.pop()
     assert len(set(found.values())) > 2
-    assert len({(await harness.get()).body for _ in range(30)}) > 2, "without the header: anywhere"
+    assert len({(await proxy.get()).body for _ in range(30)}) > 2, "without the header: anywhere"
 
 
 async def test_a_new_configuration_may_begin_and_end_it(nursery, autojump_clock) -> None:
-    harness = await started(nursery, hashed(None))
+    proxy = await started(nursery, hashed(None))
     user = [(b"x-user", b"7")]
 
     async def served() -> int:
-        return len({(await harness.get(headers=user)).body for _ in range(20)})
+        return len({(await proxy.get(headers=user)).body for _ in range(20)})
 
     assert await served() > 1
-    harness.apply(hashed(Hashing(header="x-user"), version="2"))
+    proxy.apply(hashed(Hashing(header="x-user"), version="2"))
     assert await served() == 1
-    harness.apply(hashed(None, version="3"))
+    proxy.apply(hashed(None, version="3"))
     assert await served() > 1
 
 
 async def test_a_cookie_is_given_once_and_leads_back(nursery, autojump_clock) -> None:
-    harness = await started(nursery, hashed(Hashing(cookie=HashCookie("user", "/", 0))))
-    first = await harness.get()
+    proxy = await started(nursery, hashed(Hashing(cookie=HashCookie("user", "/", 0))))
+    first = await proxy.get()
     given = first.header("set-cookie")
     assert given is not None
     assert given.endswith("; Path=/; HttpOnly")
     cookie = given.partition(";")[0].encode()
     for _ in range(5):
-        again = await harness.get(headers=[(b"cookie", cookie)])
+        again = await proxy.get(headers=[(b"cookie", cookie)])
         assert (again.body, again.header("set-cookie")) == (first.body, None)
 
 
 async def test_destinations_of_one_route_have_one_key(nursery, autojump_clock) -> None:
     """As Istio's: both want a header hashed, so it is hashed twice, whichever of the two a request goes to."""
     hashing = Hashing(header="x-user", size=64)
-    harness = await started(
+    proxy = await started(
         nursery,
         gateway(
             route(forward("c", "d")),
@@ -105,26 +105,26 @@ async def test_destinations_of_one_route_have_one_key(nursery, autojump_clock) -
     for user in ("1", "2", "3", "4", "5"):
         expected = balancer.pick(RequestSource(gateway_exchange(request(x_user=user)), (hashing, hashing))).name
         for _ in range(5):
-            assert (await harness.get(headers=[(b"x-user", user.encode())])).body.decode() == expected
+            assert (await proxy.get(headers=[(b"x-user", user.encode())])).body.decode() == expected
 
 
 async def test_without_a_lifetime_no_cookie_is_made(nursery, autojump_clock) -> None:
-    harness = await started(nursery, hashed(Hashing(cookie=HashCookie("user"))))
-    assert (await harness.get()).header("set-cookie") is None
+    proxy = await started(nursery, hashed(Hashing(cookie=HashCookie("user"))))
+    assert (await proxy.get()).header("set-cookie") is None
 
 
 async def test_replies_of_our_own_give_no_cookie(nursery, autojump_clock) -> None:
-    harness = await RunningProxy.start(nursery, hashed(Hashing(cookie=HashCookie("user", ttl=9))))
-    got = await harness.get()
+    proxy = await RunningProxy.start(nursery, hashed(Hashing(cookie=HashCookie("user", ttl=9))))
+    got = await proxy.get()
     assert (got.status, got.header("set-cookie")) == (503, None)
 
 
 async def test_a_second_try_avoids_the_first_host(nursery, autojump_clock) -> None:
     retry = RetryPolicy(attempts=1, on=("5xx",), ignore_previous_hosts=True, host_selection_attempts=5)
-    harness = await RunningProxy.start(nursery, hashed(Hashing(header="x-user"), retry=retry))
-    backends = [await harness.upstream(host, behaviour=answer(503)) for host in HOSTS]
+    proxy = await RunningProxy.start(nursery, hashed(Hashing(header="x-user"), retry=retry))
+    backends = [await proxy.upstream(host, behaviour=answer(503)) for host in HOSTS]
     for at in range(20):
-        await harness.get(headers=[(b"x-user", b"%d" % at)])
+        await proxy.get(headers=[(b"x-user", b"%d" % at)])
         assert {len(backend.requests) for backend in backends} == {0, 1}
         for backend in backends:
             backend.requests.clear()
@@ -132,16 +132,16 @@ async def test_a_second_try_avoids_the_first_host(nursery, autojump_clock) -> No
 
 async def test_bytes_go_by_their_source(nursery, autojump_clock) -> None:
     more = [cluster("c", hashing=Hashing(source=True))]
-    harness = await RunningProxy.start(nursery, tcp(("c", 1), endpoints={"c": HOSTS}, more=more))
+    proxy = await RunningProxy.start(nursery, tcp(("c", 1), endpoints={"c": HOSTS}, more=more))
 
     async def name(connection, raw) -> None:
         await connection.send(str(connection.local).encode())
 
     for host in HOSTS:
-        await nursery.start(RawUpstream(name).run, harness.network, harness.address().parse(host))
+        await nursery.start(RawUpstream(name).run, proxy.network, proxy.address().parse(host))
     served = set()
     for _ in range(10):
-        connection = await harness.connect()
+        connection = await proxy.connect()
         served.add(await connection.receive())
         connection.close()
     assert len(served) == 1
@@ -153,12 +153,12 @@ async def test_names_are_hashed_by_their_addresses(nursery, autojump_clock) -> N
     def snapshot(hashing: Hashing | None, version: str) -> Snapshot:
         return gateway_to("web:9080", discovery=Discovery.DNS, hashing=hashing, version=version)
 
-    harness = await RunningProxy.start(nursery, snapshot(None, "1"), resolver=StaticResolver({"web": tuple(addresses)}))
+    proxy = await RunningProxy.start(nursery, snapshot(None, "1"), resolver=StaticResolver({"web": tuple(addresses)}))
     for host in HOSTS:
-        await harness.upstream(host)
+        await proxy.upstream(host)
     await trio.testing.wait_all_tasks_blocked()
-    harness.apply(snapshot(Hashing(header="x-user"), "2"))
-    assert len({(await harness.get(headers=[(b"x-user", b"7")])).body for _ in range(20)}) == 1
+    proxy.apply(snapshot(Hashing(header="x-user"), "2"))
+    assert len({(await proxy.get(headers=[(b"x-user", b"7")])).body for _ in range(20)}) == 1
 
 
 @pytest.mark.parametrize(
@@ -230,13 +230,13 @@ def test_a_large_ring_is_sorted_in_small_steps(monkeypatch) -> None:
 
 async def test_tables_are_made_beside_the_traffic(nursery, autojump_clock, monkeypatch) -> None:
     """Until the new one is there the old one serves, without the hosts that have gone."""
-    harness = await started(nursery, hashed(Hashing(header="x-user"), version="1"))
-    upstream = harness.engine.upstreams["c"]
+    proxy = await started(nursery, hashed(Hashing(header="x-user"), version="1"))
+    upstream = proxy.engine.upstreams["c"]
     assert upstream.next_balancer is not None, "begun when the hosts came, not at the first request"
-    before = {at: (await harness.get(headers=[(b"x-user", b"%d" % at)])).body.decode() for at in range(20)}
+    before = {at: (await proxy.get(headers=[(b"x-user", b"%d" % at)])).body.decode() for at in range(20)}
     assert upstream.next_balancer is None
     more = [f"10.0.{at}.1:9080" for at in range(100, 250)]
-    harness.apply(gateway_to(*HOSTS[1:] + more, hashing=Hashing(header="x-user", table=HashTable.RING), version="2"))
+    proxy.apply(gateway_to(*HOSTS[1:] + more, hashing=Hashing(header="x-user", table=HashTable.RING), version="2"))
     assert upstream.next_balancer is not None
     for at, host in before.items():
         asker = RequestSource(gateway_exchange(request(x_user=str(at))), ())
@@ -254,13 +254,13 @@ async def test_tables_are_made_beside_the_traffic(nursery, autojump_clock, monke
 
 async def test_the_first_request_to_a_name_waits_for_its_table(nursery, autojump_clock, monkeypatch) -> None:
     clusters = [cluster("c", discovery=Discovery.DNS, hashing=Hashing(header="x-user", size=4096))]
-    harness = await RunningProxy.start(nursery, resolver=StaticResolver({"web": ("10.0.0.1", "10.0.0.2")}))
+    proxy = await RunningProxy.start(nursery, resolver=StaticResolver({"web": ("10.0.0.1", "10.0.0.2")}))
     for host in HOSTS[:2]:
-        await harness.upstream(host)
-    harness.apply(gateway(route(forward("c")), clusters=clusters, endpoints={"c": ["web:9080"]}))
+        await proxy.upstream(host)
+    proxy.apply(gateway(route(forward("c")), clusters=clusters, endpoints={"c": ["web:9080"]}))
     hashes = HashCounter(monkeypatch)
     trio.lowlevel.add_instrument(hashes)
-    assert (await harness.get()).status == 200
+    assert (await proxy.get()).status == 200
     trio.lowlevel.remove_instrument(hashes)
     assert sum(hashes.steps) >= 4096
     assert max(hashes.steps) <= 100
@@ -269,22 +269,22 @@ async def test_the_first_request_to_a_name_waits_for_its_table(nursery, autojump
 async def test_whoever_is_called_need_not_wait_for_the_tables_of_others(nursery, autojump_clock) -> None:
     names = [f"c{at}" for at in range(20)]
     clusters = [cluster(name, hashing=Hashing(header="x-user")) for name in names]
-    harness = await started(
+    proxy = await started(
         nursery, gateway(route(forward("c19")), clusters=clusters, endpoints=dict.fromkeys(names, HOSTS))
     )
-    assert (await harness.get()).status == 200
-    waiting = [name for name in names if harness.engine.upstreams[name].next_balancer is not None]
+    assert (await proxy.get()).status == 200
+    waiting = [name for name in names if proxy.engine.upstreams[name].next_balancer is not None]
     assert len(waiting) > 10
     await trio.testing.wait_all_tasks_blocked()
-    assert all(harness.engine.upstreams[name].next_balancer is None for name in names)
+    assert all(proxy.engine.upstreams[name].next_balancer is None for name in names)
 
 
 async def test_hosts_may_change_before_there_is_a_first_table(nursery, autojump_clock) -> None:
-    harness = await started(nursery, hashed(Hashing(header="x-user")))
-    harness.apply(gateway_to(*HOSTS[:2], hashing=Hashing(header="x-user"), version="2"))
-    assert (await harness.get()).body.decode() in HOSTS[:2]
-    harness.apply(hashed(None, version="3"))
-    assert (await harness.get()).status == 200
+    proxy = await started(nursery, hashed(Hashing(header="x-user")))
+    proxy.apply(gateway_to(*HOSTS[:2], hashing=Hashing(header="x-user"), version="2"))
+    assert (await proxy.get()).body.decode() in HOSTS[:2]
+    proxy.apply(hashed(None, version="3"))
+    assert (await proxy.get()).status == 200
 
 
 NAMES = tuple(f"10.0.0.{at}:9080" for at in range(8))

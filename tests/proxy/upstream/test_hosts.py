@@ -32,7 +32,6 @@ from tests.support.fakes.backends import answer
 from tests.support.mesh.engine import RunningProxy
 
 C = Cluster("c", outlier_detection=OutlierDetection())
-ROUND = attrs.evolve(C, balancing=Balancing.ROUND_ROBIN)
 
 
 def place(name: str, count: int, first: int = 1, **more: object) -> list[Endpoint]:
@@ -217,12 +216,12 @@ def anything(rng: random.Random, version: int) -> Snapshot:
 )
 async def test_requests_go_to_who_is_there_and_well(nursery, autojump_clock, seed: int) -> None:
     rng = random.Random(seed)
-    harness = await RunningProxy.start(nursery, anything(rng, 0), backends=HOSTS)
+    proxy = await RunningProxy.start(nursery, anything(rng, 0), backends=HOSTS)
     for step in range(1, 40):
-        upstream = harness.engine.upstreams["c"]
+        upstream = proxy.engine.upstreams["c"]
         match rng.randrange(6):
             case 0 | 1:
-                harness.apply(anything(rng, step))
+                proxy.apply(anything(rng, step))
             case 2:
                 for host in upstream.hosts.values():
                     host.healthy = rng.random() < 0.6
@@ -231,7 +230,7 @@ async def test_requests_go_to_who_is_there_and_well(nursery, autojump_clock, see
                 await trio.testing.wait_all_tasks_blocked()
             case _:
                 well = {host.name for host in upstream.hosts.values() if host.healthy}
-                answer = await harness.get(headers=[(b"x-user", b"%d" % rng.randrange(50))])
+                answer = await proxy.get(headers=[(b"x-user", b"%d" % rng.randrange(50))])
                 assert answer.body.decode() in well if well else answer.status == 503
 
 
@@ -241,23 +240,23 @@ PLACES = {"c": [endpoint(HERE, locality="r/a"), endpoint(THERE, locality="r/b", 
 
 async def test_requests_go_elsewhere_while_the_first_choice_is_ejected(nursery, autojump_clock) -> None:
     ejecting = OutlierDetection(consecutive_5xx=2, max_ejection_percent=100)
-    harness = await RunningProxy.start(
+    proxy = await RunningProxy.start(
         nursery, gateway(route(forward("c")), clusters=[cluster("c", outlier_detection=ejecting)], endpoints=PLACES)
     )
-    ill, well = await harness.upstream(HERE, behaviour=answer(500)), await harness.upstream(THERE)
-    assert [(await harness.get()).status for _ in range(4)] == [500, 500, 200, 200]
+    ill, well = await proxy.upstream(HERE, behaviour=answer(500)), await proxy.upstream(THERE)
+    assert [(await proxy.get()).status for _ in range(4)] == [500, 500, 200, 200]
     assert (len(ill.requests), len(well.requests)) == (2, 2)
 
 
 async def test_the_last_try_is_made_elsewhere_when_the_route_says_so(nursery, autojump_clock) -> None:
     async def tried(version: str, **more: bool) -> int:
         retry = RetryPolicy(attempts=2, on=("5xx",), **more)
-        harness.apply(gateway(route(forward("c", retry=retry)), endpoints=PLACES, version=version))
-        return (await harness.get()).status
+        proxy.apply(gateway(route(forward("c", retry=retry)), endpoints=PLACES, version=version))
+        return (await proxy.get()).status
 
-    harness = await RunningProxy.start(nursery)
-    await harness.upstream(HERE, behaviour=answer(500))
-    well = await harness.upstream(THERE)
+    proxy = await RunningProxy.start(nursery)
+    await proxy.upstream(HERE, behaviour=answer(500))
+    well = await proxy.upstream(THERE)
     assert await tried("1") == 500
     assert await tried("2", remote_localities=True) == 200
     assert await tried("3", remote_localities=True, ignore_previous_hosts=False) == 200

@@ -59,8 +59,8 @@ def test_only_a_sidecar_resource_leads_to_loopback(fields, discovery, port, endp
 async def test_another_machine_reaches_each_address_but_loopback(nursery, autojump_clock, called, status) -> None:
     network = MemoryNetwork()
     snapshot = with_original_destinations(plain_snapshot(Address(CALLED_HOST, 80), Peer(), "http"))
-    harness = await RunningProxy.start(nursery, snapshot, network=network)
-    backend = await harness.upstream(f"{called}:80")
+    proxy = await RunningProxy.start(nursery, snapshot, network=network)
+    backend = await proxy.upstream(f"{called}:80")
     sources = []
 
     def redirect(wire: Wire) -> None:
@@ -72,7 +72,7 @@ async def test_another_machine_reaches_each_address_but_loopback(nursery, autoju
 
     network.on_wire = redirect
     for _ in range(2):
-        assert (await harness.client.get(harness.address("virtualInbound"))).status == status
+        assert (await proxy.client.get(proxy.address("virtualInbound"))).status == status
     assert (len(backend.requests), sources) == ((2, ["127.0.0.6"]) if status == 200 else (0, []))
 
 

@@ -21,19 +21,19 @@ def through(tunnel: Tunnel, **more: object):
     return tcp(("c", 1), endpoints={"c": [PROXY]}, more=[cluster("c", tunnel=tunnel, **more)])
 
 
-async def talk(harness: RunningProxy) -> bytes:
-    connection = await harness.connect(b"abc")
+async def talk(proxy: RunningProxy) -> bytes:
+    connection = await proxy.connect(b"abc")
     await connection.send_eof()
     return await receive_all(connection)
 
 
 @pytest.mark.parametrize("http2", [False, True], ids=["http1", "http2"])
 async def test_a_tunnel(nursery, autojump_clock, http2) -> None:
-    harness = await RunningProxy.start(nursery, through(Tunnel(THERE), http2=http2))
-    other = await RunningProxy.start(nursery, plain_snapshot(None, NODE), network=harness.network.machine("10.0.0.8"))
-    await harness.raw_upstream(THERE, upper_case(b"hello ", b" BYE"))
+    proxy = await RunningProxy.start(nursery, through(Tunnel(THERE), http2=http2))
+    other = await RunningProxy.start(nursery, plain_snapshot(None, NODE), network=proxy.network.machine("10.0.0.8"))
+    await proxy.raw_upstream(THERE, upper_case(b"hello ", b" BYE"))
     assert other.address("virtualOutbound").port == 15001
-    assert await talk(harness) == b"hello ABC BYE"
+    assert await talk(proxy) == b"hello ABC BYE"
 
 
 async def test_by_post(nursery, autojump_clock) -> None:
@@ -45,18 +45,18 @@ async def test_by_post(nursery, autojump_clock) -> None:
                 await stream.send(data.upper())
         await stream.send(b"", end=True)
 
-    harness = await RunningProxy.start(nursery, through(Tunnel(THERE, post=True)))
-    await harness.upstream(PROXY, behaviour=proxy)
-    assert await talk(harness) == b"ABC"
+    running = await RunningProxy.start(nursery, through(Tunnel(THERE, post=True)))
+    await running.upstream(PROXY, behaviour=proxy)
+    assert await talk(running) == b"ABC"
 
 
 async def test_a_proxy_that_says_no(nursery, autojump_clock) -> None:
-    harness = await RunningProxy.start(nursery, through(Tunnel("10.0.0.8:15001")))
-    await RunningProxy.start(nursery, plain_snapshot(None, NODE), network=harness.network.machine("10.0.0.8"))
+    proxy = await RunningProxy.start(nursery, through(Tunnel("10.0.0.8:15001")))
+    await RunningProxy.start(nursery, plain_snapshot(None, NODE), network=proxy.network.machine("10.0.0.8"))
     with pytest.raises(ConnectionLost):
-        await talk(harness)
+        await talk(proxy)
     await trio.testing.wait_all_tasks_blocked()
-    (line,) = await harness.logs()
+    (line,) = await proxy.logs()
     assert line["response_flags"] == "UF,URX"
     assert "with status 503" in str(line)
-    assert harness.engine.upstreams["c"].usage.connections == 0
+    assert proxy.engine.upstreams["c"].usage.connections == 0

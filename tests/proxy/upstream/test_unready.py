@@ -56,7 +56,7 @@ status: {{conditions: [{{type: Healthy, status: "{ready}"}}]}}
 
 
 async def call_first(proxy):
-    connection = await proxy.harness.network.connect(proxy.harness.address("virtualOutbound"))
+    connection = await proxy.running.network.connect(proxy.running.address("virtualOutbound"))
     connection.wire.captured_from = Address(FIRST, 7000)
     return connection
 
@@ -64,26 +64,26 @@ async def call_first(proxy):
 @pytest.mark.parametrize("listed", [in_slice, in_endpoints, on_machine])
 async def test_connections_stay_and_balanced_calls_leave(nursery, autojump_clock, listed):
     proxy = await start_proxy(nursery, listed(ready=True))
-    listener = proxy.harness.network.network.machine(FIRST).listen(Address(FIRST, 7000))
+    listener = proxy.running.network.network.machine(FIRST).listen(Address(FIRST, 7000))
     client, server = await call_first(proxy), await listener.accept()
     for ready, balanced in ((False, {SECOND}), (True, {FIRST, SECOND})):
         proxy.load(listed(ready=ready))
         await trio.sleep(100)
         await client.send(b"query")
         assert await server.receive() == b"query"
-        upstream = proxy.harness.engine.upstreams[CLUSTER]
+        upstream = proxy.running.engine.upstreams[CLUSTER]
         assert {each.address.host for each in upstream._balancer.hosts} == balanced
 
 
 async def test_a_new_connection_has_mutual_tls(nursery, autojump_clock):
     proxy = await start_proxy(nursery, on_machine(ready=False, account="db"))
-    listener = proxy.harness.network.network.machine(FIRST).listen(Address(FIRST, 7000))
+    listener = proxy.running.network.network.machine(FIRST).listen(Address(FIRST, 7000))
     await (await call_first(proxy)).send(b"\0query")
     assert b"istio" in await (await listener.accept()).receive()
 
 
 @pytest.mark.parametrize("other", [{"reads": 5}, {"envoy": True}])
 async def test_other_proxies_get_neither_the_endpoint_nor_its_listener(nursery, other):
-    engine = (await start_proxy(nursery, in_slice(ready=False), attrs.evolve(SIDECAR, **other))).harness.engine
+    engine = (await start_proxy(nursery, in_slice(ready=False), attrs.evolve(SIDECAR, **other))).running.engine
     assert [each.address.host for each in engine.upstreams[CLUSTER].hosts.values()] == [SECOND]
     assert [name for name in engine.config.listeners if name.endswith("_7000")] == [f"{SECOND}_7000"]

@@ -1,4 +1,4 @@
-"""A caller's sidecar, and the servers of one service, each with a sidecar: all that fails can be made to.
+"""A caller's sidecar, the servers of one service with their sidecars, and the faults of these servers.
 
 Everything between them is mutual TLS over memory; retries are those that the
 compiler gives to a route of which nobody says anything.
@@ -73,7 +73,7 @@ class Server:
     def __init__(self, nursery: trio.Nursery, network: MemoryNetwork, ip: str, protocol: str) -> None:
         self.ip = ip
         self.app: FakeUpstream
-        self.rig: RunningProxy
+        self.proxy: RunningProxy
         self.well = working(protocol)
         self.certificate = IdentityHolder(issue(RATINGS))
         self._nursery = nursery
@@ -116,7 +116,7 @@ class Server:
         bindings = Bindings(names=(("virtualInbound", Binding(Address("", 15006))),))
         with self._sidecar:
             async with trio.open_nursery() as process_nursery:
-                self.rig = await RunningProxy.start(
+                self.proxy = await RunningProxy.start(
                     process_nursery,
                     self._snapshot,
                     network=self._sockets,
@@ -277,7 +277,7 @@ async def connections_cut(fleet: Fleet, server: Server) -> None:
 
 async def drained(_fleet: Fleet, server: Server) -> None:
     """As by SIGTERM; a new sidecar follows."""
-    await server.rig.engine.drain(DOWN)
+    await server.proxy.engine.drain(DOWN)
     await sidecar_killed(_fleet, server)
 
 

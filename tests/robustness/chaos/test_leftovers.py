@@ -42,11 +42,11 @@ QUIET = 400.0
 """Seconds after which everything that is kept for the next request has gone."""
 
 
-class Storm:
+class RandomFaults:
     """A gateway before a service whose addresses are configured, and one whose name changes; both fail all the time."""
 
-    def __init__(self, rig: RunningProxy, names: StaticResolver, seed: int) -> None:
-        self.rig = rig
+    def __init__(self, proxy: RunningProxy, names: StaticResolver, seed: int) -> None:
+        self.proxy = proxy
         self.names = names
         self.rng = random.Random(seed)
         self.faults = 0
@@ -83,27 +83,27 @@ class Storm:
 
     async def calm(self) -> None:
         """Everything is well; callers have gone, and so has what was kept for their next requests."""
-        self.rig.network.silent.clear()
+        self.proxy.network.silent.clear()
         self.names.names["api"] = HOSTS[:2]
-        self.rig.apply(self.snapshot(HOSTS[:3]))
-        for wire in self.rig.network.wires:
+        self.proxy.apply(self.snapshot(HOSTS[:3]))
+        for wire in self.proxy.network.wires:
             wire.cut()
             if wire.client.peer.host not in HOSTS:
                 # Our own callers do not always clear up behind them.
                 wire.client.close()
-        self.rig.client = FakeClient(self.rig.network, self.rig.nursery)
+        self.proxy.client = FakeClient(self.proxy.network, self.proxy.nursery)
         for host in HOSTS:
             await self._restart(host)
         await trio.sleep(QUIET)
         # Lines that nobody has written yet hold their exchanges.
-        await self.rig.log_writer.flush()
-        self.rig.sink.data = b""
+        await self.proxy.log_writer.flush()
+        self.proxy.sink.data = b""
 
     async def _restart(self, host: str) -> None:
         if host in self._backends:
             self._backends[host].stop()
             await trio.testing.wait_all_tasks_blocked()
-        self._backends[host] = await self.rig.upstream(f"{host}:80")
+        self._backends[host] = await self.proxy.upstream(f"{host}:80")
 
     async def _harm(self) -> None:
         self.faults += 1
@@ -112,13 +112,13 @@ class Storm:
             case 0:
                 await self._restart(host)
             case 1:
-                self.rig.apply(self.snapshot(rng.sample(HOSTS, rng.randint(0, 4))))
+                self.proxy.apply(self.snapshot(rng.sample(HOSTS, rng.randint(0, 4))))
             case 2:
                 self.names.names["api"] = tuple(rng.sample(HOSTS, rng.randint(0, 3)))
-            case 3 if self.rig.network.wires:
-                rng.choice(self.rig.network.wires).cut()
+            case 3 if self.proxy.network.wires:
+                rng.choice(self.proxy.network.wires).cut()
             case 4:
-                self.rig.network.silent ^= {host}
+                self.proxy.network.silent ^= {host}
             case _:
                 self._backends[host].default = rng.choice(BEHAVIOURS)
 
@@ -126,7 +126,7 @@ class Storm:
         rng = self.rng
         while self.faults < until:
             with suppress(MeshdError), trio.move_on_after(rng.choice((0.05, 0.5, 5.0))):
-                await self.rig.get(rng.choice(("/", "/name")), http2=False)
+                await self.proxy.get(rng.choice(("/", "/name")), http2=False)
                 self.faults += rng.randrange(2)
             await trio.sleep(0.01)
 
@@ -149,17 +149,17 @@ def objects() -> Counter[str]:
     return Counter(kind.__qualname__ for kind in kinds if not kind.__module__.startswith("meshd.telemetry"))
 
 
-def footprint(rig: RunningProxy) -> dict[str, object]:
+def footprint(proxy: RunningProxy) -> dict[str, object]:
     """Everything of the proxy that could be left."""
     found: dict[str, object] = {
         "tasks": tasks(),
         "connections": sum(
-            not (wire.client if wire.client.peer.host in HOSTS else wire.server).closed for wire in rig.network.wires
+            not (wire.client if wire.client.peer.host in HOSTS else wire.server).closed for wire in proxy.network.wires
         ),
-        "timers": rig.timers.pending(),
-        "downstream": rig.engine.open_connections(),
+        "timers": proxy.timers.pending(),
+        "downstream": proxy.engine.open_connections(),
     }
-    for name, upstream in rig.engine.upstreams.items():
+    for name, upstream in proxy.engine.upstreams.items():
         usage = upstream.usage
         found[name] = (usage.connections, usage.active, usage.pending, usage.retries, len(upstream.leaving))
         found[f"hosts of {name}"] = sorted(str(host) for host in upstream.hosts.values())
@@ -171,22 +171,22 @@ def footprint(rig: RunningProxy) -> dict[str, object]:
 async def test_nothing_is_left_of_faults(nursery, autojump_clock, faults: int) -> None:
     names = StaticResolver({"api": HOSTS[:2]})
     # What is remembered of the last requests is meant to be kept, up to its limit.
-    storm = Storm(
+    faulty = RandomFaults(
         await RunningProxy.start(nursery, resolver=names, recorder=Recorder(0, lambda: 0.0)), names, seed=faults
     )
-    await storm.calm()
-    await storm.run(faults // 5)
-    before, kept = footprint(storm.rig), objects()
+    await faulty.calm()
+    await faulty.run(faults // 5)
+    before, kept = footprint(faulty.proxy), objects()
     for _ in range(4):
         # What stays of the configuration before the last one is not always the same.
-        await storm.run(faults // 5)
+        await faulty.run(faults // 5)
         kept |= objects()
-    await storm.run(faults)
-    assert footprint(storm.rig) == before
+    await faulty.run(faults)
+    assert footprint(faulty.proxy) == before
     for _ in range(3):
         left = {kind: more for kind, more in (objects() - kept).items() if more > SPARE}
         if not left:
             break
         # An object that something still uses is gone after the next configuration. A leak stays.
-        await storm.calm()
+        await faulty.calm()
     assert left == {}

@@ -23,7 +23,7 @@ async def replace(fleet: Fleet, old: Server, *, hasty: bool) -> None:
     fleet.servers.remove(old)
     if not hasty:
         fleet.tell()
-    await old.rig.engine.drain(5.0)
+    await old.proxy.engine.drain(5.0)
     old.kill_sidecar()
     old.kill_app()
     if hasty:
@@ -52,14 +52,14 @@ async def test_three_versions_follow_each_other(nursery, autojump_clock, protoco
 async def test_a_name_that_fails_and_changes_under_load(nursery, autojump_clock) -> None:
     names = StaticResolver({"api": ["10.0.0.1"]})
     snapshot = gateway_to("api:80", retry=RetryPolicy(), discovery=Discovery.DNS)
-    rig = await RunningProxy.start(nursery, snapshot, resolver=names)
-    old, new = await rig.upstream("10.0.0.1:80"), await rig.upstream("10.0.0.2:80")
+    proxy = await RunningProxy.start(nursery, snapshot, resolver=names)
+    old, new = await proxy.upstream("10.0.0.1:80"), await proxy.upstream("10.0.0.2:80")
     answers = Counter()
     for now in (["10.0.0.1"], [], ["10.0.0.2"], ["10.0.0.2", "10.0.0.3"], []):
         names.names["api"] = now
         for _ in range(15):
             await trio.sleep(10)
-            answers[(await rig.get()).status] += 1
+            answers[(await proxy.get()).status] += 1
         if now == ["10.0.0.2"]:
             old.stop()
     assert answers == {200: 75}

@@ -91,25 +91,25 @@ spec:
 
 
 class Control(ControlProcess):
-    """A control plane on a machine of its own. Without ``store`` in the settings, it reads the world's documents."""
+    """A control plane on a machine of its own. Without ``store`` in the settings, it reads the mesh's documents."""
 
-    def __init__(self, world: FailingMesh, name: str, ip: str, **settings) -> None:
-        self.ip, self._world = ip, world
-        self.state = settings.setdefault("state", world.directory / name)
-        self._store = MemoryStore(world.clocks)
-        self._store.put("mesh.yaml", world.documents)
+    def __init__(self, mesh: FailingMesh, name: str, ip: str, **settings) -> None:
+        self.ip, self._mesh = ip, mesh
+        self.state = settings.setdefault("state", mesh.directory / name)
+        self._store = MemoryStore(mesh.clocks)
+        self._store.put("mesh.yaml", mesh.documents)
         source = None if "store" in settings else self._store
         listen, console = ListenAddress(Address(ip, API_PORT), explicit=True), ListenAddress(None)
         made = ControlSettings(
             **{"store": Path("/nowhere"), **settings}, listen=listen, console=console, advertise_locally=False
         )
-        Process.__init__(self, name, lambda: ControlPlane(made, source), world.machines.host(ip, name))
+        Process.__init__(self, name, lambda: ControlPlane(made, source), mesh.machines.host(ip, name))
 
     def put(self, documents: str) -> None:
         self._store.put("mesh.yaml", documents)
 
     def access(self, service_account: str, namespace: str):
-        urls = ",".join(f"https://{each.ip}:{API_PORT}" for each in self._world.controls)
+        urls = ",".join(f"https://{each.ip}:{API_PORT}" for each in self._mesh.controls)
         token = self.token(service_account, namespace=namespace)
         return ControlAccess(urls, token, self.components.authority.bundle.pem)
 
@@ -117,7 +117,7 @@ class Control(ControlProcess):
         """The problems that ``meshd check`` shows at this control plane."""
         health = await self.components.api_context.health.answer("")
         nodes = self.components.api.operator_handlers.nodes_response()
-        proxies = check_nodes(nodes, health.at, complete=len(self._world.controls) == 1, changed=health.changed)
+        proxies = check_nodes(nodes, health.at, complete=len(self._mesh.controls) == 1, changed=health.changed)
         lines = [line for line in (*health.lines, *proxies) if line.state != "ok"]
         findings = [each for each in self.findings if each.level.name != "INFO" and each.message not in health.covered]
         return [*lines, *(Line("", "warning", each.message, check="configuration") for each in findings)]
@@ -132,9 +132,9 @@ class Control(ControlProcess):
 class Server:
     """A fake server with the interface of a process. ``make`` returns an object with ``run(network, address)``."""
 
-    def __init__(self, world: FailingMesh, ip: str, port: int, make) -> None:
+    def __init__(self, mesh: FailingMesh, ip: str, port: int, make) -> None:
         self.ip, self.address = ip, Address(ip, port)
-        self._world, self._make = world, make
+        self._mesh, self._make = mesh, make
         self.start()
 
     def start(self) -> None:
@@ -142,9 +142,9 @@ class Server:
 
         async def run() -> None:
             with scope:
-                await self._make().run(self._world.machines.network.machine(self.ip), self.address)
+                await self._make().run(self._mesh.machines.network.machine(self.ip), self.address)
 
-        self._world.nursery.start_soon(run)
+        self._mesh.nursery.start_soon(run)
 
     async def kill(self) -> None:
         self._scope.cancel()
@@ -307,33 +307,33 @@ def part_of(control, name: str = "") -> Part:
     return Part(control, control.ip, "control_planes", name or f"{control.name}:{API_PORT}")
 
 
-def start_etcd(world, monkeypatch):
+def start_etcd(mesh, monkeypatch):
     """Return the cluster, its three members, and the settings of a control plane that knows two of them."""
     names = ["etcd-1", "etcd-2", "etcd-3"]
     cluster = EtcdCluster([f"https://{name}:2379" for name in names])
-    servers = [world.server(name, 2379, cluster.behave, tls=True) for name in names]
-    monkeypatch.setenv("ETCDCTL_CACERT", str(world.roots))
-    key = world.directory / "state.key"
+    servers = [mesh.server(name, 2379, cluster.behave, tls=True) for name in names]
+    monkeypatch.setenv("ETCDCTL_CACERT", str(mesh.roots))
+    key = mesh.directory / "state.key"
     key.write_text("A" * 43 + "=")
     members = [Part(server, server.ip, "etcd_members", name) for name, server in zip(names, servers, strict=True)]
     return cluster, members, {"store": Path("etcd://etcd-1:2379,etcd-2:2379"), "state_key": key}
 
 
-async def start_dependencies(world) -> list[Part]:
+async def start_dependencies(mesh) -> list[Part]:
     """Start the services of the policies, and a mesh whose requests use all of them except Redis."""
     signer = Signer()
     servers = {
-        "authorizer.example": world.server("authorizer.example", 80, answer(200)),
-        "collector.example": world.server("collector.example", 80, answer(200, b"")),
-        "limits.example": world.server("limits.example", 81, grpc_answer(WITHIN_LIMIT)),
-        "issuer.example": world.server("issuer.example", 80, answer(200, signer.jwks.encode())),
-        "redis.example": world.server("redis.example", 6379, make=lambda: fake_redis(None)),
+        "authorizer.example": mesh.server("authorizer.example", 80, answer(200)),
+        "collector.example": mesh.server("collector.example", 80, answer(200, b"")),
+        "limits.example": mesh.server("limits.example", 81, grpc_answer(WITHIN_LIMIT)),
+        "issuer.example": mesh.server("issuer.example", 80, answer(200, signer.jwks.encode())),
+        "redis.example": mesh.server("redis.example", 6379, make=lambda: fake_redis(None)),
     }
-    world.documents = POLICIES
-    await world.control("a")
-    web = await world.sidecar("web")
+    mesh.documents = POLICIES
+    await mesh.control("a")
+    web = await mesh.sidecar("web")
     # A token with an unknown key makes the proxy ask its issuer.
-    token = Signer(kid="next").token(iss="https://issuer.example", exp=world.clocks() + 3600)
+    token = Signer(kid="next").token(iss="https://issuer.example", exp=mesh.clocks() + 3600)
     requests = [("/private", {}), ("/limited", {}), ("/", {"authorization": f"Bearer {token}"}), *[("/", {})] * 9]
 
     async def call(path: str, headers) -> None:
@@ -344,7 +344,7 @@ async def start_dependencies(world) -> list[Part]:
         while True:
             await trio.sleep(5)
             for each in requests:
-                world.nursery.start_soon(call, *each)
+                mesh.nursery.start_soon(call, *each)
 
-    world.nursery.start_soon(call_regularly)
+    mesh.nursery.start_soon(call_regularly)
     return [Part(server, server.ip, "dependencies", name) for name, server in servers.items()]

@@ -45,13 +45,13 @@ async def read_page(control) -> list[str]:
 
 
 async def test_the_alerts_of_a_mesh(tmp_path, monkeypatch, autojump_clock) -> None:
-    async with open_failing_mesh(tmp_path) as world:
-        _, members, settings = start_etcd(world, monkeypatch)
-        first, second = [await world.control(name, **settings) for name in "ab"]
-        await world.sidecar("web")
+    async with open_failing_mesh(tmp_path) as mesh:
+        _, members, settings = start_etcd(mesh, monkeypatch)
+        first, second = [await mesh.control(name, **settings) for name in "ab"]
+        await mesh.sidecar("web")
         await trio.sleep(7)
         healthy = await read_page(first)
-        async with world.fail("dead", part_of(second), members[1]):
+        async with mesh.fail("dead", part_of(second), members[1]):
             await trio.sleep(DEADLINE)
             broken = await read_page(first)
     cases = [(healthy, set()), (broken, {"ControlPlaneLost", "EtcdMemberDown"}), ([], {"ControlPlaneDown"})]

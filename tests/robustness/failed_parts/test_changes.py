@@ -23,80 +23,80 @@ DOWNTIME = 6
 ROUTE = resource("VirtualService", "web", "{hosts: [web], http: [{timeout: %ds, route: [{destination: {host: web}}]}]}")
 
 
-async def restart(world, process, *, green_for: float = 20) -> None:
+async def restart(mesh, process, *, green_for: float = 20) -> None:
     await process.stop()
-    await world.stay_green(DOWNTIME)
+    await mesh.stay_green(DOWNTIME)
     process.start()
-    await world.stay_green(green_for)
+    await mesh.stay_green(green_for)
 
 
 async def test_a_rolling_restart_of_all_parts(tmp_path, monkeypatch, autojump_clock) -> None:
-    async with open_failing_mesh(tmp_path) as world:
-        _, members, settings = start_etcd(world, monkeypatch)
-        controls = [await world.control(name, **settings) for name in "ab"]
-        sidecars = [(await world.sidecar(name, "web")).sidecar for name in ("web-1", "web-2")]
-        others = [(await world.gateway("edge")).proxy, world.agent("machine-1").process]
-        await world.stay_green(5)
+    async with open_failing_mesh(tmp_path) as mesh:
+        _, members, settings = start_etcd(mesh, monkeypatch)
+        controls = [await mesh.control(name, **settings) for name in "ab"]
+        sidecars = [(await mesh.sidecar(name, "web")).sidecar for name in ("web-1", "web-2")]
+        others = [(await mesh.gateway("edge")).proxy, mesh.agent("machine-1").process]
+        await mesh.stay_green(5)
         for process in (*controls, members[0].process, sidecars[0], *others):
-            await restart(world, process, green_for=12 if process in controls else 2)
-        await world.stay_green(15)
+            await restart(mesh, process, green_for=12 if process in controls else 2)
+        await mesh.stay_green(15)
         assert [each.status.problem for each in sidecars] == ["", ""]
 
 
 async def test_the_restart_of_the_only_control_plane_and_of_its_whole_store(
     tmp_path, monkeypatch, autojump_clock
 ) -> None:
-    async with open_failing_mesh(tmp_path) as world:
-        _, members, settings = start_etcd(world, monkeypatch)
-        control = await world.control("a", **settings)
-        web = await world.sidecar("web")
-        await world.stay_green(3)
-        await restart(world, control, green_for=8)
+    async with open_failing_mesh(tmp_path) as mesh:
+        _, members, settings = start_etcd(mesh, monkeypatch)
+        control = await mesh.control("a", **settings)
+        web = await mesh.sidecar("web")
+        await mesh.stay_green(3)
+        await restart(mesh, control, green_for=8)
         assert web.sidecar.status.problem == "", "its link works, although the configuration has not changed"
-        async with world.fail("dead", *members):
-            await world.stay_green(3)
-        await world.stay_green(20)
+        async with mesh.fail("dead", *members):
+            await mesh.stay_green(3)
+        await mesh.stay_green(20)
 
 
 async def test_the_restart_of_the_services_that_proxies_call(tmp_path, autojump_clock) -> None:
-    async with open_failing_mesh(tmp_path) as world:
-        parts = await start_dependencies(world)
-        await world.stay_green(9)
-        async with world.fail("dead", *(part for part in parts if part.name != "issuer.example")):
-            await world.stay_green(3)
-        await world.stay_green(25)
+    async with open_failing_mesh(tmp_path) as mesh:
+        parts = await start_dependencies(mesh)
+        await mesh.stay_green(9)
+        async with mesh.fail("dead", *(part for part in parts if part.name != "issuer.example")):
+            await mesh.stay_green(3)
+        await mesh.stay_green(25)
 
 
 async def test_scaling_and_the_removal_of_members(tmp_path, monkeypatch, autojump_clock) -> None:
-    async with open_failing_mesh(tmp_path) as world:
-        cluster, members, settings = start_etcd(world, monkeypatch)
-        await world.control("a", **settings)
-        await world.sidecar("web-1", "web")
-        added = [(await world.sidecar("web-2", "web")).sidecar, world.agent("machine-1").process]
-        added.append(await world.control("b", **settings))
+    async with open_failing_mesh(tmp_path) as mesh:
+        cluster, members, settings = start_etcd(mesh, monkeypatch)
+        await mesh.control("a", **settings)
+        await mesh.sidecar("web-1", "web")
+        added = [(await mesh.sidecar("web-2", "web")).sidecar, mesh.agent("machine-1").process]
+        added.append(await mesh.control("b", **settings))
         await trio.sleep(0.5)
-        await world.stay_green(10)
+        await mesh.stay_green(10)
         cluster.urls.pop()
         for process in (*added, members[2].process):
             await process.stop()
-        await world.stay_green(40)
+        await mesh.stay_green(40)
 
 
 async def test_constant_changes_do_not_hide_a_stuck_proxy(tmp_path, monkeypatch, autojump_clock) -> None:
-    async with open_failing_mesh(tmp_path) as world:
-        control = await world.control("a")
-        await world.control("b", state=control.state)
-        stuck = await world.sidecar("stuck")
-        await world.sidecar("web")
+    async with open_failing_mesh(tmp_path) as mesh:
+        control = await mesh.control("a")
+        await mesh.control("b", state=control.state)
+        stuck = await mesh.sidecar("stuck")
+        await mesh.sidecar("web")
 
         async def change_constantly() -> None:
             for seconds in count(1):
-                for each in world.controls:
+                for each in mesh.controls:
                     each.put(ROUTE % seconds)
                 await trio.sleep(4)
 
-        world.nursery.start_soon(change_constantly)
-        await world.stay_green(20)
+        mesh.nursery.start_soon(change_constantly)
+        await mesh.stay_green(20)
         # Only its polls hang: it still registers, and so it counts as connected.
         poll, poller = Poller.poll, stuck.sidecar.program.feed.agent._poller
 
@@ -107,7 +107,7 @@ async def test_constant_changes_do_not_hide_a_stuck_proxy(tmp_path, monkeypatch,
 
         monkeypatch.setattr(Poller, "poll", poll_or_hang)
         await trio.sleep(34)
-        (line,) = [line for each in world.controls for line in await each.check() if "newest" in line.text]
+        (line,) = [line for each in mesh.controls for line in await each.check() if "newest" in line.text]
         assert [detail.partition(".")[0] for detail in line.details] == ["stuck"]
 
 
@@ -118,31 +118,31 @@ async def forget(control, name: str) -> dict:
 
 
 async def test_parts_that_crash_and_do_not_return(tmp_path, autojump_clock) -> None:
-    async with open_failing_mesh(tmp_path) as world:
+    async with open_failing_mesh(tmp_path) as mesh:
         state = {"state": tmp_path / "shared"}
-        first = await world.control("a", **state)
-        await world.sidecar("web")
-        agent = world.agent("machine-1")
-        second, third = [await world.control(name, **state) for name in "bc"]
+        first = await mesh.control("a", **state)
+        await mesh.sidecar("web")
+        agent = mesh.agent("machine-1")
+        second, third = [await mesh.control(name, **state) for name in "bc"]
         await trio.sleep(7)
         for process in (second, third, agent.process):
             await process.kill()
-        await world.expect_named(first, part_of(second), part_of(third), agent)
+        await mesh.expect_named(first, part_of(second), part_of(third), agent)
         await first.stop()
         await first.restart()
-        await world.expect_named(first, part_of(second), part_of(third), agent)
+        await mesh.expect_named(first, part_of(second), part_of(third), agent)
         assert (await forget(first, "machine-1"))["proxies"] == ["machine-1"]
         assert (await forget(first, "b"))["control_planes"] == ["b:15012"]
-        await world.control("d", **state)
+        await mesh.control("d", **state)
         await trio.sleep(20)
         assert await first.check() == [], "the new control plane has taken the place of the other lost one"
 
 
 async def test_control_planes_of_one_store_with_different_roots(tmp_path, monkeypatch, autojump_clock) -> None:
-    async with open_failing_mesh(tmp_path) as world:
-        store: Path = start_etcd(world, monkeypatch)[2]["store"]
-        other = await world.control("b")
+    async with open_failing_mesh(tmp_path) as mesh:
+        store: Path = start_etcd(mesh, monkeypatch)[2]["store"]
+        other = await mesh.control("b")
         await other.stop()
-        first = await world.control("a", store=store)
-        await world.control("b", store=store)
-        await world.expect_named(first, Part(None, "", "roots", "b:15012"))
+        first = await mesh.control("a", store=store)
+        await mesh.control("b", store=store)
+        await mesh.expect_named(first, Part(None, "", "roots", "b:15012"))

@@ -68,106 +68,106 @@ def test_each_check_has_its_parts() -> None:
 
 @each_fault
 async def test_etcd_and_its_control_planes(fault, tmp_path, monkeypatch, autojump_clock) -> None:
-    async with open_failing_mesh(tmp_path) as world:
-        _, members, settings = start_etcd(world, monkeypatch)
-        first = await world.control("a", **settings)
-        await world.sidecar("web")
+    async with open_failing_mesh(tmp_path) as mesh:
+        _, members, settings = start_etcd(mesh, monkeypatch)
+        first = await mesh.control("a", **settings)
+        await mesh.sidecar("web")
         # No proxy has the address of this one.
-        second = part_of(await world.control("b", **settings))
-        await world.stay_green(5)
-        async with world.fail(fault, second, members[0]):
-            await world.expect_named(first, second, members[0])
+        second = part_of(await mesh.control("b", **settings))
+        await mesh.stay_green(5)
+        async with mesh.fail(fault, second, members[0]):
+            await mesh.expect_named(first, second, members[0])
             assert await first.failed_checks() == {"control_planes", "etcd_members"}, "nothing else is blamed"
-        await world.expect_recovery()
-        async with world.fail(fault, *members):
+        await mesh.expect_recovery()
+        async with mesh.fail(fault, *members):
             users = (Part(None, "", check, "etcd") for check in ("store", "shared_state"))
-            await world.expect_named(first, *members, *users)
+            await mesh.expect_named(first, *members, *users)
             assert "control_planes" not in await first.failed_checks()
-        await world.expect_recovery()
+        await mesh.expect_recovery()
 
 
 @each_fault
 async def test_control_planes_that_share_nothing_and_their_proxies(fault, tmp_path, autojump_clock) -> None:
-    async with open_failing_mesh(tmp_path) as world:
-        first = await world.control("a")
+    async with open_failing_mesh(tmp_path) as mesh:
+        first = await mesh.control("a")
         shutil.copytree(first.state / "ca", tmp_path / "b/ca")
         (tmp_path / "b").chmod(0o700)
-        second = await world.control("b")
-        web, gateway, agent = await world.sidecar("web"), await world.gateway("edge"), world.agent("machine-1")
+        second = await mesh.control("b")
+        web, gateway, agent = await mesh.sidecar("web"), await mesh.gateway("edge"), mesh.agent("machine-1")
         proxies = (
             Part(web.sidecar, web.ip, "proxies", "web."),
             Part(gateway.proxy, gateway.ip, "proxies", "edge"),
             agent,
         )
-        await world.stay_green(12)
+        await mesh.stay_green(12)
         for failed, other in ((first, second), (second, first)):
-            async with world.fail(fault, part := part_of(failed, f"{failed.ip}:{API_PORT}")):
-                await world.expect_named(other, part)
-            await world.expect_recovery()
+            async with mesh.fail(fault, part := part_of(failed, f"{failed.ip}:{API_PORT}")):
+                await mesh.expect_named(other, part)
+            await mesh.expect_recovery()
         # A restarted control plane knows a node agent only after its next request.
-        await world.stay_green(12)
-        async with world.fail(fault, *proxies):
-            await world.expect_named(first, *proxies)
-            await world.expect_named(second, *proxies, after=0)
-        await world.expect_recovery()
+        await mesh.stay_green(12)
+        async with mesh.fail(fault, *proxies):
+            await mesh.expect_named(first, *proxies)
+            await mesh.expect_named(second, *proxies, after=0)
+        await mesh.expect_recovery()
 
 
-def write_kubeconfig(world, name: str) -> Path:
+def write_kubeconfig(mesh, name: str) -> Path:
     config = {
         "current-context": name,
         "clusters": [
-            {"name": name, "cluster": {"server": f"https://{name}:6443", "certificate-authority": str(world.roots)}}
+            {"name": name, "cluster": {"server": f"https://{name}:6443", "certificate-authority": str(mesh.roots)}}
         ],
         "users": [{"name": name, "user": {"token": "secret"}}],
         "contexts": [{"name": name, "context": {"cluster": name, "user": name}}],
     }
-    path = world.directory / f"{name}.json"
+    path = mesh.directory / f"{name}.json"
     path.write_text(json.dumps(config))
     return path
 
 
 @each_fault
 async def test_the_servers_of_a_control_plane(fault, tmp_path, autojump_clock) -> None:
-    async with open_failing_mesh(tmp_path) as world:
-        network, nomad, vault = world.machines.network, Nomad(), FakeVault(world.clocks, world.ca)
+    async with open_failing_mesh(tmp_path) as mesh:
+        network, nomad, vault = mesh.machines.network, Nomad(), FakeVault(mesh.clocks, mesh.ca)
         nomad.checks = {}
         (tmp_path / "token").write_text("hvs.given")
         servers = {
-            "cluster": ("store", 6443, ApiServer(network, world.nursery).behave),
-            "remote": ("registries", 6443, ApiServer(network, world.nursery).behave),
-            "consul": ("registries", 8500, Consul(network, world.nursery)._behave),
+            "cluster": ("store", 6443, ApiServer(network, mesh.nursery).behave),
+            "remote": ("registries", 6443, ApiServer(network, mesh.nursery).behave),
+            "consul": ("registries", 8500, Consul(network, mesh.nursery)._behave),
             "nomad": ("registries", 4646, nomad._behave),
             "vault": ("signer", 8200, vault.behave),
         }
         parts = []
         for name, (check, port, behaviour) in servers.items():
-            server = world.server(name, port, behaviour, tls=port in (6443, 8200))
+            server = mesh.server(name, port, behaviour, tls=port in (6443, 8200))
             parts.append(Part(server, server.ip, check, f"{name}:{port}"))
         registries = {
-            "kubernetes": str(write_kubeconfig(world, "remote")),
+            "kubernetes": str(write_kubeconfig(mesh, "remote")),
             "consul": "consul:8500",
             "nomad": "nomad:4646",
         }
-        control = await world.control(
+        control = await mesh.control(
             "a",
-            store=Path(f"kubernetes://{write_kubeconfig(world, 'cluster')}"),
+            store=Path(f"kubernetes://{write_kubeconfig(mesh, 'cluster')}"),
             registries=tuple(RegistryUrl(*each) for each in registries.items()),
-            vault=VaultSettings("https://vault:8200", login=Login(secret=tmp_path / "token"), roots=world.roots),
+            vault=VaultSettings("https://vault:8200", login=Login(secret=tmp_path / "token"), roots=mesh.roots),
         )
-        await world.sidecar("web")
-        await world.stay_green(3)
-        async with world.fail(fault, *parts):
-            await world.expect_named(control, *parts)
-        await world.expect_recovery()
+        await mesh.sidecar("web")
+        await mesh.stay_green(3)
+        async with mesh.fail(fault, *parts):
+            await mesh.expect_named(control, *parts)
+        await mesh.expect_recovery()
 
 
 async def test_the_daemon_set_of_the_nodes(tmp_path, monkeypatch, autojump_clock) -> None:
     monkeypatch.setattr(capture, "PENDING_TIMEOUT", 80.0)
-    async with open_failing_mesh(tmp_path) as world:
-        cluster = ApiServer(world.machines.network, world.nursery)
-        world.server("cluster", 6443, cluster.behave, tls=True)
-        control = await world.control("a", store=Path(f"kubernetes://{write_kubeconfig(world, 'cluster')}"))
-        await world.sidecar("web")
+    async with open_failing_mesh(tmp_path) as mesh:
+        cluster = ApiServer(mesh.machines.network, mesh.nursery)
+        mesh.server("cluster", 6443, cluster.behave, tls=True)
+        control = await mesh.control("a", store=Path(f"kubernetes://{write_kubeconfig(mesh, 'cluster')}"))
+        await mesh.sidecar("web")
 
         def put_pod(app: str, node: str, ready: str, phase: str = "Running", args=(), **more) -> None:
             name = f"{app}-{node}"
@@ -194,39 +194,39 @@ async def test_the_daemon_set_of_the_nodes(tmp_path, monkeypatch, autojump_clock
         put_pod("meshd-node", "restarting", "False")
         put_pod("shop", "restarting", "False", args=["--node-capture=[]"])
         put_pod("batch", "excluded", "False")
-        await world.stay_green(10)
+        await mesh.stay_green(10)
         put_pod("meshd-node", "restarting", "True")
-        await world.stay_green(20)
+        await mesh.stay_green(20)
         put_pod("meshd-node", "crashing", "False")
-        await world.expect_named(control, Part(None, "", "node_capture", "crashing"))
+        await mesh.expect_named(control, Part(None, "", "node_capture", "crashing"))
         assert [len(line.details) for line in await control.check()] == [1]
         put_pod("meshd-node", "crashing", "True")
-        await world.expect_recovery()
-        await world.expect_named(control, Part(None, "", "node_capture", "joining"), after=25)
+        await mesh.expect_recovery()
+        await mesh.expect_named(control, Part(None, "", "node_capture", "joining"), after=25)
         put_pod("meshd-node", "joining", "True")
-        await world.expect_recovery()
+        await mesh.expect_recovery()
         put_pod("shop", "excluded", "False", args=["--node-capture=[]"])
-        await world.expect_named(control, Part(None, "", "node_capture", "excluded"))
+        await mesh.expect_named(control, Part(None, "", "node_capture", "excluded"))
 
 
 @each_fault
 async def test_the_services_that_proxies_call(fault, tmp_path, autojump_clock) -> None:
-    async with open_failing_mesh(tmp_path) as world:
-        parts = await start_dependencies(world)
-        await world.stay_green(12)
-        async with world.fail(fault, *parts):
-            await world.expect_named(world.controls[0], *parts)
-        await world.expect_recovery()
+    async with open_failing_mesh(tmp_path) as mesh:
+        parts = await start_dependencies(mesh)
+        await mesh.stay_green(12)
+        async with mesh.fail(fault, *parts):
+            await mesh.expect_named(mesh.controls[0], *parts)
+        await mesh.expect_recovery()
 
 
 async def test_proxies_with_another_root(tmp_path, autojump_clock) -> None:
-    async with open_failing_mesh(tmp_path) as world:
-        control = await world.control("a")
-        old = await world.sidecar("old")
+    async with open_failing_mesh(tmp_path) as mesh:
+        control = await mesh.control("a")
+        old = await mesh.sidecar("old")
         await control.kill()
         shutil.rmtree(control.state)
         await control.restart()
-        await world.sidecar("new")
-        await world.expect_named(control, Part(None, "", "roots", old.ip))
+        await mesh.sidecar("new")
+        await mesh.expect_named(control, Part(None, "", "roots", old.ip))
         await old.sidecar.stop()
-        await world.expect_recovery()
+        await mesh.expect_recovery()

@@ -8,5 +8,5 @@ from tests.robustness.silent_sources.network import SourceNetwork
 
 
 @pytest.fixture
-async def world(nursery, tmp_path) -> SourceNetwork:
+async def sources(nursery, tmp_path) -> SourceNetwork:
     return SourceNetwork(nursery, tmp_path)

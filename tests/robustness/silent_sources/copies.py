@@ -70,8 +70,8 @@ class Copy:
     timeout = 15.0
     """The time in which a silent source is replaced or reported."""
 
-    def __init__(self, world: SourceNetwork) -> None:
-        self.world = world
+    def __init__(self, sources: SourceNetwork) -> None:
+        self.sources = sources
         self.source_version = 0
 
     async def start(self) -> None:
@@ -102,9 +102,9 @@ class SourceCopy(Copy):
     def supervise(self, source) -> None:
         self.sets = []
         self.supervisor = Supervisor(
-            [source], self.sets.append, wall_clock=self.world.clock, rng=self.world.context.rng
+            [source], self.sets.append, wall_clock=self.sources.clock, rng=self.sources.context.rng
         )
-        self.world.nursery.start_soon(self.supervisor.run)
+        self.sources.nursery.start_soon(self.supervisor.run)
 
     async def read_version(self) -> int:
         entries = self.sets[-1].entries if self.sets else ()
@@ -168,12 +168,12 @@ class EtcdMembers(SourceCopy):
 
     async def start(self) -> None:
         self.etcd = EtcdGateway()
-        await self.world.serve(self.etcd.behave)
-        self.supervise(EtcdStore(self.connect, "meshd/", self.world.clock))
+        await self.sources.serve(self.etcd.behave)
+        self.supervise(EtcdStore(self.connect, "meshd/", self.sources.clock))
 
     def connect(self) -> EtcdClient:
         services = [Service(f"etcd at {host}", f"http://{host}:{PORT}/v3/") for host in self.hosts]
-        return EtcdClient(services, None, self.world.context)
+        return EtcdClient(services, None, self.sources.context)
 
     def change(self) -> None:
         super().change()
@@ -193,10 +193,10 @@ class Kubernetes(SourceCopy):
     alpn = ("h2", "http/1.1")
 
     async def start(self) -> None:
-        self.server = ApiServer(self.world.network, self.world.nursery)
-        self.upstreams = await self.world.serve(self.server.behave, alpn=self.alpn)
-        service = Service("the API server", f"https://source:{PORT}", trust=Trust(self.world.roots))
-        self.supervise(KubernetesSource(lambda: service, self.world.context))
+        self.server = ApiServer(self.sources.network, self.sources.nursery)
+        self.upstreams = await self.sources.serve(self.server.behave, alpn=self.alpn)
+        service = Service("the API server", f"https://source:{PORT}", trust=Trust(self.sources.roots))
+        self.supervise(KubernetesSource(lambda: service, self.sources.context))
 
     def change(self) -> None:
         super().change()
@@ -211,9 +211,9 @@ class ConsulCatalog(SourceCopy):
     row = "services in Consul"
 
     async def start(self) -> None:
-        self.consul = Consul(self.world.network, self.world.nursery)
-        await self.world.serve(self.consul._behave)
-        self.supervise(ConsulSource("consul://", lambda: Service("Consul", URL), self.world.context))
+        self.consul = Consul(self.sources.network, self.sources.nursery)
+        await self.sources.serve(self.consul._behave)
+        self.supervise(ConsulSource("consul://", lambda: Service("Consul", URL), self.sources.context))
 
     def change(self) -> None:
         super().change()
@@ -226,8 +226,8 @@ class NomadRegistry(SourceCopy):
     async def start(self) -> None:
         self.nomad = Nomad()
         self.nomad.checks = {}
-        await self.world.serve(self.nomad._behave)
-        self.supervise(NomadSource("nomad://", lambda: Service("Nomad", URL), self.world.context))
+        await self.sources.serve(self.nomad._behave)
+        self.supervise(NomadSource("nomad://", lambda: Service("Nomad", URL), self.sources.context))
 
     def change(self) -> None:
         super().change()
@@ -240,27 +240,27 @@ class ControlPlanes(Copy):
 
     async def start_controls(self, create_token) -> str:
         """Start two control planes with the same CA, and return a join token."""
-        world, self.controls, token = self.world, [], ""
+        sources, self.controls, token = self.sources, [], ""
         for host in SERVERS:
-            state = world.directory / host
+            state = sources.directory / host
             if self.controls:
                 shutil.copytree(self.controls[0].state, state)
             addresses = {"listen": Address(host, PORT), "operators": Address(host, PORT + 1)}
-            control = RunningControl(world.network, state, world.clock, **addresses)
-            await control.start(world.nursery)
+            control = RunningControl(sources.network, state, sources.clock, **addresses)
+            await control.start(sources.nursery)
             token = token or create_token(control)
             self.controls.append(control)
         return token
 
     async def start(self) -> None:
-        world, self.token = self.world, await self.start_controls(RunningControl.token)
+        sources, self.token = self.sources, await self.start_controls(RunningControl.token)
         first, *others = (Address(host, PORT) for host in self.hosts)
         trust = self.controls[0].authority.bundle.pem
         # With this name, the proxy begins at the first control plane.
         options = {"control": first, "others": tuple(others), "node": "reviews-4"}
-        self.proxy = make_agent(world.network, world.clock, token=self.token, trust_bundle=trust, **options)
-        self.proxy.agent._deps.resolver.names = world.resolver.names
-        world.nursery.start_soon(self.proxy.run)
+        self.proxy = make_agent(sources.network, sources.clock, token=self.token, trust_bundle=trust, **options)
+        self.proxy.agent._deps.resolver.names = sources.resolver.names
+        sources.nursery.start_soon(self.proxy.run)
 
     def change(self) -> None:
         super().change()
@@ -284,7 +284,7 @@ class NodeIdentities(ControlPlanes):
     row = "identities from the node agent"
 
     async def start(self) -> None:
-        world = self.world
+        sources = self.sources
         token = await self.start_controls(lambda control: control.tokens.create("", "", node="web-1")[1])
         trust = self.controls[0].authority.bundle.pem
         # Without a name, the agent begins at the first control plane.
@@ -292,9 +292,10 @@ class NodeIdentities(ControlPlanes):
             Address("first", PORT), "", others=(Address("second", PORT),), token=token, trust_bundle=trust
         )
         self.agent = NodeAgent(
-            config, AgentDependencies(world.network, world.resolver, world.context.rng, LocalKeyMaker(), world.clock)
+            config,
+            AgentDependencies(sources.network, sources.resolver, sources.context.rng, LocalKeyMaker(), sources.clock),
         )
-        world.nursery.start_soon(self.agent.run)
+        sources.nursery.start_soon(self.agent.run)
 
     def change(self) -> None:
         self.source_version += 1
@@ -317,21 +318,21 @@ class SharedState(Copy):
 
     async def start(self) -> None:
         self.replica, self.other = [await self._open(*each) for each in zip("ab", await self.connect(), strict=True)]
-        self.world.nursery.start_soon(self.replica.run)
+        self.sources.nursery.start_soon(self.replica.run)
         # A fault must not begin at the moment of a regular read, whose address is already resolved.
         await trio.sleep(1.1)
 
     async def _open(self, name: str, client) -> Replica:
-        state = self.world.directory / name
+        state = self.sources.directory / name
         state.mkdir(mode=0o700)
         store = StateStore(client, "state/", NoEncryption())
-        copy = StateCopy(StateFiles(state), store, state / "audit.log", self.world.clock, None)
+        copy = StateCopy(StateFiles(state), store, state / "audit.log", self.sources.clock, None)
         await initialize_copy(copy, lambda: None)
         return Replica(copy)
 
     def change(self) -> None:
         super().change()
-        self.world.nursery.start_soon(self._write, f"tokens/n{self.source_version}")
+        self.sources.nursery.start_soon(self._write, f"tokens/n{self.source_version}")
 
     async def _write(self, name: str) -> None:
         await self.other.copy.catch_up()
@@ -349,9 +350,9 @@ class StateInEtcd(SharedState):
 
     async def connect(self):
         cluster = EtcdCluster([])
-        await self.world.serve(cluster.behave)
+        await self.sources.serve(cluster.behave)
         services = [Service(host, f"http://{host}:{PORT}/v3/", limits=ETCD_LIMITS) for host in ("first", "second")]
-        return EtcdClient(services, None, self.world.context), FakeClient(cluster.data)
+        return EtcdClient(services, None, self.sources.context), FakeClient(cluster.data)
 
 
 class StateInSecrets(SharedState):
@@ -359,10 +360,10 @@ class StateInSecrets(SharedState):
 
     async def connect(self):
         secrets = FakeSecrets()
-        await self.world.serve(secrets.behave, alpn=("http/1.1",))
-        trust = Trust(self.world.roots)
+        await self.sources.serve(secrets.behave, alpn=("http/1.1",))
+        trust = Trust(self.sources.roots)
         service = Service("the API server", f"https://source:{PORT}", trust=trust, limits=SECRET_LIMITS)
-        server = KubernetesClient(lambda: service, self.world.context)
+        server = KubernetesClient(lambda: service, self.sources.context)
         return SecretClient(server, "default", "state", "a"), SecretClient(secrets, "default", "state", "b")
 
 
@@ -374,9 +375,9 @@ class Redis(Copy):
             await connection.send(b":%d\r\n" % self.source_version)
 
         for host in SERVERS:
-            await self.world.nursery.start(fake_redis(respond).run, self.world.network, Address(host, PORT))
-        self.client, self.version = RedisClient(RedisServer("source", PORT), self.world.context), 0
-        self.client.keep(self.world.nursery.start_soon)
+            await self.sources.nursery.start(fake_redis(respond).run, self.sources.network, Address(host, PORT))
+        self.client, self.version = RedisClient(RedisServer("source", PORT), self.sources.context), 0
+        self.client.keep(self.sources.nursery.start_soon)
 
     async def read_version(self) -> int:
         with suppress(ServiceError):
@@ -396,12 +397,12 @@ class KeySet(Copy):
         async def respond(stream, received) -> None:
             await answer(200, Signer(kid=str(self.source_version)).jwks.encode())(stream, received)
 
-        await self.world.serve(respond)
+        await self.sources.serve(respond)
         self.registry = Registry()
-        self.keys = KeySource("issuer", URL, self.world.context, self.registry, refresh=REFRESH)
+        self.keys = KeySource("issuer", URL, self.sources.context, self.registry, refresh=REFRESH)
 
     async def read_version(self) -> int:
-        request = SimpleNamespace(start_task=self.world.nursery.start_soon)
+        request = SimpleNamespace(start_task=self.sources.nursery.start_soon)
         await self.keys.refresh_if_due(request, 5.0)
         await self.keys.wait_for(request, "", "ES256", 5.0)
         return int(self.keys.keys[0].id) if self.keys.keys else 0
@@ -421,11 +422,13 @@ class ListAtUrl(Copy):
             lines = [f"10.1.{number}.1" for number in range(self.source_version)]
             await answer(200, "\n".join(lines).encode())(stream, received)
 
-        world = self.world
-        await world.serve(respond)
+        sources = self.sources
+        await sources.serve(respond)
         lists = AccessLists((AccessList(resource="AccessList default/blocked", url=URL, refresh=REFRESH),))
         config = gateway(route(forward("a")), endpoints={"a": []}, filters=(lists,))
-        self.proxy = await RunningProxy.start(world.nursery, config, network=world.network, resolver=world.resolver)
+        self.proxy = await RunningProxy.start(
+            sources.nursery, config, network=sources.network, resolver=sources.resolver
+        )
 
     def _metric(self, part: str) -> int:
         return sum(int(line.split()[-1]) for line in self.proxy.metrics().splitlines() if part in line)
@@ -448,20 +451,20 @@ class FederatedBundle(Copy):
         async def respond(stream, received) -> None:
             await answer(200, write_bundle(self.roots, len(self.roots), refresh=REFRESH))(stream, received)
 
-        await self.world.serve(respond, alpn=("http/1.1",))
+        await self.sources.serve(respond, alpn=("http/1.1",))
         self.restart()
 
     def restart(self) -> None:
         async def fetch(endpoint) -> bytes:
-            service = Service("the endpoint", endpoint.url, trust=Trust(self.world.roots))
-            return (await ServiceClient(service, self.world.context).request("GET")).body
+            service = Service("the endpoint", endpoint.url, trust=Trust(self.sources.roots))
+            return (await ServiceClient(service, self.sources.context).request("GET")).body
 
         self.trusted = []
         self.domains = FederatedDomains(
-            self.world.directory / "domains", "cluster.local", {}, fetch, self.trusted.append
+            self.sources.directory / "domains", "cluster.local", {}, fetch, self.trusted.append
         )
         self.domains.adopt((CertificateData(spiffeBundleUrl=f"https://source:{PORT}", trustDomains=("other",)),))
-        self.world.nursery.start_soon(self.domains.run)
+        self.sources.nursery.start_soon(self.domains.run)
 
     def change(self) -> None:
         super().change()
@@ -481,14 +484,14 @@ class VaultIntermediate(Copy):
     interval = upstream.CHECK_INTERVAL
 
     async def start(self) -> None:
-        world = self.world
-        await world.serve(FakeVault(world.clock).behave)
-        self.vault = upstream.Vault(VaultSettings(URL, login=Login(given="hvs.given")), world.context)
-        self.file, self.seen = upstream.UpstreamCa(world.directory, "vault", URL), set()
+        sources = self.sources
+        await sources.serve(FakeVault(sources.clock).behave)
+        self.vault = upstream.Vault(VaultSettings(URL, login=Login(given="hvs.given")), sources.context)
+        self.file, self.seen = upstream.UpstreamCa(sources.directory, "vault", URL), set()
         renewal = upstream.Renewal(
-            self.vault, world.directory, "cluster.local", world.clock, rng=world.context.rng, ttl=DAY
+            self.vault, sources.directory, "cluster.local", sources.clock, rng=sources.context.rng, ttl=DAY
         )
-        world.nursery.start_soon(renewal.run)
+        sources.nursery.start_soon(renewal.run)
 
     def change(self) -> None:
         super().change()
@@ -523,9 +526,9 @@ COPIES = (
 )
 
 
-async def start_copy(kind: type[Copy], world: SourceNetwork) -> Copy:
+async def start_copy(kind: type[Copy], sources: SourceNetwork) -> Copy:
     """A copy that has the first version, from the first server."""
-    copy = kind(world)
+    copy = kind(sources)
     await copy.start()
     copy.change()
     await copy.read_version()

@@ -37,18 +37,20 @@ def with_other_key(data: bytes) -> bytes:
     return json.dumps(identity | {"key_pem": "\n".join(lines) + "\n"}).encode()
 
 
-async def test_each_file_of_a_proxy(world, tmp_path, autojump_clock):
+async def test_each_file_of_a_proxy(sources, tmp_path, autojump_clock):
     control = RunningControl(
-        world.network, tmp_path / "control", world.clock, secrets=lambda *_: SecretResponse(*SECRET)
+        sources.network, tmp_path / "control", sources.clock, secrets=lambda *_: SecretResponse(*SECRET)
     )
-    await control.start(world.nursery)
+    await control.start(sources.nursery)
     control.publish(reviews=snapshot("one", secrets=(SecretRef(*SECRET[:2]),)))
     intact, state = tmp_path / "intact", tmp_path / "state"
 
     async def run_proxy(directory, why) -> None:
         trust = control.authority.bundle.pem
-        proxy = make_agent(world.network, world.clock, token=control.token(), trust_bundle=trust, state_dir=directory)
-        world.nursery.start_soon(proxy.run)
+        proxy = make_agent(
+            sources.network, sources.clock, token=control.token(), trust_bundle=trust, state_dir=directory
+        )
+        sources.nursery.start_soon(proxy.run)
         await trio.sleep(3)
         assert (proxy.agent.status.problem, proxy.agent.status.ready) == ("", True), why
         assert (mark_of(proxy.applied[-1]), proxy.agent.secrets) == ("one", {SECRET[0]: SecretMaterial(*SECRET)}), why
@@ -68,18 +70,18 @@ async def test_each_file_of_a_proxy(world, tmp_path, autojump_clock):
 
 
 @every_damage
-async def test_the_intermediate_from_vault(world, damage, autojump_clock):
-    copy = await start_copy(VaultIntermediate, world)
-    file = world.directory / "upstream-ca.json"
+async def test_the_intermediate_from_vault(sources, damage, autojump_clock):
+    copy = await start_copy(VaultIntermediate, sources)
+    file = sources.directory / "upstream-ca.json"
     file.write_bytes(damage(file.read_bytes()))
     await trio.sleep(copy.interval + copy.timeout)
     assert await copy.read_version() == 2
 
 
 @every_damage
-async def test_the_roots_of_another_trust_domain(world, damage, autojump_clock):
-    copy = await start_copy(FederatedBundle, world)
-    (file,) = (world.directory / "domains").iterdir()
+async def test_the_roots_of_another_trust_domain(sources, damage, autojump_clock):
+    copy = await start_copy(FederatedBundle, sources)
+    (file,) = (sources.directory / "domains").iterdir()
     intact = file.read_bytes()
     file.write_bytes(damage(intact))
     copy.restart()
@@ -89,14 +91,14 @@ async def test_the_roots_of_another_trust_domain(world, damage, autojump_clock):
 
 
 @pytest.mark.parametrize("damage", [*DAMAGES, "none", "other objects"])
-async def test_the_objects_of_another_cluster(world, damage, autojump_clock):
-    copy = await start_copy(Kubernetes, world)
-    file = world.directory / "cluster.json"
-    service = Service("the API server", f"https://source:{PORT}", trust=Trust(world.roots))
+async def test_the_objects_of_another_cluster(sources, damage, autojump_clock):
+    copy = await start_copy(Kubernetes, sources)
+    file = sources.directory / "cluster.json"
+    service = Service("the API server", f"https://source:{PORT}", trust=Trust(sources.roots))
 
     def restart() -> None:
-        memory = ClusterObjectCache(file, world.clock, inline)
-        copy.supervise(KubernetesSource(lambda: service, world.context, cluster="east", memory=memory))
+        memory = ClusterObjectCache(file, sources.clock, inline)
+        copy.supervise(KubernetesSource(lambda: service, sources.context, cluster="east", memory=memory))
 
     restart()
     await trio.sleep(SAVE_DELAY + 1)
@@ -106,10 +108,10 @@ async def test_the_objects_of_another_cluster(world, damage, autojump_clock):
         "other objects": lambda data: json.dumps(json.loads(data) | {"objects": [1, [2], {}]}).encode(),
     }
     file.write_bytes(damages[damage](file.read_bytes()))
-    world.hang(*SERVERS)
+    sources.hang(*SERVERS)
     restart()
     await trio.sleep(RESTORE_DELAY + 5)
     assert await copy.read_version() == (damage == "none")
     assert "bug" not in copy.supervisor.status["kubernetes"].problem
-    world.repair()
+    sources.repair()
     assert await holds_within(copy.timeout, copy.is_current)

@@ -163,7 +163,11 @@ def recorded_calls(kind: CallKind = GET_REVIEWS, count: int = 1, when: float = C
 def exchange_at(at: float, path: str = "/", peer: str = "10.0.0.1", **of: str) -> Exchange:
     """A request; ``of`` are parts of its connection, its method and host, else headers."""
     known = {name: of.pop(name) for name in ("principal", "namespace") if name in of}
-    method, host = (of.pop(name, usual).encode() for name, usual in (("method", "GET"), ("host", "reviews")))
     info = ConnectionInfo(Direction.INBOUND, Address(peer, 1), Address("10.0.0.9", 80), 80, **known)
-    lines = Headers.of((name.replace("_", "-").encode(), value.encode()) for name, value in of.items())
-    return Exchange(info, RequestHead(method, path.encode(), host, lines), at)
+    return Exchange(info, request(path, **of), at)
+
+
+def received(exchange: Exchange) -> Exchange:
+    """The same exchange at the sidecar of the server."""
+    exchange.connection = attrs.evolve(exchange.connection, direction=Direction.INBOUND)
+    return exchange

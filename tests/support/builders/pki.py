@@ -22,7 +22,6 @@ import attrs
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
-from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from meshd.certs.spiffe.svid import Identity
@@ -52,6 +51,10 @@ class TestCa:
     def pem(self) -> str:
         """This authority's own certificate."""
         return to_pem(self.certificate)
+
+    @property
+    def key_pem(self) -> str:
+        return key_to_pem(self.key)
 
     def issue(
         self,
@@ -208,43 +211,20 @@ def make_crl(ca: TestCa, *revoked: Identity, now: float | None = None, next_upda
     return builder.sign(ca.key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM).decode()
 
 
-@attrs.frozen
-class MachineCertificate:
-    """A certificate with its key; issues others."""
-
-    certificate: x509.Certificate
-    key: ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
-
-    @property
-    def pem(self) -> str:
-        return self.certificate.public_bytes(Encoding.PEM).decode()
-
-    @property
-    def key_pem(self) -> str:
-        return key_to_pem(self.key)
-
-
 def machine_certificate(
-    name: str, by: MachineCertificate | None = None, *, ca: bool = False, days: int = 1, **more: object
-) -> MachineCertificate:
+    name: str, by: TestCa | None = None, *, ca: bool = False, days: int = 1, **more: object
+) -> TestCa:
+    """A certificate without key usage and key identifiers, as machines often have."""
     key = more.get("key") or ec.generate_private_key(ec.SECP256R1())
     assert isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey)
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-    builder = (
-        x509.CertificateBuilder()
-        .subject_name(subject)
-        .issuer_name(by.certificate.subject if by else subject)
-        .public_key(key.public_key())
-        .serial_number(x509.random_serial_number())
-        .not_valid_before(datetime.datetime.fromtimestamp(STARTED - 9 * 86400, datetime.UTC))
-        .not_valid_after(datetime.datetime.fromtimestamp(STARTED + days * 86400, datetime.UTC))
-        .add_extension(x509.BasicConstraints(ca=ca, path_length=None), critical=True)
-    )
+    builder = _builder(subject, by.certificate.subject if by else subject, key, STARTED - 9 * DAY, STARTED + days * DAY)
+    builder = builder.add_extension(x509.BasicConstraints(ca=ca, path_length=None), critical=True)
     for dns in more.get("dns", ()):  # type: ignore[attr-defined]
         builder = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName(dns)]), critical=False)
         usage = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH])
         builder = builder.add_extension(usage, critical=False)
-    return MachineCertificate(builder.sign(by.key if by else key, hashes.SHA256()), key)
+    return TestCa(builder.sign(by.key if by else key, hashes.SHA256()), key)
 
 
 MACHINE_ROOT = machine_certificate("machines", ca=True)

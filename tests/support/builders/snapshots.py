@@ -1,4 +1,4 @@
-"""Snapshots written by hand, small and whole: a gateway, an outbound and an inbound sidecar."""
+"""Snapshots and their parts: a gateway, an outbound and an inbound sidecar."""
 
 from __future__ import annotations
 

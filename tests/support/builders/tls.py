@@ -53,10 +53,11 @@ class FakeSecret:
     crl_pem: str = ""
 
 
-def proxy_tls(source: IdentityHolder, secrets: dict[str, FakeSecret] | None = None) -> MeshTls:
-    def clock() -> float:
-        return EPOCH + trio.current_time()
+def virtual_time() -> float:
+    return EPOCH + trio.current_time()
 
+
+def proxy_tls(source: IdentityHolder, secrets: dict[str, FakeSecret] | None = None, clock=virtual_time) -> MeshTls:
     contexts = TlsContexts(source, wall_clock=clock)
     return MeshTls(lambda: TlsKeys(contexts, source, secrets or {}, read_file=lambda path: Path(path).read_text()))
 
@@ -67,7 +68,7 @@ def web_secret(name: str) -> FakeSecret:
 
 
 def web_context(client: Identity | None = None):
-    contexts = TlsContexts(IdentityHolder(None), wall_clock=lambda: EPOCH + trio.current_time())
+    contexts = TlsContexts(IdentityHolder(None), wall_clock=virtual_time)
     credential = Credential(client.chain_pem, client.key_pem) if client is not None else None
     return contexts.web_client(alpn=("http/1.1",), roots_pem=CA.root_pem, credential=credential)
 

@@ -1,4 +1,4 @@
-"""An ACME authority for tests that keeps to the RFC: it checks each signature, nonce and state, and can be told to fail.
+"""An ACME authority that checks each signature, nonce and state, and a gateway's certificates from it.
 
 ``respond`` has no sockets, so the same authority works in memory on virtual time and behind a real HTTPS server.
 """

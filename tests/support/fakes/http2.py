@@ -1,4 +1,4 @@
-"""The other side of HTTP/2, made of the h2 library alone: what our codec is held against."""
+"""A peer for HTTP/2 that uses only the library h2."""
 
 from __future__ import annotations
 

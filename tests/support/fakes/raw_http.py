@@ -210,9 +210,9 @@ def frames(attack: H2Request) -> bytes:
     return sent
 
 
-async def send_http2(harness: RunningProxy, sent: bytes, connection: Connection | None = None) -> list[int | str]:
+async def send_http2(proxy: RunningProxy, sent: bytes, connection: Connection | None = None) -> list[int | str]:
     """What comes back on a connection of its own: a status, ``reset``, or ``goaway``, until it is silent or closed."""
-    connection = connection or await harness.connect()
+    connection = connection or await proxy.connect()
     await connection.send(PREFACE + frame(SETTINGS, 0, 0) + sent)
     got = await receive_until_closed(connection, 20)
     found: list[int | str] = []
@@ -232,10 +232,10 @@ async def send_http2(harness: RunningProxy, sent: bytes, connection: Connection 
 
 
 async def send_http1(
-    rig: RunningProxy, sent: bytes, connection: Connection | None = None, *, rate: int = 0, end: bool = False
+    proxy: RunningProxy, sent: bytes, connection: Connection | None = None, *, rate: int = 0, end: bool = False
 ) -> tuple[list[int], bytes]:
     """Send and read until the gateway closes or falls silent; the statuses (1xx left out) and all bytes."""
-    connection = connection or await rig.connect()
+    connection = connection or await proxy.connect()
     async with trio.open_nursery() as nursery:
 
         async def send() -> None:
@@ -253,9 +253,9 @@ async def send_http1(
     return statuses_of(got), got
 
 
-def bugs(rig: RunningProxy) -> float:
+def bugs(proxy: RunningProxy) -> float:
     """Exceptions nobody expected."""
-    found = re.search(r"(?m)^meshd_bugs_total (\S+)$", rig.metrics())
+    found = re.search(r"(?m)^meshd_bugs_total (\S+)$", proxy.metrics())
     assert found is not None
     return float(found[1])
 

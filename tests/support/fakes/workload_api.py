@@ -94,11 +94,11 @@ class FakeCaller:
 
 
 async def connect_caller(
-    door: WorkloadApiServer, timers: Timers, nursery: trio.Nursery, visitor: AttestedCaller
+    server: WorkloadApiServer, timers: Timers, nursery: trio.Nursery, caller: AttestedCaller
 ) -> H2ClientConnection:
     """A connection to the agent."""
     near, far = memory_pair()
-    nursery.start_soon(door.serve_caller, far, visitor)
+    nursery.start_soon(server.serve_caller, far, caller)
     return await connect_h2(near, nursery, timers=timers, limits=HttpLimits(stream_idle_timeout=0.0))
 
 

@@ -278,17 +278,17 @@ def make_agent(
     deps = AgentDependencies(
         network, resolver, Random(seed), LocalKeyMaker(), clock, lender=lender, find_token=find_token
     )
-    harness: RunningAgent
+    running: RunningAgent
 
     def apply(snapshot: Snapshot) -> None:
-        if harness.refuse:
-            raise ConfigError(harness.refuse)
-        harness.applied.append(snapshot)
+        if running.refuse:
+            raise ConfigError(running.refuse)
+        running.applied.append(snapshot)
 
-    harness = RunningAgent(Agent(AgentConfig(**{**settings, **config}), deps, apply))  # type: ignore[arg-type]
+    running = RunningAgent(Agent(AgentConfig(**{**settings, **config}), deps, apply))  # type: ignore[arg-type]
     if load:
-        harness.agent.load()
-    return harness
+        running.agent.load()
+    return running
 
 
 def snapshot(mark: str, *, secrets: tuple[SecretRef, ...] = (), trust_domain: str = TRUST_DOMAIN) -> Snapshot:
@@ -325,7 +325,7 @@ class FakeNodeAgent:
         self.lend(RATINGS, REVIEWS)
         self.calls = 0
         self.away = False
-        self.door = WorkloadApiServer(self.ring, timers, clock)
+        self.server = WorkloadApiServer(self.ring, timers, clock)
         self._nursery = nursery
         self._open: list[Connection] = []
         self.lender = NodeAgentSocket("/run/agent.sock", self._connect, timers)
@@ -347,7 +347,7 @@ class FakeNodeAgent:
             raise ConnectionLost("connection refused")
         near, far = memory_pair()
         self._open.append(far)
-        self._nursery.start_soon(self.door.serve_caller, far, FakeCaller())
+        self._nursery.start_soon(self.server.serve_caller, far, FakeCaller())
         return near
 
 

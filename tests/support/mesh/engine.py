@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import random
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 
@@ -23,6 +24,7 @@ from meshd.proxy.limits import Memory, ProxyLimits
 from meshd.telemetry.logs.writer import LogWriter
 from meshd.telemetry.metrics.prometheus import Registry
 from tests.support.fakes.backends import Answer, Behaviour, FakeClient, FakeUpstream, RawUpstream
+from tests.support.fakes.connections import receive_until_closed
 
 EPOCH = 1_800_000_000.0
 MIB = 1024 * 1024
@@ -109,14 +111,14 @@ class RunningProxy:
         **deps: object,
     ) -> RunningProxy:
         """A running engine with ``snapshot`` applied. ``backends`` respond with their addresses."""
-        harness = cls(nursery, network or MemoryNetwork(), **deps)
-        nursery.start_soon(harness.timers.run)
-        await nursery.start(harness.engine.run)
+        proxy = cls(nursery, network or MemoryNetwork(), **deps)
+        nursery.start_soon(proxy.timers.run)
+        await nursery.start(proxy.engine.run)
         if snapshot is not None:
-            harness.apply(snapshot)
+            proxy.apply(snapshot)
         for address in backends:
-            await harness.upstream(address)
-        return harness
+            await proxy.upstream(address)
+        return proxy
 
     def apply(self, snapshot: Snapshot) -> None:
         """Replace the configuration."""
@@ -144,6 +146,17 @@ class RunningProxy:
     async def get(self, target: str = "/", **more: object):
         """A GET through the gateway."""
         return await self.client.get(self.address(), target, **more)
+
+    def get_soon(self, nursery: trio.Nursery, count: int = 1) -> list[Answer]:
+        """Send GETs in the background. The list gets their responses."""
+        answers = []
+
+        async def get() -> None:
+            answers.append(await self.get())
+
+        for _ in range(count):
+            nursery.start_soon(get)
+        return answers
 
     async def request(self, method: str, target: str, **more: object) -> Answer:
         return await self.client.request(self.address(), method, target, **more)
@@ -192,3 +205,11 @@ class FakeMemory:
     @property
     def memory(self) -> Memory:
         return Memory(lambda: self.used, self.shrink)
+
+
+async def send_raw(proxy: RunningProxy, data: bytes, *, end: bool = False, seconds: float = math.inf) -> bytes:
+    """What the gateway sends back until it closes. ``end``: close the sending half first."""
+    connection = await proxy.connect(data)
+    if end:
+        await connection.send_eof()
+    return await receive_until_closed(connection, seconds)

@@ -47,12 +47,12 @@ def ext_authz(path: str = "/", **more: object) -> ExternalAuthorization:
 class ProxyWithService:
     """An application whose sidecar asks a service about each request."""
 
-    rig: RunningProxy
+    proxy: RunningProxy
     app: FakeUpstream
     service: FakeUpstream
 
     async def call(self, method: str = "GET", target: str = "/a?b=c", **more: object) -> Answer:
-        return await self.rig.client.request(self.rig.address("virtualInbound"), method, target, **more)
+        return await self.proxy.client.request(self.proxy.address("virtualInbound"), method, target, **more)
 
 
 async def with_service(
@@ -65,8 +65,8 @@ async def with_service(
     clusters = ["app", cluster(spec.cluster, http2=isinstance(spec, RateLimitService) or spec.grpc)]
     endpoints = {"app": [APP], spec.cluster: [AUTH]}
     snapshot = inbound(route(forward("app")), permissive=True, filters=(spec,), clusters=clusters, endpoints=endpoints)
-    rig = await RunningProxy.start(nursery, with_access_log(snapshot, log))
-    found = ProxyWithService(rig, await rig.upstream(APP, "app"), await rig.upstream(AUTH, spec.cluster))
+    proxy = await RunningProxy.start(nursery, with_access_log(snapshot, log))
+    found = ProxyWithService(proxy, await proxy.upstream(APP, "app"), await proxy.upstream(AUTH, spec.cluster))
     found.service.script(*script)
     return found
 
@@ -80,18 +80,18 @@ def tracing(form: Form = Form.OTLP_HTTP, **more: object) -> Tracing:
 class TracingProxy:
     """One proxy between a client and a backend, and a collector."""
 
-    def __init__(self, rig: RunningProxy, app: FakeUpstream, collector: FakeUpstream, listener: str) -> None:
-        self.rig, self.app, self.collector, self.listener = rig, app, collector, listener
+    def __init__(self, proxy: RunningProxy, app: FakeUpstream, collector: FakeUpstream, listener: str) -> None:
+        self.proxy, self.app, self.collector, self.listener = proxy, app, collector, listener
 
     @classmethod
     async def open(
         cls, nursery: trio.Nursery, specification: Tracing | None, side: str = "outbound", *more: FilterSpec
     ) -> TracingProxy:
         """``side``: where the proxy stands."""
-        rig = await RunningProxy.start(nursery, tracing_snapshot(specification, side, *more))
-        app, collector = await rig.upstream(APP, "app"), await rig.upstream(COLLECTOR, "collector")
+        proxy = await RunningProxy.start(nursery, tracing_snapshot(specification, side, *more))
+        app, collector = await proxy.upstream(APP, "app"), await proxy.upstream(COLLECTOR, "collector")
         names = {"outbound": "virtualOutbound", "inbound": "virtualInbound", "gateway": "0.0.0.0_80"}
-        return cls(rig, app, collector, names[side])
+        return cls(proxy, app, collector, names[side])
 
     async def call(self, headers: Mapping[str, str] | None = None, target: str = "/a?b=c") -> dict[str, str]:
         """A request; gives the headers that the backend got."""
@@ -101,7 +101,7 @@ class TracingProxy:
     async def ask(self, headers: Mapping[str, str] | None = None, target: str = "/a?b=c") -> Answer:
         """A request; gives its answer."""
         items = [(name.encode(), value.encode()) for name, value in (headers or {}).items()]
-        return await self.rig.client.get(self.rig.address(self.listener), target, headers=items)
+        return await self.proxy.client.get(self.proxy.address(self.listener), target, headers=items)
 
     async def spans(self) -> list[ReceivedSpan]:
         """What the collector has heard once all has come."""

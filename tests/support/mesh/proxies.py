@@ -55,14 +55,14 @@ class Proxy:
     """The sidecar of ``web``, or a gateway before it. ``login`` is a server for keys and for authorization."""
 
     attributes: ProxyAttributes
-    harness: RunningProxy
+    running: RunningProxy
     identity: IdentityHolder
     app: FakeUpstream
     login: FakeUpstream
     client: FakeClient
 
     def load(self, text: str) -> None:
-        self.harness.apply(compile_snapshot(Mesh.of((*SERVICES, *documents(text))), self.attributes))
+        self.running.apply(compile_snapshot(Mesh.of((*SERVICES, *documents(text))), self.attributes))
 
     async def status(
         self, target: str = "/", headers: Mapping[str, str] = {}, *, method: str = "GET", port: int = 80, **more: Any
@@ -80,7 +80,7 @@ class Proxy:
 
     async def forwards(self, data: bytes = b"\0not HTTP", *, port: int = 9080) -> bool:
         """Whether bytes from ``CLIENT`` cause a request or a connection to the application. A sidecar captures them."""
-        network, wires = self.harness.network.network, []
+        network, wires = self.running.network.network, []
         address = self.address(port)
         connection = await network.machine(CLIENT).connect(address)
         if self.attributes.kind != "gateway":
@@ -93,7 +93,7 @@ class Proxy:
 
     def address(self, port: int) -> Address:
         listener = f"0.0.0.0_{port}" if self.attributes.kind == "gateway" else "virtualInbound"
-        return Address(HOST, self.harness.address(listener).port)
+        return Address(HOST, self.running.address(listener).port)
 
     def received(self, name: str) -> str | None:
         """A header of the last request that reached the application."""
@@ -109,11 +109,11 @@ async def start_proxy(
     **dependencies: Any,
 ) -> Proxy:
     network, identity = MemoryNetwork(), IdentityHolder(OWN_IDENTITY)
-    harness = await RunningProxy.start(
+    running = await RunningProxy.start(
         nursery, network=network.machine(HOST), tls=proxy_tls(identity, secrets), **dependencies
     )
-    app, login = await harness.upstream(APP), FakeUpstream("login")
+    app, login = await running.upstream(APP), FakeUpstream("login")
     await nursery.start(login.run, network.machine("10.0.0.9"), Address.parse(LOGIN))
-    proxy = Proxy(attributes, harness, identity, app, login, FakeClient(network.machine(CLIENT), nursery))
+    proxy = Proxy(attributes, running, identity, app, login, FakeClient(network.machine(CLIENT), nursery))
     proxy.load(text)
     return proxy

@@ -7,11 +7,9 @@ The engines run in the test's own task tree; clients that block run in threads
 from __future__ import annotations
 
 import time
-from pathlib import Path
 
 import trio
 
-from meshd.certs.tls.contexts import TlsContexts
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.network import SocketNetwork
@@ -20,10 +18,18 @@ from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterC
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.addresses import Binding, Bindings
-from meshd.proxy.tls.handshakes import TlsKeys
-from meshd.proxy.tls.provider import MeshTls
 from tests.support.builders.pki import RATINGS, REVIEWS, TestCa, make_ca
-from tests.support.builders.snapshots import MUTUAL, assemble, cluster, endpoint, forward, inbound, outbound, route
+from tests.support.builders.snapshots import (
+    MUTUAL,
+    assemble,
+    cluster,
+    endpoint,
+    forward,
+    gateway_to,
+    inbound,
+    outbound,
+    route,
+)
 from tests.support.builders.tls import SNI, FakeSecret, IdentityHolder, issue, proxy_tls
 from tests.support.mesh.engine import RunningProxy
 
@@ -38,7 +44,7 @@ SIDECAR = "10.0.0.2:15006"
 
 
 class LoopbackMesh:
-    """Starts proxies with real sockets. Made by the fixture ``street``; everything in it ends with the test."""
+    """Starts proxies with real sockets. Made by the fixture ``loopback``; everything in it ends with the test."""
 
     def __init__(self, nursery: trio.Nursery, network: SocketNetwork) -> None:
         self.nursery = nursery
@@ -49,19 +55,21 @@ class LoopbackMesh:
         self.secrets = {WEB: self.web}
 
     async def proxy(self, snapshot: Snapshot, spiffe_id: str = "") -> RunningProxy:
-        """A proxy whose listeners are all on ports of their own: ``harness.address(name)``."""
+        """A proxy whose listeners are all on ports of their own: ``proxy.address(name)``."""
         source = IdentityHolder(self.ca.issue(spiffe_id) if spiffe_id else None)
-        contexts = TlsContexts(source, wall_clock=time.time)
-        tls = MeshTls(lambda: TlsKeys(contexts, source, self.secrets, read_file=lambda path: Path(path).read_text()))
         names = tuple((listener.name, ANYWHERE) for listener in snapshot.listeners)
         return await RunningProxy.start(
             self.nursery,
             snapshot,
             network=self.network,
-            tls=tls,
+            tls=proxy_tls(source, self.secrets, time.time),
             bindings=Bindings(names=names),
             resolver=StaticResolver({"localhost": (LOOPBACK,)}),
         )
+
+    async def gateway(self, port: int, **settings: object) -> RunningProxy:
+        """A gateway before a server on loopback, with the settings of ``gateway_to``."""
+        return await self.proxy(gateway_to(f"{LOOPBACK}:{port}", **settings))
 
     async def pair(
         self, app: int, *, http2: bool = False, between: bool | None = None, client_protocol: bool = False

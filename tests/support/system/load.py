@@ -68,8 +68,8 @@ def under_load(
     where = Address("127.0.0.1", port)
 
     async def clients() -> None:
-        speakers = [Keeping(where, tally, host=host) for _ in range(keeping)]
-        speakers += [Keeping(where, tally, requests=1, host=host) for _ in range(fresh)]
+        speakers = [KeepAliveClient(where, tally, host=host) for _ in range(keeping)]
+        speakers += [KeepAliveClient(where, tally, requests=1, host=host) for _ in range(fresh)]
         async with open_socket_network() as network, trio.open_nursery() as readers:
             asking: list[Callable[[], Awaitable[None]]] = [each.ask for each in speakers]
             asking += [partial(_ask_http2, FakeClient(network, readers), where, tally) for _ in range(http2)]
@@ -104,7 +104,7 @@ async def _repeat(ask: Callable[[], Awaitable[None]], tally: Tally, stop: thread
         await trio.sleep(PAUSE)
 
 
-class Keeping:
+class KeepAliveClient:
     """An HTTP/1.1 client with one connection at a time."""
 
     def __init__(self, where: Address, tally: Tally, *, requests: int = 0, host: str) -> None:

@@ -42,20 +42,20 @@ def snapshot_of(target: LogTarget, direction: Direction = Direction.GATEWAY, *, 
     return attrs.evolve(made, listeners=listeners, telemetry=attrs.evolve(made.telemetry, access_logs=logs))
 
 
-class Street:
+class LoggingProxy:
     """One proxy between a client and a backend, and a collector."""
 
-    def __init__(self, rig: RunningProxy, heard: FakeUpstream) -> None:
-        self.rig = rig
+    def __init__(self, proxy: RunningProxy, heard: FakeUpstream) -> None:
+        self.proxy = proxy
         self.collector = heard
 
     @classmethod
     async def open(
         cls, nursery: trio.Nursery, snapshot: Snapshot, behaviour: Behaviour = YES, **options: object
-    ) -> Street:
-        rig = await RunningProxy.start(nursery, snapshot, **options)
-        await rig.upstream(APP, "app")
-        return cls(rig, await rig.upstream(COLLECTOR, "collector", behaviour))
+    ) -> LoggingProxy:
+        proxy = await RunningProxy.start(nursery, snapshot, **options)
+        await proxy.upstream(APP, "app")
+        return cls(proxy, await proxy.upstream(COLLECTOR, "collector", behaviour))
 
     async def heard(self) -> list[bytes]:
         """The messages that the collector has got once all has come."""
@@ -64,7 +64,7 @@ class Street:
 
     def count(self, outcome: str) -> float:
         """Logs that came to something."""
-        return self.rig.sample(f'meshd_collected_logs_total{{provider="otel",outcome="{outcome}"}}')
+        return self.proxy.sample(f'meshd_collected_logs_total{{provider="otel",outcome="{outcome}"}}')
 
 
 def message_of(body: bytes) -> bytes:
@@ -79,9 +79,9 @@ def message_of(body: bytes) -> bytes:
 
 async def records(nursery: trio.Nursery, target: LogTarget, **headers: str) -> list[Record]:
     """What is told of one request."""
-    street = await Street.open(nursery, snapshot_of(target))
-    await street.rig.get("/a?b=c", headers=[(name.encode(), value.encode()) for name, value in headers.items()])
-    return [record for message in await street.heard() for record in read_records(message)]
+    logged = await LoggingProxy.open(nursery, snapshot_of(target))
+    await logged.proxy.get("/a?b=c", headers=[(name.encode(), value.encode()) for name, value in headers.items()])
+    return [record for message in await logged.heard() for record in read_records(message)]
 
 
 async def test_opentelemetry_is_told_a_line_and_labels(nursery, autojump_clock) -> None:
@@ -103,17 +103,17 @@ async def test_istios_line_where_there_is_no_format(nursery, autojump_clock) -> 
 
 
 async def test_a_call_says_whom_and_what(nursery, autojump_clock) -> None:
-    street = await Street.open(nursery, snapshot_of(LogTarget(collector=collector())))
-    await street.rig.get()
-    await street.rig.get()
-    await street.heard()
-    (call,) = street.collector.requests
+    logged = await LoggingProxy.open(nursery, snapshot_of(LogTarget(collector=collector())))
+    await logged.proxy.get()
+    await logged.proxy.get()
+    await logged.heard()
+    (call,) = logged.collector.requests
     assert (call.authority, call.target) == (
         b"otel.test",
         b"/opentelemetry.proto.collector.logs.v1.LogsService/Export",
     )
     assert call.headers.get(b"traceparent").endswith(b"-00"), "or the collector's own sidecar would tell of it"
-    assert (street.count("sent"), street.count("lost")) == (2, 0)
+    assert (logged.count("sent"), logged.count("lost")) == (2, 0)
 
 
 async def test_envoys_service_is_told_of_requests(nursery, autojump_clock) -> None:
@@ -122,9 +122,9 @@ async def test_envoys_service_is_told_of_requests(nursery, autojump_clock) -> No
         "response_headers": ("Date",),
         "node": "sidecar~10.0.0.1~gw.ns~ns.svc.cluster.local",
     }
-    street = await Street.open(nursery, snapshot_of(LogTarget(collector=collector(LogForm.ENVOY_HTTP, **wanted))))
-    await street.rig.get("/a?b=c", headers=[(b"x-who", b"\xff"), (b"user-agent", b"curl")])
-    (message,) = await street.heard()
+    logged = await LoggingProxy.open(nursery, snapshot_of(LogTarget(collector=collector(LogForm.ENVOY_HTTP, **wanted))))
+    await logged.proxy.get("/a?b=c", headers=[(b"x-who", b"\xff"), (b"user-agent", b"curl")])
+    (message,) = await logged.heard()
     found = read_entries(message)
     assert found["identifier"]["log_name"] == "all"
     node = found["identifier"]["node"]
@@ -143,19 +143,21 @@ async def test_envoys_service_is_told_of_requests(nursery, autojump_clock) -> No
 
 async def test_trailers_are_told(nursery, autojump_clock) -> None:
     specification = collector(LogForm.ENVOY_HTTP, response_trailers=("X-Sum",))
-    rig = await RunningProxy.start(nursery, snapshot_of(LogTarget(collector=specification)))
-    await rig.upstream(APP, "app", answer(200, b"x", trailers=[(b"x-sum", b"7")]))
-    street = Street(rig, await rig.upstream(COLLECTOR, "collector", YES))
-    await rig.get()
-    (message,) = await street.heard()
+    proxy = await RunningProxy.start(nursery, snapshot_of(LogTarget(collector=specification)))
+    await proxy.upstream(APP, "app", answer(200, b"x", trailers=[(b"x-sum", b"7")]))
+    logged = LoggingProxy(proxy, await proxy.upstream(COLLECTOR, "collector", YES))
+    await proxy.get()
+    (message,) = await logged.heard()
     assert read_entries(message)["http_logs"]["log_entry"][0]["response"]["response_trailers"] == {"x-sum": "7"}
 
 
 async def test_envoys_service_is_told_of_connections(nursery, autojump_clock) -> None:
-    street = await Street.open(nursery, snapshot_of(LogTarget(collector=collector(LogForm.ENVOY_TCP)), opaque=True))
-    await street.rig.get()
+    logged = await LoggingProxy.open(
+        nursery, snapshot_of(LogTarget(collector=collector(LogForm.ENVOY_TCP)), opaque=True)
+    )
+    await logged.proxy.get()
     await trio.sleep(4000)
-    (message,) = await street.heard()
+    (message,) = await logged.heard()
     (entry,) = read_entries(message)["tcp_logs"]["log_entry"]
     assert entry["common_properties"]["access_log_type"] == 3
     assert int(entry["connection_properties"]["received_bytes"]) > 20
@@ -199,24 +201,24 @@ def test_a_connection_has_no_request() -> None:
 
 async def test_a_collector_is_not_told_of_what_it_is_told(nursery, autojump_clock) -> None:
     own = LogTarget(collector=collector(own_ports=(80,)))
-    street = await Street.open(nursery, snapshot_of(own, Direction.INBOUND))
-    await street.rig.get()
-    assert await street.heard() == []
+    logged = await LoggingProxy.open(nursery, snapshot_of(own, Direction.INBOUND))
+    await logged.proxy.get()
+    assert await logged.heard() == []
 
 
 async def test_a_proxy_without_a_log_of_its_own_tells_collectors(nursery, autojump_clock) -> None:
-    street = await Street.open(nursery, snapshot_of(LogTarget(collector=collector())), log_writer=None)
-    await street.rig.get()
-    assert len(await street.heard()) == 1
+    logged = await LoggingProxy.open(nursery, snapshot_of(LogTarget(collector=collector())), log_writer=None)
+    await logged.proxy.get()
+    assert len(await logged.heard()) == 1
 
 
 @pytest.mark.parametrize("behaviour", [YES, hang()], ids=["answers", "hangs"])
 async def test_the_last_requests_are_told_before_a_proxy_ends(nursery, autojump_clock, behaviour) -> None:
-    street = await Street.open(nursery, snapshot_of(LogTarget(collector=collector())), behaviour)
-    await street.rig.get()
+    logged = await LoggingProxy.open(nursery, snapshot_of(LogTarget(collector=collector())), behaviour)
+    await logged.proxy.get()
     began = trio.current_time()
-    await street.rig.engine.drain()
-    assert [len(read_records(message_of(each.body))) for each in street.collector.requests] == [1]
+    await logged.proxy.engine.drain()
+    assert [len(read_records(message_of(each.body))) for each in logged.collector.requests] == [1]
     assert trio.current_time() - began == (0 if behaviour is YES else 1)
 
 
@@ -233,13 +235,13 @@ async def test_the_last_requests_are_told_before_a_proxy_ends(nursery, autojump_
 )
 @pytest.mark.parametrize("form", [LogForm.OTLP, LogForm.ENVOY_HTTP])
 async def test_a_collector_that_does_not_take_them(nursery, autojump_clock, caplog, behaviour, why, form) -> None:
-    street = await Street.open(nursery, snapshot_of(LogTarget(collector=collector(form))), behaviour)
+    logged = await LoggingProxy.open(nursery, snapshot_of(LogTarget(collector=collector(form))), behaviour)
     began = trio.current_time()
     for _ in range(3):
-        assert (await street.rig.get()).status == 200
+        assert (await logged.proxy.get()).status == 200
     assert trio.current_time() == began, "no request has waited"
     await trio.sleep(sender.RETRY_PERIOD + 40)
-    assert (street.count("sent"), street.count("lost")) == (0, 3)
+    assert (logged.count("sent"), logged.count("lost")) == (0, 3)
     (line,) = [each for each in caplog.records if "logs were lost" in each.message]
     assert line.logs == 3
     assert why in line.reason

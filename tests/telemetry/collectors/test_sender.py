@@ -27,20 +27,20 @@ from tests.support.mesh.filters import COLLECTOR, TracingProxy, tracing
 pytestmark = pytest.mark.slow
 
 
-def metric(street: TracingProxy, outcome: str) -> float:
+def metric(traced: TracingProxy, outcome: str) -> float:
     """Spans that came to something."""
-    return street.rig.sample(f'meshd_spans_total{{provider="otel",outcome="{outcome}"}}')
+    return traced.proxy.sample(f'meshd_spans_total{{provider="otel",outcome="{outcome}"}}')
 
 
 async def test_spans_wait_a_moment_for_company(nursery, autojump_clock) -> None:
-    street = await TracingProxy.open(nursery, tracing())
+    traced = await TracingProxy.open(nursery, tracing())
     for _ in range(3):
-        await street.ask()
+        await traced.ask()
         await trio.sleep(0.2)
-    assert street.collector.requests == []
+    assert traced.collector.requests == []
     await trio.sleep(1)
-    (batch,) = street.collector.requests
-    assert len(received(street.collector)) == metric(street, "sent") == 3
+    (batch,) = traced.collector.requests
+    assert len(received(traced.collector)) == metric(traced, "sent") == 3
     assert (batch.method, batch.target, batch.authority) == (b"POST", b"/v1/traces", b"otel.test")
     assert batch.headers.get(b"content-type") == b"application/x-protobuf"
     assert batch.headers.get(b"traceparent").endswith(b"-00"), "or the collector's own sidecar would tell of it"
@@ -55,16 +55,16 @@ async def test_grpc_and_headers_of_ones_own(nursery, autojump_clock, monkeypatch
         headers=(("X-Tenant", "a"),),
         headers_from_environment=(("authorization", "OTEL_TOKEN"), ("x-absent", "OTEL_NOTHING")),
     )
-    street = await TracingProxy.open(nursery, attrs.evolve(tracing(), collector=collector))
+    traced = await TracingProxy.open(nursery, attrs.evolve(tracing(), collector=collector))
     yes = frame(MESSAGES.Response().SerializeToString())
-    street.collector.default = answer(200, yes, trailers=[(b"grpc-status", b"0")])
-    await street.ask()
-    assert len(await street.spans()) == 1
-    (call,) = street.collector.requests
+    traced.collector.default = answer(200, yes, trailers=[(b"grpc-status", b"0")])
+    await traced.ask()
+    assert len(await traced.spans()) == 1
+    (call,) = traced.collector.requests
     assert call.target == b"/opentelemetry.proto.collector.trace.v1.TraceService/Export"
     told = {name: value for name, value in call.headers.items() if name in {b"x-tenant", b"authorization", b"x-absent"}}
     assert told == {b"x-tenant": b"a", b"authorization": b"secret"}
-    assert (metric(street, "sent"), metric(street, "lost")) == (1, 0)
+    assert (metric(traced, "sent"), metric(traced, "lost")) == (1, 0)
 
 
 @pytest.mark.parametrize(
@@ -78,19 +78,19 @@ async def test_grpc_and_headers_of_ones_own(nursery, autojump_clock, monkeypatch
     ids=["refuses", "resets", "hangs", "down"],
 )
 async def test_a_collector_that_does_not_take_them(nursery, autojump_clock, caplog, behaviour, why) -> None:
-    street = await TracingProxy.open(nursery, tracing())
+    traced = await TracingProxy.open(nursery, tracing())
     if behaviour is None:
-        street.collector.stop()
+        traced.collector.stop()
     else:
-        street.collector.default = behaviour
+        traced.collector.default = behaviour
     began = trio.current_time()
     for _ in range(8):
-        assert (await street.ask()).status == 200
+        assert (await traced.ask()).status == 200
         await trio.sleep(15)
     assert trio.current_time() - began == pytest.approx(120), "no request has waited"
-    assert (metric(street, "sent"), metric(street, "lost")) == (0, 8)
+    assert (metric(traced, "sent"), metric(traced, "lost")) == (0, 8)
     await trio.sleep(30)
-    await street.ask()
+    await traced.ask()
     await trio.sleep(15)
     lines = [each for each in caplog.records if each.levelno == logging.WARNING]
     assert "does not accept spans; they are sent again for a minute" in lines[0].message
@@ -100,39 +100,39 @@ async def test_a_collector_that_does_not_take_them(nursery, autojump_clock, capl
 
 @pytest.mark.parametrize("behaviour", [answer(503), answer(429), answer(502), answer(504), None])
 async def test_a_restart_of_the_collector_loses_nothing(nursery, autojump_clock, behaviour) -> None:
-    street = await TracingProxy.open(nursery, tracing())
+    traced = await TracingProxy.open(nursery, tracing())
     for _ in range(2):
         if behaviour is None:
-            street.collector.stop()
+            traced.collector.stop()
         else:
-            street.collector.default = behaviour
+            traced.collector.default = behaviour
         for _ in range(3):
-            await street.ask()
+            await traced.ask()
             await trio.sleep(7)
         if behaviour is None:
-            street.collector = await street.rig.upstream(COLLECTOR, "collector")
-        street.collector.default = answer()
+            traced.collector = await traced.proxy.upstream(COLLECTOR, "collector")
+        traced.collector.default = answer()
         await trio.sleep(sender.RETRY_BACKOFF.maximum + 2)
-    assert (metric(street, "sent"), metric(street, "lost")) == (6, 0)
+    assert (metric(traced, "sent"), metric(traced, "lost")) == (6, 0)
 
 
 async def test_a_demanded_pause_is_kept(nursery, autojump_clock) -> None:
-    street = await TracingProxy.open(nursery, tracing())
-    street.collector.script(answer(429, headers=[(b"retry-after", b"30")]))
-    await street.ask()
+    traced = await TracingProxy.open(nursery, tracing())
+    traced.collector.script(answer(429, headers=[(b"retry-after", b"30")]))
+    await traced.ask()
     await trio.sleep(25)
-    await street.ask()
-    assert len(street.collector.requests) == 1
+    await traced.ask()
+    assert len(traced.collector.requests) == 1
     await trio.sleep(15)
-    assert (metric(street, "sent"), metric(street, "lost")) == (2, 0)
+    assert (metric(traced, "sent"), metric(traced, "lost")) == (2, 0)
     # Only a proxy that ends does not wait.
-    street.collector.script(answer(503, headers=[(b"retry-after", b"30")]))
-    await street.ask()
+    traced.collector.script(answer(503, headers=[(b"retry-after", b"30")]))
+    await traced.ask()
     await trio.sleep(2)
     began = trio.current_time()
-    await street.rig.engine.drain()
+    await traced.proxy.engine.drain()
     assert trio.current_time() - began < 2
-    assert (metric(street, "sent"), metric(street, "lost")) == (3, 0)
+    assert (metric(traced, "sent"), metric(traced, "lost")) == (3, 0)
 
 
 def _info(seconds: int) -> bytes:
@@ -168,13 +168,13 @@ def test_which_errors_are_temporary(status: int, headers: list[tuple[bytes, byte
 
 
 async def test_what_a_collector_rejects_is_counted(nursery, autojump_clock) -> None:
-    street = await TracingProxy.open(nursery, tracing())
+    traced = await TracingProxy.open(nursery, tracing())
     partial = MESSAGES.Response(partial_success=MESSAGES.Partial(rejected_spans=1, error_message="too old"))
-    street.collector.default = answer(200, partial.SerializeToString())
-    await street.ask()
-    await street.ask()
+    traced.collector.default = answer(200, partial.SerializeToString())
+    await traced.ask()
+    await traced.ask()
     await trio.sleep(2)
-    assert (metric(street, "sent"), metric(street, "lost")) == (1, 1)
+    assert (metric(traced, "sent"), metric(traced, "lost")) == (1, 1)
     assert read_rejection(partial.SerializeToString()) == (1, "too old")
 
 
@@ -182,24 +182,24 @@ async def test_more_than_may_wait_are_dropped(nursery, autojump_clock, monkeypat
     monkeypatch.setattr(spans, "SPANS", attrs.evolve(sender.SPANS, max_items=3))
     monkeypatch.setattr(sender, "MAX_BATCH_ITEMS", 2)
     monkeypatch.setattr(sender, "ENCODE_BATCH", 1)
-    street = await TracingProxy.open(nursery, tracing())
-    street.collector.script(hang())
+    traced = await TracingProxy.open(nursery, tracing())
+    traced.collector.script(hang())
     for asked in (2, 6):
         for _ in range(asked):
-            await street.ask()
+            await traced.ask()
         await trio.sleep(1.6)
     await trio.sleep(20)
     # The first two were under way when three more had room, and were sent again.
-    assert (metric(street, "sent"), metric(street, "lost")) == (5, 3)
+    assert (metric(traced, "sent"), metric(traced, "lost")) == (5, 3)
 
 
 async def test_nothing_runs_when_nothing_waits(nursery, autojump_clock) -> None:
-    street = await TracingProxy.open(nursery, tracing())
-    await street.ask()
+    traced = await TracingProxy.open(nursery, tracing())
+    await traced.ask()
     await trio.sleep(100)
-    await street.ask()
+    await traced.ask()
     await trio.sleep(100)
-    assert len(street.collector.requests) == metric(street, "sent") == 2
+    assert len(traced.collector.requests) == metric(traced, "sent") == 2
 
 
 class Silence:

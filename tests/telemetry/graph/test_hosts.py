@@ -13,7 +13,7 @@ from meshd.telemetry.recorder.observer import Recorder
 from tests.support.builders.exchanges import reviews_exchange, tell
 
 
-class Rig:
+class HostNames:
     def __init__(self) -> None:
         self.recorder = Recorder(1_000_000, lambda: 1e9)
         self.hosts = UnknownHosts(self.recorder)
@@ -41,41 +41,41 @@ class Rig:
     ],
 )
 def test_plain_names(cluster: str, virtual_host: str, service: str, name: str) -> None:
-    rig = Rig()
-    rig.call("Shop.example:8080", cluster, virtual_host, times=3)
+    hosts = HostNames()
+    hosts.call("Shop.example:8080", cluster, virtual_host, times=3)
     row = TrafficRow(LOST, "http", service=service, requests=3, errors=3)
-    assert rig.name(row) == {name: 3}
-    assert rig.name(row) == {service: 3}, "each record counts once"
+    assert hosts.name(row) == {name: 3}
+    assert hosts.name(row) == {service: 3}, "each record counts once"
 
 
 def test_a_tunnel_that_succeeds_has_a_route() -> None:
     """``CONNECT shop.example:443``."""
-    rig = Rig()
-    rig.call("shop.example:443", status=200)
-    assert rig.name(TrafficRow(CLIENT, "http", requests=1)) == {"shop.example": 1}
+    hosts = HostNames()
+    hosts.call("shop.example:443", status=200)
+    assert hosts.name(TrafficRow(CLIENT, "http", requests=1)) == {"shop.example": 1}
 
 
 def test_a_route_to_a_port_that_does_not_exist_belongs_to_its_host() -> None:
-    rig = Rig()
-    rig.call("shop.example", "outbound|443||frontend.default.svc.cluster.local")
-    assert rig.name(TrafficRow(LOST, "http", requests=1)) == {"frontend.default.svc.cluster.local": 1}
+    hosts = HostNames()
+    hosts.call("shop.example", "outbound|443||frontend.default.svc.cluster.local")
+    assert hosts.name(TrafficRow(LOST, "http", requests=1)) == {"frontend.default.svc.cluster.local": 1}
 
 
 def test_calls_are_divided_as_in_the_records_and_nothing_is_lost() -> None:
-    rig = Rig()
-    rig.call("a.example", PASSTHROUGH, times=3)
-    rig.call("b.example", PASSTHROUGH)
+    hosts = HostNames()
+    hosts.call("a.example", PASSTHROUGH, times=3)
+    hosts.call("b.example", PASSTHROUGH)
     row = TrafficRow(CLIENT, "http", service=PASSTHROUGH, requests=10, errors=5, times=(1.0,), counts=(10,))
-    assert rig.name(row) == {"a.example": 8, "b.example": 2}
+    assert hosts.name(row) == {"a.example": 8, "b.example": 2}
     parts = [part for _, part in divide(row, Counter({f"h{number}": 1 for number in range(MAX_HOSTS + 5)}))]
     assert sum(each.requests for each in parts) == sum(sum(each.counts) for each in parts) == 10
     assert sum(each.errors for each in parts) == 5
 
 
 def test_calls_to_services_stay_as_they_are() -> None:
-    rig = Rig()
-    rig.call("a.example", PASSTHROUGH)
+    hosts = HostNames()
+    hosts.call("a.example", PASSTHROUGH)
     known = TrafficRow(CLIENT, "http", service="reviews.default.svc.cluster.local", requests=1)
     served = TrafficRow(SERVER, "http", requests=2)
-    assert rig.name(known, served) == {known.service: 1, "": 2}
+    assert hosts.name(known, served) == {known.service: 1, "": 2}
     assert not any(is_nameless(seen) for seen, _ in [(known, lambda: None), (served, lambda: None)])

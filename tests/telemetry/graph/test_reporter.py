@@ -20,7 +20,7 @@ from tests.support.builders.exchanges import PAGE_PEER, REVIEWS_CLUSTER, REVIEWS
 SERVICE = "reviews.default.svc.cluster.local"
 
 
-class Rig:
+class MetricsReporter:
     def __init__(self) -> None:
         self.registry = Registry()
         telemetry = Telemetry(
@@ -46,36 +46,38 @@ class Rig:
 
 
 def test_a_caller_tells_whom_it_called_and_how_that_went() -> None:
-    rig = Rig()
+    reporter = MetricsReporter()
     for status in (200, 200, 503):
-        rig.count(Direction.OUTBOUND, upstream_peer=REVIEWS_PEER, upstream_mtls=True, status=status, bytes_received=8)
-    assert rig.tell() == {
+        reporter.count(
+            Direction.OUTBOUND, upstream_peer=REVIEWS_PEER, upstream_mtls=True, status=status, bytes_received=8
+        )
+    assert reporter.tell() == {
         TrafficRow(CLIENT, "http", "reviews-v2", "default", "v2", SERVICE, True, 3, 1, 150, (12.5,), (3,)),
     }
-    assert rig.tell() == set(), "it was told"
-    rig.count(Direction.OUTBOUND, upstream_peer=REVIEWS_PEER, upstream_mtls=True, took=4000)
-    (seen,) = rig.tell()
+    assert reporter.tell() == set(), "it was told"
+    reporter.count(Direction.OUTBOUND, upstream_peer=REVIEWS_PEER, upstream_mtls=True, took=4000)
+    (seen,) = reporter.tell()
     assert (seen.requests, seen.errors, seen.times) == (1, 0, (3_600_000.0 * 2,))
 
 
 def test_what_could_not_be_told_is_told_later() -> None:
-    rig = Rig()
-    rig.count(Direction.OUTBOUND, upstream_peer=REVIEWS_PEER)
-    assert len(rig.collect()) == 1
-    rig.count(Direction.OUTBOUND, upstream_peer=REVIEWS_PEER)
-    (seen,) = rig.tell()
+    reporter = MetricsReporter()
+    reporter.count(Direction.OUTBOUND, upstream_peer=REVIEWS_PEER)
+    assert len(reporter.collect()) == 1
+    reporter.count(Direction.OUTBOUND, upstream_peer=REVIEWS_PEER)
+    (seen,) = reporter.tell()
     assert seen.requests == 2
 
 
 def test_a_server_tells_who_called() -> None:
-    rig = Rig()
+    reporter = MetricsReporter()
     inbound = {"cluster": "inbound|9080||"}
-    rig.count(Direction.INBOUND, **inbound)
+    reporter.count(Direction.INBOUND, **inbound)
     connection = attrs.evolve(
         reviews_exchange(Direction.INBOUND).connection, mtls=True, principal="cluster.local/ns/jobs/sa/nightly"
     )
-    rig.count(Direction.INBOUND, **inbound, connection=connection)
-    rig.count(Direction.INBOUND, **inbound, connection=connection, downstream_peer=REVIEWS_PEER, status=0)
+    reporter.count(Direction.INBOUND, **inbound, connection=connection)
+    reporter.count(Direction.INBOUND, **inbound, connection=connection, downstream_peer=REVIEWS_PEER, status=0)
     common = {
         "protocol": "http",
         "service": "page.default.svc",
@@ -84,7 +86,7 @@ def test_a_server_tells_who_called() -> None:
         "times": (12.5,),
         "counts": (1,),
     }
-    assert rig.tell() == {
+    assert reporter.tell() == {
         TrafficRow(SERVER, **common),
         TrafficRow(SERVER, workload="nightly", namespace="jobs", secure=True, **common),
         TrafficRow(SERVER, workload="reviews-v2", namespace="default", version="v2", secure=True, errors=1, **common),
@@ -92,47 +94,47 @@ def test_a_server_tells_who_called() -> None:
 
 
 def test_what_went_nowhere_or_was_delayed_is_told_apart() -> None:
-    rig = Rig()
-    rig.count(Direction.OUTBOUND, ResponseFlag.NO_HEALTHY_UPSTREAM, status=503)
-    rig.count(Direction.OUTBOUND, ResponseFlag.DELAY_INJECTED, ResponseFlag.FAULT_INJECTED, status=500)
-    rig.count(Direction.OUTBOUND, ResponseFlag.DELAY_INJECTED, upstream_peer=REVIEWS_PEER)
-    rig.count(Direction.GATEWAY, ResponseFlag.NO_ROUTE, status=404, cluster="")
-    found = {(seen.way, seen.workload, seen.service): (seen.requests, seen.errors) for seen in rig.tell()}
+    reporter = MetricsReporter()
+    reporter.count(Direction.OUTBOUND, ResponseFlag.NO_HEALTHY_UPSTREAM, status=503)
+    reporter.count(Direction.OUTBOUND, ResponseFlag.DELAY_INJECTED, ResponseFlag.FAULT_INJECTED, status=500)
+    reporter.count(Direction.OUTBOUND, ResponseFlag.DELAY_INJECTED, upstream_peer=REVIEWS_PEER)
+    reporter.count(Direction.GATEWAY, ResponseFlag.NO_ROUTE, status=404, cluster="")
+    found = {(seen.way, seen.workload, seen.service): (seen.requests, seen.errors) for seen in reporter.tell()}
     assert found == {(LOST, "", SERVICE): (2, 2), (HELD, "reviews-v2", SERVICE): (1, 0), (LOST, "", ""): (1, 0)}
 
 
 def test_grpc_fails_by_its_own_status() -> None:
-    rig = Rig()
+    reporter = MetricsReporter()
     for status in (0, 5, 14):
-        rig.count(Direction.OUTBOUND, upstream_peer=REVIEWS_PEER, grpc=True, grpc_status=status)
-    (seen,) = rig.tell()
+        reporter.count(Direction.OUTBOUND, upstream_peer=REVIEWS_PEER, grpc=True, grpc_status=status)
+    (seen,) = reporter.tell()
     assert (seen.protocol, seen.requests, seen.errors) == ("grpc", 3, 1)
 
 
 def test_refusals_are_no_errors() -> None:
-    rig = Rig()
+    reporter = MetricsReporter()
     for status in (200, 401, 403, 404, 429, 500):
-        rig.count(Direction.INBOUND, status=status)
+        reporter.count(Direction.INBOUND, status=status)
     for status in (0, 5, 7, 8, 13, 16):
-        rig.count(Direction.INBOUND, grpc=True, grpc_status=status)
-    assert {(seen.protocol, seen.requests, seen.errors, seen.refused) for seen in rig.tell()} == {
+        reporter.count(Direction.INBOUND, grpc=True, grpc_status=status)
+    assert {(seen.protocol, seen.requests, seen.errors, seen.refused) for seen in reporter.tell()} == {
         ("http", 6, 1, 3),
         ("grpc", 6, 1, 3),
     }
 
 
 def test_bytes_of_open_connections_are_told() -> None:
-    rig = Rig()
+    reporter = MetricsReporter()
     made: Exchange = reviews_exchange(Direction.OUTBOUND, upstream_peer=REVIEWS_PEER, upstream_mtls=True)
-    series = rig.tcp.series(made)
+    series = reporter.tcp.series(made)
     series.opened.inc()
     series.received.inc(5)
-    assert [(seen.protocol, seen.requests, seen.bytes) for seen in rig.tell()] == [("tcp", 1, 5)]
+    assert [(seen.protocol, seen.requests, seen.bytes) for seen in reporter.tell()] == [("tcp", 1, 5)]
     series.sent.inc(7)
-    assert [(seen.protocol, seen.requests, seen.bytes) for seen in rig.tell()] == [("tcp", 0, 7)]
+    assert [(seen.protocol, seen.requests, seen.bytes) for seen in reporter.tell()] == [("tcp", 0, 7)]
     made.flags.append(ResponseFlag.UPSTREAM_CONNECTION_FAILURE)
-    rig.tcp.count_failed(made)
-    assert [(seen.way, seen.requests, seen.errors) for seen in rig.tell()] == [(LOST, 1, 1)]
+    reporter.tcp.count_failed(made)
+    assert [(seen.way, seen.requests, seen.errors) for seen in reporter.tell()] == [(LOST, 1, 1)]
 
 
 def test_metrics_with_other_labels_tell_what_they_know() -> None:
@@ -150,11 +152,11 @@ def test_metrics_with_other_labels_tell_what_they_know() -> None:
 
 
 def test_many_series_are_looked_at_in_slices() -> None:
-    rig = Rig()
+    reporter = MetricsReporter()
     for number in range(2 * SERIES_PER_STEP + 1):
-        rig.count(
+        reporter.count(
             Direction.OUTBOUND,
             upstream_host=str(number),
             upstream_peer=attrs.evolve(REVIEWS_PEER, workload=f"w{number}"),
         )
-    assert [len(some) for some in rig.signals.collect()] == [0] * 8 + [2 * SERIES_PER_STEP + 1]
+    assert [len(some) for some in reporter.signals.collect()] == [0] * 8 + [2 * SERIES_PER_STEP + 1]

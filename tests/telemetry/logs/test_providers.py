@@ -5,26 +5,16 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-import attrs
 import pytest
 
-from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import AccessLog, BothAccessLogs, LogTarget, Telemetry
-from meshd.request.exchange import Exchange
 from meshd.request.filter_state import FilterStateStore
 from meshd.telemetry.logs.writer import LogWriter
 from meshd.telemetry.metrics.prometheus import Registry
 from meshd.telemetry.observers import ObserverContext, Reader
 from meshd.telemetry.registry import log_exchanges
-from tests.support.builders.exchanges import finished, opaque, refused, tell
+from tests.support.builders.exchanges import finished, opaque, received, refused, tell
 from tests.support.fakes.telemetry import FakeSink
-
-
-def received() -> Exchange:
-    """A request that came in."""
-    exchange = refused()
-    exchange.connection = attrs.evolve(exchange.connection, direction=Direction.INBOUND)
-    return exchange
 
 
 async def lines(client: tuple[LogTarget, ...], server: tuple[LogTarget, ...] = ()) -> list[str]:
@@ -35,7 +25,7 @@ async def lines(client: tuple[LogTarget, ...], server: tuple[LogTarget, ...] = (
     observe = log_exchanges(ObserverContext(telemetry, (), Registry(), writer, lambda: 1_700_000_000.0))
     if observe is not None:
         assert isinstance(observe, Reader)
-        exchanges = finished(), received(), opaque()
+        exchanges = finished(), received(refused()), opaque()
         for exchange in exchanges:
             exchange.ended = 100.25
         observe.read(iter(exchanges), 100.5)

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import attrs
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import BothMeasures, Measures, MetricChange, Tag, Telemetry
-from meshd.request.exchange import Exchange
 from meshd.request.filter_state import FilterStateStore
 from meshd.telemetry.metrics.istio import TcpMetrics, count_requests
 from meshd.telemetry.metrics.labels import REQUEST_LABELS
@@ -16,7 +13,7 @@ from meshd.telemetry.metrics.merge import Totals, WorkerMetrics
 from meshd.telemetry.metrics.overrides import MAX_LABEL_LENGTH, label_name
 from meshd.telemetry.metrics.prometheus import Registry
 from meshd.telemetry.observers import ObserverContext
-from tests.support.builders.exchanges import finished, opaque, tell
+from tests.support.builders.exchanges import finished, opaque, received, tell
 
 TOTAL, OPENED = "istio_requests_total", "istio_tcp_connections_opened_total"
 CHANGED = Measures(
@@ -27,12 +24,6 @@ CHANGED = Measures(
         MetricChange("istio_request_bytes", disabled=True),
     )
 )
-
-
-def received() -> Exchange:
-    exchange = finished()
-    exchange.connection = attrs.evolve(exchange.connection, direction=Direction.INBOUND)
-    return exchange
 
 
 def count(measures: BothMeasures | None, registry: Registry, store: FilterStateStore | None = None) -> ObserverContext:
@@ -48,7 +39,7 @@ def count(measures: BothMeasures | None, registry: Registry, store: FilterStateS
     observe = count_requests(context)
     if observe is not None:
         tell(observe, finished(), 100.25)
-        tell(observe, received(), 100.25)
+        tell(observe, received(finished()), 100.25)
     TcpMetrics(registry, context.telemetry, ()).series(opaque()).opened.inc()
     return context
 

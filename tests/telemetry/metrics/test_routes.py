@@ -12,10 +12,10 @@ from tests.support.fakes.backends import answer, hang
 from tests.support.mesh.engine import RunningProxy
 
 
-def numbers(harness: RunningProxy) -> dict[str, float]:
+def numbers(proxy: RunningProxy) -> dict[str, float]:
     """The series of ``pay``, by their names and codes."""
     found = {}
-    for line in harness.metrics().splitlines():
+    for line in proxy.metrics().splitlines():
         series = re.fullmatch(r'envoy_vhost_route_(\w+)\{envoy_virtual_host="vh",envoy_route="pay"(.*)\} (\S+)', line)
         if series and "bucket" not in series[1]:
             found[series[1] + "".join(re.findall(r'code(?:_class)?="(\d+)"', series[2]))] = float(series[3])
@@ -25,12 +25,12 @@ def numbers(harness: RunningProxy) -> dict[str, float]:
 async def test_a_route_that_asks_is_counted_by_itself(nursery, autojump_clock):
     retry = RetryPolicy(attempts=1, on=("5xx",))
     critical = attrs.evolve(route(forward("a", retry=retry, timeout=2.0), "/pay"), stat_prefix="pay")
-    harness = await RunningProxy.start(nursery, gateway(critical, route(forward("a")), endpoints={"a": [A]}))
-    backend = await harness.upstream(A)
+    proxy = await RunningProxy.start(nursery, gateway(critical, route(forward("a")), endpoints={"a": [A]}))
+    backend = await proxy.upstream(A)
     backend.script(answer(503), answer(delay=0.5), answer(404), hang())
-    assert [(await harness.get("/pay")).status for _ in range(3)] == [200, 404, 504]
-    await harness.get("/other")
-    found = numbers(harness)
+    assert [(await proxy.get("/pay")).status for _ in range(3)] == [200, 404, 504]
+    await proxy.get("/other")
+    found = numbers(proxy)
     assert found.pop("upstream_rq_time_sum") > 2500
     assert found == {
         "upstream_rq_total": 4,
@@ -47,5 +47,5 @@ async def test_a_route_that_asks_is_counted_by_itself(nursery, autojump_clock):
 
 
 async def test_where_no_route_asks_there_are_none(nursery, autojump_clock):
-    harness = await RunningProxy.start(nursery, gateway(route(forward("a")), endpoints={"a": [A]}))
-    assert "envoy_vhost" not in harness.metrics()
+    proxy = await RunningProxy.start(nursery, gateway(route(forward("a")), endpoints={"a": [A]}))
+    assert "envoy_vhost" not in proxy.metrics()

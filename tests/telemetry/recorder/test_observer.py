@@ -285,11 +285,11 @@ async def test_a_proxy_tells_of_a_retry_and_its_admin_page_shows_it(
         endpoints={"c": [A, B]},
         version="v7",
     )
-    harness = await RunningProxy.start(nursery, snapshot)
-    await harness.upstream(A, behaviour=answer(503))
-    await harness.upstream(B, behaviour=answer(503))
-    assert (await harness.get("/reviews/0")).status == 503
-    admin = Admin(harness.engine, None, lambda: EPOCH + trio.current_time(), lambda: None, lambda _: None, lambda: "")
+    proxy = await RunningProxy.start(nursery, snapshot)
+    await proxy.upstream(A, behaviour=answer(503))
+    await proxy.upstream(B, behaviour=answer(503))
+    assert (await proxy.get("/reviews/0")).status == 503
+    admin = Admin(proxy.engine, None, lambda: EPOCH + trio.current_time(), lambda: None, lambda _: None, lambda: "")
     (found,) = read(admin.requests({"status": "503"}).body)
     assert read(admin.requests({"id": found["id"]}).body) == [found]
     assert found["attempts"] == 3
@@ -301,8 +301,6 @@ async def test_a_proxy_tells_of_a_retry_and_its_admin_page_shows_it(
 
 
 async def test_without_bytes_nothing_is_recorded(nursery: trio.Nursery, autojump_clock: trio.testing.MockClock) -> None:
-    harness = await RunningProxy.start(
-        nursery, gateway(route(DirectResponse(200, "hi"))), limits=ProxyLimits(recorded=0)
-    )
-    assert (await harness.get()).status == 200
-    assert harness.engine.deps.recorder.count == 0
+    proxy = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "hi"))), limits=ProxyLimits(recorded=0))
+    assert (await proxy.get()).status == 200
+    assert proxy.engine.deps.recorder.count == 0

@@ -21,9 +21,9 @@ LAST = "0000270f-0000-4000-8000-000000000000"
 
 
 async def test_a_trace_begins_here_and_the_next_hop_hears_of_it(nursery, autojump_clock) -> None:
-    street = await TracingProxy.open(nursery, tracing(client=True))
-    seen = await street.call({"user-agent": "curl/8"})
-    (span,) = await street.spans()
+    traced = await TracingProxy.open(nursery, tracing(client=True))
+    seen = await traced.call({"user-agent": "curl/8"})
+    (span,) = await traced.spans()
     assert seen["traceparent"] == f"00-{span.trace}-{span.id}-01"
     assert (span.parent, span.kind, span.name, span.service) == ("", "CLIENT", "vh/*", "gw.istio-system")
     assert seen["x-request-id"][14] == "9"
@@ -49,9 +49,9 @@ async def test_a_trace_begins_here_and_the_next_hop_hears_of_it(nursery, autojum
 
 
 async def test_a_trace_that_is_there_goes_on(nursery, autojump_clock) -> None:
-    street = await TracingProxy.open(nursery, tracing(per_ten_thousand=0), "inbound")
-    seen = await street.call({"traceparent": PARENT, "tracestate": "a=1,b=2"})
-    (span,) = await street.spans()
+    traced = await TracingProxy.open(nursery, tracing(per_ten_thousand=0), "inbound")
+    seen = await traced.call({"traceparent": PARENT, "tracestate": "a=1,b=2"})
+    (span,) = await traced.spans()
     assert seen["traceparent"] == f"00-{TRACE}-{span.id}-01"
     assert seen["tracestate"] == "a=1,b=2"
     assert (span.trace, span.parent, span.kind, span.state) == (TRACE, SPAN, "SERVER", "a=1,b=2")
@@ -71,17 +71,17 @@ async def test_a_trace_that_is_there_goes_on(nursery, autojump_clock) -> None:
     ],
 )
 async def test_after_a_malformed_traceparent_a_new_trace_begins(nursery, autojump_clock, wrong) -> None:
-    street = await TracingProxy.open(nursery, tracing())
-    seen = await street.call({"traceparent": wrong, "tracestate": "a=1"})
-    (span,) = await street.spans()
+    traced = await TracingProxy.open(nursery, tracing())
+    seen = await traced.call({"traceparent": wrong, "tracestate": "a=1"})
+    (span,) = await traced.spans()
     assert (span.parent, seen["traceparent"]) == ("", f"00-{span.trace}-{span.id}-01")
     assert span.trace != TRACE
     assert "tracestate" not in seen
 
 
 async def test_a_later_version_may_say_more(nursery, autojump_clock) -> None:
-    street = await TracingProxy.open(nursery, tracing())
-    seen = await street.call({"traceparent": f"cc-{TRACE}-{SPAN}-01-what-the-future-will-be-like"})
+    traced = await TracingProxy.open(nursery, tracing())
+    seen = await traced.call({"traceparent": f"cc-{TRACE}-{SPAN}-01-what-the-future-will-be-like"})
     assert seen["traceparent"].startswith(f"00-{TRACE}-")
 
 
@@ -96,17 +96,17 @@ async def test_a_later_version_may_say_more(nursery, autojump_clock) -> None:
     ],
 )
 async def test_a_trace_that_says_no_goes_on_as_it_came(nursery, autojump_clock, propagation, said) -> None:
-    street = await TracingProxy.open(nursery, tracing(propagation=propagation))
-    seen = await street.call(said)
+    traced = await TracingProxy.open(nursery, tracing(propagation=propagation))
+    seen = await traced.call(said)
     assert {name: value for name, value in seen.items() if "trace" in name or "b3" in name} == said
-    assert await street.spans() == []
+    assert await traced.spans() == []
 
 
 @pytest.mark.parametrize("long_ids", [True, False])
 @pytest.mark.parametrize("propagation", list(Propagation))
 async def test_a_new_trace_that_nobody_is_told_of(nursery, autojump_clock, propagation, long_ids) -> None:
-    street = await TracingProxy.open(nursery, tracing(propagation=propagation, per_ten_thousand=0, long_ids=long_ids))
-    seen = await street.call()
+    traced = await TracingProxy.open(nursery, tracing(propagation=propagation, per_ten_thousand=0, long_ids=long_ids))
+    seen = await traced.call()
     if propagation is not Propagation.B3:
         assert re.fullmatch("00-[0-9a-f]{32}-[0-9a-f]{16}-00", seen["traceparent"])
     if propagation is not Propagation.W3C:
@@ -115,11 +115,11 @@ async def test_a_new_trace_that_nobody_is_told_of(nursery, autojump_clock, propa
 
 
 async def test_b3_by_one_header_or_by_several(nursery, autojump_clock) -> None:
-    street = await TracingProxy.open(nursery, tracing(Form.ZIPKIN, propagation=Propagation.B3, client=True))
-    one = await street.call({"b3": f"{TRACE}-{SPAN}-1", "traceparent": "somebody's"})
-    several = await street.call({"X-B3-TraceId": TRACE[16:], "X-B3-SpanId": SPAN, "x-b3-flags": "1"})
-    none = await street.call()
-    first, second, third = await street.spans()
+    traced = await TracingProxy.open(nursery, tracing(Form.ZIPKIN, propagation=Propagation.B3, client=True))
+    one = await traced.call({"b3": f"{TRACE}-{SPAN}-1", "traceparent": "somebody's"})
+    several = await traced.call({"X-B3-TraceId": TRACE[16:], "X-B3-SpanId": SPAN, "x-b3-flags": "1"})
+    none = await traced.call()
+    first, second, third = await traced.spans()
     assert one["b3"] == f"{TRACE}-{first.id}-1-{SPAN}"
     assert one["traceparent"] == "somebody's"
     assert not any(name.startswith("x-b3") for name in one)
@@ -137,13 +137,13 @@ async def test_b3_by_one_header_or_by_several(nursery, autojump_clock) -> None:
     }
     assert "traceparent" not in none
     assert (len(third.trace), third.kind, third.name, third.service) == (32, "CLIENT", "vh/*", "gw.istio-system")
-    assert street.collector.requests[0].target == b"/api/v2/spans"
+    assert traced.collector.requests[0].target == b"/api/v2/spans"
 
 
 async def test_b3_and_w3c_together(nursery, autojump_clock) -> None:
-    street = await TracingProxy.open(nursery, tracing(propagation=Propagation.B3_AND_W3C, long_ids=False))
-    by_w3c, new = await street.call({"traceparent": PARENT, "tracestate": "a=1"}), await street.call()
-    first, second = await street.spans()
+    traced = await TracingProxy.open(nursery, tracing(propagation=Propagation.B3_AND_W3C, long_ids=False))
+    by_w3c, new = await traced.call({"traceparent": PARENT, "tracestate": "a=1"}), await traced.call()
+    first, second = await traced.spans()
     assert (first.trace, first.parent) == (TRACE, SPAN)
     assert (by_w3c["traceparent"], by_w3c["x-b3-traceid"]) == (f"00-{TRACE}-{first.id}-01", TRACE)
     assert by_w3c["tracestate"] == "a=1"
@@ -152,9 +152,9 @@ async def test_b3_and_w3c_together(nursery, autojump_clock) -> None:
 
 
 async def test_opentelemetry_takes_up_a_trace_that_came_by_b3_alone(nursery, autojump_clock) -> None:
-    street = await TracingProxy.open(nursery, tracing())
-    seen = await street.call({"b3": f"{TRACE}-{SPAN}", "tracestate": "of=nobody"})
-    (span,) = await street.spans()
+    traced = await TracingProxy.open(nursery, tracing())
+    seen = await traced.call({"b3": f"{TRACE}-{SPAN}", "tracestate": "of=nobody"})
+    (span,) = await traced.spans()
     assert (span.trace, span.parent, span.state) == (TRACE, SPAN, "")
     assert (seen["b3"], seen["traceparent"]) == (f"{TRACE}-{span.id}-1-{SPAN}", f"00-{TRACE}-{span.id}-01")
     assert "tracestate" not in seen
@@ -162,9 +162,9 @@ async def test_opentelemetry_takes_up_a_trace_that_came_by_b3_alone(nursery, aut
 
 @pytest.mark.parametrize("wrong", ["nonsense", "0-1", f"{TRACE}-{SPAN}-2", f"{'0' * 32}-{SPAN}-1"])
 async def test_after_malformed_b3_a_new_trace_begins(nursery, autojump_clock, wrong) -> None:
-    street = await TracingProxy.open(nursery, tracing(propagation=Propagation.B3))
-    seen = await street.call({"b3": wrong})
-    (span,) = await street.spans()
+    traced = await TracingProxy.open(nursery, tracing(propagation=Propagation.B3))
+    seen = await traced.call({"b3": wrong})
+    (span,) = await traced.spans()
     assert (span.parent, seen["b3"]) == ("", f"{span.trace}-{span.id}-1")
 
 
@@ -172,79 +172,79 @@ async def test_after_malformed_b3_a_new_trace_begins(nursery, autojump_clock, wr
 
 
 async def test_the_share_is_taken_by_the_requests_id(nursery, autojump_clock) -> None:
-    street = await TracingProxy.open(nursery, tracing(per_ten_thousand=100))
+    traced = await TracingProxy.open(nursery, tracing(per_ten_thousand=100))
     ids = [f"{number:08x}{ID[8:]}" for number in (0, 99, 100, 9_999, 10_000, 10_100)]
-    seen = [await street.call({"x-request-id": each}) for each in ids]
+    seen = [await traced.call({"x-request-id": each}) for each in ids]
     assert [each["x-request-id"][14] for each in seen] == ["9", "9", "4", "4", "9", "4"]
     assert [each["traceparent"][-2:] for each in seen] == ["01", "01", "00", "00", "01", "00"]
-    assert len(await street.spans()) == 3
+    assert len(await traced.spans()) == 3
 
 
 async def test_wishes_and_earlier_decisions(nursery, autojump_clock) -> None:
-    street = await TracingProxy.open(nursery, tracing(per_ten_thousand=0))
-    forced = await street.call({"x-request-id": LAST, "x-envoy-force-trace": "true"})
-    by_client = await street.call({"x-request-id": LAST, "x-client-trace-id": "mine"})
-    decided = await street.call({"x-request-id": LAST.replace("-4", "-9", 1)})
-    await street.call({"x-request-id": "no-uuid", "x-envoy-force-trace": "true"})
+    traced = await TracingProxy.open(nursery, tracing(per_ten_thousand=0))
+    forced = await traced.call({"x-request-id": LAST, "x-envoy-force-trace": "true"})
+    by_client = await traced.call({"x-request-id": LAST, "x-client-trace-id": "mine"})
+    decided = await traced.call({"x-request-id": LAST.replace("-4", "-9", 1)})
+    await traced.call({"x-request-id": "no-uuid", "x-envoy-force-trace": "true"})
     assert [each["x-request-id"][14] for each in (forced, by_client, decided)] == ["a", "b", "9"]
-    spans = await street.spans()
+    spans = await traced.spans()
     assert [each.tags.get("guid:x-client-trace-id") for each in spans] == [None, "mine", None]
 
 
 async def test_what_strangers_say_at_a_gateway(nursery, autojump_clock) -> None:
-    street = await TracingProxy.open(nursery, tracing(per_ten_thousand=0), "gateway")
-    await street.call({"x-request-id": LAST.replace("-4", "-9", 1)})
-    seen = await street.call({"x-envoy-force-trace": "true"})
+    traced = await TracingProxy.open(nursery, tracing(per_ten_thousand=0), "gateway")
+    await traced.call({"x-request-id": LAST.replace("-4", "-9", 1)})
+    seen = await traced.call({"x-envoy-force-trace": "true"})
     assert "x-envoy-force-trace" not in seen
-    assert await street.spans() == []
-    seen = await street.call({"traceparent": PARENT})
+    assert await traced.spans() == []
+    seen = await traced.call({"traceparent": PARENT})
     assert (seen["traceparent"][:36], seen["traceparent"][-3:]) == (PARENT[:36], "-00"), "its trace, and our decision"
-    assert await street.spans() == []
-    await street.call({"traceparent": PARENT, "x-client-trace-id": "mine"})
-    await street.call({"x-client-trace-id": "mine"})
-    assert [each.parent for each in await street.spans()] == [SPAN, ""]
+    assert await traced.spans() == []
+    await traced.call({"traceparent": PARENT, "x-client-trace-id": "mine"})
+    await traced.call({"x-client-trace-id": "mine"})
+    assert [each.parent for each in await traced.spans()] == [SPAN, ""]
 
 
 async def test_b3_is_believed_even_from_strangers(nursery, autojump_clock) -> None:
-    street = await TracingProxy.open(nursery, tracing(propagation=Propagation.B3, per_ten_thousand=0), "gateway")
-    await street.call({"b3": f"{TRACE}-{SPAN}-1"})
-    assert [each.parent for each in await street.spans()] == [SPAN]
+    traced = await TracingProxy.open(nursery, tracing(propagation=Propagation.B3, per_ten_thousand=0), "gateway")
+    await traced.call({"b3": f"{TRACE}-{SPAN}-1"})
+    assert [each.parent for each in await traced.spans()] == [SPAN]
 
 
 async def test_without_the_id_every_trace_is_told_that_does_not_say_no(nursery, autojump_clock) -> None:
-    street = await TracingProxy.open(nursery, tracing(per_ten_thousand=0, by_request_id=False))
-    seen = await street.call({"x-request-id": LAST})
-    await street.call({"traceparent": f"00-{TRACE}-{SPAN}-00"})
+    traced = await TracingProxy.open(nursery, tracing(per_ten_thousand=0, by_request_id=False))
+    seen = await traced.call({"x-request-id": LAST})
+    await traced.call({"traceparent": f"00-{TRACE}-{SPAN}-00"})
     assert seen["x-request-id"] == LAST
-    assert len(await street.spans()) == 1
+    assert len(await traced.spans()) == 1
 
 
 async def test_spans_without_propagation(nursery, autojump_clock) -> None:
-    street = await TracingProxy.open(nursery, tracing(propagates=False))
-    assert "traceparent" not in await street.call()
-    assert (await street.call({"traceparent": PARENT}))["traceparent"] == PARENT
-    assert [each.parent for each in await street.spans()] == ["", SPAN]
+    traced = await TracingProxy.open(nursery, tracing(propagates=False))
+    assert "traceparent" not in await traced.call()
+    assert (await traced.call({"traceparent": PARENT}))["traceparent"] == PARENT
+    assert [each.parent for each in await traced.spans()] == ["", SPAN]
 
 
 async def test_a_proxy_that_does_not_trace_changes_no_header(nursery, autojump_clock) -> None:
-    street = await TracingProxy.open(nursery, None)
+    traced = await TracingProxy.open(nursery, None)
     theirs = {"traceparent": "x", "tracestate": "y", "b3": "z", "x-b3-sampled": "1", "x-request-id": ID}
-    seen = await street.call(theirs)
+    seen = await traced.call(theirs)
     assert theirs.items() <= seen.items()
-    assert "traceparent" not in await street.call()
+    assert "traceparent" not in await traced.call()
 
 
 # A gateway's tries.
 
 
 async def test_every_try_of_a_gateway_has_a_span(nursery, autojump_clock) -> None:
-    street = await TracingProxy.open(nursery, tracing(tries=True), "gateway")
-    street.app.script(answer(503, delay=0.5), answer(200, delay=0.25))
-    assert (await street.ask()).status == 200
-    whole, first, second = await street.spans()
+    traced = await TracingProxy.open(nursery, tracing(tries=True), "gateway")
+    traced.app.script(answer(503, delay=0.5), answer(200, delay=0.25))
+    assert (await traced.ask()).status == 200
+    whole, first, second = await traced.spans()
     assert (whole.kind, whole.parent, first.kind, second.kind) == ("SERVER", "", "CLIENT", "CLIENT")
     assert first.parent == second.parent == whole.id
-    assert [each.headers.get(b"traceparent").decode() for each in street.app.requests] == [
+    assert [each.headers.get(b"traceparent").decode() for each in traced.app.requests] == [
         f"00-{whole.trace}-{first.id}-01",
         f"00-{whole.trace}-{second.id}-01",
     ]
@@ -258,10 +258,10 @@ async def test_every_try_of_a_gateway_has_a_span(nursery, autojump_clock) -> Non
 
 
 async def test_a_try_that_reached_nobody(nursery, autojump_clock) -> None:
-    street = await TracingProxy.open(nursery, tracing(tries=True), "gateway")
-    street.app.stop()
-    assert (await street.ask()).status == 503
-    whole, *tries = await street.spans()
+    traced = await TracingProxy.open(nursery, tracing(tries=True), "gateway")
+    traced.app.stop()
+    assert (await traced.ask()).status == 503
+    whole, *tries = await traced.spans()
     assert (whole.failed, whole.tags["error"], whole.tags["response_flags"]) == (True, "true", "URX,UF")
     assert [each.parent for each in tries] == [whole.id] * 3
     assert [each.tags["http.status_code"] for each in tries] == ["0", "0", "503"]
@@ -269,22 +269,22 @@ async def test_a_try_that_reached_nobody(nursery, autojump_clock) -> None:
 
 
 async def test_an_answer_of_the_gateway_itself_has_no_try(nursery, autojump_clock) -> None:
-    street = await TracingProxy.open(nursery, tracing(tries=True), "gateway", Authorization(allow=()))
-    assert (await street.ask()).status == 403
-    (span,) = await street.spans()
+    traced = await TracingProxy.open(nursery, tracing(tries=True), "gateway", Authorization(allow=()))
+    assert (await traced.ask()).status == 403
+    (span,) = await traced.spans()
     assert (span.tags["http.status_code"], span.failed) == ("403", False)
 
 
 async def test_changing_the_configuration_loses_no_span(nursery, autojump_clock) -> None:
-    street = await TracingProxy.open(nursery, tracing())
-    await street.call()
+    traced = await TracingProxy.open(nursery, tracing())
+    await traced.call()
     changed = tracing_snapshot(tracing(longest_path=2), "outbound")
-    street.rig.apply(attrs.evolve(changed, version="2"))
-    await street.call()
-    assert [each.tags["http.url"] for each in await street.spans()] == [
+    traced.proxy.apply(attrs.evolve(changed, version="2"))
+    await traced.call()
+    assert [each.tags["http.url"] for each in await traced.spans()] == [
         "http://example.com/a?b=c",
         "http://example.com/a",
     ]
-    street.rig.apply(attrs.evolve(tracing_snapshot(None, "outbound"), version="3"))
-    await street.call()
-    assert len(await street.spans()) == 2
+    traced.proxy.apply(attrs.evolve(tracing_snapshot(None, "outbound"), version="3"))
+    await traced.call()
+    assert len(await traced.spans()) == 2

@@ -15,7 +15,6 @@ from meshd.net.http.limits import HttpLimits
 from tests.net.http.heads import REFUSED
 from tests.net.http.servers import GET, Serve, echo, ok
 
-ANSWER = b"HTTP/1.1 200 OK\r\ncontent-length: 13\r\n\r\nGET h /x|0|||"
 POST = b"POST /x HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\n\r\nhello"
 CHUNKED = b"POST /c HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nhel\r\n2\r\nlo\r\n0\r\n\r\n"
 

@@ -47,11 +47,6 @@ def begun(*, client: bool, limits: HttpLimits | None = None) -> H2Codec:
     return codec
 
 
-def literal(fields: list[tuple[bytes, bytes]]) -> bytes:
-    """A header block that changes no table."""
-    return b"".join(b"\0" + bytes([len(name)]) + name + bytes([len(value)]) + value for name, value in fields)
-
-
 def head(stream_id: int, block: bytes = b"\x82\x84\x86\x41\x01h", *, end: bool = True) -> bytes:
     """A HEADERS frame; by default GET / of h."""
     return frame(HEADERS, END_HEADERS | (END_STREAM if end else 0), stream_id, block)

@@ -235,7 +235,7 @@ def cut(wire: bytes, step: int) -> Iterable[bytes]:
     return (wire[at : at + step] for at in range(0, len(wire), step))
 
 
-class Talk:
+class RandomSender:
     """What one side does, at random but always by the rules; the same calls for the library and for our codec."""
 
     def __init__(self, rng: Random, *, client: bool) -> None:
@@ -309,7 +309,7 @@ def by_ours(codec: H2Codec) -> Callable[..., None]:
 def test_a_client_of_theirs_says_the_same_to_both(rng: Random, step: int) -> None:
     theirs, reference, ours = library(client=True), library(client=False), H2Codec(client=False, limits=LIMITS)
     ours.start()
-    talk = Talk(rng, client=True)
+    talk = RandomSender(rng, client=True)
     for _ in range(15):
         talk.step(by_library(theirs, rng))
         wire = theirs.data_to_send()
@@ -327,7 +327,7 @@ def test_both_sides_of_ours_are_understood(rng: Random, step: int) -> None:
     as_server, as_client = library(client=False), library(client=True)
     client.start()
     server.start()
-    asking, answering = Talk(rng, client=True), Talk(rng, client=False)
+    asking, answering = RandomSender(rng, client=True), RandomSender(rng, client=False)
     for _ in range(15):
         asking.step(by_ours(client))
         wire = client.take_output()
@@ -374,7 +374,7 @@ def is_refused(event: Event) -> bool:
 
 def from_client(rng: Random) -> tuple[bytes, h2.connection.H2Connection, H2Codec]:
     """What a client says, and who is to hear it: the library and ours."""
-    theirs, talk = library(client=True), Talk(rng, client=True)
+    theirs, talk = library(client=True), RandomSender(rng, client=True)
     for _ in range(rng.randrange(1, 8)):
         talk.step(by_library(theirs, rng))
     return theirs.data_to_send(), library(client=False), H2Codec(client=False, limits=LIMITS)
@@ -383,7 +383,7 @@ def from_client(rng: Random) -> tuple[bytes, h2.connection.H2Connection, H2Codec
 def from_server(rng: Random) -> tuple[bytes, h2.connection.H2Connection, H2Codec]:
     """What a server says to some requests that both have made."""
     theirs, reference, ours = library(client=False), library(client=True), H2Codec(client=True, limits=LIMITS)
-    talk = Talk(rng, client=False)
+    talk = RandomSender(rng, client=False)
     for stream_id in (1, 3, 5):
         reference.send_headers(stream_id, REQUEST, end_stream=True)
         ours.send_head(ours.next_stream_id(), listed(b"".join(b"%b: %b\r\n" % field for field in REQUEST)), end=True)

@@ -35,7 +35,7 @@ WHERE = ConnectionInfo(Direction.INBOUND, Address("10.0.0.1", 1), Address("10.0.
 
 
 @attrs.define(eq=False)
-class FarPool:
+class RemoteStore:
     """Who counts for all, behind a network that can break."""
 
     delay: float = 0.003
@@ -59,7 +59,7 @@ class FarPool:
 
 
 @attrs.frozen
-class Heard:
+class RunningExchange:
     """A request of a proxy that runs. It is no subclass of ``Exchange``, because a compiled class can have none."""
 
     exchange: Exchange
@@ -75,7 +75,7 @@ class Heard:
 @attrs.define(eq=False)
 class Proxy:
     name: str
-    pool: FarPool
+    pool: RemoteStore
     nursery: trio.Nursery
     limit: Allowance = LIMIT
     passed: list[float] = attrs.field(factory=list)
@@ -89,7 +89,9 @@ class Proxy:
         self.offline_amount = SharedCounter(self.lease_client)
 
     async def request(self, key: bytes = b"") -> bool:
-        exchange = Heard(Exchange(WHERE, RequestHead(b"GET", b"/", b"reviews"), trio.current_time()), self.nursery)
+        exchange = RunningExchange(
+            Exchange(WHERE, RequestHead(b"GET", b"/", b"reviews"), trio.current_time()), self.nursery
+        )
         await self.offline_amount.wait_known(key, exchange)
         self.slowest = max(self.slowest, trio.current_time() - exchange.started)
         if self.offline_amount.left(key, exchange) < 1.0:
@@ -145,7 +147,7 @@ def waits(proxy: Proxy) -> float:
 async def test_four_proxies_with_uneven_load_keep_the_common_limit(
     autojump_clock: MockClock, nursery: trio.Nursery, limit: Allowance, loads: Sequence[float]
 ) -> None:
-    pool = FarPool()
+    pool = RemoteStore()
     proxies = [Proxy(str(number), pool, nursery, limit) for number in range(4)]
     began = trio.current_time()
     await run_load(proxies, loads, 12)
@@ -159,7 +161,7 @@ async def test_four_proxies_with_uneven_load_keep_the_common_limit(
 async def test_below_the_limit_nobody_is_refused_and_hardly_anybody_waits(
     autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
-    pool = FarPool()
+    pool = RemoteStore()
     proxies = [Proxy(str(number), pool, nursery) for number in range(4)]
     began = trio.current_time()
     await run_load(proxies, (25, 10, 3, 2), 20)
@@ -173,14 +175,14 @@ async def test_below_the_limit_nobody_is_refused_and_hardly_anybody_waits(
 async def test_one_after_the_other_exactly_as_many_pass_as_may(
     autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
-    pool = FarPool()
+    pool = RemoteStore()
     slow = attrs.evolve(LIMIT, amount=10, per_second=10 / 3600)
     proxies = [Proxy(str(number), pool, nursery, slow) for number in range(4)]
     assert [await proxies[number % 4].request() for number in range(14)] == [True] * 10 + [False] * 4
 
 
 async def test_what_one_proxy_does_not_use_the_others_get(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
-    pool = FarPool()
+    pool = RemoteStore()
     slow = attrs.evolve(LIMIT, amount=1000, per_second=0.01)
     one, other = Proxy("one", pool, nursery, slow), Proxy("other", pool, nursery, slow)
     assert await one.request()
@@ -189,7 +191,7 @@ async def test_what_one_proxy_does_not_use_the_others_get(autojump_clock: MockCl
 
 
 async def test_a_proxy_that_ends_gives_back_what_it_has(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
-    pool, slow = FarPool(), attrs.evolve(LIMIT, amount=1000, per_second=0.01)
+    pool, slow = RemoteStore(), attrs.evolve(LIMIT, amount=1000, per_second=0.01)
     async with trio.open_nursery() as life:
         one = Proxy("one", pool, life, slow)
         assert await one.request()
@@ -202,7 +204,7 @@ async def test_a_proxy_that_ends_gives_back_what_it_has(autojump_clock: MockCloc
 async def test_without_the_pool_each_goes_on_with_its_share_and_comes_back(
     autojump_clock: MockClock, nursery: trio.Nursery, how: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    pool = FarPool()
+    pool = RemoteStore()
     proxies = [Proxy(str(number), pool, nursery) for number in range(4)]
     loads = (70, 20, 5, 5)
     await run_load(proxies, loads, 5)
@@ -225,7 +227,7 @@ async def test_strangers_make_neither_memory_nor_questions_grow(
     autojump_clock: MockClock, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ledger, "MAX_SHARES", 1000)
-    pool = FarPool()
+    pool = RemoteStore()
     proxy = Proxy("one", pool, nursery)
     for number in range(0, 1500, 100):
         async with trio.open_nursery() as clients:

@@ -30,7 +30,7 @@ BUDGET = Allowance("Quota default/a", 100, period="month")
 
 
 @attrs.define
-class Place:
+class RedisLeases:
     redis: RealRedis
     client: RedisClient
     pool: RedisLeaseStore
@@ -58,17 +58,17 @@ class Place:
 
 
 @pytest.fixture
-async def place(tmp_path: Path, nursery: trio.Nursery) -> AsyncIterator[Place]:
+async def store(tmp_path: Path, nursery: trio.Nursery) -> AsyncIterator[RedisLeases]:
     with RealRedis(tmp_path) as redis:
         async with open_socket_network() as network:
             deps = ClientContext(network, StaticResolver(), Timers(), random.Random(), time.time, client_tls)
             client = RedisClient(read_server(f"127.0.0.1:{redis.port}"), deps)
-            yield Place(redis, client, RedisLeaseStore(client, nursery.start_soon, time.time))
+            yield RedisLeases(redis, client, RedisLeaseStore(client, nursery.start_soon, time.time))
             client.close()
 
 
 @pytest.mark.parametrize("allowance", [BUCKET, BUDGET])
-async def test_no_more_is_lent_than_there_is(place: Place, allowance: Allowance) -> None:
+async def test_no_more_is_lent_than_there_is(store: RedisLeases, allowance: Allowance) -> None:
     """Whoever asks, and however often; what is given back goes to others."""
     allowance = attrs.evolve(allowance, per_second=allowance.per_second and 0.001)
     chance, holds, used = random.Random(1), dict.fromkeys("abcde", 0), dict.fromkeys("abcde", 0)
@@ -80,7 +80,7 @@ async def test_no_more_is_lent_than_there_is(place: Place, allowance: Allowance)
             holds[holder] = 0
         wanted = chance.randint(0, 9)
         fields = {"wanted": wanted, "needed": wanted // 2, "holds": holds[holder], "used": used[holder]}
-        lease = await place.request_leases(allowance, holder, **fields)
+        lease = await store.request_leases(allowance, holder, **fields)
         assert 0 <= lease.granted <= wanted
         holds[holder] += lease.granted
         assert sum(holds.values()) + sum(used.values()) + lease.left == 100
@@ -88,53 +88,53 @@ async def test_no_more_is_lent_than_there_is(place: Place, allowance: Allowance)
     assert lease.holders == 5
 
 
-async def test_a_bucket_flows_off(place: Place) -> None:
-    assert (await place.request_leases(BUCKET, "a", wanted=100, needed=100)).granted == 100
-    empty = await place.request_leases(BUCKET, "b", wanted=1, needed=1)
+async def test_a_bucket_flows_off(store: RedisLeases) -> None:
+    assert (await store.request_leases(BUCKET, "a", wanted=100, needed=100)).granted == 100
+    empty = await store.request_leases(BUCKET, "b", wanted=1, needed=1)
     assert (empty.granted, empty.left) == (0, 0)
     assert 0 < empty.wait <= 0.2
-    assert (await place.request_leases(BUCKET, "a", used=100)).left == 0
-    await place.let_pass(1)
-    assert (await place.request_leases(BUCKET, "b", wanted=100, needed=100)).granted == pytest.approx(10, abs=3)
-    await place.let_pass(60)
-    assert (await place.request_leases(BUCKET, "c", wanted=100, needed=100)).granted == 100
+    assert (await store.request_leases(BUCKET, "a", used=100)).left == 0
+    await store.let_pass(1)
+    assert (await store.request_leases(BUCKET, "b", wanted=100, needed=100)).granted == pytest.approx(10, abs=3)
+    await store.let_pass(60)
+    assert (await store.request_leases(BUCKET, "c", wanted=100, needed=100)).granted == 100
 
 
-async def test_who_is_silent_has_nothing_any_more(place: Place) -> None:
-    lease = await place.request_leases(BUCKET, "a", wanted=60, needed=60)
+async def test_who_is_silent_has_nothing_any_more(store: RedisLeases) -> None:
+    lease = await store.request_leases(BUCKET, "a", wanted=60, needed=60)
     assert lease.lasts == pytest.approx(2.4)
-    assert (await place.request_leases(BUDGET, "a", wanted=60, needed=60)).lasts > 0
-    await place.let_pass(4)
-    assert (await place.request_leases(BUCKET, "b")).left == 100
-    assert (await place.request_leases(BUDGET, "b")).left == 40, "for a budget it may live, and use it"
-    await place.let_pass(3601)
-    assert (await place.request_leases(BUDGET, "b")).left == 40, "what it had counts as used"
+    assert (await store.request_leases(BUDGET, "a", wanted=60, needed=60)).lasts > 0
+    await store.let_pass(4)
+    assert (await store.request_leases(BUCKET, "b")).left == 100
+    assert (await store.request_leases(BUDGET, "b")).left == 40, "for a budget it may live, and use it"
+    await store.let_pass(3601)
+    assert (await store.request_leases(BUDGET, "b")).left == 40, "what it had counts as used"
 
 
-async def test_the_same_word_may_come_twice(place: Place) -> None:
+async def test_the_same_word_may_come_twice(store: RedisLeases) -> None:
     for _ in range(2):
-        assert (await place.request_leases(BUDGET, "a", used=30)).left == 70
-    assert (await place.request_leases(BUDGET, "another", used=50, confirmed=45)).left == 65
+        assert (await store.request_leases(BUDGET, "a", used=30)).left == 70
+    assert (await store.request_leases(BUDGET, "another", used=50, confirmed=45)).left == 65
 
 
-async def test_a_period_ends_for_all_at_once(place: Place, nursery: trio.Nursery) -> None:
+async def test_a_period_ends_for_all_at_once(store: RedisLeases, nursery: trio.Nursery) -> None:
     """By the clock of Redis: another proxy's is wrong."""
-    ahead = RedisLeaseStore(place.client, nursery.start_soon, lambda: time.time() + 40 * 86400)
-    assert (await place.request_leases(BUDGET, "a", wanted=10, needed=10)).left == 90
+    ahead = RedisLeaseStore(store.client, nursery.start_soon, lambda: time.time() + 40 * 86400)
+    assert (await store.request_leases(BUDGET, "a", wanted=10, needed=10)).left == 90
     (lease,) = await ahead.request_leases(BUDGET, [LeaseReport("key", "b")])
     assert lease.left == 90
-    account = (await place.redis_says("KEYS", "meshd:share:{Quota*}"))[0].decode()  # type: ignore[index, union-attr]
-    await place.redis_says("HINCRBY", account, "begun", -40 * 86400)
-    assert (await place.request_leases(BUDGET, "a")).left == 100
+    account = (await store.redis_says("KEYS", "meshd:share:{Quota*}"))[0].decode()  # type: ignore[index, union-attr]
+    await store.redis_says("HINCRBY", account, "begun", -40 * 86400)
+    assert (await store.request_leases(BUDGET, "a")).left == 100
 
 
-async def test_redis_goes_and_comes_back(place: Place) -> None:
-    await place.request_leases(BUDGET, "a", used=30)
-    place.redis.stop()
+async def test_redis_goes_and_comes_back(store: RedisLeases) -> None:
+    await store.request_leases(BUDGET, "a", used=30)
+    store.redis.stop()
     with pytest.raises(LeaseStoreError, match="the Redis at 127"):
-        await place.request_leases(BUDGET, "a", used=31, confirmed=30)
-    place.redis.start()
-    assert (await persist(lambda: place.request_leases(BUDGET, "a", used=31, confirmed=30))).left == 99, (
+        await store.request_leases(BUDGET, "a", used=31, confirmed=30)
+    store.redis.start()
+    assert (await persist(lambda: store.request_leases(BUDGET, "a", used=31, confirmed=30))).left == 99, (
         "it has forgotten the rest"
     )
 

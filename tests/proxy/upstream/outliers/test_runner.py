@@ -25,62 +25,62 @@ def watched(*addresses: str, more: Mapping[str, object] | None = None, **setting
     return gateway(route(forward("c", timeout=1.0)), clusters=clusters, endpoints={"c": addresses})
 
 
-def out(harness: RunningProxy) -> list[str]:
-    hosts = harness.engine.upstreams["c"].hosts.values()
+def out(proxy: RunningProxy) -> list[str]:
+    hosts = proxy.engine.upstreams["c"].hosts.values()
     return [host.name for host in hosts if host.base is None and not host.healthy]
 
 
-async def ask(harness: RunningProxy, count: int) -> list[int]:
+async def ask(proxy: RunningProxy, count: int) -> list[int]:
     """Statuses of requests, one after the other."""
-    return [(await harness.get()).status for _ in range(count)]
+    return [(await proxy.get()).status for _ in range(count)]
 
 
 async def test_traffic_goes_round_a_host_that_fails_until_its_time_is_over(nursery, autojump_clock) -> None:
-    harness = await RunningProxy.start(nursery, watched(A, B, C))
-    broken = await harness.upstream(A, behaviour=answer(500))
+    proxy = await RunningProxy.start(nursery, watched(A, B, C))
+    broken = await proxy.upstream(A, behaviour=answer(500))
     for address in (B, C):
-        await harness.upstream(address)
-    assert (await ask(harness, 30)).count(500) == 2
-    assert out(harness) == [A]
-    assert 'meshd_outlier_ejections_total{cluster="c",reason="consecutive_5xx"} 1' in harness.metrics()
-    assert 'meshd_outlier_ejected_hosts{cluster="c"} 1' in harness.metrics()
+        await proxy.upstream(address)
+    assert (await ask(proxy, 30)).count(500) == 2
+    assert out(proxy) == [A]
+    assert 'meshd_outlier_ejections_total{cluster="c",reason="consecutive_5xx"} 1' in proxy.metrics()
+    assert 'meshd_outlier_ejected_hosts{cluster="c"} 1' in proxy.metrics()
     await trio.sleep(29)
-    assert await ask(harness, 10) == [200] * 10
+    assert await ask(proxy, 10) == [200] * 10
     broken.default = answer()
     await trio.sleep(1.5)
-    assert out(harness) == []
+    assert out(proxy) == []
     before = len(broken.requests)
-    assert await ask(harness, 30) == [200] * 30
+    assert await ask(proxy, 30) == [200] * 30
     assert len(broken.requests) > before
-    assert 'meshd_outlier_ejected_hosts{cluster="c"} 0' in harness.metrics()
+    assert 'meshd_outlier_ejected_hosts{cluster="c"} 0' in proxy.metrics()
 
 
 async def test_when_all_are_out_the_answer_says_so(nursery, autojump_clock) -> None:
-    harness = await RunningProxy.start(nursery, watched(A, B))
-    assert await ask(harness, 5) == [503] * 5
+    proxy = await RunningProxy.start(nursery, watched(A, B))
+    assert await ask(proxy, 5) == [503] * 5
     await trio.sleep(0.5)
-    refused = await harness.get()
+    refused = await proxy.get()
     assert refused.headers.get(b"x-meshd-reason") == b"UH"
-    last = (await harness.logs())[-1]
+    last = (await proxy.logs())[-1]
     assert last["response_flags"] == "UH"
     reason = str(last)
     assert "2 of 2 hosts are ejected: 10.0.0.1:9080 after 2 errors in a row, for 30 s more; 10.0.0.2:9080" in reason
 
 
 async def test_too_few_healthy_hosts_are_no_reason_to_ask_them_alone(nursery, autojump_clock) -> None:
-    harness = await RunningProxy.start(nursery, watched(A, B, min_health_percent=60))
-    await harness.upstream(A, behaviour=answer(500))
-    await harness.upstream(B)
-    statuses = await ask(harness, 40)
-    assert out(harness) == [A]
+    proxy = await RunningProxy.start(nursery, watched(A, B, min_health_percent=60))
+    await proxy.upstream(A, behaviour=answer(500))
+    await proxy.upstream(B)
+    statuses = await ask(proxy, 40)
+    assert out(proxy) == [A]
     assert statuses.count(500) > 10
 
 
 async def test_more_than_may_go_stay_and_are_counted(nursery, autojump_clock) -> None:
-    harness = await RunningProxy.start(nursery, watched(A, B, max_ejection_percent=50))
-    assert await ask(harness, 8) == [503] * 8
-    assert len(out(harness)) == 1
-    assert 'meshd_outlier_ejections_refused_total{cluster="c"} ' in harness.metrics()
+    proxy = await RunningProxy.start(nursery, watched(A, B, max_ejection_percent=50))
+    assert await ask(proxy, 8) == [503] * 8
+    assert len(out(proxy)) == 1
+    assert 'meshd_outlier_ejections_refused_total{cluster="c"} ' in proxy.metrics()
 
 
 GRPC = b"application/grpc"
@@ -97,57 +97,57 @@ GRPC = b"application/grpc"
     ],
 )
 async def test_other_failures_count_too(nursery, autojump_clock, behaviour, settings, kind) -> None:
-    harness = await RunningProxy.start(nursery, watched(A, **settings))
-    await harness.upstream(A, behaviour=behaviour)
+    proxy = await RunningProxy.start(nursery, watched(A, **settings))
+    await proxy.upstream(A, behaviour=behaviour)
     for _ in range(2):
         with contextlib.suppress(ConnectionLost):
-            await harness.client.post(harness.address(), "/s/m", b"x", headers=[(b"content-type", kind)])
-    assert out(harness) == [A]
+            await proxy.client.post(proxy.address(), "/s/m", b"x", headers=[(b"content-type", kind)])
+    assert out(proxy) == [A]
 
 
 async def test_a_gateway_of_bytes_leaves_out_who_cannot_be_reached(nursery, autojump_clock) -> None:
     detection = OutlierDetection(consecutive_5xx=2, max_ejection_percent=100)
     endpoints = {"c": [A, B]}
-    harness = await RunningProxy.start(
+    proxy = await RunningProxy.start(
         nursery, tcp(("c", 1), endpoints=endpoints, more=[cluster("c", outlier_detection=detection)])
     )
-    await harness.upstream(B)
+    await proxy.upstream(B)
     for _ in range(20):
-        connection = await harness.connect()
+        connection = await proxy.connect()
         await trio.testing.wait_all_tasks_blocked()
         connection.close()
-    assert out(harness) == [A]
+    assert out(proxy) == [A]
 
 
 async def test_a_new_configuration_keeps_what_is_known_unless_the_rule_is_another(nursery, autojump_clock) -> None:
-    harness = await RunningProxy.start(nursery, watched(A, B))
-    await harness.upstream(A, behaviour=answer(500))
-    await harness.upstream(B)
-    await ask(harness, 20)
-    assert out(harness) == [A]
-    harness.apply(watched(A, B, C, more={"max_retries": 7}))
-    assert out(harness) == [A]
-    harness.apply(watched(A, B, consecutive_5xx=3))
-    assert out(harness) == []
-    assert 'meshd_outlier_ejected_hosts{cluster="c"} 0' in harness.metrics()
-    counted = sum(host.outcomes.requests for host in harness.engine.upstreams["c"].hosts.values())
-    harness.apply(gateway_to(A, B))
-    assert harness.engine.upstreams["c"].outliers is None
-    assert sum(host.outcomes.requests for host in harness.engine.upstreams["c"].hosts.values()) == counted == 20
+    proxy = await RunningProxy.start(nursery, watched(A, B))
+    await proxy.upstream(A, behaviour=answer(500))
+    await proxy.upstream(B)
+    await ask(proxy, 20)
+    assert out(proxy) == [A]
+    proxy.apply(watched(A, B, C, more={"max_retries": 7}))
+    assert out(proxy) == [A]
+    proxy.apply(watched(A, B, consecutive_5xx=3))
+    assert out(proxy) == []
+    assert 'meshd_outlier_ejected_hosts{cluster="c"} 0' in proxy.metrics()
+    counted = sum(host.outcomes.requests for host in proxy.engine.upstreams["c"].hosts.values())
+    proxy.apply(gateway_to(A, B))
+    assert proxy.engine.upstreams["c"].outliers is None
+    assert sum(host.outcomes.requests for host in proxy.engine.upstreams["c"].hosts.values()) == counted == 20
 
 
 async def test_a_host_with_connections_of_each_client_is_judged_as_one(nursery, autojump_clock) -> None:
-    harness = await RunningProxy.start(nursery, watched(A, more={"proxy_protocol": "V1"}))
-    await ask(harness, 2)
-    assert out(harness) == [A]
+    proxy = await RunningProxy.start(nursery, watched(A, more={"proxy_protocol": "V1"}))
+    await ask(proxy, 2)
+    assert out(proxy) == [A]
 
 
 async def test_addresses_of_a_name_are_hosts_of_their_own(nursery, autojump_clock) -> None:
     snapshot = watched("web.example:9080", more={"discovery": Discovery.DNS})
     resolver = StaticResolver({"web.example": ("10.0.0.1", "10.0.0.2")})
-    harness = await RunningProxy.start(nursery, snapshot, resolver=resolver, limits=ProxyLimits(dns_refresh=5))
-    await harness.upstream(A)
-    assert {*await ask(harness, 20)} == {200, 503}
-    assert out(harness) == [B]
+    proxy = await RunningProxy.start(nursery, snapshot, resolver=resolver, limits=ProxyLimits(dns_refresh=5))
+    await proxy.upstream(A)
+    assert {*await ask(proxy, 20)} == {200, 503}
+    assert out(proxy) == [B]
     await trio.sleep(12)
-    assert out(harness) == [B], "the name was looked up again"
+    assert out(proxy) == [B], "the name was looked up again"
