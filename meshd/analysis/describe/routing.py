@@ -12,13 +12,11 @@ from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.explain.labels import action_text, match_text
 from meshd.analysis.explain.text import fault_texts, retries_text
 from meshd.config.compiler.routes.http import DEFAULT_OUTBOUND_RETRIES
-from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.discovery.workloads import selects
-from meshd.config.model.hosts import MESH, covers, resolve
+from meshd.config.model.hosts import MESH, covers
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
-from meshd.config.model.resource import NamedResource
-from meshd.config.model.routing.rules import gateways_of, virtual_services
+from meshd.config.model.routing.rules import gateways_of, routed_hosts, virtual_services
 from meshd.protocol.snapshot.filters import Fault
 from meshd.protocol.snapshot.matching import describe_route_match
 from meshd.protocol.snapshot.names import parse_cluster_name
@@ -141,7 +139,7 @@ def _gateway_lines(config: MeshConfiguration, service: Service) -> Iterator[Rout
     view = config.view(ProxyAttributes(kind=GATEWAY, namespace=service.namespace))
     for rule in config.mesh.virtual_services:
         gateways = tuple(each for each in gateways_of(rule) if each != MESH)
-        if not gateways or service.host not in _destination_hosts(rule):
+        if not gateways or service.host not in routed_hosts(rule):
             continue
         compiled = (route for gateway in gateways for route in view.routes(rule, 0, gateway))
         rules = dict.fromkeys(
@@ -149,12 +147,6 @@ def _gateway_lines(config: MeshConfiguration, service: Service) -> Iterator[Rout
         )
         hosts = tuple(rule.resource.hosts)
         yield RoutingLine(str(rule), config.places.of(str(rule)), gateways, hosts, tuple(rules)[:MAX_RULES])
-
-
-def _destination_hosts(rule: NamedResource[VirtualService]) -> set[str]:
-    spec = rule.resource
-    routes = (each for some in (spec.http, spec.tls, spec.tcp) for one in some for each in one.route)
-    return {resolve(each.destination.host, rule.namespace) for each in routes}
 
 
 def _leads_to(route: Route, service: Service) -> bool:

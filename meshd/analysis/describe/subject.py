@@ -220,8 +220,7 @@ def describe_service(config: MeshConfiguration, service: Service, nodes: Running
 
 def _target_ports_text(config: MeshConfiguration, service: Service, port: Port) -> str:
     """The application ports behind a service port. Each workload may have its own."""
-    listed = config.mesh.backends.get((service.host, service.namespace), ())
-    app_ports = {each.app_port for number, some in listed if number == port.number for each in some}
+    app_ports = {each.app_port for each in config.mesh.backends_at(service, port.number)}
     return " or ".join(map(str, sorted(app_ports))) or str(port.target)
 
 

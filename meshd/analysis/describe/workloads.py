@@ -98,8 +98,7 @@ def running_gateways(scope: ProxyAttributes, nodes: RunningProxies) -> Iterator[
 
 def backends(config: MeshConfiguration, service: Service) -> tuple[Backend, ...]:
     """The addresses at which callers reach a service, each once."""
-    listed = config.mesh.backends.get((service.host, service.namespace), ())
-    ready = (each for _, some in listed for each in some if not each.unready)
+    ready = (each for each in config.mesh.backends_at(service) if not each.unready)
     return tuple({(each.host, each.port, each.cluster): each for each in ready}.values())
 
 

@@ -296,7 +296,7 @@ class MeshConfiguration:
         service = self.service(cluster, scope)
         if self.complete or service is None or service.source is not Source.WORKLOADS:
             return True
-        if any(backends for _, backends in self.mesh.backends.get((service.host, service.namespace), ())):
+        if self.mesh.backends_at(service):
             return True
         if not service.selector:
             # A ServiceEntry contains its endpoints. Those of a Service may be in other files.

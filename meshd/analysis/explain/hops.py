@@ -280,7 +280,7 @@ def _next_hop(config: MeshConfiguration, last: Hop, cluster: Cluster, service: S
 def _servers(config: MeshConfiguration, last: Hop, cluster: Cluster, service: Service) -> list[Server]:
     """The workloads behind a cluster: those with an address, else those that templates will create."""
     port = service.port(cluster.port)
-    listed = dict(config.mesh.backends.get((service.host, service.namespace), ())).get(cluster.port, ())
+    listed = config.mesh.backends_at(service, cluster.port)
     ejected = {each.endpoint for each in last.decision.ejected if each.by}
     # If all are ejected, the proxy may use any of them again.
     wanted = set(last.decision.endpoints) - ejected or set(last.decision.endpoints)

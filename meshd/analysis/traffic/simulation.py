@@ -29,7 +29,7 @@ from meshd.config.model.hosts import MESH, covers, overlaps, resolve
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.resource import NamedResource, selector_labels
-from meshd.config.model.routing.rules import gateways_of
+from meshd.config.model.routing.rules import destination_hosts, gateways_of
 from meshd.errors import ConfigError
 from meshd.protocol.messages.calls import CallKind
 from meshd.protocol.snapshot.matches import Direction
@@ -127,7 +127,7 @@ class CallConfiguration:
 
     config: MeshConfiguration
     callers: Callers
-    _focused: dict[str, MeshConfiguration] = attrs.field(factory=dict, init=False)
+    _by_cluster: dict[str, MeshConfiguration] = attrs.field(factory=dict, init=False)
     """The configurations without splits, by their cluster."""
 
     @cached_property
@@ -159,8 +159,8 @@ class CallConfiguration:
         hops = _hops(self.plain, proxy, Call.of(method, f"{scheme}://{kind.service}{rest}", options))
         arrived = next((each for each in hops if each.view.mode is Direction.INBOUND), None)
         if arrived is not None and not kind.caller:
-            unproven = attrs.evolve(arrived.call, tls=Tls.PLAINTEXT, alpn=(), sni="", peer="", caller=None)
-            arrived = decide_hop(self.plain, arrived.view, unproven)
+            anonymous = attrs.evolve(arrived.call, tls=Tls.PLAINTEXT, alpn=(), sni="", peer="", caller=None)
+            arrived = decide_hop(self.plain, arrived.view, anonymous)
         # Without a known workload with a sidecar, nothing decides about the call.
         return CallOutcome() if arrived is None else _outcome((arrived,))
 
@@ -173,7 +173,9 @@ class CallConfiguration:
             return _outcome(hops)
         # The calls to the other services of a split have their own kinds.
         shares = [each for each in shares if each.cluster.endswith(f"|{kind.service}")] or shares
-        outcomes = [_outcome((hops[0], *_hops(self._only(each.cluster), proxy, call)[1:])) for each in shares]
+        outcomes = [
+            _outcome((hops[0], *_hops(self._without_splits_to(each.cluster), proxy, call)[1:])) for each in shares
+        ]
         served = next((each for each in outcomes if each.served), None)
         if served is None:
             return outcomes[0]
@@ -182,13 +184,13 @@ class CallConfiguration:
         rules = (*(rule for _, each in refused for rule in each.rules), *served.rules)
         return attrs.evolve(served, failing=min(100.0, served.failing + failing), rules=rules)
 
-    def _only(self, cluster: str) -> MeshConfiguration:
+    def _without_splits_to(self, cluster: str) -> MeshConfiguration:
         """The configuration in which each split with this destination has no other one."""
-        if cluster not in self._focused:
+        if cluster not in self._by_cluster:
             *_, subset, host = f"|{cluster}".split("|")
             rules = tuple(_without_splits(rule, host, subset) for rule in self.config.mesh.virtual_services)
-            self._focused[cluster] = self.config.with_mesh(attrs.evolve(self.config.mesh, virtual_services=rules))
-        return self._focused[cluster]
+            self._by_cluster[cluster] = self.config.with_mesh(attrs.evolve(self.config.mesh, virtual_services=rules))
+        return self._by_cluster[cluster]
 
     def arrived_path(self, kind: CallKind, request: PossibleRequest) -> str:
         """The path of a request after the rewrites of its caller's proxy. A record has the original path.
@@ -343,7 +345,7 @@ def narrow_config(config: MeshConfiguration, callers: Callers, hosts: frozenset[
     """
     mesh = config.mesh
     rules = tuple(rule for rule in mesh.virtual_services if concerns_hosts(rule, hosts))
-    mesh = _with_services(attrs.evolve(mesh, virtual_services=rules), hosts.union(*map(_destination_hosts, rules)))
+    mesh = _with_services(attrs.evolve(mesh, virtual_services=rules), hosts.union(*map(destination_hosts, rules)))
     labels = _workload_labels(config, mesh.services)
     mesh = attrs.evolve(
         mesh, authorization_policies=tuple(each for each in mesh.authorization_policies if _may_apply(each, labels))
@@ -354,17 +356,6 @@ def narrow_config(config: MeshConfiguration, callers: Callers, hosts: frozenset[
 def concerns_hosts(rule: NamedResource[VirtualService], hosts: frozenset[str]) -> bool:
     """Whether a VirtualService may apply to calls to one of these hosts."""
     return any(overlaps(resolve(host, rule.namespace), each) for host in rule.resource.hosts for each in hosts)
-
-
-def _destination_hosts(rule: NamedResource[VirtualService]) -> set[str]:
-    """The hosts to which a VirtualService sends calls."""
-    spec = rule.resource
-    targets = [each.destination for route in spec.http for each in route.route]
-    targets += [each.destination for route in spec.tls for each in route.route]
-    targets += [each.destination for route in spec.tcp for each in route.route]
-    targets += [each.destination for route in spec.http for each in route.mirrors]
-    targets += [route.mirror for route in spec.http if route.mirror is not None]
-    return {resolve(target.host, rule.namespace) for target in targets}
 
 
 def _with_services(mesh: Mesh, hosts: frozenset[str]) -> Mesh:
@@ -405,8 +396,7 @@ def _workload_labels(config: MeshConfiguration, services: Iterable[Service]) -> 
 
 def _service_labels(config: MeshConfiguration, service: Service) -> list[Mapping[str, str]]:
     """The labels of the workloads behind a service."""
-    backends = config.mesh.backends.get((service.host, service.namespace), ())
-    registered = [each.labels for _, group in backends for each in group]
+    registered = [each.labels for each in config.mesh.backends_at(service)]
     return [*(each.labels for each in config.workloads_of(service)), *registered]
 
 

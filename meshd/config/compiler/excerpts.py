@@ -17,12 +17,11 @@ from typing import Any, Final
 import attrs
 
 from meshd.config.compiler.dataflow import MeshDataflow
-from meshd.config.compiler.routes.http import destination_hosts
 from meshd.config.model.discovery.endpoints import index_by_host
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.hosts import DOMAIN, MESH, covers, is_wildcard, overlaps, resolve
 from meshd.config.model.mesh import Mesh
-from meshd.config.model.routing.rules import full_hosts, gateways_of
+from meshd.config.model.routing.rules import destination_hosts, full_hosts, gateways_of
 from meshd.incremental.dataflow import Fields, Updatable
 from meshd.incremental.persistent import changed_keys
 

@@ -343,11 +343,7 @@ class _Patcher:
     def _listener(self, listener: Listener) -> Listener:
         relevant = (each for each in self._patches if each.patch.apply_to in ("LISTENER", "LISTENER_FILTER"))
         new = _apply_changes(listener, _effects(each for each in relevant if self._is_listener(each.patch, listener)))
-        new = attrs.evolve(
-            new,
-            chains=tuple(self._chain(listener, each) for each in new.chains),
-            default_chain=new.default_chain and self._chain(listener, new.default_chain),
-        )
+        new = new.map_chains(lambda chain: self._chain(listener, chain))
         return listener if new == listener else new
 
     def _is_listener(self, patch: Patch, listener: Listener) -> bool:

@@ -208,10 +208,7 @@ def with_chains(snapshot: Snapshot, change: Callable[[Listener, FilterChain], Fi
     """The snapshot with the result of a function for each filter chain."""
 
     def changed(listener: Listener) -> Listener:
-        default = listener.default_chain and change(listener, listener.default_chain)
-        new = attrs.evolve(
-            listener, chains=tuple(change(listener, each) for each in listener.chains), default_chain=default
-        )
+        new = listener.map_chains(lambda chain: change(listener, chain))
         # The encoder recognizes unchanged parts by their identity.
         return listener if new == listener else new
 

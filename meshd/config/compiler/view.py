@@ -45,13 +45,7 @@ from meshd.config.compiler.locality import (
     with_zones,
 )
 from meshd.config.compiler.policies import authn
-from meshd.config.compiler.routes.http import (
-    BoundVirtualService,
-    Destinations,
-    compile_routes,
-    destinations_by_host,
-    source_labels,
-)
+from meshd.config.compiler.routes.http import BoundVirtualService, Destinations, compile_routes, source_labels
 from meshd.config.compiler.routes.matches import MatchContext
 from meshd.config.compiler.routes.missing import KnownService, known_service
 from meshd.config.compiler.tls import plaintext_reason
@@ -85,7 +79,7 @@ from meshd.config.model.hosts import MESH, domains
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
 from meshd.config.model.resource import NamedResource
-from meshd.config.model.routing.rules import DestinationRules
+from meshd.config.model.routing.rules import DestinationRules, destinations_by_host
 from meshd.config.model.routing.scope import AMBIENT_SIDECAR, DEFAULT_EGRESS, SidecarScope, sidecar_of
 from meshd.config.model.settings import settings_for
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup, Zones
@@ -353,8 +347,8 @@ class ProxyView:
         mode = path_normalization(self.config)
         return HttpManager(route_table=table, route_by_port=route_by_port, path_normalization=mode)
 
-    def place(self, rule: NamedResource[VirtualService], port: int, gateway: str = MESH) -> MatchContext:
-        """The place for which a rule is compiled.
+    def match_context(self, rule: NamedResource[VirtualService], port: int, gateway: str = MESH) -> MatchContext:
+        """The context for which a rule is compiled.
 
         It has no labels if the rule reads none, so that proxies can share the result.
         """
@@ -363,7 +357,7 @@ class ProxyView:
 
     def bind(self, rule: NamedResource[VirtualService], port: int, gateway: str = MESH) -> BoundVirtualService:
         """A VirtualService for one port."""
-        return BoundVirtualService(rule, self.place(rule, port, gateway), self.destinations(rule))
+        return BoundVirtualService(rule, self.match_context(rule, port, gateway), self.destinations(rule))
 
     def destinations(self, rule: NamedResource[VirtualService]) -> Destinations:
         """The data about services that a rule needs."""
@@ -408,7 +402,7 @@ class ProxyView:
 
     def routes(self, rule: NamedResource[VirtualService], port: int, gateway: str = MESH) -> tuple[Route, ...]:
         """A VirtualService's routes for one port."""
-        return self.flow.call(compile_routes, rule, self.place(rule, port, gateway), self.destinations(rule))
+        return self.flow.call(compile_routes, rule, self.match_context(rule, port, gateway), self.destinations(rule))
 
     def destination_rules(self, service: Service) -> tuple[NamedResource[DestinationRule], ...]:
         """The DestinationRules for a service."""

@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 import attrs
 
 from meshd.config.compiler.dataflow import MeshDataflow, members_where
-from meshd.config.compiler.routes.http import destination_hosts, source_labels
+from meshd.config.compiler.routes.http import source_labels
 from meshd.config.kinds.networking.proxies import Sidecar
 from meshd.config.model.discovery.endpoints import index_by_host
 from meshd.config.model.discovery.services import Service
@@ -17,7 +17,13 @@ from meshd.config.model.hosts import MESH, is_wildcard, resolve
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.routing.delegates import Rule
-from meshd.config.model.routing.rules import VisibleVirtualService, full_hosts, gateways_of, virtual_services
+from meshd.config.model.routing.rules import (
+    VisibleVirtualService,
+    destination_hosts,
+    full_hosts,
+    gateways_of,
+    virtual_services,
+)
 from meshd.config.model.routing.scope import Egress, Imports, SidecarScope, scope_of
 from meshd.incremental.dataflow import Fields, Updatable
 from meshd.protocol.snapshot.diff import Replacements, find_replacements

@@ -31,7 +31,7 @@ from meshd.config.model.discovery.endpoints import ServiceDiscovery, index_by_ho
 from meshd.config.model.discovery.membership import ProxyServiceIndex
 from meshd.config.model.discovery.networks import Networks
 from meshd.config.model.discovery.services import Service
-from meshd.config.model.discovery.workloads import Backends
+from meshd.config.model.discovery.workloads import Backend, Backends
 from meshd.config.model.gateway_api.conversion import translate
 from meshd.config.model.hosts import is_visible
 from meshd.config.model.mixer.rules import MIXER_POLICY_KINDS, Mixer
@@ -258,6 +258,11 @@ class Mesh:
         candidates = [each for each in self.by_host.get(host, ()) if is_visible(each.export_to, each.namespace, viewer)]
         in_namespace = [each for each in candidates if each.namespace == viewer]
         return next(iter(in_namespace or candidates), None)
+
+    def backends_at(self, service: Service, port: int | None = None) -> list[Backend]:
+        """The backends of a service at one port, or at all. The compiler uses ``backends_of``."""
+        by_port = self.backends.get((service.host, service.namespace), ())
+        return [each for number, backends in by_port if port in (None, number) for each in backends]
 
     def visible_services(self, viewer: str) -> tuple[Service, ...]:
         """The services that a namespace sees, by host, with one service for each host."""

@@ -6,6 +6,7 @@ The names follow Istio: ``virtualInbound`` (15006), ``virtualOutbound`` (15001),
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 import attrs
@@ -245,6 +246,11 @@ class Listener:
         """All filter chains, the default one last."""
         return self.chains if self.default_chain is None else (*self.chains, self.default_chain)
 
+    def map_chains(self, change: Callable[[FilterChain], FilterChain]) -> Listener:
+        """The listener with the result of a function for each filter chain."""
+        default = self.default_chain and change(self.default_chain)
+        return attrs.evolve(self, chains=tuple(map(change, self.chains)), default_chain=default)
+
 
 def with_limits(listener: Listener, limits: HttpOverrides) -> Listener:
     """A listener with the limits of the mesh in its filter chains."""
@@ -257,5 +263,4 @@ def with_limits(listener: Listener, limits: HttpOverrides) -> Listener:
         idle = chain.http.stream_idle_timeout or overrides.stream_idle_timeout or 0.0
         return attrs.evolve(chain, http=attrs.evolve(chain.http, limits=overrides, stream_idle_timeout=idle))
 
-    default = listener.default_chain and limited(listener.default_chain)
-    return attrs.evolve(listener, chains=tuple(map(limited, listener.chains)), default_chain=default)
+    return listener.map_chains(limited)

@@ -133,10 +133,9 @@ def host_workload_labels(context: AnalyzerContext, host: str) -> tuple[list[Mapp
     found: list[Mapping[str, str]] = []
     certain = False
     for service in context.hosts.services(host):
-        for _, backends in context.mesh.backends.get((service.host, service.namespace), ()):
-            running = [backend.labels for backend in backends if backend.labels]
-            found += running
-            certain = certain or bool(running)
+        running = [backend.labels for backend in context.mesh.backends_at(service) if backend.labels]
+        found += running
+        certain = certain or bool(running)
         for workload in context.pods.select(dict(service.selector), service.namespace) if service.selector else ():
             if workload.document is not None and workload.document.kind != "WorkloadEntry":
                 certain = certain or workload.is_pod

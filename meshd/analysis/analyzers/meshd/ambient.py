@@ -21,7 +21,6 @@ from meshd.config.compiler.policies.cross_service import (
 )
 from meshd.config.compiler.policies.selection import applies_to
 from meshd.config.compiler.policies.waypoints import WaypointPolicies, waypoint_caller
-from meshd.config.compiler.routes.http import destination_hosts
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, Level, Problem, warning
 from meshd.config.kinds.registry import NETWORKING
@@ -35,7 +34,7 @@ from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import MESH, is_visible, resolve
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.resource import NamedResource, target_refs
-from meshd.config.model.routing.rules import gateways_of
+from meshd.config.model.routing.rules import destination_hosts, gateways_of
 from meshd.config.model.unsupported.parts import UnsupportedPart
 from meshd.config.yaml.document import Document, Path
 from meshd.protocol.snapshot.filters import AuthorizationRule

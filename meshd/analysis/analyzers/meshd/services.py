@@ -414,5 +414,4 @@ def services_without_endpoints(context: AnalyzerContext) -> Iterable[Finding]:
 def _selects_nothing(context: AnalyzerContext, service: Service) -> bool:
     if not service.selector or not context.workloads.knows(service.namespace):
         return False
-    backends = context.mesh.backends.get((service.host, service.namespace), ())
-    return not context.workloads.of_service(service) and not any(each for _, each in backends)
+    return not context.workloads.of_service(service) and not context.mesh.backends_at(service)

@@ -132,7 +132,7 @@ def conflicting_peer_authentication(
 
 
 def _has_sidecars(context: AnalyzerContext, service: Service) -> bool:
-    found = [each for _, row in context.mesh.backends.get((service.host, service.namespace), ()) for each in row]
+    found = context.mesh.backends_at(service)
     return bool(found) and all(each.mtls for each in found)
 
 

@@ -54,7 +54,7 @@ def target_ports(config: MeshConfiguration, service: Service, number: int) -> fr
     port = service.port(number)
     if port is None:
         return frozenset()
-    backends = dict(config.mesh.backends.get((service.host, service.namespace), ())).get(number, ())
+    backends = config.mesh.backends_at(service, number)
     if backends:
         return frozenset(each.app_port for each in backends)
     if isinstance(port.target, int):

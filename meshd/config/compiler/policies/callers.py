@@ -30,9 +30,9 @@ from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.security import Action
 from meshd.config.model.discovery.services import Service
-from meshd.config.model.hosts import resolve
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.resource import NamedResource
+from meshd.config.model.routing.rules import routed_hosts
 from meshd.config.model.unsupported.parts import REFUSAL_BODY, REFUSAL_STATUS
 from meshd.policy.authz.callers import KnownCaller
 from meshd.protocol.snapshot.cluster import Cluster
@@ -107,11 +107,8 @@ def responds_or_mirrors(rule: NamedResource[VirtualService]) -> bool:
 
 
 def _routes_elsewhere(mesh: Mesh, rule: NamedResource[VirtualService], service: Service) -> bool:
-    spec = rule.resource
-    for destination in (
-        one.destination for routes in (spec.http, spec.tls, spec.tcp) for each in routes for one in each.route
-    ):
-        for other in mesh.by_host.get(resolve(destination.host, rule.namespace), ()):
+    for host in routed_hosts(rule):
+        for other in mesh.by_host.get(host, ()):
             # A Service for one version usually selects some of the same pods.
             is_part = bool(service.selector) and set(service.selector) <= set(other.selector)
             if other.namespace != service.namespace or not (other.host == service.host or is_part):

@@ -27,7 +27,6 @@ from meshd.config.compiler.routes.matches import (
 )
 from meshd.config.compiler.routes.missing import INVALID_REFERENCES, KnownService, missing_reason
 from meshd.config.kinds.fields import Percent as ApiPercent
-from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.networking.virtual_service import (
     Abort,
     CorsPolicy,
@@ -275,7 +274,7 @@ class BoundVirtualService:
     """A VirtualService with the proxy and the port for which it is compiled."""
 
     rule: NamedResource[VirtualService]
-    place: MatchContext
+    match_context: MatchContext
     destinations: Destinations
 
     def host(self, destination: Destination) -> str:
@@ -291,7 +290,9 @@ class BoundVirtualService:
         """The given port, else the only port of the service, else that of the listener."""
         if destination.port and destination.port.number:
             return destination.port.number
-        return dict(self.destinations.ports).get(resolve(destination.host, self.rule.namespace), self.place.port)
+        return dict(self.destinations.ports).get(
+            resolve(destination.host, self.rule.namespace), self.match_context.port
+        )
 
     def missing(self, routed: Iterable[RouteDestination | HTTPRouteDestination]) -> tuple[tuple[str, str], ...]:
         """The clusters of those destinations that do not exist although their hosts do, each with the reason."""
@@ -305,22 +306,6 @@ class BoundVirtualService:
             if reason:
                 found[self.cluster(each)] = reason
         return tuple(found.items())
-
-
-def destinations_by_host(rule: NamedResource[VirtualService]) -> tuple[tuple[str, tuple[Destination, ...]], ...]:
-    """All destinations of a VirtualService, by their full host names, sorted."""
-    spec = rule.resource
-    found = [each.destination for route in spec.http for each in route.route]
-    found += [route.mirror for route in spec.http if route.mirror is not None]
-    found += [each.destination for route in spec.http for each in route.mirrors]
-    found += [each.destination for routes in (spec.tls, spec.tcp) for route in routes for each in route.route]
-    routed = grouped((resolve(each.host, rule.namespace), each) for each in dict.fromkeys(found))
-    return tuple((host, tuple(routed[host])) for host in sorted(routed))
-
-
-def destination_hosts(rule: NamedResource[VirtualService]) -> tuple[str, ...]:
-    """The full names of all hosts to which a VirtualService sends requests, sorted."""
-    return tuple(host for host, _ in destinations_by_host(rule))
 
 
 def source_labels(rule: NamedResource[VirtualService]) -> tuple[str, ...]:
@@ -390,7 +375,7 @@ def _without_cluster(route: Route) -> Route:
 
 
 def _route(http: HTTPRoute, match: HTTPMatchRequest | None, bound: BoundVirtualService) -> Route | None:
-    matched = RouteMatch() if match is None else route_match(match, tokens=bound.place.gateways != (MESH,))
+    matched = RouteMatch() if match is None else route_match(match, tokens=bound.match_context.gateways != (MESH,))
     if matched is None:
         return None
     name = ".".join(part for part in (http.name, match.name if match else "") if part)

@@ -47,7 +47,7 @@ def _proxy(
 
 
 def _applies(bound: BoundVirtualService, match: TLSMatchAttributes | L4MatchAttributes) -> bool:
-    return connection_match_applies(match, bound.rule.namespace, bound.place)
+    return connection_match_applies(match, bound.rule.namespace, bound.match_context)
 
 
 def tls_chains(
@@ -64,8 +64,8 @@ def tls_chains(
     found: dict[FilterChainMatch, FilterChain] = {}
     for bound in rules:
         for match, proxy in tls_routes(bound):
-            where = connection_match(match.sniHosts, match.destinationSubnets or ranges)
-            found.setdefault(where, FilterChain(f"{cluster}-tls-{len(found)}", where, tcp=proxy))
+            chain_match = connection_match(match.sniHosts, match.destinationSubnets or ranges)
+            found.setdefault(chain_match, FilterChain(f"{cluster}-tls-{len(found)}", chain_match, tcp=proxy))
     if not found:
         return (FilterChain(cluster, connection_match(own_names, ranges), tcp=TcpProxy(((cluster, 1),))),)
     return tuple(found.values())
@@ -84,10 +84,10 @@ def tcp_chains(
                 continue
             has_subnets = all(match.destinationSubnets for match in matches)
             subnets = [each for match in matches for each in match.destinationSubnets] if has_subnets else []
-            where = connection_match((), tuple(subnets)) if subnets else anywhere
+            chain_match = connection_match((), tuple(subnets)) if subnets else anywhere
             name = f"{cluster}-tcp-{len(found)}" if subnets else cluster
-            found.setdefault(where, FilterChain(name, where, tcp=_proxy(bound, tcp.route, "tcp", index)))
-            if where == anywhere:
+            found.setdefault(chain_match, FilterChain(name, chain_match, tcp=_proxy(bound, tcp.route, "tcp", index)))
+            if chain_match == anywhere:
                 return tuple(found.values())
     found.setdefault(anywhere, FilterChain(cluster, anywhere, tcp=TcpProxy(((cluster, 1),))))
     return tuple(found.values())

@@ -39,8 +39,7 @@ def with_tracing(listener: Listener, specification: Tracing, operations: tuple[t
         with_operation = attrs.evolve(specification, operation=known.get(each.http.route_table, ""))
         return attrs.evolve(each, http=attrs.evolve(each.http, filters=(with_operation, *each.http.filters)))
 
-    default = chain(listener.default_chain) if listener.default_chain is not None else None
-    return attrs.evolve(listener, chains=tuple(map(chain, listener.chains)), default_chain=default)
+    return listener.map_chains(chain)
 
 
 DEFAULT_SAMPLING_PERCENT: Final = 1.0

@@ -9,7 +9,7 @@ import attrs
 
 from meshd.config.model.patches.effects import Change, Effect, SettingsTranslator, set_fields
 from meshd.config.model.patches.values import Message, Untranslatable
-from meshd.protocol.snapshot.listener import HttpManager, Listener, TcpProxy
+from meshd.protocol.snapshot.listener import FilterChain, Listener, TcpProxy
 
 DISABLED_TIMEOUT: Final = 10 * 365 * 86400.0
 """Seconds for a timeout that Envoy disables with 0, where 0 is the default of meshd."""
@@ -62,15 +62,10 @@ def _socket_option(option: Message) -> tuple[tuple[int, int], int]:
 
 
 def _with_buffer_limit(listener: Listener, limit: int) -> Listener:
-    def changed(http: HttpManager | None) -> HttpManager | None:
-        return http and attrs.evolve(http, buffer_limit=limit)
+    def limited(chain: FilterChain) -> FilterChain:
+        return attrs.evolve(chain, http=chain.http and attrs.evolve(chain.http, buffer_limit=limit))
 
-    default = listener.default_chain
-    return attrs.evolve(
-        listener,
-        chains=tuple(attrs.evolve(each, http=changed(each.http)) for each in listener.chains),
-        default_chain=default and attrs.evolve(default, http=changed(default.http)),
-    )
+    return listener.map_chains(limited)
 
 
 def _read_tcp_proxy(config: Message) -> Iterator[Effect]:

@@ -12,7 +12,7 @@ import attrs
 
 from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.networking.destination_rule import DestinationRule
-from meshd.config.kinds.networking.virtual_service import VirtualService
+from meshd.config.kinds.networking.virtual_service import Destination, VirtualService
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.hosts import MESH, NameIndex, gateway_name, is_visible, is_wildcard, resolve, specificity
@@ -173,3 +173,26 @@ def full_hosts(rule: NamedResource[VirtualService], *, everything: bool) -> tupl
     if not rule.gateway_api:
         hosts = (resolve(host, rule.namespace) for host in hosts)
     return tuple(host for host in hosts if everything or host != "*")
+
+
+def destinations_by_host(rule: NamedResource[VirtualService]) -> tuple[tuple[str, tuple[Destination, ...]], ...]:
+    """All destinations of a VirtualService, by their full host names, sorted."""
+    spec = rule.resource
+    found = [each.destination for route in spec.http for each in route.route]
+    found += [route.mirror for route in spec.http if route.mirror is not None]
+    found += [each.destination for route in spec.http for each in route.mirrors]
+    found += [each.destination for routes in (spec.tls, spec.tcp) for route in routes for each in route.route]
+    routed = grouped((resolve(each.host, rule.namespace), each) for each in dict.fromkeys(found))
+    return tuple((host, tuple(routed[host])) for host in sorted(routed))
+
+
+def destination_hosts(rule: NamedResource[VirtualService]) -> tuple[str, ...]:
+    """The full names of all hosts to which a VirtualService sends requests, sorted."""
+    return tuple(host for host, _ in destinations_by_host(rule))
+
+
+def routed_hosts(rule: NamedResource[VirtualService]) -> set[str]:
+    """The same without the hosts of mirrors."""
+    spec = rule.resource
+    routes = (each for some in (spec.http, spec.tls, spec.tcp) for one in some for each in one.route)
+    return {resolve(each.destination.host, rule.namespace) for each in routes}

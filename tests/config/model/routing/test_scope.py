@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.config.compiler.routes.http import destination_hosts
 from meshd.config.model.discovery.services import Protocol
 from meshd.config.model.mesh import Mesh
-from meshd.config.model.routing.rules import virtual_services
+from meshd.config.model.routing.rules import destination_hosts, virtual_services
 from meshd.config.model.routing.scope import SidecarScope, scope_of, sidecar_of
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import mesh_config, resource
