@@ -69,6 +69,11 @@ def parse_json(data: bytes | str, problem: str = "expected JSON") -> Any:
         raise ConfigError(problem.format(error)) from error
 
 
+def reject_json_constant(name: str) -> None:
+    """A ``parse_constant`` that refuses ``NaN`` and ``Infinity``."""
+    raise ValueError(f"{name} is not valid JSON")
+
+
 def json_object(data: bytes | str) -> dict[str, Any] | None:
     """The object in untrusted JSON; None for any other value, and for invalid JSON."""
     try:

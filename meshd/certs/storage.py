@@ -37,10 +37,10 @@ log = logging.getLogger(__name__)
 IDENTITY = "identity.json"
 JOINED_WITH = "joined-with"
 """The trust bundle that was configured when the identity was issued."""
-MAX_IDENTITY = 1 * MIB
-MAX_NAMES = 64 * KIB
-MAX_MANIFEST = 1 * MIB
-MAX_SECRETS = 16 * MIB
+MAX_IDENTITY_SIZE = 1 * MIB
+MAX_NAMES_SIZE = 64 * KIB
+MAX_MANIFEST_SIZE = 1 * MIB
+MAX_SECRETS_SIZE = 16 * MIB
 MAX_PART = 16 * MIB
 """The same limit as for reading a snapshot (``protocol/snapshot/decoder.py``)."""
 
@@ -92,7 +92,7 @@ class Keystore:
 
     def load_identity(self) -> Identity | None:
         """Return the last stored identity, even if it has expired."""
-        return self._load(IDENTITY, MAX_IDENTITY, _read_identity)
+        return self._load(IDENTITY, MAX_IDENTITY_SIZE, _read_identity)
 
     def save_identity(self, identity: Identity) -> None:
         """Store an identity: key, chain and roots in one file, so that they always match."""
@@ -112,7 +112,7 @@ class Keystore:
 
     def load_compared_names(self) -> bytes:
         """Return what the control plane wants to know about calls; b"" for nothing."""
-        return self._load("compared-names.json", MAX_NAMES, lambda data: data) or b""
+        return self._load("compared-names.json", MAX_NAMES_SIZE, lambda data: data) or b""
 
     def save_compared_names(self, names: bytes) -> None:
         """Store these names, so that a restarted proxy records its calls before a control plane responds."""
@@ -120,7 +120,7 @@ class Keystore:
 
     def load_manifest(self) -> bytes | None:
         """Return the manifest of the last applied configuration."""
-        return self._load("manifest.json", MAX_MANIFEST, lambda data: data)
+        return self._load("manifest.json", MAX_MANIFEST_SIZE, lambda data: data)
 
     def save_manifest(self, manifest: bytes) -> None:
         """Store a manifest, after its parts."""
@@ -172,7 +172,7 @@ class Keystore:
 
     def load_secrets(self) -> dict[str, SecretMaterial]:
         """Gateway certificates by name."""
-        return self._load("secrets.json", MAX_SECRETS, _read_secrets) or {}
+        return self._load("secrets.json", MAX_SECRETS_SIZE, _read_secrets) or {}
 
     def save_secrets(self, secrets: Mapping[str, SecretMaterial]) -> None:
         """Store exactly these gateway certificates."""
@@ -228,7 +228,7 @@ def saved_identity(directory: Path) -> Identity | None:
         OSError: there is no right to read it.
     """
     try:
-        data = files.read(directory / IDENTITY, limit=MAX_IDENTITY)
+        data = files.read(directory / IDENTITY, limit=MAX_IDENTITY_SIZE)
         return None if data is None else _read_identity(data)
     except (ConfigError, IdentityError):
         return None

@@ -35,7 +35,7 @@ CHUNK = 64 * KIB
 """Maximum bytes that one ``receive`` returns (``Connection.receive``)."""
 LOOPBACK = "127.0.0.1"
 RESET = "connection reset by peer"
-BROKEN = "broken pipe"
+PIPE_ERROR = "broken pipe"
 UNRESPONSIVE_AFTER = 12.0
 """Seconds after which a kernel has repeated data often enough."""
 
@@ -228,7 +228,7 @@ class MemoryConnection:
         if self._outgoing.eof_at is not None:
             raise trio.ClosedResourceError("the end of this stream was already sent")
         if self._outgoing.reader_gone:
-            raise ConnectionLost(BROKEN)
+            raise ConnectionLost(PIPE_ERROR)
 
     async def send_eof(self) -> None:
         if self._sending:

@@ -23,7 +23,7 @@ from meshd.errors import ConnectionLost
 from meshd.net.abc import Connection
 from meshd.units import KIB
 
-MAX_HELLO: Final = 16 * KIB
+MAX_HELLO_SIZE: Final = 16 * KIB
 """A longer ClientHello is treated as unknown. Envoy's tls_inspector reads 16 KiB."""
 MAX_RECORD: Final = 16 * KIB + 256
 """RFC 8446, section 5.2: the maximum size of a record."""
@@ -183,7 +183,7 @@ def _read_message(message: bytes) -> SniffResult | None:
     if len(message) < 4:
         return None
     length = message[1] << 16 | message[2] << 8 | message[3]
-    if length > MAX_HELLO:
+    if length > MAX_HELLO_SIZE:
         return OPAQUE
     if len(message) < 4 + length:
         return None

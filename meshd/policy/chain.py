@@ -179,8 +179,8 @@ FILTERS: tuple[FilterRegistration, ...] = (
     FilterRegistration("quota", Quotas, (Lazy("limits.quota", "QuotaFilter"),)),
     FilterRegistration("mixer", MixerRules, (Lazy("mixer.filter", "make_mixer_filter"),)),
     FilterRegistration("adapter", Adapter, (Lazy("adapters.filter", "make_adapter"),)),
-    # Every script can call clearRouteCache().
-    FilterRegistration("lua", LuaScript, (_script(1), _script(0)), reroutes=lambda _script: True),
+    # Side 1 handles responses, and side 0 requests. Every script can call clearRouteCache().
+    FilterRegistration("lua", LuaScript, (_script(side=1), _script(side=0)), reroutes=lambda _script: True),
     FilterRegistration("body-limit", BodyLimit, (_plain_factory(Lazy("body_limit", "BodyLimiter")),)),
     FilterRegistration("ingress-nginx", NginxLocation, (Lazy("nginx.filter", "LocationFilter"),)),
     FilterRegistration("grpc-web", GrpcWeb, (_plain_factory(GrpcWebCalls),)),

@@ -7,7 +7,6 @@ destinations that are this proxy, because such requests would run in an endless 
 
 from __future__ import annotations
 
-import ipaddress
 import math
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -16,6 +15,7 @@ import trio
 
 from meshd.errors import ConfigError, ConnectionLost, ResponseFlag, UpstreamError, no_healthy_upstream_error
 from meshd.net.address import Address, is_loopback
+from meshd.protocol.snapshot.addresses import canonical_ip
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.matches import Direction
 from meshd.proxy.addresses import parse_authority_address
@@ -153,11 +153,10 @@ async def passthrough_host(exchange: ProxyExchange, upstream: PassthroughUpstrea
     if upstream.cluster.captured_port:
         return application_host(upstream, connection, config)
     target = requested_address(exchange, upstream.cluster)
-    try:
-        ip = str(ipaddress.ip_address(target.host))
-    except ValueError:
+    ip = canonical_ip(target.host)
+    if not ip:
         if cause := config.wrong_port_reason(target):
-            raise no_healthy_upstream_error(cause) from None
+            raise no_healthy_upstream_error(cause)
         addresses = await _resolve(exchange, target.host, upstream)
         return resolved_host(upstream, connection, addresses, target.port, config)
     return host_at(upstream, connection, Address(ip, target.port), config)

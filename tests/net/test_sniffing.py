@@ -14,7 +14,7 @@ from meshd.net.sniffing import (
     HTTP10,
     HTTP11,
     MAX_FRAGMENTS,
-    MAX_HELLO,
+    MAX_HELLO_SIZE,
     MAX_LINE,
     OPAQUE,
     PREFACE,
@@ -126,7 +126,7 @@ def test_grease_is_left_out():
         hello(b"", tail=b"x"),
         b"\x01" + vector(3, b"\x03\x03"),
         b"\x02" + vector(3, bytes(40)),
-        b"\x01" + (MAX_HELLO + 1).to_bytes(3) + bytes(100),
+        b"\x01" + (MAX_HELLO_SIZE + 1).to_bytes(3) + bytes(100),
     ],
 )
 def test_what_is_no_proper_hello_is_opaque(message):

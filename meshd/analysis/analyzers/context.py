@@ -38,13 +38,13 @@ def read_no_file(_path: str) -> str:
 class AnalyzerContext:
     """All resources of one analysis.
 
-    ``documents`` are all readable resources. ``refused`` has the keys of those that are invalid: analyzers check them,
+    ``documents`` are all readable resources. ``invalid`` has the keys of those that are invalid: analyzers check them,
     but they are not part of the mesh. ``unreadable_keys`` has resources that exist but could not be read, so no finding
     reports them as missing. ``known_hosts`` exist, although no resource declares them.
     """
 
     _documents: tuple[Document, ...]
-    refused: frozenset[Key] = frozenset()
+    invalid: frozenset[Key] = frozenset()
     unreadable_keys: frozenset[Key] = frozenset()
     known_hosts: frozenset[str] = frozenset()
     now: datetime | None = None
@@ -90,7 +90,7 @@ class AnalyzerContext:
     @cached_property
     def resources(self) -> Resources:
         """The documents, the services and the mesh."""
-        usable = (each for each in self._documents if each.key not in self.refused)
+        usable = (each for each in self._documents if each.key not in self.invalid)
         first = self.first_mesh
         return Resources(self._documents, usable if first is None else first)
 
@@ -146,7 +146,7 @@ class AnalyzerContext:
     @cached_property
     def hosts(self) -> HostIndex:
         """The known hosts, subsets and ports."""
-        return HostIndex(self.resources, self._documents, self.known_hosts, self.refused)
+        return HostIndex(self.resources, self._documents, self.known_hosts, self.invalid)
 
     @cached_property
     def istio_hosts(self) -> IstioHostIndex:

@@ -166,13 +166,13 @@ class HostIndex:
     """The known hosts, subsets and ports."""
 
     def __init__(
-        self, resources: Resources, documents: Iterable[Document], known_hosts: Iterable[str], refused: Collection[Key]
+        self, resources: Resources, documents: Iterable[Document], known_hosts: Iterable[str], invalid: Collection[Key]
     ) -> None:
-        """The hosts of ``documents`` with a key in ``refused`` exist, although the mesh does not have them."""
-        self._resources, self._refused = resources, refused
+        """The hosts of ``documents`` with a key in ``invalid`` exist, although the mesh does not have them."""
+        self._resources, self._invalid = resources, invalid
         self.mesh = resources.mesh
         known = set(known_hosts)
-        for document in (each for each in documents if refused and each.key in refused):
+        for document in (each for each in documents if invalid and each.key in invalid):
             if isinstance(document.resource, KubernetesService):
                 known.add(service_host(document.name, document.namespace))
             elif isinstance(document.resource, ServiceEntry):
@@ -254,7 +254,7 @@ class HostIndex:
             for namespace in namespaces
             for each in index.get((namespace, key))
         )
-        usable = sorted((each for each in found if each.key not in self._refused), key=attrgetter("age_key"))
+        usable = sorted((each for each in found if each.key not in self._invalid), key=attrgetter("age_key"))
         rules = (named_resource(each, config.defaultDestinationRuleExportTo) for each in usable)
         return DestinationRules(self.mesh, rules).find(service, viewer, labels)
 

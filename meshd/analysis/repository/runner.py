@@ -127,8 +127,8 @@ def analyse(request: Request, now: datetime | None = None, registered: tuple[Doc
         unserved += (each for each in _unserved_ingresses(context) if each.origin.file not in variant.borrowed)
         known = set(found)
         found += (each for each in all_findings if each.origin.file not in variant.borrowed and each not in known)
-        by_annotation |= suppressions_from_annotations((*loaded.documents, *loaded.refused))
-        analyzed.update(each.key for each in (*loaded.documents, *loaded.refused) if not each.derived)
+        by_annotation |= suppressions_from_annotations((*loaded.documents, *loaded.invalid))
+        analyzed.update(each.key for each in (*loaded.documents, *loaded.invalid) if not each.derived)
         keys |= analyzed | loaded.unreadable_keys
     # Each document of a template has the same finding.
     found = [
@@ -182,7 +182,7 @@ def _build_context(loaded: LoadedConfig, now: datetime | None, registered: tuple
     )
     context = AnalyzerContext.of(
         documents,
-        invalid=loaded.refused,
+        invalid=loaded.invalid,
         unreadable_keys=loaded.unreadable_keys,
         now=now,
         read_file=read_certificates_and_keys,

@@ -163,7 +163,7 @@ class Authority:
             origin = origin_of(url)
         except ConfigError as error:
             raise AcmeError(INVALID, f"the authority sent an unusable URL: {error}") from error
-        if origin[0] != origin_of(self.url)[0]:
+        if origin.scheme != origin_of(self.url).scheme:
             raise AcmeError(INVALID, "the authority uses both http and https")
         client = self._clients.get(origin)
         if client is None:

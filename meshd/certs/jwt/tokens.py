@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.text import from_base64url, to_base64url
+from meshd.text import from_base64url, reject_json_constant, to_base64url
 
 MAX_TOKEN_SIZE: Final = 16 * 1024
 """The maximum size of a token in bytes. A token with a hundred groups has 4 KiB, and the headers have their own limit."""
@@ -110,7 +110,7 @@ _MAX_DEPTH: Final = 100
 def _members(text: bytes, part: str) -> dict[str, Any]:
     decoded = _decode(text, part)
     try:
-        found = json.loads(decoded.decode(), object_pairs_hook=unique_members, parse_constant=_reject_constant)
+        found = json.loads(decoded.decode(), object_pairs_hook=unique_members, parse_constant=reject_json_constant)
         if b"\\u" in decoded:
             # A single surrogate is not valid text, and no message could contain it.
             json.dumps(found, ensure_ascii=False).encode()
@@ -137,10 +137,6 @@ def unique_members(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     if len(found) != len(pairs):
         raise ValueError("a member occurs twice")
     return found
-
-
-def _reject_constant(name: str) -> None:
-    raise ValueError(f"{name} is not valid JSON")
 
 
 def _check_types(claims: Mapping[str, Any]) -> None:

@@ -26,7 +26,7 @@ REJECTION_TIMEOUT = 1 * SECONDS
 """After a TLS 1.3 handshake the server may still reject our certificate. If it sends nothing within this time, it has
 accepted it."""
 MAX_HANDSHAKE_SIZE: Final = 256 * 1024
-"""The highest number of bytes from the server during a handshake."""
+"""Maximum number of bytes from the server during a handshake."""
 
 _ALERT = 21
 _CERTIFICATE_REQUEST = 13

@@ -74,7 +74,7 @@ class Keyring(Protocol):
         Each token is cached for half of its lifetime.
 
         Args:
-            entry: One of ``held.entries`` that matches the caller's process.
+            entry: One of ``snapshot.entries`` that matches the caller's process.
             audiences: One or more.
 
         Raises:

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 T = TypeVar("T", bound=x509.ExtensionType)
 
 MAX_CHAIN = 8
-"""The highest number of certificates in a chain, including the leaf (x509pop of SPIRE: 4 intermediates; plug-in CAs add
+"""Maximum number of certificates in a chain, including the leaf (x509pop of SPIRE: 4 intermediates; plug-in CAs add
 some)."""
 MAX_REQUEST = 1024 * 1024
 

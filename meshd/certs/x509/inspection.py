@@ -152,7 +152,7 @@ def _time(seconds: float) -> str:
 
 
 MAX_FILE_SIZE: Final = 1024 * 1024
-"""The highest number of bytes in a file. All trusted roots of an operating system have a quarter of it."""
+"""Maximum number of bytes in a file. All trusted roots of an operating system have a quarter of it."""
 
 _BEGIN = "-----BEGIN "
 _BLOCK = re.compile(r"-----BEGIN ([A-Z0-9 ]{1,64})-----((?:(?!-----BEGIN ).)*?)-----END \1-----", re.DOTALL)

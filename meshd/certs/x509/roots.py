@@ -19,9 +19,9 @@ from meshd.certs.x509.parser import CertificateSummary
 from meshd.errors import IdentityError
 
 MAX_ROOTS = 32
-"""The highest number of roots in a bundle. A rotation needs two, and a federation some more."""
+"""Maximum number of roots in a bundle. A rotation needs two, and a federation some more."""
 MAX_PEM = 256 * 1024
-"""The highest number of bytes in a PEM text."""
+"""Maximum number of bytes in a PEM text."""
 
 _BLOCK = re.compile(r"-----BEGIN CERTIFICATE-----([A-Za-z0-9+/=\s]+)-----END CERTIFICATE-----")
 _PIN = re.compile(r"sha256:[0-9a-f]{64}")

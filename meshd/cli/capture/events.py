@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import os
 from contextlib import closing
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
 from meshd.app.control.kubernetes.store import server_for_url
 from meshd.app.process.runtime import open_dependencies
+from meshd.certs.spiffe.svid import utc_text
 from meshd.cli.clients.runner import run_async
 from meshd.errors import StartError
 
@@ -33,7 +33,7 @@ def find_pod_name(uid: str, logs: Path = POD_LOGS) -> tuple[str, str]:
 
 def failure_event(namespace: str, name: str, uid: str, reason: str, now: float) -> dict[str, Any]:
     """Return the Event. ``now``: seconds since 1970."""
-    timestamp = datetime.fromtimestamp(now, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    timestamp = utc_text(now)
     return {
         "metadata": {"generateName": f"{COMPONENT}-"},
         "involvedObject": {"apiVersion": "v1", "kind": "Pod", "namespace": namespace, "name": name, "uid": uid},

@@ -25,7 +25,7 @@ DEFAULT_DOMAIN = "cluster.local"
 
 
 def ban(state: Path | None, request: BanRequest, control: str = "") -> BanRow:
-    """Ban an identity, node or certificate; see ``Banning.ban``.
+    """Ban an identity, node or certificate.
 
     Raises:
         StartError: the control plane has no state here, or the ban is not possible.

@@ -135,7 +135,7 @@ def _shift_entry(entry: Entry, lines: int) -> Entry:
         entry,
         document=document(entry.document),
         findings=tuple(attrs.evolve(each, origin=origin(each.origin)) for each in entry.findings),
-        refused=document(entry.refused),
+        invalid=document(entry.invalid),
         readable=document(entry.readable),
         stand_in=document(entry.stand_in),
     )

@@ -28,13 +28,13 @@ class LoadedConfig:
     """The configuration of the paths.
 
     ``documents`` are the valid resources, in the order of their keys. ``findings`` are all findings, errors first.
-    ``refused`` are resources that are not valid, without their content where it could not be read. ``unreadable_keys`` are
+    ``invalid`` are resources that are not valid, without their content where it could not be read. ``unreadable_keys`` are
     resources of which only the name is known. ``files`` is the number of texts that were read.
     """
 
     documents: tuple[Document, ...] = ()
     findings: tuple[Finding, ...] = ()
-    refused: tuple[Document, ...] = ()
+    invalid: tuple[Document, ...] = ()
     unreadable_keys: frozenset[Key] = frozenset()
     files: int = 0
     expected: frozenset[Key] = frozenset()
@@ -119,7 +119,7 @@ def _merge(entries: Sequence[Entry], findings: Iterable[Finding]) -> LoadedConfi
     """Each resource once, in its newest API version. An invalid version counts only if there is no valid one."""
     merged = combine_sources([apply_source_set({}, SourceSet("offline", tuple(entries), tuple(findings)))])
     valid = {document.key for document in merged.documents if not document.stands_in}
-    refused = {entry.refused.key: entry.readable or entry.refused for entry in entries if entry.refused is not None}
+    refused = {entry.invalid.key: entry.readable or entry.invalid for entry in entries if entry.invalid is not None}
     invalid = {entry.key for entry in entries if entry.key is not None and entry.document is None}
     return LoadedConfig(
         tuple(merged.documents),

@@ -44,7 +44,7 @@ class Entry:
     rank: float = GENERATED_RANK
     """The priority if an object exists twice: ``GENERATED_RANK``, ``REGISTRY_RANK``, ``OPERATOR_RANK``, or more."""
     file: str = ""
-    refused: Document | None = None
+    invalid: Document | None = None
     """The document if it violates a rule; without its resource if that could not be read."""
     readable: Document | None = None
     """For an object with unknown fields, the object as Istio would read it. It is only for analyses and is never in

@@ -28,7 +28,7 @@ from meshd.config.kinds.security import (
 )
 from meshd.config.validation import fields, selectors
 from meshd.config.yaml.document import Document, Path
-from meshd.policy.jwt.tokens import rule_token_locations
+from meshd.policy.jwt.tokens import LocationKey, rule_token_locations
 from meshd.protocol.snapshot.filters import TokenRule
 
 MAX_URI_LENGTH = 2048
@@ -82,7 +82,7 @@ def _check_shared_locations(rules: Sequence[JWTRule], path: Path) -> Iterator[Pr
             yield no_effect((*path, index), reason)
 
 
-def _token_locations(rule: JWTRule) -> frozenset[tuple[int, str, str]]:
+def _token_locations(rule: JWTRule) -> frozenset[LocationKey]:
     """The places where a request can have the token of a rule."""
     headers = tuple((header.name.lower(), header.prefix) for header in rule.fromHeaders)
     return frozenset(

@@ -240,7 +240,7 @@ def _valid_versions(before: Versions, entries: Iterable[Entry], found: SourceSet
 
 def _restore_entry(entry: Entry) -> Entry:
     """Return an entry of a copy. It was valid before, so rules that a newer release has added do not remove it."""
-    refused = entry.refused
+    refused = entry.invalid
     if entry.document is None and refused is not None and refused.resource is not None:
         return attrs.evolve(entry, document=refused)
     return entry

@@ -20,6 +20,7 @@ from cattrs.errors import AttributeValidationNote, BaseValidationError, Iterable
 from cattrs.gen import make_dict_structure_fn, override
 
 from meshd.errors import ConfigError
+from meshd.text import reject_json_constant
 
 T = TypeVar("T")
 
@@ -40,7 +41,7 @@ def decode_json(data: bytes, kind: type[T]) -> T:
         ConfigError: the text has another structure; the path names the wrong value.
     """
     try:
-        plain = json.loads(data, parse_constant=_reject_constant)
+        plain = json.loads(data, parse_constant=reject_json_constant)
     except (ValueError, RecursionError) as error:
         raise ConfigError("expected JSON") from error
     try:
@@ -48,10 +49,6 @@ def decode_json(data: bytes, kind: type[T]) -> T:
     except (BaseValidationError, _WrongType) as error:
         path, message = next(_problems(error, ""))
         raise ConfigError(message, path=path.lstrip(".")) from error
-
-
-def _reject_constant(name: str) -> None:
-    raise ValueError(f"{name} is not valid JSON")
 
 
 def _problems(error: BaseException, path: str) -> Iterator[tuple[str, str]]:

@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 from urllib.parse import urljoin, urlsplit
 
 import attrs
@@ -76,8 +76,16 @@ def _check_headers(_: object, __: object, headers: tuple[tuple[str, str], ...]) 
             raise ConfigError(f"cannot send the header {name}: its value has a line break or is not ASCII")
 
 
-def origin_of(url: str) -> tuple[str, str, int]:
-    """The scheme, host and port of a URL.
+class UrlOrigin(NamedTuple):
+    """The server of a URL (RFC 6454)."""
+
+    scheme: str
+    host: str
+    port: int
+
+
+def origin_of(url: str) -> UrlOrigin:
+    """The origin of a URL.
 
     Raises:
         ConfigError: the text is not a usable URL. The error does not repeat a password.
@@ -92,7 +100,7 @@ def origin_of(url: str) -> tuple[str, str, int]:
         raise ConfigError(f"{shown} is not a URL of a service; expected https://HOST[:PORT]/PATH")
     if parts.username is not None:
         raise ConfigError(f"the URL of {shown} contains a user; send the credentials in a header instead")
-    return parts.scheme, parts.hostname, port
+    return UrlOrigin(parts.scheme, parts.hostname, port)
 
 
 def _check_url(_: object, __: object, url: str) -> None:

@@ -49,7 +49,7 @@ MAX_UNSENT_OUTPUT: Final = 4 * KIB
 """Maximum bytes of OpenSSL's responses while this side only receives: more than 50 key updates."""
 MAX_OVERHEAD: Final = MAX_UNSENT_OUTPUT + 1 * KIB
 """Maximum bytes that encryption adds to a message of a few records, including earlier responses."""
-MAX_HELD_TICKETS: Final = 1 * KIB
+MAX_HELD_TICKETS_SIZE: Final = 1 * KIB
 """Maximum bytes of session tickets that wait for the first response. They count towards ``MAX_UNSENT_OUTPUT``."""
 CLOSE_NOTIFY_TIMEOUT: Final = 1 * SECONDS
 """Maximum seconds to send close_notify or an alert to a peer that does not read, before the connection is closed."""
@@ -355,7 +355,9 @@ class TlsConnection:
         unsent: int = self._outgoing.pending
         # With TLS 1.3, the last output of a server contains only tickets. A client that has sent nothing more gets them
         # at once: with Nagle's algorithm, it would wait for the delayed acknowledgement of its last packet.
-        holds = server_side and self._unread and unsent <= MAX_HELD_TICKETS and self.ssl_object.version() == "TLSv1.3"
+        holds = (
+            server_side and self._unread and unsent <= MAX_HELD_TICKETS_SIZE and self.ssl_object.version() == "TLSv1.3"
+        )
         if unsent and not holds:
             await self._send_output()
 

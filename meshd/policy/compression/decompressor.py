@@ -18,7 +18,7 @@ from meshd.protocol.snapshot.filters import ResponseDecompression
 from meshd.request.exchange import Exchange, Next, Response
 
 CHUNK_SIZE: Final = 64 * 1024
-"""The most bytes that are decompressed at once."""
+"""Maximum number of bytes that are decompressed at once."""
 _GZIP: Final = b"gzip"
 
 

@@ -42,7 +42,7 @@ GZIP: Final = "gzip"
 ZSTD: Final = "zstd"
 BROTLI: Final = "br"
 CHUNK_SIZE: Final = 16 * 1024
-"""The most bytes that are compressed at once. This takes less than a millisecond on most machines."""
+"""Maximum number of bytes that are compressed at once. This takes less than a millisecond on most machines."""
 MAX_CONCURRENT_RESPONSES: Final[Mapping[str, int]] = {ZSTD: 100, BROTLI: 100, GZIP: 1000}
 """The maximum number of responses that a process compresses at the same time. Each needs 0.4 MB for zstd, about
 1 MB for Brotli, and 70 KB for gzip. Further responses use the other algorithm, or are not compressed."""

@@ -25,7 +25,7 @@ from meshd.policy.ext_authz.result import Verdict, edit_headers, edit_request
 from meshd.policy.metadata import compile_metadata_match
 from meshd.protocol.snapshot.filters import CustomMatch, ExternalAuthorization
 from meshd.protocol.snapshot.matches import Recorder, Step
-from meshd.protocol.snapshot.route import Forward
+from meshd.protocol.snapshot.route import first_cluster
 from meshd.request.exchange import (
     TOO_LARGE,
     ConnectionInfo,
@@ -115,7 +115,7 @@ class ExternalAuthorizer:
             if held:
                 body, partial = held[: specification.max_body_size], len(held) > specification.max_body_size
         answer = await exchange.send_subrequest(self._protocol.make_request(exchange, body, partial=partial))
-        found = self._apply(exchange, answer, self._rules.because(rule))
+        found = self._apply(exchange, answer, self._rules.reason_prefix(rule))
         if isinstance(found, Reply):
             return found
         response = await next(exchange)
@@ -216,7 +216,7 @@ class CustomRules:
             return None
         return self._find(subject)
 
-    def because(self, rule: Rule | None) -> str:
+    def reason_prefix(self, rule: Rule | None) -> str:
         """The beginning of a reason."""
         cause = self._specification.resource if rule is None else f"{rule.policy} rule {rule.index}"
         return f"external authorizer {self._specification.provider} (called because of {cause})"
@@ -282,10 +282,7 @@ class Counters:
 
     def count(self, outcome: str, exchange: Exchange) -> None:
         """Count a request with this outcome."""
-        route = exchange.route
-        action = route.action if route is not None else None
-        cluster = action.clusters[0].cluster if isinstance(action, Forward) else ""
-        self._families[outcome].labels(cluster).inc()
+        self._families[outcome].labels(first_cluster(exchange.route)).inc()
 
 
 # External authorization of TCP connections.
@@ -317,7 +314,7 @@ class ConnectionAuthorizer:
         from meshd.policy.ext_authz.grpc import GrpcAuthorizer
 
         protocol = GrpcAuthorizer(specification, self._clock)
-        authorizer = self._rules.because(rule)
+        authorizer = self._rules.reason_prefix(rule)
         try:
             verdict = protocol.verdict(None, await send_subrequest(protocol.make_connection_request(connection)))
         except ValueError as error:

@@ -20,6 +20,7 @@ from meshd.errors import ConfigError
 from meshd.net.http.headers import Headers, NameGroups, RequestHead, ResponseHead
 from meshd.protocol.snapshot.matches import HeaderOperations
 from meshd.protocol.snapshot.matching import compile_header
+from meshd.protocol.snapshot.names import is_editable_header
 from meshd.request.exchange import Exchange, Reply
 from meshd.telemetry.logs.operators import HEADER_OPERATORS, Value, parse_format
 
@@ -130,7 +131,7 @@ class _Edits:
 
     def __init__(self, operations: HeaderOperations, *, request: bool) -> None:
         self.host: Callable[[Exchange], bytes] | None = None
-        removed = [name.lower().encode() for name in operations.remove if _is_editable(name)]
+        removed = [name.lower().encode() for name in operations.remove if is_editable_header(name)]
         static: list[tuple[bytes, bytes]] = []
         dynamic: list[tuple[bool, bytes, Callable[[Exchange], bytes]]] = []
         for name, template in _compile_items(operations.set):
@@ -138,7 +139,7 @@ class _Edits:
                 if isinstance(template, bytes):
                     check_host(template.decode())
                 self.host = _constant(template) if isinstance(template, bytes) else template
-            elif not _is_editable(name):
+            elif not is_editable_header(name):
                 continue
             elif not isinstance(template, bytes):
                 dynamic.append((True, name.encode(), template))
@@ -149,7 +150,7 @@ class _Edits:
         self._conditional = tuple(_conditional_edits(operations))
         late = {name for _, name, _ in self._conditional}
         for name, template in _compile_items(operations.add):
-            if not _is_editable(name):
+            if not is_editable_header(name):
                 continue
             if not isinstance(template, bytes):
                 dynamic.append((False, name.encode(), template))
@@ -202,7 +203,7 @@ def _conditional_edits(operations: HeaderOperations) -> Iterator[tuple[bool, byt
     """The changes with a condition, each with whether it needs the header to be present."""
     for present, lines in ((True, operations.set_if_present), (False, operations.add_if_absent)):
         for name, template in _compile_items(lines):
-            if _is_editable(name):
+            if is_editable_header(name):
                 yield present, name.encode(), _constant(template) if isinstance(template, bytes) else template
 
 
@@ -220,10 +221,6 @@ def _compile_items(items: tuple[tuple[str, str], ...]) -> Iterator[tuple[str, by
         if not _TOKEN.fullmatch(name.removeprefix(":")):
             raise ConfigError(f"{written!r} is not a valid header name")
         yield name, _template(name, value)
-
-
-def _is_editable(name: str) -> bool:
-    return not name.startswith(":") and name.lower() != "host"
 
 
 def _template(name: str, value: str) -> bytes | Callable[[Exchange], bytes]:

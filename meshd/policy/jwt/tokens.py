@@ -7,8 +7,8 @@ because the application might use the other one.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any, Final, NamedTuple
 
 from meshd.certs.jwt.tokens import BadToken
 from meshd.net.http.headers import RequestHead
@@ -20,6 +20,17 @@ PARAMETER: Final = "access_token"
 
 ReadToken = Callable[[RequestHead], bytes | None]
 RemoveToken = Callable[[RequestHead], None]
+
+
+IN_HEADER, IN_PARAMETER, IN_COOKIE = range(3)
+
+
+class LocationKey(NamedTuple):
+    """A header, parameter or cookie, and the text before the token."""
+
+    kind: int
+    name: str
+    prefix: str = ""
 
 
 class TokenLocation:
@@ -64,7 +75,7 @@ def token_locations(rules: Sequence[tuple[TokenRule, Any]]) -> tuple[TokenLocati
     Args:
         rules: Each rule with the object that its places get in ``rules``.
     """
-    found: dict[tuple[int, str, str], TokenLocation] = {}
+    found: dict[LocationKey, TokenLocation] = {}
     for index, key in used_token_locations([rule for rule, _ in rules]):
         kind, name, prefix = key
         location = found.get(key)
@@ -72,12 +83,13 @@ def token_locations(rules: Sequence[tuple[TokenRule, Any]]) -> tuple[TokenLocati
             location = found[key] = TokenLocation(name, prefix, _KINDS[kind])
         location.rules.append(rules[index][1])
     for (kind, name, prefix), location in found.items():
-        longer = [key[2] for key in found if key[:2] == (kind, name) and key[2] != prefix and key[2].startswith(prefix)]
+        prefixes = (key.prefix for key in found if (key.kind, key.name) == (kind, name))
+        longer = [each for each in prefixes if each != prefix and each.startswith(prefix)]
         location.others = tuple(each.lower().encode() for each in longer)
     return tuple(found[key] for key in sorted(found))
 
 
-def used_token_locations(rules: Sequence[TokenRule]) -> Iterator[tuple[int, tuple[int, str, str]]]:
+def used_token_locations(rules: Sequence[TokenRule]) -> Iterator[tuple[int, LocationKey]]:
     """The places of all rules, each with the index of its rule.
 
     The places of a required rule contain only its tokens, so an optional rule does not use them.
@@ -89,17 +101,14 @@ def used_token_locations(rules: Sequence[TokenRule]) -> Iterator[tuple[int, tupl
                 yield index, key
 
 
-def rule_token_locations(rule: TokenRule) -> Iterable[tuple[int, str, str]]:
-    """The places of a rule.
-
-    Each has a number (0 for a header, 1 for a parameter, 2 for a cookie), the name, and the text before the token.
-    """
+def rule_token_locations(rule: TokenRule) -> Iterable[LocationKey]:
+    """The places of a rule."""
     headers, parameters = rule.headers, rule.parameters
     if not headers and not parameters and not rule.cookies:
         headers, parameters = (BEARER,), (PARAMETER,)
-    yield from ((0, name, prefix) for name, prefix in headers)
-    yield from ((1, name, "") for name in parameters)
-    yield from ((2, name, "") for name in rule.cookies)
+    yield from (LocationKey(IN_HEADER, name, prefix) for name, prefix in headers)
+    yield from (LocationKey(IN_PARAMETER, name) for name in parameters)
+    yield from (LocationKey(IN_COOKIE, name) for name in rule.cookies)
 
 
 def _header(name: bytes) -> tuple[ReadToken, RemoveToken]:
@@ -136,4 +145,4 @@ def _cookie(name: bytes) -> tuple[ReadToken, RemoveToken]:
     return read, keep
 
 
-_KINDS: Final[Mapping[int, Callable[[bytes], tuple[ReadToken, RemoveToken]]]] = {0: _header, 1: _parameter, 2: _cookie}
+_KINDS: Final = {IN_HEADER: _header, IN_PARAMETER: _parameter, IN_COOKIE: _cookie}

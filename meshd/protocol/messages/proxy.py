@@ -37,7 +37,7 @@ from meshd.units import KIB
 MAX_MESSAGE = 64 * KIB
 """The maximum size in bytes of all messages except those with certificates for many names."""
 MAX_LABELS = 64
-"""The most labels that a proxy can register."""
+"""Maximum number of labels that a proxy can register."""
 MAX_CONTAINER_PORTS = 128
 MAX_SITES = 32
 """The maximum number of hosts that one container publishes."""

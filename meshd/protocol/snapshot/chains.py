@@ -14,6 +14,7 @@ from typing import Final
 
 import attrs
 
+from meshd.protocol.snapshot.addresses import canonical_ip
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener
 from meshd.protocol.snapshot.matches import Direction, Recorder, Step
 
@@ -54,12 +55,7 @@ def is_any_address(host: str) -> bool:
 
 def same_ip(one: str, other: str) -> bool:
     """Tell whether two IP literals mean the same address, even if they are written differently."""
-    if one == other:
-        return True
-    try:
-        return ipaddress.ip_address(one) == ipaddress.ip_address(other)
-    except ValueError:
-        return False
+    return one == other or canonical_ip(one) == canonical_ip(other) != ""
 
 
 @attrs.frozen

@@ -46,3 +46,8 @@ def cluster_text(name: str) -> str:
     if found.direction == "inbound":
         return f"the application at port {found.port}"
     return f"{found.host} port {found.port}{f', subset {found.subset}' if found.subset else ''}"
+
+
+def is_editable_header(name: str) -> bool:
+    """Request line and host are not normal headers: Envoy rejects changes of them."""
+    return not name.startswith(":") and name.lower() != "host"

@@ -27,7 +27,7 @@ from meshd.protocol.snapshot.formats import FORMAT
 from meshd.protocol.snapshot.listener import FilterChain, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.merkle import canonical, digest
-from meshd.protocol.snapshot.packs import DIGESTS_PER_LIST, MAX_PACK, PLACES, EntryType, Pack, key_of, place_of
+from meshd.protocol.snapshot.packs import DIGESTS_PER_LIST, MAX_PACK_SIZE, PLACES, EntryType, Pack, key_of, place_of
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import RouteTable, VirtualHost
 
@@ -249,8 +249,8 @@ class _Change:
         if not lines:
             return None
         content = b"\n".join([b"", *sorted(lines)])
-        if len(content) > MAX_PACK:
-            raise ConfigError(f"some services need more than {MAX_PACK} bytes together: hide them with a Sidecar")
+        if len(content) > MAX_PACK_SIZE:
+            raise ConfigError(f"some services need more than {MAX_PACK_SIZE} bytes together: hide them with a Sidecar")
         name = digest(content)
         # Most changes give the same pack for all groups of proxies.
         found: Pack = self._memo.last(("pack", name)) or Pack(name, zlib.compress(content, COMPRESSION_LEVEL))

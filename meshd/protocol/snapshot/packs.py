@@ -30,7 +30,7 @@ PLACES: Final = 256
 """The places for values. As many places follow for the indexes, whose packs are smaller and faster to search."""
 DIGESTS_PER_LIST: Final = 32
 """The number of names in one list of ``Snapshot.packs``: 2 KiB. The whole list is sent if one pack changes."""
-MAX_PACK: Final = 64 * MIB
+MAX_PACK_SIZE: Final = 64 * MIB
 """The size of a pack's entries. With 10,000 services, a pack has about 200 KiB."""
 CHUNK_SIZE: Final = 64 * KIB
 """The check of a pack needs only so much memory."""
@@ -154,8 +154,8 @@ def inflate(compressed: bytes) -> Iterator[bytes]:
         while not inflater.eof:
             piece = inflater.decompress(compressed, CHUNK_SIZE)
             compressed, size = inflater.unconsumed_tail, size + len(piece)
-            if size > MAX_PACK:
-                raise ConfigError(f"a pack has more than {MAX_PACK} bytes")
+            if size > MAX_PACK_SIZE:
+                raise ConfigError(f"a pack has more than {MAX_PACK_SIZE} bytes")
             if not (piece or inflater.eof):
                 raise ConfigError("a pack is incomplete")
             yield piece

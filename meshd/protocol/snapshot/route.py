@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from meshd.protocol.snapshot.matches import HeaderOperations, Percent, QueryMatch, Redirect, RouteMatch
+from meshd.protocol.snapshot.matches import HeaderOperations, MatchKind, Percent, QueryMatch, Redirect, RouteMatch
+from meshd.protocol.snapshot.names import parse_cluster_name
 
 if TYPE_CHECKING:
     # Only proxies with filters import the classes of their specifications.
     from meshd.protocol.snapshot.filters import FilterSpec
-
 
 __all__ = [
     "DirectResponse",
@@ -171,6 +171,17 @@ class Route:
     """The route accepts every protocol in ``Upgrade``, and not only those of ``HttpManager.upgrades``."""
     operation: str = ""
     """The name of its spans; "" for Istio's name."""
+
+
+def operation_name(route: Route, virtual_host: str) -> str:
+    """The operation name in traces for requests of a route: ``reviews.default.svc.cluster.local:9080/*``."""
+    forward, path = route.action, route.match.path
+    only = forward.clusters[0].cluster if isinstance(forward, Forward) and len(forward.clusters) == 1 else ""
+    found = parse_cluster_name(only)
+    authority = f"{found.host}:{found.port}" if found is not None and found.host else virtual_host
+    if path is None:
+        return f"{authority}/*"
+    return f"{authority}{path.value}{'*' if path.kind in {MatchKind.PREFIX, MatchKind.PATH_PREFIX} else ''}"
 
 
 def first_cluster(route: Route | None) -> str:

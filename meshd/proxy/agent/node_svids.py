@@ -57,7 +57,7 @@ from meshd.units import MIB
 log = logging.getLogger(__name__)
 
 
-MAX_CERTIFICATES = 4 * MIB
+MAX_CERTIFICATES_SIZE = 4 * MIB
 """The size limit of a response in bytes: a chain for each of ``MAX_CERTIFICATE_BATCH``."""
 FETCH_ACTIVITY = "the request for the certificates of workloads"
 
@@ -251,9 +251,9 @@ class NodeKeys:
         requests = tuple(WorkloadRequest(entry.name, key.csr_pem) for entry, key in zip(entries, new_keys, strict=True))
         body = write(WorkloadRequests(requests))
         reply = await channel.request(
-            ControlPlaneRequest(b"POST", "/v1/node/certificates", body, limit=MAX_CERTIFICATES)
+            ControlPlaneRequest(b"POST", "/v1/node/certificates", body, limit=MAX_CERTIFICATES_SIZE)
         )
-        responses = read(WorkloadCertificates, reply.body, limit=MAX_CERTIFICATES, lenient=True).certificates
+        responses = read(WorkloadCertificates, reply.body, limit=MAX_CERTIFICATES_SIZE, lenient=True).certificates
         if [response.entry for response in responses] != [entry.name for entry in entries]:
             raise IdentityError("the certificates in the control plane's response do not match the request")
         return responses
@@ -331,7 +331,7 @@ def _certificate_fields(entry: Entry) -> tuple[str, str, tuple[str, ...]]:
 
 
 MAX_CACHED_TOKENS = 4096
-"""The highest number of cached tokens. One needs about 700 bytes."""
+"""Maximum number of cached tokens. One needs about 700 bytes."""
 MIN_TOKEN_LIFETIME = 10.0
 """The fewest remaining seconds of a token that is returned when there is no newer one."""
 
@@ -400,7 +400,7 @@ class NodeTokens:
         return JwtIdentity(entry.spiffe_id, response.token, float(response.issued_at), float(response.expires_at))
 
 
-MAX_FILE = 256 * MIB
+MAX_FILE_SIZE = 256 * MIB
 
 
 @attrs.frozen
@@ -441,7 +441,7 @@ class NodeFile:
     def load(self) -> SavedWorkloadSvids | None:
         """Read the file; None if there is no valid one."""
         try:
-            data = files.read(self._path, limit=MAX_FILE)
+            data = files.read(self._path, limit=MAX_FILE_SIZE)
             return None if data is None else read_json(data, SavedWorkloadSvids, lenient=False)
         except (OSError, ConfigError) as error:
             log.warning(

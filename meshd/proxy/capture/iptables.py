@@ -28,6 +28,7 @@ from enum import StrEnum
 import attrs
 
 from meshd.errors import ConfigError
+from meshd.net.address import is_ip_literal
 from meshd.net.sources import IPV4_SOURCES, IPV6_SOURCES, SourceRange
 
 MAX_GROUPS = 64
@@ -164,10 +165,8 @@ def cidr(text: str) -> ipaddress.IPv4Interface | ipaddress.IPv6Interface:
 
 
 def _check_address(text: str) -> None:
-    try:
-        ipaddress.ip_address(text)
-    except ValueError as error:
-        raise ConfigError(f"{text!r} is not the IP address of a DNS server") from error
+    if not is_ip_literal(text):
+        raise ConfigError(f"{text!r} is not the IP address of a DNS server")
 
 
 # The rules of the capture: converts the settings to the input of ``iptables-restore``.
@@ -274,8 +273,8 @@ def plan(config: CaptureConfig) -> Plan:
     """
     config.check()
     return Plan(
-        Rules(tuple(_rules(config, _Family.ipv4(config)))),
-        Rules(tuple(_rules(config, _Family.ipv6(config))) if config.ipv6 else ()),
+        Rules(tuple(_rules(config, _Family.of(config, 4)))),
+        Rules(tuple(_rules(config, _Family.of(config, 6))) if config.ipv6 else ()),
     )
 
 
@@ -293,23 +292,17 @@ class _Family:
     dns_servers: tuple[str, ...]
 
     @classmethod
-    def ipv4(cls, config: CaptureConfig) -> _Family:
-        return cls(config.loopback, "127.0.0.6/32", "/32", IPV4_SOURCES, *_ranges_for_version(config, 4))
+    def of(cls, config: CaptureConfig, version: int) -> _Family:
+        ranges = _ranges_for_version(config.outbound_ranges, version)
+        excluded = _ranges_for_version(config.excluded_outbound_ranges, version)
+        servers = tuple(each for each in config.dns_servers if (":" in each) == (version == 6))
+        if version == 6:
+            return cls("::1/128", "::6/128", "/128", IPV6_SOURCES, ranges, excluded, servers)
+        return cls(config.loopback, "127.0.0.6/32", "/32", IPV4_SOURCES, ranges, excluded, servers)
 
-    @classmethod
-    def ipv6(cls, config: CaptureConfig) -> _Family:
-        return cls("::1/128", "::6/128", "/128", IPV6_SOURCES, *_ranges_for_version(config, 6))
 
-
-def _ranges_for_version(
-    config: CaptureConfig, version: int
-) -> tuple[tuple[str, ...], tuple[str, ...], tuple[str, ...]]:
-    def chosen(texts: Iterable[str]) -> tuple[str, ...]:
-        found = (cidr(text) for text in texts)
-        return tuple(each.with_prefixlen for each in found if each.version == version)
-
-    servers = tuple(each for each in config.dns_servers if (":" in each) == (version == 6))
-    return chosen(config.outbound_ranges), chosen(config.excluded_outbound_ranges), servers
+def _ranges_for_version(ranges: Iterable[str], version: int) -> tuple[str, ...]:
+    return tuple(each.with_prefixlen for each in map(cidr, ranges) if each.version == version)
 
 
 def _rules(config: CaptureConfig, family: _Family) -> Iterator[Rule]:

@@ -108,7 +108,7 @@ DNS_RETRY: Final = 2.0
 KEEPALIVE: Final = (60, 10, 3)
 """The defaults for TCP keepalive."""
 MAX_DNS_CACHE_HOSTS: Final = 1024
-"""The most names in the DNS cache of a cluster for unknown hosts."""
+"""Maximum number of names in the DNS cache of a cluster for unknown hosts."""
 PLAIN: Final = extension(
     "envoy.transport_sockets.raw_buffer", "envoy.extensions.transport_sockets.raw_buffer.v3.RawBuffer"
 )

@@ -12,6 +12,7 @@ from typing import Final
 
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.matches import HeaderOperations
+from meshd.protocol.snapshot.names import is_editable_header
 from meshd.proxy.envoy.values import METADATA_NAMESPACE, Json, ReportOmission, extension, header_option, non_empty
 from meshd.telemetry.logs.operators import OPERATOR
 
@@ -98,8 +99,8 @@ def header_edits(operations: HeaderOperations, side: str) -> Json:
         ConfigError: A value has an operator that Envoy does not support.
     """
     edits = non_empty(
-        remove=[name for name in operations.remove if _is_editable(name)],
-        add=_header_value_options(operations, _is_editable),
+        remove=[name for name in operations.remove if is_editable_header(name)],
+        add=_header_value_options(operations, is_editable_header),
     )
     return {f"{side}_headers_to_{action}": value for action, value in edits.items()}
 
@@ -114,11 +115,6 @@ def header_mutations(operations: HeaderOperations) -> list[Json]:
         *({"remove": name} for name in operations.remove),
         *({"append": each} for each in _header_value_options(operations)),
     ]
-
-
-def _is_editable(name: str) -> bool:
-    """Request line and host are not normal headers: Envoy rejects changes of them."""
-    return not name.startswith(":") and name.lower() != "host"
 
 
 def _header_value_options(operations: HeaderOperations, predicate: Callable[[str], bool] = bool) -> list[Json]:

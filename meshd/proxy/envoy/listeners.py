@@ -176,7 +176,7 @@ def _match_keys(match: FilterChainMatch) -> Iterator[tuple[object, ...]]:
 KIND: Final = "envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy"
 MESH_TLS: Final = frozenset((TlsMode.ISTIO_MUTUAL, TlsMode.AUTO))
 MAX_CONNECT_ATTEMPTS: Final = 3
-"""The most endpoints that are tried for one client's connection, as in ``proxy/downstream/attempts.py``."""
+"""Maximum number of endpoints that are tried for one client's connection, as in ``proxy/downstream/attempts.py``."""
 
 
 def tcp_filters(

@@ -6,13 +6,13 @@ exclude banned identities.
 
 from __future__ import annotations
 
-import ipaddress
 import re
 from collections.abc import Collection, Iterable
 from typing import Final
 
 import attrs
 
+from meshd.protocol.snapshot.addresses import canonical_ip
 from meshd.proxy.envoy.values import Json, extension
 
 SCHEME: Final = "spiffe://"
@@ -90,9 +90,7 @@ def subject_alt_name_matchers(names: Iterable[str]) -> list[Json]:
 
 
 def _san_type(name: str) -> str:
-    try:
-        ipaddress.ip_address(name)
-    except ValueError:
+    if not canonical_ip(name):
         return "URI" if ":" in name or "/" in name else "EMAIL" if "@" in name else "DNS"
     return "IP_ADDRESS"
 

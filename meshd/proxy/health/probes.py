@@ -69,7 +69,7 @@ async def run_command(command: tuple[str, ...], environ: Mapping[str, str] = os.
 
 USER_AGENT = b"meshd-probe"
 MAX_RESPONSE_SIZE = 10 * 1024
-"""The highest number of bytes of a response. Source: Kubernetes' prober."""
+"""Maximum number of bytes of a response. Source: Kubernetes' prober."""
 MAX_REDIRECTS = 10
 """Source: Kubernetes' prober."""
 SAFE_PATH_CHARACTERS = "/?%:@!$&'()*+,;=~-._[]"

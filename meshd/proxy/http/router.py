@@ -24,13 +24,14 @@ from bisect import bisect_right
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from itertools import accumulate
 from types import MappingProxyType
-from typing import Final, Protocol, TypeVar
+from typing import Final, TypeVar
 
 import attrs
 
 from meshd.caches import put_or_reset
 from meshd.errors import ConfigError, ResponseFlag
 from meshd.net.http.headers import RequestHead, ResponseHead
+from meshd.policy.context import Randomness
 from meshd.policy.headers.edits import check_host, compile_request, compile_response
 from meshd.policy.matchers import RequestPredicate, compile_conditions
 from meshd.policy.rewrites import compile_rewrite, https_location, redirector
@@ -104,12 +105,6 @@ UNPLANNED: Final = RoutePlan(_unplanned)
 _WITH_BACKENDS: Final = frozenset(("HTTPRoute", "GRPCRoute", "Ingress"))
 PREFLIGHT: Final = "cors_response"
 """The detail of responses to preflight requests (``policy/cors.py``)."""
-
-
-class Randomness(Protocol):
-    """The part of ``random.Random`` that is needed to pick a destination."""
-
-    def random(self) -> float: ...
 
 
 class Target:

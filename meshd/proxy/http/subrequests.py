@@ -11,9 +11,7 @@ dropped and counted.
 Source: Envoy's ``request_mirror_policies`` as Istio configures them: the Host header does not change
 (``disable_shadow_host_suffix_append``).
 
-*Callouts.* The request of a filter is an exchange of its own without a client, like the copy for a mirror. The load
-balancing, limits, outlier detection and mutual TLS of its cluster apply as usual. It has one attempt, and appears
-neither in the access log nor in the metrics of requests.
+*Callouts.* The request of a filter is an exchange of its own without a client, and is treated like a copy.
 
 The filter waits for the response. When the client disconnects, the filter is cancelled, and so is the request here.
 """
@@ -37,6 +35,7 @@ from meshd.policy.context import FilterContext
 from meshd.policy.faults import sampler
 from meshd.policy.outages import Outages
 from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.names import parse_cluster_name
 from meshd.protocol.snapshot.route import Forward, Mirror
 from meshd.proxy.config import CompiledConnectionManager, CompiledSnapshot
 from meshd.proxy.http.attempts import UpstreamAttempts
@@ -84,7 +83,7 @@ class CalloutStream:
         """Does nothing either."""
 
 
-# Mirrors: copies of requests to other clusters. Loaded only by proxies whose routes have mirrors.
+# Mirrors: copies of requests to other clusters.
 
 MAX_MIRROR_COPIES: Final = 1024
 """Maximum number of running copies of one mirror (Envoy's default for the requests of a cluster, which Istio removes)."""
@@ -259,7 +258,7 @@ def _own_address(connection: ConnectionInfo) -> bytes:
     return b"" if host.startswith("127.") or host == "::1" else host.encode()
 
 
-# Requests of filters to services of the mesh. Loaded only by proxies whose filters send such requests.
+# Requests of filters to services of the mesh.
 
 _CONNECTION_LOST: Final = SubrequestResult(failure="the connection ended before the response")
 """The reason when a connection was closed by chance. The filter may repeat the request."""
@@ -288,12 +287,12 @@ async def send_callout_request(
 @lru_cache(maxsize=64)
 def _service_name(cluster: str) -> str:
     """``HOST:PORT`` for a cluster with the name ``outbound|PORT|SUBSET|HOST``."""
-    parts = cluster.split("|")
-    return f"{parts[3]}:{parts[1]}" if len(parts) == 4 else cluster
+    name = parse_cluster_name(cluster)
+    return cluster if name is None else f"{name.host}:{name.port}"
 
 
 def _outage_of(result: SubrequestResult) -> str:
-    """Why an answer shows that its service does not work; "" if it works."""
+    """Why a result shows that its service does not work; "" if it works."""
     head = result.head
     if head is None:
         return result.failure

@@ -40,7 +40,7 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import host_of
 from meshd.proxy.upstream.balancer import RequestSource
 from meshd.proxy.upstream.cluster import Upstream
-from meshd.proxy.upstream.endpoint import Host, StreamHandle, Waiter
+from meshd.proxy.upstream.endpoint import Host, HostKey, StreamHandle, Waiter
 from meshd.proxy.upstream.hosts import NO_HOST
 from meshd.proxy.upstream.pool import Connector
 from meshd.request.exchange import ConnectionInfo
@@ -253,8 +253,8 @@ class DnsUpstream(Upstream):
                 # A removed host may still open connections for its waiting requests, so it keeps its old addresses.
                 host.dial = partial(self._next, known[host.address.host], host.address.port)
             return
-        found: dict[tuple[str, int, bool, str], Endpoint] = {}
-        other_family: dict[tuple[str, int, bool, str], tuple[str, ...]] = {}
+        found: dict[HostKey, Endpoint] = {}
+        other_family: dict[HostKey, tuple[str, ...]] = {}
         for endpoint in self._names:
             addresses = known.get(endpoint.host, ())
             for address in addresses:

@@ -382,6 +382,10 @@ class Ejection:
         return f"{self.length} {word}s in a row" if self.length > 1 else f"1 {word}"
 
 
+HostKey = tuple[str, int, bool, str]
+"""The address, the port, whether mutual TLS is used, and the identity or source."""
+
+
 class Host:
     """An endpoint of an upstream. It is kept as long as the endpoint exists, whatever else changes."""
 
@@ -442,7 +446,7 @@ class Host:
         """Number of running and waiting requests. Changed by ``begin`` and ``end``."""
 
     @staticmethod
-    def key(endpoint: Endpoint) -> tuple[str, int, bool, str]:
+    def key(endpoint: Endpoint) -> HostKey:
         """The values that must stay equal so that existing connections can still be used."""
         return (endpoint.host, endpoint.port, endpoint.mtls, endpoint.identity)
 

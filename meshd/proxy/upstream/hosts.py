@@ -18,7 +18,7 @@ import trio
 from meshd.errors import no_healthy_upstream_error
 from meshd.protocol.snapshot.cluster import Balancing, Cluster, Endpoint
 from meshd.proxy.upstream.balancer import Balancer, RequestSource, balancer_for
-from meshd.proxy.upstream.endpoint import Host
+from meshd.proxy.upstream.endpoint import Host, HostKey
 
 if TYPE_CHECKING:
     from meshd.proxy.upstream.hashing import ConsistentHashBalancer
@@ -51,7 +51,7 @@ class Members:
     def __init__(self, cluster: Cluster, uniform: Callable[[], float]) -> None:
         self.cluster = cluster
         self._uniform = uniform
-        self.hosts: dict[tuple[str, int, bool, str], Host] = {}
+        self.hosts: dict[HostKey, Host] = {}
         self._present: tuple[Host, ...] = ()
         """The hosts of the ready endpoints, in order."""
         self._balancer: Balancer[Host] | None = None
@@ -93,7 +93,7 @@ class Members:
     def set_endpoints(self, endpoints: Sequence[Endpoint]) -> None:
         """Replace the hosts. Those that stay keep their connections and state."""
         before = self.hosts
-        hosts: dict[tuple[str, int, bool, str], Host] = {}
+        hosts: dict[HostKey, Host] = {}
         for endpoint in endpoints:
             key = Host.key(endpoint)
             host = before.get(key)

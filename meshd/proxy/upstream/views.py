@@ -24,7 +24,7 @@ from meshd.net.address import is_ip_literal, is_loopback
 from meshd.net.http.headers import RequestHead
 from meshd.net.sources import ForeignSource
 from meshd.protocol.snapshot.matching import host_of
-from meshd.proxy.upstream.endpoint import Host, Pool
+from meshd.proxy.upstream.endpoint import Host, HostKey, Pool
 from meshd.proxy.upstream.pool import Connections
 from meshd.request.exchange import ConnectionInfo
 
@@ -117,7 +117,7 @@ class CallerViews:
         self._sweep_later()
 
 
-def _caller_key(host: Host, caller: str) -> tuple[str, int, bool, str]:
+def _caller_key(host: Host, caller: str) -> HostKey:
     return (host.endpoint.host, host.endpoint.port, host.endpoint.mtls, f"from {caller} {id(host)}")
 
 

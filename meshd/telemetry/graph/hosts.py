@@ -29,7 +29,7 @@ NO_SERVICE: Final = frozenset({"", PASSTHROUGH, BLACK_HOLE})
 BLOCKED: Final = "blocked: "
 NO_ROUTE: Final = "no route: "
 MAX_HOSTS: Final = 20
-"""The highest number of hosts for one row of a report. The calls to all others stay together."""
+"""Maximum number of hosts for one row of a report. The calls to all others stay together."""
 
 
 def is_nameless(seen: TrafficRow) -> bool:

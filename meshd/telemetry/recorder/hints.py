@@ -16,7 +16,7 @@ from meshd.telemetry.recorder.entry import Entry, decode_text
 VIA_UPSTREAM: Final = "via_upstream"
 """The detail of responses that the proxy forwarded."""
 MAX_REQUESTS_SHOWN: Final = 2
-"""The most requests that one reason names."""
+"""Maximum number of requests that one reason names."""
 SHORT_ID: Final = 8
 
 

@@ -13,9 +13,7 @@ from functools import partial
 from typing import Any, Final
 
 from meshd.protocol.snapshot.cluster import Peer
-from meshd.protocol.snapshot.matches import MatchKind
-from meshd.protocol.snapshot.names import parse_cluster_name
-from meshd.protocol.snapshot.route import Forward, Route
+from meshd.protocol.snapshot.route import Forward, operation_name
 from meshd.protocol.snapshot.tracing import Form, Naming, Tag, TagKind, Tracing
 from meshd.request.exchange import Exchange
 from meshd.telemetry.collectors.sender import SPANS, Sender
@@ -278,17 +276,7 @@ def operation(exchange: Exchange, *, client: bool) -> str:
     if route is None or not isinstance(route.action, Forward):
         host = exchange.request.authority.decode("utf-8", "replace")
         return f"egress {host}" if client else "ingress"
-    cluster = route.action.clusters[0].cluster if len(route.action.clusters) == 1 else ""
-    found = parse_cluster_name(cluster)
-    authority = f"{found.host}:{found.port}" if found is not None and found.host else exchange.virtual_host
-    return f"{authority}{_path(route)}"
-
-
-def _path(route: Route) -> str:
-    path = route.match.path
-    if path is None:
-        return "/*"
-    return f"{path.value}*" if path.kind in {MatchKind.PREFIX, MatchKind.PATH_PREFIX} else path.value
+    return operation_name(route, exchange.virtual_host)
 
 
 def resource_of(specification: Tracing, node: Peer, environment: Mapping[str, str]) -> dict[str, str]:

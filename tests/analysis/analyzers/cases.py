@@ -25,7 +25,7 @@ def loaded_context(source: str, *, complete: bool = True, now: datetime | None =
     """The facts of a text; what breaks a rule is judged too."""
     loaded = load(["-"], stdin=source)
     return AnalyzerContext.of(
-        loaded.documents, invalid=loaded.refused, unreadable_keys=loaded.unreadable_keys, complete=complete, now=now
+        loaded.documents, invalid=loaded.invalid, unreadable_keys=loaded.unreadable_keys, complete=complete, now=now
     )
 
 
@@ -91,11 +91,11 @@ def context_of(*sources: str) -> AnalyzerContext:
     """Facts of documents as a user writes them, those that break a rule of their own among the refused."""
     source = "---\n".join(textwrap.dedent(each) for each in sources)
     entries = read_entries(LOADER, source, "f.yaml")
-    unread = [entry.findings for entry in entries if entry.document is None and entry.refused is None]
+    unread = [entry.findings for entry in entries if entry.document is None and entry.invalid is None]
     assert not unread, unread
     return AnalyzerContext.of(
         [entry.document for entry in entries if entry.document is not None],
-        invalid=[entry.refused for entry in entries if entry.refused is not None],
+        invalid=[entry.invalid for entry in entries if entry.invalid is not None],
     )
 
 

@@ -43,7 +43,7 @@ def test_the_same_is_found(case: dict[str, Any]) -> None:
     files = [corpus_path(f"istio/{file}") for file in case["inputFiles"]]
     loaded = load(files, corpus_path(f"istio/{mesh}") if mesh else None)
     context_of = AnalyzerContext.of(
-        loaded.documents, invalid=loaded.refused, unreadable_keys=loaded.unreadable_keys, now=NOW
+        loaded.documents, invalid=loaded.invalid, unreadable_keys=loaded.unreadable_keys, now=NOW
     )
     found = Counter((each.code, each.level.value, each.resource) for each in run(context_of, chosen))
     assert found == Counter((each["code"], each["level"], resource_of(each)) for each in case["expected"])
@@ -67,7 +67,7 @@ def test_the_words_are_our_own() -> None:
     for file in sorted(corpus_path("istio/pkg/config/analysis/analyzers/testdata").rglob("*.yaml")):
         loaded = load([file])
         context_of = AnalyzerContext.of(
-            loaded.documents, invalid=loaded.refused, unreadable_keys=loaded.unreadable_keys, now=NOW
+            loaded.documents, invalid=loaded.invalid, unreadable_keys=loaded.unreadable_keys, now=NOW
         )
         result |= {finding.message.lower() for finding in run(context_of, ALL_ANALYZERS)}
     assert len(result) > 100

@@ -41,7 +41,7 @@ def test_standard_input_is_read_only_when_it_is_named(tmp_path: Path) -> None:
 def test_what_breaks_a_rule_is_apart() -> None:
     found = load(["-"], stdin=REFUSED)
     assert found.documents == ()
-    assert [str(document) for document in found.refused] == ["Gateway default/g"]
+    assert [str(document) for document in found.invalid] == ["Gateway default/g"]
     assert found.unreadable_keys == frozenset()
     assert found.errors
 
@@ -50,12 +50,12 @@ def test_a_good_form_makes_up_for_a_bad_one(tmp_path: Path) -> None:
     (tmp_path / "g.yaml").write_text(GATEWAY)
     found = load([tmp_path, "-"], stdin=REFUSED)
     assert len(found.documents) == 1
-    assert found.refused == ()
+    assert found.invalid == ()
 
 
 def test_what_cannot_be_understood_is_known_by_name() -> None:
     found = load(["-"], stdin=document("Gateway", "{severs: []}", name="g", metadata="labels: {a: b}"))
-    [shell] = found.refused
+    [shell] = found.invalid
     assert (str(shell), shell.resource, dict(shell.labels)) == ("Gateway default/g", None, {"a": "b"})
 
 

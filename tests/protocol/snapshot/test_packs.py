@@ -25,7 +25,7 @@ def test_a_damaged_pack_is_refused(data: bytes) -> None:
 
 
 def test_a_pack_has_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(packs, "MAX_PACK", 100_000)
+    monkeypatch.setattr(packs, "MAX_PACK_SIZE", 100_000)
     with pytest.raises(ConfigError, match="more than 100000 bytes"):
         packs.digest_of(zlib.compress(bytes(100_001)))
 

@@ -230,10 +230,10 @@ def _private_subsets(document: Document) -> Iterable[Hashable]:
     return () if rule.workloadSelector is None else [(document.namespace, subset.name) for subset in rule.subsets]
 
 
-def _refused_subsets(context: AnalyzerContext) -> set[tuple[str, str]]:
+def _invalid_subsets(context: AnalyzerContext) -> set[tuple[str, str]]:
     """The hosts and subsets of rejected rules. Another finding reports their mistakes."""
-    refused = (each for each in context.all(DestinationRule) if each.key in context.refused)
-    return {(rule_host(each), subset.name) for each in refused for subset in each.resource.subsets}
+    invalid = (each for each in context.all(DestinationRule) if each.key in context.invalid)
+    return {(rule_host(each), subset.name) for each in invalid for subset in each.resource.subsets}
 
 
 @analyzer("meshd.UnseenSubsets", "callers see the DestinationRule that defines a subset", SUBSET_NOT_VISIBLE)
@@ -249,7 +249,7 @@ def _check_subset_visibility(
     context: AnalyzerContext, document: Document, target: Destination, path: Path
 ) -> Iterator[Problem]:
     host = hosts.resolve(target.host, document.namespace)
-    if hosts.is_wildcard(host) or (context.refused and (host, target.subset) in context.derived(_refused_subsets)):
+    if hosts.is_wildcard(host) or (context.invalid and (host, target.subset) in context.derived(_invalid_subsets)):
         return
     if not context.hosts.has_subset(host, target.subset):
         return

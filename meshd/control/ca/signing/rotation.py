@@ -477,7 +477,7 @@ class RootRotation:
             leaf_life=self._leaf_life,
             prepared=successor.prepared if successor else None,
             by_itself=successor.by_itself if successor else False,
-            lacking=bool(proxies),
+            untrusted=bool(proxies),
         )
         step = due_step(situation)
         if step in (Step.PREPARE, Step.TAKE_OVER):

@@ -46,7 +46,7 @@ class RotationState:
     prepared: float | None = None
     """When its successor was prepared, if there is one."""
     by_itself: bool = False
-    lacking: bool = False
+    untrusted: bool = False
     """Whether some proxy does not trust the successor yet."""
 
 
@@ -58,7 +58,7 @@ def due_step(situation: RotationState) -> Step:
         return Step.PREPARE if late else Step.NONE
     if not situation.by_itself:
         return Step.TAKE_OVER if late else Step.NONE
-    return external_root_step(now, prepared, situation.leaf_life, missing=situation.lacking)
+    return external_root_step(now, prepared, situation.leaf_life, missing=situation.untrusted)
 
 
 def external_root_step(now: float, prepared: float, leaf_life: float, *, missing: bool) -> Step:

@@ -199,7 +199,7 @@ PER_ROUTE_FILTERS: Final[Mapping[type, PerRouteFilter]] = {
 # A snapshot's filters in Envoy's form, in the order in which requests pass them.
 
 MAX_EARLY_DATA_SIZE: Final = 64 * 1024
-"""The most bytes of a client that wait until the upstream connection is open."""
+"""Maximum number of bytes of a client that wait until the upstream connection is open."""
 
 Writer = Callable[[Any, ConnectionOrigin], list[Json]]
 """The function that translates each type of filter."""

@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 
 from meshd.errors import ConfigError
 from meshd.net.clients.blocklist import blocked_address_reason
-from meshd.policy.jwt.tokens import used_token_locations
+from meshd.policy.jwt.tokens import IN_COOKIE, IN_HEADER, IN_PARAMETER, LocationKey, used_token_locations
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, EndpointGroup, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.filters import TokenRule, TokenRules
 from meshd.proxy.envoy.filters.rbac_matchers import FILTER, PAYLOAD
@@ -34,10 +34,6 @@ UNUSABLE_KEY: Final = {
 """A public key whose private key cannot exist, because it is a digest."""
 _PORTS: Final = {"http": 80, "https": 443}
 _ALLOW_MISSING: Final[Json] = {"allow_missing": {}}
-_HEADER, _PARAMETER, _COOKIE = range(3)
-
-Location = tuple[int, str, str]
-"""The form of places in ``policy/jwt/tokens.py``."""
 
 
 def jwt_authn_http_filters(spec: TokenRules) -> list[Json]:
@@ -62,15 +58,15 @@ def jwt_authn_http_filters(spec: TokenRules) -> list[Json]:
     return [*_remove_forged_headers(spec.rules), verified]
 
 
-def _group_locations(rules: Sequence[TokenRule]) -> list[tuple[tuple[int, ...], list[Location]]]:
+def _group_locations(rules: Sequence[TokenRule]) -> list[tuple[tuple[int, ...], list[LocationKey]]]:
     """The places of tokens, grouped by their rules.
 
     The first one comes last, because Envoy uses the claims of the last token.
     """
-    named: dict[Location, list[int]] = {}
+    named: dict[LocationKey, list[int]] = {}
     for index, location in used_token_locations(rules):
         named.setdefault(location, []).append(index)
-    found: dict[tuple[int, ...], list[Location]] = {}
+    found: dict[tuple[int, ...], list[LocationKey]] = {}
     for location in sorted(named):
         found.setdefault(tuple(named[location]), []).append(location)
     return [*found.items()][::-1]
@@ -93,16 +89,16 @@ def _all_of(requirements: Sequence[Json]) -> Json:
     return requirements[0] if len(requirements) == 1 else {"requires_all": {"requirements": list(requirements)}}
 
 
-def _provider(spec: TokenRules, index: int, locations: Sequence[Location]) -> Json:
+def _provider(spec: TokenRules, index: int, locations: Sequence[LocationKey]) -> Json:
     rule = spec.rules[index]
     return non_empty(
         issuer=rule.issuer,
         audiences=list(rule.audiences),
         forward=rule.keep,
         forward_payload_header=rule.payload_header,
-        from_headers=[{"name": name, "value_prefix": prefix} for kind, name, prefix in locations if kind == _HEADER],
-        from_params=[name for kind, name, _ in locations if kind == _PARAMETER],
-        from_cookies=[name for kind, name, _ in locations if kind == _COOKIE],
+        from_headers=[{"name": name, "value_prefix": prefix} for kind, name, prefix in locations if kind == IN_HEADER],
+        from_params=[name for kind, name, _ in locations if kind == IN_PARAMETER],
+        from_cookies=[name for kind, name, _ in locations if kind == IN_COOKIE],
         claim_to_headers=[{"header_name": header, "claim_name": claim} for header, claim in rule.claim_headers],
         payload_in_metadata=PAYLOAD,
         normalize_payload_in_metadata={"space_delimited_claims": list(rule.lists)},

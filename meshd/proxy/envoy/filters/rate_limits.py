@@ -97,7 +97,7 @@ def _claim_action(key: str, path: tuple[str, ...], **settings: str) -> Json:
 
 
 MAX_BUCKETS: Final = 10_000
-"""The most buckets of one limit with ``by``, as in ``policy/limits/buckets.py``."""
+"""Maximum number of buckets of one limit with ``by``, as in ``policy/limits/buckets.py``."""
 COUNTER: Final = "envoy.filters.http.local_ratelimit"
 STATISTICS: Final = "http_local_rate_limiter"
 _UNLIMITED: Final = {"max_tokens": 2**32 - 1, "tokens_per_fill": 2**32 - 1, "fill_interval": "1s"}

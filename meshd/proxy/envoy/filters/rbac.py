@@ -272,7 +272,7 @@ def request_mark_action(name: str, key: str) -> Json:
 # AccessLists with entries in their resources, as Envoy's RBAC filters.
 
 MAX_LIST_ENTRIES: Final = 1_000
-"""The most entries of a list. They take about 10 µs of each request."""
+"""Maximum number of entries of a list. They take about 10 µs of each request."""
 
 
 def access_list_filters(spec: AccessLists, origin: ConnectionOrigin) -> list[Json]:

@@ -125,7 +125,7 @@ _UNSENT_CONDITIONS: Final = ("connect-failure", "refused-stream", "reset-before-
 """Conditions that are only true if the server has not seen the request."""
 
 _MAX_HOST_SELECTIONS: Final = 60
-"""The most attempts to select another endpoint for a retry.
+"""Maximum number of attempts to select another endpoint for a retry.
 
 An endpoint that refuses connections has no open requests, so Envoy's least-request balancer prefers it: of two
 endpoints, it selects that one three times out of four. With Istio's value of five, one request out of forty would

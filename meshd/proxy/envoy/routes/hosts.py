@@ -19,7 +19,6 @@ from meshd.protocol.snapshot.claims import claim_path
 from meshd.protocol.snapshot.cluster import Hashing
 from meshd.protocol.snapshot.filters import Cors
 from meshd.protocol.snapshot.matches import HeaderMatch, HeaderOperations, MatchKind, QueryMatch, StringMatch
-from meshd.protocol.snapshot.names import parse_cluster_name
 from meshd.protocol.snapshot.route import (
     DirectResponse,
     Forward,
@@ -29,6 +28,7 @@ from meshd.protocol.snapshot.route import (
     Session,
     VirtualHost,
     WeightedCluster,
+    operation_name,
 )
 from meshd.proxy.envoy.filters.chain import SESSION_FILTER, route_filters, route_session
 from meshd.proxy.envoy.filters.rbac_matchers import claim_principal
@@ -289,23 +289,20 @@ def _routes(route: Route, context: RouteContext) -> list[Json]:
 
 def _route(route: Route, context: RouteContext) -> Json:
     action, path = route.action, route.match.path
-    request = (HeaderOperations(), route.request_headers)
-    response = (HeaderOperations(), route.response_headers)
+    request, response = route.request_headers, route.response_headers
+    early_request = early_response = HeaderOperations()
     if isinstance(action, Forward):
-        request, response = (
-            split_header_operations(route.request_headers, "request"),
-            split_header_operations(route.response_headers, "response"),
-        )
+        early_request, request = split_header_operations(request, "request")
+        early_response, response = split_header_operations(response, "response")
     if any(isinstance(each, Cors) and each.origins for each in route.filters):
         # Caches must store the responses for different origins separately.
-        edits = response[1]
-        response = (response[0], attrs.evolve(edits, add=(*edits.add, ("vary", "origin"))))
+        response = attrs.evolve(response, add=(*response.add, ("vary", "origin")))
     result: Json = {"name": route.name, "match": route_match(route.match)}
     try:
-        result |= header_edits(request[1], "request") | header_edits(response[1], "response")
+        result |= header_edits(request, "request") | header_edits(response, "response")
         match action:
             case Forward():
-                result["route"] = forward_action(action, path, context.hashing, (request[0], response[0]))
+                result["route"] = forward_action(action, path, context.hashing, (early_request, early_response))
                 result["decorator"] = {"operation": operation_name(route, context.virtual_host)}
             case Redirect():
                 result["redirect"] = redirect_action(action, path)
@@ -328,14 +325,3 @@ def _filters(route: Route, context: RouteContext) -> Json:
             context.omit("sessions by a header that stay with one of several destinations: use a cookie instead")
         result[SESSION_FILTER] = route_session(route.action.session, tls=context.scheme == "https")
     return result
-
-
-def operation_name(route: Route, virtual_host: str) -> str:
-    """The operation name in traces for requests of a route, as in meshd: ``reviews.default.svc.cluster.local:9080/*``."""
-    forward, path = route.action, route.match.path
-    only = forward.clusters[0].cluster if isinstance(forward, Forward) and len(forward.clusters) == 1 else ""
-    found = parse_cluster_name(only)
-    authority = f"{found.host}:{found.port}" if found is not None and found.host else virtual_host
-    if path is None:
-        return f"{authority}/*"
-    return f"{authority}{path.value}{'*' if path.kind in {MatchKind.PREFIX, MatchKind.PATH_PREFIX} else ''}"

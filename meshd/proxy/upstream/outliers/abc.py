@@ -37,5 +37,5 @@ class Watcher(Protocol):
         ...
 
     def end(self) -> None:
-        """Stop, and allow requests to all hosts. If the cluster continues, the caller must call its ``review``."""
+        """Stop, and allow requests to all hosts. If the cluster continues, the caller must call its ``rebalance``."""
         ...

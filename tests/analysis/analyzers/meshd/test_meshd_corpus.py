@@ -34,7 +34,7 @@ def test_broken_documents_are_judged_without_failing() -> None:
     for number, row in enumerate(rows):
         text = yaml.safe_dump(row["doc"])
         for entry in read_entries(LOADER, text, f"{number}.yaml"):
-            document = entry.document or entry.refused
+            document = entry.document or entry.invalid
             if document is not None:
                 refused.append(document)
                 list(run(AnalyzerContext.of([], invalid=[document]), MESHD_ANALYZERS))

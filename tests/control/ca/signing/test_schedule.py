@@ -23,8 +23,8 @@ def at(now: float, **more: object) -> RotationState:
         (at(8.1 * YEAR, prepared=YEAR), Step.TAKE_OVER),
         (at(YEAR + 300, prepared=YEAR, by_itself=True), Step.NONE),
         (at(YEAR + 700, prepared=YEAR, by_itself=True), Step.ACTIVATE),
-        (at(YEAR + 700, prepared=YEAR, by_itself=True, lacking=True), Step.NONE),
-        (at(YEAR + 1.1 * DAY, prepared=YEAR, by_itself=True, lacking=True), Step.FORCE),
+        (at(YEAR + 700, prepared=YEAR, by_itself=True, untrusted=True), Step.NONE),
+        (at(YEAR + 1.1 * DAY, prepared=YEAR, by_itself=True, untrusted=True), Step.FORCE),
     ],
 )
 def test_each_step_in_its_time(situation: RotationState, step: Step) -> None:
