@@ -82,7 +82,8 @@ COMMANDS = (
     "docker compose stop; docker compose start",
     "docker compose kill $service",
     "docker compose kill; docker compose up --detach",
-    "docker compose pause; sleep 1; docker compose unpause",
+    # runc sometimes cannot freeze a busy container, and Compose then leaves the others paused.
+    "docker compose pause && sleep 1 && docker compose unpause || docker unpause $(docker ps --quiet --filter status=paused)",
     "docker compose rm --stop --force $service",
     "docker compose down $service",
     f"{REMOVE_EXTRA}; docker compose --profile tools down; docker compose up --detach",

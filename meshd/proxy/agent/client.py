@@ -176,7 +176,7 @@ class _Heartbeats:
         """Wait for the response to a poll. Raises ``DeadlineExceeded`` if a heartbeat is late."""
         with trio.move_on_after(HEARTBEAT_TIMEOUT if self._seen else math.inf) as self._scope:
             return await stream.receive_head(self)
-        raise DeadlineExceeded(f"the control plane has sent no heartbeat for {HEARTBEAT_TIMEOUT:.0f} s")
+        raise DeadlineExceeded(f"the control plane has sent no heartbeat: {HEARTBEAT_TIMEOUT:.0f} s")
 
     async def send_informational(self, head: ResponseHead) -> None:  # noqa: ARG002 - every such response counts
         self._seen = True
