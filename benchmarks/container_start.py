@@ -12,7 +12,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.docker.engine import Engine, reason_against, started
+from tests.support.servers.docker import Engine, reason_against, started
 
 PROJECT = """
 services:

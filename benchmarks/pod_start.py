@@ -16,7 +16,7 @@ from pathlib import Path
 
 import yaml
 
-from tests.kubernetes.node import Node, reason_against, started
+from tests.support.servers.node import Node, reason_against, started
 
 KINDS = {
     "no sidecar": {"sidecar.istio.io/inject": "false"},

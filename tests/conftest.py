@@ -82,6 +82,9 @@ def _raise_with_body(self: object, request: Request, answer: Any, code: int, rea
 
 HTTPDefaultErrorHandler.http_error_default = _raise_with_body
 
+# Failed assertions in helpers show their values, too.
+pytest.register_assert_rewrite("tests.support.mesh", "tests.support.servers")
+
 # The collector would look at all tests again and again while their number grows.
 gc.disable()
 _finished = itertools.count(1)

@@ -319,3 +319,26 @@ def test_the_folders_of_tests_are_those_of_the_code() -> None:
     folders = {path.parent.relative_to(tests) for path in tests.rglob("test_*.py")}
     own = {"journeys", "kubernetes", "docker", "applications", "interop", "robustness", "security", "project"}
     assert [each for each in folders if not (PACKAGE / each).is_dir() and each.parts[0] not in own] == []
+
+
+def import_problem(path: Path, imported: str) -> str:
+    """Why a file below ``tests`` must not import this dotted name; "" if it may."""
+    top, *parts = imported.split(".")
+    if top == "benchmarks":
+        return "a benchmark"
+    if top != "tests":
+        return ""
+    if any(part.startswith("test_") or part == "conftest" for part in parts):
+        return "a test file or a conftest"
+    return "" if parts[:1] in (["support"], [path.parts[0]]) else "a helper of another directory"
+
+
+def test_shared_helpers_of_tests_are_in_support() -> None:
+    tests = PACKAGE.parent / "tests"
+    wrong = [
+        f"{path.relative_to(tests)}:{line} imports {problem}: {imported}"
+        for path in sorted(tests.rglob("*.py"))
+        for line, imported in imports(ast.parse(path.read_text(encoding="utf-8")))
+        if (problem := import_problem(path.relative_to(tests), imported))
+    ]
+    assert wrong == [], "move what is shared to tests/support"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 from hashlib import sha256
 
-from tests.docker.engine import UNPACKED
+from tests.support.servers.docker import UNPACKED
 from tools.artefacts.libraries import apt_sources
 
 SUITE = "trixie"

@@ -12,7 +12,7 @@ from pathlib import Path
 import attrs
 import yaml
 
-from tests.docker.engine import Engine
+from tests.support.servers.docker import Engine
 from tests.support.system.pages import example
 
 PROJECTS = Path(__file__).with_name("projects")

@@ -9,8 +9,8 @@ import pytest
 from tests.applications.image import PATH, root_archive
 from tests.applications.project import ADD_VISITOR, IMAGE, started_project
 from tests.applications.scenarios import SCENARIOS
-from tests.docker.engine import reason_against, started
-from tests.kubernetes.node import RELEASE
+from tests.support.servers.docker import reason_against, started
+from tests.support.servers.node import RELEASE
 from tests.support.system.paths import DOCS
 
 REASON = reason_against(RELEASE) or ("" if shutil.which("mmdebstrap") else "needs mmdebstrap")

@@ -6,8 +6,8 @@ import json
 
 import pytest
 
-from tests.docker.engine import reason_against, started
-from tests.kubernetes.node import RELEASE
+from tests.support.servers.docker import reason_against, started
+from tests.support.servers.node import RELEASE
 
 REASON = reason_against(RELEASE)
 pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.skipif(bool(REASON), reason=REASON)]

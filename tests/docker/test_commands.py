@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 import yaml
 
-from tests.docker.engine import reason_against, started
-from tests.kubernetes.node import RELEASE
+from tests.support.servers.docker import reason_against, started
+from tests.support.servers.node import RELEASE
 from tests.support.system.pages import example
 
 REASON = reason_against(RELEASE)

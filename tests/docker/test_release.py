@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from meshd import __version__
-from tests.docker.engine import commands_of, reason_against, started
-from tests.kubernetes.node import RELEASE
+from tests.support.servers.docker import commands_of, reason_against, started
+from tests.support.servers.node import RELEASE
 from tests.support.system.pages import example
 
 REASON = reason_against(RELEASE) or ("" if Path("/usr/lib/postgresql").is_dir() else "needs postgresql")

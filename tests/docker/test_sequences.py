@@ -20,8 +20,8 @@ import attrs
 import pytest
 
 from meshd import __version__
-from tests.docker.engine import Engine, reason_against, started
-from tests.kubernetes.node import RELEASE
+from tests.support.servers.docker import Engine, reason_against, started
+from tests.support.servers.node import RELEASE
 from tests.support.system.pages import example
 
 REASON = reason_against(RELEASE)

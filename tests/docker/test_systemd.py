@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.docker.engine import commands_of, reason_against
-from tests.kubernetes.node import RELEASE
+from tests.support.servers.docker import commands_of, reason_against
+from tests.support.servers.node import RELEASE
 from tests.support.system.debian import REASON_AGAINST_SYSTEMD, boot
 from tests.support.system.pages import example
 

@@ -33,6 +33,7 @@ def files_hash(root: Path) -> str:
         *PAGES,
         *imported_files(),
         "tests/kubernetes",
+        "tests/support/servers/node.sh",
         f":!{PASSED}",
         ":!tests/kubernetes/test_release.py",
     )

@@ -14,7 +14,6 @@ from contextlib import contextmanager
 import pytest
 
 from meshd import __version__
-from tests.kubernetes.node import IMAGE, REASON, Node, blocks, started
 from tests.kubernetes.workloads import (
     APPLICATION,
     CONTROL,
@@ -25,6 +24,7 @@ from tests.kubernetes.workloads import (
     wait_replaced,
     workload,
 )
+from tests.support.servers.node import IMAGE, REASON, Node, blocks, started
 from tests.support.system.releases import unpack, with_package
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.skipif(bool(REASON), reason=REASON)]

@@ -15,7 +15,6 @@ import pytest
 import yaml
 
 from meshd import __version__
-from tests.kubernetes.node import REASON, blocks, started
 from tests.kubernetes.workloads import (
     APPLICATION,
     CONTROL,
@@ -27,6 +26,7 @@ from tests.kubernetes.workloads import (
     wait_replaced,
     workload,
 )
+from tests.support.servers.node import REASON, blocks, started
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.skipif(bool(REASON), reason=REASON)]
 

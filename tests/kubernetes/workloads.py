@@ -6,7 +6,7 @@ import json
 import re
 from pathlib import Path
 
-from tests.kubernetes.node import IMAGE
+from tests.support.servers.node import IMAGE
 
 APPLICATION = Path(__file__).with_name("application.py")
 CONTROL = "kubectl -n meshd-system exec deployment/meshd-control --"

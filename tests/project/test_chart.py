@@ -12,7 +12,7 @@ import yaml
 from meshd import __version__
 from meshd.control.kubernetes.injection.pod import Sidecar, inject
 from meshd.control.kubernetes.injection.resources import DEFAULT_RESOURCES, parse_resources
-from tests.kubernetes.node import blocks
+from tests.support.servers.node import blocks
 from tests.support.system.programs import run_command
 from tests.support.system.releases import ROOT, unpack
 from tools import chart

@@ -425,9 +425,9 @@ async def test_a_renewal_follows_jumps_of_the_clock(setup, autojump_clock, nurse
     await trio.sleep(60)
     first = made.secret(NAME)
     setup.authority.failures += [Refused("serverInternal", "oh", 500)] * 100
-    monkeypatch.setattr(f"{__name__}.BEGIN", begin + 80 * DAY)
+    monkeypatch.setattr("tests.support.fakes.acme.BEGIN", begin + 80 * DAY)
     await until(lambda: "error" in row(made), most=10)
     # The pause after this failure must not last for ten days.
     setup.authority.failures.clear()
-    monkeypatch.setattr(f"{__name__}.BEGIN", begin + 70 * DAY)
+    monkeypatch.setattr("tests.support.fakes.acme.BEGIN", begin + 70 * DAY)
     await until(lambda: made.secret(NAME) != first, most=20)

@@ -1,6 +1,6 @@
-"""Real Docker engines (``engine.sh``) with the image and the Compose file of a release.
+"""Real Docker engines (``docker.sh``) with the image and the Compose file of a release.
 
-``MESHD_TEST_DOCKER`` selects the engine: a release of Debian that ``install.sh`` has unpacked, or ``system`` for the one
+``MESHD_TEST_DOCKER`` selects the engine: a release of Debian that ``tests/docker/install.sh`` has unpacked, or ``system`` for the one
 in PATH. ``MESHD_TEST_DOCKERD`` has JSON for ``daemon.json``.
 """
 
@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import ClassVar
 
-from tests.kubernetes.node import Node
+from tests.support.servers.node import Node
 from tests.support.system.paths import DOCS
 
 PROGRAMS = {"dockerd": "docker.io", "docker-init": "docker.io", "busybox": "busybox-static", "curl": "curl"}
@@ -50,7 +50,7 @@ def commands_of(page: str, word: str) -> str:
 class Engine(Node):
     """A running machine with Docker."""
 
-    script: ClassVar[Path] = Path(__file__).with_name("engine.sh")
+    script: ClassVar[Path] = Path(__file__).with_name("docker.sh")
 
     def configure(self, settings):
         """Write ``daemon.json`` for the next start of dockerd."""

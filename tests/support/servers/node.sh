@@ -3,7 +3,7 @@
 # own. The cluster has no route out, and changes no setting of the machine.
 #   BASE=DIRECTORY [NODE=2] node.sh up | run COMMAND... | reboot | down
 # Node 1 has the API server. Node 2 is optional: it starts after node 1, and ends before it. `down` kills a node.
-# It needs root, cgroup v1, and in PATH the programs that tests/kubernetes/node.py lists.
+# It needs root, cgroup v1, and in PATH the programs that tests/support/servers/node.py lists.
 set -euo pipefail
 SELF=$(readlink -f "$0")
 BASE=${BASE:?set BASE to a writable directory}
@@ -264,5 +264,5 @@ main() {
     esac
 }
 
-# tests/docker/engine.sh uses the same machine for Docker.
+# tests/support/servers/docker.sh uses the same machine for Docker.
 if [ "${BASH_SOURCE[0]}" = "$0" ]; then main "$@"; fi

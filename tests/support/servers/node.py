@@ -21,7 +21,7 @@ from meshd import __version__
 from tests.support.servers.envoy import envoy_path
 
 SCRIPT = Path(__file__).with_name("node.sh")
-PAGES = Path(__file__).parents[2] / "docs" / "kubernetes"
+PAGES = Path(__file__).parents[3] / "docs" / "kubernetes"
 IMAGE = f"registry.example.com/meshd:{__version__}"
 PATIENCE = 180.0
 PROGRAMS = {
