@@ -227,10 +227,7 @@ def _with_deny_policy(filters: tuple[FilterSpec, ...], refusal: TrafficRefusal) 
     authz = next((each for each in filters if isinstance(each, Authorization)), Authorization())
     if any(each.name == policy.name for each in authz.deny):
         return filters
-    return (
-        *(each for each in filters if each is not authz),
-        attrs.evolve(authz, deny=(policy, *authz.deny)),
-    )
+    return (*(each for each in filters if each is not authz), attrs.evolve(authz, deny=(policy, *authz.deny)))
 
 
 def _refuse_routes(
