@@ -7,13 +7,12 @@ from pathlib import Path
 import pytest
 import trio
 
-from meshd.net.memory import MemoryNetwork
-from tests.support.mesh.control import RunningControl, WallClock, snapshot
+from tests.support.mesh.control import RunningControl, snapshot
+from tests.support.mesh.control_client import start_control
 
 
 @pytest.fixture
 async def control(tmp_path: Path, nursery: trio.Nursery) -> RunningControl:
-    control_plane = RunningControl(MemoryNetwork(), tmp_path / "control", WallClock())
-    await control_plane.start(nursery)
+    control_plane = await start_control(tmp_path, nursery)
     control_plane.publish(reviews=snapshot("one"), ratings=snapshot("for-ratings"))
     return control_plane

@@ -11,18 +11,12 @@ from meshd.app.settings import DRAIN_TIMEOUT
 from meshd.errors import DeadlineExceeded, MeshdError
 from meshd.testing import Mesh, Service, echo, hang, reset, respond
 from meshd.testing.apps import Received
-from tests.support.builders.resources import subsets, virtual_service
+from tests.support.builders.resources import resource, subsets, virtual_service
 from tests.support.mesh.engine import active_requests
 
 REVIEWS = "http://reviews:9080/reviews/1"
 
-STRICT = """
-apiVersion: security.istio.io/v1
-kind: PeerAuthentication
-metadata: {name: default, namespace: istio-system}
-spec:
-  mtls: {mode: STRICT}
-"""
+STRICT = resource("PeerAuthentication", "default", "{mtls: {mode: STRICT}}", namespace="istio-system")
 
 ONLY_THE_PAGE = """
 apiVersion: security.istio.io/v1

@@ -7,16 +7,12 @@ import json
 import pytest
 
 from meshd.testing import Mesh
+from tests.support.builders.resources import app_service
 
 pytestmark = pytest.mark.slow
 
 
-SERVICE = """
-apiVersion: v1
-kind: Service
-metadata: {name: payments}
-spec: {selector: {app: payments}, ports: [{port: 80, name: http, targetPort: 9080}]}
-"""
+SERVICE = app_service("payments", "{port: 80, name: http, targetPort: 9080}")
 GROUP = """
 apiVersion: networking.istio.io/v1
 kind: WorkloadGroup

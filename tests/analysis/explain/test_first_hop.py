@@ -6,6 +6,7 @@ import pytest
 
 from meshd.analysis.explain.request import InvalidRequestSpec
 from tests.support.builders.analysis import explained
+from tests.support.builders.resources import app_service, joined, resource
 
 NAMED = "gateway.networking.k8s.io/gateway-name"
 URL = "http://shop.example.com/"
@@ -104,18 +105,15 @@ def test_routes_know_the_service_that_a_controller_makes(annotations: str, servi
 
 
 def test_one_with_a_service_of_its_own_is_that_service_s_workload() -> None:
-    service = """
----
-apiVersion: v1
-kind: Service
-metadata: {name: door, namespace: shop}
-spec: {selector: {app: door}, ports: [{name: http, port: 80, targetPort: 8080}]}
----
-apiVersion: apps/v1
-kind: Deployment
-metadata: {name: door, namespace: shop}
-spec: {template: {metadata: {labels: {app: door}}, spec: {serviceAccountName: porter}}}
-"""
+    service = joined(
+        app_service("door", "{name: http, port: 80, targetPort: 8080}", namespace="shop"),
+        resource(
+            "Deployment",
+            "door",
+            "{template: {metadata: {labels: {app: door}}, spec: {serviceAccountName: porter}}}",
+            namespace="shop",
+        ),
+    )
     address = ", addresses: [{type: Hostname, value: door.shop.svc.cluster.local}]"
     found = explained(edge(address) + service, URL, through="edge").hops[0]
     assert (found.view.scope.service_account, found.decision.listener) == ("porter", "0.0.0.0_8080")

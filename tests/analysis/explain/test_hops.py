@@ -16,15 +16,9 @@ from meshd.analysis.explain.text import explanation_text
 from tests.support.builders.analysis import DATABASES, configuration, explained
 from tests.support.builders.configurations import TWO_NETWORKS
 from tests.support.builders.envoy_filters import envoy_filter, login, security
-from tests.support.builders.resources import resource
+from tests.support.builders.resources import joined, resource
 
-ONLY_V2_REFUSES = """
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: nobody}
-spec:
-  selector: {matchLabels: {app: reviews, version: v2}}
-"""
+ONLY_V2_REFUSES = resource("AuthorizationPolicy", "nobody", "{selector: {matchLabels: {app: reviews, version: v2}}}")
 SUBSETS = """
 apiVersion: networking.istio.io/v1
 kind: DestinationRule
@@ -314,14 +308,9 @@ def test_a_control_plane_knows_that_there_is_nobody() -> None:
 
 
 def test_bytes_go_to_the_server_as_bytes() -> None:
-    service = """
-apiVersion: v1
-kind: Service
-metadata: {name: db}
-spec:
-  selector: {app: reviews}
-  ports: [{name: tcp, port: 5432, targetPort: 5432}]
-"""
+    service = resource(
+        "Service", "db", "{selector: {app: reviews}, ports: [{name: tcp, port: 5432, targetPort: 5432}]}"
+    )
     found = explained(service, "tcp://db:5432", from_="default/web")
     assert [hop.decision.cluster for hop in found.hops] == [
         "outbound|5432||db.default.svc.cluster.local",
@@ -570,18 +559,10 @@ def test_without_a_collector_nothing_is_said_of_traces() -> None:
 
 NOBODY = security("AuthorizationPolicy", {})
 NAMESPACE = "apiVersion: v1\nkind: Namespace\nmetadata: {name: %s, labels: {%s}}\n---\n"
-CALLER = """
-apiVersion: apps/v1
-kind: Deployment
-metadata: {name: batch, namespace: jobs}
-spec: {template: {metadata: {labels: {app: batch}}, spec: {}}}
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: reviews}
-spec: {hosts: [reviews], http: [{directResponse: {status: 418}}]}
----
-"""
+CALLER = joined(
+    resource("Deployment", "batch", "{template: {metadata: {labels: {app: batch}}, spec: {}}}", namespace="jobs"),
+    resource("VirtualService", "reviews", "{hosts: [reviews], http: [{directResponse: {status: 418}}]}"),
+)
 
 
 @pytest.mark.parametrize(

@@ -5,20 +5,13 @@ from __future__ import annotations
 import pytest
 
 from tests.support.builders.analysis import DATABASES, explained
-from tests.support.builders.resources import resource
+from tests.support.builders.resources import joined, resource
 
 SERVICES = (
-    """
-apiVersion: v1
-kind: Service
-metadata: {name: pg}
-spec: {clusterIP: 10.9.0.1, selector: {app: pg}, ports: [{port: 5432, name: tcp}]}
----
-apiVersion: v1
-kind: Service
-metadata: {name: db}
-spec: {clusterIP: None, selector: {app: db}, ports: [{port: 5432, name: tcp}]}
-"""
+    joined(
+        resource("Service", "pg", "{clusterIP: 10.9.0.1, selector: {app: pg}, ports: [{port: 5432, name: tcp}]}"),
+        resource("Service", "db", "{clusterIP: None, selector: {app: db}, ports: [{port: 5432, name: tcp}]}"),
+    )
     + DATABASES
 )
 

@@ -28,7 +28,6 @@ from tests.support.builders.documents import documents
 from tests.support.builders.resources import resource
 from tests.support.servers.envoy import translated
 
-NETWORKING = "networking.istio.io/v1"
 OPEN_PORTS = [{"name": "a", "number": 80, "protocol": "TLS"}, {"name": "b", "number": 81, "protocol": "HTTP"}]
 AMBIENT = ProxyAttributes(address="10.0.0.9")
 WITH_SIDECAR = ProxyAttributes(address="10.0.0.9", labels=(("sidecar.istio.io/inject", "true"),))

@@ -21,7 +21,7 @@ from meshd.protocol.snapshot.cluster import (
     Tunnel,
 )
 from tests.support.builders.compiled import GATEWAY, SIDECAR, cluster, compiled
-from tests.support.builders.resources import mesh_config, resource
+from tests.support.builders.resources import joined, mesh_config, resource, route_to
 
 SERVICE = """
 apiVersion: v1
@@ -40,18 +40,10 @@ spec:
   subjectAltNames: [san.example.com]
 """
 
-ENTRANCE = """
----
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: gw}
-spec: {servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}]}
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: v}
-spec: {hosts: ["*"], gateways: [gw], http: [{route: [{destination: {host: web, port: {number: 80}}}]}]}
-"""
+ENTRANCE = joined(
+    resource("Gateway", "gw", '{servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}]}'),
+    route_to("v", "*", "web", gateway="gw", port=80),
+)
 
 
 def rule(spec: str, name: str = "web", host: str = "web", namespace: str = "default") -> str:

@@ -16,7 +16,7 @@ from meshd.protocol.snapshot.route import Forward
 from tests.support.builders.compiled import GATEWAY, cluster, compiled, endpoints, listener, routes, virtual_host
 from tests.support.builders.corpus import corpus_path
 from tests.support.builders.documents import documents
-from tests.support.builders.resources import gateway, resource
+from tests.support.builders.resources import gateway, joined, resource
 from tests.support.counting import calls
 
 
@@ -152,17 +152,10 @@ def test_every_address_is_one_listener_however_it_is_written() -> None:
 
 
 def test_only_what_is_used_travels() -> None:
-    services = """
-apiVersion: v1
-kind: Service
-metadata: {name: web}
-spec: {ports: [{port: 80, name: http}, {port: 81, name: http}]}
----
-apiVersion: v1
-kind: Service
-metadata: {name: unused}
-spec: {ports: [{port: 80, name: http}]}
-"""
+    services = joined(
+        resource("Service", "web", "{ports: [{port: 80, name: http}, {port: 81, name: http}]}"),
+        resource("Service", "unused", "{ports: [{port: 80, name: http}]}"),
+    )
     snapshot = compiled(services + gateway(HTTP) + virtual_service("v", "a.com"), GATEWAY)
     assert [each.name for each in snapshot.clusters] == [
         "BlackHoleCluster",

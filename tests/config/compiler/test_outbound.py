@@ -14,7 +14,7 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import Forward
 from tests.support.builders.compiled import cluster, compiled, listener, routes, shares, virtual_host
 from tests.support.builders.documents import documents
-from tests.support.builders.resources import resource
+from tests.support.builders.resources import joined, resource
 
 
 def entry(name: str, protocol: str, more: str = "", port: int = 70) -> str:
@@ -215,17 +215,10 @@ subsets: [{addresses: [{ip: 10.0.0.7}], ports: [{name: http, port: 8080}, {name:
 
 def test_tls_with_a_short_name_of_the_service() -> None:
     """Callers of the same namespace also use the short names in the server name (SNI)."""
-    service = """
-apiVersion: v1
-kind: Service
-metadata: {name: web}
-spec: {ports: [{port: 70, name: https}]}
----
-apiVersion: v1
-kind: Service
-metadata: {name: other}
-spec: {ports: [{port: 70, name: https}]}
-"""
+    service = joined(
+        resource("Service", "web", "{ports: [{port: 70, name: https}]}"),
+        resource("Service", "other", "{ports: [{port: 70, name: https}]}"),
+    )
     found = listener(compiled(service), "0.0.0.0_70")
     for name, expected in (
         ("web", "web"),

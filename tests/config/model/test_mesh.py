@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document, Origin
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import joined, route_to
 
 
 def service(name: str, namespace: str = "default", stamp: str = "", port: int = 80) -> str:
@@ -89,18 +90,9 @@ ALL = documents(
         service(name, namespace, port=port)
         for name, namespace, port in [("a", "north", 1), ("b", "north", 2), ("c", "south", 3)]
     )
-    + """
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: v}
-spec: {hosts: [a.com], http: [{route: [{destination: {host: a.com}}]}]}
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: u, creationTimestamp: "2020-01-01T00:00:00Z"}
-spec: {hosts: [a.com], http: [{route: [{destination: {host: b.com}}]}]}
-"""
+    + joined(
+        route_to("v", "a.com", "a.com"), route_to("u", "a.com", "b.com", creationTimestamp="'2020-01-01T00:00:00Z'")
+    )
 )
 
 

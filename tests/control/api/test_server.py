@@ -31,7 +31,7 @@ from meshd.net.address import Address
 from meshd.net.backoff import Backoff
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.http.server import serve_connection
-from meshd.net.memory import MemoryNetwork, memory_pair
+from meshd.net.memory import memory_pair
 from meshd.net.timers import Timers
 from meshd.net.token_bucket import Rate
 from meshd.protocol.messages.evaluation import TrafficRequest
@@ -41,7 +41,15 @@ from meshd.protocol.snapshot.root import SecretRef
 from meshd.proxy.agent.settings import AgentLimits
 from tests.support.builders.pki import make_ca
 from tests.support.mesh.control import LOCAL_SECRET, OPERATORS, RunningControl, WallClock, snapshot
-from tests.support.mesh.control_client import REGISTRATION, Client, ask_operators, identity_of, request
+from tests.support.mesh.control_client import (
+    REGISTRATION,
+    Client,
+    ask_operators,
+    identity_of,
+    registered_client,
+    request,
+    start_control,
+)
 
 DOCUMENTATION = Path(__file__).parents[3] / "docs" / "reference" / "control-api.md"
 
@@ -50,8 +58,17 @@ def audit_of(control: RunningControl) -> list[dict[str, object]]:
     return [json.loads(line) for line in (control.state / "audit.log").read_text().splitlines()]
 
 
-async def test_the_bundle_is_for_everybody(control: RunningControl) -> None:
-    stranger = Client(control)
+@pytest.fixture
+def stranger(control: RunningControl) -> Client:
+    return Client(control)
+
+
+@pytest.fixture
+def proxy(control: RunningControl) -> Client:
+    return Client(control, identity_of(control))
+
+
+async def test_the_bundle_is_for_everybody(stranger: Client, control: RunningControl) -> None:
     answer = await stranger.ask("GET", "/v1/bundle")
     assert answer.json == {"bundle": control.authority.bundle.pem, "trust_domain": "cluster.local"}
     etag = answer.headers.get(b"etag").decode()
@@ -79,8 +96,7 @@ async def test_other_trust_domains_read_it_in_spiffes_format(control: RunningCon
     assert read_bundle(answer.body).sequence == news.sequence + 1, "it never goes back"
 
 
-async def test_a_certificate_for_a_token_is_audited(control: RunningControl) -> None:
-    stranger = Client(control)
+async def test_a_certificate_for_a_token_is_audited(stranger: Client, control: RunningControl) -> None:
     bearer = "Bearer " + control.token()
     answer = await stranger.ask("POST", "/v1/certificates", request(), authorization=bearer, meshd_node="n1")
     assert answer.status == 200
@@ -95,8 +111,7 @@ async def test_a_certificate_for_a_token_is_audited(control: RunningControl) -> 
     assert bearer[7:].rpartition(".")[2] not in json.dumps(line)
 
 
-async def test_a_refusal_is_audited_without_the_token(control: RunningControl) -> None:
-    stranger = Client(control)
+async def test_a_refusal_is_audited_without_the_token(stranger: Client, control: RunningControl) -> None:
     bearer = f"meshd1.{'0' * 16}.{'B' * 43}"
     answer = await stranger.ask("POST", "/v1/certificates", request(), authorization=f"Bearer {bearer}")
     assert (answer.status, answer.code) == (403, "identity_refused")
@@ -127,8 +142,7 @@ async def test_nothing_proven(control: RunningControl) -> None:
     assert "meshd token create" in answer.json["message"]
 
 
-async def test_renewal_is_for_oneself_only(control: RunningControl) -> None:
-    proxy = Client(control, identity_of(control))
+async def test_renewal_is_for_oneself_only(proxy: Client) -> None:
     answer = await proxy.ask("POST", "/v1/certificates", request())
     assert answer.json["spiffe_id"].endswith("/sa/reviews")
     answer = await proxy.ask("POST", "/v1/certificates", request(service_account="admin"))
@@ -136,8 +150,7 @@ async def test_renewal_is_for_oneself_only(control: RunningControl) -> None:
     assert "the client certificate is for default/reviews" in answer.json["message"]
 
 
-async def test_a_bad_request_does_not_use_the_token_up(control: RunningControl) -> None:
-    stranger = Client(control)
+async def test_a_bad_request_does_not_use_the_token_up(stranger: Client, control: RunningControl) -> None:
     bearer = "Bearer " + control.token()
     for csr in ("", "x", "-----BEGIN CERTIFICATE REQUEST-----\nAAAA\n-----END CERTIFICATE REQUEST-----\n"):
         answer = await stranger.ask("POST", "/v1/certificates", {"csr": csr}, authorization=bearer)
@@ -187,15 +200,13 @@ async def test_a_stranger_gets_nothing(control: RunningControl, method: str, pat
 
 
 @pytest.mark.parametrize("node", ["", "../x", "a b", "x" * 300])
-async def test_a_node_must_have_a_name(control: RunningControl, node: str) -> None:
-    proxy = Client(control, identity_of(control))
+async def test_a_node_must_have_a_name(proxy: Client, node: str) -> None:
     headers = {"meshd_node": node} if node else {}
     answer = await proxy.ask("GET", "/v1/config", **headers)
     assert (answer.status, answer.code) == (400, "node_required")
 
 
-async def test_not_registered(control: RunningControl) -> None:
-    proxy = Client(control, identity_of(control))
+async def test_not_registered(proxy: Client) -> None:
     answer = await proxy.ask("GET", "/v1/config", meshd_node="n1")
     assert (answer.status, answer.code) == (409, "unregistered")
 
@@ -221,8 +232,7 @@ async def test_not_registered(control: RunningControl) -> None:
         b"[" * 50_000,
     ],
 )
-async def test_a_registration_is_read_strictly(control: RunningControl, body: bytes) -> None:
-    proxy = Client(control, identity_of(control))
+async def test_a_registration_is_read_strictly(proxy: Client, control: RunningControl, body: bytes) -> None:
     answer = await proxy.ask("PUT", "/v1/registration", body, meshd_node="n1")
     assert (answer.status, answer.code) == (400, "bad_request")
     assert len(control.nodes) == 0
@@ -281,8 +291,7 @@ async def test_secrets_are_for_those_whose_configuration_names_them(
 
 
 async def test_conditional_and_waiting_polls(control: RunningControl, autojump_clock: MockClock) -> None:
-    proxy = Client(control, identity_of(control))
-    await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="n1")
+    proxy = await registered_client(control, node="n1")
     first = await proxy.ask("GET", "/v1/config", meshd_node="n1", prefer="wait=30")
     assert first.status == 200
     etag = first.headers.get(b"etag").decode()
@@ -303,8 +312,7 @@ async def test_before_the_store_is_read_a_poll_is_held_a_little(
 ) -> None:
     await control.stop()
     await control.start(nursery)
-    proxy = Client(control, identity_of(control))
-    await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="n1")
+    proxy = await registered_client(control, node="n1")
     answer = await proxy.ask("GET", "/v1/config", meshd_node="n1")
     assert (answer.status, answer.code) == (503, "not_ready")
     assert answer.json["retry_after"] == 1
@@ -320,16 +328,14 @@ async def test_before_the_store_is_read_a_poll_is_held_a_little(
 
 
 async def test_what_cannot_be_compiled_for_a_node(control: RunningControl) -> None:
-    proxy = Client(control, identity_of(control, "unknown"))
-    await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="n1")
+    proxy = await registered_client(control, "unknown", node="n1")
     answer = await proxy.ask("GET", "/v1/config", meshd_node="n1")
     assert (answer.status, answer.code) == (503, "no_configuration")
     assert "nothing for unknown" in answer.json["message"]
 
 
 async def test_draining_answers_waiting_polls(control: RunningControl, autojump_clock: MockClock) -> None:
-    proxy = Client(control, identity_of(control))
-    await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="n1")
+    proxy = await registered_client(control, node="n1")
     first = await proxy.ask("GET", "/v1/config", meshd_node="n1")
     etag = first.headers.get(b"etag").decode()
     async with trio.open_nursery() as waiting:
@@ -369,14 +375,12 @@ async def test_polls_of_one_node_are_bounded(control: RunningControl, autojump_c
     "status", [b"x", b"[]", b'{"applied": "v1"}', b'{"node": "a"}', b'{"reason": "' + b"x" * 600 + b'"}']
 )
 async def test_a_status_is_read_strictly(control: RunningControl, status: bytes) -> None:
-    proxy = Client(control, identity_of(control))
-    await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="n1")
+    proxy = await registered_client(control, node="n1")
     answer = await proxy.ask("GET", "/v1/config", meshd_node="n1", meshd_status=status.decode())
     assert (answer.status, answer.code) == (400, "bad_request")
 
 
-async def test_too_large_a_body(control: RunningControl) -> None:
-    proxy = Client(control, identity_of(control))
+async def test_too_large_a_body(proxy: Client) -> None:
     for length in (70_000, 10**15, None):
         client, _ = await proxy.channel._connected()
         stream = client.open()
@@ -389,8 +393,7 @@ async def test_too_large_a_body(control: RunningControl) -> None:
     assert (await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="n1")).status == 200
 
 
-async def test_unknown_places(control: RunningControl) -> None:
-    stranger = Client(control)
+async def test_unknown_places(stranger: Client) -> None:
     for method, path, status in (
         ("GET", "/", 404),
         ("GET", "/v2/config", 404),
@@ -430,8 +433,7 @@ async def test_rates_by_caller(
     assert (await peer.ask("DELETE", "/v1/parts/a")).status == 405
 
 
-async def test_guessing_tokens_is_slow(control: RunningControl, autojump_clock: MockClock) -> None:
-    stranger = Client(control)
+async def test_guessing_tokens_is_slow(stranger: Client, autojump_clock: MockClock) -> None:
     tries = [
         (
             await stranger.ask(
@@ -445,8 +447,7 @@ async def test_guessing_tokens_is_slow(control: RunningControl, autojump_clock: 
 
 @pytest.mark.slow
 async def test_nodes_are_for_administrators(control: RunningControl, nursery: trio.Nursery) -> None:
-    proxy = Client(control, identity_of(control))
-    await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="n1")
+    proxy = await registered_client(control, node="n1")
     assert (await proxy.ask("GET", "/v1/nodes")).code == "not_admin"
     assert (await Client(control).ask("GET", "/v1/nodes")).code == "not_admin"
     assert (await Client(control).ask("GET", "/v1/nodes", authorization="Bearer local.x")).code == "not_admin"
@@ -518,8 +519,7 @@ async def test_the_operators_port_is_not_lent_to_a_browser(control: RunningContr
 
 
 async def test_a_private_console_answers_operators_only(tmp_path: Path, nursery: trio.Nursery) -> None:
-    control = RunningControl(MemoryNetwork(), tmp_path / "control", WallClock(), private_console=True)
-    await control.start(nursery)
+    control = await start_control(tmp_path, nursery, private_console=True)
     _, credential = control.operators.add("alice", Role.VIEWER)
     assert (await ask_operators(control, "/debug/nodes"))[0] == 401
     assert (await ask_operators(control, "/debug/nodes", credential="meshdop1.alice.x"))[0] == 401
@@ -535,9 +535,7 @@ async def explain_backwards(body: bytes) -> bytes:
 
 
 async def explaining(directory: Path, nursery: trio.Nursery) -> RunningControl:
-    harness = RunningControl(MemoryNetwork(), directory / "control", WallClock(), explain=explain_backwards)
-    await harness.start(nursery)
-    return harness
+    return await start_control(directory, nursery, explain=explain_backwards)
 
 
 async def test_explanations_are_for_administrators(tmp_path: Path, nursery: trio.Nursery) -> None:
@@ -569,8 +567,7 @@ async def test_recorded_calls_at_the_operators_port(tmp_path: Path, nursery: tri
 
     calls = RecordedCallsApi(None, WallClock(), lambda: None)
     calls.evaluate = evaluate
-    control = RunningControl(MemoryNetwork(), tmp_path / "control", WallClock(), calls=calls)
-    await control.start(nursery)
+    control = await start_control(tmp_path, nursery, calls=calls)
     asked = write(TrafficRequest(files=(SentText("a", "x" * 2_000_000),)))
     assert await ask_operators(control, "/debug/traffic", method=b"POST", body=asked) == (200, b"x" * 2_000_000)
     assert await ask_operators(control, "/debug/calls") == (200, b'{"lines":[]}')
@@ -587,8 +584,7 @@ async def test_pages_of_others_ask_nothing_at_the_operators_port(tmp_path: Path,
 async def test_the_console_comes_to_whoever_asks_and_what_it_shows_does_not(
     tmp_path: Path, nursery: trio.Nursery
 ) -> None:
-    control = RunningControl(MemoryNetwork(), tmp_path / "control", WallClock(), private_console=True)
-    await control.start(nursery)
+    control = await start_control(tmp_path, nursery, private_console=True)
     for path in ("/", "/?from=a-bookmark", "/console/main.js"):
         status, body = await ask_operators(control, path, b"mesh.example")
         assert status == 200
@@ -602,8 +598,7 @@ async def test_what_else_viewers_may_ask(tmp_path: Path, nursery: trio.Nursery) 
     async def service(query: Mapping[str, str]) -> bytes:
         return json.dumps(dict(query)).encode()
 
-    control = RunningControl(MemoryNetwork(), tmp_path / "control", WallClock(), others={"/debug/service": service})
-    await control.start(nursery)
+    control = await start_control(tmp_path, nursery, others={"/debug/service": service})
     asked = await ask_operators(control, "/debug/service?host=a%20b&namespace=")
     assert asked == (200, b'{"host": "a b"}')
     assert (await ask_operators(control, "/debug/service?" + "a=1&" * 30))[0] == 400
@@ -676,8 +671,7 @@ async def test_head_has_the_length_and_no_body(control: RunningControl) -> None:
     assert data.endswith(b"\r\n\r\n")
 
 
-async def test_no_content_has_no_length(control: RunningControl) -> None:
-    proxy = Client(control, identity_of(control))
+async def test_no_content_has_no_length(proxy: Client) -> None:
     answer = await proxy.ask("DELETE", "/v1/registration", meshd_node="n1")
     assert answer.status == 204
     assert answer.headers.get(b"content-length") is None

@@ -10,14 +10,13 @@ import pytest
 import trio
 import trio.testing
 
-from meshd.net.memory import MemoryNetwork
 from meshd.protocol.snapshot.decoder import decode
 from meshd.protocol.snapshot.formats import FORMAT, Feature
 from meshd.protocol.snapshot.merkle import canonical
 from meshd.protocol.snapshot.root import Snapshot
 from tests.support.builders.pki import load_ca, make_crl
-from tests.support.mesh.control import LOCAL_SECRET, RunningControl, WallClock, snapshot
-from tests.support.mesh.control_client import REGISTRATION, Answer, Client, identity_of
+from tests.support.mesh.control import LOCAL_SECRET, RunningControl, snapshot
+from tests.support.mesh.control_client import REGISTRATION, Answer, Client, identity_of, start_control
 
 NEW = (
     Feature("subsets", FORMAT, "Cluster.subset", protects=False),
@@ -38,8 +37,7 @@ def with_quota(mark: str) -> Snapshot:
 
 @pytest.fixture
 async def control(tmp_path: Path, nursery: trio.Nursery) -> RunningControl:
-    harness = RunningControl(MemoryNetwork(), tmp_path / "control", WallClock(), features=NEW)
-    await harness.start(nursery)
+    harness = await start_control(tmp_path, nursery, features=NEW)
     harness.publish(reviews=with_subset("one"))
     return harness
 

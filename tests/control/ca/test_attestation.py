@@ -13,10 +13,9 @@ from meshd.certs.authority import Subject
 from meshd.certs.spiffe.x509pop import sign_challenge
 from meshd.control.ca.attestation import AttestationMethods, KubernetesNode
 from meshd.errors import IdentityError
-from meshd.net.memory import MemoryNetwork
 from tests.support.builders.pki import MACHINE_ROOT, machine_certificate
-from tests.support.mesh.control import LOCAL_SECRET, RunningControl, WallClock
-from tests.support.mesh.control_client import Answer, Client, identity_of, request
+from tests.support.mesh.control import LOCAL_SECRET, RunningControl
+from tests.support.mesh.control_client import Answer, Client, identity_of, request, start_control
 
 JOIN = "/v1/node/join"
 
@@ -29,11 +28,7 @@ async def review(token: str) -> KubernetesNode:
 
 @pytest.fixture
 async def willing(tmp_path: Path, nursery: trio.Nursery) -> RunningControl:
-    harness = RunningControl(
-        MemoryNetwork(), tmp_path / "control", WallClock(), methods=AttestationMethods(MACHINE_ROOT.pem, review)
-    )
-    await harness.start(nursery)
-    return harness
+    return await start_control(tmp_path, nursery, methods=AttestationMethods(MACHINE_ROOT.pem, review))
 
 
 async def with_certificate(

@@ -24,11 +24,9 @@ from meshd.control.ca.issuer import Issuer, IssueRates
 from meshd.control.ca.tokens import TokenStore
 from meshd.errors import IdentityError
 from meshd.net.address import Address
-from meshd.net.memory import MemoryNetwork
 from meshd.net.token_bucket import Rate
 from meshd.protocol.messages.proxy import CertificateRequest
-from tests.support.mesh.control import RunningControl, WallClock
-from tests.support.mesh.control_client import Client, request
+from tests.support.mesh.control_client import Client, request, start_control
 
 TOKEN = "eyJhbGciOi.eyJpc3MiOi.c2lnbmF0dXJl"
 
@@ -43,8 +41,7 @@ async def review(token: str) -> ServiceAccount:
 
 
 async def test_a_pod_is_who_its_cluster_says(tmp_path: Path, nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    control = RunningControl(MemoryNetwork(), tmp_path / "control", WallClock(), review=review)
-    await control.start(nursery)
+    control = await start_control(tmp_path, nursery, review=review)
     client = Client(control)
 
     async def ask(token: str, **fields: str) -> tuple[int, str]:
@@ -67,8 +64,7 @@ async def test_a_pod_is_who_its_cluster_says(tmp_path: Path, nursery: trio.Nurse
 
 
 async def test_without_a_cluster_such_a_token_is_a_wrong_join_token(tmp_path: Path, nursery: trio.Nursery) -> None:
-    control = RunningControl(MemoryNetwork(), tmp_path / "control", WallClock())
-    await control.start(nursery)
+    control = await start_control(tmp_path, nursery)
     answer = await Client(control).ask("POST", "/v1/certificates", request(), authorization=f"Bearer {TOKEN}")
     assert answer.status == 403
 

@@ -11,11 +11,10 @@ import trio
 from trio.testing import MockClock
 
 from meshd.control.api.operator.roles import Role
-from meshd.net.memory import MemoryNetwork
 from meshd.protocol.messages.proxy import MAX_MESSAGE, write
 from meshd.protocol.messages.quota import AllowanceRequest, LeaseRequest, consumer_name
 from meshd.protocol.snapshot.limits import MAX_LEASE_KEYS, LeaseReport
-from tests.support.mesh.control import RunningControl, WallClock
+from tests.support.mesh.control import RunningControl
 from tests.support.mesh.control_client import (
     BY,
     PLANS,
@@ -26,6 +25,7 @@ from tests.support.mesh.control_client import (
     lease,
     lease_request,
     registered_client,
+    start_control,
 )
 
 SECRET = "sk_live_4eC39HqLyjWDarjtT1zdp7dc"
@@ -33,8 +33,7 @@ SECRET = "sk_live_4eC39HqLyjWDarjtT1zdp7dc"
 
 @pytest.fixture
 async def control(tmp_path: Path, nursery: trio.Nursery) -> RunningControl:
-    harness = RunningControl(MemoryNetwork(), tmp_path / "control", WallClock(), quotas=(PLANS,))
-    await harness.start(nursery)
+    harness = await start_control(tmp_path, nursery, quotas=(PLANS,))
     harness.publish(reviews=counting(PLANS), ratings=counting())
     return harness
 

@@ -29,8 +29,12 @@ def need(number: int) -> dict[str, int]:
     return {"wanted": number, "needed": number}
 
 
-def test_a_budget_is_never_lent_twice() -> None:
-    account = Account()
+@pytest.fixture
+def account() -> Account:
+    return Account()
+
+
+def test_a_budget_is_never_lent_twice(account: Account) -> None:
     assert ask(account, BUDGET, holder="a", **need(60)).granted == 60
     second = ask(account, BUDGET, holder="b", **need(60))
     assert (second.granted, second.left) == (40, 0)
@@ -41,16 +45,14 @@ def test_a_budget_is_never_lent_twice() -> None:
     assert ask(account, BUDGET, 2.0, holder="b", holds=40, **need(60)).granted == 50
 
 
-def test_the_same_word_counts_once() -> None:
-    account = Account()
+def test_the_same_word_counts_once(account: Account) -> None:
     ask(account, BUDGET, **need(10))
     for moment in range(3):
         lease = ask(account, BUDGET, moment, holds=3, used=7)
         assert (account.spent, account.lent, lease.left) == (7, 3, 90)
 
 
-def test_a_grant_that_was_lost_on_the_way_comes_back() -> None:
-    account = Account()
+def test_a_grant_that_was_lost_on_the_way_comes_back(account: Account) -> None:
     ask(account, BUDGET, **need(90))
     assert ask(account, BUDGET, 1.0, holds=0, used=0, **need(90)).granted == 90
 
@@ -61,22 +63,19 @@ def test_after_a_restart_only_what_was_not_confirmed_is_counted() -> None:
     assert (restored.spent, restored.lent, lease.left) == (52, 5, 43)
 
 
-def test_what_a_dead_holder_had_of_a_budget_is_used() -> None:
-    account = Account()
+def test_what_a_dead_holder_had_of_a_budget_is_used(account: Account) -> None:
     ask(account, BUDGET, holder="dead", **need(30))
     assert ask(account, BUDGET, BUDGET_HOLDER_TIMEOUT + 1, holder="b", **need(100)).granted == 70
     assert account.spent == 30
 
 
-def test_a_new_day_brings_a_new_budget() -> None:
-    account = Account()
+def test_a_new_day_brings_a_new_budget(account: Account) -> None:
     ask(account, BUDGET, **need(100))
     assert ask(account, BUDGET, DAY / 2 - 1, holder="b", **need(1)).granted == 0
     assert ask(account, BUDGET, DAY / 2, holder="b", **need(100)).granted == 100
 
 
-def test_what_was_used_before_midnight_is_not_of_the_new_day() -> None:
-    account = Account()
+def test_what_was_used_before_midnight_is_not_of_the_new_day(account: Account) -> None:
     account.answer(BUDGET, LeaseReport("alice", "a", wanted=10), 0.0, NOON + DAY / 2 - 1)
     account.answer(BUDGET, LeaseReport("alice", "a", used=5, ago=0.7), 1.5, NOON + DAY / 2 + 0.5)
     assert account.spent == 0
@@ -84,8 +83,7 @@ def test_what_was_used_before_midnight_is_not_of_the_new_day() -> None:
     assert account.spent == 3
 
 
-def test_a_clock_that_is_set_back_gives_nobody_a_new_budget() -> None:
-    account = Account()
+def test_a_clock_that_is_set_back_gives_nobody_a_new_budget(account: Account) -> None:
     midnight = NOON + DAY / 2
     account.answer(BUDGET, LeaseReport("alice", "a", used=80), 0.0, midnight)
     account.answer(BUDGET, LeaseReport("alice", "a", used=80), 1.0, midnight - 2)
@@ -96,16 +94,14 @@ def test_a_clock_that_is_set_back_gives_nobody_a_new_budget() -> None:
     assert account.spent == 0
 
 
-def test_of_little_nobody_gets_a_stock() -> None:
-    account = Account()
+def test_of_little_nobody_gets_a_stock(account: Account) -> None:
     few = attrs.evolve(BUDGET, amount=10)
     for holder in "abcd":
         assert ask(account, few, holder=holder, wanted=5, needed=1).granted == 1
     assert ask(Account(), BUDGET, wanted=20, needed=1).granted == 10
 
 
-def test_a_bucket_flows_off_but_not_what_is_lent() -> None:
-    account = Account()
+def test_a_bucket_flows_off_but_not_what_is_lent(account: Account) -> None:
     assert ask(account, BUCKET, **need(100)).granted == 100
     assert ask(account, BUCKET, 1.0, holder="b", **need(1)).granted == 0
     account = Account()
@@ -115,29 +111,25 @@ def test_a_bucket_flows_off_but_not_what_is_lent() -> None:
     assert ask(account, BUCKET, 1.0, **need(100)).granted == 10
 
 
-def test_a_silent_holder_of_a_bucket_has_nothing_any_more_and_knows_it_first() -> None:
-    account = Account()
+def test_a_silent_holder_of_a_bucket_has_nothing_any_more_and_knows_it_first(account: Account) -> None:
     lease = ask(account, BUCKET, **need(100))
     assert lease.lasts < BUCKET_HOLDER_TIMEOUT
     assert ask(account, BUCKET, BUCKET_HOLDER_TIMEOUT + 0.1, holder="b", **need(100)).granted == 100
 
 
-def test_credit_shuts_nobody_out_for_longer_than_a_full_bucket_takes() -> None:
-    account = Account()
+def test_credit_shuts_nobody_out_for_longer_than_a_full_bucket_takes(account: Account) -> None:
     ask(account, BUCKET, used=10_000)
     assert ask(account, BUCKET, 1.0, used=10_000, **need(10)).granted == 10
 
 
-def test_parts_are_those_of_what_was_used_lately() -> None:
-    account = Account()
+def test_parts_are_those_of_what_was_used_lately(account: Account) -> None:
     for holder, used in (("a", 30), ("b", 10), ("a", 30), ("b", 10)):
         lease = ask(account, BUCKET, 1.0, holder=holder, used=used)
     assert lease.part == pytest.approx(0.25)
     assert lease.holders == 2
 
 
-def test_many_holders_ask_less_often() -> None:
-    account = Account()
+def test_many_holders_ask_less_often(account: Account) -> None:
     paces = [ask(account, BUCKET, holder=str(number)).pace for number in range(400)]
     assert (paces[0], paces[-1]) == (0.1, 2.0)
 

@@ -28,8 +28,12 @@ def etcd() -> FakeEtcd:
     return FakeEtcd()
 
 
-async def two(etcd: FakeEtcd, path: Path, nursery: trio.Nursery) -> tuple[ReplicaNode, ReplicaNode]:
-    one, other = ReplicaNode(etcd, path / "one"), ReplicaNode(etcd, path / "other")
+Pair = tuple[ReplicaNode, ReplicaNode]
+
+
+@pytest.fixture
+async def two(etcd: FakeEtcd, tmp_path: Path, nursery: trio.Nursery) -> Pair:
+    one, other = ReplicaNode(etcd, tmp_path / "one"), ReplicaNode(etcd, tmp_path / "other")
     async with trio.open_nursery() as starting:
         starting.start_soon(one.start, nursery)
         starting.start_soon(other.start, nursery)
@@ -37,18 +41,18 @@ async def two(etcd: FakeEtcd, path: Path, nursery: trio.Nursery) -> tuple[Replic
 
 
 async def test_two_that_begin_together_have_one_authority(
-    tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+    two: Pair, autojump_clock: trio.testing.MockClock, etcd: FakeEtcd
 ) -> None:
-    one, other = await two(etcd, tmp_path, nursery)
+    one, other = two
     assert one.key == other.key
     assert not any(b"PRIVATE KEY" in item.value for item in etcd.items.values()), "who reads the etcd has no key"
     assert len({key.split("/")[2] for key in etcd.items if key.startswith("state/files/")}) == 1
 
 
 async def test_a_token_is_taken_once_whatever_two_do_at_the_same_moment(
-    tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+    two: Pair, autojump_clock: trio.testing.MockClock
 ) -> None:
-    one, other = await two(etcd, tmp_path, nursery)
+    one, other = two
     for _ in range(2):
         text = (await one.replica.settle(lambda: one.tokens.create("default", "web")))[1]
         found: list[str] = []
@@ -69,9 +73,9 @@ async def test_a_token_is_taken_once_whatever_two_do_at_the_same_moment(
 
 
 async def test_a_ban_holds_everywhere_before_the_next_certificate(
-    tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+    two: Pair, autojump_clock: trio.testing.MockClock
 ) -> None:
-    one, other = await two(etcd, tmp_path, nursery)
+    one, other = two
     taken: list[frozenset[str]] = []
     other.replica.copy.on_change = taken.append
     await one.ban(WEB)
@@ -82,9 +86,9 @@ async def test_a_ban_holds_everywhere_before_the_next_certificate(
 
 
 async def test_what_many_do_at_once_is_done_together(
-    tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+    two: Pair, autojump_clock: trio.testing.MockClock, etcd: FakeEtcd
 ) -> None:
-    one, other = await two(etcd, tmp_path, nursery)
+    one, other = two
     texts = await one.replica.settle(lambda: [one.tokens.create("default", "web", prune=False)[1] for _ in range(16)])
     await trio.sleep(1)
     etcd.requests = 0
@@ -97,13 +101,9 @@ async def test_what_many_do_at_once_is_done_together(
 
 
 async def test_without_an_etcd_nothing_is_decided(
-    tmp_path: Path,
-    autojump_clock: trio.testing.MockClock,
-    nursery: trio.Nursery,
-    etcd: FakeEtcd,
-    caplog: pytest.LogCaptureFixture,
+    two: Pair, autojump_clock: trio.testing.MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    one, other = await two(etcd, tmp_path, nursery)
+    one, other = two
     text = (await one.replica.settle(lambda: one.tokens.create("default", "web")))[1]
     other.client.cut = True
     with pytest.raises(SharedStateUnavailable, match="cannot be read or written: etcd does not answer"):
@@ -116,10 +116,8 @@ async def test_without_an_etcd_nothing_is_decided(
     assert not other.replica.problem
 
 
-async def test_a_lost_answer_does_nothing_twice(
-    tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
-) -> None:
-    one, _ = await two(etcd, tmp_path, nursery)
+async def test_a_lost_answer_does_nothing_twice(two: Pair, autojump_clock: trio.testing.MockClock) -> None:
+    one, _ = two
     one.client.loses_answer = True
     text = (await one.replica.settle(lambda: one.tokens.create("default", "web")))[1]
     assert len(one.tokens.list()) == 1
@@ -127,10 +125,8 @@ async def test_a_lost_answer_does_nothing_twice(
     assert await one.redeem(text, "key") == "issued"
 
 
-async def test_commands_tell_everybody(
-    tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
-) -> None:
-    one, other = await two(etcd, tmp_path, nursery)
+async def test_commands_tell_everybody(two: Pair, autojump_clock: trio.testing.MockClock) -> None:
+    one, other = two
     one.operators.add("anna", Role.ADMIN)
     one.bans.add(Ban(IDENTITY, WEB, 1.0))
     asked = receipts.request_replication(one.state, b'{"event":"banned"}\n' * 2)
@@ -146,13 +142,9 @@ async def test_commands_tell_everybody(
 
 
 async def test_who_removes_a_directory_lets_nobody_in(
-    tmp_path: Path,
-    autojump_clock: trio.testing.MockClock,
-    nursery: trio.Nursery,
-    etcd: FakeEtcd,
-    caplog: pytest.LogCaptureFixture,
+    two: Pair, autojump_clock: trio.testing.MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    one, other = await two(etcd, tmp_path, nursery)
+    one, other = two
     await one.ban(WEB)
     for path in one.state.iterdir():
         shutil.rmtree(path) if path.is_dir() else path.unlink()
@@ -165,13 +157,9 @@ async def test_who_removes_a_directory_lets_nobody_in(
 
 @pytest.mark.slow
 async def test_an_older_backup_lets_nobody_in_again(
-    tmp_path: Path,
-    autojump_clock: trio.testing.MockClock,
-    nursery: trio.Nursery,
-    etcd: FakeEtcd,
-    caplog: pytest.LogCaptureFixture,
+    two: Pair, autojump_clock: trio.testing.MockClock, etcd: FakeEtcd, caplog: pytest.LogCaptureFixture
 ) -> None:
-    one, other = await two(etcd, tmp_path, nursery)
+    one, other = two
     text = (await one.replica.settle(lambda: one.tokens.create("default", "web", ttl=3600)))[1]
     await one.replica.settle(lambda: one.operators.add("mallory", Role.ADMIN))
     backup = etcd.backup()
@@ -215,9 +203,9 @@ async def test_a_single_control_plane_writes_everything_to_an_empty_etcd(
 
 
 async def test_who_starts_on_an_older_backup_knows_which_tokens_were_used(
-    tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+    two: Pair, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
 ) -> None:
-    one, _ = await two(etcd, tmp_path, nursery)
+    one, _ = two
     text = (await one.replica.settle(lambda: one.tokens.create("default", "web")))[1]
     backup = etcd.backup()
     assert await one.redeem(text, "key") == "issued"
@@ -257,9 +245,9 @@ async def test_a_directory_moves_into_an_etcd_with_all_that_it_has(
 
 @pytest.mark.slow
 async def test_a_copy_begins_without_an_etcd_and_a_first_one_waits(
-    tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+    two: Pair, tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
 ) -> None:
-    one, other = await two(etcd, tmp_path, nursery)
+    one, other = two
     other.scope.cancel()
     await one.ban(WEB)
     etcd.away = True
@@ -279,9 +267,9 @@ async def test_a_copy_begins_without_an_etcd_and_a_first_one_waits(
 
 @pytest.mark.slow
 async def test_who_meddles_with_the_etcd_lets_nobody_in(
-    tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+    two: Pair, tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
 ) -> None:
-    one, other = await two(etcd, tmp_path, nursery)
+    one, other = two
     text = (await one.replica.settle(lambda: one.tokens.create("default", "web", ttl=3600)))[1]
     assert await one.redeem(text, "key") == "issued"
     await one.ban(WEB)
@@ -306,9 +294,9 @@ async def test_who_meddles_with_the_etcd_lets_nobody_in(
 
 
 async def test_a_new_key_seals_all_that_is_there(
-    tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+    two: Pair, tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
 ) -> None:
-    one, other = await two(etcd, tmp_path, nursery)
+    one, other = two
     await one.ban(WEB)
     for control_node in (one, other):
         control_node.scope.cancel()
@@ -323,9 +311,9 @@ async def test_a_new_key_seals_all_that_is_there(
 
 
 async def test_a_control_plane_that_dies_is_not_waited_for(
-    tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+    two: Pair, tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
 ) -> None:
-    one, other = await two(etcd, tmp_path, nursery)
+    one, other = two
     await trio.sleep(1)
     (one.state / "control-planes").mkdir()
     (one.state / "control-planes" / "one.json").write_text("{}")
@@ -341,9 +329,9 @@ async def test_a_control_plane_that_dies_is_not_waited_for(
 
 @pytest.mark.slow
 async def test_all_follow_to_another_root_that_one_has_made(
-    tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+    two: Pair, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery
 ) -> None:
-    planes = await two(etcd, tmp_path, nursery)
+    planes = two
     before, authorities = planes[0].key, []
     for control_node in planes:
         authority = open_authority(control_node.state, "cluster.local", control_node.clock)

@@ -21,6 +21,7 @@ from meshd.control.sources.consul_catalog import Index, Instance, documents_of, 
 from meshd.control.sources.sidecars.merge import SidecarMergeCache
 from meshd.errors import ConfigError
 from tests.support.builders.corpus import corpus_path
+from tests.support.builders.resources import resource
 from tests.support.builders.workloads import ONE, TWO, registered
 
 PLACE = "consul://127.0.0.1:8500"
@@ -145,14 +146,9 @@ def test_a_sidecar_that_finds_its_application_unwell_is_believed() -> None:
 
 
 def test_a_service_of_ones_own_gives_them_one_port() -> None:
-    yaml = """
-apiVersion: v1
-kind: Service
-metadata: {name: shop}
-spec:
-  selector: {meshd.dev/consul-service: reviews}
-  ports: [{port: 7000, name: http}]
-"""
+    yaml = resource(
+        "Service", "shop", "{selector: {meshd.dev/consul-service: reviews}, ports: [{port: 7000, name: http}]}"
+    )
     (own,) = (each.document for each in Loader().load(yaml, "shop.yaml") if each.document)
     found = addresses((*documents_of(PLACE, (ONE, TWO)), own), "shop.default.svc.cluster.local")
     assert found == {7000: [("10.0.0.1", 9080), ("10.0.0.2", 21007)]}

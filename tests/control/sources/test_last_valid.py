@@ -15,13 +15,9 @@ from meshd.config.documents.merge import apply_source_set, combine_sources
 from meshd.config.model.findings import LAST_GOOD_IN_FORCE
 from meshd.config.yaml.loader import Loader
 from meshd.control.sources.last_valid import INDEX, LastValidResourceStore
+from tests.support.builders.resources import resource
 
-POLICY = """
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: NAME}
-spec: {action: ALLOW, rules: [{to: [{operation: {paths: ["PATH"]}}]}]}
-"""
+POLICY = resource("AuthorizationPolicy", "NAME", '{action: ALLOW, rules: [{to: [{operation: {paths: ["PATH"]}}]}]}')
 
 
 def policy(name: str = "p", path: str = "/a") -> str:

@@ -31,10 +31,15 @@ class Listener:
         self.changes.append(change)
 
 
-async def test_a_change_takes_effect_after_a_quiet_moment(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+def start_merger(nursery: trio.Nursery, **options: object) -> tuple[SourceMerger, Listener]:
     listener = Listener()
-    ingest = SourceMerger(listener)
-    nursery.start_soon(ingest.run)
+    merger = SourceMerger(listener, **options)
+    nursery.start_soon(merger.run)
+    return merger, listener
+
+
+async def test_a_change_takes_effect_after_a_quiet_moment(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    ingest, listener = start_merger(nursery)
     start = trio.current_time()
     ingest.accept(source_set("a"))
     await trio.sleep(0.01)
@@ -51,9 +56,7 @@ async def test_a_change_takes_effect_after_a_quiet_moment(autojump_clock: MockCl
 async def test_what_a_source_has_gathered_is_not_waited_for_again(
     autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
-    listener = Listener()
-    ingest = SourceMerger(listener)
-    nursery.start_soon(ingest.run)
+    ingest, listener = start_merger(nursery)
     await trio.sleep(5)
     start = trio.current_time()
     ingest.accept(attrs.evolve(source_set("a"), debounced=True))
@@ -66,9 +69,7 @@ async def test_what_a_source_has_gathered_is_not_waited_for_again(
 
 
 async def test_a_stream_of_changes_takes_effect_every_second(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
-    listener = Listener()
-    ingest = SourceMerger(listener)
-    nursery.start_soon(ingest.run)
+    ingest, listener = start_merger(nursery)
     start = trio.current_time()
     for count in range(50):
         ingest.accept(source_set(*(f"n{number:02}" for number in range(count + 1))))
@@ -84,9 +85,7 @@ async def test_a_stream_of_changes_takes_effect_every_second(autojump_clock: Moc
 async def test_nothing_is_handed_over_before_every_source_has_spoken(
     autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
-    listener = Listener()
-    ingest = SourceMerger(listener, expected=("files", "registrations"))
-    nursery.start_soon(ingest.run)
+    ingest, listener = start_merger(nursery, expected=("files", "registrations"))
     ingest.accept(source_set("a"))
     await trio.sleep(5)
     assert listener.calls == []
@@ -98,9 +97,7 @@ async def test_nothing_is_handed_over_before_every_source_has_spoken(
 async def test_a_source_that_is_silent_holds_the_others_up_for_a_while(
     autojump_clock: MockClock, nursery: trio.Nursery, caplog: pytest.LogCaptureFixture
 ) -> None:
-    listener = Listener()
-    ingest = SourceMerger(listener, required=("files",), expected=("consul", "registrations"))
-    nursery.start_soon(ingest.run)
+    ingest, listener = start_merger(nursery, required=("files",), expected=("consul", "registrations"))
     start = trio.current_time()
     ingest.accept(source_set("a"))
     ingest.accept(source_set("r", source="registrations"))
@@ -117,9 +114,7 @@ async def test_a_source_that_is_silent_holds_the_others_up_for_a_while(
 
 
 async def test_nothing_goes_on_without_what_is_required(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
-    listener = Listener()
-    ingest = SourceMerger(listener, required=("files",), expected=("consul",))
-    nursery.start_soon(ingest.run)
+    ingest, listener = start_merger(nursery, required=("files",), expected=("consul",))
     ingest.accept(source_set("r", source="registrations"))
     await trio.sleep(100 * OPTIONAL_SOURCE_TIMEOUT)
     assert (listener.calls, ingest.pending) == ([], True)
@@ -129,9 +124,7 @@ async def test_nothing_goes_on_without_what_is_required(autojump_clock: MockCloc
 
 
 async def test_what_changes_nothing_goes_no_further(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
-    listener = Listener()
-    ingest = SourceMerger(listener)
-    nursery.start_soon(ingest.run)
+    ingest, listener = start_merger(nursery)
     for names in ((), (), ("a", "b"), ("b", "a"), ("a",)):
         ingest.accept(source_set(*names))
         await trio.sleep(5)
@@ -144,10 +137,8 @@ async def test_what_changes_nothing_goes_no_further(autojump_clock: MockClock, n
 
 
 async def test_what_the_process_lives_by_already_is_no_news(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
-    listener = Listener()
     documents = tuple(entry.document for entry in source_set("a").entries if entry.document is not None)
-    ingest = SourceMerger(listener, known=MergeResult(documents))
-    nursery.start_soon(ingest.run)
+    ingest, listener = start_merger(nursery, known=MergeResult(documents))
     ingest.accept(source_set("a"))
     await trio.sleep(5)
     assert listener.calls == []

@@ -53,6 +53,29 @@ def document(kind: str, spec: Any, *, name: str = "x", api: str = "", metadata: 
     return f"{head}metadata: {{{', '.join(filter(None, (*entries, metadata)))}}}\n{_content_key(kind)}: {_flow(spec)}\n"
 
 
+def joined(*texts: str) -> str:
+    return "".join(texts)
+
+
+def app_service(name: str, ports: str, **metadata: Any) -> str:
+    """A Service for the workloads whose label ``app`` is its name."""
+    return resource("Service", name, f"{{selector: {{app: {name}}}, ports: [{ports}]}}", **metadata)
+
+
+def http_gateway(name: str, host: str = "*", port: int = 80, **metadata: Any) -> str:
+    """A Gateway with one HTTP port of the ingress gateway."""
+    server = f'{{port: {{number: {port}, name: http, protocol: HTTP}}, hosts: ["{host}"]}}'
+    return resource("Gateway", name, f"{{selector: {{istio: ingressgateway}}, servers: [{server}]}}", **metadata)
+
+
+def route_to(name: str, host: str, destination: str, *, gateway: str = "", port: int = 0, **metadata: Any) -> str:
+    """A VirtualService that sends all requests for a host to one destination."""
+    gateways = f"gateways: [{gateway}], " if gateway else ""
+    target = f"host: {destination}" + (f", port: {{number: {port}}}" if port else "")
+    spec = f'{{hosts: ["{host}"], {gateways}http: [{{route: [{{destination: {{{target}}}}}]}}]}}'
+    return resource("VirtualService", name, spec, **metadata)
+
+
 HTTP_GATEWAY = """
 apiVersion: networking.istio.io/v1
 kind: Gateway

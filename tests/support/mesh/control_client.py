@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from pathlib import Path
 from random import Random
 from typing import Any
 
 import attrs
+import trio
 
 from meshd.app.control.ca import rotation_steps
 from meshd.certs.authority import Subject
@@ -18,7 +20,7 @@ from meshd.net.abc import Network
 from meshd.net.address import Address
 from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.headers import RequestHead
-from meshd.net.memory import StaticResolver
+from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.protocol.snapshot.filters import Quota, Quotas
 from meshd.protocol.snapshot.limits import Allowance
 from meshd.protocol.snapshot.root import Snapshot
@@ -26,7 +28,7 @@ from meshd.proxy.agent.client import BootstrapTrust, Channel, ControlClient, Con
 from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
 from meshd.testing import Mesh
 from tests.support.builders.snapshots import forward, inbound, route
-from tests.support.mesh.control import CONTROL, OPERATORS, RunningControl
+from tests.support.mesh.control import CONTROL, OPERATORS, RunningControl, WallClock
 
 
 @attrs.frozen
@@ -159,3 +161,10 @@ async def remove_by_force(mesh: Mesh) -> str:
     await mesh.sleep(6)
     root_rotation(mesh).forget(force=True)
     return old
+
+
+async def start_control(directory: Path, nursery: trio.Nursery, **options: Any) -> RunningControl:
+    """A control plane on a new network in memory."""
+    control = RunningControl(MemoryNetwork(), directory / "control", WallClock(), **options)
+    await control.start(nursery)
+    return control

@@ -17,7 +17,6 @@ from meshd.analysis.analyzers.istio.gateways import (
 from tests.analysis.analyzers.cases import deployment, istio, join, pod, service, sorted_findings, summaries
 
 MINE = "gate: mine"
-AT = "{name: p%d, number: %d, protocol: HTTP}"
 
 
 def gateway(

@@ -6,17 +6,13 @@ import pytest
 
 from meshd.analysis.analyzers.meshd.preflight import refused_preflights
 from tests.analysis.analyzers.cases import findings, policy, service, virtual_service
+from tests.support.builders.resources import http_gateway
 
 TOKEN = 'from: [{source: {requestPrincipals: ["*"]}}]'
 API = service("api", "{name: http, port: 80}", selector="app: api")
 CORS = "corsPolicy: {allowOrigins: [{exact: 'https://shop.example.com'}]}"
 TO = "route: [{destination: {host: api}}]"
-GATEWAY = """
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: door}
-spec: {selector: {istio: ingressgateway}, servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}]}
-"""
+GATEWAY = http_gateway("door")
 
 
 def allow(*rules: str, selector: str = "app: api", name: str = "p") -> str:

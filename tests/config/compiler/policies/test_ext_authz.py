@@ -6,7 +6,7 @@ import pytest
 
 from meshd.protocol.snapshot.filters import ExternalAuthorization
 from tests.support.builders.compiled import GATEWAY, SIDECAR, compiled
-from tests.support.builders.resources import authorization_policy, mesh_config, resource
+from tests.support.builders.resources import authorization_policy, http_gateway, mesh_config, resource
 
 SERVICE = resource("Service", "auth", "{ports: [{name: http, port: 8000}, {name: grpc, port: 9000}]}", namespace="%s")
 ASK = "{action: CUSTOM, provider: {name: p}, rules: [{}]}"
@@ -93,13 +93,7 @@ spec: {hosts: [auth.example], ports: [{number: 80, name: http, protocol: HTTP}],
 
 
 def test_a_gateway_reaches_whom_it_asks() -> None:
-    text = """
----
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: web}
-spec: {selector: {istio: ingressgateway}, servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}]}
-"""
+    text = http_gateway("web")
     provider = mesh(f"{{name: p, envoyExtAuthzHttp: {{{HTTP}}}}}")
     snapshot = compiled(provider + text + authorization_policy(ASK, namespace="istio-system"), GATEWAY)
     assert f"outbound|8000||{HOST}" in {each.name for each in snapshot.clusters}

@@ -8,19 +8,12 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import DirectResponse
 from tests.support.builders.compiled import compiled, routes, shares, virtual_host
-from tests.support.builders.resources import mesh_config
+from tests.support.builders.resources import joined, mesh_config, resource
 
-SERVICES = """
-apiVersion: v1
-kind: Service
-metadata: {name: a}
-spec: {ports: [{port: 80, name: http}, {port: 81, name: http-two}]}
----
-apiVersion: v1
-kind: Service
-metadata: {name: b}
-spec: {ports: [{port: 81, name: http}, {port: 90, name: tcp}]}
-"""
+SERVICES = joined(
+    resource("Service", "a", "{ports: [{port: 80, name: http}, {port: 81, name: http-two}]}"),
+    resource("Service", "b", "{ports: [{port: 81, name: http}, {port: 90, name: tcp}]}"),
+)
 
 
 def rule(name: str, hosts: str, to: str = "", stamp: str = "", match: str = "", more: str = "") -> str:

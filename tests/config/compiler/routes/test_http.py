@@ -24,18 +24,12 @@ from meshd.protocol.snapshot.matches import HeaderOperations, MatchKind, Percent
 from meshd.protocol.snapshot.route import DirectResponse, Forward, Redirect, RetryPolicy, Route
 from tests.support.builders.compiled import SIDECAR, compiled, routes, shares, virtual_host
 from tests.support.builders.corpus import corpus_path
+from tests.support.builders.resources import joined, resource
 
-SERVICES = """
-apiVersion: v1
-kind: Service
-metadata: {name: web}
-spec: {ports: [{port: 80, name: http}, {port: 81, name: http-other}]}
----
-apiVersion: v1
-kind: Service
-metadata: {name: single}
-spec: {ports: [{port: 9080, name: http}]}
-"""
+SERVICES = joined(
+    resource("Service", "web", "{ports: [{port: 80, name: http}, {port: 81, name: http-other}]}"),
+    resource("Service", "single", "{ports: [{port: 9080, name: http}]}"),
+)
 
 
 def virtual_service(http: str, name: str = "web", hosts: str = "web", metadata: str = "", spec: str = "") -> str:

@@ -15,6 +15,7 @@ from meshd.config.model.discovery.services import (
 )
 from meshd.config.model.mesh import Mesh
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import joined, resource
 
 
 @pytest.mark.parametrize(
@@ -78,17 +79,14 @@ def test_a_kubernetes_service() -> None:
 
 
 def test_headless_and_external_name() -> None:
-    headless, alias = documents("""
-        apiVersion: v1
-        kind: Service
-        metadata: {name: headless}
-        spec: {clusterIP: None, ports: [{port: 80}]}
-        ---
-        apiVersion: v1
-        kind: Service
-        metadata: {name: alias}
-        spec: {type: ExternalName, externalName: example.com, ports: [{port: 80, name: http}]}
-    """)
+    headless, alias = documents(
+        joined(
+            resource("Service", "headless", "{clusterIP: None, ports: [{port: 80}]}"),
+            resource(
+                "Service", "alias", "{type: ExternalName, externalName: example.com, ports: [{port: 80, name: http}]}"
+            ),
+        )
+    )
     assert from_kubernetes(headless).addresses == ()
     mesh = Mesh.of([alias])
     (service,) = mesh.services

@@ -8,15 +8,9 @@ from meshd.config.kinds.fields import Map
 from meshd.config.model.discovery.workloads import Backend, app_port
 from meshd.config.model.mesh import Mesh
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import app_service
 
-SERVICE = """
-apiVersion: v1
-kind: Service
-metadata: {name: reviews}
-spec:
-  selector: {app: reviews}
-  ports: [{port: 9080, name: http}]
-"""
+SERVICE = app_service("reviews", "{port: 9080, name: http}")
 
 
 def backends(text: str, port: int = 9080, host: str = "reviews.default.svc.cluster.local") -> tuple[Backend, ...]:
@@ -112,14 +106,7 @@ def test_an_annotation_that_is_no_port_is_as_if_it_were_absent() -> None:
     assert [(each.port, each.app_port) for each in found] == [(9080, 9080)]
 
 
-TWO_PORTS = """
-apiVersion: v1
-kind: Service
-metadata: {name: reviews}
-spec:
-  selector: {app: reviews}
-  ports: [{port: 80, name: http, targetPort: 8080}, {port: 81, name: admin, targetPort: adm}]
-"""
+TWO_PORTS = app_service("reviews", "{port: 80, name: http, targetPort: 8080}, {port: 81, name: admin, targetPort: adm}")
 
 
 def test_of_several_ports_a_registered_workload_serves_the_one_that_is_its_own() -> None:

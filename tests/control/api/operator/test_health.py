@@ -15,17 +15,13 @@ from meshd.net.address import Address
 from meshd.protocol.messages.health import Line
 from meshd.testing import Mesh, open_mesh
 from tests.support.builders.pki import load_ca, make_crl
+from tests.support.builders.resources import resource
 from tests.support.mesh.control_client import remove_by_force, root_rotation
 
 pytestmark = pytest.mark.slow
 
 PAGE = "spiffe://cluster.local/ns/default/sa/page"
-DENY = """
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: nothing}
-spec: {}
-"""
+DENY = resource("AuthorizationPolicy", "nothing", "{}")
 
 
 async def problems(mesh: Mesh, identity: str = "") -> list[Line]:

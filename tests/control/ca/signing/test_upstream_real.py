@@ -39,7 +39,6 @@ from tests.support.system.ports import free_port
 from tests.support.system.programs import ServerProcess
 
 ROOT = "root-token"
-PATIENCE = 60.0
 
 
 def _program() -> str:

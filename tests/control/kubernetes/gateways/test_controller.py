@@ -76,36 +76,46 @@ def _is_selected(value: Mapping[str, Any], query: Mapping[str, str]) -> bool:
 class RunningController:
     """A controller whose resources a test changes."""
 
+    nursery: trio.Nursery
     text: str = deployed_gateway()
     cluster: Cluster = attrs.field(factory=Cluster)
     elected: bool = True
     controller: GatewayDeployer = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.cluster.objects[GATEWAY] = {
-            "metadata": {"name": "web", "namespace": "default", "uid": "gateway-uid", "generation": 2}
-        }
+        self.add_gateway("web")
         election = cast("Election", self)
         server = cast("ApiServer", self.cluster)
         self.controller = GatewayDeployer(server, election, self.plan, trio.sleep_forever, Random(1))
+
+    def add_gateway(self, name: str) -> None:
+        metadata = {"name": name, "namespace": "default", "uid": f"{name}-uid", "generation": 2}
+        self.cluster.objects[GATEWAY.replace("web", name)] = {"metadata": metadata}
+
+    async def run_for(self, seconds: float) -> None:
+        """Start the controller, and let time pass."""
+        self.nursery.start_soon(self.controller.run)
+        await trio.sleep(seconds)
 
     async def plan(self) -> DeploymentPlan:
         return deployment_plan(documents(CLASS + self.text), PROXY_TEMPLATE)
 
 
-async def test_the_objects_are_written_once(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    harness = RunningController()
-    nursery.start_soon(harness.controller.run)
-    await trio.sleep(200)
+@pytest.fixture
+def harness(nursery: trio.Nursery) -> RunningController:
+    return RunningController(nursery)
+
+
+async def test_the_objects_are_written_once(harness: RunningController, autojump_clock: MockClock) -> None:
+    await harness.run_for(200)
     assert harness.cluster.writes == [f"PATCH {each}" for each in (ACCOUNT, SERVICE, DEPLOYMENT)]
     (owner,) = harness.cluster.objects[SERVICE]["metadata"]["ownerReferences"]
-    assert (owner["kind"], owner["name"], owner["uid"]) == ("Gateway", "web", "gateway-uid")
+    assert (owner["kind"], owner["name"], owner["uid"]) == ("Gateway", "web", "web-uid")
 
 
-async def test_only_the_elected_control_plane_writes(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    harness = RunningController(elected=False)
-    nursery.start_soon(harness.controller.run)
-    await trio.sleep(100)
+async def test_only_the_elected_control_plane_writes(harness: RunningController, autojump_clock: MockClock) -> None:
+    harness.elected = False
+    await harness.run_for(100)
     assert not harness.cluster.writes
     harness.elected = True
     await trio.sleep(2)
@@ -113,12 +123,10 @@ async def test_only_the_elected_control_plane_writes(nursery: trio.Nursery, auto
 
 
 async def test_a_control_plane_that_is_not_elected_any_more_stops_writing(
-    nursery: trio.Nursery, autojump_clock: MockClock
+    harness: RunningController, autojump_clock: MockClock
 ) -> None:
-    harness = RunningController(deployed_gateway() + deployed_gateway().replace("name: web", "name: other"))
-    harness.cluster.objects[GATEWAY.replace("web", "other")] = {
-        "metadata": {"name": "other", "namespace": "default", "uid": "other-uid", "generation": 2}
-    }
+    harness.text = deployed_gateway() + deployed_gateway().replace("name: web", "name: other")
+    harness.add_gateway("other")
     exchange = harness.cluster.exchange
 
     async def lose(method: str, *others: Any) -> dict[str, Any]:
@@ -126,8 +134,7 @@ async def test_a_control_plane_that_is_not_elected_any_more_stops_writing(
         return await exchange(method, *others)
 
     harness.controller.server = cast("ApiServer", SimpleNamespace(exchange=lose))
-    nursery.start_soon(harness.controller.run)
-    await trio.sleep(100)
+    await harness.run_for(100)
     assert harness.cluster.writes == [f"PATCH {each}" for each in (ACCOUNT, SERVICE, DEPLOYMENT)]
     harness.controller.server = cast("ApiServer", harness.cluster)
     harness.elected = True
@@ -135,41 +142,36 @@ async def test_a_control_plane_that_is_not_elected_any_more_stops_writing(
     assert DEPLOYMENT.replace("web", "other") in harness.cluster.objects
 
 
-async def test_a_cluster_without_gateways_gets_no_requests(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    harness = RunningController("")
-    nursery.start_soon(harness.controller.run)
-    await trio.sleep(100)
+async def test_a_cluster_without_gateways_gets_no_requests(
+    harness: RunningController, autojump_clock: MockClock
+) -> None:
+    harness.text = ""
+    await harness.run_for(100)
     assert not harness.cluster.reads
 
 
 async def test_a_gateway_that_is_being_deleted_gets_no_objects(
-    nursery: trio.Nursery, autojump_clock: MockClock
+    harness: RunningController, autojump_clock: MockClock
 ) -> None:
     """A finalizer can delay the deletion for a long time."""
-    harness = RunningController()
     harness.cluster.objects[GATEWAY]["metadata"]["deletionTimestamp"] = "2026-01-02T03:04:05Z"
-    nursery.start_soon(harness.controller.run)
-    await trio.sleep(100)
+    await harness.run_for(100)
     assert not harness.cluster.writes
     assert len(harness.cluster.reads) <= 30, "six lists in 30 seconds"
 
 
 async def test_a_namespace_that_is_being_deleted_is_no_fault(
-    nursery: trio.Nursery, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+    harness: RunningController, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    harness = RunningController()
     cause = {"reason": "NamespaceTerminating", "field": "metadata.namespace"}
     harness.cluster.refuse["PATCH"] = (403, json.dumps({"message": "forbidden", "details": {"causes": [cause]}}))
-    nursery.start_soon(harness.controller.run)
-    await trio.sleep(100)
+    await harness.run_for(100)
     assert not harness.controller.faults
     assert not caplog.records
 
 
-async def test_changed_and_deleted_objects_are_restored(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    harness = RunningController()
-    nursery.start_soon(harness.controller.run)
-    await trio.sleep(2)
+async def test_changed_and_deleted_objects_are_restored(harness: RunningController, autojump_clock: MockClock) -> None:
+    await harness.run_for(2)
     del harness.cluster.objects[DEPLOYMENT]
     harness.cluster.objects[SERVICE]["spec"]["type"] = "ClusterIP"
     harness.cluster.objects[ACCOUNT]["secrets"] = [{"name": "of somebody else"}]
@@ -177,12 +179,10 @@ async def test_changed_and_deleted_objects_are_restored(nursery: trio.Nursery, a
     assert harness.cluster.writes[3:] == [f"PATCH {SERVICE}", f"PATCH {DEPLOYMENT}"]
 
 
-async def test_objects_of_others_do_not_change(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    harness = RunningController()
+async def test_objects_of_others_do_not_change(harness: RunningController, autojump_clock: MockClock) -> None:
     own = {"metadata": {"name": "web-meshd", "namespace": "default"}}
     harness.cluster.objects |= {ACCOUNT: own, DEPLOYMENT: own}
-    nursery.start_soon(harness.controller.run)
-    await trio.sleep(100)
+    await harness.run_for(100)
     assert harness.cluster.writes == [f"PATCH {SERVICE}"], "an account of the operator is used as it is"
     (fault,) = harness.controller.faults.values()
     assert fault.message.startswith("the Deployment default/web-meshd exists, but does not belong to this Gateway")
@@ -191,14 +191,11 @@ async def test_objects_of_others_do_not_change(nursery: trio.Nursery, autojump_c
 async def test_gateways_do_not_compete_for_one_name(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
     shared = deployed_gateway().replace("labels: {}", "annotations: {gateway.istio.io/service-account: both}")
     override = deployed_gateway().replace("labels: {}", "annotations: {gateway.istio.io/name-override: web-meshd}")
-    harness = RunningController(
-        shared + shared.replace("name: web", "name: other") + override.replace("name: web,", "name: third,")
-    )
+    harness = RunningController(nursery)
+    harness.text = shared + shared.replace("name: web", "name: other") + override.replace("name: web,", "name: third,")
     for name in ("other", "third"):
-        metadata = {"name": name, "namespace": "default", "uid": f"{name}-uid", "generation": 2}
-        harness.cluster.objects[GATEWAY.replace("web", name)] = {"metadata": metadata}
-    nursery.start_soon(harness.controller.run)
-    await trio.sleep(200)
+        harness.add_gateway(name)
+    await harness.run_for(200)
     assert len(harness.cluster.writes) == len(set(harness.cluster.writes)), "each object is written once"
     assert set(harness.controller.faults) == {("default", "third")}
     assert harness.cluster.objects[SERVICE]["metadata"]["ownerReferences"][0]["name"] == "web"
@@ -223,7 +220,7 @@ async def test_gateways_do_not_compete_for_one_name(nursery: trio.Nursery, autoj
     ],
 )
 async def test_a_rejected_object_has_a_reason(
-    nursery: trio.Nursery,
+    harness: RunningController,
     autojump_clock: MockClock,
     caplog: pytest.LogCaptureFixture,
     status: int,
@@ -231,13 +228,10 @@ async def test_a_rejected_object_has_a_reason(
     reason: str,
     words: str,
 ) -> None:
-    harness = RunningController(deployed_gateway() + deployed_gateway().replace("name: web", "name: other"))
-    harness.cluster.objects[GATEWAY.replace("web", "other")] = {
-        "metadata": {"name": "other", "namespace": "default", "uid": "other-uid", "generation": 2}
-    }
+    harness.text = deployed_gateway() + deployed_gateway().replace("name: web", "name: other")
+    harness.add_gateway("other")
     harness.cluster.refuse[f"PATCH {DEPLOYMENT}"] = (status, message)
-    nursery.start_soon(harness.controller.run)
-    await trio.sleep(100)
+    await harness.run_for(100)
     fault = harness.controller.faults["default", "web"]
     assert (fault.reason, words in fault.message) == (reason, True), fault
     assert DEPLOYMENT.replace("web", "other") in harness.cluster.objects, "other Gateways are not affected"
@@ -250,18 +244,15 @@ async def test_a_rejected_object_has_a_reason(
 
 
 async def test_a_missing_right_for_unused_kinds_does_not_matter(
-    nursery: trio.Nursery, autojump_clock: MockClock
+    harness: RunningController, autojump_clock: MockClock
 ) -> None:
-    harness = RunningController()
     harness.cluster.refuse["GET apis/autoscaling"] = (403, "forbidden")
-    nursery.start_soon(harness.controller.run)
-    await trio.sleep(5)
+    await harness.run_for(5)
     assert DEPLOYMENT in harness.cluster.objects
     assert not harness.controller.faults
 
 
-async def test_a_busy_server_gets_few_requests(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    harness = RunningController()
+async def test_a_busy_server_gets_few_requests(harness: RunningController, autojump_clock: MockClock) -> None:
     harness.cluster.refuse["PATCH"] = (429, "too many requests")
     asked = []
     exchange = harness.cluster.exchange
@@ -271,39 +262,33 @@ async def test_a_busy_server_gets_few_requests(nursery: trio.Nursery, autojump_c
         return await exchange(method, *others)
 
     harness.controller.server = cast("ApiServer", SimpleNamespace(exchange=counted))
-    nursery.start_soon(harness.controller.run)
-    await trio.sleep(150)
+    await harness.run_for(150)
     assert 5 <= asked.count("PATCH") <= 15
     harness.cluster.refuse.clear()
     await trio.sleep(31)
     assert DEPLOYMENT in harness.cluster.objects
 
 
-async def test_a_conflict_delays_only_one_object(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    harness = RunningController()
+async def test_a_conflict_delays_only_one_object(harness: RunningController, autojump_clock: MockClock) -> None:
     harness.cluster.refuse[f"PATCH {SERVICE}"] = (409, "the object has been modified")
-    nursery.start_soon(harness.controller.run)
-    await trio.sleep(1)
+    await harness.run_for(1)
     assert DEPLOYMENT in harness.cluster.objects
     harness.cluster.refuse.clear()
     await trio.sleep(3)
     assert SERVICE in harness.cluster.objects
 
 
-async def test_objects_of_the_earlier_class_are_deleted(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    harness = RunningController()
-    nursery.start_soon(harness.controller.run)
-    await trio.sleep(2)
+async def test_objects_of_the_earlier_class_are_deleted(harness: RunningController, autojump_clock: MockClock) -> None:
+    await harness.run_for(2)
     harness.text = CLASS.replace("name: meshd", "name: other") + deployed_gateway(kind="other")
     await trio.sleep(60)
     assert {each.rpartition("/")[2] for each in harness.cluster.objects} == {"web", "web-other"}
 
 
-async def test_a_refused_removal_is_tried_again(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
+async def test_a_refused_removal_is_tried_again(harness: RunningController, autojump_clock: MockClock) -> None:
     """The cluster has all wanted fields and one more, so only the controller knows that something is left to do."""
-    harness = RunningController(deployed_gateway(more="infrastructure: {labels: {team: shop}}"))
-    nursery.start_soon(harness.controller.run)
-    await trio.sleep(2)
+    harness.text = deployed_gateway(more="infrastructure: {labels: {team: shop}}")
+    await harness.run_for(2)
     harness.cluster.refuse["PATCH"] = (403, "exceeded quota")
     harness.text = deployed_gateway()
     await trio.sleep(40)
@@ -314,11 +299,9 @@ async def test_a_refused_removal_is_tried_again(nursery: trio.Nursery, autojump_
 
 
 async def test_a_missing_right_to_delete_is_reported_once(
-    nursery: trio.Nursery, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+    harness: RunningController, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    harness = RunningController()
-    nursery.start_soon(harness.controller.run)
-    await trio.sleep(2)
+    await harness.run_for(2)
     harness.cluster.refuse["DELETE"] = (403, "not permitted")
     harness.text = CLASS.replace("name: meshd", "name: other") + deployed_gateway(kind="other")
     await trio.sleep(100)
@@ -343,11 +326,11 @@ async def test_the_class_is_created_if_it_does_not_exist(
 
 async def test_the_replicas_of_a_patch_do_not_undo_scaling(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
     patch = '{apiVersion: v1, kind: ConfigMap, metadata: {name: web}, data: {deployment: "spec: {replicas: 2}"}}'
-    harness = RunningController(
+    harness = RunningController(nursery)
+    harness.text = (
         deployed_gateway(more='infrastructure: {parametersRef: {group: "", kind: ConfigMap, name: web}}') + patch
     )
-    nursery.start_soon(harness.controller.run)
-    await trio.sleep(100)
+    await harness.run_for(100)
     assert harness.cluster.writes.count(f"PATCH {DEPLOYMENT}") == 1
     spec = harness.cluster.objects[DEPLOYMENT]["spec"]
     assert spec["replicas"] == 2
