@@ -28,8 +28,7 @@ from meshd.protocol.snapshot.matching import LOGIN_SCHEMES
 from meshd.proxy.http.headers import FORWARDED_FOR, LOGIN_HEADER, has_login
 from meshd.proxy.http.router import RouteEntry, Target
 from meshd.proxy.upstream.cluster import Upstream
-from meshd.proxy.upstream.endpoint import Host
-from meshd.proxy.upstream.views import HostView
+from meshd.proxy.upstream.endpoint import Host, HostView
 from meshd.request.exchange import ConnectionInfo, Exchange
 
 MAX_LOGINS: Final = 32

@@ -19,10 +19,10 @@ from meshd.net.address import Address
 from meshd.net.sources import ForeignSource
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, TlsMode
 from meshd.proxy.upstream.breakers import Usage
+from meshd.proxy.upstream.callers import CallerViews
 from meshd.proxy.upstream.endpoint import Host, PooledConnection, StreamHandle, Waiter
 from meshd.proxy.upstream.hosts import Members, build_tables
 from meshd.proxy.upstream.pool import Connections, Connector
-from meshd.proxy.upstream.views import CallerViews
 from meshd.request.exchange import ConnectionInfo
 
 
@@ -38,7 +38,7 @@ class Upstream(Members):
         )
         self._endpoints: Sequence[Endpoint] | None = None
         """The latest endpoints from the configuration."""
-        self.callers: CallerViews | None = CallerViews(self, self._connections) if cluster.original_source else None
+        self.callers = CallerViews(self, self._connections, connector.timers) if cluster.original_source else None
 
     def adopt(self, cluster: Cluster, endpoints: Sequence[Endpoint]) -> None:
         """Apply settings and endpoints. Hosts that stay keep their connections and state."""

@@ -474,3 +474,23 @@ class Host:
 
     def __repr__(self) -> str:
         return f"<Host {self.name} active={self.active} open={self.pool.open}>"
+
+
+class HostView(Host):
+    """A host for one client connection, or for requests with one host name."""
+
+    __slots__ = ("client",)
+
+    def __init__(self, base: Host, client: str, proxy_header: bytes, server_name: str, *, http2: bool = False) -> None:
+        # The original host has the address.
+        self.base = base
+        self.client = client
+        """The client to which it belongs; "" for all clients."""
+        self.endpoint, self.source = base.endpoint, base.source
+        self.address, self.name, self.weight = base.address, base.name, base.weight
+        self.proxy_header, self.server_name, self.http2 = proxy_header, server_name, http2
+        self.pool = Pool()
+        self.outcomes, self.load = base.outcomes, base.load
+        self.retired = base.retired
+        self.ejection = None
+        self.active = 0

@@ -15,110 +15,16 @@ The balancer still selects among the hosts of the cluster. These cases need a ``
 
 from __future__ import annotations
 
-from itertools import islice
-from typing import TYPE_CHECKING
-
-import trio
-
-from meshd.net.address import is_ip_literal, is_loopback
+from meshd.net.address import is_ip_literal
 from meshd.net.http.headers import RequestHead
-from meshd.net.sources import ForeignSource
 from meshd.protocol.snapshot.matching import host_of
-from meshd.proxy.upstream.endpoint import Host, HostKey, Pool
-from meshd.proxy.upstream.pool import Connections
+from meshd.proxy.upstream.cluster import Upstream
+from meshd.proxy.upstream.endpoint import Host, HostView
 from meshd.request.exchange import ConnectionInfo
-
-if TYPE_CHECKING:
-    from meshd.proxy.upstream.cluster import Upstream
 
 MAX_SERVER_NAMES: int = 1024
 """Maximum number of names in use at the same time in a cluster, because clients choose them (``max_hosts`` of Envoy's
 dynamic forward proxy)."""
-MAX_IDLE_CALLERS: int = 256
-"""Maximum number of caller addresses for which a cluster keeps free connections to the application."""
-CALLER_IDLE_TIMEOUT: float = 2.0
-"""Seconds after which these connections close, if there are several callers. Many servers need a thread or a process
-for each connection, so a caller that has left must not keep others waiting."""
-
-
-class HostView(Host):
-    """A host for one client connection, or for requests with one host name."""
-
-    __slots__ = ("client",)
-
-    def __init__(self, base: Host, client: str, proxy_header: bytes, server_name: str, *, http2: bool = False) -> None:
-        # The original host has the address.
-        self.base = base
-        self.client = client
-        """The client to which it belongs; "" for all clients."""
-        self.endpoint, self.source = base.endpoint, base.source
-        self.address, self.name, self.weight = base.address, base.name, base.weight
-        self.proxy_header, self.server_name, self.http2 = proxy_header, server_name, http2
-        self.pool = Pool()
-        self.outcomes, self.load = base.outcomes, base.load
-        self.retired = base.retired
-        self.ejection = None
-        self.active = 0
-
-
-class CallerViews:
-    """The views of an upstream for the addresses of its callers."""
-
-    def __init__(self, upstream: Upstream, connections: Connections) -> None:
-        self._upstream = upstream
-        self._connections = connections
-        self.views: dict[tuple[Host, str], HostView] = {}
-        self._is_sweeping = False
-
-    def view(self, host: Host, caller: str, *, pooled: bool) -> Host:
-        """The replacement of a host or view for the requests from one address."""
-        known = self.views.get((host, caller))
-        if known is not None and not known.retired:
-            return known
-        if is_loopback(host.address.host):
-            return host
-        client = host.client if isinstance(host, HostView) else ""
-        created = HostView(host.base or host, client, host.proxy_header, host.server_name, http2=host.http2)
-        created.source = ForeignSource.of(caller, host.address.host)
-        if not pooled:
-            return created
-        if len(self.views) >= MAX_IDLE_CALLERS:
-            self._make_room()
-        self.views[host, caller] = created
-        self._upstream.hosts[_caller_key(host, caller)] = created
-        self._sweep_later()
-        return created
-
-    def _make_room(self) -> None:
-        # Two are removed for each new one, so the number falls again after many callers were active at once.
-        for key in list(islice(self.views, 2)):
-            if self.views[key].active:
-                self.views[key] = self.views.pop(key)
-            else:
-                self._remove(*key)
-
-    def _remove(self, host: Host, caller: str) -> None:
-        self._upstream.hosts.pop(_caller_key(host, caller), None)
-        self._upstream.retire_host(self.views.pop((host, caller)))
-
-    def _sweep_later(self) -> None:
-        if len(self.views) > 1 and not self._is_sweeping:
-            self._is_sweeping = True
-            self._upstream.connector.timers.after(CALLER_IDLE_TIMEOUT / 2, self._sweep)
-
-    def _sweep(self) -> None:
-        self._is_sweeping = False
-        now = trio.current_time()
-        for key, each in list(self.views.items()):
-            for pooled in list(each.pool.overdue(now, CALLER_IDLE_TIMEOUT, 0.0)):
-                self._connections.drop(each, pooled)
-            if not each.busy:
-                self._remove(*key)
-        self._sweep_later()
-
-
-def _caller_key(host: Host, caller: str) -> HostKey:
-    return (host.endpoint.host, host.endpoint.port, host.endpoint.mtls, f"from {caller} {id(host)}")
 
 
 def caller_view(upstream: Upstream, host: Host, client: ConnectionInfo, *, pooled: bool = True) -> Host:

@@ -11,8 +11,8 @@ from meshd.app.proxy.sources.plain import plain_snapshot
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
 from meshd.protocol.snapshot.cluster import Endpoint, Peer
-from meshd.proxy.upstream import views
-from meshd.proxy.upstream.endpoint import Host
+from meshd.proxy.upstream.callers import CALLER_IDLE_TIMEOUT
+from meshd.proxy.upstream.endpoint import Host, HostView
 from meshd.proxy.upstream.inbound import CALLED_HOST, with_original_destinations, with_original_sources
 from tests.support.fakes.backends import FakeClient
 from tests.support.mesh.engine import RunningProxy
@@ -76,11 +76,11 @@ async def test_a_caller_without_a_usable_address_is_not_local(nursery, autojump_
 
 
 async def test_many_callers_leave_few_connections_and_then_none(nursery, autojump_clock, monkeypatch):
-    monkeypatch.setattr(views, "MAX_IDLE_CALLERS", 4)
+    monkeypatch.setattr("meshd.proxy.upstream.callers.MAX_IDLE_CALLERS", 4)
     callers = await Callers().start(nursery)
     await callers.call(*(f"10.0.1.{number}" for number in range(20)))
     assert callers.upstream.usage.connections == 4
-    await trio.sleep(2 * views.CALLER_IDLE_TIMEOUT)
+    await trio.sleep(2 * CALLER_IDLE_TIMEOUT)
     assert (callers.upstream.usage.connections, len(callers.upstream.hosts), callers.upstream.leaving) == (0, 1, set())
 
 
@@ -96,12 +96,12 @@ async def test_the_only_caller_keeps_its_connection_until_another_one_comes(nurs
 
 
 async def test_the_view_of_a_caller_stays_while_it_is_used_and_keeps_clients_apart(nursery, monkeypatch):
-    monkeypatch.setattr(views, "MAX_IDLE_CALLERS", 2)
+    monkeypatch.setattr("meshd.proxy.upstream.callers.MAX_IDLE_CALLERS", 2)
     upstream = (await Callers().start(nursery, host=APPLICATION.host)).upstream
     (host,), view = upstream.hosts.values(), partial(upstream.callers.view, pooled=True)
     busy = view(host, "10.0.0.1")
     busy.active = 1
-    idle = view(views.HostView(host, "client", b"header", ""), "10.0.0.2")
+    idle = view(HostView(host, "client", b"header", ""), "10.0.0.2")
     assert (idle.base, idle.client, idle.proxy_header, idle in upstream.hosts.values()) == (
         host,
         "client",
