@@ -58,6 +58,8 @@ def test_what_is_applied_to_a_cluster_is_live(tmp_path: Path) -> None:
                 until(lambda: source_states(console)["kubernetes"]["state"] == "failing")
                 assert text_or_status(url) == "second"
                 cluster.process.start()
+                # It serves Istio's kinds later than its own.
+                until(lambda: cluster.ask("GET", f"{ISTIO}/virtualservices"), ignoring=OSError)
                 cluster.ask("DELETE", f"{ISTIO}/virtualservices/answer")
                 until(lambda: text_or_status(url) == "status 404")
                 assert source_states(console)["kubernetes"]["state"] == "working"

@@ -269,7 +269,7 @@ def _servers_die(east: Side, west: Side, call: Callable[[], str], stack: ExitSta
     west.cluster.process.kill()
     until(lambda: source_states(east.console)["cluster west"]["state"] == "failing")
     assert call() == "there"
-    west.cluster.process.start()
+    start_again(west.cluster)
     west.cluster.list_endpoints("hello", 8080)
     until(lambda: call().startswith("status 503"))
     assert source_states(east.console)["cluster west"]["problem"] == ""
@@ -277,7 +277,14 @@ def _servers_die(east: Side, west: Side, call: Callable[[], str], stack: ExitSta
     east.cluster.process.kill()
     west.cluster.list_endpoints("hello", 8080, there=west.at(THERE))
     until(lambda: call() == "there")
-    east.cluster.process.start()
+    start_again(east.cluster)
     east.cluster.ask("DELETE", "/apis/networking.istio.io/v1/namespaces/default/destinationrules/hello")
     until(lambda: "DestinationRule" not in finished(east.home, "get", "dr")[1])
     assert call() == "there"
+
+
+def start_again(cluster: Cluster) -> None:
+    """An API server serves Istio's kinds later than its own."""
+    cluster.process.start()
+    rules = "/apis/networking.istio.io/v1/namespaces/default/destinationrules"
+    until(lambda: cluster.ask("GET", rules), ignoring=OSError)

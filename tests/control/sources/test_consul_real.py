@@ -167,7 +167,7 @@ async def test_a_token_and_none(tmp_path: Path, follow: Follow, monkeypatch: pyt
 
 
 async def test_the_agent_in_memory_answers_alike(tmp_path: Path, nursery: trio.Nursery) -> None:
-    """The other tests of this folder use ``catalog.py``. Here it gets the same requests as a real agent."""
+    """The other tests of this folder use the fake ``Consul``. Here it gets the same requests as a real agent."""
     if _version() >= (1, 11):
         pytest.skip("needs the access lists of Consul before 1.11")
     network = MemoryNetwork()

@@ -60,7 +60,7 @@ class ApiServer:
     """As much of one as a mesh asks for. ``refuse`` has statuses by the end of a path or by a verb and it.
 
     ``headers`` are those of refusals. Clients must send a ``continue`` token with the same parameters (Kubernetes, "API
-    Concepts"). ``test_real_api_server.py`` compares it with a real one.
+    Concepts"). ``test_source_real.py`` compares it with a real one.
     """
 
     def __init__(self, network: MemoryNetwork, nursery: trio.Nursery) -> None:
