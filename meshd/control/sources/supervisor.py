@@ -159,7 +159,7 @@ class Supervisor:
             with trio.CancelScope() as scope:
                 self._runs[source.name] = scope
                 await source.run(partial(self._accept, source))
-        except Exception as error:  # noqa: BLE001 - whatever it is, it is this source's own
+        except* Exception as error:  # noqa: BLE001 - the other sources continue; at the end, a group also has Cancelled
             expected = _expected_error(error)
             self._failed(source, str(expected) if expected is not None else BUG, None if expected else error)
         else:

@@ -113,6 +113,19 @@ async def test_a_group_of_expected_errors_is_expected(
     assert caplog.records[0].exc_info is None
 
 
+async def test_an_error_during_the_shutdown_does_not_escape(autojump_clock: MockClock) -> None:
+    class Failing(Registry):
+        async def run(self, publish):
+            async with trio.open_nursery() as tasks:
+                tasks.start_soon(trio.sleep_forever)
+                nursery.cancel_scope.cancel()
+                raise ConnectionLost("x")
+
+    async with trio.open_nursery() as nursery:
+        running = RunningSupervisor(nursery, Failing("consul"))
+    assert running.status("consul").problem == "x"
+
+
 async def test_the_pauses_grow_and_begin_anew_after_a_good_time(
     autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
