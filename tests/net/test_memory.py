@@ -13,8 +13,12 @@ from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork, StaticResolver, Wire, memory_pair
 
 
-async def test_machines_have_their_own_ports_and_loopback():
-    network = MemoryNetwork()
+@pytest.fixture
+def network():
+    return MemoryNetwork()
+
+
+async def test_machines_have_their_own_ports_and_loopback(network):
     a, b = network.machine("10.0.0.1"), network.machine("10.0.0.2")
     at_a = a.listen(Address("", 15006))
     at_b = b.listen(Address("", 15006))
@@ -37,8 +41,7 @@ async def test_machines_have_their_own_ports_and_loopback():
     assert (await at_a.accept()).peer.host == "127.0.0.1"
 
 
-async def test_the_network_itself_owns_every_other_address():
-    network = MemoryNetwork()
+async def test_the_network_itself_owns_every_other_address(network):
     listener = network.listen(Address("", 9080))
     await network.machine("10.0.0.1").connect(Address("192.0.2.7", 9080))
     connection = await listener.accept()
@@ -46,8 +49,7 @@ async def test_the_network_itself_owns_every_other_address():
     assert connection.peer.host == "10.0.0.1"
 
 
-def test_a_port_is_taken_once():
-    network = MemoryNetwork()
+def test_a_port_is_taken_once(network):
     network.listen(Address("", 80))
     network.listen(Address("10.1.1.1", 80))
     for host in ("", "10.1.1.1"):
@@ -57,24 +59,21 @@ def test_a_port_is_taken_once():
     network.machine("10.0.0.1").listen(Address("", 80))
 
 
-def test_a_closed_listener_frees_its_port():
-    network = MemoryNetwork()
+def test_a_closed_listener_frees_its_port(network):
     for _ in range(3):
         listener = network.listen(Address("127.0.0.1", 80))
         listener.close()
         listener.close()
 
 
-async def test_port_0_is_a_free_port():
-    network = MemoryNetwork()
+async def test_port_0_is_a_free_port(network):
     listeners = [network.listen(Address("", 0)) for _ in range(50)]
     assert len({listener.address.port for listener in listeners}) == 50
     await network.connect(listeners[7].address)
     await listeners[7].accept()
 
 
-async def test_closing_a_listener_ends_a_pending_accept_and_resets_the_backlog():
-    network = MemoryNetwork()
+async def test_closing_a_listener_ends_a_pending_accept_and_resets_the_backlog(network):
     listener = network.listen(Address("", 80))
     waiting = await network.connect(Address("10.0.0.9", 80))
     await listener.accept()
@@ -97,8 +96,7 @@ async def test_closing_a_listener_ends_a_pending_accept_and_resets_the_backlog()
         await listener.accept()
 
 
-async def test_a_full_backlog_lets_clients_wait(autojump_clock):
-    network = MemoryNetwork()
+async def test_a_full_backlog_lets_clients_wait(autojump_clock, network):
     listener = network.listen(Address("", 80), backlog=2)
     for _ in range(2):
         await network.connect(Address("10.0.0.9", 80))
@@ -112,8 +110,7 @@ async def test_a_full_backlog_lets_clients_wait(autojump_clock):
             await listener.accept()
 
 
-async def test_silence_is_not_refusal(autojump_clock):
-    network = MemoryNetwork()
+async def test_silence_is_not_refusal(autojump_clock, network):
     network.silent.add("10.0.0.9")
     with trio.move_on_after(60) as scope:
         await network.connect(Address("10.0.0.9", 80))
@@ -149,8 +146,7 @@ async def test_a_stalled_wire_holds_bytes_back_and_fills_up(autojump_clock):
         client.wire.resume()
 
 
-async def test_latency_is_exact_on_virtual_time(autojump_clock):
-    network = MemoryNetwork()
+async def test_latency_is_exact_on_virtual_time(autojump_clock, network):
 
     def slow(wire: Wire) -> None:
         wire.latency = 0.25
@@ -184,8 +180,7 @@ async def test_a_wire_may_deliver_in_small_pieces():
     assert [await server.receive() for _ in range(3)] == [b"ab", b"cd", b"e"]
 
 
-async def test_the_network_knows_what_is_open():
-    network = MemoryNetwork()
+async def test_the_network_knows_what_is_open(network):
     listener = network.listen(Address("", 80))
     client = await network.connect(Address("10.0.0.9", 80))
     server = await listener.accept()

@@ -8,13 +8,12 @@ import trio
 from meshd.protocol.snapshot.filters import BodyLimit
 from tests.support.builders.snapshots import A, gateway_to
 from tests.support.fakes.backends import answer
-from tests.support.mesh.engine import RunningProxy
+from tests.support.mesh.engine import RunningProxy, with_backend
 
 
 async def started(nursery, *, hold: bool) -> RunningProxy:
     limit = BodyLimit("Ingress default/web", 10, hold)
-    proxy = await RunningProxy.start(nursery, gateway_to(A, filters=(limit,)))
-    await proxy.upstream(A, behaviour=answer(200, b"ok"))
+    proxy, _ = await with_backend(nursery, gateway_to(A, filters=(limit,)), answer(200, b"ok"))
     return proxy
 
 

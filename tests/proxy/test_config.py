@@ -9,7 +9,7 @@ import pytest
 from meshd.proxy.config import DateLine, http_date
 from tests.support.builders.snapshots import A, gateway_to
 from tests.support.fakes.backends import answer
-from tests.support.mesh.engine import EPOCH, RunningProxy
+from tests.support.mesh.engine import EPOCH, RunningProxy, with_backend
 
 
 @pytest.mark.parametrize("second", [0, 784111777, 951782400, 1709210096, 4102444799])
@@ -43,6 +43,5 @@ async def test_responses_without_one_get_one(nursery, autojump_clock):
 
 
 async def test_the_backend_s_own_is_kept(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, SNAPSHOT)
-    await proxy.upstream(A, behaviour=answer(200, headers=[(b"Date", b"Sun, 06 Nov 1994 08:49:37 GMT")]))
+    proxy, _ = await with_backend(nursery, SNAPSHOT, answer(200, headers=[(b"Date", b"Sun, 06 Nov 1994 08:49:37 GMT")]))
     assert (await proxy.get()).headers.get_all(b"date") == [b"Sun, 06 Nov 1994 08:49:37 GMT"]

@@ -32,7 +32,8 @@ from tests.support.builders.snapshots import (
     table,
 )
 from tests.support.fakes.backends import FakeClient, answer, hang, pieces, read_answer
-from tests.support.mesh.engine import RunningProxy, active_requests
+from tests.support.fakes.connections import begin_request
+from tests.support.mesh.engine import RunningProxy, active_requests, with_backend
 
 
 async def test_not_ready_says_why(nursery, autojump_clock):
@@ -54,8 +55,7 @@ async def test_a_connection_lives_through_a_change_and_its_next_request_by_the_n
     client = await proxy.client.connection(proxy.address())
     for version, expected in (("1", b"one"), ("2", b"two"), ("3", b"three")):
         proxy.apply(gateway(route(DirectResponse(200, expected.decode())), version=version))
-        stream = client.open()
-        await stream.send_head(RequestHead(b"GET", b"/", b"x"), end=True)
+        stream = await begin_request(client, RequestHead(b"GET", b"/", b"x"), end=True)
         assert (await read_answer(stream)).body == expected
         stream.finish()
         assert client.is_available()
@@ -63,8 +63,7 @@ async def test_a_connection_lives_through_a_change_and_its_next_request_by_the_n
 
 
 async def test_new_trust_in_hops_holds_for_the_next_request_of_a_connection(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, gateway_to(A))
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, gateway_to(A))
     forwarded = [(b"x-forwarded-for", b"198.51.100.7")]
     await proxy.get(headers=forwarded)
     proxy.apply(gateway_to(A, version="2", http={"trusted_hops": 1}))
@@ -90,8 +89,7 @@ async def test_a_request_ends_with_the_configuration_it_began_with(nursery, auto
 
 
 async def test_a_cluster_and_a_listener_removed_under_a_request(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, gateway_to(A))
-    backend = await proxy.upstream(A, behaviour=pieces([b"x"] * 10, gap=1.0))
+    proxy, backend = await with_backend(nursery, gateway_to(A), pieces([b"x"] * 10, gap=1.0))
     async with trio.open_nursery() as asking:
         got = proxy.get_soon(asking)
         await trio.sleep(5)
@@ -143,8 +141,7 @@ async def test_200_changes_under_load_lose_nothing(nursery, autojump_clock):
 
 
 async def test_unchanged_hosts_keep_their_connections(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, gateway_to(A))
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, gateway_to(A))
     await proxy.get()
     host = next(iter(proxy.engine.upstreams["c"].hosts.values()))
     proxy.apply(gateway_to(A, B, version="2"))
@@ -156,8 +153,7 @@ async def test_unchanged_hosts_keep_their_connections(nursery, autojump_clock):
 
 
 async def test_a_cluster_that_speaks_otherwise_gets_new_connections(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, gateway_to(A))
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, gateway_to(A))
     await proxy.get()
     proxy.apply(gateway_to(A, http2=True, version="2"))
     await proxy.get()
@@ -267,8 +263,7 @@ async def test_a_connection_whose_chain_is_gone_is_served_once_more_as_before(nu
     proxy.apply(
         assemble((Listener("0.0.0.0_80", 80, Direction.GATEWAY, (chain,)),), (table(name="t"),), (), None, version="2")
     )
-    stream = client.open()
-    await stream.send_head(RequestHead(b"GET", b"/", b"x"), end=True)
+    stream = await begin_request(client, RequestHead(b"GET", b"/", b"x"), end=True)
     assert (await read_answer(stream)).body == b"as before"
     stream.finish()
     assert client.is_closed()
@@ -307,8 +302,7 @@ async def test_a_drain_lets_requests_end_and_then_the_engine_ends(nursery, autoj
 
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 async def test_a_drain_cuts_what_does_not_end(nursery, autojump_clock, down):
-    proxy = await RunningProxy.start(nursery, gateway_to(A), limits=ProxyLimits(drain_timeout=5.0))
-    await proxy.upstream(A, behaviour=hang())
+    proxy, _ = await with_backend(nursery, gateway_to(A), hang(), limits=ProxyLimits(drain_timeout=5.0))
     failures = []
 
     async def ask() -> None:
@@ -350,8 +344,7 @@ async def test_handing_over_hurries_nobody(nursery, autojump_clock):
         await trio.sleep(1)
         with pytest.raises(ConnectionLost):
             await proxy.connect()
-        stream = asking.open()
-        await stream.send_head(RequestHead(b"GET", b"/", b"example.com", length=0), end=True)
+        stream = await begin_request(asking, RequestHead(b"GET", b"/", b"example.com", length=0), end=True)
         assert (await read_answer(stream)).status == 200
         stream.finish()
         assert asking.is_closed()
@@ -369,8 +362,7 @@ async def test_a_connection_does_not_hold_the_configurations_that_it_outlives(nu
     client = await proxy.client.connection(proxy.address())
     before = weakref.ref(proxy.engine.config)
     proxy.apply(gateway(route(DirectResponse(200, "hi")), version="2"))
-    stream = client.open()
-    await stream.send_head(RequestHead(b"GET", b"/", b"x"), end=True)
+    stream = await begin_request(client, RequestHead(b"GET", b"/", b"x"), end=True)
     await read_answer(stream)
     stream.finish()
     gc.collect()

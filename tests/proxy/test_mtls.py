@@ -36,6 +36,7 @@ from tests.support.builders.tls import (
     web_secret,
 )
 from tests.support.fakes.backends import answer
+from tests.support.fakes.connections import cut_connections
 from tests.support.mesh.engine import EPOCH, RunningProxy
 from tests.support.mesh.sidecars import SIDECAR, SidecarPair
 
@@ -70,8 +71,7 @@ async def test_a_server_may_still_be_called_as_before_the_mesh_was_renamed(nurse
 
 @pytest.mark.parametrize("http2", [False, True], ids=["h1", "h2"])
 async def test_a_request_over_mutual_tls(nursery, autojump_clock, http2):
-    mesh = SidecarPair()
-    await mesh.start(nursery, http2=http2)
+    mesh = await SidecarPair().start(nursery, http2=http2)
     for _ in range(3):
         got = await mesh.call()
         assert (got.status, got.body) == (200, b"app")
@@ -91,8 +91,7 @@ async def test_where_the_client_was_going_mutual_tls_is_spoken_too(nursery, auto
 
 
 async def test_both_sides_know_each_other_in_metrics(nursery, autojump_clock):
-    mesh = SidecarPair()
-    await mesh.start(nursery)
+    mesh = await SidecarPair().start(nursery)
     for _ in range(2):
         await mesh.call()
     page = mesh.server_side.metrics()
@@ -109,8 +108,7 @@ async def test_both_sides_know_each_other_in_metrics(nursery, autojump_clock):
 
 
 async def test_metadata_of_strangers_is_not_believed(nursery, autojump_clock):
-    mesh = SidecarPair()
-    await mesh.start(nursery, permissive=True)
+    mesh = await SidecarPair().start(nursery, permissive=True)
     client = mesh.server_side.client
     got = await client.get(Address("10.0.0.2", 15006), headers=[(b"x-meshd-peer-metadata", b"w=admin")])
     assert got.status == 200
@@ -119,8 +117,7 @@ async def test_metadata_of_strangers_is_not_believed(nursery, autojump_clock):
 
 
 async def test_a_server_that_is_someone_else_gets_nothing(nursery, autojump_clock):
-    mesh = SidecarPair()
-    await mesh.start(nursery, expected="spiffe://cluster.local/ns/default/sa/details")
+    mesh = await SidecarPair().start(nursery, expected="spiffe://cluster.local/ns/default/sa/details")
     got = await mesh.call()
     assert got.status == 503
     reason = got.header("x-meshd-reason") or ""
@@ -149,16 +146,14 @@ async def test_a_client_that_proves_nothing_does_not_get_in(nursery, autojump_cl
 
 
 async def test_strict_takes_no_plaintext(nursery, autojump_clock):
-    mesh = SidecarPair()
-    await mesh.start(nursery)
+    mesh = await SidecarPair().start(nursery)
     with pytest.raises(MeshdError):
         await mesh.server_side.client.get(Address("10.0.0.2", 15006))
     assert mesh.app.requests == []
 
 
 async def test_permissive_takes_both(nursery, autojump_clock):
-    mesh = SidecarPair()
-    await mesh.start(nursery, permissive=True)
+    mesh = await SidecarPair().start(nursery, permissive=True)
     assert (await mesh.call()).status == 200
     plain = await mesh.server_side.client.get(
         Address("10.0.0.2", 15006), headers=[(b"x-forwarded-client-cert", b"URI=forged")]
@@ -174,16 +169,14 @@ async def test_policies_see_who_asks(nursery, autojump_clock):
         return Authorization(allow=(AuthorizationPolicy("ns[default]-policy[p]", (rule,)),))
 
     for principal, status in ((REVIEWS, 200), (RATINGS, 403)):
-        mesh = SidecarPair()
-        await mesh.start(nursery, filters=(allow(principal.removeprefix("spiffe://")),))
+        mesh = await SidecarPair().start(nursery, filters=(allow(principal.removeprefix("spiffe://")),))
         got = await mesh.call()
         assert got.status == status
         assert (got.body == b"RBAC: access denied") is (status == 403)
 
 
 async def test_new_certificates_are_used_by_the_next_handshake(nursery, autojump_clock):
-    mesh = SidecarPair()
-    await mesh.start(nursery)
+    mesh = await SidecarPair().start(nursery)
     await mesh.call()
     mesh.ratings.current = issue(RATINGS)
     mesh.reviews.current = issue(REVIEWS)
@@ -191,9 +184,7 @@ async def test_new_certificates_are_used_by_the_next_handshake(nursery, autojump
     assert mesh.app.requests[1].headers.get(b"x-forwarded-client-cert") == mesh.app.requests[0].headers.get(
         b"x-forwarded-client-cert"
     ), "the connection is still good"
-    for wire in mesh.network.wires:
-        if wire.server.local.port == 15006:
-            wire.cut()
+    cut_connections(mesh.network, 15006)
     await trio.testing.wait_all_tasks_blocked()
     await mesh.call()
     assert mesh.app.requests[2].headers.get(b"x-forwarded-client-cert") != mesh.app.requests[0].headers.get(
@@ -213,8 +204,7 @@ async def test_without_a_certificate_nobody_is_served_and_the_proxy_says_why(nur
 
 
 async def test_a_slow_handshake_is_bounded(nursery, autojump_clock):
-    mesh = SidecarPair()
-    await mesh.start(nursery)
+    mesh = await SidecarPair().start(nursery)
     connection = await mesh.network.machine("10.0.0.1").connect(Address("10.0.0.2", 15006))
     # The first bytes of a ClientHello are enough to be taken for TLS, never enough for a handshake.
     await connection.send(bytes.fromhex("16030100c8010000c40303"))
@@ -225,8 +215,7 @@ async def test_a_slow_handshake_is_bounded(nursery, autojump_clock):
 
 
 async def test_a_client_that_never_ends_its_handshake_is_let_go(nursery, autojump_clock):
-    mesh = SidecarPair()
-    await mesh.start(nursery)
+    mesh = await SidecarPair().start(nursery)
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
     context = TlsContexts(mesh.reviews, wall_clock=lambda: EPOCH).mesh_client(alpn=("istio",))
     with suppress(ssl.SSLWantReadError):
@@ -428,6 +417,5 @@ async def test_where_the_client_was_going_has_the_name_that_it_called(nursery, a
 
 @pytest.mark.parametrize(("name", "status"), [(RATINGS, 200), (REVIEWS, 503)])
 async def test_configured_names_replace_the_identity_of_the_endpoint(nursery, autojump_clock, name, status):
-    mesh = SidecarPair()
-    await mesh.start(nursery, mode=TlsMode.ISTIO_MUTUAL, names=(name,))
+    mesh = await SidecarPair().start(nursery, mode=TlsMode.ISTIO_MUTUAL, names=(name,))
     assert (await mesh.call()).status == status

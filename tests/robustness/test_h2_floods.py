@@ -37,7 +37,7 @@ from tests.support.fakes.raw_http import (
     head,
     number,
 )
-from tests.support.mesh.engine import RunningProxy
+from tests.support.mesh.engine import RunningProxy, with_backend
 
 pytestmark = pytest.mark.slow
 
@@ -228,8 +228,7 @@ async def test_streams_that_never_end_are_bounded(nursery, autojump_clock):
     """No answer is read and no request ends: so many streams, then no more, and not for ever."""
     snapshot = gateway_to(A)
     limits = HttpLimits(h2_max_streams=100, stream_idle_timeout=60, send_timeout=30)
-    proxy = await RunningProxy.start(nursery, snapshot, http_limits=limits)
-    backend = await proxy.upstream(A, behaviour=answer(200, b"x" * 100_000))
+    proxy, backend = await with_backend(nursery, snapshot, answer(200, b"x" * 100_000), http_limits=limits)
     connection = await proxy.connect(PREFACE + frame(SETTINGS, 0, 0, b"\0\4" + number(0)))
     await connection.send(b"".join(head(stream_id) for stream_id in range(1, 400, 2)))
     await trio.testing.wait_all_tasks_blocked()

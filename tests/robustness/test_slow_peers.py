@@ -120,7 +120,6 @@ def skip_head(sock: socket.socket) -> None:
         head += sock.recv(1)
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not Path("/proc/self/statm").exists(), reason="/proc tells a process's size")
 @pytest.mark.parametrize("way", WAYS.values(), ids=[name.replace(" ", "_") for name in WAYS])
 def test_who_does_not_read_holds_up_the_sender_and_costs_no_memory(door, way: Way) -> None:

@@ -98,8 +98,7 @@ async def test_nobody_gets_in_or_is_believed(nursery, autojump_clock, identity: 
     ids=range(11),
 )
 async def test_what_is_no_handshake(nursery, autojump_clock, hello: bytes) -> None:
-    mesh = SidecarPair()
-    await mesh.start(nursery)
+    mesh = await SidecarPair().start(nursery)
     connection = await mesh.network.machine("10.0.0.3").connect(Address("10.0.0.2", 15006))
     got = b""
     with trio.fail_after(60):

@@ -266,7 +266,6 @@ def test_scripts_retries_and_given_answers(tmp_path: Path) -> None:
     assert [each.passed for each in played] == expected, [(each.error, each.failures, each.story) for each in played]
 
 
-@pytest.mark.slow
 def test_shares_and_seeds(tmp_path: Path) -> None:
     split = "- {name: a, from: page, call: GET http://reviews/split, times: 60, expect: {status: 200, servedBy: %s}}\n"
     assert outcomes(tmp_path, split % "{reviews-v1: 75%, reviews-v2: 25%}")[0].passed

@@ -50,7 +50,6 @@ spec:
 """
 
 
-@pytest.mark.slow
 async def test_nothing_has_to_be_awaited_but_calls(mesh: Mesh, tmp_path: Path) -> None:
     (tmp_path / "one.yaml").write_text(virtual_service("  - directResponse: {status: 202}"))
     mesh.load(tmp_path / "one.yaml")
@@ -67,7 +66,6 @@ async def test_nothing_has_to_be_awaited_but_calls(mesh: Mesh, tmp_path: Path) -
     assert (await mesh.workload("productpage").call("GET http://reviews/")).status == 200
 
 
-@pytest.mark.slow
 async def test_each_try_has_its_host(mesh: Mesh) -> None:
     mesh.service("reviews", v1=[503, 503], v2=[reset(), 200])
     mesh.service("page")

@@ -55,12 +55,9 @@ async def test_a_first_certificate(setup: AcmeSetup, autojump_clock: MockClock, 
     assert next(iter(setup.authority.accounts.values()))["contact"] == ["mailto:you@example.com"]
 
 
-async def test_refused_nonces_and_a_slow_authority(
-    setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery
-) -> None:
+async def test_refused_nonces_and_a_slow_authority(setup: AcmeSetup, autojump_clock: MockClock) -> None:
     setup.authority.bad_nonces, setup.authority.pending_looks, setup.authority.retry_after = 3, 3, 7
-    made = setup.certificates()
-    nursery.start_soon(made.run)
+    made = setup.start()
     begin = trio.current_time()
     await until(lambda: made.secret(NAME))
     assert 3 * 7 < trio.current_time() - begin < 60
@@ -68,9 +65,8 @@ async def test_refused_nonces_and_a_slow_authority(
 
 
 @pytest.mark.slow
-async def test_a_renewal_after_two_thirds(setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
-    made = setup.certificates()
-    nursery.start_soon(made.run)
+async def test_a_renewal_after_two_thirds(setup: AcmeSetup, autojump_clock: MockClock) -> None:
+    made = setup.start()
     await until(lambda: made.secret(NAME))
     first, end = made.secret(NAME), expiry(made)
     await trio.sleep(58 * DAY)
@@ -83,13 +79,10 @@ async def test_a_renewal_after_two_thirds(setup: AcmeSetup, autojump_clock: Mock
     assert "error" not in row(made)
 
 
-async def test_an_earlier_renewal_for_the_authority(
-    setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery
-) -> None:
+async def test_an_earlier_renewal_for_the_authority(setup: AcmeSetup, autojump_clock: MockClock) -> None:
     authority = setup.authority
     authority.window = (setup.now() + 60 * DAY, setup.now() + 61 * DAY)
-    made = setup.certificates()
-    nursery.start_soon(made.run)
+    setup.start()
     await until(lambda: authority.seen["renewal"])
     await trio.sleep(3 * DAY)
     assert 11 <= authority.seen["renewal"] <= 14, "every six hours, as the authority asks"
@@ -101,7 +94,7 @@ async def test_an_earlier_renewal_for_the_authority(
 
 @pytest.mark.parametrize(("given", "least"), [(7200, 7200), (0, 3600)])
 async def test_a_rate_limit_lasts_over_a_restart(
-    setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery, given: int, least: float
+    setup: AcmeSetup, autojump_clock: MockClock, given: int, least: float
 ) -> None:
     setup.authority.failures.append(Refused("rateLimited", "too many certificates", 429, given))
     made = setup.certificates()
@@ -109,8 +102,7 @@ async def test_a_rate_limit_lasts_over_a_restart(
         await made.run()
     assert row(made)["error"] == "too many certificates"
     assert "allows no more requests" in row(made)["cause"]
-    again = setup.certificates()
-    nursery.start_soon(again.run)
+    again = setup.start()
     again.try_again()
     await trio.sleep(least - 1800 - 60)
     assert (setup.authority.seen["new"], again.secret(NAME)) == (1, None)
@@ -119,12 +111,9 @@ async def test_a_rate_limit_lasts_over_a_restart(
 
 
 @pytest.mark.slow
-async def test_an_authority_that_is_down_for_a_day(
-    setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery
-) -> None:
-    made = setup.certificates()
+async def test_an_authority_that_is_down_for_a_day(setup: AcmeSetup, autojump_clock: MockClock) -> None:
+    made = setup.start()
     setup.upstream.default = reset()
-    nursery.start_soon(made.run)
     await trio.sleep(DAY)
     assert 100 < len(setup.upstream.requests) < 160
     assert "does not respond" in row(made)["cause"]
@@ -132,10 +121,9 @@ async def test_an_authority_that_is_down_for_a_day(
     await until(lambda: made.secret(NAME), most=40 * 60)
 
 
-async def test_an_authority_that_hangs(setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
-    made = setup.certificates()
+async def test_an_authority_that_hangs(setup: AcmeSetup, autojump_clock: MockClock) -> None:
+    made = setup.start()
     setup.upstream.default = hang()
-    nursery.start_soon(made.run)
     await until(lambda: "does not respond" in row(made).get("cause", ""), most=120)
     setup.upstream.default = setup.behave
     await until(lambda: made.secret(NAME), most=300)
@@ -143,13 +131,12 @@ async def test_an_authority_that_hangs(setup: AcmeSetup, autojump_clock: MockClo
 
 @pytest.mark.parametrize("seconds", [0.1, 0.4, 0.9, 1.3, 2.0])
 async def test_a_process_that_ends_continues_the_order(
-    setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery, seconds: float
+    setup: AcmeSetup, autojump_clock: MockClock, seconds: float
 ) -> None:
     setup.authority.pending_looks = 2
     with trio.move_on_after(seconds):
         await setup.certificates().run()
-    made = setup.certificates()
-    nursery.start_soon(made.run)
+    made = setup.start()
     await until(lambda: made.secret(NAME), most=10)
     # If nobody answers during the validation, the authority needs another order.
     assert (len(setup.authority.orders) <= 1 + (0.5 < seconds < 1.5), len(setup.authority.accounts)) == (True, 1)
@@ -158,13 +145,10 @@ async def test_a_process_that_ends_continues_the_order(
     assert third.secret(NAME) == made.secret(NAME)
 
 
-async def test_another_challenge_after_a_failure(
-    setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery
-) -> None:
-    made = setup.certificates()
+async def test_another_challenge_after_a_failure(setup: AcmeSetup, autojump_clock: MockClock) -> None:
+    made = setup.start()
     proves = setup.authority.check
     setup.authority.check = lambda wanted: "connection" if wanted.kind == "tls-alpn-01" else proves(wanted)
-    nursery.start_soon(made.run)
     await until(lambda: row(made).get("error"))
     assert row(made)["cause"].startswith("the authority cannot connect to this gateway: open port 443")
     await until(lambda: made.secret(NAME))
@@ -172,11 +156,10 @@ async def test_another_challenge_after_a_failure(
 
 
 @pytest.mark.slow
-async def test_a_host_that_never_works(setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_a_host_that_never_works(setup: AcmeSetup, autojump_clock: MockClock) -> None:
     """Let's Encrypt allows five failures an hour."""
-    made = setup.certificates()
+    setup.start()
     setup.authority.check = lambda _: "dns"
-    nursery.start_soon(made.run)
     await trio.sleep(HOUR)
     assert 3 <= len(setup.authority.orders) <= 5
     await trio.sleep(3 * DAY)
@@ -184,14 +167,11 @@ async def test_a_host_that_never_works(setup: AcmeSetup, autojump_clock: MockClo
 
 
 @pytest.mark.slow
-async def test_an_account_that_was_deactivated(
-    setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery
-) -> None:
+async def test_an_account_that_was_deactivated(setup: AcmeSetup, autojump_clock: MockClock) -> None:
     """Boulder refuses ``replaces`` for a certificate of another account."""
     setup.authority.lifetime = 3 * HOUR
     setup.authority.window = (setup.now() + 2 * HOUR, setup.now() + 2.1 * HOUR)
-    made = setup.certificates()
-    nursery.start_soon(made.run)
+    made = setup.start()
     await until(lambda: made.secret(NAME))
     (account,) = setup.authority.accounts.values()
     account["status"] = "deactivated"
@@ -201,27 +181,23 @@ async def test_an_account_that_was_deactivated(
     assert len(setup.authority.orders) == 2
 
 
-async def test_an_existing_customer(setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_an_existing_customer(setup: AcmeSetup, autojump_clock: MockClock) -> None:
     setup.authority.external = {"kid-1": b"secret" * 6}
     refused = setup.certificates()
     with trio.move_on_after(3):
         await refused.run()
     assert "--acme-eab-kid" in row(refused)["cause"]
     await trio.sleep(HOUR)
-    made = setup.certificates(external=ExternalAccount("kid-1", b"secret" * 6))
-    nursery.start_soon(made.run)
+    made = setup.start(external=ExternalAccount("kid-1", b"secret" * 6))
     await until(lambda: made.secret(NAME))
 
 
 @pytest.mark.slow
-async def test_many_hosts_without_an_account(
-    setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery
-) -> None:
+async def test_many_hosts_without_an_account(setup: AcmeSetup, autojump_clock: MockClock) -> None:
     """Authorities limit the number of attempts to create accounts."""
     setup.authority.external = {"kid-1": b"secret" * 6}
-    made = setup.certificates()
+    made = setup.start()
     made.want([f"{number}.example.com" for number in range(30)])
-    nursery.start_soon(made.run)
     await until(lambda: all(each.get("error") for each in made.rows()))
     assert setup.authority.seen["account"] <= 2
     await trio.sleep(HOUR)
@@ -252,12 +228,11 @@ STEPS = ("directory", "nonce", "account", "new", "authz", "challenge", "order", 
 @pytest.mark.parametrize("loss", [reset(), answer(504)], ids=["reset", "504"])
 @pytest.mark.parametrize("carried_out", [True, False])
 async def test_a_lost_response_at_every_step(
-    setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery, loss: Behaviour, carried_out: bool
+    setup: AcmeSetup, autojump_clock: MockClock, loss: Behaviour, carried_out: bool
 ) -> None:
     setup.authority.external = {"kid-1": b"secret" * 6}
     lose(setup, dict.fromkeys(STEPS, 1), carried_out=carried_out, loss=loss)
-    made = setup.certificates(external=ExternalAccount("kid-1", b"secret" * 6))
-    nursery.start_soon(made.run)
+    made = setup.start(external=ExternalAccount("kid-1", b"secret" * 6))
     await until(lambda: made.secret(NAME), most=30)
     assert len(setup.authority.accounts) == 1
     assert sum(bool(each.chain) for each in setup.authority.orders.values()) == 1
@@ -278,50 +253,40 @@ async def test_lost_responses_and_restarts(setup: AcmeSetup, autojump_clock: Moc
     assert sum(bool(each.chain) for each in setup.authority.orders.values()) == 1
 
 
-async def test_a_challenge_that_never_gets_a_response(
-    setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery
-) -> None:
+async def test_a_challenge_that_never_gets_a_response(setup: AcmeSetup, autojump_clock: MockClock) -> None:
     lose(setup, {"challenge": 3}, carried_out=False)
-    made = setup.certificates()
-    nursery.start_soon(made.run)
+    made = setup.start()
     await until(lambda: made.secret(NAME), most=20)
     assert [each.kind for each in setup.authority.orders.values()] == ["", "http-01"]
 
 
 @pytest.mark.parametrize("status", ["pending", "invalid"])
 async def test_a_failed_challenge_of_a_pending_authorization(
-    setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery, status: str
+    setup: AcmeSetup, autojump_clock: MockClock, status: str
 ) -> None:
     setup.authority.failed_status = status
-    made = setup.certificates()
+    made = setup.start()
     proves = setup.authority.check
     setup.authority.check = lambda wanted: "connection" if wanted.kind == "tls-alpn-01" else proves(wanted)
-    nursery.start_soon(made.run)
     await until(lambda: row(made).get("error") == f"no proof at {HOST}", most=5)
     await until(lambda: made.secret(NAME), most=10)
 
 
-async def test_an_order_whose_certificate_has_expired(
-    setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery
-) -> None:
+async def test_an_order_whose_certificate_has_expired(setup: AcmeSetup, autojump_clock: MockClock) -> None:
     setup.authority.lifetime = HOUR
     lose(setup, {"certificate": 3})
     with trio.move_on_after(6):
         await setup.certificates().run()
     assert setup.authority.orders["1"].chain
     await trio.sleep(2 * HOUR)
-    made = setup.certificates()
-    nursery.start_soon(made.run)
+    made = setup.start()
     await until(lambda: made.secret(NAME), most=10)
 
 
 @pytest.mark.slow
-async def test_an_order_that_is_never_completed(
-    setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery
-) -> None:
+async def test_an_order_that_is_never_completed(setup: AcmeSetup, autojump_clock: MockClock) -> None:
     setup.authority.retry_after = 60
-    made = setup.certificates()
-    nursery.start_soon(made.run)
+    made = setup.start()
     await until(lambda: setup.authority.seen["finalize"], most=300)
     setup.authority.orders["1"].looks = -1_000_000
     await trio.sleep(2 * HOUR)
@@ -341,11 +306,10 @@ async def test_an_order_that_is_never_completed(
     ids=str,
 )
 async def test_retries_before_the_end_of_the_certificate(
-    setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery, refused: Refused, lifetime: float
+    setup: AcmeSetup, autojump_clock: MockClock, refused: Refused, lifetime: float
 ) -> None:
     setup.authority.lifetime = lifetime
-    made = setup.certificates()
-    nursery.start_soon(made.run)
+    made = setup.start()
     await until(lambda: made.secret(NAME))
     first, end = made.secret(NAME), expiry(made)
     setup.authority.failures += [refused] * 100

@@ -52,6 +52,16 @@ def clock():
     return Clock(time.time())
 
 
+def server_of(contexts, identity, **settings):
+    return gateway_server(contexts, Credential(identity.chain_pem, identity.key_pem), **settings)
+
+
+@pytest.fixture
+def contexts(clock):
+    """Of a proxy without an identity."""
+    return TlsContexts(IdentityHolder(), wall_clock=clock)
+
+
 def test_a_context_is_kept_until_the_identity_is_swapped(ca, clock):
     source = IdentityHolder(ca.issue(REVIEWS))
     contexts = TlsContexts(source, wall_clock=clock)
@@ -74,8 +84,7 @@ def test_equal_serial_with_new_roots_is_a_new_context(ca, clock):
     assert len(second.get_ca_certs()) == 2
 
 
-def test_without_an_identity_nothing_is_served(clock):
-    contexts = TlsContexts(IdentityHolder(None), wall_clock=clock)
+def test_without_an_identity_nothing_is_served(contexts):
     for use in (contexts.identity, contexts.mesh_server, contexts.mesh_client):
         with pytest.raises(IdentityError, match="has not received a certificate"):
             use()
@@ -228,8 +237,7 @@ async def test_a_workload_sends_its_own_root_only(ca, clock, others):
         assert sent == [identity.chain_pem, ca.pem]
 
 
-async def test_a_gateway_resumes_sessions_until_its_certificate_changes(ca, clock):
-    contexts = TlsContexts(IdentityHolder(None), wall_clock=clock)
+async def test_a_gateway_resumes_sessions_until_its_certificate_changes(ca, contexts):
     client_context = contexts.web_client(roots_pem=ca.root_pem, verify_host=False)
     session = None
 
@@ -239,7 +247,7 @@ async def test_a_gateway_resumes_sessions_until_its_certificate_changes(ca, cloc
         client = TlsConnection(client_end, client_context, server_side=False, server_hostname=None)
         if session is not None:
             client.ssl_object.session = session
-        server_context = gateway_server(contexts, Credential(identity.chain_pem, identity.key_pem))
+        server_context = server_of(contexts, identity)
         _, server = await both(client.do_handshake, lambda: wrap_server(server_end, server_context))
         await server.send(b"welcome")
         assert await client.receive() == b"welcome"
@@ -250,8 +258,7 @@ async def test_a_gateway_resumes_sessions_until_its_certificate_changes(ca, cloc
     assert [await resumes(each) for each in (old, old, old, new, new)] == [False, True, True, False, True]
 
 
-async def test_a_gateway_serves_by_name(ca, clock):
-    contexts = TlsContexts(IdentityHolder(None), wall_clock=clock)
+async def test_a_gateway_serves_by_name(ca, contexts):
     identity = ca.issue(dns=["bookinfo.example.com"])
     credential = Credential(identity.chain_pem, identity.key_pem)
     server = gateway_server(contexts, credential, alpn=("h2", "http/1.1"))
@@ -266,15 +273,9 @@ async def test_a_gateway_serves_by_name(ca, clock):
     assert connection.tls.peer_certificate == b""
 
 
-async def test_a_gateway_learns_what_a_client_s_certificate_says(ca, clock):
-    contexts = TlsContexts(IdentityHolder(None), wall_clock=clock)
+async def test_a_gateway_learns_what_a_client_s_certificate_says(ca, contexts):
     identity = ca.issue(dns=["bookinfo.example.com"])
-    server = gateway_server(
-        contexts,
-        Credential(identity.chain_pem, identity.key_pem),
-        client_roots_pem=ca.root_pem,
-        require_client_certificate=True,
-    )
+    server = server_of(contexts, identity, client_roots_pem=ca.root_pem, require_client_certificate=True)
     own = ca.issue(dns=["client.example.com"], common_name='client "1"')
     client = contexts.web_client(roots_pem=ca.root_pem, credential=Credential(own.chain_pem, own.key_pem))
     _, served = await handshake(client, server, hostname="bookinfo.example.com")
@@ -282,20 +283,16 @@ async def test_a_gateway_learns_what_a_client_s_certificate_says(ca, clock):
     assert served.tls.peer_dns == ("client.example.com",)
 
 
-async def test_the_system_s_roots_do_not_know_a_private_authority(ca, clock):
-    contexts = TlsContexts(IdentityHolder(None), wall_clock=clock)
+async def test_the_system_s_roots_do_not_know_a_private_authority(ca, contexts):
     identity = ca.issue(dns=["example.com"])
-    server = gateway_server(contexts, Credential(identity.chain_pem, identity.key_pem))
+    server = server_of(contexts, identity)
     assert "local issuer" in await handshake_error(contexts.web_client(), server, hostname="example.com")
 
 
 @pytest.mark.slow
-async def test_mutual_at_a_gateway(ca, clock):
-    contexts = TlsContexts(IdentityHolder(None), wall_clock=clock)
+async def test_mutual_at_a_gateway(ca, contexts):
     web = ca.issue(dns=["example.com"])
-    server = gateway_server(
-        contexts, Credential(web.chain_pem, web.key_pem), client_roots_pem=ca.root_pem, require_client_certificate=True
-    )
+    server = server_of(contexts, web, client_roots_pem=ca.root_pem, require_client_certificate=True)
     partner = ca.issue(dns=["partner.example", "*.partner.example"])
     client = contexts.web_client(roots_pem=ca.root_pem, credential=Credential(partner.chain_pem, partner.key_pem))
     for names in ((), ["Partner.example"], ["other", "a.partner.example"]):
@@ -307,7 +304,7 @@ async def test_mutual_at_a_gateway(ca, clock):
         assert "none of the names" in message
     without = contexts.web_client(roots_pem=ca.root_pem)
     assert "no certificate" in await handshake_error(without, server, hostname="example.com")
-    optional = gateway_server(contexts, Credential(web.chain_pem, web.key_pem), client_roots_pem=ca.root_pem)
+    optional = server_of(contexts, web, client_roots_pem=ca.root_pem)
     _, served = await handshake(
         without, optional, hostname="example.com", server_verify=verify_names(["x"], optional=True)
     )
@@ -352,51 +349,42 @@ async def test_a_resumed_session_is_judged_by_its_leaf(ca, clock):
         lambda contexts, good: gateway_server(
             contexts, Credential("-----BEGIN CERTIFICATE-----\nxx\n-----END CERTIFICATE-----", good.key_pem)
         ),
-        lambda contexts, good: gateway_server(
-            contexts, Credential(good.chain_pem, good.key_pem), require_client_certificate=True
-        ),
+        lambda contexts, good: server_of(contexts, good, require_client_certificate=True),
         lambda contexts, good: contexts.web_client(roots_pem="nothing"),
         lambda contexts, good: contexts.web_client(
             roots_pem="-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
         ),
-        lambda contexts, good: gateway_server(
-            contexts, Credential(good.chain_pem, good.key_pem), maximum_version="TLSv1_1"
-        ),
-        lambda contexts, good: gateway_server(
-            contexts, Credential(good.chain_pem, good.key_pem), cipher_suites=("ECDHE-RSA-AES128-GCM-SHA256", "NO-SUCH")
-        ),
-        lambda contexts, good: gateway_server(
-            contexts, Credential(good.chain_pem, good.key_pem), minimum_version="TLSv1_3", maximum_version="TLSv1_2"
-        ),
+        lambda contexts, good: server_of(contexts, good, maximum_version="TLSv1_1"),
+        lambda contexts, good: server_of(contexts, good, cipher_suites=("ECDHE-RSA-AES128-GCM-SHA256", "NO-SUCH")),
+        lambda contexts, good: server_of(contexts, good, minimum_version="TLSv1_3", maximum_version="TLSv1_2"),
     ],
 )
-def test_what_cannot_be_used_is_a_configuration_error(ca, clock, use):
+def test_what_cannot_be_used_is_a_configuration_error(ca, use, contexts):
     with pytest.raises(ConfigError) as caught:
-        use(TlsContexts(IdentityHolder(None), wall_clock=clock), ca.issue(dns=["x"]))
+        use(contexts, ca.issue(dns=["x"]))
     assert "PRIVATE KEY" not in str(caught.value)
 
 
-def test_an_old_minimum_version_does_not_exclude_newer_clients(ca, clock):
+def test_an_old_minimum_version_does_not_exclude_newer_clients(ca, contexts):
     good = ca.issue(dns=["x"])
-    contexts = TlsContexts(IdentityHolder(None), wall_clock=clock)
-    context = gateway_server(contexts, Credential(good.chain_pem, good.key_pem), minimum_version="TLSv1_0")
+    context = server_of(contexts, good, minimum_version="TLSv1_0")
     assert context.minimum_version is ssl.TLSVersion.TLSv1_2
 
 
-def test_an_encrypted_key_asks_nobody(ca, clock):
+def test_an_encrypted_key_asks_nobody(ca, contexts):
     identity = ca.issue(dns=["x"])
     key = serialization.load_pem_private_key(identity.key_pem.encode(), None)
     encrypted = key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.BestAvailableEncryption(b"secret")
     ).decode()
     with pytest.raises(ConfigError, match="is encrypted: provide it without"):
-        gateway_server(TlsContexts(IdentityHolder(None), wall_clock=clock), Credential(identity.chain_pem, encrypted))
+        gateway_server(contexts, Credential(identity.chain_pem, encrypted))
 
 
-def test_chosen_suites_are_the_only_ones_below_1_3(ca, clock):
+def test_chosen_suites_are_the_only_ones_below_1_3(ca, contexts):
     identity = ca.issue(dns=["x"])
     context = gateway_server(
-        TlsContexts(IdentityHolder(None), wall_clock=clock),
+        contexts,
         Credential(identity.chain_pem, identity.key_pem),
         cipher_suites=("TLS_AES_128_GCM_SHA256", "ECDHE-ECDSA-AES128-GCM-SHA256"),
     )
@@ -416,9 +404,8 @@ def test_a_broken_identity_says_so(ca):
             mesh_context(broken, TlsSettings(), server=True)
 
 
-def test_kept_contexts_are_bounded(ca, clock, monkeypatch):
+def test_kept_contexts_are_bounded(ca, monkeypatch, contexts):
     monkeypatch.setattr(contexts_module, "MAX_CACHED_CONTEXTS", 3)
-    contexts = TlsContexts(IdentityHolder(None), wall_clock=clock)
     for number in range(10):
         contexts.web_client(roots_pem=ca.root_pem, alpn=(str(number),))
     assert len(contexts._others) == 3
@@ -451,13 +438,13 @@ def test_public_authorities_are_not_trusted_in_the_mesh(ca):
     assert context.verify_mode == ssl.CERT_REQUIRED
 
 
-async def test_an_authority_that_was_given_is_believed_whoever_signed_it(ca, clock):
+async def test_an_authority_that_was_given_is_believed_whoever_signed_it(ca, clock, contexts):
     middle = ca.intermediate()
     server = TlsContexts(IdentityHolder(middle.issue(REVIEWS)), wall_clock=clock).mesh_server(
         require_client_certificate=False
     )
     for roots, believed in ((middle.pem, True), (ca.intermediate("another").pem, False)):
-        client = TlsContexts(IdentityHolder(None), wall_clock=clock).web_client(roots_pem=roots, verify_host=False)
+        client = contexts.web_client(roots_pem=roots, verify_host=False)
         if believed:
             met, _ = await handshake(client, server)
             assert isinstance(met, TlsConnection), met
@@ -490,10 +477,9 @@ async def test_who_is_no_authority_signs_nobody(ca, clock):
         ("<invalid>", False),
     ],
 )
-async def test_names_are_compared_by_what_they_mean(ca, clock, wanted, carried):
+async def test_names_are_compared_by_what_they_mean(ca, wanted, carried, contexts):
     web = ca.issue(dns=["api.example.com"], ips=["fe80::1"])
-    contexts = TlsContexts(IdentityHolder(None), wall_clock=clock)
-    server = gateway_server(contexts, Credential(web.chain_pem, web.key_pem))
+    server = server_of(contexts, web)
     client = contexts.web_client(roots_pem=ca.root_pem, verify_host=False)
     if carried:
         met, _ = await handshake(client, server, verify=verify_names([wanted]))
@@ -507,13 +493,12 @@ def test_an_address_that_cannot_be_read_is_nobodys():
     assert not _matches("IP Address", "<invalid>", frozenset({"<invalid>", "x"}))
 
 
-async def test_a_server_that_signed_for_itself_can_be_pinned(clock):
+async def test_a_server_that_signed_for_itself_can_be_pinned(clock, contexts):
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "printer")])
     own = _builder(name, name, key, clock.now - DAY, clock.now + DAY)
     own = own.add_extension(x509.SubjectAlternativeName([x509.DNSName("printer")]), critical=False)
     pem = to_pem(own.sign(key, hashes.SHA256()))
-    contexts = TlsContexts(IdentityHolder(None), wall_clock=clock)
     assert contexts.fault_of_roots(pem) == ""
     server = gateway_server(contexts, Credential(pem, key_to_pem(key)))
     met, _ = await handshake(contexts.web_client(roots_pem=pem), server, hostname="printer")
@@ -529,11 +514,11 @@ async def test_the_lists_of_the_mesh_refuse_only_what_they_contain(ca, clock, ou
     assert isinstance(served, TlsConnection) != revoked
 
 
-async def test_the_system_s_roots_are_the_default(ca, clock, tmp_path, monkeypatch):
+async def test_the_system_s_roots_are_the_default(ca, tmp_path, monkeypatch, contexts):
     (tmp_path / "roots").write_text(ca.pem)
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "roots"))
-    contexts, web = TlsContexts(IdentityHolder(None), wall_clock=clock), ca.issue(dns=["x"])
-    server = gateway_server(contexts, Credential(web.chain_pem, web.key_pem))
+    web = ca.issue(dns=["x"])
+    server = server_of(contexts, web)
     client, _ = await handshake(contexts.web_client(), server, hostname="x")
     assert isinstance(client, TlsConnection), client
 
@@ -543,10 +528,10 @@ def test_without_a_maximum_version_the_newest_is_used():
     assert context.maximum_version is ssl.TLSVersion.MAXIMUM_SUPPORTED
 
 
-def test_a_gateway_that_requests_certificates_gives_no_tickets(ca, clock):
-    contexts, web = TlsContexts(IdentityHolder(None), wall_clock=clock), ca.issue(dns=["x"])
+def test_a_gateway_that_requests_certificates_gives_no_tickets(ca, contexts):
+    web = ca.issue(dns=["x"])
     for settings in ({"client_roots_pem": ca.pem}, {"anyone": True}):
-        context = gateway_server(contexts, Credential(web.chain_pem, web.key_pem), **settings)
+        context = server_of(contexts, web, **settings)
         assert (context.num_tickets, bool(context.options & ssl.OP_NO_TICKET)) == (0, True)
 
 

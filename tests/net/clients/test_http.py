@@ -73,7 +73,6 @@ async def test_what_passes_is_tried_again_with_pauses(remote: ServiceNetwork, au
 
 
 async def test_only_so_often(remote: ServiceNetwork, autojump_clock: MockClock) -> None:
-    del autojump_clock
     remote.upstream.default = answer(503, b'{"message": "sealed"}')
     with pytest.raises(ServiceError, match=r"^the service responded with status 503: sealed$") as raised:
         await remote.client(limits=Limits(tries=4)).request("GET")
@@ -178,7 +177,6 @@ async def test_connections_are_bounded_and_kept(remote: ServiceNetwork, autojump
 
 
 async def test_cancellation_closes_the_connection(remote: ServiceNetwork, autojump_clock: MockClock) -> None:
-    del autojump_clock
     remote.upstream.default = hang()
     with trio.move_on_after(1) as scope:
         await remote.client().request("GET")
@@ -238,7 +236,6 @@ async def test_redirects_of_what_changes_something_and_without_end(remote: Servi
 
 
 async def test_errors_say_who_what_and_what_mends_it(remote: ServiceNetwork, autojump_clock: MockClock) -> None:
-    del autojump_clock
 
     async def message(url: str = "http://service") -> str:
         with pytest.raises(ServiceError) as raised:

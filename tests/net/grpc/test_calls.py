@@ -12,6 +12,7 @@ from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.http.server import serve_connection
 from meshd.net.memory import memory_pair
 from meshd.net.timers import Timers
+from tests.support.fakes.connections import begin_request
 
 
 class GrpcService:
@@ -146,7 +147,6 @@ async def test_messages_come_in_any_pieces_and_both_ways(connection: H2ClientCon
 
 
 async def test_what_is_no_grpc_is_told_so(connection: H2ClientConnection) -> None:
-    stream = connection.open()
-    await stream.send_head(RequestHead(b"GET", b"/", b"talk", Headers()), end=True)
+    stream = await begin_request(connection, RequestHead(b"GET", b"/", b"talk", Headers()), end=True)
     assert (await stream.receive_head()).status == 415
     stream.finish()

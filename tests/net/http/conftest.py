@@ -2,28 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
 import trio
 
-from meshd.net.http.abc import ServerStream
 from meshd.net.http.handler import Drain
 from meshd.net.http.limits import HttpLimits
 from meshd.net.http.server import serve_connection
 from meshd.net.memory import memory_pair
 from meshd.net.timers import Timers
-from tests.net.http.servers import Serve, Served
+from tests.net.http.servers import Handler, Serve, Served
 
 
 @pytest.fixture
 def serve(nursery: trio.Nursery, timers: Timers) -> Serve:
     """Begin to serve a memory connection with a handler."""
 
-    def begin(
-        handler: Callable[[ServerStream], Awaitable[None]], *, limits: HttpLimits | None = None, **options: Any
-    ) -> Served:
+    def begin(handler: Handler, *, limits: HttpLimits | None = None, **options: Any) -> Served:
         client, server = memory_pair()
         served = Served(client, client.wire, options.pop("drain", None) or Drain(), [], trio.Event())
 
@@ -40,6 +36,18 @@ def serve(nursery: trio.Nursery, timers: Timers) -> Serve:
             served.done.set()
 
         nursery.start_soon(run)
+        return served
+
+    return begin
+
+
+@pytest.fixture
+def send_to(serve: Serve):
+    """``serve``, and send the first bytes of the client."""
+
+    async def begin(handler: Handler, data: bytes, **options: Any) -> Served:
+        served = serve(handler, **options)
+        await served.send(data)
         return served
 
     return begin

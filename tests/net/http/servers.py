@@ -155,3 +155,29 @@ async def listen(network: Network, nursery: trio.Nursery, timers: Timers, handle
     """Serve on a free port of loopback."""
     server = RawUpstream(lambda connection, _: serve_connection(connection, handler, timers=timers))
     return await nursery.start(server.run, network, LOOPBACK)
+
+
+def responding(head: ResponseHead, body: bytes = b"", *, end: bool = True) -> Handler:
+    return lambda stream: stream.respond(head, body, end=end)
+
+
+def ok_after(event: trio.Event) -> Handler:
+    async def handler(stream: ServerStream) -> None:
+        await event.wait()
+        await ok(stream)
+
+    return handler
+
+
+async def wait_abort(stream: ServerStream) -> list[Exception]:
+    """Wait until the client has gone, and end the stream. Returns the errors that ``on_abort`` got."""
+    errors, gone = [], trio.Event()
+
+    def on_abort(error: Exception) -> None:
+        errors.append(error)
+        gone.set()
+
+    stream.on_abort = on_abort
+    await gone.wait()
+    stream.abort(ConnectionLost("gone"))
+    return errors

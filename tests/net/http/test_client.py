@@ -94,7 +94,6 @@ async def test_connections_are_kept(origin: Origin) -> None:
 
 
 async def test_idle_connections_are_bounded_in_number_and_time(origin: Origin, autojump_clock: MockClock) -> None:
-    del autojump_clock
     async with trio.open_nursery() as nursery:
         for _ in range(8):
             nursery.start_soon(lambda: origin.client.request("GET", "http://origin/", timeout=5))
@@ -133,7 +132,6 @@ async def test_one_that_dies_under_the_request_is_tried_again_if_that_is_safe(or
 
 
 async def test_the_deadline_covers_all_of_it(origin: Origin, autojump_clock: MockClock) -> None:
-    del autojump_clock
 
     async def slow(stream: ServerStream) -> None:
         await stream.respond(ResponseHead(200, length=100), end=False)

@@ -23,6 +23,7 @@ from meshd.net.http.headers import (
 )
 from meshd.net.timers import Timers
 from tests.net.http.servers import Serve
+from tests.support.fakes.connections import begin_request
 
 NAMES = st.sampled_from([b"a", b"b", b"A", b"x-a", b"x-b"])
 VALUES = st.sampled_from([b"", b"1", b"two words", b"A: b", b"x-a:"])
@@ -169,8 +170,7 @@ async def test_one_form(serve: Serve, nursery: trio.Nursery, timers: Timers, htt
         await stream.send(b"bye", end=True)
 
     client, served = await dial(serve, handler, nursery, timers, http2=http2, upgrades=True)
-    stream = client.open()
-    await stream.send_head(ASKED, end=False)
+    stream = await begin_request(client, ASKED, end=False)
     head = await stream.receive_head()
     assert (head.status, head.upgrade, head.headers.get(b"c")) == (101, b"websocket", b"d")
     assert headers.is_websocket_accept(ASKED.headers, head.headers)

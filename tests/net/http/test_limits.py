@@ -14,14 +14,12 @@ from tests.net.http.servers import GET, Serve, ok, ok_after_body
 
 
 async def test_an_idle_connection_is_closed(serve: Serve, autojump_clock: MockClock) -> None:
-    del autojump_clock
     served = serve(ok, limits=HttpLimits(idle_timeout=90))
     assert await served.read_all() == b""
     assert trio.current_time() == pytest.approx(90)
 
 
 async def test_idle_begins_anew_with_each_request(serve: Serve, autojump_clock: MockClock) -> None:
-    del autojump_clock
     served = serve(ok, limits=HttpLimits(idle_timeout=90))
     for _ in range(3):
         await trio.sleep(80)
@@ -31,10 +29,8 @@ async def test_idle_begins_anew_with_each_request(serve: Serve, autojump_clock: 
     assert trio.current_time() == pytest.approx(3 * 80 + 90)
 
 
-async def test_a_slow_head_is_answered_408(serve: Serve, autojump_clock: MockClock) -> None:
-    del autojump_clock
-    served = serve(ok, limits=HttpLimits(header_timeout=10))
-    await served.send(GET[:1])
+async def test_a_slow_head_is_answered_408(autojump_clock: MockClock, send_to) -> None:
+    served = await send_to(ok, GET[:1], limits=HttpLimits(header_timeout=10))
     for byte in GET[1:10]:
         await trio.sleep(1.05)
         await served.send(bytes([byte]))
@@ -43,7 +39,6 @@ async def test_a_slow_head_is_answered_408(serve: Serve, autojump_clock: MockClo
 
 
 async def test_a_silent_body_ends_the_exchange(serve: Serve, autojump_clock: MockClock) -> None:
-    del autojump_clock
     outcomes: list[Exception] = []
 
     async def handler(stream: ServerStream) -> None:
@@ -66,7 +61,6 @@ async def test_a_silent_body_ends_the_exchange(serve: Serve, autojump_clock: Moc
 
 async def test_a_body_is_not_idle_while_the_server_sends(serve: Serve, autojump_clock: MockClock) -> None:
     """The same code serves WebSockets whose client only listens."""
-    del autojump_clock
     ended: list[float] = []
 
     async def handler(stream: ServerStream) -> None:
@@ -91,33 +85,28 @@ async def test_a_body_is_not_idle_while_the_server_sends(serve: Serve, autojump_
     assert ended == [pytest.approx(130)]
 
 
-async def test_a_client_that_never_reads_is_sent_away(serve: Serve, autojump_clock: MockClock) -> None:
-    del autojump_clock
+async def test_a_client_that_never_reads_is_sent_away(autojump_clock: MockClock, send_to) -> None:
 
     async def handler(stream: ServerStream) -> None:
         await stream.respond(ResponseHead(200, length=10_000_000), bytes(10_000_000), end=True)
 
-    served = serve(handler, limits=HttpLimits(stream_idle_timeout=30))
-    await served.send(GET)
+    served = await send_to(handler, GET, limits=HttpLimits(stream_idle_timeout=30))
     await served.done.wait()
     assert trio.current_time() == pytest.approx(30)
 
 
-async def test_a_handler_may_take_its_time(serve: Serve, autojump_clock: MockClock) -> None:
-    del autojump_clock
+async def test_a_handler_may_take_its_time(autojump_clock: MockClock, send_to) -> None:
 
     async def handler(stream: ServerStream) -> None:
         await trio.sleep(7200)
         await ok(stream)
 
-    served = serve(handler, limits=HttpLimits(idle_timeout=60, stream_idle_timeout=30))
-    await served.send(GET)
+    served = await send_to(handler, GET, limits=HttpLimits(idle_timeout=60, stream_idle_timeout=30))
     assert b"200 OK" in await served.client.receive()
 
 
 @pytest.mark.slow
 async def test_no_limits_at_all(serve: Serve, autojump_clock: MockClock) -> None:
-    del autojump_clock
     served = serve(ok_after_body, limits=HttpLimits(idle_timeout=0, stream_idle_timeout=0, header_timeout=0))
     await trio.sleep(50_000)
     await served.send(b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 2\r\n")
@@ -128,9 +117,8 @@ async def test_no_limits_at_all(serve: Serve, autojump_clock: MockClock) -> None
     assert b"200 OK" in await served.client.receive()
 
 
-async def test_requests_on_a_connection(serve: Serve) -> None:
-    served = serve(ok, limits=HttpLimits(max_requests=2))
-    await served.send(GET * 3)
+async def test_requests_on_a_connection(send_to) -> None:
+    served = await send_to(ok, GET * 3, limits=HttpLimits(max_requests=2))
     answers = await served.read_all()
     assert answers.count(b"HTTP/1.1 200") == 2
     assert answers.count(b"connection: close") == 1

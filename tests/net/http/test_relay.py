@@ -11,7 +11,7 @@ from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.relay import relay
 from meshd.net.memory import memory_pair
-from tests.net.http.servers import Serve, relaying
+from tests.net.http.servers import Serve, relaying, responding
 
 UPGRADE = b"GET /chat HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Key: k\r\n\r\n"
 SWITCHED = (
@@ -52,7 +52,7 @@ async def test_a_tunnel_through_a_relay(serve: Serve, chunk: int) -> None:
     assert not behind.bugs
 
 
-async def test_a_half_closed_tunnel_goes_on(serve: Serve) -> None:
+async def test_a_half_closed_tunnel_goes_on(send_to) -> None:
     """The end of one direction is no hang-up, even when it comes while nobody reads."""
     aborted: list[Exception] = []
 
@@ -62,18 +62,16 @@ async def test_a_half_closed_tunnel_goes_on(serve: Serve) -> None:
         await trio.testing.wait_all_tasks_blocked()
         await stream.send(b"still here", end=True)
 
-    served = serve(handler)
-    await served.send(UPGRADE)
+    served = await send_to(handler, UPGRADE)
     await served.read_until(b"\r\n\r\n")
     await served.client.send_eof()
     assert await served.read_all() == b"still here"
     assert not aborted
 
 
-async def test_a_lost_end_takes_the_other_with_it(serve: Serve) -> None:
+async def test_a_lost_end_takes_the_other_with_it(serve: Serve, send_to) -> None:
     behind = serve(shout)
-    served = serve(relaying(H1ClientConnection(behind.client)))
-    await served.send(UPGRADE)
+    served = await send_to(relaying(H1ClientConnection(behind.client)), UPGRADE)
     await served.read_until(b"hello")
     behind.wire.cut()
     with pytest.raises(ConnectionLost):
@@ -82,7 +80,7 @@ async def test_a_lost_end_takes_the_other_with_it(serve: Serve) -> None:
     assert not served.bugs
 
 
-async def test_nothing_is_read_ahead_of_what_was_sent(serve: Serve, autojump_clock: object) -> None:
+async def test_nothing_is_read_ahead_of_what_was_sent(autojump_clock: object, send_to) -> None:
     progress: list[int] = []
 
     async def handler(stream: ServerStream) -> None:
@@ -94,8 +92,7 @@ async def test_nothing_is_read_ahead_of_what_was_sent(serve: Serve, autojump_clo
         await stream.respond(head, end=False)
         await relay(stream, client, on_progress=lambda: progress.append(1))
 
-    served = serve(handler)
-    await served.send(UPGRADE)
+    served = await send_to(handler, UPGRADE)
     sent = 0
     with trio.move_on_after(0.05):
         while True:
@@ -118,24 +115,20 @@ async def test_an_upgrade_that_is_not_made_is_an_ordinary_answer(serve: Serve) -
 
 
 async def test_a_switch_nobody_asked_for_is_a_bug(serve: Serve) -> None:
-    async def handler(stream: ServerStream) -> None:
-        await stream.respond(ResponseHead(101, upgrade=b"x"), end=False)
-
-    served = serve(handler)
+    served = serve(responding(ResponseHead(101, upgrade=b"x"), end=False))
     await served.send(b"GET / HTTP/1.1\r\nHost: h\r\n\r\n")
     assert (await served.read_all()).startswith(b"HTTP/1.1 500 ")
     assert isinstance(served.bugs[0], ValueError)
 
 
-async def test_connect_is_a_tunnel(serve: Serve) -> None:
+async def test_connect_is_a_tunnel(send_to) -> None:
     async def handler(stream: ServerStream) -> None:
         assert stream.request.target == b""
         await stream.respond(ResponseHead(200), end=False)
         data = await stream.body.receive()
         await stream.send(data, end=True)
 
-    served = serve(handler)
-    await served.send(b"CONNECT a:443 HTTP/1.1\r\nHost: a:443\r\n\r\n")
+    served = await send_to(handler, b"CONNECT a:443 HTTP/1.1\r\nHost: a:443\r\n\r\n")
     assert await served.read_until(b"\r\n\r\n") == b"HTTP/1.1 200 OK\r\n\r\n"
     await served.send(b"\x16\x03\x01")
     assert await served.read_all() == b"\x16\x03\x01"

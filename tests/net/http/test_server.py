@@ -18,7 +18,8 @@ from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.server import serve_connection
 from meshd.net.memory import memory_pair
 from meshd.net.timers import Timers
-from tests.net.http.servers import GET, Serve, echo, ok
+from tests.net.http.servers import GET, Serve, echo, ok, ok_after
+from tests.support.fakes.connections import begin_request
 
 
 @pytest.mark.parametrize("step", [1, 5, 1000])
@@ -30,15 +31,13 @@ async def test_http2_is_recognised_by_its_preface(serve: Serve, step: int) -> No
     assert (await served.read(9))[3] == 4, "a SETTINGS frame"
 
 
-async def test_http2s_preface_is_refused_where_only_http1_is_spoken(serve: Serve) -> None:
-    served = serve(ok, protocol="http/1.1")
-    await served.send(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+async def test_http2s_preface_is_refused_where_only_http1_is_spoken(send_to) -> None:
+    served = await send_to(ok, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", protocol="http/1.1")
     assert (await served.read_all()).startswith(b"HTTP/1.1 505 ")
 
 
-async def test_http1_is_refused_where_only_http2_is_spoken(serve: Serve) -> None:
-    served = serve(ok, protocol="h2")
-    await served.send(GET)
+async def test_http1_is_refused_where_only_http2_is_spoken(send_to) -> None:
+    served = await send_to(ok, GET, protocol="h2")
     answer = await served.read_all()
     assert answer[3] == 4
     assert answer[-17 + 3] == 7, "a GOAWAY is the last frame"
@@ -51,8 +50,7 @@ async def test_alpn_decides(timers: Timers, nursery: trio.Nursery, alpn: str, is
     nursery.start_soon(lambda: serve_connection(server, echo, timers=timers))
     if is_h2:
         connection = await connect_h2(client, nursery, timers=timers)
-        stream = connection.open()
-        await stream.send_head(RequestHead(b"GET", b"/", b"h"), end=True)
+        stream = await begin_request(connection, RequestHead(b"GET", b"/", b"h"), end=True)
         assert (await stream.receive_head()).status == 200
         stream.finish()
         connection.close()
@@ -92,15 +90,9 @@ async def test_draining_closes_idle_connections_at_once(serve: Serve) -> None:
     assert drain.connections == 0
 
 
-async def test_draining_lets_the_present_exchange_be_the_last(serve: Serve) -> None:
+async def test_draining_lets_the_present_exchange_be_the_last(send_to) -> None:
     release = trio.Event()
-
-    async def handler(stream: ServerStream) -> None:
-        await release.wait()
-        await ok(stream)
-
-    served = serve(handler)
-    await served.send(GET + GET)
+    served = await send_to(ok_after(release), GET + GET)
     await trio.testing.wait_all_tasks_blocked()
     served.drain.begin()
     await trio.testing.wait_all_tasks_blocked()
@@ -141,7 +133,7 @@ async def test_a_connection_accepted_while_draining_is_served_once(serve: Serve)
     assert b"connection: close" in await served.read_all()
 
 
-async def test_the_answer_to_broken_requests_can_be_ones_own(serve: Serve) -> None:
+async def test_the_answer_to_broken_requests_can_be_ones_own(send_to) -> None:
     seen: list[ProtocolError] = []
 
     def reply(connection: Connection, error: ProtocolError) -> tuple[ResponseHead, bytes]:
@@ -149,8 +141,7 @@ async def test_the_answer_to_broken_requests_can_be_ones_own(serve: Serve) -> No
         seen.append(error)
         return ResponseHead(400, Headers.of([(b"x-flag", b"DPE")]), length=3), b"no!"
 
-    served = serve(ok, on_protocol_error=reply)
-    await served.send(b"BROKEN\r\n\r\n")
+    served = await send_to(ok, b"BROKEN\r\n\r\n", on_protocol_error=reply)
     assert await served.read_all() == (
         b"HTTP/1.1 400 Bad Request\r\nx-flag: DPE\r\ncontent-length: 3\r\nconnection: close\r\n\r\nno!"
     )
@@ -251,7 +242,6 @@ class CancelledAt:
 
 async def test_cancelled_at_every_wait(timers: Timers, autojump_clock: MockClock) -> None:
     """Wherever the server is cancelled, the connection is closed and nothing hangs."""
-    del autojump_clock
     for waits in range(20):
         client, server = memory_pair()
         client.wire.chunk = 11

@@ -108,19 +108,16 @@ async def fuzz_h2(serve: Serve, seed: int, rounds: int) -> int:
 
 @pytest.mark.slow
 async def test_http1(serve: Serve, autojump_clock: MockClock) -> None:
-    del autojump_clock
     assert await fuzz_h1(serve, 1, 400) > 30
 
 
 @pytest.mark.slow
 async def test_http2(serve: Serve, autojump_clock: MockClock) -> None:
-    del autojump_clock
     assert await fuzz_h2(serve, 1, 200) > 20
 
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
 async def test_much_more(serve: Serve, autojump_clock: MockClock) -> None:
-    del autojump_clock
     assert await fuzz_h1(serve, 2, 15_000) > 1_000
     assert await fuzz_h2(serve, 2, 5_000) > 500

@@ -8,12 +8,12 @@ from functools import partial
 import pytest
 import trio
 
-from meshd.certs.tls.contexts import Credential, TlsSettings, load_credential, mesh_context, new_context, secret_file
+from meshd.certs.tls.contexts import Credential, TlsSettings, load_credential, mesh_context, new_context
 from meshd.certs.tls.peers import verify_spiffe
 from meshd.errors import ConnectionLost, DeadlineExceeded, IdentityError, ProtocolError, TlsAlert
 from meshd.net.memory import MemoryConnection, memory_pair
 from meshd.net.tls.connection import TlsConnection, wrap_client, wrap_server
-from tests.support.builders.pki import RATINGS, REVIEWS, make_ca
+from tests.support.builders.pki import RATINGS, REVIEWS, make_ca, tls_server
 from tests.support.fakes.connections import both
 
 MESH = TlsSettings(alpn=("h2", "http/1.1"))
@@ -405,9 +405,7 @@ async def test_a_server_is_called_as_its_certificate_says(ca, called, shown):
     """Names travel without the root's dot, addresses not at all; both are checked."""
     heard: list[str | None] = []
     web = ca.issue(None, dns=["api.example"], ips=["fe80::1", "10.0.0.1"])
-    server_context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    with secret_file(web.chain_pem + web.key_pem) as path:
-        server_context.load_cert_chain(path)
+    server_context = tls_server(web)
     server_context.sni_callback = lambda _tls, name, _context: heard.append(name)
     client_context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     client_context.load_verify_locations(cadata=ca.root_pem)

@@ -21,6 +21,7 @@ from meshd.protocol.snapshot.route import DirectResponse
 from tests.support.builders.exchanges import connection, exchange
 from tests.support.builders.snapshots import forward, inbound, route
 from tests.support.fakes.backends import answer, hang, read_answer, reset
+from tests.support.fakes.connections import begin_request
 from tests.support.mesh.engine import RunningProxy, active_requests
 from tests.support.mesh.filters import APP, AUTH, ext_authz, with_service
 
@@ -173,8 +174,7 @@ async def test_a_client_that_goes_away_ends_the_question(nursery, autojump_clock
 async def test_a_partial_body_lets_the_rest_stream(nursery, autojump_clock) -> None:
     at = await with_service(nursery, ext_authz(max_body_size=3, partial_body=True))
     client = await at.proxy.client.connection(at.proxy.address("virtualInbound"))
-    stream = client.open()
-    await stream.send_head(RequestHead(b"POST", b"/", b"x", length=None), b"one", end=False)
+    stream = await begin_request(client, RequestHead(b"POST", b"/", b"x", length=None), b"one", end=False)
     await trio.sleep(1)
     assert [each.body for each in at.service.requests] == [b"one"]
     await stream.send(b" two", end=True)

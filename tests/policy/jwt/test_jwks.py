@@ -133,10 +133,10 @@ async def test_metrics_show_the_outcome_and_no_connection_stays(nursery, autojum
 )
 async def test_keys_also_age_while_the_machine_sleeps(nursery, autojump_clock, monkeypatch, behaviour, slept, status):
     signer = Signer()
-    harness, issuer = await start(nursery, behaviour=keys(signer))
-    assert (await ask(harness, signer))[0] == 200
+    proxy, issuer = await start(nursery, behaviour=keys(signer))
+    assert (await ask(proxy, signer))[0] == 200
     issuer.default = behaviour
     monkeypatch.setattr(engine, "EPOCH", engine.EPOCH + slept)
-    await ask(harness, signer, exp=10**10)
+    await ask(proxy, signer, exp=10**10)
     await trio.sleep(10)
-    assert (await ask(harness, signer, exp=10**10))[0] == status
+    assert (await ask(proxy, signer, exp=10**10))[0] == status

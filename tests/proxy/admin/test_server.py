@@ -59,8 +59,12 @@ class Console:
         return await self.proxy.client.request(ADMIN, method, target, host=host, **more)
 
 
-async def test_ready_or_why_not(nursery, autojump_clock):
-    console = await Console().start(nursery)
+@pytest.fixture
+async def console(nursery):
+    return await Console().start(nursery)
+
+
+async def test_ready_or_why_not(autojump_clock, console):
     got = await console.get("/ready")
     assert (got.status, got.body) == (200, b"LIVE\n")
     console.reason = "no certificate yet"
@@ -68,23 +72,20 @@ async def test_ready_or_why_not(nursery, autojump_clock):
     assert (got.status, got.body) == (503, b"not ready: no certificate yet\n")
 
 
-async def test_the_configuration_is_shown_with_its_version(nursery, autojump_clock):
-    console = await Console().start(nursery)
+async def test_the_configuration_is_shown_with_its_version(autojump_clock, console):
     shown = json.loads((await console.get("/config_dump")).body)
     assert shown["version"] == "v7"
     assert [c["name"] for c in shown["snapshot"]["clusters"]] == ["c"]
 
 
-async def test_no_secret_is_shown_anywhere(nursery, autojump_clock):
-    console = await Console().start(nursery)
+async def test_no_secret_is_shown_anywhere(autojump_clock, console):
     for path in ("/config_dump", "/certs", "/clusters", "/listeners", "/stats/prometheus"):
         body = (await console.get(path)).body
         assert b"PRIVATE" not in body
         assert IDENTITY.key_pem.encode() not in body
 
 
-async def test_certificates(nursery, autojump_clock):
-    console = await Console().start(nursery)
+async def test_certificates(autojump_clock, console):
     (shown,) = json.loads((await console.get("/certs")).body)["certificates"]
     assert shown["spiffe_id"] == REVIEWS
     assert shown["seconds_left"] == 86300
@@ -92,8 +93,7 @@ async def test_certificates(nursery, autojump_clock):
     assert shown["not_after"].endswith("Z")
 
 
-async def test_clusters_as_text_and_as_json(nursery, autojump_clock):
-    console = await Console().start(nursery)
+async def test_clusters_as_text_and_as_json(autojump_clock, console):
     await console.proxy.upstream(A, behaviour=answer(500))
     await console.proxy.get()
     text = (await console.get("/clusters")).body.decode()
@@ -105,8 +105,7 @@ async def test_clusters_as_text_and_as_json(nursery, autojump_clock):
     assert (host["healthy"], host["ejected"]) == (True, False)
 
 
-async def test_clusters_say_who_is_ejected_why_and_until_when(nursery, autojump_clock):
-    console = await Console().start(nursery)
+async def test_clusters_say_who_is_ejected_why_and_until_when(autojump_clock, console):
     detection = OutlierDetection(consecutive_5xx=2, max_ejection_percent=100)
     clusters = [cluster("c", outlier_detection=detection)]
     console.proxy.apply(gateway(route(forward("c")), clusters=clusters, endpoints={"c": [A]}))
@@ -122,8 +121,7 @@ async def test_clusters_say_who_is_ejected_why_and_until_when(nursery, autojump_
     assert host["ejected_until"] == until
 
 
-async def test_all_connections_of_a_host_are_shown(nursery, autojump_clock):
-    console = await Console().start(nursery)
+async def test_all_connections_of_a_host_are_shown(autojump_clock, console):
     both = cluster("c", client_protocol=True)
     console.proxy.apply(gateway(route(forward("c")), clusters=[both], endpoints={"c": [A]}, version="2"))
     await console.proxy.upstream(A)
@@ -134,8 +132,7 @@ async def test_all_connections_of_a_host_are_shown(nursery, autojump_clock):
     assert [host["connections"] for host in shown["hosts"]] == [2]
 
 
-async def test_circuit_breakers_that_are_open(nursery, autojump_clock):
-    console = await Console().start(nursery)
+async def test_circuit_breakers_that_are_open(autojump_clock, console):
     limited = cluster("c", max_connections=1, max_pending_requests=1)
     console.proxy.apply(
         gateway(route(forward("c")), clusters=[limited, cluster("d")], endpoints={"c": [A]}, version="2")
@@ -165,15 +162,13 @@ async def test_circuit_breakers_that_are_open(nursery, autojump_clock):
         asking.cancel_scope.cancel()
 
 
-async def test_listeners(nursery, autojump_clock):
-    console = await Console().start(nursery)
+async def test_listeners(autojump_clock, console):
     assert (await console.get("/listeners")).body == b"0.0.0.0_80:::80\n"
     shown = json.loads((await console.get("/listeners?format=json")).body)
     assert shown["listeners"][0]["name"] == "0.0.0.0_80"
 
 
-async def test_metrics_on_both_ports(nursery, autojump_clock):
-    console = await Console().start(nursery)
+async def test_metrics_on_both_ports(autojump_clock, console):
     await console.proxy.upstream(A)
     await console.proxy.get()
     one = await console.get("/stats/prometheus")
@@ -183,8 +178,7 @@ async def test_metrics_on_both_ports(nursery, autojump_clock):
         assert (got.header("content-type") or "").startswith("text/plain; version=0.0.4")
 
 
-async def test_health_is_for_anyone(nursery, autojump_clock):
-    console = await Console().start(nursery)
+async def test_health_is_for_anyone(autojump_clock, console):
     at = Address("127.0.0.1", 15021)
     assert (await console.proxy.client.get(at, "/healthz/ready", host="10.1.2.3:15021")).status == 200
     console.reason = "draining"
@@ -192,8 +186,7 @@ async def test_health_is_for_anyone(nursery, autojump_clock):
 
 
 @pytest.mark.parametrize("path", ["/drain", "/quitquitquit", "/logging?level=debug"])
-async def test_changes_need_post(nursery, autojump_clock, path):
-    console = await Console().start(nursery)
+async def test_changes_need_post(autojump_clock, path, console):
     got = await console.get(path)
     assert (got.status, got.headers.get(b"allow")) == (405, b"POST")
     assert not console.quit
@@ -201,8 +194,7 @@ async def test_changes_need_post(nursery, autojump_clock, path):
     assert console.proxy.engine.ready
 
 
-async def test_looking_needs_get(nursery, autojump_clock):
-    console = await Console().start(nursery)
+async def test_looking_needs_get(autojump_clock, console):
     refused = await console.get("/ready", method="POST")
     assert (refused.status, refused.headers.get(b"allow")) == (405, b"GET, HEAD")
     got = await console.get("/ready", method="HEAD")
@@ -210,51 +202,44 @@ async def test_looking_needs_get(nursery, autojump_clock):
 
 
 @pytest.mark.parametrize("host", ["evil.example", "evil.example:15000", "10.0.0.1", "localhost.evil.example"])
-async def test_another_name_is_refused(nursery, autojump_clock, host):
-    console = await Console().start(nursery)
+async def test_another_name_is_refused(autojump_clock, host, console):
     assert (await console.get("/quitquitquit", method="POST", host=host)).status == 403
     assert not console.quit
 
 
 @pytest.mark.parametrize("host", ["localhost", "LOCALHOST:1", "localhost.:1", "127.0.0.1:15000", "[::1]:15000"])
-async def test_loopback_names_are_accepted(nursery, autojump_clock, host):
-    console = await Console().start(nursery)
+async def test_loopback_names_are_accepted(autojump_clock, host, console):
     assert (await console.get("/ready", host=host)).status == 200
 
 
-async def test_a_page_of_another_origin_is_refused(nursery, autojump_clock):
-    console = await Console().start(nursery)
+async def test_a_page_of_another_origin_is_refused(autojump_clock, console):
     got = await console.get("/quitquitquit", method="POST", headers=[(b"origin", b"http://evil.example")])
     assert got.status == 403
     got = await console.get("/quitquitquit", method="POST", headers=[(b"origin", b"http://localhost:15000")])
     assert (got.status, console.quit) == (200, True)
 
 
-async def test_the_log_level(nursery, autojump_clock):
-    console = await Console().start(nursery)
+async def test_the_log_level(autojump_clock, console):
     assert (await console.get("/logging?level=debug", method="POST")).status == 200
     assert console.level == "debug"
     assert (await console.get("/logging?level=loud", method="POST")).status == 400
 
 
-async def test_drain_by_admin(nursery, autojump_clock):
-    console = await Console().start(nursery)
+async def test_drain_by_admin(autojump_clock, console):
     assert (await console.get("/drain", method="POST")).status == 200
     assert (await console.get("/ready")).status == 503
     with pytest.raises(ConnectionLost):
         await console.proxy.network.connect(Address("127.0.0.1", 80))
 
 
-async def test_help_and_the_unknown(nursery, autojump_clock):
-    console = await Console().start(nursery)
+async def test_help_and_the_unknown(autojump_clock, console):
     got = await console.get("/")
     assert got.status == 200
     assert b"POST /drain\n" in got.body
     assert (await console.get("/nothing")).status == 404
 
 
-async def test_connections_are_bounded(nursery, autojump_clock):
-    console = await Console().start(nursery)
+async def test_connections_are_bounded(autojump_clock, console):
     network = console.proxy.network
     held = [await network.connect(ADMIN) for _ in range(100)]
     await trio.sleep(0.1)
@@ -267,9 +252,8 @@ async def test_connections_are_bounded(nursery, autojump_clock):
 
 
 @pytest.mark.slow
-async def test_a_page_of_ten_thousand_series_leaves_others_their_turns(nursery, autojump_clock):
+async def test_a_page_of_ten_thousand_series_leaves_others_their_turns(autojump_clock, console):
     """Counted in steps, not in time: how long a step takes is measured by ``python -m benchmarks``."""
-    console = await Console().start(nursery)
     family = console.proxy.registry.counter("istio_requests_total", "", REQUEST_LABELS)
     for n in range(9_999):
         family.labels(str(n), *("x" * (len(REQUEST_LABELS) - 1))).inc()
@@ -295,8 +279,7 @@ async def test_a_page_of_ten_thousand_series_leaves_others_their_turns(nursery, 
     ("asked", "compressed"),
     [("gzip", True), ("deflate, GZIP;q=0.5", True), ("gzip;q=0", False), ("identity", False), ("", False)],
 )
-async def test_the_metrics_page_is_compressed_for_those_who_ask(nursery, autojump_clock, asked, compressed):
-    console = await Console().start(nursery)
+async def test_the_metrics_page_is_compressed_for_those_who_ask(autojump_clock, asked, compressed, console):
     got = await console.get("/stats/prometheus", headers=[(b"accept-encoding", asked.encode())] if asked else [])
     assert got.header("vary") == "accept-encoding"
     assert got.header("content-encoding") == ("gzip" if compressed else None)

@@ -45,8 +45,8 @@ def launch(network: MemoryNetwork, clock: WallClock, nursery: trio.Nursery) -> C
 
 @pytest.fixture
 def start_control(network: MemoryNetwork, clock: WallClock, tmp_path: Path, nursery: trio.Nursery):
-    async def start(**options: object) -> RunningControl:
-        control = RunningControl(network, tmp_path / "control", clock, **options)
+    async def start(name: str = "control", **options: object) -> RunningControl:
+        control = RunningControl(network, tmp_path / name, clock, **options)
         await control.start(nursery)
         control.publish(reviews=snapshot("one"))
         return control

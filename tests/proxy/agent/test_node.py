@@ -52,6 +52,19 @@ def make(network: MemoryNetwork, clock: WallClock, control: RunningControl) -> C
     return make
 
 
+@pytest.fixture
+def start(control: RunningControl, make: Callable[..., NodeAgent], nursery: trio.Nursery):
+    """Publish identities, and run the agent of the machine web-1."""
+
+    def start(*identities) -> NodeAgent:
+        control.publish_identities(*identities)
+        agent = make(control.tokens.create("", "", node="web-1")[1])
+        nursery.start_soon(agent.run)
+        return agent
+
+    return start
+
+
 async def until(agent: NodeAgent, holds: Callable[[KeyringSnapshot], bool], seconds: float = 100) -> KeyringSnapshot:
     with trio.fail_after(seconds):
         held = agent.snapshot
@@ -65,12 +78,8 @@ def has(*names: str) -> Callable[[KeyringSnapshot], bool]:
 
 
 @pytest.mark.slow
-async def test_a_machine_gets_the_keys_of_its_workloads(
-    control: RunningControl, make: Callable[..., NodeAgent], nursery: trio.Nursery
-) -> None:
-    control.publish_identities(workload_identity("payments"), workload_identity("elsewhere", "db-*"))
-    agent = make(control.tokens.create("", "", node="web-1")[1])
-    nursery.start_soon(agent.run)
+async def test_a_machine_gets_the_keys_of_its_workloads(control: RunningControl, start) -> None:
+    agent = start(workload_identity("payments"), workload_identity("elsewhere", "db-*"))
     held = await until(agent, has("shop/payments"))
     assert (agent.node, agent.waiting_for(), held.trust_domain) == ("web-1", "", "cluster.local")
     assert held.entries == (Entry("shop/payments", PAYMENTS, Selectors(users=("payments",))),)
@@ -222,12 +231,8 @@ async def test_tokens(
         await agent.token(entry, ())
 
 
-async def test_a_banned_machine_has_nothing_to_give(
-    control: RunningControl, make: Callable[..., NodeAgent], nursery: trio.Nursery, autojump_clock: MockClock
-) -> None:
-    control.publish_identities(workload_identity("payments"))
-    agent = make(control.tokens.create("", "", node="web-1")[1])
-    nursery.start_soon(agent.run)
+async def test_a_banned_machine_has_nothing_to_give(control: RunningControl, autojump_clock: MockClock, start) -> None:
+    agent = start(workload_identity("payments"))
     await until(agent, has("shop/payments"))
     # The log names the machine with each certificate, so that all of them can be taken back.
     assert {each.node for each in unexpired_certificates(control.state / "audit.log", control.clock())} == {"web-1"}
@@ -240,12 +245,8 @@ async def test_a_banned_machine_has_nothing_to_give(
     await until(agent, has("shop/payments"))
 
 
-async def test_a_banned_identity_is_not_handed_out(
-    control: RunningControl, make: Callable[..., NodeAgent], nursery: trio.Nursery, autojump_clock: MockClock
-) -> None:
-    control.publish_identities(workload_identity("payments"), workload_identity("orders"))
-    agent = make(control.tokens.create("", "", node="web-1")[1])
-    nursery.start_soon(agent.run)
+async def test_a_banned_identity_is_not_handed_out(control: RunningControl, autojump_clock: MockClock, start) -> None:
+    agent = start(workload_identity("payments"), workload_identity("orders"))
     await until(agent, has("shop/payments", "shop/orders"))
     bans = control.authority.bans
     bans.add(Ban(IDENTITY, PAYMENTS, control.clock()))
@@ -261,11 +262,9 @@ async def test_a_banned_identity_is_not_handed_out(
 
 
 async def test_keys_of_other_domains_come_with_what_a_machine_may_have(
-    control: RunningControl, make: Callable[..., NodeAgent], nursery: trio.Nursery, autojump_clock: MockClock
+    control: RunningControl, autojump_clock: MockClock, start
 ) -> None:
-    control.publish_identities(workload_identity("payments"))
-    agent = make(control.tokens.create("", "", node="web-1")[1])
-    nursery.start_soon(agent.run)
+    agent = start(workload_identity("payments"))
     await until(agent, has("shop/payments"))
     assert control.authority.set_federated_trust(FederatedTrust(tokens=(("partner.example", '{"keys":[]}'),)))
     control.publisher.wake()
@@ -298,12 +297,10 @@ async def test_roots_of_other_domains_are_handed_on(control: RunningControl) -> 
 
 @pytest.mark.slow
 async def test_one_entry_does_not_use_up_the_tokens_of_a_machine(
-    control: RunningControl, make: Callable[..., NodeAgent], nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+    control: RunningControl, monkeypatch: pytest.MonkeyPatch, start
 ) -> None:
     monkeypatch.setattr(node_svids, "TOKEN_RATE", Rate(1.0, 2.0))
-    control.publish_identities(workload_identity("payments"), workload_identity("orders"))
-    agent = make(control.tokens.create("", "", node="web-1")[1])
-    nursery.start_soon(agent.run)
+    agent = start(workload_identity("payments"), workload_identity("orders"))
     orders, payments = (await until(agent, has("shop/orders", "shop/payments"))).entries
     for audience in ("a", "b"):
         await agent.token(payments, (audience,))
@@ -315,11 +312,9 @@ async def test_one_entry_does_not_use_up_the_tokens_of_a_machine(
 
 @pytest.mark.slow
 async def test_workloads_get_new_certificates_when_their_root_is_removed(
-    control: RunningControl, make: Callable[..., NodeAgent], nursery: trio.Nursery, clock: WallClock
+    control: RunningControl, clock: WallClock, start
 ) -> None:
-    control.publish_identities(workload_identity("payments"))
-    agent = make(control.tokens.create("", "", node="web-1")[1])
-    nursery.start_soon(agent.run)
+    agent = start(workload_identity("payments"))
     before = (await until(agent, has("shop/payments"))).identities["shop/payments"]
     steps = rotation_steps(control.state, "cluster.local", clock)
     for step in (steps.prepare, lambda: steps.activate(force=True), lambda: steps.forget(force=True)):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -46,6 +47,21 @@ from tests.support.mesh.control import (
     mark_of,
     snapshot,
 )
+
+
+@pytest.fixture
+async def saved(control: RunningControl, launch: Launch, tmp_path: Path) -> Path:
+    """The state directory of an agent that has joined and was then killed."""
+    first = launch(control, state_dir=tmp_path / "agent")
+    await trio.sleep(1)
+    await first.kill()
+    return tmp_path / "agent"
+
+
+def state_with(directory: Path, identity) -> Path:
+    with closing(Keystore.open(directory / "agent")) as keystore:
+        keystore.save_identity(identity)
+    return directory / "agent"
 
 
 async def test_joins_with_a_token_and_gets_its_configuration(
@@ -356,14 +372,10 @@ async def test_goes_on_with_what_it_has_while_the_control_plane_is_gone(
 
 
 async def test_starts_from_the_disk_when_no_control_plane_answers(
-    control: RunningControl, launch: Launch, tmp_path: Path, nursery: trio.Nursery, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock, saved: Path
 ) -> None:
-    state = tmp_path / "agent"
-    first = launch(control, state_dir=state)
-    await trio.sleep(1)
-    await first.kill()
     await control.stop()
-    again = launch(state_dir=state)
+    again = launch(state_dir=saved)
     await trio.sleep(0.1)
     assert [mark_of(each) for each in again.applied] == ["one"]
     await trio.sleep(60)
@@ -384,14 +396,11 @@ async def test_starts_from_the_disk_when_no_control_plane_answers(
     ids=["unchanged", "changed", "one of two hangs", "both hang"],
 )
 async def test_the_saved_configuration_is_only_for_a_start_without_a_control_plane(
-    control: RunningControl, launch: Launch, tmp_path: Path, autojump_clock: MockClock, current, silent, used
+    control: RunningControl, launch: Launch, autojump_clock: MockClock, current, silent, used, saved: Path
 ) -> None:
-    first = launch(control, state_dir=tmp_path / "agent")
-    await trio.sleep(1)
-    await first.kill()
     control.publish(reviews=snapshot(current))
     control.network.silent.update(silent)
-    again = launch(state_dir=tmp_path / "agent", others=(Address("10.9.9.9", CONTROL.port),) if silent else ())
+    again = launch(state_dir=saved, others=(Address("10.9.9.9", CONTROL.port),) if silent else ())
     if silent:
         again.agent._failover._at = again.agent._failover._home = 1
     await trio.sleep(5.1 if silent else 0.5)
@@ -410,40 +419,25 @@ async def start_a_day_later(control: RunningControl, clock: WallClock, nursery: 
 async def test_a_saved_identity_that_has_expired_is_not_used(
     control: RunningControl,
     launch: Launch,
-    tmp_path: Path,
     clock: WallClock,
     nursery: trio.Nursery,
     autojump_clock: MockClock,
+    saved: Path,
 ) -> None:
-    state = tmp_path / "agent"
-    first = launch(control, state_dir=state)
-    await trio.sleep(1)
-    await first.kill()
     await start_a_day_later(control, clock, nursery)
-    again = launch(state_dir=state, token=control.token(), trust_bundle=control.authority.bundle.pem)
+    again = launch(control, state_dir=saved)
     assert again.applied == []
     await trio.sleep(1)
     assert again.agent.status.ready
 
 
 async def test_a_saved_identity_of_another_mesh_is_left_aside(
-    control: RunningControl,
-    launch: Launch,
-    tmp_path: Path,
-    network: MemoryNetwork,
-    clock: WallClock,
-    nursery: trio.Nursery,
-    autojump_clock: MockClock,
+    control: RunningControl, launch: Launch, autojump_clock: MockClock, start_control, saved: Path
 ) -> None:
-    state = tmp_path / "agent"
-    first = launch(control, state_dir=state)
-    await trio.sleep(1)
-    await first.kill()
     await control.stop()
-    new = RunningControl(network, tmp_path / "another", clock)
-    await new.start(nursery)
+    new = await start_control("another")
     new.publish(reviews=snapshot("new"))
-    again = launch(state_dir=state, token=new.token(), trust_bundle=new.authority.bundle.pem)
+    again = launch(new, state_dir=saved)
     await trio.sleep(1)
     assert [mark_of(each) for each in again.applied] == ["new"]
 
@@ -455,10 +449,7 @@ async def test_a_certificate_of_another_ca_is_refused_and_the_agent_says_so(
     identity = other.make_identity(Subject("spiffe://cluster.local/ns/default/sa/reviews"))
     # It trusts our control plane, and has a certificate of a CA that ours does not trust.
     mixed = attrs.evolve(identity, bundle_pem=control.authority.bundle.pem)
-    state = tmp_path / "agent"
-    keystore = Keystore.open(state)
-    keystore.save_identity(mixed)
-    keystore.close()
+    state = state_with(tmp_path, mixed)
     sidecar = launch(state_dir=state)
     await trio.sleep(5)
     assert sidecar.failure is None, "a running proxy is not ended by it"
@@ -609,16 +600,10 @@ async def test_secrets_that_are_the_same_are_not_written_again(
 
 @pytest.mark.slow
 async def test_secrets_are_fetched_before_they_are_needed(
-    network: MemoryNetwork,
-    clock: WallClock,
-    tmp_path: Path,
-    nursery: trio.Nursery,
-    launch: Launch,
-    autojump_clock: MockClock,
+    tmp_path: Path, launch: Launch, autojump_clock: MockClock, start_control
 ) -> None:
     stored = {"kubernetes://web": SecretResponse("kubernetes://web", "v1", "CERT", "KEY")}
-    control = RunningControl(network, tmp_path / "control", clock, secrets=lambda _, name: stored.get(name))
-    await control.start(nursery)
+    control = await start_control("control", secrets=lambda _, name: stored.get(name))
     refs = (SecretRef("kubernetes://web", "v1"), SecretRef("kubernetes://gone", ""), SecretRef("file-root:/x", ""))
     control.publish(reviews=snapshot("one", secrets=refs))
     sidecar = launch(control, state_dir=tmp_path / "agent")
@@ -668,10 +653,8 @@ async def test_a_saved_identity_of_another_mesh_heals_with_a_pin_and_a_token(
     autojump_clock: MockClock,
 ) -> None:
     other = open_authority(tmp_path / "other", "cluster.local", clock)
-    keystore = Keystore.open(tmp_path / "agent")
-    keystore.save_identity(other.make_identity(Subject("spiffe://cluster.local/ns/default/sa/ratings")))
-    keystore.close()
-    sidecar = launch(state_dir=tmp_path / "agent", token=control.token(), ca_hash=control.authority.pin)
+    state = state_with(tmp_path, other.make_identity(Subject("spiffe://cluster.local/ns/default/sa/ratings")))
+    sidecar = launch(state_dir=state, token=control.token(), ca_hash=control.authority.pin)
     await trio.sleep(5)
     assert sidecar.agent.status.ready, sidecar.agent.status
     assert sidecar.agent.status.spiffe_id == "spiffe://cluster.local/ns/default/sa/reviews"
@@ -686,10 +669,8 @@ async def test_a_saved_identity_that_does_not_work_and_nothing_to_heal_it(
     autojump_clock: MockClock,
 ) -> None:
     other = open_authority(tmp_path / "other", "cluster.local", clock)
-    keystore = Keystore.open(tmp_path / "agent")
-    keystore.save_identity(other.make_identity(Subject("spiffe://cluster.local/ns/default/sa/reviews")))
-    keystore.close()
-    sidecar = launch(state_dir=tmp_path / "agent", token="meshd1.wrong", ca_hash=control.authority.pin)
+    state = state_with(tmp_path, other.make_identity(Subject("spiffe://cluster.local/ns/default/sa/reviews")))
+    sidecar = launch(state_dir=state, token="meshd1.wrong", ca_hash=control.authority.pin)
     await trio.sleep(60)
     assert sidecar.failure is None
     assert "is not the control plane of this mesh" in sidecar.agent.status.problem
@@ -760,13 +741,10 @@ async def test_a_clock_that_jumps_ahead_makes_no_storm(
 
 @pytest.mark.slow
 async def test_a_clock_that_is_behind_at_the_start_keeps_what_was_saved(
-    control: RunningControl, launch: Launch, tmp_path: Path, clock: WallClock, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, clock: WallClock, autojump_clock: MockClock, saved: Path
 ) -> None:
-    first = launch(control, state_dir=tmp_path / "agent")
-    await trio.sleep(1)
-    await first.kill()
     clock.skew = -86400.0
-    again = launch(state_dir=tmp_path / "agent")
+    again = launch(state_dir=saved)
     await trio.sleep(5)
     assert again.failure is None
     assert again.agent.status.reason.startswith("the certificate is not valid at this time")
@@ -779,30 +757,24 @@ async def test_a_clock_that_is_behind_at_the_start_keeps_what_was_saved(
 async def test_a_saved_identity_that_expired_and_no_token(
     control: RunningControl,
     launch: Launch,
-    tmp_path: Path,
     clock: WallClock,
     nursery: trio.Nursery,
     autojump_clock: MockClock,
+    saved: Path,
 ) -> None:
-    first = launch(control, state_dir=tmp_path / "agent")
-    await trio.sleep(1)
-    await first.kill()
     await start_a_day_later(control, clock, nursery)
-    again = launch(state_dir=tmp_path / "agent")
+    again = launch(state_dir=saved)
     await again.ended.wait()
     assert "(a stored certificate was ignored: the certificate has expired) and no join token" in str(again.failure)
 
 
 @pytest.mark.slow
 async def test_a_saved_configuration_that_is_torn_is_fetched_again(
-    control: RunningControl, launch: Launch, tmp_path: Path, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock, saved: Path
 ) -> None:
-    first = launch(control, state_dir=tmp_path / "agent")
-    await trio.sleep(1)
-    await first.kill()
-    part = next((tmp_path / "agent" / "parts").iterdir())
+    part = next((saved / "parts").iterdir())
     part.write_bytes(part.read_bytes()[:-1])
-    again = launch(state_dir=tmp_path / "agent")
+    again = launch(state_dir=saved)
     assert again.applied == []
     await trio.sleep(1)
     assert [mark_of(each) for each in again.applied] == ["one"]
@@ -814,17 +786,11 @@ async def test_a_saved_configuration_that_cannot_be_applied_is_left_aside(
     control: RunningControl,
     network: MemoryNetwork,
     clock: WallClock,
-    tmp_path: Path,
     nursery: trio.Nursery,
     autojump_clock: MockClock,
+    saved: Path,
 ) -> None:
-    first = make_agent(
-        network, clock, token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "agent"
-    )
-    nursery.start_soon(first.run)
-    await trio.sleep(1)
-    await first.kill()
-    again = make_agent(network, clock, load=False, state_dir=tmp_path / "agent")
+    again = make_agent(network, clock, load=False, state_dir=saved)
     again.refuse = "the port is taken"
     assert again.agent.load()
     nursery.start_soon(again.run)

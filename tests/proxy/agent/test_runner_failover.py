@@ -13,9 +13,8 @@ from trio.testing import MockClock
 from meshd.certs.authority import Lifetimes
 from meshd.errors import MeshdError, StartError
 from meshd.net.address import Address
-from meshd.net.memory import MemoryNetwork
 from meshd.protocol.snapshot.limits import Allowance, LeaseReport
-from tests.support.mesh.control import CONTROL, Launch, RunningControl, WallClock, mark_of, snapshot
+from tests.support.mesh.control import CONTROL, Launch, RunningControl, mark_of, snapshot
 
 pytestmark = pytest.mark.slow
 
@@ -24,22 +23,16 @@ SECOND = Address("127.0.0.1", 15112)
 BOTH = {"control": CONTROL, "others": (SECOND,)}
 
 
-def with_authority_of(control: RunningControl, state: Path) -> Path:
+def copy_authority(control: RunningControl, state: Path) -> None:
     state.mkdir(mode=0o700)
     shutil.copytree(control.state / "ca", state / "ca")
-    return state
 
 
 @pytest.fixture
-async def second(
-    control: RunningControl, network: MemoryNetwork, clock: WallClock, tmp_path: Path, nursery: trio.Nursery
-) -> RunningControl:
+async def second(control: RunningControl, tmp_path: Path, start_control) -> RunningControl:
     """With the same authority, and a state of its own."""
-    state = with_authority_of(control, tmp_path / "second")
-    sidecar = RunningControl(network, state, clock, listen=SECOND, operators=Address("127.0.0.1", 15114))
-    await sidecar.start(nursery)
-    sidecar.publish(reviews=snapshot("one"))
-    return sidecar
+    copy_authority(control, tmp_path / "second")
+    return await start_control("second", listen=SECOND, operators=Address("127.0.0.1", 15114))
 
 
 def asked(control: RunningControl, path: str) -> int:
@@ -92,23 +85,12 @@ async def test_when_one_dies_the_other_is_asked_at_once(
 
 
 async def test_certificates_are_renewed_by_whoever_is_there(
-    network: MemoryNetwork,
-    clock: WallClock,
-    tmp_path: Path,
-    nursery: trio.Nursery,
-    launch: Launch,
-    autojump_clock: MockClock,
+    tmp_path: Path, launch: Launch, autojump_clock: MockClock, start_control
 ) -> None:
     lifetimes = Lifetimes(default=600.0)
-    first = RunningControl(network, tmp_path / "first", clock, lifetimes=lifetimes)
-    await first.start(nursery)
-    first.publish(reviews=snapshot("one"))
-    state = with_authority_of(first, tmp_path / "other")
-    other = RunningControl(
-        network, state, clock, lifetimes=lifetimes, listen=SECOND, operators=Address("127.0.0.1", 15114)
-    )
-    await other.start(nursery)
-    other.publish(reviews=snapshot("one"))
+    first = await start_control(lifetimes=lifetimes)
+    copy_authority(first, tmp_path / "other")
+    await start_control("other", lifetimes=lifetimes, listen=SECOND, operators=Address("127.0.0.1", 15114))
     sidecar = launch(first, **BOTH)
     await trio.sleep(5)
     before = sidecar.agent.identity.current

@@ -102,8 +102,12 @@ def silent(message: bytes) -> list[bytes]:
     return []
 
 
-async def test_names_of_the_mesh_are_answered_here(nursery):
-    dns = DnsProxy(nursery)
+@pytest.fixture
+async def dns(nursery):
+    return DnsProxy(nursery)
+
+
+async def test_names_of_the_mesh_are_answered_here(dns):
     await dns.start(answered)
     message = await dns.ask(make_query("reviews", Kind.A, 77))
 
@@ -113,8 +117,7 @@ async def test_names_of_the_mesh_are_answered_here(nursery):
     assert dns.count("mesh") == 1
 
 
-async def test_all_others_are_asked_about_elsewhere(nursery):
-    dns = DnsProxy(nursery)
+async def test_all_others_are_asked_about_elsewhere(dns):
     await dns.start(answered)
     message = await dns.ask(make_query("example.org", Kind.A, 77))
 
@@ -124,8 +127,7 @@ async def test_all_others_are_asked_about_elsewhere(nursery):
     assert dns.count("forwarded") == 1
 
 
-async def test_a_changed_resolv_conf_is_used(nursery, mock_clock):
-    dns = DnsProxy(nursery)
+async def test_a_changed_resolv_conf_is_used(mock_clock, dns):
     await dns.start(refusing, answered)
     dns.resolv = ResolvConf(("127.0.0.1",))
     assert (await dns.ask(make_query("example.org", Kind.A, 5)))[:4] == b"\0\x05\x81\x85"
@@ -141,21 +143,18 @@ def refusing(message: bytes) -> list[bytes]:
 @pytest.mark.parametrize(
     ("first", "limits"), [(silent, DnsLimits(dns_timeout=0.4)), (refusing, DnsLimits(dns_timeout=300))]
 )
-async def test_the_next_server_is_asked(nursery, first, limits):
-    dns = DnsProxy(nursery)
+async def test_the_next_server_is_asked(first, limits, dns):
     await dns.start(first, answered, limits=limits)
     assert (await dns.ask(make_query("example.org", Kind.A))).endswith(socket.inet_aton(ELSEWHERE))
     assert len(dns.asked) == 2
 
 
-async def test_when_all_refuse_the_client_hears_it(nursery):
-    dns = DnsProxy(nursery)
+async def test_when_all_refuse_the_client_hears_it(dns):
     await dns.start(refusing, refusing)
     assert (await dns.ask(make_query("example.org", Kind.A, 5)))[:4] == b"\0\x05\x81\x85"
 
 
-async def test_what_is_no_answer_is_waited_past(nursery):
-    dns = DnsProxy(nursery)
+async def test_what_is_no_answer_is_waited_past(dns):
 
     def forged(message: bytes) -> list[bytes]:
         other = answer(read_question(make_query("other.org", Kind.A)), ("6.6.6.6",), ttl=1)
@@ -167,15 +166,13 @@ async def test_what_is_no_answer_is_waited_past(nursery):
 
 
 @pytest.mark.parametrize("respond", [(silent,), ()])
-async def test_nobody_answers(nursery, respond):
-    dns = DnsProxy(nursery)
+async def test_nobody_answers(respond, dns):
     await dns.start(*respond, limits=DnsLimits(dns_timeout=0.05))
     assert (await dns.ask(make_query("example.org", Kind.A)))[3] & 0xF == 2
     assert dns.count("failed") == 1
 
 
-async def test_questions_of_others_are_bounded(nursery):
-    dns = DnsProxy(nursery)
+async def test_questions_of_others_are_bounded(dns):
     await dns.start(silent, limits=DnsLimits(dns_questions=2, dns_timeout=60))
     with await dns.client() as sock, trio.fail_after(30):
         for ident in range(3):
@@ -187,8 +184,7 @@ async def test_questions_of_others_are_bounded(nursery):
     assert (await dns.ask(make_query("reviews", Kind.A))).endswith(bytes([10, 0, 0, 1]))
 
 
-async def test_rubbish_harms_nobody(nursery):
-    dns = DnsProxy(nursery)
+async def test_rubbish_harms_nobody(dns):
     await dns.start(answered)
     with await dns.client() as sock:
         for each in (b"", b"\0", b"\xff" * 12, bytes(12), make_query("reviews", Kind.A)[:-1], bytes(4096)):
@@ -196,14 +192,12 @@ async def test_rubbish_harms_nobody(nursery):
     assert (await dns.ask(make_query("reviews", Kind.A))).endswith(bytes([10, 0, 0, 1]))
 
 
-async def test_before_there_is_a_configuration_nothing_is_denied(nursery):
-    dns = DnsProxy(nursery)
+async def test_before_there_is_a_configuration_nothing_is_denied(dns):
     await dns.start(answered, table=None)
     assert (await dns.ask(make_query("reviews", Kind.A)))[3] & 0xF == 2
 
 
-async def test_by_tcp_everything_fits(nursery):
-    dns = DnsProxy(nursery)
+async def test_by_tcp_everything_fits(dns):
     await dns.start(answered)
     assert (await dns.ask(make_query("big", Kind.A)))[2] & 0x02, "truncated by UDP"
 
@@ -222,8 +216,7 @@ async def test_by_tcp_everything_fits(nursery):
     connection.close()
 
 
-async def test_by_tcp_others_are_asked_by_tcp(nursery):
-    dns = DnsProxy(nursery)
+async def test_by_tcp_others_are_asked_by_tcp(nursery, dns):
     await dns.start(answered)
     listener = dns.network.listen(Address(LOOPBACK, dns.server_port))
 
@@ -244,8 +237,7 @@ async def test_by_tcp_others_are_asked_by_tcp(nursery):
     assert dns.asked == []
 
 
-async def test_clients_by_tcp_are_bounded_in_number_and_time(nursery, autojump_clock):
-    dns = DnsProxy(nursery)
+async def test_clients_by_tcp_are_bounded_in_number_and_time(autojump_clock, dns):
     await dns.start(answered, limits=DnsLimits(dns_connections=1, dns_idle=10))
     first = await dns.network.connect(Address(LOOPBACK, 53))
     await trio.testing.wait_all_tasks_blocked()
@@ -260,8 +252,7 @@ async def test_clients_by_tcp_are_bounded_in_number_and_time(nursery, autojump_c
 
 
 @pytest.mark.parametrize("framed", [b"\0\0", b"\0\x05hello", b"\xff\xff"])
-async def test_by_tcp_rubbish_ends_the_conversation(nursery, framed):
-    dns = DnsProxy(nursery)
+async def test_by_tcp_rubbish_ends_the_conversation(framed, dns):
     await dns.start(answered)
     connection = await dns.network.connect(Address(LOOPBACK, 53))
     await connection.send(framed)
@@ -285,8 +276,7 @@ REAL, MESH = socket.inet_aton(ELSEWHERE), socket.inet_aton("10.0.0.1")
         (("corp.test",), "reviews.corp.test", Code.SERVER_FAILURE, None, 1),
     ],
 )
-async def test_a_real_host_under_a_search_domain_comes_first(nursery, *, search, name, code, address, asked) -> None:
-    dns = DnsProxy(nursery)
+async def test_a_real_host_under_a_search_domain_comes_first(dns, *, search, name, code, address, asked) -> None:
     await dns.start(answered if code is None else lambda message: [make_error_response(message, code)], search=search)
     message = await dns.ask(make_query(name, Kind.A, 77))
     assert (message[-4:] if message[7] else None, len(dns.asked)) == (address, asked)

@@ -37,8 +37,8 @@ from tests.support.builders.compiled import SIDECAR, compiled
 from tests.support.builders.snapshots import A, assemble, forward, gateway, gateway_to, route, table
 from tests.support.builders.tls import IdentityHolder, openssl_hello, proxy_tls, web_secret
 from tests.support.fakes.backends import RawUpstream, answer, read_answer
-from tests.support.fakes.connections import receive_all
-from tests.support.mesh.engine import RunningProxy, send_raw
+from tests.support.fakes.connections import begin_request, receive_all
+from tests.support.mesh.engine import RunningProxy, send_raw, with_backend
 
 PASSTHROUGH = "PassthroughCluster"
 OUTBOUND = Address("127.0.0.1", 15001)
@@ -127,6 +127,11 @@ async def start(nursery: trio.Nursery) -> Programs:
     return made
 
 
+@pytest.fixture
+async def programs(nursery):
+    return await start(nursery)
+
+
 @pytest.mark.parametrize(
     ("destination", "server"),
     [
@@ -135,14 +140,12 @@ async def start(nursery: trio.Nursery) -> Programs:
         ("93.184.0.1:5432", "93.184.0.1:5432"),
     ],
 )
-async def test_the_listener_for_the_destination_has_it(nursery, autojump_clock, destination, server):
-    programs = await start(nursery)
+async def test_the_listener_for_the_destination_has_it(autojump_clock, destination, server, programs):
     assert await programs.call(OUTBOUND, destination) == f"{server} called from 127.0.0.1"
 
 
 @pytest.mark.parametrize("destination", ["10.1.1.1:9080", "10.1.1.2:9080", "93.184.0.1:5432", "10.1.1.1:15006"])
-async def test_it_is_the_one_an_explanation_names(nursery, autojump_clock, destination):
-    programs = await start(nursery)
+async def test_it_is_the_one_an_explanation_names(autojump_clock, destination, programs):
     address = Address.parse(destination)
     live = programs.proxy.engine.config
     assert live is not None
@@ -151,39 +154,33 @@ async def test_it_is_the_one_an_explanation_names(nursery, autojump_clock, desti
     assert found.listener is select_listener(SNAPSHOT.listeners, address.host, address.port)
 
 
-async def test_logs_and_policies_see_the_destination(nursery, autojump_clock):
-    programs = await start(nursery)
+async def test_logs_and_policies_see_the_destination(autojump_clock, programs):
     await programs.call(OUTBOUND, "93.184.0.1:5432")
     await trio.sleep(1)
     await programs.proxy.log_writer.flush()
     assert b" 93.184.0.1:5432 127.0.0.1:" in programs.proxy.sink.data
 
 
-async def test_what_comes_in_is_for_the_port_it_was_sent_to(nursery, autojump_clock):
-    programs = await start(nursery)
+async def test_what_comes_in_is_for_the_port_it_was_sent_to(autojump_clock, programs):
     assert await programs.call(INBOUND, "10.0.0.1:8080") == "127.0.0.1:8080 called from 127.0.0.1"
 
 
-async def test_other_ports_are_handed_on_as_having_come_in(nursery, autojump_clock):
-    programs = await start(nursery)
+async def test_other_ports_are_handed_on_as_having_come_in(autojump_clock, programs):
     assert await programs.call(INBOUND, "10.0.0.1:9999") == "10.0.0.1:9999 called from 127.0.0.6"
 
 
-async def test_without_capture_the_application_is_meant(nursery, autojump_clock):
-    programs = await start(nursery)
+async def test_without_capture_the_application_is_meant(autojump_clock, programs):
     assert await programs.call(INBOUND) == "127.0.0.1:8080 called from 127.0.0.1"
 
 
-async def test_what_listens_on_loopback_alone_stays_alone(nursery, autojump_clock):
-    programs = await start(nursery)
+async def test_what_listens_on_loopback_alone_stays_alone(autojump_clock, programs):
     await programs.serve("127.0.0.1:15000")
     with pytest.raises(MeshdError):
         await programs.call(INBOUND, "10.0.0.1:15000")
 
 
 @pytest.mark.parametrize("port", [15001, 15006])
-async def test_the_proxy_itself_is_no_destination(nursery, autojump_clock, port):
-    programs = await start(nursery)
+async def test_the_proxy_itself_is_no_destination(autojump_clock, port, programs):
     # 15006 and 15001 are taken for a call to the proxy itself, 15001 by the inbound side is refused by name.
     entry = INBOUND if port == 15001 else OUTBOUND
     with pytest.raises(MeshdError):
@@ -231,8 +228,7 @@ async def test_a_service_may_call_itself(nursery, autojump_clock):
         assert b"called from" in await connection.receive()
 
 
-async def test_a_new_configuration_keeps_captured_connections(nursery, autojump_clock):
-    programs = await start(nursery)
+async def test_a_new_configuration_keeps_captured_connections(autojump_clock, programs):
     listener = programs.network.listen(Address("10.0.0.9", 7))
     programs.network.on_wire = lambda wire: setattr(wire, "captured_from", Address("10.0.0.9", 7))
     client = await programs.network.connect(OUTBOUND)
@@ -245,8 +241,7 @@ async def test_a_new_configuration_keeps_captured_connections(nursery, autojump_
     assert await server.receive() == b"still here"
 
 
-async def test_a_listener_that_leaves_takes_its_captured_connections_along(nursery, autojump_clock):
-    programs = await start(nursery)
+async def test_a_listener_that_leaves_takes_its_captured_connections_along(autojump_clock, programs):
     listener = programs.network.listen(Address("10.0.0.4", 1))
     programs.proxy.apply(
         attrs.evolve(SNAPSHOT, version="2", endpoints=(EndpointGroup("reviews", (Endpoint("10.0.0.4", 1),)),))
@@ -321,8 +316,7 @@ async def test_a_connection_whose_chain_stays_stays(nursery, autojump_clock):
     await trio.testing.wait_all_tasks_blocked()
     proxy.apply(http("one", "2"))
     await trio.sleep(GRACE + 1)
-    stream = client.open()
-    await stream.send_head(RequestHead(b"GET", b"/", b"x"), end=True)
+    stream = await begin_request(client, RequestHead(b"GET", b"/", b"x"), end=True)
     assert (await read_answer(stream)).body == b"app"
     stream.finish()
     assert not client.is_closed()
@@ -508,8 +502,7 @@ def behind_a_balancer(**more: object) -> Snapshot:
 
 @pytest.mark.parametrize("version", ["V1", "V2"])
 async def test_the_client_is_who_it_says(nursery, autojump_clock, version):
-    proxy = await RunningProxy.start(nursery, behind_a_balancer())
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, behind_a_balancer())
     assert (await send_raw(proxy, render(version, CLIENT, HERE) + GET)).startswith(b"HTTP/1.1 200")
     assert backend.requests[0].headers.get(b"x-forwarded-for") == b"203.0.113.7"
     (line,) = await proxy.logs()
@@ -517,16 +510,14 @@ async def test_the_client_is_who_it_says(nursery, autojump_clock, version):
 
 
 async def test_a_health_check_is_the_balancers_own(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, behind_a_balancer())
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, behind_a_balancer())
     assert (await send_raw(proxy, b"PROXY UNKNOWN\r\n" + GET)).startswith(b"HTTP/1.1 200")
     assert backend.requests[0].headers.get(b"x-forwarded-for") == b"127.0.0.1"
 
 
 @pytest.mark.parametrize("data", [GET, b"PROXY TCP4 nonsense\r\n" + GET, b"PROXY TCP4 1.2.3.4"])
 async def test_without_a_header_nobody_is_served(nursery, autojump_clock, data):
-    proxy = await RunningProxy.start(nursery, behind_a_balancer(), limits=ProxyLimits(sniff_timeout=5))
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, behind_a_balancer(), limits=ProxyLimits(sniff_timeout=5))
     assert await send_raw(proxy, data) == b""
     assert trio.current_time() <= 5
     assert backend.requests == []
@@ -540,8 +531,7 @@ async def test_a_silent_balancer_is_not_waited_for_long(nursery, autojump_clock)
 
 
 async def test_sources_are_the_clients(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, behind_a_balancer(), limits=ProxyLimits(connections_per_source=1))
-    await proxy.upstream(A)
+    proxy, _ = await with_backend(nursery, behind_a_balancer(), limits=ProxyLimits(connections_per_source=1))
     held = await proxy.connect(render("V2", CLIENT, HERE))
     await trio.testing.wait_all_tasks_blocked()
     assert await send_raw(proxy, render("V2", CLIENT, HERE) + GET) == b""

@@ -35,8 +35,8 @@ from tests.support.builders.snapshots import (
     route,
 )
 from tests.support.fakes.backends import answer, upper_case
-from tests.support.fakes.connections import receive_body
-from tests.support.mesh.engine import RunningProxy, send_raw
+from tests.support.fakes.connections import begin_request, receive_body
+from tests.support.mesh.engine import RunningProxy, send_raw, with_backend
 
 THERE = "192.0.2.1:443"
 
@@ -60,8 +60,7 @@ async def connect(
     client: ClientConnection = H1ClientConnection(connection)
     if http2:
         client = await connect_h2(connection, proxy.nursery, timers=proxy.timers)
-    stream = client.open()
-    await stream.send_head(RequestHead(b"CONNECT", b"", authority.encode()), end=False)
+    stream = await begin_request(client, RequestHead(b"CONNECT", b"", authority.encode()), end=False)
     head = await stream.receive_head()
     return head.status, stream
 
@@ -271,8 +270,7 @@ ENHANCE_YOUR_CALM = 11
 
 async def test_a_stream_is_reset_and_its_connection_lives(nursery, autojump_clock) -> None:
     reset = route(forward("c"), "/reset", filters=(Fault(abort=FaultAbort(ALWAYS, http2_error=ENHANCE_YOUR_CALM)),))
-    proxy = await RunningProxy.start(nursery, gateway(reset, route(forward("c")), endpoints={"c": [A]}))
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, gateway(reset, route(forward("c")), endpoints={"c": [A]}))
     with pytest.raises(UpstreamError, match="ENHANCE_YOUR_CALM"):
         await proxy.get("/reset", http2=True)
     assert (await proxy.get("/", http2=True)).status == 200
@@ -298,8 +296,7 @@ SWITCH = b"HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: w
 async def ask(proxy: RunningProxy, upgrade: bytes = b"websocket") -> tuple[int, str]:
     """Over HTTP/2: status and the reason given."""
     client = await connect_h2(await proxy.connect(), proxy.nursery, timers=proxy.timers)
-    stream = client.open()
-    await stream.send_head(RequestHead(b"GET", b"/", b"h", Headers(), upgrade=upgrade), end=False)
+    stream = await begin_request(client, RequestHead(b"GET", b"/", b"h", Headers(), upgrade=upgrade), end=False)
     head = await stream.receive_head()
     stream.finish()
     return head.status, (head.headers.get(b"x-meshd-reason") or b"").decode()
@@ -361,8 +358,7 @@ async def test_a_lost_client_of_an_upgrade_does_not_look_done(nursery, autojump_
 
 async def test_what_an_http1_client_only_offers_is_ignored(nursery, autojump_clock) -> None:
     """The request goes on without the offer, and the connection lives on."""
-    proxy = await RunningProxy.start(nursery, gateway_to(A))
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, gateway_to(A))
     connection = await proxy.connect()
     for _ in range(2):
         await connection.send(b"GET / HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: TLS/1.2\r\n\r\n")

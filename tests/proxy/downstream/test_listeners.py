@@ -16,7 +16,7 @@ from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.limits import ProxyLimits
 from tests.support.builders.snapshots import HELLO, A, assemble, gateway, gateway_to, route, table
 from tests.support.fakes.backends import FakeClient, answer
-from tests.support.mesh.engine import RunningProxy
+from tests.support.mesh.engine import RunningProxy, with_backend
 
 BUSY = gateway_to(A)
 
@@ -26,8 +26,7 @@ BUSY = gateway_to(A)
     [(ProxyLimits(connections_per_listener=2), "listener_limit"), (ProxyLimits(connections=2), "limit")],
 )
 async def test_beyond_the_limit_clients_wait_and_then_are_refused(nursery, autojump_clock, limits, reason):
-    proxy = await RunningProxy.start(nursery, BUSY, limits=limits)
-    upstream = await proxy.upstream(A, behaviour=answer(200, b"done", delay=10.0))
+    proxy, upstream = await with_backend(nursery, BUSY, answer(200, b"done", delay=10.0), limits=limits)
     answers = []
 
     async def ask() -> None:

@@ -17,7 +17,7 @@ from meshd.proxy.limits import ProxyLimits
 from tests.support.builders.snapshots import A, cluster, forward, gateway, gateway_to, outbound, route
 from tests.support.fakes.backends import GRPC, RawUpstream, answer, echo, hang, pieces, read_answer
 from tests.support.fakes.http2 import Peer
-from tests.support.mesh.engine import RunningProxy
+from tests.support.mesh.engine import RunningProxy, with_backend
 
 RETRIED = RetryPolicy(attempts=2, on=("5xx",))
 
@@ -86,8 +86,7 @@ async def test_another_answer_when_the_time_is_over(nursery, autojump_clock) -> 
 
 
 async def test_strangers_are_not_heard(nursery, autojump_clock) -> None:
-    proxy = await RunningProxy.start(nursery, gateway_to(A, timeout=3.0))
-    backend = await proxy.upstream(A, behaviour=hang())
+    proxy, backend = await with_backend(nursery, gateway_to(A, timeout=3.0), hang())
     began = autojump_clock.current_time()
     got = await proxy.get(headers=[(b"x-envoy-upstream-rq-timeout-ms", b"1000"), (b"x-envoy-max-retries", b"9")])
     assert (got.status, got.at - began) == (504, pytest.approx(3.0, abs=0.1))
@@ -132,8 +131,7 @@ async def call(proxy: RunningProxy, given: bytes):
 
 
 async def test_the_callers_deadline_is_its_status(nursery, autojump_clock) -> None:
-    proxy = await RunningProxy.start(nursery, gateway_to(A, timeout=9.0))
-    backend = await proxy.upstream(A, behaviour=hang())
+    proxy, backend = await with_backend(nursery, gateway_to(A, timeout=9.0), hang())
     start = trio.current_time()
     got = await call(proxy, b"2S")
     assert trio.current_time() - start == pytest.approx(2.0)
@@ -149,8 +147,7 @@ async def test_the_callers_deadline_is_its_status(nursery, autojump_clock) -> No
 
 async def test_a_further_try_has_what_is_left(nursery, autojump_clock) -> None:
     policy = RetryPolicy(attempts=1, on=("unavailable",), base_interval=0.0)
-    proxy = await RunningProxy.start(nursery, gateway_to(A, retry=policy))
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, gateway_to(A, retry=policy))
     unavailable = answer(200, b"", [GRPC, (b"grpc-status", b"14")])
 
     async def late(stream, received) -> None:
@@ -165,15 +162,13 @@ async def test_a_further_try_has_what_is_left(nursery, autojump_clock) -> None:
 
 
 async def test_a_deadline_cuts_an_answer_that_has_begun(nursery, autojump_clock) -> None:
-    proxy = await RunningProxy.start(nursery, gateway_to(A))
-    await proxy.upstream(A, behaviour=pieces([b"a"] * 10, gap=1.0))
+    proxy, _ = await with_backend(nursery, gateway_to(A), pieces([b"a"] * 10, gap=1.0))
     with pytest.raises(ConnectionLost):
         await call(proxy, b"3S")
 
 
 async def test_others_are_not_asked_how_long_they_wait(nursery, autojump_clock) -> None:
-    proxy = await RunningProxy.start(nursery, gateway_to(A, timeout=5.0))
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, gateway_to(A, timeout=5.0))
     got = await proxy.get(headers=[(GRPC_TIMEOUT, b"1m")])
     assert got.status == 200
     assert backend.requests[0].headers.get(GRPC_TIMEOUT) == b"1m"
@@ -293,8 +288,7 @@ async def test_a_long_body_that_no_server_has_been_given_can_go_to_another(nurse
 )
 async def test_retries_are_a_share_of_what_is_under_way(nursery, autojump_clock, budget, under_way, tries):
     retry = RetryPolicy(attempts=2, on=("5xx",))
-    proxy = await RunningProxy.start(nursery, gateway_to(A, retry=retry, **budget))
-    backend = await proxy.upstream(A, behaviour=hang())
+    proxy, backend = await with_backend(nursery, gateway_to(A, retry=retry, **budget), hang())
     async with trio.open_nursery() as others:
         for _ in range(under_way):
             others.start_soon(proxy.get)
@@ -342,8 +336,7 @@ async def test_a_proxy_that_does_not_reach_its_application_is_as_good_as_unreach
 
 async def test_a_body_is_sent_again_to_a_server_that_answers_while_it_reads(nursery, autojump_clock):
     retry = RetryPolicy(attempts=1, on=("5xx",))
-    proxy = await RunningProxy.start(nursery, gateway_to(A, retry=retry))
-    backend = await proxy.upstream(A, behaviour=echo())
+    proxy, backend = await with_backend(nursery, gateway_to(A, retry=retry), echo())
     backend.script(answer(503))
     sent = bytes(range(256)) * 1000
     with trio.fail_after(5):

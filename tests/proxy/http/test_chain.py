@@ -20,7 +20,7 @@ from meshd.proxy.http.request import ProxyExchange
 from meshd.request.exchange import ConnectionInfo, NamedFilter, Reply, Response
 from tests.support.builders.snapshots import ALWAYS, A, forward, gateway, route
 from tests.support.fakes.backends import answer
-from tests.support.mesh.engine import RunningProxy
+from tests.support.mesh.engine import RunningProxy, with_backend
 
 
 def compile_chain(filters, last):
@@ -199,8 +199,7 @@ async def test_an_abort_fault_answers(nursery, autojump_clock):
 
 async def test_a_client_that_leaves_during_a_delay(nursery, autojump_clock):
     fault = Fault(delay=FaultDelay(100.0, ALWAYS))
-    proxy = await RunningProxy.start(nursery, gateway(route(forward("c"), filters=(fault,)), endpoints={"c": [A]}))
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, gateway(route(forward("c"), filters=(fault,)), endpoints={"c": [A]}))
     stream = await proxy.begin(RequestHead(b"GET", b"/", b"x"), end=True)
     await trio.sleep(5)
     stream.abort(ConnectionLost("bye"))

@@ -33,7 +33,8 @@ from tests.support.builders.snapshots import (
     route,
 )
 from tests.support.fakes.backends import answer, early, echo, hang, pieces, read_answer, reset
-from tests.support.mesh.engine import RunningProxy, active_requests
+from tests.support.fakes.connections import begin_request
+from tests.support.mesh.engine import RunningProxy, active_requests, with_backend
 
 RETRY = RetryPolicy(attempts=2, on=("5xx", "connect-failure", "refused-stream"))
 RESET = b"upstream connect error or disconnect/reset before headers. "
@@ -59,8 +60,7 @@ async def test_a_request_goes_up_and_its_answer_comes_down(nursery, autojump_clo
 @pytest.mark.parametrize("up", [False, True], ids=["to-h1", "to-h2"])
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 async def test_all_four_combinations_of_protocols(nursery, autojump_clock, down, up):
-    proxy = await RunningProxy.start(nursery, gateway_to(A, http2=up))
-    backend = await proxy.upstream(A, behaviour=echo([(b"x-app", b"1")]))
+    proxy, backend = await with_backend(nursery, gateway_to(A, http2=up), echo([(b"x-app", b"1")]))
     body = b"x" * 200_000
     for _ in range(3):
         got = await proxy.client.post(proxy.address(), "/p", body, http2=down)
@@ -83,8 +83,7 @@ async def test_trailers_pass_both_ways(nursery, autojump_clock, down):
 
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 async def test_an_upload_loses_trailers_that_belong_into_the_head(nursery, autojump_clock, down):
-    proxy = await RunningProxy.start(nursery, gateway_to(A))
-    backend = await proxy.upstream(A, behaviour=answer(200, b"data"))
+    proxy, backend = await with_backend(nursery, gateway_to(A), answer(200, b"data"))
     names = (b"content-type", b"content-encoding", b"content-range", b"forwarded", b"x-forwarded-for", b"x-envoy-a")
     trailers = [(name, b"1") for name in (*names, b"content_type", b"x-real-ip", b"x-sum")]
     got = await proxy.request("POST", "/", parts=[b"one"], trailers=trailers, http2=down)
@@ -93,8 +92,7 @@ async def test_an_upload_loses_trailers_that_belong_into_the_head(nursery, autoj
 
 
 async def test_a_response_streams_as_it_is_made(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, simple())
-    await proxy.upstream(A, behaviour=pieces([b"a", b"b", b"c"], gap=1.0))
+    proxy, _ = await with_backend(nursery, simple(), pieces([b"a", b"b", b"c"], gap=1.0))
     stream = await proxy.begin(RequestHead(b"GET", b"/", b"x"), end=True)
     await stream.receive_head()
     times = []
@@ -218,8 +216,7 @@ async def test_a_broken_answer_is_502(nursery, autojump_clock):
 
 
 async def test_a_reset_before_the_answer_is_503_uc(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, simple())
-    await proxy.upstream(A, behaviour=reset())
+    proxy, _ = await with_backend(nursery, simple(), reset())
     got = await proxy.get()
     assert (got.status, got.body) == (503, RESET + b"reset reason: connection termination")
     assert (await proxy.logs())[0]["response_flags"] == "UC"
@@ -229,8 +226,7 @@ async def test_a_reset_before_the_answer_is_503_uc(nursery, autojump_clock):
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 @pytest.mark.parametrize(("up", "flag"), [(False, "UPE"), (True, "UR")], ids=["to-h1", "to-h2"])
 async def test_a_cut_answer_never_looks_whole(nursery, autojump_clock, length, down, up, flag):
-    proxy = await RunningProxy.start(nursery, gateway_to(A, http2=up))
-    await proxy.upstream(A, behaviour=pieces([b"half"], length=length, cut=True, gap=0.1))
+    proxy, _ = await with_backend(nursery, gateway_to(A, http2=up), pieces([b"half"], length=length, cut=True, gap=0.1))
     with pytest.raises(MeshdError):
         await proxy.get(http2=down)
     (line,) = await proxy.logs()
@@ -240,8 +236,7 @@ async def test_a_cut_answer_never_looks_whole(nursery, autojump_clock, length, d
 
 async def test_what_a_proxy_further_inside_explains_is_not_for_strangers(nursery, autojump_clock):
     behaviour = answer(503, b"", [(b"x-meshd-reason", b"UH; outbound|80||x has no endpoint")])
-    proxy = await RunningProxy.start(nursery, simple())
-    backend = await proxy.upstream(A, behaviour=behaviour)
+    proxy, backend = await with_backend(nursery, simple(), behaviour)
     assert (await proxy.get()).header("x-meshd-reason") == "UH"
     backend.script(answer(403, b"", [(b"x-meshd-reason", b"-; no rule lets it in")]))
     assert (await proxy.get()).header("x-meshd-reason") is None
@@ -268,8 +263,7 @@ async def test_a_retry_goes_to_another_host(nursery, autojump_clock):
 
 
 async def test_retries_end_and_the_last_answer_is_passed_on_with_urx(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, simple(retry=RETRY))
-    backend = await proxy.upstream(A, behaviour=answer(503, b"no"))
+    proxy, backend = await with_backend(nursery, simple(retry=RETRY), answer(503, b"no"))
     got = await proxy.get()
     assert (got.status, got.body) == (503, b"no")
     assert [r.headers.get(b"x-envoy-attempt-count") for r in backend.requests] == [b"1", b"2", b"3"]
@@ -287,8 +281,7 @@ async def test_connection_failures_are_retried_and_then_told(nursery, autojump_c
 
 
 async def test_a_post_that_may_have_been_executed_is_not_repeated(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, simple(retry=RETRY))
-    backend = await proxy.upstream(A, behaviour=reset())
+    proxy, backend = await with_backend(nursery, simple(retry=RETRY), reset())
     got = await proxy.client.post(proxy.address(), "/", b"order")
     assert got.status == 503
     assert len(backend.requests) == 1
@@ -298,8 +291,7 @@ async def test_a_post_that_may_have_been_executed_is_not_repeated(nursery, autoj
 
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 async def test_a_body_is_replayed(nursery, autojump_clock, down):
-    proxy = await RunningProxy.start(nursery, simple(retry=RETRY))
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, simple(retry=RETRY))
     backend.script(answer(503), answer(503))
     parts = [b"one ", b"two ", b"three"]
     got = await proxy.request("PUT", "/", parts=parts, http2=down)
@@ -308,8 +300,7 @@ async def test_a_body_is_replayed(nursery, autojump_clock, down):
 
 
 async def test_past_the_bound_a_body_is_not_replayed(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, simple(retry=RETRY), limits=ProxyLimits(replay_bytes=10))
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, simple(retry=RETRY), limits=ProxyLimits(replay_bytes=10))
     backend.script(answer(503, b"no"))
     stream = await proxy.begin(RequestHead(b"PUT", b"/", b"x", length=11), b"12345", end=False)
     await trio.sleep(1)
@@ -321,8 +312,7 @@ async def test_past_the_bound_a_body_is_not_replayed(nursery, autojump_clock):
 
 
 async def test_a_try_that_answers_early_leaves_the_rest_of_the_body_to_the_next(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, simple(retry=RETRY))
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, simple(retry=RETRY))
     backend.script(early(503))
     stream = await proxy.begin(RequestHead(b"PUT", b"/", b"x", length=None), b"first ", end=False)
     await trio.sleep(5)
@@ -335,8 +325,7 @@ async def test_a_try_that_answers_early_leaves_the_rest_of_the_body_to_the_next(
 
 async def test_grpc_statuses_in_headers_are_retried(nursery, autojump_clock):
     policy = RetryPolicy()
-    proxy = await RunningProxy.start(nursery, simple(retry=policy))
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, simple(retry=policy))
     grpc = (b"content-type", b"application/grpc")
     backend.script(answer(200, b"", [grpc, (b"grpc-status", b"14")]), answer(200, b"", [grpc, (b"grpc-status", b"0")]))
     got = await proxy.client.post(proxy.address(), "/s/m", b"x", headers=[grpc])
@@ -346,15 +335,13 @@ async def test_grpc_statuses_in_headers_are_retried(nursery, autojump_clock):
 
 @pytest.mark.parametrize(("status", "meaning"), [(200, 2), (404, 12), (503, 14)])
 async def test_a_call_without_a_status_counts_as_its_client_understands_it(nursery, status, meaning):
-    proxy = await RunningProxy.start(nursery, simple())
-    await proxy.upstream(A, behaviour=answer(status, b"not gRPC"))
+    proxy, _ = await with_backend(nursery, simple(), answer(status, b"not gRPC"))
     await proxy.client.post(proxy.address(), "/s/m", b"x", headers=[(b"content-type", b"application/grpc")])
     assert f'grpc_response_status="{meaning}"' in proxy.metrics()
 
 
 async def test_too_many_concurrent_retries_are_refused(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, gateway_to(A, retry=RETRY, max_retries=0))
-    backend = await proxy.upstream(A, behaviour=answer(503, b"no"))
+    proxy, backend = await with_backend(nursery, gateway_to(A, retry=RETRY, max_retries=0), answer(503, b"no"))
     got = await proxy.get()
     assert (got.status, got.body, len(backend.requests)) == (503, b"no", 1)
     assert (await proxy.logs())[0]["response_flags"] == "UO"
@@ -362,8 +349,7 @@ async def test_too_many_concurrent_retries_are_refused(nursery, autojump_clock):
 
 async def test_back_off_lies_between_tries(nursery, autojump_clock):
     policy = RetryPolicy(attempts=3, on=("5xx",), base_interval=10.0, max_interval=1000.0)
-    proxy = await RunningProxy.start(nursery, simple(retry=policy))
-    backend = await proxy.upstream(A, behaviour=answer(500))
+    proxy, backend = await with_backend(nursery, simple(retry=policy), answer(500))
     await proxy.get()
     times = [r.at for r in backend.requests]
     gaps = [b - a for a, b in pairwise(times)]
@@ -375,8 +361,7 @@ async def test_back_off_lies_between_tries(nursery, autojump_clock):
 
 
 async def test_a_route_timeout_is_exact(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, simple(timeout=3.0))
-    backend = await proxy.upstream(A, behaviour=hang())
+    proxy, backend = await with_backend(nursery, simple(timeout=3.0), hang())
     start = trio.current_time()
     got = await proxy.get()
     assert (got.status, got.body) == (504, b"upstream request timeout")
@@ -389,8 +374,7 @@ async def test_a_route_timeout_is_exact(nursery, autojump_clock):
 
 async def test_a_route_timeout_includes_retries(nursery, autojump_clock):
     policy = RetryPolicy(attempts=100, on=("5xx",), base_interval=0.001, max_interval=0.001)
-    proxy = await RunningProxy.start(nursery, simple(timeout=3.0, retry=policy))
-    await proxy.upstream(A, behaviour=answer(503, delay=0.7))
+    proxy, _ = await with_backend(nursery, simple(timeout=3.0, retry=policy), answer(503, delay=0.7))
     start = trio.current_time()
     got = await proxy.get()
     assert (got.status, got.at - start) == (504, 3.0)
@@ -398,16 +382,14 @@ async def test_a_route_timeout_includes_retries(nursery, autojump_clock):
 
 async def test_a_route_timeout_ends_a_back_off(nursery, autojump_clock):
     policy = RetryPolicy(attempts=5, on=("5xx",), base_interval=1000.0, max_interval=1000.0)
-    proxy = await RunningProxy.start(nursery, simple(timeout=3.0, retry=policy))
-    await proxy.upstream(A, behaviour=answer(503))
+    proxy, _ = await with_backend(nursery, simple(timeout=3.0, retry=policy), answer(503))
     start = trio.current_time()
     got = await proxy.get()
     assert (got.status, got.at - start) == (504, 3.0)
 
 
 async def test_a_route_timeout_after_the_head_cuts_the_answer(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, simple(timeout=3.0))
-    await proxy.upstream(A, behaviour=pieces([b"x"] * 100, gap=1.0))
+    proxy, _ = await with_backend(nursery, simple(timeout=3.0), pieces([b"x"] * 100, gap=1.0))
     start = trio.current_time()
     with pytest.raises(MeshdError):
         await proxy.get()
@@ -416,8 +398,7 @@ async def test_a_route_timeout_after_the_head_cuts_the_answer(nursery, autojump_
 
 
 async def test_a_route_timeout_begins_when_the_request_is_complete(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, simple(timeout=3.0))
-    await proxy.upstream(A, behaviour=hang())
+    proxy, _ = await with_backend(nursery, simple(timeout=3.0), hang())
     client = await proxy.client.connection(proxy.address())
     stream = client.open()
     start = trio.current_time()
@@ -443,8 +424,7 @@ async def test_a_per_try_timeout_leads_to_the_next_try(nursery, autojump_clock):
 
 async def test_the_time_of_a_try_begins_when_the_request_is_complete(nursery, autojump_clock):
     policy = RetryPolicy(attempts=1, on=("5xx",), per_try_timeout=2.0)
-    proxy = await RunningProxy.start(nursery, simple(retry=policy))
-    backend = await proxy.upstream(A, behaviour=hang())
+    proxy, backend = await with_backend(nursery, simple(retry=policy), hang())
     stream = await proxy.begin(RequestHead(b"PUT", b"/", b"x", length=None), b"first ", end=False)
     await trio.sleep(5)
     await stream.send(b"second", end=True)
@@ -457,8 +437,7 @@ async def test_the_time_of_a_try_begins_when_the_request_is_complete(nursery, au
 
 async def test_a_per_try_timeout_of_the_last_try_is_504(nursery, autojump_clock):
     policy = RetryPolicy(attempts=1, on=("5xx",), per_try_timeout=2.0)
-    proxy = await RunningProxy.start(nursery, simple(retry=policy))
-    backend = await proxy.upstream(A, behaviour=hang())
+    proxy, backend = await with_backend(nursery, simple(retry=policy), hang())
     got = await proxy.get()
     assert (got.status, got.body, len(backend.requests)) == (504, b"upstream request timeout", 2)
     assert set(str((await proxy.logs())[0]["response_flags"]).split(",")) == {"URX", "UT"}
@@ -512,8 +491,7 @@ async def test_what_a_backend_says_before_its_answer_is_passed_on(nursery, autoj
 
 
 async def test_a_backend_that_never_comes_to_its_answer_is_given_up(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, simple())
-    await proxy.upstream(A, behaviour=hinting([HINTS] * 17))
+    proxy, _ = await with_backend(nursery, simple(), hinting([HINTS] * 17))
     assert (await proxy.get()).status == 502
 
 
@@ -522,8 +500,7 @@ async def test_a_backend_that_never_comes_to_its_answer_is_given_up(nursery, aut
 
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 async def test_an_early_answer_to_an_upload_arrives(nursery, autojump_clock, down):
-    proxy = await RunningProxy.start(nursery, simple())
-    await proxy.upstream(A, behaviour=early(413, b"too much"))
+    proxy, _ = await with_backend(nursery, simple(), early(413, b"too much"))
     stream = await proxy.begin(RequestHead(b"POST", b"/", b"x", length=None), b"a" * 1000, end=False, http2=down)
     got = await read_answer(stream)
     stream.finish()
@@ -555,8 +532,7 @@ async def test_an_early_answer_ends_an_upload_that_waits_for_its_backend(nursery
 
 
 async def test_both_directions_at_once(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, gateway_to(A, http2=True))
-    await proxy.upstream(A, behaviour=echo())
+    proxy, _ = await with_backend(nursery, gateway_to(A, http2=True), echo())
     stream = await proxy.begin(RequestHead(b"POST", b"/", b"x", length=None), b"1", end=False, http2=True)
     await stream.receive_head()
     values = []
@@ -570,11 +546,9 @@ async def test_both_directions_at_once(nursery, autojump_clock):
 
 
 async def test_a_client_that_breaks_off_its_upload_breaks_off_the_backend_s(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, simple())
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, simple())
     client = await proxy.client.connection(proxy.address())
-    stream = client.open()
-    await stream.send_head(RequestHead(b"POST", b"/", b"x", length=1000), b"a" * 10, end=False)
+    await begin_request(client, RequestHead(b"POST", b"/", b"x", length=1000), b"a" * 10, end=False)
     await trio.testing.wait_all_tasks_blocked()
     client.connection.abort(ConnectionLost("bye"))
     await trio.testing.wait_all_tasks_blocked()
@@ -587,8 +561,7 @@ async def test_a_client_that_breaks_off_its_upload_breaks_off_the_backend_s(nurs
 
 @pytest.mark.parametrize("later", [False, True], ids=["at once", "later"])
 async def test_broken_chunks_are_answered_and_reach_no_backend_whole(nursery, autojump_clock, later):
-    proxy = await RunningProxy.start(nursery, simple())
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, simple())
     connection = await proxy.connect()
     head = b"POST / HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n"
     if later:
@@ -654,8 +627,7 @@ async def test_header_operations_of_cluster_and_route(nursery, autojump_clock):
         request_headers=HeaderOperations(set=(("x-who", "route"),), add=(("x-list", "r"),)),
         response_headers=HeaderOperations(add=(("x-route", "1"),)),
     )
-    proxy = await RunningProxy.start(nursery, gateway(r, endpoints={"c": [A]}))
-    backend = await proxy.upstream(A, behaviour=answer(200, b"", [(b"x-app", b"1")]))
+    proxy, backend = await with_backend(nursery, gateway(r, endpoints={"c": [A]}), answer(200, b"", [(b"x-app", b"1")]))
     got = await proxy.get()
     seen = backend.requests[0].headers
     assert (seen.get(b"x-who"), seen.get_all(b"x-list")) == (b"route", [b"c", b"r"])
@@ -663,8 +635,7 @@ async def test_header_operations_of_cluster_and_route(nursery, autojump_clock):
 
 
 async def test_rewrites(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, simple(rewrite=Rewrite(prefix="/new/", host="other")))
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, simple(rewrite=Rewrite(prefix="/new/", host="other")))
     await proxy.get("/path?q=1")
     seen = backend.requests[0]
     assert (seen.target, seen.authority) == (b"/new/path?q=1", b"other")
@@ -770,8 +741,7 @@ async def test_a_websocket_is_a_tunnel(nursery, autojump_clock):
 async def test_an_upgrade_that_is_not_allowed_is_403(nursery, autojump_clock):
     proxy = await RunningProxy.start(nursery, gateway_to(A, http={"upgrades": ()}))
     client = H1ClientConnection(await proxy.connect())
-    stream = client.open()
-    await stream.send_head(RequestHead(b"GET", b"/", b"x", Headers(), upgrade=b"websocket"), end=False)
+    stream = await begin_request(client, RequestHead(b"GET", b"/", b"x", Headers(), upgrade=b"websocket"), end=False)
     got = await stream.receive_head()
     assert got.status == 403
     stream.finish()
@@ -834,16 +804,14 @@ async def test_unusual_requests_are_answered(nursery, autojump_clock, line, stat
 
 async def test_nobody_is_asked_to_connect_for_others_unless_it_is_allowed(nursery, autojump_clock):
     everything = route(forward("c"), match=RouteMatch())
-    proxy = await RunningProxy.start(nursery, gateway(everything, endpoints={"c": [A]}))
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, gateway(everything, endpoints={"c": [A]}))
     connection = await proxy.connect(b"CONNECT example.com:443 HTTP/1.1\r\nhost: example.com:443\r\n\r\n")
     assert (await connection.receive()).split()[1] == b"403"
     assert not backend.requests
 
 
 async def test_a_grpc_server_that_is_spoken_to_in_http1_is_suspected(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, outbound(route(forward("c")), endpoints={"c": [A]}))
-    await proxy.upstream(A, behaviour=reset())
+    proxy, _ = await with_backend(nursery, outbound(route(forward("c")), endpoints={"c": [A]}), reset())
     for content_type, suspected in (b"application/grpc", True), (b"text/plain", False):
         got = await proxy.client.post(
             proxy.address("virtualOutbound"),

@@ -13,7 +13,7 @@ from meshd.protocol.snapshot.route import Mirror, Rewrite
 from meshd.proxy.http import subrequests
 from tests.support.builders.snapshots import A, B, C, cluster, forward, gateway, route
 from tests.support.fakes.backends import answer, early, hang, read_answer, reset
-from tests.support.mesh.engine import RunningProxy, active_requests
+from tests.support.mesh.engine import RunningProxy, active_requests, with_backend
 
 ALL = Percent(1_000_000)
 
@@ -50,8 +50,7 @@ async def test_a_copy_goes_where_the_request_goes(nursery, autojump_clock):
 
 
 async def test_a_missing_mirror_is_in_the_log(nursery, autojump_clock, caplog):
-    proxy = await RunningProxy.start(nursery, copying(Mirror("outbound|80||nobody.default.svc.cluster.local", ALL)))
-    await proxy.upstream(A)
+    proxy, _ = await with_backend(nursery, copying(Mirror("outbound|80||nobody.default.svc.cluster.local", ALL)))
     for _ in range(3):
         assert (await proxy.get()).status == 200
     [record] = [record for record in caplog.records if record.message == "mirrored requests are lost"]
@@ -60,8 +59,7 @@ async def test_a_missing_mirror_is_in_the_log(nursery, autojump_clock, caplog):
 
 
 async def test_several_mirrors_have_their_own_shares(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, copying(Mirror("b", Percent(500_000)), Mirror("c", Percent(100_000))))
-    await proxy.upstream(A)
+    proxy, _ = await with_backend(nursery, copying(Mirror("b", Percent(500_000)), Mirror("c", Percent(100_000))))
     b, c = await proxy.upstream(B), await proxy.upstream(C)
     for _ in range(100):
         await proxy.get()
@@ -121,8 +119,7 @@ async def test_a_copy_that_cannot_keep_up_is_given_up(nursery, autojump_clock, m
     async def deaf(stream, received):
         await trio.sleep_forever()
 
-    proxy = await RunningProxy.start(nursery, copying())
-    real = await proxy.upstream(A)
+    proxy, real = await with_backend(nursery, copying())
     await proxy.upstream(B, behaviour=deaf)
     got = await proxy.client.post(proxy.address(), "/", b"x" * 2_000_000)
     assert (got.status, got.at, len(real.requests[0].body)) == (200, 0.0, 2_000_000)
@@ -155,8 +152,7 @@ async def test_an_early_answer_ends_the_copy_and_not_the_request(nursery, autoju
 async def test_limits_drop_copies_and_nothing_else(nursery, autojump_clock, monkeypatch):
     monkeypatch.setattr(subrequests, "MAX_MIRROR_COPIES", 3)
     to = (Mirror("b", ALL), Mirror("c", ALL), Mirror("nowhere", ALL))
-    proxy = await RunningProxy.start(nursery, copying(*to, clusters=[cluster("b", max_requests=1)]))
-    await proxy.upstream(A)
+    proxy, _ = await with_backend(nursery, copying(*to, clusters=[cluster("b", max_requests=1)]))
     b, c = await proxy.upstream(B, behaviour=hang()), await proxy.upstream(C, behaviour=hang())
     for _ in range(5):
         assert (await proxy.get()).status == 200

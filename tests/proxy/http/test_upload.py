@@ -17,7 +17,7 @@ from meshd.request.exchange import TOO_LARGE
 from tests.support.builders.snapshots import A, forward, gateway, gateway_to, route
 from tests.support.fakes.backends import answer, echo
 from tests.support.fakes.telemetry import samples
-from tests.support.mesh.engine import RunningProxy
+from tests.support.mesh.engine import RunningProxy, with_backend
 
 HEAD = b"POST / HTTP/1.1\r\nHost: example.com\r\n"
 MOST = 1000
@@ -56,8 +56,7 @@ BACKEND = gateway(route(forward("a")), clusters=["a"], endpoints={"a": [A]}, fil
 @pytest.mark.parametrize("http2", [False, True])
 @pytest.mark.parametrize("trailers", [(), ((b"x-sum", b"1"),)])
 async def test_a_body_in_pieces_is_held_with_its_trailers(nursery, autojump_clock, seen, http2, trailers):
-    proxy = await RunningProxy.start(nursery, BACKEND)
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, BACKEND)
     got = await proxy.request("POST", "/", parts=[b"a", b"b", b"c"], trailers=trailers, http2=http2)
     assert (got.status, seen) == (200, [b"abc"])
     (received,) = backend.requests
@@ -67,8 +66,7 @@ async def test_a_body_in_pieces_is_held_with_its_trailers(nursery, autojump_cloc
 
 @pytest.mark.parametrize("seen", [True], indirect=True)
 async def test_another_filter_may_hold_more(nursery, autojump_clock, seen):
-    proxy = await RunningProxy.start(nursery, BACKEND)
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, BACKEND)
     parts = [b"x" * 600] * 5
     got = await proxy.request("POST", "/", parts=parts)
     assert (got.status, seen) == (200, [None, b"x" * 3000])
@@ -76,8 +74,7 @@ async def test_another_filter_may_hold_more(nursery, autojump_clock, seen):
 
 
 async def test_a_body_that_comes_too_slowly_is_408(nursery, autojump_clock, seen):
-    proxy = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=60))
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, BACKEND, limits=ProxyLimits(body_timeout=60))
     connection = await proxy.connect(HEAD + b"Content-Length: 10\r\n\r\nx")
     assert (await connection.receive()).startswith(b"HTTP/1.1 408 ")
     assert trio.current_time() == pytest.approx(60)
@@ -85,8 +82,7 @@ async def test_a_body_that_comes_too_slowly_is_408(nursery, autojump_clock, seen
 
 
 async def test_a_client_that_breaks_off_reaches_nobody(nursery, autojump_clock, seen):
-    proxy = await RunningProxy.start(nursery, BACKEND)
-    backend = await proxy.upstream(A, behaviour=answer())
+    proxy, backend = await with_backend(nursery, BACKEND, answer())
     connection = await proxy.connect(HEAD + b"Content-Length: 10\r\n\r\nx")
     await trio.sleep(1)
     connection.close()
@@ -132,8 +128,7 @@ async def test_a_call(nursery, autojump_clock, more) -> None:
 
 async def test_what_is_sent_again_counts_once(nursery, autojump_clock) -> None:
     policy = RetryPolicy(attempts=1, on=("unavailable",), base_interval=0.0)
-    proxy = await RunningProxy.start(nursery, gateway_to(A, retry=policy))
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, gateway_to(A, retry=policy))
     backend.script(answer(200, b"", [*GRPC, (b"grpc-status", b"14")]), answer(200, HELLO, GRPC))
     await proxy.client.post(proxy.address(), "/s/m", HELLO, headers=GRPC)
     assert len(backend.requests) == 2
@@ -141,8 +136,7 @@ async def test_what_is_sent_again_counts_once(nursery, autojump_clock) -> None:
 
 
 async def test_a_stream_is_counted_while_it_lasts(nursery, autojump_clock) -> None:
-    proxy = await RunningProxy.start(nursery, gateway_to(A))
-    await proxy.upstream(A, behaviour=echo(GRPC))
+    proxy, _ = await with_backend(nursery, gateway_to(A), echo(GRPC))
     stream = await proxy.begin(RequestHead(b"POST", b"/s/m", b"a", Headers.of(GRPC), length=None), end=False)
     await stream.receive_head()
     for number in range(1, 4):

@@ -24,6 +24,7 @@ from tests.support.builders.pki import DAY, HOUR, make_ca, make_crl
 from tests.support.builders.snapshots import cluster, forward, gateway, route
 from tests.support.builders.tls import FakeSecret, IdentityHolder
 from tests.support.fakes.backends import FakeUpstream, read_answer
+from tests.support.fakes.connections import begin_request
 from tests.support.mesh.engine import EPOCH, RunningProxy
 
 HOST = "api.example.com"
@@ -95,8 +96,7 @@ async def test_over_real_sockets(tmp_path) -> None:
         outside = TlsCaller(nursery, network, tmp_path)
         await outside.start(ca_certificates="ca", revocations="crl")
         client = await outside.proxy.client.connection(outside.proxy.address("0.0.0.0_0"))
-        stream = client.open()
-        await stream.send_head(RequestHead(b"GET", b"/", HOST.encode()), end=True)
+        stream = await begin_request(client, RequestHead(b"GET", b"/", HOST.encode()), end=True)
         assert (await read_answer(stream)).status == 200
         client.close()
         nursery.cancel_scope.cancel()

@@ -13,7 +13,8 @@ from meshd.protocol.snapshot.matches import Percent
 from meshd.protocol.snapshot.route import RetryPolicy
 from tests.support.builders.snapshots import A, B, cluster, endpoint, forward, gateway, gateway_to, outbound, route, tcp
 from tests.support.fakes.backends import answer, hang
-from tests.support.mesh.engine import RunningProxy
+from tests.support.fakes.connections import cut_connections
+from tests.support.mesh.engine import RunningProxy, with_backend
 
 
 def limited(*addresses: str, **limits: object):
@@ -27,8 +28,7 @@ async def together(proxy: RunningProxy, count: int) -> list:
 
 
 async def test_a_connection_is_used_again(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, limited())
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, limited())
     for _ in range(10):
         await proxy.get()
     assert backend.connections == 1
@@ -54,8 +54,7 @@ async def test_only_healthy_hosts_are_asked(nursery, autojump_clock):
 
 
 async def test_the_latest_used_is_used_first(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, limited())
-    backend = await proxy.upstream(A, behaviour=answer(delay=1.0))
+    proxy, backend = await with_backend(nursery, limited(), answer(delay=1.0))
     await together(proxy, 5)
     pool = next(iter(proxy.engine.upstreams["c"].hosts.values())).pool
     assert len(pool.idle) == 5
@@ -67,8 +66,7 @@ async def test_the_latest_used_is_used_first(nursery, autojump_clock):
 
 
 async def test_an_idle_http2_connection_is_closed_in_time(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, limited(idle_timeout=30.0, http2=True))
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, limited(idle_timeout=30.0, http2=True))
     await proxy.get()
     await trio.sleep(20)
     await proxy.get()
@@ -79,13 +77,10 @@ async def test_an_idle_http2_connection_is_closed_in_time(nursery, autojump_cloc
 
 
 async def test_http2_connections_that_the_backend_closed_are_forgotten(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, limited(http2=True, max_connections=1))
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, limited(http2=True, max_connections=1))
     for _ in range(3):
         assert (await proxy.get()).status == 200
-        for wire in proxy.network.wires:
-            if wire.server.local.port == 9080:
-                wire.cut()
+        cut_connections(proxy.network, 9080)
         await trio.testing.wait_all_tasks_blocked()
     assert backend.connections == 3
     assert proxy.engine.upstreams["c"].usage.connections == 0
@@ -93,16 +88,14 @@ async def test_http2_connections_that_the_backend_closed_are_forgotten(nursery, 
 
 @pytest.mark.parametrize("http2", [False, True])
 async def test_idle_connections_may_stay_for_ever(nursery, autojump_clock, http2):
-    proxy = await RunningProxy.start(nursery, limited(idle_timeout=0.0, http2=http2))
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, limited(idle_timeout=0.0, http2=http2))
     await proxy.get()
     await trio.sleep(3000)
     assert (backend.open, proxy.engine.upstreams["c"].usage.connections) == (1, 1)
 
 
 async def test_idle_connections_are_closed_in_time(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, limited(idle_timeout=30.0))
-    backend = await proxy.upstream(A, behaviour=answer(delay=1.0))
+    proxy, backend = await with_backend(nursery, limited(idle_timeout=30.0), answer(delay=1.0))
     await together(proxy, 3)
     await trio.sleep(20)
     await proxy.get()
@@ -115,8 +108,7 @@ async def test_idle_connections_are_closed_in_time(nursery, autojump_clock):
 
 @pytest.mark.parametrize("http2", [False, True])
 async def test_a_connection_lives_so_long_and_no_longer(nursery, autojump_clock, http2):
-    proxy = await RunningProxy.start(nursery, limited(max_connection_duration=10.0, http2=http2))
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, limited(max_connection_duration=10.0, http2=http2))
     await proxy.get()
     await trio.sleep(11)
     await proxy.get()
@@ -127,8 +119,7 @@ async def test_a_connection_lives_so_long_and_no_longer(nursery, autojump_clock,
 
 @pytest.mark.parametrize("http2", [False, True])
 async def test_so_many_requests_a_connection(nursery, autojump_clock, http2):
-    proxy = await RunningProxy.start(nursery, limited(max_requests_per_connection=2, http2=http2))
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, limited(max_requests_per_connection=2, http2=http2))
     for _ in range(6):
         assert (await proxy.get()).status == 200
     assert backend.connections == 3
@@ -137,8 +128,7 @@ async def test_so_many_requests_a_connection(nursery, autojump_clock, http2):
 
 
 async def test_so_many_requests_a_connection_at_the_same_time(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, limited(max_requests_per_connection=2, http2=True))
-    backend = await proxy.upstream(A, behaviour=answer(delay=1.0))
+    proxy, backend = await with_backend(nursery, limited(max_requests_per_connection=2, http2=True), answer(delay=1.0))
     assert {got.status for got in await together(proxy, 6)} == {200}
     assert backend.connections == 3
     await trio.testing.wait_all_tasks_blocked()
@@ -147,8 +137,7 @@ async def test_so_many_requests_a_connection_at_the_same_time(nursery, autojump_
 
 
 async def test_a_connection_that_the_backend_closed_is_not_used(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, limited())
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, limited())
     await proxy.get()
     backend.drain.begin()
     await trio.testing.wait_all_tasks_blocked()
@@ -157,8 +146,7 @@ async def test_a_connection_that_the_backend_closed_is_not_used(nursery, autojum
 
 
 async def test_http2_shares_a_connection(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, limited(http2=True))
-    backend = await proxy.upstream(A, behaviour=answer(delay=1.0))
+    proxy, backend = await with_backend(nursery, limited(http2=True), answer(delay=1.0))
     answers = await together(proxy, 50)
     assert {got.status for got in answers} == {200}
     assert backend.connections == 1
@@ -166,8 +154,7 @@ async def test_http2_shares_a_connection(nursery, autojump_clock):
 
 
 async def test_each_client_s_protocol_is_spoken_over_connections_of_its_own(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, limited(client_protocol=True, max_requests_per_connection=3))
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, limited(client_protocol=True, max_requests_per_connection=3))
     for http2 in (False, True, False, True):
         assert (await proxy.get(http2=http2)).status == 200
     assert [each.version for each in backend.requests] == ["HTTP/1.1", "HTTP/2"] * 2
@@ -181,8 +168,7 @@ async def test_each_client_s_protocol_is_spoken_over_connections_of_its_own(nurs
 
 async def test_what_is_passed_on_keeps_its_protocol(nursery, autojump_clock):
     passed_on = cluster("c", discovery=Discovery.ORIGINAL_DESTINATION)
-    proxy = await RunningProxy.start(nursery, outbound(route(forward("c")), clusters=[passed_on]))
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, outbound(route(forward("c")), clusters=[passed_on]))
     for http2 in (False, True):
         answer = await proxy.client.get(proxy.address("virtualOutbound"), "/", host=A, http2=http2)
         assert answer.status == 200
@@ -190,8 +176,7 @@ async def test_what_is_passed_on_keeps_its_protocol(nursery, autojump_clock):
 
 
 async def test_a_limit_of_connections_makes_a_line(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, limited(max_connections=1))
-    backend = await proxy.upstream(A, behaviour=answer(delay=1.0))
+    proxy, backend = await with_backend(nursery, limited(max_connections=1), answer(delay=1.0))
     start = trio.current_time()
     answers = await together(proxy, 5)
     assert [got.status for got in answers] == [200] * 5
@@ -200,8 +185,7 @@ async def test_a_limit_of_connections_makes_a_line(nursery, autojump_clock):
 
 
 async def test_a_full_line_is_an_overflow(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, limited(max_connections=1, max_pending_requests=1))
-    await proxy.upstream(A, behaviour=answer(delay=1.0))
+    proxy, _ = await with_backend(nursery, limited(max_connections=1, max_pending_requests=1), answer(delay=1.0))
     await proxy.get()
     answers = await together(proxy, 5)
     assert sorted(got.status for got in answers) == [200, 200, 503, 503, 503]
@@ -213,16 +197,14 @@ async def test_a_full_line_is_an_overflow(nursery, autojump_clock):
 
 @pytest.mark.parametrize("http2", [False, True])
 async def test_a_limit_of_requests(nursery, autojump_clock, http2):
-    proxy = await RunningProxy.start(nursery, limited(max_requests=2, http2=http2))
-    await proxy.upstream(A, behaviour=answer(delay=1.0))
+    proxy, _ = await with_backend(nursery, limited(max_requests=2, http2=http2), answer(delay=1.0))
     answers = await together(proxy, 5)
     assert sorted(got.status for got in answers) == [200, 200, 503, 503, 503]
     assert (await proxy.get()).status == 200
 
 
 async def test_who_waits_for_a_connection_is_not_among_the_requests_that_are_limited(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, limited(max_requests=2, max_connections=1))
-    await proxy.upstream(A, behaviour=answer(delay=1.0))
+    proxy, _ = await with_backend(nursery, limited(max_requests=2, max_connections=1), answer(delay=1.0))
     assert [got.status for got in await together(proxy, 5)] == [200] * 5
 
 
@@ -238,8 +220,7 @@ async def test_at_the_limit_an_idle_connection_elsewhere_makes_room(nursery, aut
 
 
 async def test_a_host_that_left_ends_what_it_has_begun_and_gets_no_more(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, limited(A, max_connections=1))
-    backend = await proxy.upstream(A, behaviour=answer(delay=1.0))
+    proxy, backend = await with_backend(nursery, limited(A, max_connections=1), answer(delay=1.0))
     other = await proxy.upstream(B)
     async with trio.open_nursery() as asking:
         for _ in range(3):
@@ -265,8 +246,7 @@ async def test_those_in_line_fail_together_when_nobody_listens(nursery, autojump
 
 
 async def test_nothing_is_left_of_aborted_requests(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, gateway_to(A, timeout=1.0, max_connections=3))
-    backend = await proxy.upstream(A, behaviour=hang())
+    proxy, backend = await with_backend(nursery, gateway_to(A, timeout=1.0, max_connections=3), hang())
     answers = await together(proxy, 10)
     assert {got.status for got in answers} == {504}
     await trio.testing.wait_all_tasks_blocked()
@@ -277,23 +257,19 @@ async def test_nothing_is_left_of_aborted_requests(nursery, autojump_clock):
 
 
 async def test_an_http2_connection_that_breaks_under_several_requests_is_counted_once(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, limited(http2=True))
-    await proxy.upstream(A, behaviour=hang())
+    proxy, _ = await with_backend(nursery, limited(http2=True), hang())
     async with trio.open_nursery() as asking:
         for _ in range(3):
             asking.start_soon(proxy.client.post, proxy.address(), "/", b"")
         await trio.testing.wait_all_tasks_blocked()
-        for wire in proxy.network.wires:
-            if wire.server.local.port == 9080:
-                wire.cut()
+        cut_connections(proxy.network, 9080)
     usage = proxy.engine.upstreams["c"].usage
     assert (usage.connections, usage.active) == (0, 0)
     assert next(iter(proxy.engine.upstreams["c"].hosts.values())).pool.open == 0
 
 
 async def test_what_may_be_asked_twice_survives_an_http2_connection_that_breaks(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, limited(http2=True))
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, limited(http2=True))
     await proxy.get()
     backend.script(hang(), hang())
     got = []
@@ -305,37 +281,29 @@ async def test_what_may_be_asked_twice_survives_an_http2_connection_that_breaks(
         for method in ("GET", "POST"):
             asking.start_soon(ask, method)
         await trio.testing.wait_all_tasks_blocked()
-        for wire in proxy.network.wires:
-            if wire.server.local.port == 9080:
-                wire.cut()
+        cut_connections(proxy.network, 9080)
     assert sorted(got) == [("GET", 200), ("POST", 503)]
 
 
 async def test_a_connection_carries_so_many_streams_at_once(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, limited(http2=True, max_concurrent_streams=2))
-    backend = await proxy.upstream(A, behaviour=answer(delay=1.0))
+    proxy, backend = await with_backend(nursery, limited(http2=True, max_concurrent_streams=2), answer(delay=1.0))
     answers = await together(proxy, 5)
     assert ({got.status for got in answers}, backend.connections) == ({200}, 3)
     assert answers[-1].at - answers[0].at < 0.1
 
 
 async def test_a_server_that_answers_no_ping_has_vanished(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, limited(http2=True, pings=(10.0, 2.0)))
-    backend = await proxy.upstream(A, behaviour=answer(delay=100.0))
+    proxy, backend = await with_backend(nursery, limited(http2=True, pings=(10.0, 2.0)), answer(delay=100.0))
     got = await proxy.get()
     assert (got.status, backend.connections) == (200, 1)  # a server that answers is left in peace
     began = trio.current_time()
     async with trio.open_nursery() as asking:
-
-        async def ask() -> None:
-            nonlocal got
-            got = await proxy.get()
-
-        asking.start_soon(ask)
+        answers = proxy.get_soon(asking)
         await trio.testing.wait_all_tasks_blocked()
         for wire in proxy.network.wires:
             if wire.server.local.port == 9080:
                 wire.stall()
+    (got,) = answers
     assert (got.status, (got.headers.get(b"x-meshd-reason") or b"")[:2]) == (503, b"UC")
     assert got.at - began <= 12.0
 

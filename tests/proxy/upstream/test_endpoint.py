@@ -14,7 +14,7 @@ from meshd.proxy.http.replies import ClientGone
 from meshd.proxy.upstream.endpoint import Host, NoResponse, Outcomes, no_response_reason
 from tests.support.builders.snapshots import A, gateway_to, tcp
 from tests.support.fakes.backends import GRPC, Behaviour, answer, hang, pieces, reset
-from tests.support.mesh.engine import RunningProxy
+from tests.support.mesh.engine import RunningProxy, with_backend
 
 
 def counted(proxy: RunningProxy) -> list[tuple[int, int, int]]:
@@ -60,8 +60,7 @@ def test_a_grpc_status_counts_as_the_http_status_it_stands_for() -> None:
 )
 @pytest.mark.parametrize("http2", [False, True])
 async def test_each_try_is_told_once(nursery, autojump_clock, behaviour: Behaviour, expected, http2: bool) -> None:
-    proxy = await RunningProxy.start(nursery, gateway_to(A, timeout=1.0, http2=http2))
-    await proxy.upstream(A, behaviour=behaviour)
+    proxy, _ = await with_backend(nursery, gateway_to(A, timeout=1.0, http2=http2), behaviour)
     with contextlib.suppress(ConnectionLost):
         await proxy.get()
     assert counted(proxy) == [expected]
@@ -69,8 +68,7 @@ async def test_each_try_is_told_once(nursery, autojump_clock, behaviour: Behavio
 
 async def test_tries_are_told_one_by_one(nursery, autojump_clock) -> None:
     retry = RetryPolicy(attempts=3, on=("5xx",), per_try_timeout=1.0)
-    proxy = await RunningProxy.start(nursery, gateway_to(A, retry=retry))
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, gateway_to(A, retry=retry))
     backend.script(answer(503), hang(), reset())
     assert (await proxy.get()).status == 200
     assert counted(proxy) == [(1, 3, 1)]
@@ -83,8 +81,7 @@ async def test_a_host_that_cannot_be_reached_has_failed_each_that_waited(nursery
 
 
 async def test_a_client_that_leaves_is_not_the_hosts_failure(nursery, autojump_clock) -> None:
-    proxy = await RunningProxy.start(nursery, gateway_to(A, timeout=9.0))
-    await proxy.upstream(A, behaviour=hang())
+    proxy, _ = await with_backend(nursery, gateway_to(A, timeout=9.0), hang())
     connection = await proxy.connect(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n")
     await trio.testing.wait_all_tasks_blocked()
     connection.close()
@@ -110,8 +107,7 @@ async def test_a_client_that_leaves_is_not_the_hosts_failure(nursery, autojump_c
 async def test_a_call_is_told_when_its_status_is_known(
     nursery, autojump_clock, behaviour: Behaviour, expected: tuple[int, int, int]
 ) -> None:
-    proxy = await RunningProxy.start(nursery, gateway_to(A, timeout=5.0, http2=True))
-    await proxy.upstream(A, behaviour=behaviour)
+    proxy, _ = await with_backend(nursery, gateway_to(A, timeout=5.0, http2=True), behaviour)
     with contextlib.suppress(ConnectionLost, UpstreamError):
         await proxy.client.post(proxy.address(), "/s/m", b"x", headers=[GRPC], http2=True)
     assert counted(proxy) == [expected]

@@ -342,6 +342,7 @@ class AcmeSetup:
     authority: FakeAuthority
     upstream: FakeUpstream
     behave: Behaviour
+    nursery: trio.Nursery
     published: list[Any] = attrs.Factory(list)
 
     def certificates(
@@ -361,6 +362,12 @@ class AcmeSetup:
         made.publish = publish
         self.authority.check = lambda wanted: _look(made, wanted)
         made.want([HOST])
+        return made
+
+    def start(self, **settings: Any) -> AutomaticCertificates:
+        """``certificates`` that run in the background."""
+        made = self.certificates(**settings)
+        self.nursery.start_soon(made.run)
         return made
 
     def now(self) -> float:
@@ -394,7 +401,7 @@ async def setup(nursery: trio.Nursery, tmp_path: Path) -> AcmeSetup:
 
     upstream = FakeUpstream(behaviour=behave)
     await nursery.start(upstream.run, network, Address("10.0.0.1", 80))
-    return AcmeSetup(context, tmp_path / "state", authority, upstream, behave)
+    return AcmeSetup(context, tmp_path / "state", authority, upstream, behave, nursery)
 
 
 async def until(condition: Callable[[], object], most: float = 60.0) -> None:

@@ -13,7 +13,8 @@ from meshd.certs.tls.contexts import TlsSettings, mesh_context
 from meshd.errors import ConnectionLost
 from meshd.net.abc import Connection, Network
 from meshd.net.address import Address
-from meshd.net.http.abc import ClientStream, ServerStream
+from meshd.net.http.abc import ClientConnection, ClientStream, ServerStream
+from meshd.net.http.headers import RequestHead
 from meshd.net.memory import MemoryNetwork
 from meshd.net.network import SocketNetwork
 from meshd.net.poller import EdgePoller, LevelPoller
@@ -163,3 +164,16 @@ class FakeNameService:
 
     async def lifetime(self, host: str) -> float:
         return self.ttl
+
+
+def cut_connections(network: MemoryNetwork, port: int) -> None:
+    """Reset all connections to this port."""
+    for wire in network.wires:
+        if wire.server.local.port == port:
+            wire.cut()
+
+
+async def begin_request(client: ClientConnection, head: RequestHead, body: bytes = b"", *, end: bool) -> ClientStream:
+    stream = client.open()
+    await stream.send_head(head, body, end=end)
+    return stream

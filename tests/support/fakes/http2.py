@@ -137,6 +137,20 @@ class Peer:
         await self.flush()
         return stream_id
 
+    async def complete_request(self, fields: Sequence[tuple[bytes, bytes]] = REQUEST) -> int:
+        """Send a request without a body, and wait for the end of its response."""
+        stream_id = await self.request(fields)
+        await self.wait_for(h2.events.StreamEnded, stream_id)
+        return stream_id
+
+    async def send(self, stream_id: int, data: bytes, *, end_stream: bool = False) -> None:
+        self.h2.send_data(stream_id, data, end_stream=end_stream)
+        await self.flush()
+
+    async def reset(self, stream_id: int, code: int = 0) -> None:
+        self.h2.reset_stream(stream_id, code)
+        await self.flush()
+
     def data(self, stream_id: int) -> bytes:
         return b"".join(
             bytes(event.data)

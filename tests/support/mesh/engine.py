@@ -23,6 +23,7 @@ from meshd.proxy.engine import Engine
 from meshd.proxy.limits import Memory, ProxyLimits
 from meshd.telemetry.logs.writer import LogWriter
 from meshd.telemetry.metrics.prometheus import Registry
+from tests.support.builders.snapshots import A
 from tests.support.fakes.backends import Answer, Behaviour, FakeClient, FakeUpstream, RawUpstream
 from tests.support.fakes.connections import receive_until_closed
 
@@ -213,3 +214,11 @@ async def send_raw(proxy: RunningProxy, data: bytes, *, end: bool = False, secon
     if end:
         await connection.send_eof()
     return await receive_until_closed(connection, seconds)
+
+
+async def with_backend(
+    nursery: trio.Nursery, snapshot: Snapshot, behaviour: Behaviour | None = None, **deps: object
+) -> tuple[RunningProxy, FakeUpstream]:
+    """A proxy, and a backend at the address ``A``."""
+    proxy = await RunningProxy.start(nursery, snapshot, **deps)
+    return proxy, await proxy.upstream(A, behaviour=behaviour)

@@ -160,6 +160,7 @@ class SidecarPair:
             bindings=Bindings(names=(("virtualInbound", Binding(Address("", 15006))),)),
         )
         self.app = await self.server_side.upstream(APP, "app")
+        return self
 
     async def call(self, **more: object):
         return await self.client_side.client.get(self.client_side.address("virtualOutbound"), "/x", **more)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import attrs
+import pytest
 
 from meshd.errors import ResponseFlag
 from meshd.protocol.messages.graph import CLIENT, HELD, LOST, SERVER, TrafficRow
@@ -45,8 +46,12 @@ class MetricsReporter:
         return {seen for seen, _ in found}
 
 
-def test_a_caller_tells_whom_it_called_and_how_that_went() -> None:
-    reporter = MetricsReporter()
+@pytest.fixture
+def reporter():
+    return MetricsReporter()
+
+
+def test_a_caller_tells_whom_it_called_and_how_that_went(reporter) -> None:
     for status in (200, 200, 503):
         reporter.count(
             Direction.OUTBOUND, upstream_peer=REVIEWS_PEER, upstream_mtls=True, status=status, bytes_received=8
@@ -60,8 +65,7 @@ def test_a_caller_tells_whom_it_called_and_how_that_went() -> None:
     assert (seen.requests, seen.errors, seen.times) == (1, 0, (3_600_000.0 * 2,))
 
 
-def test_what_could_not_be_told_is_told_later() -> None:
-    reporter = MetricsReporter()
+def test_what_could_not_be_told_is_told_later(reporter) -> None:
     reporter.count(Direction.OUTBOUND, upstream_peer=REVIEWS_PEER)
     assert len(reporter.collect()) == 1
     reporter.count(Direction.OUTBOUND, upstream_peer=REVIEWS_PEER)
@@ -69,8 +73,7 @@ def test_what_could_not_be_told_is_told_later() -> None:
     assert seen.requests == 2
 
 
-def test_a_server_tells_who_called() -> None:
-    reporter = MetricsReporter()
+def test_a_server_tells_who_called(reporter) -> None:
     inbound = {"cluster": "inbound|9080||"}
     reporter.count(Direction.INBOUND, **inbound)
     connection = attrs.evolve(
@@ -93,8 +96,7 @@ def test_a_server_tells_who_called() -> None:
     }
 
 
-def test_what_went_nowhere_or_was_delayed_is_told_apart() -> None:
-    reporter = MetricsReporter()
+def test_what_went_nowhere_or_was_delayed_is_told_apart(reporter) -> None:
     reporter.count(Direction.OUTBOUND, ResponseFlag.NO_HEALTHY_UPSTREAM, status=503)
     reporter.count(Direction.OUTBOUND, ResponseFlag.DELAY_INJECTED, ResponseFlag.FAULT_INJECTED, status=500)
     reporter.count(Direction.OUTBOUND, ResponseFlag.DELAY_INJECTED, upstream_peer=REVIEWS_PEER)
@@ -103,16 +105,14 @@ def test_what_went_nowhere_or_was_delayed_is_told_apart() -> None:
     assert found == {(LOST, "", SERVICE): (2, 2), (HELD, "reviews-v2", SERVICE): (1, 0), (LOST, "", ""): (1, 0)}
 
 
-def test_grpc_fails_by_its_own_status() -> None:
-    reporter = MetricsReporter()
+def test_grpc_fails_by_its_own_status(reporter) -> None:
     for status in (0, 5, 14):
         reporter.count(Direction.OUTBOUND, upstream_peer=REVIEWS_PEER, grpc=True, grpc_status=status)
     (seen,) = reporter.tell()
     assert (seen.protocol, seen.requests, seen.errors) == ("grpc", 3, 1)
 
 
-def test_refusals_are_no_errors() -> None:
-    reporter = MetricsReporter()
+def test_refusals_are_no_errors(reporter) -> None:
     for status in (200, 401, 403, 404, 429, 500):
         reporter.count(Direction.INBOUND, status=status)
     for status in (0, 5, 7, 8, 13, 16):
@@ -123,8 +123,7 @@ def test_refusals_are_no_errors() -> None:
     }
 
 
-def test_bytes_of_open_connections_are_told() -> None:
-    reporter = MetricsReporter()
+def test_bytes_of_open_connections_are_told(reporter) -> None:
     made: Exchange = reviews_exchange(Direction.OUTBOUND, upstream_peer=REVIEWS_PEER, upstream_mtls=True)
     series = reporter.tcp.series(made)
     series.opened.inc()
@@ -151,8 +150,7 @@ def test_metrics_with_other_labels_tell_what_they_know() -> None:
     assert (seen.workload, seen.requests, seen.bytes, seen.times) == ("reviews-v2", 1, 42, (1000.0,))
 
 
-def test_many_series_are_looked_at_in_slices() -> None:
-    reporter = MetricsReporter()
+def test_many_series_are_looked_at_in_slices(reporter) -> None:
     for number in range(2 * SERIES_PER_STEP + 1):
         reporter.count(
             Direction.OUTBOUND,

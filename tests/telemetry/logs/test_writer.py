@@ -16,8 +16,12 @@ from meshd.telemetry.logs.writer import MAX_FILES, MAX_PENDING_LINES, RENDER_BAT
 from tests.support.fakes.telemetry import FakeSink
 
 
-async def test_lines_wait_a_second_at_most(autojump_clock: object, nursery: trio.Nursery) -> None:
-    sink = FakeSink()
+@pytest.fixture
+async def sink():
+    return FakeSink()
+
+
+async def test_lines_wait_a_second_at_most(autojump_clock: object, nursery: trio.Nursery, sink) -> None:
     writer = LogWriter(sink)
     nursery.start_soon(writer.run)
     start = trio.current_time()
@@ -32,8 +36,7 @@ async def test_lines_wait_a_second_at_most(autojump_clock: object, nursery: trio
     nursery.cancel_scope.cancel()
 
 
-async def test_a_full_buffer_is_written_at_once(autojump_clock, nursery, monkeypatch) -> None:
-    sink = FakeSink()
+async def test_a_full_buffer_is_written_at_once(autojump_clock, nursery, monkeypatch, sink) -> None:
     monkeypatch.setattr("meshd.telemetry.logs.writer.FLUSH_BYTES", 10)
     writer = LogWriter(sink)
     nursery.start_soon(writer.run)
@@ -45,8 +48,7 @@ async def test_a_full_buffer_is_written_at_once(autojump_clock, nursery, monkeyp
     nursery.cancel_scope.cancel()
 
 
-async def test_a_sink_that_blocks_costs_lines_and_nothing_else(autojump_clock, nursery, monkeypatch) -> None:
-    sink = FakeSink()
+async def test_a_sink_that_blocks_costs_lines_and_nothing_else(autojump_clock, nursery, monkeypatch, sink) -> None:
     sink.gate = trio.Event()
     monkeypatch.setattr("meshd.telemetry.logs.writer.BUFFER_LIMIT", 50)
     writer = LogWriter(sink)
@@ -63,9 +65,8 @@ async def test_a_sink_that_blocks_costs_lines_and_nothing_else(autojump_clock, n
 
 
 async def test_a_full_disk_is_said_once_and_lived_with(
-    autojump_clock: object, nursery: trio.Nursery, caplog: pytest.LogCaptureFixture
+    autojump_clock: object, nursery: trio.Nursery, caplog: pytest.LogCaptureFixture, sink
 ) -> None:
-    sink = FakeSink()
     sink.errors = [OSError(errno.ENOSPC, "No space left on device") for _ in range(2)]
     writer = LogWriter(sink)
     nursery.start_soon(writer.run)
@@ -77,8 +78,7 @@ async def test_a_full_disk_is_said_once_and_lived_with(
     nursery.cancel_scope.cancel()
 
 
-async def test_the_last_flush_takes_what_is_left() -> None:
-    sink = FakeSink()
+async def test_the_last_flush_takes_what_is_left(sink) -> None:
     writer = LogWriter(sink)
     writer.append(b"x\n")
     await writer.flush()
@@ -194,8 +194,7 @@ async def test_a_terminal_gets_its_lines_too(monkeypatch: pytest.MonkeyPatch) ->
     os.close(terminal)
 
 
-async def test_lines_to_be_rendered_later_are_rendered_in_batches_and_in_order(autojump_clock: object) -> None:
-    sink = FakeSink()
+async def test_lines_to_be_rendered_later_are_rendered_in_batches_and_in_order(autojump_clock: object, sink) -> None:
     writer = LogWriter(sink)
     rendered: list[int] = []
 
@@ -223,9 +222,8 @@ async def test_lines_to_be_rendered_later_are_rendered_in_batches_and_in_order(a
 
 
 async def test_a_line_that_cannot_be_rendered_costs_only_itself(
-    autojump_clock: object, nursery: trio.Nursery, caplog: pytest.LogCaptureFixture
+    autojump_clock: object, nursery: trio.Nursery, caplog: pytest.LogCaptureFixture, sink
 ) -> None:
-    sink = FakeSink()
     writer = LogWriter(sink)
     nursery.start_soon(writer.run)
     await trio.testing.wait_all_tasks_blocked()
@@ -255,8 +253,7 @@ def test_lines_do_not_pile_up_when_nobody_finds_the_time() -> None:
     assert rendered == list(range(MAX_PENDING_LINES))
 
 
-async def test_one_line_to_be_rendered_later_does_not_wait_for_ever(autojump_clock: object) -> None:
-    sink = FakeSink()
+async def test_one_line_to_be_rendered_later_does_not_wait_for_ever(autojump_clock: object, sink) -> None:
     writer = LogWriter(sink)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(writer.run)

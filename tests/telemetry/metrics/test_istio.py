@@ -20,8 +20,12 @@ from tests.support.builders.exchanges import PAGE_PEER, REVIEWS_CLUSTER, REVIEWS
 from tests.support.fakes.telemetry import samples
 
 
-def test_a_client_reports_the_source() -> None:
-    registry = Registry()
+@pytest.fixture
+def registry():
+    return Registry()
+
+
+def test_a_client_reports_the_source(registry) -> None:
     metrics = RequestMetrics(registry, Telemetry(node=PAGE_PEER), [REVIEWS_CLUSTER])
     for _ in range(3):
         tell(
@@ -65,8 +69,7 @@ def test_a_client_reports_the_source() -> None:
     assert sent == 126
 
 
-def test_a_server_reports_the_destination() -> None:
-    registry = Registry()
+def test_a_server_reports_the_destination(registry) -> None:
     metrics = RequestMetrics(registry, Telemetry(node=REVIEWS_PEER), [REVIEWS_CLUSTER])
     address = Address("127.0.0.1", 1)
     secure = ConnectionInfo(
@@ -83,8 +86,7 @@ def test_a_server_reports_the_destination() -> None:
     assert rows["403"]["source_workload"] == rows["403"]["source_principal"] == "unknown"
 
 
-def test_a_server_says_by_which_service_it_was_called() -> None:
-    registry = Registry()
+def test_a_server_says_by_which_service_it_was_called(registry) -> None:
     served = ServedPort(
         "inbound|9080||", REVIEWS_CLUSTER.service, REVIEWS_CLUSTER.service_name, REVIEWS_CLUSTER.service_namespace
     )
@@ -102,9 +104,8 @@ def test_a_server_says_by_which_service_it_was_called() -> None:
     assert names == {"200": ("reviews.default.svc.cluster.local", "reviews"), "201": ("unknown", "reviews")}
 
 
-def test_what_is_answered_on_its_way_counts_for_the_service_that_was_meant() -> None:
+def test_what_is_answered_on_its_way_counts_for_the_service_that_was_meant(registry) -> None:
     """Boards ask by service: a refusal that had none would be missing among its errors."""
-    registry = Registry()
     metrics = RequestMetrics(registry, Telemetry(node=PAGE_PEER), [REVIEWS_CLUSTER])
     for answer in (Forward((WeightedCluster(REVIEWS_CLUSTER.name),)), DirectResponse(503)):
         refused = reviews_exchange(Direction.OUTBOUND, cluster="", status=503, route=Route("", RouteMatch(), answer))
@@ -114,9 +115,8 @@ def test_what_is_answered_on_its_way_counts_for_the_service_that_was_meant() -> 
     assert services == ["reviews.default.svc.cluster.local", "unknown"]
 
 
-def test_blocked_requests_have_the_service_name_that_istio_gives_them() -> None:
+def test_blocked_requests_have_the_service_name_that_istio_gives_them(registry) -> None:
     """Source: istio/proxy, ``istio_stats.cc``: the route ``block_all``."""
-    registry = Registry()
     metrics = RequestMetrics(registry, Telemetry(node=PAGE_PEER), [REVIEWS_CLUSTER, Cluster("BlackHoleCluster")])
     for virtual_host in ("block_all", "reviews"):
         blocked = reviews_exchange(Direction.OUTBOUND, cluster="", status=502, virtual_host=virtual_host)
@@ -125,8 +125,7 @@ def test_blocked_requests_have_the_service_name_that_istio_gives_them() -> None:
     assert names == ["BlackHoleCluster", "unknown"]
 
 
-def test_what_distinguishes_requests_makes_series() -> None:
-    registry = Registry()
+def test_what_distinguishes_requests_makes_series(registry) -> None:
     metrics = RequestMetrics(registry, Telemetry(node=PAGE_PEER), [REVIEWS_CLUSTER])
     tell(
         Reader(metrics.read),
@@ -141,16 +140,14 @@ def test_what_distinguishes_requests_makes_series() -> None:
     ]
 
 
-def test_metrics_can_be_switched_off() -> None:
-    registry = Registry()
+def test_metrics_can_be_switched_off(registry) -> None:
     context = ObserverContext(Telemetry(metrics=False), (), registry, None, lambda: 0.0)
     assert count_requests(context) is None
     TcpMetrics(registry, context.telemetry, ()).series(reviews_exchange(Direction.OUTBOUND)).opened.inc()
     assert b"istio_" not in b"".join(registry.render())
 
 
-def test_messages_heed_telemetries() -> None:
-    registry = Registry()
+def test_messages_heed_telemetries(registry) -> None:
     off = Measures(changes=(MetricChange("istio_request_messages_total", disabled=True),))
     metrics = MessageMetrics(registry, Telemetry(node=PAGE_PEER, measures=BothMeasures(client=off)), [REVIEWS_CLUSTER])
     for direction in (Direction.OUTBOUND, Direction.INBOUND):
@@ -163,8 +160,7 @@ def test_messages_heed_telemetries() -> None:
     assert found == {"request": ["destination"], "response": ["source", "destination"]}
 
 
-def test_connections_have_their_own() -> None:
-    registry = Registry()
+def test_connections_have_their_own(registry) -> None:
     series = TcpMetrics(registry, Telemetry(node=PAGE_PEER), [REVIEWS_CLUSTER]).series(
         reviews_exchange(Direction.OUTBOUND)
     )

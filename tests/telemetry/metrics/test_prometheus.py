@@ -18,16 +18,19 @@ def samples(registry: Registry) -> dict[tuple[str, tuple[tuple[str, str], ...]],
     return {(s.name, tuple(sorted(s.labels.items()))): s.value for family in families for s in family.samples}
 
 
-def test_a_counter_is_read_back() -> None:
-    registry = Registry()
+@pytest.fixture
+def registry():
+    return Registry()
+
+
+def test_a_counter_is_read_back(registry) -> None:
     family = registry.counter("requests_total", "Requests.", ("code",))
     family.labels("200").inc()
     family.labels("200").inc(2)
     assert samples(registry)["requests_total", (("code", "200"),)] == 3
 
 
-def test_a_gauge_follows_its_source() -> None:
-    registry = Registry()
+def test_a_gauge_follows_its_source(registry) -> None:
     values = [7.5]
     registry.gauge("level", "Level.").labels().follow(lambda: values[0])
     assert samples(registry)["level", ()] == 7.5
@@ -35,8 +38,7 @@ def test_a_gauge_follows_its_source() -> None:
     assert samples(registry)["level", ()] == float("inf")
 
 
-def test_a_histogram_counts_cumulatively() -> None:
-    registry = Registry()
+def test_a_histogram_counts_cumulatively(registry) -> None:
     child = registry.histogram("took", "Took.", ("a",), buckets=(1, 2.5, 10)).labels("x")
     for value in (0.5, 1, 2, 11):
         child.observe(value)
@@ -104,8 +106,7 @@ def test_what_boards_divide_by_stays_true_beyond_the_limit() -> None:
     }
 
 
-def test_the_page_comes_in_slices() -> None:
-    registry = Registry()
+def test_the_page_comes_in_slices(registry) -> None:
     family = registry.counter("c_total", "C.", ("n",))
     for n in range(SLICE_LINES * 3):
         family.labels(str(n)).inc()
@@ -114,8 +115,7 @@ def test_the_page_comes_in_slices() -> None:
     assert max(piece.count(b"\n") for piece in slices) <= SLICE_LINES + 1
 
 
-def test_series_may_come_while_the_page_is_made() -> None:
-    registry = Registry()
+def test_series_may_come_while_the_page_is_made(registry) -> None:
     family = registry.counter("c_total", "C.", ("n",))
     for n in range(SLICE_LINES * 2):
         family.labels(str(n)).inc()
@@ -125,9 +125,8 @@ def test_series_may_come_while_the_page_is_made() -> None:
     assert list(rendering)
 
 
-def test_a_histograms_lines_agree_though_it_moves_meanwhile() -> None:
+def test_a_histograms_lines_agree_though_it_moves_meanwhile(registry) -> None:
     """Observations come between any two slices; whoever reads the page sees each histogram at one moment."""
-    registry = Registry()
     family = registry.histogram("h", "H.", ("n",))
     children = [family.labels(str(n)) for n in range(50)]
     page = b""
@@ -141,8 +140,7 @@ def test_a_histograms_lines_agree_though_it_moves_meanwhile() -> None:
         assert len(set(values.values())) == 1, "last bucket, sum and count are the same number"
 
 
-def test_a_family_may_be_cleared_while_the_page_is_made() -> None:
-    registry = Registry()
+def test_a_family_may_be_cleared_while_the_page_is_made(registry) -> None:
     family = registry.counter("c_total", "C.", ("n",))
     for n in range(SLICE_LINES * 2):
         family.labels(str(n)).inc()
@@ -152,8 +150,7 @@ def test_a_family_may_be_cleared_while_the_page_is_made() -> None:
     assert b"".join(rendering).count(b"\n") < SLICE_LINES
 
 
-def test_misuse_is_refused() -> None:
-    registry = Registry()
+def test_misuse_is_refused(registry) -> None:
     family = registry.counter("c_total", "C.", ("n",))
     with pytest.raises(ValueError, match="labels"):
         family.labels("a", "b")
@@ -164,8 +161,7 @@ def test_misuse_is_refused() -> None:
         registry.histogram("h", "H.", buckets=(2, 1))
 
 
-def test_labels_of_a_hostile_peer_do_not_break_the_page() -> None:
-    registry = Registry()
+def test_labels_of_a_hostile_peer_do_not_break_the_page(registry) -> None:
     registry.counter("c", "C.", ("peer",)).labels('a\ud800"\n').inc()
     assert b'c{peer="a?\\"\\n"} 1\n' in b"".join(registry.render())
 
@@ -188,8 +184,7 @@ def istio_samples(registry: Registry) -> list[str]:
     return [line for line in b"".join(registry.render()).decode().splitlines() if line.startswith("istio_")]
 
 
-def test_another_shape_takes_the_place_of_the_last() -> None:
-    registry = Registry()
+def test_another_shape_takes_the_place_of_the_last(registry) -> None:
     first = registry.define("counter", "istio_x", "X.", ("a",))
     first.labels("1")
     assert registry.define("counter", "istio_x", "X.", ("a",)) is first
@@ -200,8 +195,7 @@ def test_another_shape_takes_the_place_of_the_last() -> None:
     assert istio_samples(registry) == []
 
 
-def test_the_programs_own_names_are_not_to_be_had() -> None:
-    registry = Registry()
+def test_the_programs_own_names_are_not_to_be_had(registry) -> None:
     registry.counter("istio_requests_total", "Requests.", ("a",)).labels("1").inc()
     with pytest.raises(ValueError, match="one of meshd's own metrics"):
         registry.define("counter", "istio_requests_total", "X.", ("a",))

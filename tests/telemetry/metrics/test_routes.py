@@ -9,7 +9,7 @@ import attrs
 from meshd.protocol.snapshot.route import RetryPolicy
 from tests.support.builders.snapshots import A, forward, gateway, route
 from tests.support.fakes.backends import answer, hang
-from tests.support.mesh.engine import RunningProxy
+from tests.support.mesh.engine import RunningProxy, with_backend
 
 
 def numbers(proxy: RunningProxy) -> dict[str, float]:
@@ -25,8 +25,7 @@ def numbers(proxy: RunningProxy) -> dict[str, float]:
 async def test_a_route_that_asks_is_counted_by_itself(nursery, autojump_clock):
     retry = RetryPolicy(attempts=1, on=("5xx",))
     critical = attrs.evolve(route(forward("a", retry=retry, timeout=2.0), "/pay"), stat_prefix="pay")
-    proxy = await RunningProxy.start(nursery, gateway(critical, route(forward("a")), endpoints={"a": [A]}))
-    backend = await proxy.upstream(A)
+    proxy, backend = await with_backend(nursery, gateway(critical, route(forward("a")), endpoints={"a": [A]}))
     backend.script(answer(503), answer(delay=0.5), answer(404), hang())
     assert [(await proxy.get("/pay")).status for _ in range(3)] == [200, 404, 504]
     await proxy.get("/other")

@@ -34,7 +34,7 @@ from meshd.telemetry.recorder.observer import MAX_FIELD_SIZE, MAX_TEXT_SIZE, REC
 from tests.support.builders.exchanges import finished, opaque, refused, tell
 from tests.support.builders.snapshots import A, B, cluster, forward, gateway, route
 from tests.support.fakes.backends import answer
-from tests.support.mesh.engine import EPOCH, RunningProxy
+from tests.support.mesh.engine import EPOCH, RunningProxy, with_backend
 
 
 def remembering(most: int, wall_clock: Callable[[], float] = lambda: EPOCH) -> Recorder:
@@ -285,8 +285,7 @@ async def test_a_proxy_tells_of_a_retry_and_its_admin_page_shows_it(
         endpoints={"c": [A, B]},
         version="v7",
     )
-    proxy = await RunningProxy.start(nursery, snapshot)
-    await proxy.upstream(A, behaviour=answer(503))
+    proxy, _ = await with_backend(nursery, snapshot, answer(503))
     await proxy.upstream(B, behaviour=answer(503))
     assert (await proxy.get("/reviews/0")).status == 503
     admin = Admin(proxy.engine, None, lambda: EPOCH + trio.current_time(), lambda: None, lambda _: None, lambda: "")

@@ -18,7 +18,7 @@ from meshd.net.http.limits import HttpLimits
 from meshd.net.memory import memory_pair
 from tests.net.http.heads import BAD_RESPONSES
 from tests.net.http.servers import receive_response
-from tests.support.fakes.connections import receive_body
+from tests.support.fakes.connections import begin_request, receive_body
 
 GET = RequestHead(b"GET", b"/x", b"h")
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
@@ -33,14 +33,17 @@ class Server:
         self.client = H1ClientConnection(client, limits=limits)
 
     async def ask(self, head: RequestHead = GET) -> ClientStream:
-        stream = self.client.open()
-        await stream.send_head(head, end=True)
-        return stream
+        return await begin_request(self.client, head, end=True)
 
     async def answer(self, data: bytes, *, end: bool = False) -> None:
         await self.end.send(data)
         if end:
             await self.end.send_eof()
+
+
+@pytest.fixture
+async def server():
+    return Server()
 
 
 @pytest.mark.parametrize(
@@ -74,8 +77,7 @@ def test_requests_on_the_wire(head: RequestHead, expected: bytes) -> None:
         RequestHead(b"GET", b"/\xff", b"h"),
     ],
 )
-async def test_what_would_not_be_one_request_is_never_written(head: RequestHead) -> None:
-    server = Server()
+async def test_what_would_not_be_one_request_is_never_written(head: RequestHead, server) -> None:
     stream = server.client.open()
     with pytest.raises(ProtocolError):
         await stream.send_head(head, end=True)
@@ -85,8 +87,7 @@ async def test_what_would_not_be_one_request_is_never_written(head: RequestHead)
 
 
 @pytest.mark.parametrize("chunk", [1, 10, 1000])
-async def test_exchanges_on_one_connection(chunk: int) -> None:
-    server = Server()
+async def test_exchanges_on_one_connection(chunk: int, server) -> None:
     server.wire.chunk = chunk
     for number in range(3):
         assert server.client.is_available()
@@ -109,10 +110,8 @@ async def test_exchanges_on_one_connection(chunk: int) -> None:
     assert "idle" in repr(server.client)
 
 
-async def test_head_and_first_bytes_leave_in_one_send() -> None:
-    server = Server()
-    stream = server.client.open()
-    await stream.send_head(RequestHead(b"POST", b"/", b"h", length=5), b"he", end=False)
+async def test_head_and_first_bytes_leave_in_one_send(server) -> None:
+    stream = await begin_request(server.client, RequestHead(b"POST", b"/", b"h", length=5), b"he", end=False)
     assert await server.end.receive() == b"POST / HTTP/1.1\r\nhost: h\r\ncontent-length: 5\r\n\r\nhe"
     await stream.send(b"llo", end=True)
     assert await server.end.receive() == b"llo"
@@ -123,10 +122,8 @@ async def test_head_and_first_bytes_leave_in_one_send() -> None:
     assert server.client.is_available()
 
 
-async def test_a_chunked_request_with_trailers() -> None:
-    server = Server()
-    stream = server.client.open()
-    await stream.send_head(RequestHead(b"POST", b"/", b"h", length=None), end=False)
+async def test_a_chunked_request_with_trailers(server) -> None:
+    stream = await begin_request(server.client, RequestHead(b"POST", b"/", b"h", length=None), end=False)
     await stream.send(b"")
     await stream.send(b"abc")
     await stream.send_trailers(Headers.of([(b"a", b"b")]))
@@ -134,8 +131,7 @@ async def test_a_chunked_request_with_trailers() -> None:
 
 
 @pytest.mark.parametrize("raw", BAD_RESPONSES.values(), ids=BAD_RESPONSES.keys())
-async def test_bad_responses_end_the_connection(raw: bytes) -> None:
-    server = Server()
+async def test_bad_responses_end_the_connection(raw: bytes, server) -> None:
     stream = await server.ask()
     await server.answer(raw)
     with pytest.raises(ProtocolError) as refused:
@@ -146,8 +142,7 @@ async def test_bad_responses_end_the_connection(raw: bytes) -> None:
 
 
 @pytest.mark.parametrize("status", [b"204 No Content", b"304 Not Modified", b"200 OK"])
-async def test_responses_without_a_body(status: bytes) -> None:
-    server = Server()
+async def test_responses_without_a_body(status: bytes, server) -> None:
     stream = await server.ask(RequestHead(b"HEAD", b"/", b"h") if status[:1] == b"2" else GET)
     length = b"" if status[:3] == b"204" else b"Content-Length: 10\r\n"
     await server.answer(b"HTTP/1.1 " + status + b"\r\n" + length + b"\r\n")
@@ -159,8 +154,7 @@ async def test_responses_without_a_body(status: bytes) -> None:
     assert server.client.is_available()
 
 
-async def test_a_body_until_close() -> None:
-    server = Server()
+async def test_a_body_until_close(server) -> None:
     stream = await server.ask()
     await server.answer(b"HTTP/1.0 200 OK\r\n\r\nabc", end=True)
     assert (await stream.receive_head()).version == "HTTP/1.0"
@@ -169,8 +163,7 @@ async def test_a_body_until_close() -> None:
     assert server.client.is_closed()
 
 
-async def test_a_body_until_close_without_goodbye_is_not_whole() -> None:
-    server = Server()
+async def test_a_body_until_close_without_goodbye_is_not_whole(server) -> None:
 
     class Truncated:
         truncated = True
@@ -180,8 +173,7 @@ async def test_a_body_until_close_without_goodbye_is_not_whole() -> None:
 
     connection = server.client.connection
     client = H1ClientConnection(Truncated())  # type: ignore[arg-type]
-    stream = client.open()
-    await stream.send_head(GET, end=True)
+    stream = await begin_request(client, GET, end=True)
     await server.answer(b"HTTP/1.1 200 OK\r\n\r\nabc", end=True)
     await stream.receive_head()
     assert stream.body.receive_nowait() == b"abc"
@@ -211,23 +203,20 @@ async def test_cut_at_every_byte_is_never_whole(raw: bytes) -> None:
         assert server.client.is_closed()
 
 
-async def test_a_reset_before_the_head() -> None:
-    server = Server()
+async def test_a_reset_before_the_head(server) -> None:
     stream = await server.ask()
     server.wire.cut()
     with pytest.raises(UpstreamError, match="connection termination"):
         await stream.receive_head()
 
 
-async def test_a_reset_before_the_request() -> None:
-    server = Server()
+async def test_a_reset_before_the_request(server) -> None:
     server.wire.cut()
     with pytest.raises(UpstreamError, match="connection termination"):
         await server.ask()
 
 
-async def test_what_follows_a_response_ends_the_connection() -> None:
-    server = Server()
+async def test_what_follows_a_response_ends_the_connection(server) -> None:
     stream = await server.ask()
     await server.answer(OK + OK)
     await stream.receive_head()
@@ -237,8 +226,7 @@ async def test_what_follows_a_response_ends_the_connection() -> None:
 
 
 @pytest.mark.parametrize("unasked", [OK, b"", None])
-async def test_what_comes_while_idle_ends_the_connection(unasked: bytes | None) -> None:
-    server = Server()
+async def test_what_comes_while_idle_ends_the_connection(unasked: bytes | None, server) -> None:
     stream = await server.ask()
     await server.answer(OK)
     await stream.receive_head()
@@ -259,10 +247,8 @@ async def test_what_comes_while_idle_ends_the_connection(unasked: bytes | None) 
     ("answer", "ended"),
     [(b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n", True), (OK, False)],
 )
-async def test_not_reused(answer: bytes, ended: bool) -> None:
-    server = Server()
-    stream = server.client.open()
-    await stream.send_head(RequestHead(b"POST", b"/", b"h", length=0 if ended else 3), end=ended)
+async def test_not_reused(answer: bytes, ended: bool, server) -> None:
+    stream = await begin_request(server.client, RequestHead(b"POST", b"/", b"h", length=0 if ended else 3), end=ended)
     await server.answer(answer)
     await stream.receive_head()
     await receive_body(stream)
@@ -270,8 +256,7 @@ async def test_not_reused(answer: bytes, ended: bool) -> None:
     assert server.client.is_closed()
 
 
-async def test_the_unread_rest_that_is_here_does_not_cost_the_connection() -> None:
-    server = Server()
+async def test_the_unread_rest_that_is_here_does_not_cost_the_connection(server) -> None:
     stream = await server.ask()
     await server.answer(OK)
     await stream.receive_head()
@@ -279,16 +264,14 @@ async def test_the_unread_rest_that_is_here_does_not_cost_the_connection() -> No
     assert server.client.is_available()
 
 
-async def test_an_unfinished_exchange_costs_the_connection() -> None:
-    server = Server()
+async def test_an_unfinished_exchange_costs_the_connection(server) -> None:
     stream = await server.ask()
     stream.finish()
     assert server.client.is_closed()
     assert await server.end.receive() != b""
 
 
-async def test_an_abort_that_comes_late_spares_the_next_exchange() -> None:
-    server = Server()
+async def test_an_abort_that_comes_late_spares_the_next_exchange(server) -> None:
     first = await server.ask()
     await server.answer(OK)
     assert await receive_response(first) == b"ok"
@@ -319,8 +302,7 @@ async def test_abort_and_close_end_waits() -> None:
         assert server.client.is_closed()
 
 
-async def test_informational_heads_have_an_end(autojump_clock) -> None:
-    server = Server()
+async def test_informational_heads_have_an_end(autojump_clock, server) -> None:
     stream = await server.ask()
     await server.answer(b"HTTP/1.1 103 Early Hints\r\n\r\n" * 17)
     with pytest.raises(ProtocolError, match="too many informational"):
@@ -330,8 +312,7 @@ async def test_informational_heads_have_an_end(autojump_clock) -> None:
 @pytest.mark.parametrize(
     "raw", [b"HTTP/1.1 200 OK\r\n" + b"A: b\r\n" * 200 + b"\r\n", b"HTTP/1.1 200 OK\r\nA: " + b"b" * 90_000]
 )
-async def test_response_heads_are_bounded(raw: bytes) -> None:
-    server = Server()
+async def test_response_heads_are_bounded(raw: bytes, server) -> None:
     stream = await server.ask()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(server.answer, raw)
@@ -342,8 +323,7 @@ async def test_response_heads_are_bounded(raw: bytes) -> None:
 
 
 @pytest.mark.parametrize("chunk", [1, 10, 1000])
-async def test_an_upgrade_is_a_tunnel(chunk: int) -> None:
-    server = Server()
+async def test_an_upgrade_is_a_tunnel(chunk: int, server) -> None:
     server.wire.chunk = chunk
     stream = await server.ask(RequestHead(b"GET", b"/", b"h", upgrade=b"websocket"))
     await server.answer(
@@ -422,8 +402,7 @@ def test_response_heads_say_what_they_are() -> None:
     assert repr(ResponseHead(200)) == "<ResponseHead 200>"
 
 
-async def test_an_answer_before_all_was_sent_counts_though_the_server_has_gone() -> None:
-    server = Server()
+async def test_an_answer_before_all_was_sent_counts_though_the_server_has_gone(server) -> None:
     body = bytes(1_000_000)
     head = RequestHead(b"PUT", b"/", b"h", length=len(body))
 
@@ -434,16 +413,14 @@ async def test_an_answer_before_all_was_sent_counts_though_the_server_has_gone()
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(refuse)
-        stream = server.client.open()
-        await stream.send_head(head, body, end=True)
+        stream = await begin_request(server.client, head, body, end=True)
         answer, data = await stream.receive_head(), await receive_body(stream)
         stream.finish()
     assert (answer.status, data) == (413, b"no")
     assert server.client.is_closed()
 
 
-async def test_a_long_request_may_report_its_progress(nursery, autojump_clock) -> None:
-    server = Server()
+async def test_a_long_request_may_report_its_progress(nursery, autojump_clock, server) -> None:
     stream = await server.ask()
 
     async def work() -> None:

@@ -13,15 +13,14 @@ from meshd.net.http.h1.server import DISCARD_IDLE_TIMEOUT, DISCARD_TIMEOUT
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.limits import HttpLimits
 from tests.net.http.heads import REFUSED
-from tests.net.http.servers import GET, Serve, echo, ok
+from tests.net.http.servers import GET, Serve, echo, ok, responding
 
 POST = b"POST /x HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\n\r\nhello"
 CHUNKED = b"POST /c HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nhel\r\n2\r\nlo\r\n0\r\n\r\n"
 
 
-async def test_an_exchange(serve: Serve) -> None:
-    served = serve(echo)
-    await served.send(b"GET /x?y HTTP/1.1\r\nHost: a:1\r\nAccept: z\r\n\r\n")
+async def test_an_exchange(send_to) -> None:
+    served = await send_to(echo, b"GET /x?y HTTP/1.1\r\nHost: a:1\r\nAccept: z\r\n\r\n")
     assert await served.read_until(b"\r\n\r\n") == b"HTTP/1.1 200 OK\r\ncontent-length: 24\r\n\r\n"
     assert await served.read(24) == b"GET a:1 /x?y|0|accept=z|"
 
@@ -40,11 +39,10 @@ async def test_requests_in_pieces_and_pipelined(serve: Serve, step: int) -> None
 
 
 @pytest.mark.parametrize(("raw", "status"), REFUSED.values(), ids=REFUSED.keys())
-async def test_what_the_guard_refuses_is_answered_and_closed(serve: Serve, raw: bytes, status: int) -> None:
+async def test_what_the_guard_refuses_is_answered_and_closed(raw: bytes, status: int, send_to) -> None:
     if raw.startswith(b"\r\n"):
         pytest.skip("one blank line before a request is forgiven")
-    served = serve(ok)
-    await served.send(raw + GET)
+    served = await send_to(ok, raw + GET)
     answer = await served.read_all()
     assert answer.startswith(b"HTTP/1.1 %d " % status)
     assert b"\r\nconnection: close\r\n" in answer
@@ -52,34 +50,34 @@ async def test_what_the_guard_refuses_is_answered_and_closed(serve: Serve, raw: 
 
 
 @pytest.mark.parametrize("garbage", [b"\x16\x03\x01\x02\x00\x01", b"GET / HTTP/1.1\nHost: h\n\n", b"GET / \0"])
-async def test_garbage_is_refused_without_waiting_for_more(serve: Serve, garbage: bytes) -> None:
-    served = serve(ok)
-    await served.send(garbage)
+async def test_garbage_is_refused_without_waiting_for_more(garbage: bytes, send_to) -> None:
+    served = await send_to(ok, garbage)
     assert (await served.read_all()).startswith(b"HTTP/1.1 400 Bad Request")
 
 
-async def test_a_head_that_is_too_large(serve: Serve) -> None:
-    served = serve(ok)
-    await served.send(b"GET / HTTP/1.1\r\nHost: h\r\nA: " + b"x" * 62_000 + b"\r\n\r\n")
-    assert (await served.read_all()).startswith(b"HTTP/1.1 431 ")
+TOO_LARGE = {
+    "head": (b"GET / HTTP/1.1\r\nHost: h\r\nA: " + b"x" * 62_000 + b"\r\n\r\n", 431),
+    "101 headers": (b"GET / HTTP/1.1\r\nHost: h\r\n" + b"A: b\r\n" * 101 + b"\r\n", 431),
+    "300 headers": (b"GET / HTTP/1.1\r\nHost: h\r\n" + b"A: b\r\n" * 300 + b"\r\n", 431),
+    "target": (b"GET /" + b"x" * 33_000 + b" HTTP/1.1\r\nHost: h\r\n\r\n", 414),
+    "unfinished target": (b"GET /" + b"x" * 33_000, 414),
+}
 
 
-async def test_a_head_that_never_ends_is_too_large(serve: Serve) -> None:
-    served = serve(ok)
-    await served.send(b"GET / HTTP/1.1\r\nHost: h\r\n")
+@pytest.mark.parametrize(("raw", "status"), TOO_LARGE.values(), ids=TOO_LARGE)
+async def test_a_head_that_is_too_large(send_to, raw: bytes, status: int) -> None:
+    served = await send_to(ok, raw)
+    assert (await served.read_all()).startswith(b"HTTP/1.1 %d " % status)
+
+
+async def test_a_head_that_never_ends_is_too_large(send_to) -> None:
+    served = await send_to(ok, b"GET / HTTP/1.1\r\nHost: h\r\n")
     sent = 0
     with contextlib.suppress(ConnectionLost):
         while sent < 1_000_000:
             await served.send(b"A: " + b"x" * 1000 + b"\r\n")
             sent += 1005
     assert sent < 300_000
-
-
-@pytest.mark.parametrize("size", [101, 300])
-async def test_too_many_headers(serve: Serve, size: int) -> None:
-    served = serve(ok)
-    await served.send(b"GET / HTTP/1.1\r\nHost: h\r\n" + b"A: b\r\n" * size + b"\r\n")
-    assert (await served.read_all()).startswith(b"HTTP/1.1 431 ")
 
 
 @pytest.mark.parametrize(("allowed", "status"), [(True, b"200"), (False, b"400")])
@@ -89,30 +87,21 @@ async def test_underscores_by_setting(serve: Serve, allowed: bool, status: bytes
     assert (await served.read(12)) == b"HTTP/1.1 " + status
 
 
-async def test_fewer_headers_by_setting(serve: Serve) -> None:
-    served = serve(ok, limits=HttpLimits(max_headers=2))
-    await served.send(b"GET / HTTP/1.1\r\nHost: h\r\nA: b\r\n\r\n")
+async def test_fewer_headers_by_setting(send_to) -> None:
+    served = await send_to(ok, b"GET / HTTP/1.1\r\nHost: h\r\nA: b\r\n\r\n", limits=HttpLimits(max_headers=2))
     assert (await served.read(15)) == b"HTTP/1.1 200 OK"
     await served.read_until(b"ok")
     await served.send(b"GET / HTTP/1.1\r\nHost: h\r\nA: b\r\nC: d\r\n\r\n")
     assert (await served.read_all()).startswith(b"HTTP/1.1 431 ")
 
 
-@pytest.mark.parametrize("whole", [True, False])
-async def test_a_target_that_is_too_long(serve: Serve, whole: bool) -> None:
-    served = serve(ok)
-    await served.send(b"GET /" + b"x" * 33_000 + (b" HTTP/1.1\r\nHost: h\r\n\r\n" if whole else b""))
-    assert (await served.read_all()).startswith(b"HTTP/1.1 414 ")
-
-
-async def test_http_10(serve: Serve) -> None:
+async def test_http_10(serve: Serve, send_to) -> None:
     async def until_close(stream: ServerStream) -> None:
         await stream.send_informational(ResponseHead(103))
         await stream.respond(ResponseHead(200, length=None), b"abc", end=False)
         await stream.send(b"def", end=True)
 
-    served = serve(until_close, accept_http_10=True)
-    await served.send(b"GET / HTTP/1.0\r\nConnection: keep-alive\r\n\r\n")
+    served = await send_to(until_close, b"GET / HTTP/1.0\r\nConnection: keep-alive\r\n\r\n", accept_http_10=True)
     assert await served.read_all() == b"HTTP/1.0 200 OK\r\nconnection: close\r\n\r\nabcdef"
     served = serve(ok, accept_http_10=True)
     await served.send(b"GET / HTTP/1.0\r\nConnection: keep-alive\r\n\r\nGET / HTTP/1.0\r\n\r\n")
@@ -122,9 +111,8 @@ async def test_http_10(serve: Serve) -> None:
     )
 
 
-async def test_connection_close_is_obeyed(serve: Serve) -> None:
-    served = serve(ok)
-    await served.send(b"GET / HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n" + GET)
+async def test_connection_close_is_obeyed(send_to) -> None:
+    served = await send_to(ok, b"GET / HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n" + GET)
     assert await served.read_all() == b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnection: close\r\n\r\nok"
 
 
@@ -145,19 +133,15 @@ async def test_connection_close_is_obeyed(serve: Serve) -> None:
 async def test_responses_on_the_wire(
     serve: Serve, method: bytes, head: ResponseHead, data: bytes, expected: bytes
 ) -> None:
-    async def handler(stream: ServerStream) -> None:
-        await stream.respond(head, data, end=True)
-
-    served = serve(handler)
+    served = serve(responding(head, data))
     await served.send(method + b" / HTTP/1.1\r\nHost: h\r\n\r\n" + method + b" / HTTP/1.1\r\nHost: h\r\n\r\n")
     await served.client.send_eof()
     assert await served.read_all() == expected * 2
     assert not served.bugs
 
 
-async def test_head_and_first_bytes_leave_in_one_send(serve: Serve) -> None:
-    served = serve(ok)
-    await served.send(GET)
+async def test_head_and_first_bytes_leave_in_one_send(send_to) -> None:
+    served = await send_to(ok, GET)
     assert await served.client.receive() == b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"
 
 
@@ -182,43 +166,36 @@ async def test_trailers_and_informational(serve: Serve) -> None:
     )
 
 
-async def test_100_is_sent_when_the_body_is_first_wanted(serve: Serve) -> None:
-    served = serve(echo)
-    await served.send(b"POST /x HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\nExpect: 100-continue\r\n\r\n")
+async def test_100_is_sent_when_the_body_is_first_wanted(send_to) -> None:
+    served = await send_to(echo, b"POST /x HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\nExpect: 100-continue\r\n\r\n")
     assert await served.client.receive() == b"HTTP/1.1 100 Continue\r\n\r\n"
     await served.send(b"hello")
     assert b"|hello" in await served.client.receive()
 
 
-async def test_no_100_when_the_body_is_here_or_not_wanted(serve: Serve) -> None:
+async def test_no_100_when_the_body_is_here_or_not_wanted(send_to) -> None:
     head = b"POST /x HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\nExpect: 100-continue\r\n\r\n"
-    served = serve(echo)
-    await served.send(head + b"hello")
+    served = await send_to(echo, head + b"hello")
     assert (await served.client.receive()).startswith(b"HTTP/1.1 200 OK")
-    served = serve(ok)
-    await served.send(head)
+    served = await send_to(ok, head)
     assert await served.read_all() == b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnection: close\r\n\r\nok"
 
 
-async def test_an_unread_body_never_becomes_a_request(serve: Serve) -> None:
-    served = serve(ok)
-    await served.send(b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 1000\r\n\r\n" + GET)
+async def test_an_unread_body_never_becomes_a_request(send_to) -> None:
+    served = await send_to(ok, b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 1000\r\n\r\n" + GET)
     assert await served.read_all() == b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnection: close\r\n\r\nok"
-    served = serve(ok)
-    await served.send(b"POST / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n" + GET)
+    served = await send_to(ok, b"POST / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n" + GET)
     assert (await served.read_all()).count(b"HTTP/1.1 ") == 1
 
 
-async def test_an_unread_body_that_is_here_is_thrown_away(serve: Serve) -> None:
-    served = serve(ok)
-    await served.send(POST + GET)
+async def test_an_unread_body_that_is_here_is_thrown_away(send_to) -> None:
+    served = await send_to(ok, POST + GET)
     await served.client.send_eof()
     assert await served.read_all() == b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok" * 2
 
 
-async def test_a_broken_body_is_answered_400(serve: Serve) -> None:
-    served = serve(echo)
-    await served.send(b"POST / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\nxyz\r\n" + GET)
+async def test_a_broken_body_is_answered_400(send_to) -> None:
+    served = await send_to(echo, b"POST / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\nxyz\r\n" + GET)
     answer = await served.read_all()
     assert answer.startswith(b"HTTP/1.1 400 Bad Request\r\n")
     assert answer.count(b"HTTP/1.1") == 1
@@ -226,7 +203,7 @@ async def test_a_broken_body_is_answered_400(serve: Serve) -> None:
 
 
 @pytest.mark.parametrize("cut", range(1, len(CHUNKED)))
-async def test_a_request_cut_at_every_byte(serve: Serve, cut: int) -> None:
+async def test_a_request_cut_at_every_byte(cut: int, send_to) -> None:
     outcomes: list[str] = []
 
     async def handler(stream: ServerStream) -> None:
@@ -237,8 +214,7 @@ async def test_a_request_cut_at_every_byte(serve: Serve, cut: int) -> None:
             raise
         outcomes.append("answered")
 
-    served = serve(handler)
-    await served.send(CHUNKED[:cut])
+    served = await send_to(handler, CHUNKED[:cut])
     await served.client.send_eof()
     await served.read_all_or_reset()
     await served.done.wait()
@@ -246,12 +222,11 @@ async def test_a_request_cut_at_every_byte(serve: Serve, cut: int) -> None:
     assert not served.bugs
 
 
-async def test_a_handler_that_fails_early_gives_500_and_a_bug(serve: Serve) -> None:
+async def test_a_handler_that_fails_early_gives_500_and_a_bug(send_to) -> None:
     async def handler(stream: ServerStream) -> None:
         raise KeyError(stream.request.target)
 
-    served = serve(handler)
-    await served.send(GET + GET)
+    served = await send_to(handler, GET + GET)
     answer = await served.read_all()
     assert answer.startswith(b"HTTP/1.1 500 Internal Server Error\r\n")
     assert b"connection: close" in answer
@@ -259,40 +234,35 @@ async def test_a_handler_that_fails_early_gives_500_and_a_bug(serve: Serve) -> N
     assert [type(bug) for bug in served.bugs] == [KeyError]
 
 
-async def test_a_handler_that_fails_late_resets(serve: Serve) -> None:
+async def test_a_handler_that_fails_late_resets(send_to) -> None:
     async def handler(stream: ServerStream) -> None:
         await stream.respond(ResponseHead(200, length=10), b"12345", end=False)
         raise KeyError
 
-    served = serve(handler)
-    await served.send(GET)
+    served = await send_to(handler, GET)
     with pytest.raises(ConnectionLost):
         await served.read_all()
     assert len(served.bugs) == 1
 
 
-async def test_a_handler_that_forgets_to_answer(serve: Serve) -> None:
+async def test_a_handler_that_forgets_to_answer(send_to) -> None:
     async def handler(stream: ServerStream) -> None:
         del stream
 
-    served = serve(handler)
-    await served.send(GET)
+    served = await send_to(handler, GET)
     assert (await served.read_all()).startswith(b"HTTP/1.1 500 ")
     assert "without ending" in str(served.bugs[0])
 
 
 async def test_a_body_shorter_than_declared_never_looks_whole(serve: Serve) -> None:
-    async def handler(stream: ServerStream) -> None:
-        await stream.respond(ResponseHead(200, length=10), b"123", end=True)
-
-    served = serve(handler)
+    served = serve(responding(ResponseHead(200, length=10), b"123"))
     await served.send(GET)
     with pytest.raises(ConnectionLost):
         await served.read_all()
     assert isinstance(served.bugs[0], ValueError)
 
 
-async def test_errors_out_of_a_nursery_are_looked_into(serve: Serve) -> None:
+async def test_errors_out_of_a_nursery_are_looked_into(send_to) -> None:
     async def fail(error: Exception) -> None:
         raise error
 
@@ -302,13 +272,12 @@ async def test_errors_out_of_a_nursery_are_looked_into(serve: Serve) -> None:
             nursery.start_soon(fail, ProtocolError("broken", status=400))
         del stream
 
-    served = serve(handler)
-    await served.send(GET)
+    served = await send_to(handler, GET)
     assert (await served.read_all()).startswith(b"HTTP/1.1 400 ")
     assert not served.bugs
 
 
-async def test_abort_resets(serve: Serve) -> None:
+async def test_abort_resets(send_to) -> None:
     seen: list[Exception] = []
 
     async def handler(stream: ServerStream) -> None:
@@ -320,8 +289,7 @@ async def test_abort_resets(serve: Serve) -> None:
         with pytest.raises(DeadlineExceeded):
             await ok(stream)
 
-    served = serve(handler)
-    await served.send(b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 10\r\n\r\n12345")
+    served = await send_to(handler, b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 10\r\n\r\n12345")
     with pytest.raises(ConnectionLost):
         await served.read_all()
     await served.done.wait()
@@ -329,7 +297,7 @@ async def test_abort_resets(serve: Serve) -> None:
     assert not served.bugs
 
 
-async def test_a_client_that_has_gone_is_heard_of(serve: Serve) -> None:
+async def test_a_client_that_has_gone_is_heard_of(send_to) -> None:
     gone: list[Exception] = []
     release = trio.Event()
 
@@ -343,8 +311,7 @@ async def test_a_client_that_has_gone_is_heard_of(serve: Serve) -> None:
         await release.wait()
         stream.abort(ConnectionLost("gone"))
 
-    served = serve(handler)
-    await served.send(GET)
+    served = await send_to(handler, GET)
     await trio.testing.wait_all_tasks_blocked()
     served.client.close()
     await served.done.wait()
@@ -352,7 +319,7 @@ async def test_a_client_that_has_gone_is_heard_of(serve: Serve) -> None:
     assert isinstance(gone[0], ConnectionLost)
 
 
-async def test_bytes_are_counted(serve: Serve) -> None:
+async def test_bytes_are_counted(send_to) -> None:
     streams: list[ServerStream] = []
 
     async def handler(stream: ServerStream) -> None:
@@ -361,8 +328,7 @@ async def test_bytes_are_counted(serve: Serve) -> None:
         await echo(stream)
         assert stream.ended
 
-    served = serve(handler)
-    await served.send(CHUNKED)
+    served = await send_to(handler, CHUNKED)
     await served.client.receive()
     await trio.testing.wait_all_tasks_blocked()
     assert (streams[0].bytes_received, streams[0].bytes_sent) == (5, 21)
@@ -384,9 +350,8 @@ async def test_bytes_that_a_head_request_spares_are_not_counted(serve: Serve) ->
 
 
 @pytest.mark.parametrize("first", [b"\r", b"\r\n", b"\r\nGET"])
-async def test_one_blank_line_before_a_request_is_forgiven(serve: Serve, first: bytes) -> None:
-    served = serve(ok)
-    await served.send(first)
+async def test_one_blank_line_before_a_request_is_forgiven(first: bytes, send_to) -> None:
+    served = await send_to(ok, first)
     await trio.testing.wait_all_tasks_blocked()
     await served.send((b"\r\n" + GET).removeprefix(first))
     assert (await served.client.receive()).startswith(b"HTTP/1.1 200 OK")
@@ -409,7 +374,7 @@ async def test_a_client_that_goes_between_requests_is_no_news(serve: Serve, begu
         assert not served.bugs
 
 
-async def test_a_client_gone_before_anybody_listened_is_heard_of(serve: Serve) -> None:
+async def test_a_client_gone_before_anybody_listened_is_heard_of(send_to) -> None:
     heard: list[Exception] = []
 
     async def handler(stream: ServerStream) -> None:
@@ -417,17 +382,15 @@ async def test_a_client_gone_before_anybody_listened_is_heard_of(serve: Serve) -
         stream.on_abort = heard.append
         stream.abort(ConnectionLost("gone"))
 
-    served = serve(handler)
-    await served.send(GET)
+    served = await send_to(handler, GET)
     served.client.close()
     await served.done.wait()
     assert len(heard) == 1
 
 
-async def test_other_connections_get_their_turn(serve: Serve) -> None:
+async def test_other_connections_get_their_turn(send_to) -> None:
     """A client that sends ahead is served in order, but not to the end before others."""
-    served = serve(ok, limits=HttpLimits(requests_per_turn=4))
-    await served.send(GET * 100)
+    served = await send_to(ok, GET * 100, limits=HttpLimits(requests_per_turn=4))
     turns = 0
     received = b""
     while received.count(b"ok") < 100:
@@ -451,9 +414,8 @@ async def test_a_request_head_renders_what_it_means(serve: Serve) -> None:
     assert list(head.headers.items()) == [(b"accept", b"y")]
 
 
-async def test_an_early_answer_survives_a_client_that_first_sends_everything(serve: Serve) -> None:
-    served = serve(ok)
-    await served.send(b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 6400000\r\n\r\n")
+async def test_an_early_answer_survives_a_client_that_first_sends_everything(send_to) -> None:
+    served = await send_to(ok, b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 6400000\r\n\r\n")
     for _ in range(100):
         await served.send(bytes(64_000))
     assert await served.read_all() == b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnection: close\r\n\r\nok"
@@ -461,9 +423,8 @@ async def test_an_early_answer_survives_a_client_that_first_sends_everything(ser
     await served.done.wait()
 
 
-async def test_an_unwanted_upload_has_an_end(serve: Serve, autojump_clock) -> None:
-    served = serve(ok)
-    await served.send(b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 6400000\r\n\r\n")
+async def test_an_unwanted_upload_has_an_end(autojump_clock, send_to) -> None:
+    served = await send_to(ok, b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 6400000\r\n\r\n")
     began = trio.current_time()
 
     async def send_on() -> None:
@@ -474,20 +435,18 @@ async def test_an_unwanted_upload_has_an_end(serve: Serve, autojump_clock) -> No
     with pytest.raises(ConnectionLost):
         await send_on()
     assert DISCARD_TIMEOUT <= trio.current_time() - began < DISCARD_TIMEOUT + 2
-    silent = serve(ok)
-    await silent.send(b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 6400000\r\n\r\n")
+    silent = await send_to(ok, b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 6400000\r\n\r\n")
     began = trio.current_time()
     await silent.done.wait()
     assert trio.current_time() - began == pytest.approx(DISCARD_IDLE_TIMEOUT, abs=0.01)
 
 
-async def test_a_failure_after_the_whole_answer_does_not_take_it_away(serve: Serve) -> None:
+async def test_a_failure_after_the_whole_answer_does_not_take_it_away(send_to) -> None:
     async def handler(stream: ServerStream) -> None:
         await ok(stream)
         raise RuntimeError("too late")
 
-    served = serve(handler)
-    await served.send(GET + GET)
+    served = await send_to(handler, GET + GET)
     await served.client.send_eof()
     assert (await served.read_all()).count(b"\r\n\r\nok") == 2
     assert len(served.bugs) == 2

@@ -17,7 +17,7 @@ from meshd.net.memory import memory_pair
 from meshd.net.timers import Timers
 from meshd.units import KIB
 from tests.net.http.servers import receive_response
-from tests.support.fakes.connections import receive_body
+from tests.support.fakes.connections import begin_request, receive_body
 from tests.support.fakes.http2 import Peer
 
 GET = RequestHead(b"GET", b"/x", b"h")
@@ -49,8 +49,7 @@ async def answer(peer: Peer, stream_id: int, *fields: tuple[bytes, bytes], data:
 async def test_an_end_that_comes_alone_is_learnt_by_reading(connect) -> None:
     """Whoever relays a body looks whether it has ended, passes a piece on and reads again: the end must not slip by."""
     client, peer = await connect()
-    stream = client.open()
-    await stream.send_head(GET, end=True)
+    stream = await begin_request(client, GET, end=True)
     await answer(peer, 1, data=b"abc", end=False)
     await stream.receive_head()
     assert await stream.body.receive() == b"abc"
@@ -88,8 +87,7 @@ async def test_exchanges_at_once(connect, chunk: int) -> None:
 
 async def test_a_request_with_a_body_and_trailers(connect) -> None:
     client, peer = await connect()
-    stream = client.open()
-    await stream.send_head(RequestHead(b"POST", b"/x", b"h", length=None), b"he", end=False)
+    stream = await begin_request(client, RequestHead(b"POST", b"/x", b"h", length=None), b"he", end=False)
     await stream.send(b"llo")
     await stream.send_trailers(Headers.of([(b"x", b"y")]))
     await peer.wait_for(h2.events.TrailersReceived, 1)
@@ -118,8 +116,7 @@ async def test_the_servers_window_is_respected(connect) -> None:
 async def test_our_window_opens_only_for_bytes_taken(connect) -> None:
     client, peer = await connect(limits=HttpLimits(h2_stream_window=10_000))
     await peer.wait_for(h2.events.RemoteSettingsChanged)
-    stream = client.open()
-    await stream.send_head(GET, end=True)
+    stream = await begin_request(client, GET, end=True)
     await answer(peer, 1, data=bytes(10_000), end=False)
     await stream.receive_head()
     await trio.testing.wait_all_tasks_blocked()
@@ -160,11 +157,9 @@ async def test_informational_is_dropped_and_bounded(connect, autojump_clock) -> 
 @pytest.mark.parametrize(("code", "sent", "reason"), [(7, False, "refused"), (2, True, "remote reset")])
 async def test_a_reset_before_the_head(connect, code: int, sent: bool, reason: str) -> None:
     client, peer = await connect()
-    stream = client.open()
-    await stream.send_head(GET, end=True)
+    stream = await begin_request(client, GET, end=True)
     await peer.wait_for(h2.events.RequestReceived, 1)
-    peer.h2.reset_stream(1, code)
-    await peer.flush()
+    await peer.reset(1, code)
     with pytest.raises(UpstreamError, match=reason) as lost:
         await stream.receive_head()
     assert (lost.value.sent, lost.value.flag) == (sent, ResponseFlag.UPSTREAM_REMOTE_RESET)
@@ -174,13 +169,11 @@ async def test_a_reset_before_the_head(connect, code: int, sent: bool, reason: s
 
 async def test_a_reset_in_the_body_is_never_an_end(connect) -> None:
     client, peer = await connect()
-    stream = client.open()
-    await stream.send_head(GET, end=True)
+    stream = await begin_request(client, GET, end=True)
     await answer(peer, 1, data=b"abc", end=False)
     await stream.receive_head()
     await trio.testing.wait_all_tasks_blocked()
-    peer.h2.reset_stream(1, 0)
-    await peer.flush()
+    await peer.reset(1, 0)
     await trio.testing.wait_all_tasks_blocked()
     assert await stream.body.receive() == b"abc"
     with pytest.raises(ConnectionLost):
@@ -191,11 +184,9 @@ async def test_a_reset_in_the_body_is_never_an_end(connect) -> None:
 
 async def test_an_early_answer_then_a_reset_stays_good(connect) -> None:
     client, peer = await connect()
-    stream = client.open()
-    await stream.send_head(RequestHead(b"POST", b"/", b"h", length=None), b"x", end=False)
+    stream = await begin_request(client, RequestHead(b"POST", b"/", b"h", length=None), b"x", end=False)
     await answer(peer, 1, data=b"no")
-    peer.h2.reset_stream(1, 0)
-    await peer.flush()
+    await peer.reset(1, 0)
     await trio.testing.wait_all_tasks_blocked()
     with pytest.raises(UpstreamError):
         await stream.send(b"more")
@@ -216,8 +207,7 @@ async def test_an_early_answer_then_a_reset_stays_good(connect) -> None:
 )
 async def test_bad_responses(connect, fields, data: bytes, end: bool) -> None:
     client, peer = await connect(lenient=True)
-    stream = client.open()
-    await stream.send_head(GET, end=True)
+    stream = await begin_request(client, GET, end=True)
     await answer(peer, 1, *fields, data=data, end=end)
     with pytest.raises(MeshdError) as lost:
         await receive_response(stream)
@@ -307,8 +297,7 @@ async def test_abort_resets_one_stream_only(connect) -> None:
 
 async def test_an_unfinished_exchange_is_cancelled(connect) -> None:
     client, peer = await connect()
-    stream = client.open()
-    await stream.send_head(GET, end=True)
+    stream = await begin_request(client, GET, end=True)
     await answer(peer, 1, data=b"abc", end=False)
     await stream.receive_head()
     stream.finish()
@@ -331,7 +320,6 @@ async def test_a_server_that_hangs_up(timers: Timers, nursery: trio.Nursery) -> 
 
 
 async def test_a_server_that_says_nothing(timers: Timers, nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    del autojump_clock
     client, _ = memory_pair()
     with trio.move_on_after(5) as scope:
         await connect_h2(client, nursery, timers=timers)
@@ -346,8 +334,7 @@ async def test_closing(connect) -> None:
     await peer.wait_closed()
     assert peer.goaways
     client, peer = await connect()
-    stream = client.open()
-    await stream.send_head(GET, end=True)
+    stream = await begin_request(client, GET, end=True)
     client.close()
     with pytest.raises(UpstreamError):
         await stream.receive_head()
@@ -367,8 +354,7 @@ async def test_what_cannot_be_said_in_http2_is_never_written(connect) -> None:
 
 async def test_a_response_of_no_body(connect) -> None:
     client, peer = await connect()
-    stream = client.open()
-    await stream.send_head(RequestHead(b"HEAD", b"/", b"h"), end=True)
+    stream = await begin_request(client, RequestHead(b"HEAD", b"/", b"h"), end=True)
     await answer(peer, 1, (b"content-length", b"10"))
     head = await stream.receive_head()
     assert head.length == 10
@@ -383,8 +369,7 @@ async def test_an_answer_before_all_was_sent_counts_though_the_stream_was_reset(
     async def refuse() -> None:
         await peer.wait_for(h2.events.RequestReceived, 1)
         await answer(peer, 1)
-        peer.h2.reset_stream(1, 0)
-        await peer.flush()
+        await peer.reset(1, 0)
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(refuse)
@@ -397,8 +382,7 @@ async def test_an_answer_before_all_was_sent_counts_though_the_stream_was_reset(
 
 async def test_a_long_request_may_report_its_progress(connect, autojump_clock) -> None:
     client, peer = await connect()
-    stream = client.open()
-    await stream.send_head(GET, end=True)
+    stream = await begin_request(client, GET, end=True)
     await peer.wait_for(h2.events.RequestReceived, 1)
 
     async def work() -> None:

@@ -116,7 +116,6 @@ async def test_a_cancelled_wait_leaves_nothing_behind() -> None:
 
 
 async def test_patience_is_exact(timers: Timers, autojump_clock: MockClock) -> None:
-    del autojump_clock
     expired: list[float] = []
     patience = ConnectionDeadlines(timers, 10, lambda: expired.append(trio.current_time()))
     await trio.sleep(7)
@@ -133,7 +132,6 @@ async def test_patience_is_exact(timers: Timers, autojump_clock: MockClock) -> N
 
 
 async def test_ended_patience_does_nothing(timers: Timers, autojump_clock: MockClock) -> None:
-    del autojump_clock
     expired: list[float] = []
     patience = ConnectionDeadlines(timers, 10, lambda: expired.append(1))
     patience.read_deadline = 5

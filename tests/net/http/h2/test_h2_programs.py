@@ -14,7 +14,7 @@ from meshd.net.http.headers import RequestHead
 from meshd.net.network import SocketNetwork
 from meshd.net.timers import Timers
 from tests.net.http.servers import echo, listen
-from tests.support.fakes.connections import receive_body
+from tests.support.fakes.connections import begin_request, receive_body
 from tests.support.servers.web import find
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
@@ -102,8 +102,7 @@ async def test_nginx(network: SocketNetwork, nursery: trio.Nursery, timers: Time
                     await trio.sleep(0.05)
             client = await connect_h2(connection, nursery, timers=timers)
             for _ in range(5):
-                stream = client.open()
-                await stream.send_head(RequestHead(b"GET", b"/file", b"h"), end=True)
+                stream = await begin_request(client, RequestHead(b"GET", b"/file", b"h"), end=True)
                 head = await stream.receive_head()
                 size = len(await receive_body(stream))
                 assert (head.status, size) == (200, 300_000)

@@ -22,7 +22,7 @@ from meshd.net.http.limits import HttpLimits
 from meshd.net.memory import memory_pair
 from meshd.net.timers import Timers
 from meshd.units import KIB
-from tests.net.http.servers import Serve, Served, echo, ok
+from tests.net.http.servers import Serve, Served, echo, ok, ok_after, responding, wait_abort
 from tests.support.fakes.http2 import POST, REQUEST, Peer
 
 
@@ -66,8 +66,7 @@ async def test_streams_run_at_once(connect) -> None:
 
     peer, _ = await connect(handler)
     slow = await peer.request()
-    quick = await peer.request([*REQUEST[:3], (b":path", b"/quick")])
-    await peer.wait_for(h2.events.StreamEnded, quick)
+    await peer.complete_request([*REQUEST[:3], (b":path", b"/quick")])
     assert not [event for event in peer.events if getattr(event, "stream_id", 0) == slow]
     release.set()
     await peer.wait_for(h2.events.StreamEnded, slow)
@@ -118,7 +117,7 @@ async def test_heads_of_requests_under_way_are_bounded(connect) -> None:
     assert {event.error_code for event in refused} == {h2.errors.ErrorCodes.REFUSED_STREAM}
     release.set()
     await peer.wait_for(h2.events.StreamEnded, streams[3])
-    await peer.wait_for(h2.events.StreamEnded, await peer.request(large))
+    await peer.complete_request(large)
 
 
 @pytest.mark.slow
@@ -144,8 +143,7 @@ async def test_one_stalled_stream_does_not_hold_up_others(connect) -> None:
     peer, _ = await connect(handler, settings={"initial_window_size": 1000})
     peer.acknowledge = False
     await peer.request()
-    other = await peer.request([*REQUEST[:3], (b":path", b"/other")])
-    await peer.wait_for(h2.events.StreamEnded, other)
+    await peer.complete_request([*REQUEST[:3], (b":path", b"/other")])
 
 
 async def test_settings_open_windows_too(connect) -> None:
@@ -175,15 +173,13 @@ async def test_the_window_opens_only_for_bytes_that_were_taken(connect) -> None:
     stream_id = await peer.request(POST, end=False, data=b"")
     sent = 0
     while (room := min(peer.h2.local_flow_control_window(stream_id), 16384)) > 0:
-        peer.h2.send_data(stream_id, bytes(room))
-        await peer.flush()
+        await peer.send(stream_id, bytes(room))
         await trio.testing.wait_all_tasks_blocked()
         sent += room
     assert sent == 70_000
     take.set()
     await peer.wait_for(h2.events.WindowUpdated, stream_id)
-    peer.h2.send_data(stream_id, bytes(10_000), end_stream=True)
-    await peer.flush()
+    await peer.send(stream_id, bytes(10_000), end_stream=True)
     await peer.wait_for(h2.events.StreamEnded, stream_id)
     assert len(peer.data(stream_id)) == len(b"POST h /x|None||") + 80_000
 
@@ -200,12 +196,8 @@ async def test_the_window_opens_only_for_bytes_that_were_taken(connect) -> None:
 async def test_answers_without_a_body(
     connect, method: bytes, head: ResponseHead, data: bytes, expected: dict[bytes, bytes]
 ) -> None:
-    async def handler(stream: ServerStream) -> None:
-        await stream.respond(head, data, end=True)
-
-    peer, served = await connect(handler)
-    stream_id = await peer.request([(b":method", method), *REQUEST[1:]])
-    await peer.wait_for(h2.events.StreamEnded, stream_id)
+    peer, served = await connect(responding(head, data))
+    stream_id = await peer.complete_request([(b":method", method), *REQUEST[1:]])
     assert peer.head(stream_id) == expected
     assert peer.data(stream_id) == b""
     assert not served.bugs
@@ -236,8 +228,7 @@ async def test_100_when_the_body_is_wanted(connect) -> None:
     stream_id = await peer.request([*POST, (b"expect", b"100-continue")], b"", end=False)
     informational = await peer.wait_for(h2.events.InformationalResponseReceived, stream_id)
     assert dict(informational.headers)[b":status"] == b"100"
-    peer.h2.send_data(stream_id, b"x", end_stream=True)
-    await peer.flush()
+    await peer.send(stream_id, b"x", end_stream=True)
     await peer.wait_for(h2.events.StreamEnded, stream_id)
 
 
@@ -318,23 +309,14 @@ async def test_a_reset_is_heard_of(connect) -> None:
             except ConnectionLost as error:
                 waited.append(error)
             return
-        gone = trio.Event()
-
-        def on_abort(error: Exception) -> None:
-            heard.append(error)
-            gone.set()
-
-        stream.on_abort = on_abort
-        await gone.wait()
-        stream.abort(ConnectionLost("gave up"))
+        heard.extend(await wait_abort(stream))
 
     peer, served = await connect(handler)
     quiet = await peer.request()
     reading = await peer.request(POST, b"", end=False)
     await trio.testing.wait_all_tasks_blocked()
     peer.h2.reset_stream(quiet)
-    peer.h2.reset_stream(reading)
-    await peer.flush()
+    await peer.reset(reading)
     await trio.testing.wait_all_tasks_blocked()
     assert len(heard) == len(waited) == 1
     served.client.close()
@@ -355,8 +337,7 @@ async def test_a_reset_before_anybody_listened_is_heard_of(connect) -> None:
     peer, served = await connect(handler)
     stream_id = await peer.request()
     await trio.testing.wait_all_tasks_blocked()
-    peer.h2.reset_stream(stream_id)
-    await peer.flush()
+    await peer.reset(stream_id)
     served.drain.begin()
     await served.done.wait()
     assert len(heard) == 1
@@ -364,12 +345,8 @@ async def test_a_reset_before_anybody_listened_is_heard_of(connect) -> None:
 
 
 async def test_what_http2_has_not_is_a_bug(connect) -> None:
-    async def handler(stream: ServerStream) -> None:
-        await stream.respond(ResponseHead(101, upgrade=b"x"), end=False)
-
-    peer, served = await connect(handler)
-    stream_id = await peer.request()
-    await peer.wait_for(h2.events.StreamEnded, stream_id)
+    peer, served = await connect(responding(ResponseHead(101, upgrade=b"x"), end=False))
+    stream_id = await peer.complete_request()
     assert peer.head(stream_id)[b":status"] == b"500"
     assert isinstance(served.bugs[0], ValueError)
 
@@ -381,8 +358,7 @@ async def test_bad_trailers_end_the_stream_only(connect) -> None:
     await peer.flush()
     reset = await peer.wait_for(h2.events.StreamReset, stream_id)
     assert reset.error_code == 1
-    fine = await peer.request()
-    await peer.wait_for(h2.events.StreamEnded, fine)
+    await peer.complete_request()
     assert not served.bugs
 
 
@@ -390,15 +366,7 @@ async def test_losing_the_connection_ends_all_streams(connect) -> None:
     heard: list[Exception] = []
 
     async def handler(stream: ServerStream) -> None:
-        gone = trio.Event()
-
-        def on_abort(error: Exception) -> None:
-            heard.append(error)
-            gone.set()
-
-        stream.on_abort = on_abort
-        await gone.wait()
-        stream.abort(ConnectionLost("gave up"))
+        heard.extend(await wait_abort(stream))
 
     peer, served = await connect(handler)
     for _ in range(3):
@@ -423,8 +391,7 @@ async def test_failures_of_handlers_stay_theirs(connect) -> None:
     late = await peer.request([*REQUEST[:3], (b":path", b"/late")])
     await peer.wait_for(h2.events.StreamEnded, early)
     await peer.wait_for(h2.events.StreamReset, late)
-    fine = await peer.request()
-    await peer.wait_for(h2.events.StreamEnded, fine)
+    await peer.complete_request()
     assert peer.head(early)[b":status"] == b"500"
     assert len(served.bugs) == 2
 
@@ -439,12 +406,7 @@ async def test_an_early_answer_stops_the_upload(connect) -> None:
 
 async def test_streams_beyond_the_limit_are_refused(connect) -> None:
     release = trio.Event()
-
-    async def handler(stream: ServerStream) -> None:
-        await release.wait()
-        await ok(stream)
-
-    peer, _ = await connect(handler, limits=HttpLimits(h2_max_streams=2))
+    peer, _ = await connect(ok_after(release), limits=HttpLimits(h2_max_streams=2))
     streams = [await peer.request() for _ in range(3)]
     reset = await peer.wait_for(h2.events.StreamReset, streams[2])
     assert reset.error_code == 7
@@ -454,12 +416,7 @@ async def test_streams_beyond_the_limit_are_refused(connect) -> None:
 
 async def test_draining_finishes_what_is_under_way(connect) -> None:
     release = trio.Event()
-
-    async def handler(stream: ServerStream) -> None:
-        await release.wait()
-        await ok(stream)
-
-    peer, served = await connect(handler)
+    peer, served = await connect(ok_after(release))
     stream_id = await peer.request()
     await trio.testing.wait_all_tasks_blocked()
     served.drain.begin()
@@ -477,8 +434,7 @@ async def test_draining_finishes_what_is_under_way(connect) -> None:
 
 async def test_draining_closes_an_idle_connection(connect) -> None:
     peer, served = await connect(ok)
-    stream_id = await peer.request()
-    await peer.wait_for(h2.events.StreamEnded, stream_id)
+    stream_id = await peer.complete_request()
     served.drain.begin()
     assert (await peer.wait_goaway()).last_stream_id == stream_id
     await served.done.wait()
@@ -487,10 +443,9 @@ async def test_draining_closes_an_idle_connection(connect) -> None:
 async def test_an_announced_drain_takes_what_is_on_its_way(connect) -> None:
     """An idle client may have sent a request before it reads that the connection ends."""
     peer, served = await connect(ok)
-    await peer.wait_for(h2.events.StreamEnded, await peer.request())
+    await peer.complete_request()
     served.drain.announce()
-    late = await peer.request()
-    await peer.wait_for(h2.events.StreamEnded, late)
+    late = await peer.complete_request()
     await served.done.wait()
     assert [goaway.last_stream_id for goaway in peer.goaways] == [2**31 - 1, late]
 
@@ -501,7 +456,7 @@ async def test_a_client_that_connects_after_the_announcement_is_served_once(conn
     peer, served = await connect(ok, drain=drain)
     await trio.testing.wait_all_tasks_blocked()
     assert peer.goaways == []
-    await peer.wait_for(h2.events.StreamEnded, await peer.request())
+    await peer.complete_request()
     await served.done.wait()
 
 
@@ -518,7 +473,6 @@ async def test_close_after_and_max_requests_say_goaway(connect) -> None:
 
 
 async def test_idle_and_silent_are_bounded(connect, autojump_clock: MockClock) -> None:
-    del autojump_clock
     peer, served = await connect(echo, limits=HttpLimits(idle_timeout=50, stream_idle_timeout=20))
     stream_id = await peer.request(POST, b"x", end=False)
     reset = await peer.wait_for(h2.events.StreamReset, stream_id)
@@ -532,7 +486,6 @@ async def test_idle_and_silent_are_bounded(connect, autojump_clock: MockClock) -
 @pytest.mark.parametrize("beginning", [b"\0\0\1\1\1\0\0\0\1\x82", b"\0\0\5\1\1\0\0\0\1\x82"])
 async def test_an_unfinished_header_block_is_bounded(connect, autojump_clock: MockClock, beginning: bytes) -> None:
     """Between two frames, and in the middle of one."""
-    del autojump_clock
     peer, served = await connect(ok, limits=HttpLimits(header_timeout=10))
     await trio.testing.wait_all_tasks_blocked()
     await peer.connection.send(beginning)
@@ -541,7 +494,6 @@ async def test_an_unfinished_header_block_is_bounded(connect, autojump_clock: Mo
 
 
 async def test_heads_that_always_come_in_halves_are_no_unfinished_one(connect, autojump_clock: MockClock) -> None:
-    del autojump_clock
     peer, served = await connect(ok, limits=HttpLimits(header_timeout=10))
     await trio.testing.wait_all_tasks_blocked()
     frames = []
@@ -560,7 +512,6 @@ async def test_heads_that_always_come_in_halves_are_no_unfinished_one(connect, a
 
 async def test_a_stream_in_which_only_the_server_sends_is_not_idle(connect, autojump_clock: MockClock) -> None:
     """A gRPC client subscribes, keeps its side open, and only receives."""
-    del autojump_clock
 
     async def handler(stream: ServerStream) -> None:
         await stream.respond(ResponseHead(200, length=None), end=False)
@@ -588,7 +539,6 @@ async def test_a_stream_in_which_only_the_server_sends_is_not_idle(connect, auto
 
 async def test_a_client_that_never_reads_costs_bounded_memory(connect, autojump_clock: MockClock) -> None:
     """Zero window, huge answers (CVE-2019-9517), and PINGs to be answered into a full socket."""
-    del autojump_clock
 
     streams: list[ServerStream] = []
 
@@ -646,18 +596,14 @@ async def test_rapid_reset_ends_the_connection(connect, autojump_clock: MockCloc
 
     async def handler(stream: ServerStream) -> None:
         handled.append(stream)
-        gone = trio.Event()
-        stream.on_abort = lambda _: gone.set()
-        await gone.wait()
-        stream.abort(ConnectionLost("gone"))
+        await wait_abort(stream)
 
     peer, served = await connect(handler)
     try:
         for _ in range(1000):
             stream_id = peer.h2.get_next_available_stream_id()
             peer.h2.send_headers(stream_id, REQUEST, end_stream=True)
-            peer.h2.reset_stream(stream_id)
-            await peer.flush()
+            await peer.reset(stream_id)
     except (ConnectionLost, h2.exceptions.ProtocolError):
         pass
     await served.done.wait()
@@ -674,13 +620,10 @@ async def test_resets_among_answers_are_fine(connect) -> None:
 
     peer, _ = await connect(handler, limits=HttpLimits(h2_premature_resets=2))
     for _ in range(10):
-        done = await peer.request()
-        await peer.wait_for(h2.events.StreamEnded, done)
+        await peer.complete_request()
         held = await peer.request([*REQUEST[:3], (b":path", b"/held")])
-        peer.h2.reset_stream(held)
-        await peer.flush()
-    last = await peer.request()
-    await peer.wait_for(h2.events.StreamEnded, last)
+        await peer.reset(held)
+    await peer.complete_request()
     release.set()
 
 
@@ -696,8 +639,7 @@ async def test_connect_is_a_tunnel(connect) -> None:
     peer, served = await connect(handler)
     stream_id = await peer.request([(b":method", b"CONNECT"), (b":authority", b"h:1")], b"abc", end=False)
     await peer.wait_for(h2.events.DataReceived, stream_id)
-    peer.h2.send_data(stream_id, b"def", end_stream=True)
-    await peer.flush()
+    await peer.send(stream_id, b"def", end_stream=True)
     await peer.wait_for(h2.events.StreamEnded, stream_id)
     assert peer.data(stream_id) == b"ABCDEF"
     assert b"content-length" not in peer.head(stream_id)
@@ -732,8 +674,7 @@ async def test_an_unwanted_upload_may_go_on_to_its_end(connect, autojump_clock) 
     await peer.wait_for(h2.events.StreamEnded, stream_id)
     for _ in range(40):
         await trio.sleep(DISCARD_IDLE_TIMEOUT / 2)
-        peer.h2.send_data(stream_id, b"x" * 16_000)
-        await peer.flush()
+        await peer.send(stream_id, b"x" * 16_000)
     peer.h2.end_stream(stream_id)
     await peer.flush()
     await peer.wait_for(h2.events.WindowUpdated, 0)
@@ -749,8 +690,7 @@ async def test_an_unwanted_upload_without_end_is_ended(connect, autojump_clock) 
         await trio.sleep(DISCARD_IDLE_TIMEOUT / 2)
         if [event for event in peer.events if isinstance(event, h2.events.StreamReset)]:
             break
-        peer.h2.send_data(stream_id, b"x")
-        await peer.flush()
+        await peer.send(stream_id, b"x")
     assert trio.current_time() - began == pytest.approx(DISCARD_TIMEOUT, abs=1)
 
 
@@ -786,18 +726,17 @@ async def test_ordinary_cancellations_keep_the_connection(
         for stream_id in streams:
             peer.h2.reset_stream(stream_id)
         await peer.flush()
-    await peer.wait_for(h2.events.StreamEnded, await peer.request())
+    await peer.complete_request()
     assert not peer.goaways
 
 
 async def test_complete_requests_pay_for_a_later_series_of_resets(connect, autojump_clock: MockClock) -> None:
     peer, served = await connect(watch, limits=HttpLimits(h2_premature_resets=2))
     for _ in range(10):
-        await peer.wait_for(h2.events.StreamEnded, await peer.request())
+        await peer.complete_request()
     for _ in range(13):
         assert not peer.goaways
-        peer.h2.reset_stream(await peer.request([*REQUEST[:3], (b":path", b"/silent")]))
-        await peer.flush()
+        await peer.reset(await peer.request([*REQUEST[:3], (b":path", b"/silent")]))
         await trio.testing.wait_all_tasks_blocked()
     await served.done.wait()
     assert peer.goaways[0].code == 11
@@ -817,10 +756,6 @@ async def test_a_burst_of_refused_streams_keeps_the_connection(connect, autojump
     [((b"grpc-status", b"5"), None), ((b"content-type", b"application/grpc"), None), ((b"a", b"b"), b"0")],
 )
 async def test_an_empty_grpc_response_has_no_length(connect, header: tuple[bytes, bytes], length: bytes | None) -> None:
-    async def handler(stream: ServerStream) -> None:
-        await stream.respond(ResponseHead(200, Headers.of([header]), length=0), end=True)
-
-    peer, _ = await connect(handler)
-    stream_id = await peer.request()
-    await peer.wait_for(h2.events.StreamEnded, stream_id)
+    peer, _ = await connect(responding(ResponseHead(200, Headers.of([header]), length=0)))
+    stream_id = await peer.complete_request()
     assert peer.head(stream_id).get(b"content-length") == length

@@ -15,7 +15,7 @@ from meshd.protocol.snapshot.cluster import Cluster, Discovery, OutlierDetection
 from meshd.proxy.limits import ProxyLimits
 from tests.support.builders.snapshots import A, B, C, cluster, forward, gateway, gateway_to, route, tcp
 from tests.support.fakes.backends import answer, pieces, reset
-from tests.support.mesh.engine import RunningProxy
+from tests.support.mesh.engine import RunningProxy, with_backend
 
 
 def watched(*addresses: str, more: Mapping[str, object] | None = None, **settings: object):
@@ -36,8 +36,7 @@ async def ask(proxy: RunningProxy, count: int) -> list[int]:
 
 
 async def test_traffic_goes_round_a_host_that_fails_until_its_time_is_over(nursery, autojump_clock) -> None:
-    proxy = await RunningProxy.start(nursery, watched(A, B, C))
-    broken = await proxy.upstream(A, behaviour=answer(500))
+    proxy, broken = await with_backend(nursery, watched(A, B, C), answer(500))
     for address in (B, C):
         await proxy.upstream(address)
     assert (await ask(proxy, 30)).count(500) == 2
@@ -68,8 +67,7 @@ async def test_when_all_are_out_the_answer_says_so(nursery, autojump_clock) -> N
 
 
 async def test_too_few_healthy_hosts_are_no_reason_to_ask_them_alone(nursery, autojump_clock) -> None:
-    proxy = await RunningProxy.start(nursery, watched(A, B, min_health_percent=60))
-    await proxy.upstream(A, behaviour=answer(500))
+    proxy, _ = await with_backend(nursery, watched(A, B, min_health_percent=60), answer(500))
     await proxy.upstream(B)
     statuses = await ask(proxy, 40)
     assert out(proxy) == [A]
@@ -97,8 +95,7 @@ GRPC = b"application/grpc"
     ],
 )
 async def test_other_failures_count_too(nursery, autojump_clock, behaviour, settings, kind) -> None:
-    proxy = await RunningProxy.start(nursery, watched(A, **settings))
-    await proxy.upstream(A, behaviour=behaviour)
+    proxy, _ = await with_backend(nursery, watched(A, **settings), behaviour)
     for _ in range(2):
         with contextlib.suppress(ConnectionLost):
             await proxy.client.post(proxy.address(), "/s/m", b"x", headers=[(b"content-type", kind)])
@@ -120,8 +117,7 @@ async def test_a_gateway_of_bytes_leaves_out_who_cannot_be_reached(nursery, auto
 
 
 async def test_a_new_configuration_keeps_what_is_known_unless_the_rule_is_another(nursery, autojump_clock) -> None:
-    proxy = await RunningProxy.start(nursery, watched(A, B))
-    await proxy.upstream(A, behaviour=answer(500))
+    proxy, _ = await with_backend(nursery, watched(A, B), answer(500))
     await proxy.upstream(B)
     await ask(proxy, 20)
     assert out(proxy) == [A]
@@ -145,8 +141,7 @@ async def test_a_host_with_connections_of_each_client_is_judged_as_one(nursery, 
 async def test_addresses_of_a_name_are_hosts_of_their_own(nursery, autojump_clock) -> None:
     snapshot = watched("web.example:9080", more={"discovery": Discovery.DNS})
     resolver = StaticResolver({"web.example": ("10.0.0.1", "10.0.0.2")})
-    proxy = await RunningProxy.start(nursery, snapshot, resolver=resolver, limits=ProxyLimits(dns_refresh=5))
-    await proxy.upstream(A)
+    proxy, _ = await with_backend(nursery, snapshot, resolver=resolver, limits=ProxyLimits(dns_refresh=5))
     assert {*await ask(proxy, 20)} == {200, 503}
     assert out(proxy) == [B]
     await trio.sleep(12)
