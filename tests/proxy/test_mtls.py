@@ -36,7 +36,7 @@ from tests.support.builders.tls import (
     web_secret,
 )
 from tests.support.fakes.backends import answer
-from tests.support.fakes.connections import cut_connections
+from tests.support.fakes.connections import cut_connections, receive_all
 from tests.support.mesh.engine import EPOCH, RunningProxy
 from tests.support.mesh.sidecars import SIDECAR, SidecarPair
 
@@ -224,8 +224,7 @@ async def test_a_client_that_never_ends_its_handshake_is_let_go(nursery, autojum
     await connection.send(outgoing.read())
     start = trio.current_time()
     with suppress(MeshdError):
-        while await connection.receive():
-            pass
+        await receive_all(connection)
     assert trio.current_time() - start == pytest.approx(10.0)
     await trio.testing.wait_all_tasks_blocked()
     assert 'reason="tls_handshake"} 1' in mesh.server_side.metrics()

@@ -88,19 +88,16 @@ SNAPSHOT = Snapshot(
 class Programs:
     """Servers that say who they are and where they were called from, and a client that is captured."""
 
-    def __init__(self, proxy: RunningProxy, network: MemoryNetwork, nursery: trio.Nursery) -> None:
-        self.proxy, self.network, self.nursery = proxy, network, nursery
+    def __init__(self, proxy: RunningProxy) -> None:
+        self.proxy, self.network = proxy, proxy.network
 
     async def serve(self, address: str) -> None:
-        listener = self.network.listen(Address.parse(address))
+        async def greet(connection, _) -> None:
+            await connection.send(f"{address} called from {connection.peer.host}".encode())
+            await connection.send_eof()
+            await trio.sleep_forever()
 
-        async def run() -> None:
-            while True:
-                connection = await listener.accept()
-                await connection.send(f"{address} called from {connection.peer.host}".encode())
-                await connection.send_eof()
-
-        self.nursery.start_soon(run)
+        await self.proxy.raw_upstream(address, greet)
 
     async def call(self, to: Address, captured_from: str = "") -> str:
         """What the server says; ``to`` is where the kernel leads the connection."""
@@ -117,19 +114,13 @@ class Programs:
         return heard.decode()
 
 
-async def start(nursery: trio.Nursery) -> Programs:
+@pytest.fixture
+async def programs(nursery: trio.Nursery) -> Programs:
     """A proxy with programs around it."""
-    network = MemoryNetwork()
-    proxy = await RunningProxy.start(nursery, SNAPSHOT, network=network)
-    made = Programs(proxy, network, nursery)
+    made = Programs(await RunningProxy.start(nursery, SNAPSHOT))
     for address in ("10.0.0.2:1", "10.0.0.3:1", "127.0.0.1:8080", "93.184.0.1:5432", "10.0.0.1:9999"):
         await made.serve(address)
     return made
-
-
-@pytest.fixture
-async def programs(nursery):
-    return await start(nursery)
 
 
 @pytest.mark.parametrize(
@@ -191,7 +182,7 @@ async def test_own_connections_that_come_back_are_refused(nursery, autojump_cloc
     own = OwnConnections()
     network = MemoryNetwork()
     proxy = await RunningProxy.start(nursery, SNAPSHOT, network=network, own_connections=own)
-    made = Programs(proxy, network, nursery)
+    made = Programs(proxy)
     await made.serve("93.184.0.1:5432")
 
     def mark(wire: Wire) -> None:
@@ -213,7 +204,7 @@ async def test_a_service_may_call_itself(nursery, autojump_clock):
     own = OwnConnections()
     network = MemoryNetwork()
     proxy = await RunningProxy.start(nursery, SNAPSHOT, network=network, own_connections=own)
-    made = Programs(proxy, network, nursery)
+    made = Programs(proxy)
     await made.serve("127.0.0.1:8080")
     here = Address("127.0.0.1", 8080)
 
@@ -355,12 +346,7 @@ async def test_chains_of_one_name_are_told_apart_by_what_they_match(nursery, aut
 async def test_an_exchange_under_way_ends_by_itself(nursery, autojump_clock):
     proxy = await RunningProxy.start(nursery, http("one", "1"), limits=LIMITS)
     await proxy.upstream(A, "slow", answer(delay=60))
-    got = []
-
-    async def get() -> None:
-        got.append(await proxy.get())
-
-    nursery.start_soon(get)
+    got = proxy.get_soon(nursery)
     await trio.sleep(1)
     proxy.apply(http("two", "2"))
     await trio.sleep(59.5)
@@ -368,12 +354,8 @@ async def test_an_exchange_under_way_ends_by_itself(nursery, autojump_clock):
 
 
 async def test_opaque_connections_are_cut(nursery, autojump_clock):
-    async def listen(connection, raw):
-        while await connection.receive():
-            pass
-
     proxy = await RunningProxy.start(nursery, opaque("one", "1"), limits=LIMITS)
-    await proxy.raw_upstream(A, listen)
+    await proxy.raw_upstream(A, lambda connection, _: receive_all(connection))
     connection = await proxy.connect(b"hello")
     await trio.testing.wait_all_tasks_blocked()
     proxy.apply(http("one", "2"))
@@ -625,8 +607,7 @@ async def test_a_handshake_that_does_not_finish_is_refused(nursery, autojump_clo
     began = trio.current_time()
     await client.send(openssl_hello("shop.example"))
     with caplog.at_level(logging.INFO):
-        while await client.receive():
-            pass
+        await receive_all(client)
         await trio.testing.wait_all_tasks_blocked()
     assert trio.current_time() - began == pytest.approx(ProxyLimits().handshake_timeout)
     assert [record.detail for record in caplog.records] == ["the TLS handshake did not finish within 10 s"]
@@ -639,8 +620,8 @@ def by_server_name(cluster: str) -> Snapshot:
     return attrs.evolve(SNAPSHOT, version=cluster, listeners=(Listener("sni", 443, Direction.GATEWAY, chains),))
 
 
-async def test_remembered_chains_are_limited_and_end_with_their_configuration(nursery, autojump_clock) -> None:
-    proxy = (await start(nursery)).proxy
+async def test_remembered_chains_are_limited_and_end_with_their_configuration(autojump_clock, programs) -> None:
+    proxy = programs.proxy
 
     async def server_of(name: str, alpn: tuple[str, ...] = ()) -> bytes:
         client = await proxy.network.connect(proxy.address("sni"))

@@ -10,9 +10,7 @@ import trio.testing
 from meshd.app.proxy.sources.plain import plain_snapshot
 from meshd.errors import ConnectionLost, MeshdError, ResponseFlag, UpstreamError
 from meshd.net.http import headers
-from meshd.net.http.abc import ClientConnection, ClientStream
-from meshd.net.http.h1.client import H1ClientConnection
-from meshd.net.http.h2.client import connect_h2
+from meshd.net.http.abc import ClientStream
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.memory import StaticResolver
 from meshd.protocol.snapshot.addresses import allocate
@@ -35,7 +33,7 @@ from tests.support.builders.snapshots import (
     route,
 )
 from tests.support.fakes.backends import answer, upper_case
-from tests.support.fakes.connections import begin_request, receive_body
+from tests.support.fakes.connections import begin_request, receive_all, receive_body
 from tests.support.mesh.engine import RunningProxy, send_raw, with_backend
 
 THERE = "192.0.2.1:443"
@@ -53,16 +51,16 @@ async def started(nursery, snapshot=None, **more) -> RunningProxy:
     return proxy
 
 
-async def connect(
+async def begin_connect(
     proxy: RunningProxy, authority: str, *, http2: bool = False, name: str = "virtualOutbound"
-) -> tuple[int, ClientStream]:
-    connection = await proxy.network.connect(proxy.address(name))
-    client: ClientConnection = H1ClientConnection(connection)
-    if http2:
-        client = await connect_h2(connection, proxy.nursery, timers=proxy.timers)
-    stream = await begin_request(client, RequestHead(b"CONNECT", b"", authority.encode()), end=False)
-    head = await stream.receive_head()
-    return head.status, stream
+) -> ClientStream:
+    client = await proxy.client.connection(proxy.address(name), http2=http2)
+    return await begin_request(client, RequestHead(b"CONNECT", b"", authority.encode()), end=False)
+
+
+async def connect(proxy: RunningProxy, authority: str, **options) -> tuple[int, ClientStream]:
+    stream = await begin_connect(proxy, authority, **options)
+    return (await stream.receive_head()).status, stream
 
 
 @pytest.mark.parametrize("http2", [False, True], ids=["http1", "http2"])
@@ -128,9 +126,7 @@ async def test_the_destinations_own_listener_has_it(nursery, autojump_clock) -> 
 )
 async def test_where_no_tunnel_goes(nursery, autojump_clock, authority, status, why) -> None:
     proxy = await started(nursery)
-    connection = await proxy.network.connect(proxy.address("virtualOutbound"))
-    stream = H1ClientConnection(connection).open()
-    await stream.send_head(RequestHead(b"CONNECT", b"", authority.encode()), end=False)
+    stream = await begin_connect(proxy, authority)
     head = await stream.receive_head()
     assert head.status == status
     assert (head.headers.get(b"x-meshd-reason") or b"").decode().startswith(why)
@@ -151,9 +147,7 @@ async def test_a_service_is_not_looked_for_outside_at_a_port_that_it_lacks(nurse
     stream.finish()
     made_up = allocate([host])[host]
     for authority in (f"{host}:443", f"{made_up}:443"):
-        connection = await proxy.network.connect(proxy.address("virtualOutbound"))
-        stream = H1ClientConnection(connection).open()
-        await stream.send_head(RequestHead(b"CONNECT", b"", authority.encode()), end=False)
+        stream = await begin_connect(proxy, authority)
         head = await stream.receive_head()
         why = f"UH; {host} is a service of the mesh without a port 443; its ports are 5432".encode()
         assert (head.status, head.headers.get(b"x-meshd-reason")) == (503, why)
@@ -174,8 +168,7 @@ async def test_a_client_that_is_lost_does_not_look_done(nursery, autojump_clock)
 
     async def behave(connection, raw) -> None:
         try:
-            while await connection.receive():
-                pass
+            await receive_all(connection)
             ends.append("whole")
         except ConnectionLost:
             ends.append("cut")
@@ -295,8 +288,7 @@ SWITCH = b"HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: w
 
 async def ask(proxy: RunningProxy, upgrade: bytes = b"websocket") -> tuple[int, str]:
     """Over HTTP/2: status and the reason given."""
-    client = await connect_h2(await proxy.connect(), proxy.nursery, timers=proxy.timers)
-    stream = await begin_request(client, RequestHead(b"GET", b"/", b"h", Headers(), upgrade=upgrade), end=False)
+    stream = await proxy.begin(RequestHead(b"GET", b"/", b"h", Headers(), upgrade=upgrade), end=False, http2=True)
     head = await stream.receive_head()
     stream.finish()
     return head.status, (head.headers.get(b"x-meshd-reason") or b"").decode()
@@ -340,8 +332,7 @@ async def test_a_lost_client_of_an_upgrade_does_not_look_done(nursery, autojump_
         await raw.read_head(connection)
         await connection.send(SWITCH + b"\r\n")
         try:
-            while await connection.receive():
-                pass
+            await receive_all(connection)
             ends.append("whole")
         except ConnectionLost:
             ends.append("cut")

@@ -13,7 +13,6 @@ import trio.testing
 
 from meshd.config.compiler.clusters import connection_limits
 from meshd.errors import ConnectionLost
-from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule, WatchedPolicy
@@ -21,8 +20,8 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import AccessLog
 from meshd.proxy.downstream.tcp import CHUNK
 from tests.support.builders.documents import documents
-from tests.support.builders.snapshots import A, cluster, tcp
-from tests.support.fakes.backends import RawUpstream, upper_case
+from tests.support.builders.snapshots import A, cluster, tcp, with_access_log
+from tests.support.fakes.backends import upper_case
 from tests.support.fakes.connections import receive_all
 from tests.support.fakes.telemetry import samples
 from tests.support.mesh.engine import RunningProxy
@@ -54,14 +53,8 @@ async def test_a_policy_on_trial_is_counted_and_logged(nursery, autojump_clock):
     (listener,) = snapshot.listeners
     chain = attrs.evolve(listener.chains[0], filters=(Authorization(watched=(tried,)),))
     log = AccessLog(format="%DYNAMIC_METADATA(envoy.filters.network.rbac:istio_dry_run_deny_shadow_engine_result)%")
-    proxy = await RunningProxy.start(
-        nursery,
-        attrs.evolve(
-            snapshot,
-            listeners=(attrs.evolve(listener, chains=(chain,)),),
-            telemetry=attrs.evolve(snapshot.telemetry, access_log=log),
-        ),
-    )
+    snapshot = attrs.evolve(snapshot, listeners=(attrs.evolve(listener, chains=(chain,)),))
+    proxy = await RunningProxy.start(nursery, with_access_log(snapshot, log))
     await proxy.raw_upstream(A, upper_case())
     connection = await proxy.connect()
     await connection.send_eof()
@@ -90,13 +83,18 @@ async def test_a_server_may_speak_first(nursery, autojump_clock):
     assert await connection.receive() == b"220 welcome\r\n"
 
 
-async def test_nobody_there_resets_the_client(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, tcp(("c", 1), endpoints={"c": [A]}))
+async def flags_of_reset(proxy: RunningProxy) -> object:
+    """The proxy must reset a new connection. Returns its flags in the access log."""
     connection = await proxy.connect()
     with pytest.raises(ConnectionLost):
         await connection.receive()
     await trio.testing.wait_all_tasks_blocked()
-    assert (await proxy.logs())[0]["response_flags"] == "UF,URX"
+    return (await proxy.logs())[0]["response_flags"]
+
+
+async def test_nobody_there_resets_the_client(nursery, autojump_clock):
+    proxy = await RunningProxy.start(nursery, tcp(("c", 1), endpoints={"c": [A]}))
+    assert await flags_of_reset(proxy) == "UF,URX"
     for what in ("opened", "closed"):
         [(labels, count)] = samples(proxy.registry, f"istio_tcp_connections_{what}_total")
         assert (labels["response_flags"], count) == ("UF,URX", 1)
@@ -142,11 +140,7 @@ async def test_who_takes_long_is_not_waited_for(nursery, autojump_clock):
 async def test_no_cluster_resets_the_client(nursery, autojump_clock):
     snapshot = tcp(("gone", 1), endpoints={}, more=[cluster("gone")])
     proxy = await RunningProxy.start(nursery, snapshot)
-    connection = await proxy.connect()
-    with pytest.raises(ConnectionLost):
-        await connection.receive()
-    await trio.testing.wait_all_tasks_blocked()
-    assert (await proxy.logs())[0]["response_flags"] == "UH"
+    assert await flags_of_reset(proxy) == "UH"
 
 
 async def test_a_reset_passes(nursery, autojump_clock):
@@ -204,9 +198,7 @@ async def test_a_half_closed_connection_does_not_hang_for_ever(nursery, autojump
 async def test_weights_choose_clusters(nursery, autojump_clock):
     b = "10.0.0.2:9080"
     proxy = await RunningProxy.start(nursery, tcp(("c", 1), ("d", 3), endpoints={"c": [A], "d": [b]}))
-    c, d = RawUpstream(upper_case()), RawUpstream(upper_case())
-    await nursery.start(c.run, proxy.network, Address.parse(A))
-    await nursery.start(d.run, proxy.network, Address.parse(b))
+    c, d = await proxy.raw_upstream(A, upper_case()), await proxy.raw_upstream(b, upper_case())
     for _ in range(100):
         connection = await proxy.connect()
         await connection.send_eof()
@@ -216,16 +208,10 @@ async def test_weights_choose_clusters(nursery, autojump_clock):
 
 
 async def test_too_many_connections_overflow(nursery, autojump_clock):
-    snapshot = tcp(("c", 1), endpoints={"c": [A]}, more=[cluster("c", max_connections=1)])
-    proxy = await RunningProxy.start(nursery, snapshot)
-    await proxy.raw_upstream(A, upper_case())
-    first = await proxy.connect(b"x")
+    proxy, _, first = await started(nursery, more=[cluster("c", max_connections=1)])
+    await first.send(b"x")
     await first.receive()
-    second = await proxy.connect()
-    with pytest.raises(ConnectionLost):
-        await second.receive()
-    await trio.testing.wait_all_tasks_blocked()
-    assert (await proxy.logs())[0]["response_flags"] == "UO"
+    assert await flags_of_reset(proxy) == "UO"
 
 
 @pytest.mark.parametrize(

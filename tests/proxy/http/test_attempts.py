@@ -14,7 +14,7 @@ from meshd.net.http.h2.frames import goaway_frame
 from meshd.net.http.headers import GRPC_TIMEOUT, Headers, RequestHead, read_grpc_timeout, write_grpc_timeout
 from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.proxy.limits import ProxyLimits
-from tests.support.builders.snapshots import A, cluster, forward, gateway, gateway_to, outbound, route
+from tests.support.builders.snapshots import A, B, forward, gateway_to, outbound, route
 from tests.support.fakes.backends import GRPC, RawUpstream, answer, echo, hang, pieces, read_answer
 from tests.support.fakes.http2 import Peer
 from tests.support.mesh.engine import RunningProxy, with_backend
@@ -44,9 +44,8 @@ async def get(proxy: RunningProxy, **values: str):
 async def test_how_long(nursery, autojump_clock, limit, values, status, after) -> None:
     proxy = await sidecar(nursery, timeout=limit)
     backend = await proxy.upstream(A, behaviour=answer(delay=20.0))
-    began = autojump_clock.current_time()
     got = await get(proxy, **values)
-    assert (got.status, got.at - began) == (status, pytest.approx(after, abs=0.1))
+    assert (got.status, got.took) == (status, pytest.approx(after, abs=0.1))
     assert not [name for name, _ in backend.requests[0].headers.items() if b"upstream-rq" in name]
 
 
@@ -87,9 +86,8 @@ async def test_another_answer_when_the_time_is_over(nursery, autojump_clock) -> 
 
 async def test_strangers_are_not_heard(nursery, autojump_clock) -> None:
     proxy, backend = await with_backend(nursery, gateway_to(A, timeout=3.0), hang())
-    began = autojump_clock.current_time()
     got = await proxy.get(headers=[(b"x-envoy-upstream-rq-timeout-ms", b"1000"), (b"x-envoy-max-retries", b"9")])
-    assert (got.status, got.at - began) == (504, pytest.approx(3.0, abs=0.1))
+    assert (got.status, got.took) == (504, pytest.approx(3.0, abs=0.1))
     assert len(backend.requests) == 1
 
 
@@ -138,9 +136,8 @@ async def test_the_callers_deadline_is_its_status(nursery, autojump_clock) -> No
     assert (got.status, got.header("grpc-status"), got.header("grpc-message")) == (200, "4", "upstream request timeout")
     assert backend.requests[0].headers.get(GRPC_TIMEOUT) == b"2000m"
     # The route's own time is up: Envoy calls that UNAVAILABLE.
-    start = trio.current_time()
     got = await call(proxy, b"1H")
-    assert trio.current_time() - start == pytest.approx(9.0)
+    assert got.took == pytest.approx(9.0)
     assert got.header("grpc-status") == "14"
     assert backend.requests[1].headers.get(GRPC_TIMEOUT) == b"9000m"
 
@@ -174,7 +171,6 @@ async def test_others_are_not_asked_how_long_they_wait(nursery, autojump_clock) 
     assert backend.requests[0].headers.get(GRPC_TIMEOUT) == b"1m"
 
 
-B = "10.0.0.2:9080"
 OK = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"
 
 
@@ -303,11 +299,8 @@ async def test_retries_are_a_share_of_what_is_under_way(nursery, autojump_clock,
 
 async def test_a_budget_may_look_back(nursery, autojump_clock):
     retry = RetryPolicy(attempts=1, on=("5xx",))
-    budget = cluster("c", retry_percent=20.0, least_retries=0, retry_interval=10.0)
-    proxy = await RunningProxy.start(
-        nursery, gateway(route(forward("c", retry=retry)), clusters=[budget], endpoints={"c": [A]})
-    )
-    backend = await proxy.upstream(A)
+    snapshot = gateway_to(A, retry=retry, retry_percent=20.0, least_retries=0, retry_interval=10.0)
+    proxy, backend = await with_backend(nursery, snapshot)
     for _ in range(5):
         await proxy.get()
         await trio.sleep(1)

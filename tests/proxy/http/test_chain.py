@@ -184,9 +184,8 @@ async def test_a_routes_time_begins_after_an_injected_delay(takes, status, after
         nursery, gateway(route(forward("c", timeout=4.0), filters=(fault,)), endpoints={"c": [A]})
     )
     await proxy.upstream(A, behaviour=answer(200, b"late", delay=takes))
-    start = trio.current_time()
     got = await proxy.get()
-    assert (got.status, got.at - start) == (status, after)
+    assert (got.status, got.took) == (status, after)
     assert "DI" in (await proxy.logs())[0]["response_flags"]
 
 

@@ -32,7 +32,7 @@ from tests.support.builders.snapshots import (
     outbound,
     route,
 )
-from tests.support.fakes.backends import answer, early, echo, hang, pieces, read_answer, reset
+from tests.support.fakes.backends import GRPC, answer, early, echo, hang, pieces, read_answer, reset
 from tests.support.fakes.connections import begin_request
 from tests.support.mesh.engine import RunningProxy, active_requests, with_backend
 
@@ -110,8 +110,6 @@ async def test_a_slow_reader_holds_the_backend_back(nursery, autojump_clock):
 
     async def endless(stream, received):
         nonlocal sent
-        from meshd.net.http.headers import ResponseHead
-
         await stream.respond(ResponseHead(200, length=None), end=False)
         while True:
             await stream.send(b"x" * 10_000)
@@ -159,14 +157,12 @@ async def test_a_refused_connection_is_503_uf(nursery, autojump_clock):
 
 
 async def test_a_connect_timeout_is_503_uf_in_time(nursery, autojump_clock):
-    network = MemoryNetwork()
-    network.silent.add("10.0.0.1")
     snapshot = gateway_to(A, connect_timeout=7.0)
-    proxy = await RunningProxy.start(nursery, snapshot, network=network)
-    start = trio.current_time()
+    proxy = await RunningProxy.start(nursery, snapshot)
+    proxy.network.silent.add("10.0.0.1")
     got = await proxy.get()
     assert (got.status, got.body) == (503, RESET + b"reset reason: connection timeout")
-    assert got.at - start == 7.0
+    assert got.took == 7.0
 
 
 async def test_who_waits_long_for_a_connection_goes_where_there_are_some(nursery, autojump_clock):
@@ -326,9 +322,8 @@ async def test_a_try_that_answers_early_leaves_the_rest_of_the_body_to_the_next(
 async def test_grpc_statuses_in_headers_are_retried(nursery, autojump_clock):
     policy = RetryPolicy()
     proxy, backend = await with_backend(nursery, simple(retry=policy))
-    grpc = (b"content-type", b"application/grpc")
-    backend.script(answer(200, b"", [grpc, (b"grpc-status", b"14")]), answer(200, b"", [grpc, (b"grpc-status", b"0")]))
-    got = await proxy.client.post(proxy.address(), "/s/m", b"x", headers=[grpc])
+    backend.script(answer(200, b"", [GRPC, (b"grpc-status", b"14")]), answer(200, b"", [GRPC, (b"grpc-status", b"0")]))
+    got = await proxy.client.post(proxy.address(), "/s/m", b"x", headers=[GRPC])
     assert got.header("grpc-status") == "0"
     assert len(backend.requests) == 2
 
@@ -362,10 +357,9 @@ async def test_back_off_lies_between_tries(nursery, autojump_clock):
 
 async def test_a_route_timeout_is_exact(nursery, autojump_clock):
     proxy, backend = await with_backend(nursery, simple(timeout=3.0), hang())
-    start = trio.current_time()
     got = await proxy.get()
     assert (got.status, got.body) == (504, b"upstream request timeout")
-    assert got.at - start == 3.0
+    assert got.took == 3.0
     assert backend.requests[0].headers.get(b"x-envoy-expected-rq-timeout-ms") == b"3000"
     assert (await proxy.logs())[0]["response_flags"] == "UT"
     await trio.testing.wait_all_tasks_blocked()
@@ -375,17 +369,15 @@ async def test_a_route_timeout_is_exact(nursery, autojump_clock):
 async def test_a_route_timeout_includes_retries(nursery, autojump_clock):
     policy = RetryPolicy(attempts=100, on=("5xx",), base_interval=0.001, max_interval=0.001)
     proxy, _ = await with_backend(nursery, simple(timeout=3.0, retry=policy), answer(503, delay=0.7))
-    start = trio.current_time()
     got = await proxy.get()
-    assert (got.status, got.at - start) == (504, 3.0)
+    assert (got.status, got.took) == (504, 3.0)
 
 
 async def test_a_route_timeout_ends_a_back_off(nursery, autojump_clock):
     policy = RetryPolicy(attempts=5, on=("5xx",), base_interval=1000.0, max_interval=1000.0)
     proxy, _ = await with_backend(nursery, simple(timeout=3.0, retry=policy), answer(503))
-    start = trio.current_time()
     got = await proxy.get()
-    assert (got.status, got.at - start) == (504, 3.0)
+    assert (got.status, got.took) == (504, 3.0)
 
 
 async def test_a_route_timeout_after_the_head_cuts_the_answer(nursery, autojump_clock):
@@ -415,10 +407,9 @@ async def test_a_per_try_timeout_leads_to_the_next_try(nursery, autojump_clock):
     proxy = await RunningProxy.start(nursery, simple(retry=policy))
     backend = await proxy.upstream(A, "ok")
     backend.script(hang())
-    start = trio.current_time()
     got = await proxy.get()
     assert (got.status, got.body) == (200, b"ok")
-    assert 2.0 <= got.at - start <= 2.025
+    assert 2.0 <= got.took <= 2.025
     assert backend.requests[0].headers.get(b"x-envoy-expected-rq-timeout-ms") == b"2000"
 
 
@@ -601,9 +592,8 @@ async def test_a_client_that_leaves_frees_the_backend(nursery, autojump_clock, d
 
 
 async def test_a_client_that_leaves_while_a_connection_is_made(nursery, autojump_clock):
-    network = MemoryNetwork()
-    network.silent.add("10.0.0.1")
-    proxy = await RunningProxy.start(nursery, simple(), network=network)
+    proxy = await RunningProxy.start(nursery, simple())
+    proxy.network.silent.add("10.0.0.1")
     stream = await proxy.begin(RequestHead(b"GET", b"/", b"x"), end=True)
     await trio.testing.wait_all_tasks_blocked()
     stream.abort(ConnectionLost("bye"))
@@ -655,9 +645,7 @@ async def test_weights(nursery, autojump_clock):
 
 
 async def test_round_robin_over_hosts(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, gateway_to(A, B, C, balancing=Balancing.ROUND_ROBIN))
-    for address in (A, B, C):
-        await proxy.upstream(address, address)
+    proxy = await RunningProxy.start(nursery, gateway_to(A, B, C, balancing=Balancing.ROUND_ROBIN), backends=[A, B, C])
     names = [(await proxy.get()).body for _ in range(6)]
     assert names[:3] == names[3:]
     assert len(set(names)) == 3
@@ -862,19 +850,11 @@ async def test_the_proxy_keeps_the_load_that_an_endpoint_reports(nursery, autoju
 WAITING = b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\nExpect: 100-continue\r\n\r\n"
 
 
-async def start(nursery, behaviour, *, up=False, **more):
-    proxy = await RunningProxy.start(
-        nursery,
-        gateway(route(forward("c", **more)), clusters=[cluster("c", http2=up)], endpoints={"c": [A]}),
-    )
-    return proxy, await proxy.upstream(A, behaviour=behaviour)
-
-
 @pytest.mark.parametrize("up", [False, True], ids=["to-h1", "to-h2"])
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 @pytest.mark.parametrize(("behaviour", "status", "before"), [(early(401), 401, []), (answer(201), 201, [100])])
 async def test_the_server_decides(nursery, autojump_clock, down, up, behaviour, status, before):
-    proxy, backend = await start(nursery, behaviour, up=up)
+    proxy, backend = await with_backend(nursery, gateway_to(A, http2=up), behaviour)
     client = await proxy.client.connection(proxy.address(), http2=down)
     stream, informed = client.open(), InformationalLog()
     await stream.send_head(
@@ -894,14 +874,14 @@ async def send_after_continue(stream, informed) -> None:
 
 
 async def test_a_client_that_does_not_wait_needs_no_permission(nursery, autojump_clock):
-    proxy, backend = await start(nursery, answer(201))
+    proxy, backend = await with_backend(nursery, simple(), answer(201))
     connection = await proxy.connect(WAITING + b"hello")
     assert (await connection.receive()).startswith(b"HTTP/1.1 201 ")
     assert bytes(backend.requests[0].body) == b"hello"
 
 
 async def test_another_attempt_also_leaves_the_decision_to_the_server(nursery, autojump_clock):
-    proxy, backend = await start(nursery, answer(201), retry=RetryPolicy(attempts=1, on=("5xx",)))
+    proxy, backend = await with_backend(nursery, simple(retry=RetryPolicy(attempts=1, on=("5xx",))), answer(201))
     backend.script(early(503))
     connection = await proxy.connect(WAITING)
     assert await connection.receive() == b"HTTP/1.1 100 Continue\r\n\r\n"

@@ -323,6 +323,8 @@ class Answer:
     trailers: Headers | None
     at: float
     """trio's clock when it was complete."""
+    took: float = 0.0
+    """The seconds of ``FakeClient.request``."""
 
     def header(self, name: str) -> str | None:
         """A header's value."""
@@ -369,6 +371,7 @@ class FakeClient:
         Raises:
             MeshdError: it did not come to its end.
         """
+        started = trio.current_time()
         client = await self.connection(address, http2=http2, context=context, server_name=server_name)
         stream = client.open()
         length = None if parts is not None or trailers else len(body)
@@ -389,7 +392,7 @@ class FakeClient:
             stream.finish()
         if not client.is_closed():
             self._free.setdefault((address, http2, context), []).append(client)
-        return got
+        return attrs.evolve(got, took=got.at - started)
 
     async def connection(
         self,
