@@ -7,7 +7,16 @@ import math
 import attrs
 import pytest
 
-from meshd.app.docker.containers import Bridge, Container, closed_ports, is_labelled, is_owner, workload_of
+from meshd.app.docker.containers import (
+    ICC_OPTION,
+    Bridge,
+    Container,
+    closed_ports,
+    is_labelled,
+    is_owner,
+    name_of,
+    workload_of,
+)
 from meshd.app.docker.engine import refusal_of
 from meshd.errors import ConfigError
 
@@ -114,9 +123,11 @@ def test_the_response_of_the_engine():
         "Networks": {"back": {"IPAddress": "10.0.0.1", "GlobalIPv6Address": "fd00::1", "EndpointID": "e"}},
         "Ports": {"1/tcp": None, "2/tcp": [{"HostIp": "127.0.0.1"}], "3/tcp": [{"HostIp": "::1"}, {"HostIp": "::"}]},
     }
+    plain["NetworkSettings"]["Ports"]["4/tcp"] = [{"HostIp": "0.0.0.0"}]
     found = Container.of(plain)
+    assert found.published_ipv6 == (3,)
     assert (found.labels, found.user, found.network_mode, found.volumes_from) == (COMPOSE, "1337", "host", ("web",))
-    assert (found.exposed, found.published, found.endpoints, found.has_ipv6) == (("80/tcp",), (3,), {"e"}, True)
+    assert (found.exposed, found.published, found.endpoints, found.has_ipv6) == (("80/tcp",), (3, 4), {"e"}, True)
     assert (found.hostname, found.image_name, found.mounts, found.health) == ("a", "b", {"/a": "/b"}, "healthy")
     assert (found.starts_at_boot, found.stop_signal, found.stop_timeout, least.has_ipv6) == (True, "9", math.inf, False)
 
@@ -133,5 +144,7 @@ def test_each_label_excludes_only_its_direction_and_a_site_gets_no_private_port(
 
 def test_a_project_without_an_agent_is_served_and_a_bridge_can_have_any_name():
     assert (is_owner("a", [], "b"), is_owner("a", ["b"], None), is_owner("b", ["b"], None)) == (True, True, False)
-    network = {"Name": "a", "Id": "1", "Options": {"com.docker.network.bridge.name": "lan"}, "IPAM": {"Config": [{}]}}
-    assert Bridge.of(network, []).interface == "lan"
+    network = {"Name": "a", "Id": "1", "Options": {"com.docker.network.bridge.name": "lan", ICC_OPTION: "False"}}
+    bridge = Bridge.of(network | {"IPAM": {"Config": [{}, {"Subnet": "10.0.0.1/8"}]}}, [])
+    assert (bridge.interface, bridge.is_closed) == ("lan", True)
+    assert [name_of({"Id": "1", "Names": each}) for each in (None, ["/web/link", "/db"])] == ["1", "db"]

@@ -46,20 +46,20 @@ def test_only_a_captured_member_is_released_and_other_networks_never_wait(networ
 
 
 def test_a_stopped_member_keeps_its_network_held_and_the_gateway_running():
-    wanted = make_plan(state_of(container("db", {**LABELLED, HOST: "a.test"}, "back", pid=0)))
+    wanted = make_plan(state_of(container("db", {**LABELLED, HOST: "a.test"}, "back", pid=0), container("b", pid=0)))
     hold = wanted_hold(wanted, [Interface(name="br-b0", hardware_address="02:01")], (), Hold())
     assert (wanted.sidecars, wanted.needs_gateway) == ({}, True)
     assert (hold.hardware_addresses, hold.opened) == ({"02:01"}, {"br-d0"})
 
 
 def test_without_the_engine_new_containers_pass_only_outside_of_the_mesh():
-    hold = hold_without_engine([Interface(name="veth-new")], Hold(bridges=frozenset({"br-b0"})))
+    hold = hold_without_engine([Interface(name="veth-new"), Interface(name="eth0")], Hold(bridges=frozenset({"br-b0"})))
     assert (hold.released, hold.exempt, hold.bridges) == (set(), {"veth-new"}, {"br-b0"})
 
 
 def test_an_invalid_label_gives_no_sidecar():
     wanted = make_plan(state_of(container("db", {**LABELLED, PORTS: "htpp"})))
-    assert (list(wanted.refused), wanted.sidecars) == (["db"], {})
+    assert (list(wanted.refused), wanted.sidecars, wanted.needs_gateway) == (["db"], {}, False)
 
 
 def test_an_agent_leaves_the_project_of_another_agent_alone():
@@ -71,7 +71,7 @@ def test_an_agent_leaves_the_project_of_another_agent_alone():
 @pytest.mark.parametrize(
     ("labels", "volumes_from", "is_member"),
     [
-        (WEB, ("web",), True),
+        (WEB, ("other", "web"), True),
         ({**WEB, **LABELLED, SERVICE_ACCOUNT: "front", HOST: "a.test", COMPOSE_HOOK: "pre_start"}, (), True),
         (WEB, (), False),
         (WEB, ("db",), False),
@@ -98,11 +98,18 @@ def test_only_a_hook_gets_the_identity_of_its_service_and_it_serves_nothing(labe
         ({OWNER: "image", AGENT_LABEL: chain_of("shop")}, {}, []),
         ({OWNER: "image", AGENT_LABEL: chain_of("gone")}, {}, [plan.RemoveGateway("db-sidecar")]),
         ({}, {"pid": 0}, []),
+        ({OWNER: "db 2 10.0.0.1"}, {}, []),
+        ({OWNER: "stopped "}, {}, [plan.RemoveProxy("db-sidecar")]),
+        ({OWNER: "foreign 1"}, {"health": "paused"}, []),
+        ({OWNER: "renamed "}, {"health": "paused"}, [plan.RenameProxy("db-sidecar", "renamed-sidecar")]),
+        ({OWNER: "image", AGENT_LABEL: chain_of("shop")}, {"health": "paused"}, [plan.UnpauseProxy("db-sidecar")]),
     ],
 )
 def test_proxies_are_repaired(labels, fields, expected):
-    state = state_of(container("db", started_at="2"), container("renamed"), container("db-sidecar", labels, **fields))
+    others = container("renamed", health="paused"), container("stopped", pid=0), container("foreign", {})
+    state = state_of(container("db", started_at="2"), *others, container("db-sidecar", labels, **fields))
     assert list(find_repairs(state, make_plan(state), now=1000)) == expected
+    assert list(find_repairs(state, make_plan(state), now=1)) == ([] if "pid" in fields else expected)
 
 
 def test_only_containers_without_the_label_are_outsiders_and_all_bridges_are_held_at_first():

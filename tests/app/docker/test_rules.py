@@ -139,7 +139,8 @@ def test_only_the_live_table_holds_other_bridges(chain, packet, live, lasting):
     for is_live, expected in ((True, live), (False, lasting)):
         text = render_table("MESHD_HOST", hold, NftFeatures(has_owners=True, has_bridge_names=True), is_live=is_live)
         assert table_drops(text, chain, {"pkttype": "host", **packet}) == expected
-        assert ("flags owner" in text) == is_live
+        assert ("flags owner" in text) == (" lease " in text) == ("@lease" in text) == is_live
+    assert "add element" not in render_table("MESHD_HOST", Hold(), NftFeatures(), is_live=False)
 
 
 def test_the_chains_of_an_earlier_release_are_read_and_replaced():
@@ -150,6 +151,8 @@ def test_the_chains_of_an_earlier_release_are_read_and_replaced():
     assert find_released("MESHD_HOST", saved, "") == {"veth-old"}
     text = render_chains("MESHD_HOST", wanted_chains("MESHD_HOST", Hold(), ipv6=False), saved)
     assert re.findall(r"^-[XID] .*", text, re.MULTILINE) == ["-I INPUT 1 -j MESHD_HOST", "-X MESHD_HOST_DROP"]
+    misplaced = parse("*filter\n-A FORWARD -j DOCKER-FORWARD\n-A FORWARD -j M\n-A FORWARD -j DOCKER-USER")
+    assert "-D FORWARD -j M\n-I FORWARD 3 -j M" in render_chains("M", {"filter": {"M": []}}, misplaced)
 
 
 def test_the_rules_are_those_that_a_real_kernel_has_tested():

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import re
+from functools import partial
+from unittest.mock import AsyncMock, Mock
 
+import attrs
 import pytest
 import trio
 
 from meshd.app.docker import kernel, watcher
-from meshd.app.docker.containers import COMPOSE_PROJECT, PORTS, ROLE
+from meshd.app.docker.containers import COMPOSE_PROJECT, INTERCEPTION_MODE, PORTS, ROLE, workload_of
 from meshd.app.docker.firewall import Firewall
 from meshd.app.docker.proxies import ProxyContext
 from meshd.app.docker.rules import Hold, NftFeatures, chain_of, table_of
@@ -19,6 +22,13 @@ from tests.app.docker.states import LABELLED, NETWORKS, container, state_of
 
 CHAIN = chain_of("shop")
 LIVE, LASTING = (table_of(CHAIN, is_live=each) for each in (True, False))
+TASKS = [
+    "CapturedContainer.adopt_or_bind",
+    "CapturedContainer.run",
+    "DockerGateway.run",
+    "EngineWatcher._watch_interfaces",
+    "LookupGate.run",
+]
 HOLD = Hold(released=frozenset({"veth-old"}), bridges=frozenset({"br-b0"}), opened=frozenset({"br-b0"}))
 
 
@@ -52,8 +62,12 @@ def test_a_new_agent_releases_only_what_its_predecessor_has_released(machine, lo
     getattr(machine, lost).clear()
     machine.add_link("veth-new")
     before = machine.nftables.get(LASTING), machine.saved()
-    assert Firewall(CHAIN, lambda: 0.0).start().released == elements(machine) == {"veth-old"}
+    firewall = Firewall(CHAIN, lambda: 0.0)
+    assert firewall.start().released == elements(machine) == {"veth-old"}
     assert (machine.nftables.get(LASTING), machine.saved()) == before
+    firewall.apply(attrs.evolve(HOLD, released=frozenset()))
+    assert not elements(machine, table=LASTING)
+    assert "--datestop" not in machine.saved()
 
 
 @pytest.mark.parametrize(
@@ -104,6 +118,8 @@ def test_the_opening_follows_the_rules_of_the_user_in_the_variant_of_docker(mach
         [jump, "-j RETURN"],
     )
     assert CHAIN not in machine.saved()
+    machine.nftables.clear()
+    assert Firewall(CHAIN, lambda: 0.0).start().released == HOLD.released
     del chains["DOCKER"]
     machine.failing = {"-restore"}
     firewall.apply(HOLD)
@@ -111,7 +127,8 @@ def test_the_opening_follows_the_rules_of_the_user_in_the_variant_of_docker(mach
 
 def test_the_rules_of_another_agent_and_its_opening_end_only_with_it(machine):
     machine.nftables["ip docker-bridges"] = ""
-    start_firewall("MESHD_HOST").apply(HOLD)
+    other, machine.failing = start_firewall("MESHD_HOST"), {"insert rule"}
+    other.apply(HOLD)
     assert machine.nftables["ip docker-bridges"].endswith('iifname "br-b0" oifname "br-b0" accept comment "MESHD_HOST"')
     firewall = Firewall(CHAIN, lambda: 0.0)
     firewall.start()
@@ -131,7 +148,7 @@ class FakeEngine:
     def __init__(self, machine, nursery):
         self.machine, self.nursery = machine, nursery
         self.containers, self.hanging, self.error, self.info = {}, set(), None, {}
-        self.on_event = lambda _: None
+        self.calls, self.on_event, self.attempt = [], lambda _: None, AsyncMock()
 
     async def start_agent(self, project="shop"):
         agent = watcher.EngineWatcher(
@@ -144,7 +161,7 @@ class FakeEngine:
 
     async def start(self, name, labels=LABELLED, **fields):
         fields.setdefault("pid", self.machine.add_link(f"veth-{name}"))
-        self.containers[name] = container(name, labels, "back", **fields)
+        self.containers[fields.get("id", name)] = container(name, labels, "back", **fields)
         self.on_event({"Type": "container", "Action": "start", "Actor": {"ID": name}})
         await trio.sleep(0.1)
 
@@ -168,22 +185,22 @@ class FakeEngine:
         await trio.sleep(1000 * (name in self.hanging))
         return self.containers.get(name)
 
-    attempt, inspect_running = request, inspect
+    inspect_running = inspect
 
 
 @pytest.fixture
 async def engine(machine, nursery, monkeypatch, tmp_path):
     """The agent starts no proxies and no threads."""
 
-    async def do_nothing(*_, task_status=trio.TASK_STATUS_IGNORED):
+    async def record(name, *_, task_status=trio.TASK_STATUS_IGNORED):
+        engine.calls.append(name)
         task_status.started()
 
     async def run_now(function, *args):
         return function(*args)
 
-    for name in ("CapturedContainer.run", "CapturedContainer.adopt_or_bind", "DockerGateway.run", "LookupGate.run"):
-        monkeypatch.setattr(f"meshd.app.docker.watcher.{name}", do_nothing)
-    monkeypatch.setattr(watcher.EngineWatcher, "_watch_interfaces", do_nothing)
+    for name in TASKS:
+        monkeypatch.setattr(f"meshd.app.docker.watcher.{name}", staticmethod(partial(record, name)))
     monkeypatch.setattr(watcher, "HEALTH_FILE", tmp_path / "health")
     monkeypatch.setattr("meshd.app.docker.closed_ports.ClosedPorts.install", lambda *_: None)
     # Each of these rules costs time, and they open nothing.
@@ -254,6 +271,9 @@ async def test_a_container_without_details_waits(engine, machine, autojump_clock
     await engine.start("db")
     await trio.sleep(watcher.INSPECT_TIMEOUT)
     assert (elements(machine), elements(machine, "ports")) == (set(), {"veth-db"})
+    engine.hanging.clear()
+    await trio.sleep(1)
+    assert elements(machine) == {"veth-db"}
 
 
 @pytest.mark.parametrize(
@@ -263,7 +283,7 @@ async def test_without_the_engine_the_networks_of_the_mesh_stay_held(engine, mac
     start_firewall().leave(None)
     before, engine.error = dict(machine.nftables), error
     agent = await engine.start_agent()
-    for name in ("veth0123456", "veth-lxc", "eth0"):
+    for name in ("veth0123456", "veth-lxc", "veth-any*", "lan-veth-a"):
         machine.add_link(name)
     await trio.sleep(watcher.REPAIR_INTERVAL)
     assert (elements(machine), elements(machine, "exempt"), is_healthy()) == (
@@ -275,11 +295,15 @@ async def test_without_the_engine_the_networks_of_the_mesh_stay_held(engine, mac
 
 
 async def test_lost_rules_return_and_an_open_container_is_reported(engine, machine, autojump_clock):
-    await engine.start_agent()
+    agent = await engine.start_agent()
     machine.nftables.clear()
     for machine.failing in ({"add table"}, set()):
         await trio.sleep(watcher.REPAIR_INTERVAL)
         assert is_healthy() == (LASTING in machine.nftables) == (not machine.failing)
+    await engine.start("web", id="12")
+    await engine.start("web-part", network_mode="container:web")
+    await engine.start("other-part", network_mode="container:12")
+    assert (is_healthy(), agent.report.errors) == (True, ())
     await engine.start("db", network_mode="host")
     assert not is_healthy()
 
@@ -287,7 +311,7 @@ async def test_lost_rules_return_and_an_open_container_is_reported(engine, machi
 async def test_an_unsupported_engine_is_reported_and_gets_no_rules(engine, machine, autojump_clock):
     engine.info["SecurityOptions"] = ["name=rootless"]
     await engine.start("db")
-    agent = await engine.start_agent()
+    agent = await engine.start_agent("")
     assert (is_healthy(), is_captured(machine), await agent.stop(), machine.nftables) == (False, False, True, {})
 
 
@@ -307,3 +331,84 @@ async def test_the_rules_end_only_with_the_mesh(engine, machine, autojump_clock,
     agent = await engine.start_agent(project)
     machine.nftables.pop(lasting := table_of(chain_of(project), is_live=False))
     assert (await agent.stop(), set(machine.nftables)) == (is_removed, set() if is_removed else {lasting})
+    assert (engine.attempt.called, watcher.HEALTH_FILE.exists()) == (is_removed, project is not None)
+
+
+async def test_a_captured_container_is_left_alone(engine, machine, autojump_clock):
+    start_firewall("MESHD_12345678").leave(None)
+    await engine.start("db")
+    agent = await engine.start_agent()
+    for text in ("route replace 240.0.0.0/4 dev eth0", "::6/128", "254.0.0.0/8"):
+        assert any(text in each for each in machine.commands)
+    assert "127.0.0.11" in machine.saved("db iptables")
+    machine.failing = {"db iptables-restore"}
+    await trio.sleep(watcher.PASS_INTERVAL)
+    assert (elements(machine), sorted(engine.calls), agent.report.errors) == ({"veth-db"}, TASKS, ())
+    assert set(machine.nftables) == {LIVE, LASTING}
+
+
+@pytest.mark.parametrize("is_restart", [False, True])
+async def test_a_change_without_an_event_is_found(engine, machine, autojump_clock, is_restart):
+    await engine.start("db")
+    await engine.start_agent()
+    change = {"pid": machine.add_link("veth-new"), "started_at": "later"} if is_restart else {"endpoints": {"new"}}
+    engine.containers["db"], machine.failing = attrs.evolve(engine.containers["db"], **change), {"db iptables-restore"}
+    await engine.start("web", {})
+    await trio.sleep(0 if is_restart else watcher.PASS_INTERVAL)
+    assert ("veth-new" if is_restart else "veth-db") not in elements(machine)
+
+
+async def test_the_agent_is_healthy_only_while_it_reads_the_engine(engine, machine, autojump_clock):
+    engine.hanging.add("db")
+    await engine.start("db")
+    await engine.start_agent()
+    await trio.sleep(watcher.REPAIR_INTERVAL)
+    assert not watcher.HEALTH_FILE.exists()
+    engine.hanging.clear()
+    await trio.sleep(watcher.REPAIR_INTERVAL)
+    for engine.error in (DeadlineExceeded("hangs"), None):
+        await engine.start("0123456", {})
+        assert is_healthy() == (not elements(machine, "exempt")) == (engine.error is None)
+
+
+def test_the_rules_fit_the_networks_of_a_container_and_of_the_machine(machine, monkeypatch, tmp_path):
+    machine.has_ipv6, machine.failing = False, {"::6/128", "254.0.0.0/8"}
+    db = container("db", {INTERCEPTION_MODE: "REDIRECT"}, "bridge")
+    with kernel.inside(db):
+        for _ in range(2):
+            kernel.capture(db, workload_of(db), kernel.Iptables())
+    assert ("127.0.0.11" in machine.saved("db iptables"), machine.netlink.send.call_count) == (False, 1)
+    monkeypatch.setattr(kernel, "BRIDGE_SETTINGS", tmp_path / "missing")
+    (tmp_path / "net").mkdir()
+    (tmp_path / "net/ip_tables_names").write_text("nat")
+    start_firewall()
+    assert (machine.saved(), "legacy" in str(machine.commands)) == ("", False)
+
+
+async def test_only_a_failed_capture_ends_the_sidecar_and_frees_its_ports(engine, machine, autojump_clock, monkeypatch):
+    captured = Mock()
+    for name in ("end", "close", "publish"):
+        monkeypatch.setattr(watcher.CapturedContainer, name, getattr(captured, name))
+    await engine.start_agent()
+    for machine.failing in ({"db iptables"}, {"db iptables"}, set()):
+        await engine.start("db", pid=1)
+    assert [name for name, *_ in captured.mock_calls] == ["end", "close", "publish"]
+    await engine.start("db", pid=1, health="unhealthy")
+    assert captured.publish.call_args.args[0][0].container.health == "unhealthy"
+
+
+async def test_a_container_that_ends_during_its_capture_is_no_error(engine, machine, autojump_clock):
+    agent, machine.failing, engine.inspect_running = (
+        await engine.start_agent(),
+        {"inside db"},
+        AsyncMock(return_value=None),
+    )
+    await engine.start("db")
+    assert not agent.report.errors
+
+
+async def test_an_agent_without_a_hold_changes_no_rule(engine, machine, autojump_clock, nursery):
+    engine.request = AsyncMock(side_effect=ConnectionLost("gone"))
+    nursery.start_soon(watcher.EngineWatcher(Mock(engine=engine), DockerSettings(), "shop", float).run)
+    await trio.sleep(1)
+    assert (machine.saved(), is_healthy()) == ("", False)

@@ -162,6 +162,7 @@ def test_every_chain_that_is_jumped_to_exists() -> None:
     [
         (CaptureConfig(outbound_ranges=("10.0.0.1",)), "expected a CIDR"),
         (CaptureConfig(excluded_outbound_ranges=("ten/8",)), "no address range"),
+        (CaptureConfig(outbound_ranges=("fe80::1%a -j ACCEPT/64",)), "no address range"),
         (CaptureConfig(groups=("a",), excluded_groups=("b",)), "not both"),
         (CaptureConfig(groups=tuple(map(str, range(65)))), "65 groups"),
         (CaptureConfig(dns_servers=("ns.example.com",)), "not the IP address"),
@@ -172,6 +173,8 @@ def test_every_chain_that_is_jumped_to_exists() -> None:
 def test_what_cannot_be_meant_is_refused(config: CaptureConfig, says: str) -> None:
     with pytest.raises(ConfigError, match=says):
         plan(config)
+    with pytest.raises(ConfigError, match=says):
+        config.check_untrusted()
 
 
 BEFORE = """\
@@ -263,3 +266,34 @@ def test_a_table_is_replaced_in_one_go() -> None:
     assert lines.count("* nat") == lines.count("COMMIT") == 1
     assert lines.index("-X ISTIO_REDIRECT") < lines.index("-N ISTIO_REDIRECT")
     assert lines[-2] == "-A ISTIO_OUTPUT -j ISTIO_REDIRECT"
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        *({name: (value,)} for name in ("uids", "gids") for value in ("1-9", "01", "9999999999")),
+        *({name: ("a -j ACCEPT",)} for name in ("excluded_interfaces", "rerouted_interfaces")),
+        {"excluded_inbound_ports": range(1, 60_000)},
+    ],
+)
+def test_a_pod_cannot_write_its_own_rules(fields) -> None:
+    CaptureConfig(uids=(), gids=("1",), excluded_groups=("a",)).check_untrusted()
+    with pytest.raises(ConfigError):
+        CaptureConfig(**fields).check_untrusted()
+
+
+@pytest.mark.parametrize("is_on", [False, True])
+def test_each_switch_has_its_rules(is_on) -> None:
+    switches = dict.fromkeys(("all_inbound", "dns", "drop_invalid"), is_on)
+    config = CaptureConfig(
+        mode=Mode.TPROXY, inbound_ports=(80,), excluded_inbound_ports=(81,), all_dns=True, **switches
+    )
+    text = plan(config).ipv4.restore()
+    assert {each in text for each in ("-p tcp -j ISTIO_TPROXY", "--dport 81 -j RETURN", "--dport 53", "INVALID")} == {
+        is_on
+    }
+
+
+def test_only_a_jump_makes_an_unnoted_rule_one_of_meshd() -> None:
+    saved = parse("*nat\n-A OUTPUT -j ISTIO_OUTPUT\n-A OUTPUT -m comment --comment ISTIO_OUTPUT -j DROP")
+    assert find_added_rules(saved, {}, saved) == {"nat": ("-A OUTPUT -j ISTIO_OUTPUT",)}
