@@ -112,16 +112,15 @@ class CertificateAuthority:
         self._key = load_key(material.key_pem)
         self._certificate, chain = load_certificate(material, spki(self._key))
         roots, intermediates = path_above(self._certificate, chain)
-        self._intermediates = intermediates
-        self._roots = roots[:1]
+        self._path = [self._certificate, *intermediates, *roots[:1]]
         self._earlier = load_certificates(earlier) if earlier else []
         self.bundle = TrustBundle.of(trust_domain, *[to_pem(root) for root in roots])
         """The root above this CA."""
         self.summary = summarize(self._certificate)
-        self.not_after = self._check_times([self._certificate, *intermediates, *roots[:1]])
+        self.not_after = self._check_times(self._path)
         """When the first CA certificate that the issued ones depend on expires."""
         sent = [] if self.summary.self_signed else [self._certificate, *intermediates]
-        self._sent = "".join(to_pem(each) for each in sent)
+        self._chain_pem = "".join(to_pem(each) for each in sent)
         self._issuer_id = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(key_id(self._certificate))
 
     def _check_times(self, path: list[x509.Certificate]) -> float:
@@ -143,26 +142,23 @@ class CertificateAuthority:
         Raises:
             IdentityError: they cannot be used.
         """
-        signers = [self._certificate, *self._intermediates, *self._roots]
         for block in list_blocks(pem):
-            name = _unknown_signer(block, [*signers, *self._earlier])
+            name = _unknown_signer(block, [*self._path, *self._earlier])
             if name:
                 raise IdentityError(f"the revocation list of {name!r} is signed neither by this CA nor by one above it")
         # The CA's own chain must not be revoked, because all new certificates depend on it.
-        chain = [each.public_bytes(serialization.Encoding.DER) for each in signers]
+        chain = [each.public_bytes(serialization.Encoding.DER) for each in self._path]
         Revocations(read_lists(pem), strict=False).check(chain, self._wall_clock())
 
     def cross_sign(self, root: str) -> str:
         """Cross-sign another root (PEM), for proxies that only trust this one. Return "" if this CA is not a root."""
-        return (
-            cross_sign_root(self._certificate, self._key, load_certificates(root)[0])
-            if self.summary.self_signed
-            else ""
-        )
+        if not self.summary.self_signed:
+            return ""
+        return cross_sign_root(self._certificate, self._key, load_certificates(root)[0])
 
     def signs_as(self, other: CertificateAuthority) -> bool:
         """Whether another CA would sign with the same certificate and chain."""
-        return (self.summary, self.bundle, self._sent) == (other.summary, other.bundle, other._sent)
+        return (self.summary, self.bundle, self._chain_pem) == (other.summary, other.bundle, other._chain_pem)
 
     def issue(self, csr_pem: str, subject: Subject, ttl: float = 0.0) -> IssuedChain:
         """Issue a certificate for the public key in a request.
@@ -203,7 +199,7 @@ class CertificateAuthority:
         summary = CertificateSummary(
             subject.spiffe_id, float(begins), float(ends), f"{serial:x}", request.pin, is_ca=False, self_signed=False
         )
-        return IssuedChain(to_pem(leaf) + self._sent, summary)
+        return IssuedChain(to_pem(leaf) + self._chain_pem, summary)
 
 
 def _unknown_signer(pem: str, signers: list[x509.Certificate]) -> str:

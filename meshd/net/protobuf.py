@@ -84,7 +84,7 @@ def read(data: bytes) -> Iterator[Field]:
     """The fields of a message, in their order.
 
     Raises:
-        BrokenMessage: the message is not valid.
+        InvalidMessage: the message is not valid.
     """
     offset = 0
     while offset < len(data):

@@ -86,7 +86,7 @@ class FilterRegistration:
     reroutes: Callable[[Any], bool] = lambda specification: getattr(specification, "reroute", False)
     """Whether the filters of a specification can ask for another route."""
     before: Callable[[Any], str] = lambda _specification: ""
-    """The name of the line before which a specification runs; "" for the position of its own line."""
+    """The name of the registration before which a specification runs; "" for the position of this one."""
     build: Callable[[FilterRegistration, Any, FilterContext], Iterable[NamedFilter]] = _from_factories
 
 
@@ -214,10 +214,10 @@ FILTERS: tuple[FilterRegistration, ...] = (
 
 
 def registrations_in_order(specifications: Collection[FilterSpec]) -> tuple[tuple[FilterRegistration, FilterSpec], ...]:
-    """Specifications with their lines, in the order of the list.
+    """Specifications with their registrations, in the order of ``FILTERS``.
 
     Raises:
-        ConfigError: a specification has no line.
+        ConfigError: a specification has no registration.
     """
     if not specifications:
         return ()

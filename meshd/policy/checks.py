@@ -32,12 +32,9 @@ def expression_error(text: str) -> str:
     return ""
 
 
-# Checks the formats of access logs.
-
-
 @lru_cache(maxsize=16)
 def log_format_error(settings: AccessLog) -> str:
-    """The error in a format; "" if it is valid. The result is needed for every proxy."""
+    """The error in a format; "" if it is valid. Cached, because each proxy needs the result."""
     try:
         compile_format(settings)
     except ConfigError as error:
@@ -55,9 +52,9 @@ def _is_unknown(found: re.Match[str]) -> bool:
     return found[1] not in (None, "CEL") and bool(log_format_error(AccessLog(layout=found[0])))
 
 
-def layout_for(layout: str, reads: int) -> str:
+def layout_for(layout: str, snapshot_format: int) -> str:
     """A format with ``-`` for the operators that a proxy of an older release would reject."""
-    if reads >= 4:
+    if snapshot_format >= 4:
         return layout
     return OPERATOR.sub(lambda found: "-" if found[1] in FORMAT_4_OPERATORS else found[0], layout)
 
@@ -66,9 +63,6 @@ def usable_layout(settings: AccessLog) -> str:
     """A format with ``-`` for its unknown operators; "" if it has another error."""
     layout = OPERATOR.sub(lambda found: "-" if _is_unknown(found) else found[0], settings.layout)
     return "" if log_format_error(attrs.evolve(settings, layout=layout)) else layout
-
-
-# Checks the addresses of Redis servers in resources.
 
 
 def check_redis(url: str) -> None:

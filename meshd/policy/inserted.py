@@ -67,7 +67,7 @@ class _HeadStep(_Step):
             item.response(exchange, response)
 
 
-class _WaitingStep(_Step):
+class _AsyncStep(_Step):
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
         item = self._items.get(self._choice.key(exchange))
         found: Response | Reply = await (next(exchange) if item is None else item(exchange, next))
@@ -82,11 +82,11 @@ def route_variant_steps(name: str, variants: Mapping[str, Sequence[NamedFilter]]
         for key, filters in variants.items():
             if index < len(filters):
                 steps.setdefault((filters[index].name, is_async_filter(filters[index].item)), {})[key] = filters[index]
-        for (step, waiting), step_variants in steps.items():
-            kind = _WaitingStep if waiting else _HeadStep
-            parts = {key: each.for_replies for key, each in step_variants.items() if each.for_replies is not None}
+        for (step, is_async), step_variants in steps.items():
+            kind = _AsyncStep if is_async else _HeadStep
+            for_replies = {key: each.for_replies for key, each in step_variants.items() if each.for_replies is not None}
             item = kind(choice, {key: each.item for key, each in step_variants.items()})
             only_responses = all(each.for_replies is each.item for each in step_variants.values())
             yield NamedFilter(
-                step, item, for_replies=item if only_responses else kind(choice, parts) if parts else None
+                step, item, for_replies=item if only_responses else kind(choice, for_replies) if for_replies else None
             )

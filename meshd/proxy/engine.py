@@ -404,7 +404,6 @@ class Engine:
 
 
 def _differ_only_in_packs(snapshot: Snapshot, before: Snapshot) -> bool:
-    """Whether two snapshots differ only in their packs."""
     return attrs.evolve(snapshot, version=before.version, packs=before.packs) == before
 
 

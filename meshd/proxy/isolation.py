@@ -1,6 +1,6 @@
 """Replaces a route that the proxy cannot compile by one that refuses its requests, so that all other routes work.
 
-Validation should find every such mistake. A proxy imports this module only when validation has missed one.
+Validation should find every such problem. A proxy imports this module only when validation has missed one.
 """
 
 from __future__ import annotations

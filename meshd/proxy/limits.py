@@ -260,7 +260,7 @@ class ConnectionLimits:
         self.open -= 1
         self.sources.leave(source)
         if self._capacity is not None:
-            self._capacity.left()
+            self._capacity.connection_ended()
 
 
 @attrs.frozen(eq=False)

@@ -111,7 +111,7 @@ def read_directory(body: bytes) -> Directory:
     """Read the directory.
 
     Raises:
-        AcmeError: it is not one, as for all functions of this module.
+        AcmeError: the response is invalid. The other functions of this module raise it, too.
     """
     data = _object(body, "directory")
     return Directory(

@@ -103,7 +103,7 @@ def faults_of(chain: Sequence[x509.Certificate], expected: ExpectedCertificate) 
 def _restrict_roots(leaf: x509.Certificate, expected: ExpectedCertificate) -> ExpectedCertificate:
     """If other trust domains are known, only their own roots may sign for them."""
     others = {} if expected.host else read_federated_roots(expected.foreign)
-    domain = summarize(leaf).spiffe_id.removeprefix(SCHEME).partition("/")[0]
+    domain = _trust_domain(leaf)
     if domain not in others:
         return expected
     domains = (*expected.trust_domains, domain) if expected.trust_domains else ()
@@ -305,8 +305,7 @@ def _revocation_faults(path: Sequence[x509.Certificate], expected: ExpectedCerti
 
 
 def _ban_faults(leaf: x509.Certificate, banned: str) -> Iterator[Fault]:
-    names = alt_names(leaf)
-    uris = names.get_values_for_type(x509.UniformResourceIdentifier)
+    uris = alt_names(leaf).get_values_for_type(x509.UniformResourceIdentifier)
     try:
         read_banned(banned).check(uris, leaf.public_bytes(serialization.Encoding.DER))
     except IdentityError:
@@ -315,6 +314,10 @@ def _ban_faults(leaf: x509.Certificate, banned: str) -> Iterator[Fault]:
             "it is banned from the mesh",
             "`meshd cert banned` shows the reason, and `meshd cert unban` removes the ban",
         )
+
+
+def _trust_domain(certificate: x509.Certificate) -> str:
+    return summarize(certificate).spiffe_id.removeprefix(SCHEME).partition("/")[0]
 
 
 def _quoted_name(certificate: x509.Certificate) -> str:
@@ -458,9 +461,9 @@ def _steps(
         return
     leaf = summarize(presented[0])
     yield SERVER, leaf.spiffe_id or presented[0].subject.rfc4514_string(), faults_of(presented, expected)
-    ended = _client_fault(attempt, expected, client_chain, presented[0])
-    yield CLIENT, _client_status(attempt, client_chain), (ended,) if ended else ()
-    if not ended:
+    refusal = _client_fault(attempt, expected, client_chain, presented[0])
+    yield CLIENT, _client_status(attempt, client_chain), (refusal,) if refusal else ()
+    if not refusal:
         text = attempt.alpn or (
             "none: the server has chosen none of the offered protocols" if alpn else "no protocol was offered"
         )
@@ -521,18 +524,14 @@ def _client_fault(
             "send the request through a sidecar, or use a certificate with --state or --cert and --key",
         )
     # Assume that the server has the same requirements for our certificate.
-    domain = summarize(server).spiffe_id.removeprefix("spiffe://").partition("/")[0]
+    domain = _trust_domain(server)
     rules = attrs.evolve(
         expected, spiffe_id="", host="", purpose="client", trust_domains=(domain,) if domain else (), known=()
     )
     faults = faults_of(client_chain, rules) if client_chain else ()
     alert_fault = _alert_fault(attempt.alert) if attempt.alert is not None else None
     if faults and (alert_fault is None or alert_fault.code not in {"other-root", "no-certificate", "alpn", "sni"}):
-        return Fault(
-            faults[0].code,
-            f"the server rejects our certificate: {faults[0].message}",
-            faults[0].hint,
-        )
+        return attrs.evolve(faults[0], message=f"the server rejects our certificate: {faults[0].message}")
     if alert_fault is not None and alert_fault.code == "other-root":
         issuer = client_chain[-1].issuer.rfc4514_string() if client_chain else ""
         return Fault(alert_fault.code, f"{alert_fault.message}, {issuer!r}", alert_fault.hint)

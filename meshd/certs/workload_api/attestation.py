@@ -24,7 +24,7 @@ import socket
 import struct
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 import attrs
 import trio
@@ -69,7 +69,7 @@ class Peer:
         self.gid = gid
         self._folder = proc / str(pid)
         self._pidfd = pidfd
-        self._started = self._start()
+        self._started = self._start_time()
         if not self._started and pidfd < 0:
             raise IdentityError("the calling process has ended, or /proc hides it from the agent's user")
         # New kernels return a descriptor even for a process that has ended.
@@ -123,7 +123,7 @@ class Peer:
         if self._pidfd >= 0:
             if _has_ended(self._pidfd):
                 raise IdentityError("the calling process has ended")
-        elif self._start() != self._started:
+        elif self._start_time() != self._started:
             raise IdentityError("the calling process has ended, and another process has its ID")
 
     @property
@@ -131,7 +131,7 @@ class Peer:
         """A path for opening its program, even if the file was deleted or is in a container."""
         return self._folder / "exe"
 
-    def _start(self) -> str:
+    def _start_time(self) -> str:
         """Return when the process with this ID started, "" if this cannot be read."""
         # After the last ")" of the name, the 20th field is the start time (proc(5), field 22).
         fields = (self._read("stat") or "").rpartition(")")[2].split()
@@ -223,13 +223,16 @@ def _close(descriptor: int) -> None:
 MAX_PROGRAM = 512 * MIB
 """The largest file that is read (SPIRE's ``workload_size_limit`` has no bound by default)."""
 MAX_CACHED_HASHES = 256
-"""The number of cached hashes."""
 MIN_FILE_AGE = 2 * SECONDS
 """A file that was changed within this time may change again with the same timestamp, because file system clocks are
 coarse."""
 
-Version = tuple[int, int, int, int]
-"""Device, inode, size, and modification time in nanoseconds."""
+
+class _FileVersion(NamedTuple):
+    device: int
+    inode: int
+    size: int
+    ctime_ns: int
 
 
 @attrs.define(eq=False)
@@ -241,7 +244,7 @@ class Programs:
 
     wall_clock: Callable[[], float]
     # The oldest hash is first. Every change is atomic for other threads.
-    _known: dict[Version, str] = attrs.field(factory=dict, init=False)
+    _known: dict[_FileVersion, str] = attrs.field(factory=dict, init=False)
 
     def hash_of(self, program: Path) -> str | None:
         """Return the hash of a file, hexadecimal; None if it cannot be read, is too large, or changes. Blocks."""
@@ -249,7 +252,7 @@ class Programs:
             with program.open("rb", buffering=0) as file:
                 version = _version(file.fileno())
                 known = self._known.get(version)
-                if known is not None or version[2] > MAX_PROGRAM:
+                if known is not None or version.size > MAX_PROGRAM:
                     return known
                 digest = hashlib.sha256()
                 while data := file.read(MIB):
@@ -261,14 +264,14 @@ class Programs:
         except OSError:
             return None
         found = digest.hexdigest()
-        if version[3] / 1e9 < self.wall_clock() - MIN_FILE_AGE:
+        if version.ctime_ns / 1e9 < self.wall_clock() - MIN_FILE_AGE:
             put_newest(self._known, version, found, MAX_CACHED_HASHES)
         return found
 
 
-def _version(descriptor: int) -> Version:
+def _version(descriptor: int) -> _FileVersion:
     found = os.fstat(descriptor)
-    return found.st_dev, found.st_ino, found.st_size, found.st_ctime_ns
+    return _FileVersion(found.st_dev, found.st_ino, found.st_size, found.st_ctime_ns)
 
 
 @attrs.frozen

@@ -59,27 +59,27 @@ def drop_duplicate_hints(entries: Iterable[Entry]) -> list[Entry]:
 def x509_svids(snapshot: KeyringSnapshot, found: Sequence[IssuedIdentity]) -> bytes:
     """Return an ``X509SVIDResponse``."""
     local_bundle = snapshot.bundles.get(snapshot.trust_domain)
-    response = WORKLOAD.X509SVIDResponse(crl=_lists(snapshot))
+    response = WORKLOAD.X509SVIDResponse(crl=_revocation_lists(snapshot))
     for each in found:
         identity = each.identity
         response.svids.add(
             spiffe_id=identity.spiffe_id,
-            x509_svid=_ders(split_pem(identity.chain_pem)),
-            x509_svid_key=_blocks(identity.key_pem)[0],
-            bundle=_ders(local_bundle.roots if local_bundle is not None else split_pem(identity.bundle_pem)),
+            x509_svid=_joined_der(split_pem(identity.chain_pem)),
+            x509_svid_key=_decode_pem(identity.key_pem)[0],
+            bundle=_joined_der(local_bundle.roots if local_bundle is not None else split_pem(identity.bundle_pem)),
             hint=each.entry.hint,
         )
     for name, bundle in snapshot.bundles.items():
         if name != snapshot.trust_domain:
-            response.federated_bundles[SCHEME + name] = _ders(bundle.roots)
+            response.federated_bundles[SCHEME + name] = _joined_der(bundle.roots)
     return _serialize(response)
 
 
 def x509_bundles(snapshot: KeyringSnapshot, _: Sequence[IssuedIdentity]) -> bytes:
     """Return an ``X509BundlesResponse``."""
-    response = WORKLOAD.X509BundlesResponse(crl=_lists(snapshot))
+    response = WORKLOAD.X509BundlesResponse(crl=_revocation_lists(snapshot))
     for name, bundle in snapshot.bundles.items():
-        response.bundles[SCHEME + name] = _ders(bundle.roots)
+        response.bundles[SCHEME + name] = _joined_der(bundle.roots)
     return _serialize(response)
 
 
@@ -99,16 +99,16 @@ def jwt_svids(tokens: Iterable[tuple[Entry, JwtIdentity]]) -> bytes:
     return _serialize(response)
 
 
-def _lists(snapshot: KeyringSnapshot) -> list[bytes]:
+def _revocation_lists(snapshot: KeyringSnapshot) -> list[bytes]:
     """Return the revocation lists of all trust domains. Clients find the right one by its issuer."""
-    return [each for bundle in snapshot.bundles.values() for each in _blocks(bundle.revocations)]
+    return [each for bundle in snapshot.bundles.values() for each in _decode_pem(bundle.revocations)]
 
 
-def _blocks(pem: str) -> list[bytes]:
+def _decode_pem(pem: str) -> list[bytes]:
     return [base64.b64decode("".join(block.split())) for block in _BLOCK.findall(pem)]
 
 
-def _ders(certificates: Iterable[str]) -> bytes:
+def _joined_der(certificates: Iterable[str]) -> bytes:
     return b"".join(map(der, certificates))
 
 

@@ -54,7 +54,6 @@ def needs_names(entries: Iterable[Entry]) -> bool:
 
 
 def _matches_without_hash(caller: Caller, selectors: Selectors) -> bool:
-    """Compare everything except the hash."""
     groups = (caller.groups or frozenset()) | {caller.gid}
     return (
         (not selectors.uids or caller.uid in selectors.uids)

@@ -3,7 +3,7 @@
 Only the control plane uses this module.
 
 A CSR is read several times: before its token is marked as used, at that moment, and when the certificate is signed.
-The result is cached for a short time, so that the signature is verified only once.
+The latest results are cached, so that the signature is verified only once.
 """
 
 from __future__ import annotations
@@ -130,7 +130,7 @@ def _requested_extensions(request: x509.CertificateSigningRequest) -> tuple[bool
 
 
 MIN_BACKDATE = 2 * MINUTES
-"""The shortest time. Source: Istio's NotBefore - 2 min."""
+"""Source: Istio's NotBefore - 2 min."""
 MAX_BACKDATE = 120 * MINUTES
 BACKDATE_SHARE = 1 / 20
 """A fraction of a certificate's lifetime. A certificate for one day is also accepted by machines whose clocks are an

@@ -11,7 +11,6 @@ Source: RFC 5280, section 5.
 from __future__ import annotations
 
 import base64
-import binascii
 import re
 from collections.abc import Sequence
 from functools import lru_cache
@@ -120,7 +119,7 @@ def read_lists(pem: str) -> tuple[RevocationList, ...]:
         raise IdentityError("there is no revocation list in PEM format: expected BEGIN X509 CRL and END X509 CRL lines")
     try:
         return tuple(_read(base64.b64decode("".join(block.split()), validate=True)) for block in blocks)
-    except (binascii.Error, IndexError, ValueError) as error:
+    except (IndexError, ValueError) as error:
         raise IdentityError("a revocation list cannot be read") from error
 
 

@@ -195,7 +195,7 @@ def read_certificate_file(source: bytes) -> CertificateFileContents:
     if source.startswith(_JAVA_KEYSTORE_MAGIC):
         raise IdentityError("it is a Java key store: export the certificate with `keytool -exportcert -rfc`")
     binary = source[0] == SEQUENCE and source[1:2] >= b"\x80"
-    found = _read_der(source) if binary else _read_text(_text_of(source))
+    found = _parse_der(source) if binary else _parse_text(_text_of(source))
     if not found.certificates:
         raise IdentityError("it is a certificate container without a certificate")
     return found
@@ -209,9 +209,9 @@ def _text_of(source: bytes) -> str:
         return source.decode("ascii", "replace")
 
 
-def _read_text(text: str) -> CertificateFileContents:
+def _parse_text(text: str) -> CertificateFileContents:
     if text.lstrip().startswith("{"):
-        return _read_json(text)
+        return _parse_json(text)
     notes = []
     if _BEGIN not in text and _BEGIN in (repaired := _DASHES.sub("-----", text)):
         text = repaired
@@ -220,21 +220,21 @@ def _read_text(text: str) -> CertificateFileContents:
         text = text.replace("\\r", "").replace("\\n", "\n")
         notes.append(r"its lines end with the two characters \n: replace them by line breaks (printf '%b')")
     if _BEGIN not in text:
-        return _read_bare_base64(text)
+        return _parse_bare_base64(text)
     blocks = list(_BLOCK.finditer(text))
     if len(blocks) != text.count(_BEGIN):
         raise IdentityError("a block has a BEGIN line without a matching END line: copy the whole file again")
-    return _read_blocks(blocks, notes)
+    return _parse_blocks(blocks, notes)
 
 
-def _read_blocks(blocks: list[re.Match[str]], notes: list[str]) -> CertificateFileContents:
+def _parse_blocks(blocks: list[re.Match[str]], notes: list[str]) -> CertificateFileContents:
     found: list[x509.Certificate] = []
     keys: list[bytes] = []
     for label, body in (match.groups() for match in blocks):
         if label.endswith("PRIVATE KEY"):
             keys += _public_keys(f"{_BEGIN}{label}-----{body}-----END {label}-----\n", notes)
         elif label in _CERTIFICATES or label == "PKCS7":
-            found += _read_der(_decode_block(body, len(found) + 1)).certificates
+            found += _parse_der(_decode_block(body, len(found) + 1)).certificates
     if not found:
         raise IdentityError(_wrong_content([match[1] for match in blocks]))
     return CertificateFileContents(tuple(found), tuple(keys), tuple(notes))
@@ -266,7 +266,7 @@ def _public_keys(pem: str, notes: list[str]) -> list[bytes]:
         return []
 
 
-def _read_bare_base64(text: str) -> CertificateFileContents:
+def _parse_bare_base64(text: str) -> CertificateFileContents:
     """Handle a text without PEM blocks. It may be PEM in base64."""
     if _BASE64.fullmatch(text):
         try:
@@ -282,19 +282,19 @@ def _read_bare_base64(text: str) -> CertificateFileContents:
     )
 
 
-def _read_json(text: str) -> CertificateFileContents:
+def _parse_json(text: str) -> CertificateFileContents:
     """Read a SPIFFE bundle (``keys`` with ``x5c``), or the identity file from a proxy's state directory."""
     try:
         plain: Any = json.loads(text)
         if isinstance(plain.get("chain_pem"), str):
-            return _read_text(plain["chain_pem"])
+            return _parse_text(plain["chain_pem"])
         chains = [each["x5c"][0] for each in plain["keys"] if "x5c" in each]
-        return CertificateFileContents(tuple(_read_der(base64.b64decode(each)).certificates[0] for each in chains))
+        return CertificateFileContents(tuple(_parse_der(base64.b64decode(each)).certificates[0] for each in chains))
     except (ValueError, KeyError, IndexError, TypeError, AttributeError, RecursionError) as error:
         raise IdentityError("it is JSON, but neither a SPIFFE bundle nor the identity.json of a proxy") from error
 
 
-def _read_der(source: bytes) -> CertificateFileContents:
+def _parse_der(source: bytes) -> CertificateFileContents:
     """Read a certificate, or a container with several."""
     try:
         # OpenSSL's TRUSTED CERTIFICATE has additional data after the certificate.

@@ -33,7 +33,7 @@ EXIT_TIMEOUT = 2 * SECONDS
 """The time for a child to end after its last request. Then it is killed."""
 KILL_TIMEOUT = 10 * SECONDS
 """The time for a killed child to disappear, which may be late on a busy machine."""
-MAX_REPLY = 1024 * 1024
+MAX_REPLY_SIZE = 1024 * 1024
 
 
 class Keys(Protocol):
@@ -170,7 +170,7 @@ class KeyChild:
             line += piece
             if line.endswith(b"\n"):
                 return line
-            if len(line) > MAX_REPLY:
+            if len(line) > MAX_REPLY_SIZE:
                 break
         return b""
 
@@ -180,7 +180,7 @@ class KeyChild:
             return "no message"
         output = b""
         with trio.move_on_after(EXIT_TIMEOUT):
-            while len(output) < MAX_REPLY and (piece := await process.stderr.receive_some()):
+            while len(output) < MAX_REPLY_SIZE and (piece := await process.stderr.receive_some()):
                 output += piece
         return output.decode("utf-8", "replace").strip().rpartition("\n")[2][:200] or "no message"
 
@@ -196,7 +196,7 @@ def _reply(line: bytes) -> dict[str, Any]:
 
 def _summaries(reply: dict[str, Any]) -> tuple[CertificateSummary, ...]:
     try:
-        return tuple(CertificateSummary(**fact) for fact in reply["facts"])
+        return tuple(CertificateSummary(**fields) for fields in reply["facts"])
     except (KeyError, TypeError) as error:
         raise IdentityError("the child process for keys returned no valid response") from error
 
@@ -205,5 +205,5 @@ def child_environment() -> dict[str, str]:
     """Return the environment for a child that runs a module of meshd."""
     # A single-file program unpacks itself into a directory that only sys.path contains, and the child must find the
     # same modules. PYTHONSAFEPATH excludes the working directory.
-    places = [path for path in sys.path if path]
-    return {**os.environ, "PYTHONPATH": os.pathsep.join(places), "PYTHONSAFEPATH": "1"}
+    directories = [path for path in sys.path if path]
+    return {**os.environ, "PYTHONPATH": os.pathsep.join(directories), "PYTHONSAFEPATH": "1"}

@@ -1,4 +1,4 @@
-"""Reads certificates from DER and PEM without a crypto library: the fields that a handshake needs, the order of a chain, and errors in it. Pure.
+"""Reads certificates from DER and PEM without a crypto library, and sorts and checks chains. Pure.
 
 The parser reads only a part of a certificate, because OpenSSL has already parsed and verified these bytes.
 ``cryptography`` would need 10 MB in every sidecar.

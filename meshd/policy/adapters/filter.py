@@ -104,32 +104,25 @@ MAX_TEXT_SIZE = 64 * 1024
 class AdapterCall:
     """The common part of both filters."""
 
-    specification: Adapter
+    name: str
+    """The name of the adapter, such as ``shop/hours``."""
+    timeout: float
+    fail_open: bool
     source: Source
     watchdog: Watchdog
     memory: MemoryUsage
     services: AdapterServices
     log_failure: Callable[[str], None]
-    """Logs a failure."""
     allowed: Counter
     answered: Counter
     failures: Counter
     seconds: Counter
-    timeout: float = attrs.field(init=False)
-
-    def __attrs_post_init__(self) -> None:
-        self.timeout = self.specification.timeout
-
-    @property
-    def name(self) -> str:
-        """The name of the adapter, such as ``shop/hours``."""
-        return self.specification.resource.partition(" ")[2]
 
     def failed(self, reason: str) -> Reply | None:
         """The result for a request if the adapter failed."""
         self.failures.inc()
         self.log_failure(reason)
-        if self.specification.fail_open:
+        if self.fail_open:
             return None
         return Reply(
             500, b"policy error", detail=f"adapter_failed[{self.name}]", reason=f"adapter {self.name}: {reason}"
@@ -158,7 +151,7 @@ class AdapterCall:
         code = self.source.code
         if code is None or code.response is None:
             return
-        self.watchdog.begin(self.specification.timeout, perf_counter())
+        self.watchdog.begin(self.timeout, perf_counter())
         try:
             code.response(adapter.Response(response.status, response.headers, Request(exchange, self.services)))
         except (AdapterTimeout, Exception) as error:  # noqa: BLE001 - whatever a user's code raises
@@ -238,7 +231,7 @@ class AsyncAdapterFilter:
             return call.failed(call.source.problem)
         answer: Any = None
         try:
-            with trio.fail_after(call.specification.timeout):
+            with trio.fail_after(call.timeout):
                 answer = await WatchedCoroutine(
                     start(code), call.watchdog, call.timeout, partial(call.memory.begin, code), call.memory.end
                 )
@@ -284,6 +277,8 @@ def make_adapter(specification: Adapter, context: FilterContext) -> HeadFilter |
         limit.log(log, logging.ERROR, "an adapter failed", kind={"adapter": name}, extra={"error": reason})
 
     counters = (*(outcomes.labels(name, each) for each in ("allowed", "answered", "failed")), seconds.labels(name))
-    call = AdapterCall(specification, source, watchdog, memory, services, log_failure, *counters)
+    call = AdapterCall(
+        name, specification.timeout, specification.fail_open, source, watchdog, memory, services, log_failure, *counters
+    )
     code = source.current_code(perf_counter())
     return AsyncAdapterFilter(call) if code is not None and code.waits else PlainAdapterFilter(call)

@@ -68,12 +68,12 @@ def choose_coding(accepted: bytes, known: Iterable[str]) -> str:
             float(found[1]) if found is not None else 0.0 if has_weight else 1.0
         )
     rest = weights.get(b"*", 0.0)
-    best, limit = "", 0.0
+    best, best_weight = "", 0.0
     for each in known:
         weight = weights.get(each.encode(), rest)
-        if weight > limit:
-            best, limit = each, weight
-    return best if limit >= weights.get(b"identity", 0.0) else ""
+        if weight > best_weight:
+            best, best_weight = each, weight
+    return best if best_weight >= weights.get(b"identity", 0.0) else ""
 
 
 def compile_content_types(types: Iterable[str]) -> Callable[[bytes], bool]:

@@ -1,9 +1,8 @@
 """Compiles the configured header operations (set, add, remove) to functions that edit a request or a response. Pure.
 
-The order is Envoy's: remove, then set (overwrite), then add (append). Changes with a condition come before the last.
-Values without ``%`` are computed once. The
-others are Envoy's ``%OPERATOR%`` formats; all of them are evaluated before any header changes. Empty results are not
-written.
+The order is Envoy's: remove, then set (overwrite), then add (append). Changes with a condition come before add.
+Values without ``%`` are computed once. The others are Envoy's ``%OPERATOR%`` formats; all of them are evaluated before
+any header changes. Empty results are not written.
 
 Setting ``host`` or ``:authority`` of a request changes its host; other names that begin with ``:`` are ignored, as in
 Istio. If the new host is not valid, the old one remains. The configuration cannot change headers that control the
@@ -148,13 +147,13 @@ class _Edits:
                 static.append((name.encode(), template))
                 removed.append(name.encode())
         self._conditional = tuple(_conditional_edits(operations))
-        late = {name for _, name, _ in self._conditional}
+        conditional = {name for _, name, _ in self._conditional}
         for name, template in _compile_items(operations.add):
             if not is_editable_header(name):
                 continue
             if not isinstance(template, bytes):
                 dynamic.append((False, name.encode(), template))
-            elif template and (name.encode() in late or any(each == name.encode() for _, each, _ in dynamic)):
+            elif template and (name.encode() in conditional or any(each == name.encode() for _, each, _ in dynamic)):
                 # This line must come after the values that are set for each request, because they would replace it.
                 dynamic.append((False, name.encode(), _constant(template)))
             elif template:
@@ -164,10 +163,9 @@ class _Edits:
         self._names = NameGroups(names) if len(self._removed) > _MAX_LINEAR_SCAN else None
         self._dynamic = tuple(dynamic)
         self._static = Headers.of(static) if static else None
-        self.empty = not (removed or static or dynamic or late)
+        self.empty = not (removed or static or dynamic or conditional)
 
     def apply(self, exchange: Exchange, headers: Headers) -> None:
-        """Apply the changes to a list of headers."""
         if self._dynamic or self._conditional:
             self._apply_dynamic(exchange, headers)
             return
@@ -244,7 +242,7 @@ def _render_value(parts: tuple[str | Value, ...], exchange: Exchange) -> bytes:
 class HeaderEdits:
     """The head filter for the header changes of a filter chain (``HeaderEdit``).
 
-    ``when`` is evaluated for the request; its response is changed only if it was true.
+    ``when`` tests the headers of the request: once before it is edited, and again when its response arrives.
     """
 
     __slots__ = ("_request", "_response", "_when")

@@ -55,8 +55,8 @@ from meshd.protocol.snapshot.route import RouteMatch
 from meshd.request.exchange import Exchange, Reply
 from meshd.telemetry.logs.operators import HEADER_OPERATORS, Value, parse_format
 
-_FRAMING: Final = "controls the message format or the connection, which each proxy decides for itself"
-_REQUEST_HEADERS: Final[Mapping[str, str]] = {
+_FRAMING_REASON: Final = "controls the message format or the connection, which each proxy decides for itself"
+_REQUEST_HEADER_REASONS: Final[Mapping[str, str]] = {
     "host": "is the host of the request; use rewrite: {authority: ...} instead",
     ":authority": "is the host of the request; use rewrite: {authority: ...} instead",
     "x-forwarded-client-cert": "contains the identity of the caller, which only the certificate of the connection can prove",
@@ -66,7 +66,7 @@ _REQUEST_HEADERS: Final[Mapping[str, str]] = {
     "set numTrustedProxies to accept it at a gateway",
     "x-request-id": "identifies the request in logs and traces",
 }
-_PREFIXES: Final[Mapping[str, str]] = {
+_PREFIX_REASONS: Final[Mapping[str, str]] = {
     "x-meshd-": "carries messages between the proxies of the mesh",
     "x-envoy-": "carries data about retries, limits and workloads between proxies",
 }
@@ -78,12 +78,12 @@ def immutable_header_reason(name: str, *, request: bool) -> str:
     """The reason why a header of requests (or of responses) cannot be changed; "" if it can."""
     name = name.strip().lower()
     if name in FRAMING:
-        return _FRAMING
-    if request and name in _REQUEST_HEADERS:
-        return _REQUEST_HEADERS[name]
+        return _FRAMING_REASON
+    if request and name in _REQUEST_HEADER_REASONS:
+        return _REQUEST_HEADER_REASONS[name]
     if not request and name in _REMOVABLE_HEADERS:
         return ""
-    return next((reason for prefix, reason in _PREFIXES.items() if name.startswith(prefix)), "")
+    return next((reason for prefix, reason in _PREFIX_REASONS.items() if name.startswith(prefix)), "")
 
 
 # Combines the header changes of several rules into one.
@@ -106,7 +106,6 @@ class _ExactConditions:
 
     @classmethod
     def of(cls, matches: Iterable[tuple[Bits, StringMatch]]) -> _ExactConditions:
-        """The exact conditions among ``matches``."""
         mask, satisfied = 0, dict[bytes, Bits]()
         for bit, match in matches:
             if _is_exact(match):
@@ -145,26 +144,26 @@ class Batch:
 
     def edits_for(self, head: RequestHead) -> Edits:
         """The changes of all rules that match a request."""
-        left = self._all
+        candidates = self._all
         exact = self._exact_paths
         if exact.mask or self._paths:
             path = head.target.partition(b"?")[0]
             if exact.mask:
-                left &= exact.satisfied.get(path, 0) | ~exact.mask
+                candidates &= exact.satisfied.get(path, 0) | ~exact.mask
             for bits, holds in self._paths:
                 if not holds(path):
-                    left &= ~bits
+                    candidates &= ~bits
         if self._headers:
             headers = head.headers
             values = self._read(headers)
             for index, header in enumerate(self._headers, 1):
-                if left & header.mask:
-                    left &= header.satisfied(values.get(index), headers)
+                if candidates & header.mask:
+                    candidates &= header.satisfied(values.get(index), headers)
         for bits, all_hold in self._rest:
-            if left & bits and not all_hold(head):
-                left &= ~bits
-        found = self._cache.get(left)
-        return self._combine(left) if found is None else found
+            if candidates & bits and not all_hold(head):
+                candidates &= ~bits
+        found = self._cache.get(candidates)
+        return self._combine(candidates) if found is None else found
 
     def _combine(self, matching: Bits) -> Edits:
         rules = [
@@ -215,30 +214,29 @@ class _HeaderConditions:
 
     @classmethod
     def of(cls, name: str, matches: Matches) -> _HeaderConditions:
-        """Collect all conditions for a header."""
         matching = [(bit, each) for bit, match in matches for each in match.headers if each.name == name]
-        plain = [(bit, each.match) for bit, each in matching if _is_plain(each)]
-        others = tuple((bit, compile_header(each)) for bit, each in matching if not _is_plain(each))
+        plain = [(bit, each.match) for bit, each in matching if _is_exact_header(each)]
+        others = tuple((bit, compile_header(each)) for bit, each in matching if not _is_exact_header(each))
         return cls(name.encode(), sum({bit for bit, _ in matching}), _ExactConditions.of(plain), others)
 
     def satisfied(self, value: bytes | None, headers: Headers) -> Bits:
         """The bits of all conditions except those that the value (None if it is missing) does not satisfy."""
         exact = self.exact
-        left = -1
+        candidates = -1
         if exact.mask:
             found = 0 if value is None else exact.satisfied.get(value, 0)
             if value is not None and b"," in value:
                 # Several lines count as one value joined by commas, and each of them also counts alone.
                 for each in headers.get_all(self.name):
                     found |= exact.satisfied.get(each, 0)
-            left = found | ~exact.mask
+            candidates = found | ~exact.mask
         for bits, holds in self.others:
             if not holds(headers):
-                left &= ~bits
-        return left
+                candidates &= ~bits
+        return candidates
 
 
-def _is_plain(match: HeaderMatch) -> bool:
+def _is_exact_header(match: HeaderMatch) -> bool:
     return _is_exact(match.match) and not match.invert and not match.treat_missing_as_empty
 
 
@@ -391,7 +389,6 @@ class _Match:
 
     @classmethod
     def of(cls, rule: HeaderRule, match: RouteMatch) -> _Match:
-        """Compile one match."""
         path = None if match.path is None else compile_string(match.path)
         return cls(match, path, compile_conditions(match), _compile_target(rule, match))
 
@@ -413,14 +410,12 @@ class _Rule:
         self._pages = {} if page is None else dict.fromkeys(page.statuses, page.html.encode())
 
     @property
-    def plain(self) -> bool:
-        """Whether the rule changes only headers."""
+    def edits_only_headers(self) -> bool:
         if self.specification.compression is not None or self._pages:
             return False
         return self._host is None and self._redirect is None and all(matched.target is None for matched in self.matches)
 
     def first_match(self, head: RequestHead) -> _Match | None:
-        """The first match that applies to a request."""
         path = head.target.partition(b"?")[0]
         for matched in self.matches:
             if (matched.path is None or matched.path(path)) and (matched.rest is None or matched.rest(head)):
@@ -537,10 +532,10 @@ def _steps(rules: Iterable[_Rule]) -> Iterator[Batch | _Rule]:
     """Combine rules that change only headers into as few batches as possible; the others remain single."""
     batch: list[HeaderRule] = []
     for rule in rules:
-        if batch and not (rule.plain and is_independent_rule(rule.specification, batch)):
+        if batch and not (rule.edits_only_headers and is_independent_rule(rule.specification, batch)):
             yield Batch(batch)
             batch = []
-        if rule.plain:
+        if rule.edits_only_headers:
             batch.append(rule.specification)
         else:
             yield rule
@@ -555,7 +550,6 @@ def _record_step(record: Recorder, rule: _Rule, reason: str, *, matched: bool, m
 
 
 def _describe_edits(rule: HeaderRule) -> Iterable[str]:
-    """The header changes of a rule as text."""
     for side, operations in (("", rule.request), (" in the response", rule.response)):
         for verb, names in _edited_names(operations):
             if names:

@@ -30,6 +30,8 @@ from meshd.telemetry.metrics.prometheus import Registry
 
 RESOURCE_EXHAUSTED: Final = 8
 """The gRPC status. The usual status for 429 is UNAVAILABLE, and clients would retry it."""
+NO_RETRY_HEADER: Final = (b"x-envoy-ratelimited", b"true")
+"""Prevents a retry by the caller's proxy."""
 ENVOY_NAME: Final = "envoy.filters.http.local_ratelimit"
 """The key in the exchange's metadata between request and response. The access log can show it, too."""
 
@@ -56,11 +58,11 @@ class RateLimiter:
 
     def request(self, exchange: Exchange) -> Reply | None:
         """Refuse the request with 429 if a limit is reached."""
-        full = self._limits.admit(exchange)
+        reached = self._limits.admit(exchange)
         if self._adds_headers:
             _record_lowest_remaining(exchange, self._limits.matching(exchange))
-        if full is not None:
-            return self._refuse(*full)
+        if reached is not None:
+            return self._refuse(*reached)
         if self._dry_run is not None:
             self._dry_run.evaluate(exchange)
         return None
@@ -72,8 +74,7 @@ class RateLimiter:
         return Reply(
             429,
             b"local_rate_limited",
-            # The second header prevents a retry by the caller's proxy.
-            headers=((b"retry-after", b"%d" % after), (b"x-envoy-ratelimited", b"true")),
+            headers=((b"retry-after", b"%d" % after), NO_RETRY_HEADER),
             flags=(ResponseFlag.RATE_LIMITED,),
             detail="local_rate_limited",
             reason=f"{resource} allows {compiled}; the next request is possible in {after} s",
@@ -114,18 +115,18 @@ class DryRunLimits:
 
     def __init__(self, compiled_limits: Iterable[CompiledLimit], registry: Registry) -> None:
         # Each resource is evaluated alone, because the dry run of one can end before that of the others.
-        documents: dict[str, list[CompiledLimit]] = {}
+        by_policy: dict[str, list[CompiledLimit]] = {}
         for compiled in compiled_limits:
-            documents.setdefault(policy_name(compiled.limit.resource), []).append(compiled)
-        self._documents = tuple((name, Limits(found)) for name, found in documents.items())
+            by_policy.setdefault(policy_name(compiled.limit.resource), []).append(compiled)
+        self._by_policy = tuple((name, Limits(found)) for name, found in by_policy.items())
         self._counted = dry_run_requests_counter(registry)
 
     def evaluate(self, exchange: Exchange) -> None:
         """Count a request that no active limit refuses, and add the result to the access log."""
         refusing = []
-        for name, limits in self._documents:
-            full = limits.admit(exchange) is not None
-            self._counted.labels(name, "denied" if full else "allowed").inc()
-            if full:
+        for name, limits in self._by_policy:
+            reached = limits.admit(exchange) is not None
+            self._counted.labels(name, "denied" if reached else "allowed").inc()
+            if reached:
                 refusing.append(name)
         exchange.note({ENVOY_NAME: dry_run_log_metadata(refusing)})

@@ -44,8 +44,8 @@ def compile_limit_selector(items: Iterable[tuple[T, AuthorizationRule, Rule]]) -
     """
     readers: dict[str, Key] = {}
     keyed = [
-        (item, rule.test, _has_single_condition(written), _keys(written, rule, readers))
-        for item, written, rule in items
+        (item, rule.test, _has_single_condition(original), _keys(original, rule, readers))
+        for item, original, rule in items
     ]
     values: dict[Key, set[Hashable]] = {}
     for *_, keys in keyed:
@@ -53,7 +53,7 @@ def compile_limit_selector(items: Iterable[tuple[T, AuthorizationRule, Rule]]) -
             values.setdefault(key, set()).update(expected)
     tables: dict[Key, _Table[T]] = {}
     rest: list[Candidate[T]] = []
-    for item, test, alone, keys in keyed:
+    for item, test, is_single, keys in keyed:
         if not keys:
             rest.append((item, test))
             continue
@@ -63,7 +63,7 @@ def compile_limit_selector(items: Iterable[tuple[T, AuthorizationRule, Rule]]) -
         table.every.append((item, test))
         for value in keys[best]:
             # If the only condition is for the value that was just read, no further test is necessary.
-            found = (item, None if alone and best in readers.values() else test)
+            found = (item, None if is_single and best in readers.values() else test)
             table.by_value.setdefault(value, []).append(found)
     searched = tuple((key, table.by_value, table.every) for key, table in tables.items())
 
@@ -79,16 +79,15 @@ def compile_limit_selector(items: Iterable[tuple[T, AuthorizationRule, Rule]]) -
     return choose
 
 
-def _has_single_condition(written: AuthorizationRule) -> bool:
-    """Tell whether the rule has only one condition and nothing else."""
-    parts = (written.sources, written.operations, written.pseudo_headers)
-    return not any(parts) and len(written.conditions) + len(written.claims) == 1
+def _has_single_condition(original: AuthorizationRule) -> bool:
+    parts = (original.sources, original.operations, original.pseudo_headers)
+    return not any(parts) and len(original.conditions) + len(original.claims) == 1
 
 
-def _keys(written: AuthorizationRule, rule: Rule, readers: dict[str, Key]) -> Mapping[Key, frozenset[Hashable]]:
+def _keys(original: AuthorizationRule, rule: Rule, readers: dict[str, Key]) -> Mapping[Key, frozenset[Hashable]]:
     """The exact values of which a request must have one, by their reader."""
     keys = dict(rule.entry[2])
-    for condition in (*written.conditions, *written.claims):
+    for condition in (*original.conditions, *original.claims):
         name = condition.key
         if not _is_exact(condition) or not name.startswith((_HEADER, _CLAIMS)):
             continue
@@ -124,12 +123,12 @@ def _header(name: bytes) -> Key:
     return read
 
 
-def _claim(written: str) -> Key:
+def _claim(original: str) -> Key:
     """A function that reads a claim. It returns None if the claim has several values."""
     # Only few proxies verify tokens.
     from meshd.protocol.snapshot.claims import claim_path, claims_of, texts
 
-    path = claim_path(written)
+    path = claim_path(original)
 
     def read(exchange: Exchange) -> bytes | None:
         found = texts(claims_of(exchange.request), path)

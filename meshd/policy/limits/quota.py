@@ -14,9 +14,10 @@ import trio
 from meshd.errors import ResponseFlag
 from meshd.policy.context import FilterContext
 from meshd.policy.limits.attributes import reader_of
-from meshd.policy.limits.filter import RESOURCE_EXHAUSTED
+from meshd.policy.limits.filter import NO_RETRY_HEADER, RESOURCE_EXHAUSTED
 from meshd.policy.limits.leases.client import LeaseClient, open_lease_client
 from meshd.policy.limits.leases.ledger import HeldLease
+from meshd.policy.limits.rules import policy_name
 from meshd.protocol.messages.quota import SEPARATOR, consumer_name
 from meshd.protocol.snapshot.filters import Quota, Quotas
 from meshd.protocol.snapshot.matches import Recorder, Step
@@ -26,8 +27,6 @@ RETRY_AFTER: Final = 5
 """The value of retry-after in seconds if the quota cannot be counted."""
 UNAVAILABLE: Final = 14
 """The gRPC status."""
-
-Headers = tuple[tuple[bytes, bytes], ...]
 
 
 class CompiledQuota:
@@ -85,8 +84,7 @@ class CompiledQuota:
         return Reply(
             429,
             b"quota_exceeded",
-            # The second header prevents a retry by the caller's proxy.
-            headers=((b"retry-after", b"%d" % after), (b"x-envoy-ratelimited", b"true"), *self.headers(share, now)),
+            headers=((b"retry-after", b"%d" % after), NO_RETRY_HEADER, *self.headers(share, now)),
             flags=(ResponseFlag.RATE_LIMITED,),
             detail="quota_exceeded",
             reason=f"{self.name} allows {quota.allowance.amount} per {quota.allowance.period}{consumer_text}, and all are used; "
@@ -94,7 +92,7 @@ class CompiledQuota:
             grpc_status=RESOURCE_EXHAUSTED,
         )
 
-    def headers(self, share: HeldLease, now: float) -> Headers:
+    def headers(self, share: HeldLease, now: float) -> tuple[tuple[bytes, bytes], ...]:
         """The headers with the total amount, the remaining amount, and the seconds until the next period."""
         return (
             (b"x-quota-limit", b"%d" % self.quota.allowance.amount),
@@ -142,7 +140,7 @@ class QuotaFilter:
             reply = compiled.check(share, now)
             if reply is None:
                 continue
-            name = compiled.name.partition(" ")[2]
+            name = policy_name(compiled.name)
             if not compiled.quota.dry_run:
                 self._refused.labels(name).inc()
                 return reply

@@ -10,6 +10,7 @@ from meshd.policy.context import FilterContext
 from meshd.policy.headers.edits import compile_response
 from meshd.policy.headers.mutations import compile_mutations, mutated_headers
 from meshd.policy.limits.actions import ActionDescriptor
+from meshd.policy.limits.filter import NO_RETRY_HEADER
 from meshd.policy.limits.service import ServiceLimiter
 from meshd.protocol.snapshot.filters import GlobalRateLimit
 from meshd.protocol.snapshot.matches import Recorder
@@ -44,7 +45,7 @@ class GlobalLimiter:
         if not specification.resource_exhausted:
             found.grpc_status = -1
         if specification.marks_refusals:
-            found.headers = (*found.headers, (b"x-envoy-ratelimited", b"true"))
+            found.headers = (*found.headers, NO_RETRY_HEADER)
         found.headers = mutated_headers(exchange, found, self._mark_refusal)
         return found
 

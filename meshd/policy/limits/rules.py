@@ -50,9 +50,6 @@ def policy_name(resource: str) -> str:
     return resource.partition(" ")[2]
 
 
-# The interface for the counters of a rate limit.
-
-
 class LimitCounter(Protocol):
     """Counts the requests of one limit. A request calls it, so it must return at once and never wait.
 
@@ -96,8 +93,6 @@ def counter_for(limit: RateLimit, owner: tuple[object, ...], context: FilterCont
         return WorkerBuckets(limit, owner, notes)
     return Buckets(limit, context.kept.find(owner, dict))
 
-
-# The limits.
 
 MAX_KEY_SIZE: Final = 64
 """The maximum length in bytes of a value in a key, because clients can choose it. A longer one is replaced by its hash."""
@@ -170,15 +165,15 @@ class Limits:
         self.compiled_limits = tuple(compiled_limits)
         self._always = _group_by_key(each for each in self.compiled_limits if each.rule is None)
         self._choose: Callable[[Exchange], list[KeyAndCounters]] | None = None
-        some: list[tuple[KeyAndCounters, AuthorizationRule, Rule]] = [
+        conditional: list[tuple[KeyAndCounters, AuthorizationRule, Rule]] = [
             ((each.key, (each.counter,)), each.limit.only, each.rule)
             for each in self.compiled_limits
             if each.limit.only is not None and each.rule is not None
         ]
-        if some:
+        if conditional:
             from meshd.policy.limits.index import compile_limit_selector
 
-            self._choose = compile_limit_selector(some)
+            self._choose = compile_limit_selector(conditional)
 
     def admit(self, exchange: Exchange) -> tuple[CompiledLimit, float] | None:
         """Count a request.

@@ -23,7 +23,7 @@ from meshd.policy.context import FilterContext
 from meshd.policy.ext_authz.result import AuthorizerHeaderEdit, HeaderAppendMode, edit_headers
 from meshd.policy.grpc import grpc_request, response_message
 from meshd.policy.limits.attributes import Reader, reader_of
-from meshd.policy.limits.filter import RESOURCE_EXHAUSTED
+from meshd.policy.limits.filter import NO_RETRY_HEADER, RESOURCE_EXHAUSTED
 from meshd.policy.limits.rules import (
     dry_run_log_metadata,
     dry_run_requests_counter,
@@ -33,7 +33,7 @@ from meshd.policy.limits.rules import (
 from meshd.protocol.snapshot.filters import RateLimitDescriptor, RateLimitService
 from meshd.protocol.snapshot.matches import Recorder, Step
 from meshd.protocol.snapshot.route import first_cluster
-from meshd.request.exchange import Exchange, Next, Reply, Response, Subrequest, SubrequestResult
+from meshd.request.exchange import Exchange, Next, Reply, Response, Subrequest
 
 METHOD: Final = "/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit"
 
@@ -106,8 +106,7 @@ class Descriptor:
 class Verdict:
     """The decision in a response."""
 
-    over: bool = False
-    """Whether the limit is reached."""
+    over_limit: bool = False
     failure: str = ""
     """The reason if there is no valid response."""
     body: bytes = b""
@@ -131,41 +130,18 @@ def make_rate_limit_request(specification: RateLimitService, descriptors: Iterab
     )
 
 
-def parse_rate_limit_response(answer: SubrequestResult, *, add_headers: bool, mark_refusals: bool = True) -> Verdict:
-    """Convert a response.
-
-    Args:
-        answer: The response of the service.
-        add_headers: The client gets headers with the remaining number.
-        mark_refusals: A refusal has the headers ``retry-after`` and ``x-envoy-ratelimited``.
-    """
-    if answer.head is None:
-        return Verdict(failure=answer.failure)
-    try:
-        verdict = _read_verdict(
-            decode(MESSAGES.RateLimitResponse, response_message(answer)),
-            add_headers=add_headers,
-            mark_refusals=mark_refusals,
-        )
-        for edits in (verdict.request, verdict.response):
-            # Check the headers now, before they have any effect.
-            edit_headers(Headers(), edits)
-    except (CallFailed, ValueError) as error:
-        return Verdict(failure=str(error))
-    return verdict
-
-
 def _read_verdict(message: Any, *, add_headers: bool, mark_refusals: bool) -> Verdict:
-    over = message.overall_code == OVER_LIMIT
+    over_limit = message.overall_code == OVER_LIMIT
     response = [*_edits(message.response_headers_to_add), *(_limit_headers(message.statuses) if add_headers else ())]
-    if over and mark_refusals:
+    if over_limit and mark_refusals:
         waits = (each.duration_until_reset.seconds for each in message.statuses if each.code == OVER_LIMIT)
         wait = max(waits, default=0)
         response += [AuthorizerHeaderEdit(b"retry-after", b"%d" % wait)] if wait > 0 else []
-        # This header prevents a retry by the caller's proxy.
-        response.append(AuthorizerHeaderEdit(b"x-envoy-ratelimited", b"true"))
+        response.append(AuthorizerHeaderEdit(*NO_RETRY_HEADER))
     metadata = to_json(message.dynamic_metadata) if message.HasField("dynamic_metadata") else {}
-    return Verdict(over, "", message.raw_body, tuple(_edits(message.request_headers_to_add)), tuple(response), metadata)
+    return Verdict(
+        over_limit, "", message.raw_body, tuple(_edits(message.request_headers_to_add)), tuple(response), metadata
+    )
 
 
 def _edits(headers: Iterable[Any]) -> Iterator[AuthorizerHeaderEdit]:
@@ -201,6 +177,8 @@ ENVOY_NAME: Final = "envoy.filters.http.ratelimit"
 class ServiceLimiter:
     """Calls the service and applies its decision.
 
+    With ``mark_refusals``, a refusal has the headers ``retry-after`` and ``x-envoy-ratelimited``.
+
     Raises (when created):
         ConfigError: a descriptor uses an attribute that requests do not have.
     """
@@ -234,14 +212,7 @@ class ServiceLimiter:
         specification = self._specification
         if not descriptors or exchange.route is None:
             return await next(exchange)
-        if specification.problem:
-            verdict = Verdict(failure=specification.problem)
-        else:
-            verdict = parse_rate_limit_response(
-                await exchange.send_subrequest(make_rate_limit_request(specification, descriptors)),
-                add_headers=specification.adds_headers,
-                mark_refusals=self._mark_refusals,
-            )
+        verdict = await self._call_service(exchange, descriptors)
         if verdict.metadata:
             exchange.note({ENVOY_NAME: verdict.metadata})
         reply = self._apply(exchange, verdict)
@@ -253,6 +224,23 @@ class ServiceLimiter:
         response = await next(exchange)
         edit_headers(response.head.headers, verdict.response)
         return response
+
+    async def _call_service(self, exchange: Exchange, descriptors: list[Entries]) -> Verdict:
+        specification = self._specification
+        if specification.problem:
+            return Verdict(failure=specification.problem)
+        result = await exchange.send_subrequest(make_rate_limit_request(specification, descriptors))
+        if result.head is None:
+            return Verdict(failure=result.failure)
+        try:
+            message = decode(MESSAGES.RateLimitResponse, response_message(result))
+            verdict = _read_verdict(message, add_headers=specification.adds_headers, mark_refusals=self._mark_refusals)
+            for edits in (verdict.request, verdict.response):
+                # Check the headers now, before they have any effect.
+                edit_headers(Headers(), edits)
+        except (CallFailed, ValueError) as error:
+            return Verdict(failure=str(error))
+        return verdict
 
     def _descriptors_for(self, exchange: Exchange) -> list[Entries]:
         if exchange.connection.destination_port in self._specification.own_ports:
@@ -275,12 +263,12 @@ class ServiceLimiter:
                 )
             self._count("failure_mode_allowed", exchange)
             return None
-        self._count("over_limit" if verdict.over else "ok", exchange)
+        self._count("over_limit" if verdict.over_limit else "ok", exchange)
         if self._dry_run is not None:
-            self._dry_run.labels(self._name, "denied" if verdict.over else "allowed").inc()
-            exchange.note({ENVOY_NAME: dry_run_log_metadata([self._name] if verdict.over else [])})
+            self._dry_run.labels(self._name, "denied" if verdict.over_limit else "allowed").inc()
+            exchange.note({ENVOY_NAME: dry_run_log_metadata([self._name] if verdict.over_limit else [])})
             return None
-        return self._refuse(verdict) if verdict.over else None
+        return self._refuse(verdict) if verdict.over_limit else None
 
     def _refuse(self, verdict: Verdict) -> Reply:
         self._refused.labels(self._name).inc()

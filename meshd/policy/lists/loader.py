@@ -48,14 +48,14 @@ class UrlOrigin:
         self._deps = client_context(deps)
         # The query may be a credential.
         self._service = Service(f"the server of {url.partition('?')[0]}", url, limits=LIMITS)
-        self._version: tuple[tuple[str, str], ...] = ()
+        self._conditions: tuple[tuple[str, str], ...] = ()
 
     async def read(self) -> bytes | None:
         """The whole content; None if it has not changed since the last call. Raises ``MeshdError``."""
         # The connection is not kept, because the next request comes much later.
         client = ServiceClient(self._service, self._deps)
         try:
-            response = await client.request("GET", headers=(("accept", "text/plain, */*;q=0.5"), *self._version))
+            response = await client.request("GET", headers=(("accept", "text/plain, */*;q=0.5"), *self._conditions))
         except ServiceError as error:
             if error.status < 400:
                 raise
@@ -68,9 +68,9 @@ class UrlOrigin:
             return None
         if response.status != 200:
             raise ServiceError(self._service.name, f"responded with status {response.status} and no list")
-        marks = ((b"etag", "if-none-match"), (b"last-modified", "if-modified-since"))
-        found = ((name, response.headers.get(mark)) for mark, name in marks)
-        self._version = tuple((name, value.decode("ascii")) for name, value in found if value and value.isascii())
+        validators = ((b"etag", "if-none-match"), (b"last-modified", "if-modified-since"))
+        found = ((name, response.headers.get(header)) for header, name in validators)
+        self._conditions = tuple((name, value.decode("ascii")) for name, value in found if value and value.isascii())
         return response.body
 
 
@@ -80,8 +80,8 @@ class FileOrigin:
     def __init__(self, file: str, folder: str) -> None:
         self.name = file
         self._path = Path(folder) / file if folder and FILE.fullmatch(file) else None
-        self._read: tuple[int, ...] = ()
-        self._seen: tuple[int, ...] = ()
+        self._loaded_stamp: tuple[int, ...] = ()
+        self._last_stamp: tuple[int, ...] = ()
 
     async def read(self) -> bytes | None:
         """The same as ``UrlOrigin.read``."""
@@ -90,8 +90,8 @@ class FileOrigin:
         try:
             found = self._path.stat()
             stamp = (found.st_mtime_ns, found.st_size, found.st_ino)
-            before, self._seen = self._seen, stamp
-            if stamp == self._read or (self._read and stamp != before):
+            before, self._last_stamp = self._last_stamp, stamp
+            if stamp == self._loaded_stamp or (self._loaded_stamp and stamp != before):
                 return None
             if not self._path.is_file():
                 raise ConfigError("is not a regular file", origin=self.name)
@@ -99,7 +99,7 @@ class FileOrigin:
                 data = file.read(MAX_LIST_SIZE + 1)
         except OSError as error:
             raise ConfigError((error.strerror or str(error)).lower(), origin=str(self._path)) from error
-        self._read = stamp
+        self._loaded_stamp = stamp
         return data
 
 
@@ -159,7 +159,7 @@ class ListRefresher:
     rng: Randomness
     outcomes: Mapping[str, Counter]
     on_problem: Callable[[str, str, str], None]
-    refused: str = ""
+    content_problem: str = ""
     """The error in the content that was last read."""
 
     async def run(self) -> None:
@@ -183,8 +183,8 @@ class ListRefresher:
         data = await self.origin.read()
         if data is not None:
             await self._parse(data)
-        elif self.refused:
-            raise ConfigError(self.refused)
+        elif self.content_problem:
+            raise ConfigError(self.content_problem)
         else:
             self.outcomes["unchanged"].inc()
         if self.content.problem:
@@ -201,11 +201,11 @@ class ListRefresher:
                 members: SearchableList = done.value
                 break
             except ConfigError as error:
-                self.refused = f"{self.content.name} {error}"
-                raise ConfigError(self.refused) from error
+                self.content_problem = f"{self.content.name} {error}"
+                raise ConfigError(self.content_problem) from error
             # Let other tasks run, such as requests.
             await trio.lowlevel.checkpoint()
-        self.refused = ""
+        self.content_problem = ""
         self.content.members = members
         self.outcomes["loaded"].inc()
         fields = {"of": self.owner, "list": self.content.name, "entries": members.entries}
@@ -244,7 +244,7 @@ def keep_list(owner: str, source: str, refresh: float, reader: ListReader, conte
         return created
 
     def forget(_: Content) -> None:
-        entries.follow(float)
+        entries.follow(lambda: 0.0)
         deps.on_problem(owner, name, "")
 
     content = context.kept.find(("list", owner, source, reader), make, forget)

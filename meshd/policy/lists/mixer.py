@@ -53,7 +53,6 @@ def _read_lines(data: bytes, entry_type: str, overrides: tuple[str, ...]) -> Ste
     fold = entry_type == "CASE_INSENSITIVE_STRINGS"
     strings: dict[str, int] = {}
     expressions: list[tuple[Callable[[bytes], object], int]] = []
-    number = 0
     for number, line in _entries(decode_list(data), overrides):
         if not number % ENTRIES_PER_STEP:
             yield

@@ -93,11 +93,11 @@ def trailers(run: Run, *_: object) -> object:
 
 def _is_streaming(run: Run) -> bool:
     """Whether the body continues while the script reads it. Otherwise it is a request with one chunk."""
-    if not run.side and not run.passes and not run.exchange.has_whole_body():
+    if not run.side and not run.streams_request and not run.exchange.has_whole_body():
         # A changed body keeps a declared length if possible, because some servers cannot read one without it.
         length = run.head.length
-        run.passes = length is None or length > run.max_body_size or "setBytes" not in run.script.code
-    return bool(run.side) or run.passes
+        run.streams_request = length is None or length > run.max_body_size or "setBytes" not in run.script.code
+    return bool(run.side) or run.streams_request
 
 
 async def _after_body(run: Run, wanted: Object) -> Object | None:
@@ -121,10 +121,10 @@ def _get_bytes(run: Run, index: object = None, length: object = None, *_: object
 def _set_bytes(run: Run, data: object = None, *_: object) -> int:
     _data(run)
     run.data, run.edited = as_text(data), True
-    if not run.streams or not (run.side or run.passes):
+    if not run.streams or not (run.side or run.streams_request):
         # With a length, HTTP/1.1 cannot send trailers.
         run.head.length = len(run.data) if run.trailers is None else None
-    if not (run.side or run.passes):
+    if not (run.side or run.streams_request):
         run.exchange.replace_body(run.data)
     return len(run.data)
 

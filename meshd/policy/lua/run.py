@@ -40,7 +40,7 @@ class ScriptServices(Protocol):
 
 
 class Run:
-    """One call of ``envoy_on_request`` or ``envoy_on_response``. Few calls change the attributes of the class."""
+    """One call of ``envoy_on_request`` or ``envoy_on_response``. Rarely changed fields have defaults in the class."""
 
     body: Body | None = None
     """The body of a response; None for a request, and for a script that cannot wait."""
@@ -52,7 +52,7 @@ class Run:
     """Whether the end of the body has arrived."""
     streams = False
     """Whether the script reads chunks or waits for trailers. Envoy has then sent the head."""
-    passes = False
+    streams_request = False
     """Whether the chunks of a request pass the script on their way to the server."""
     reply: Reply | None = None
     calls = 0

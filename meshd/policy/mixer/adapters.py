@@ -7,6 +7,7 @@ Source: ``mixer/adapter`` of Istio 1.4.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping
 from typing import Final
 
@@ -30,7 +31,7 @@ from meshd.protocol.snapshot.regex import search
 
 TICK = 0.1
 """Seconds. A used amount of a quota returns after a multiple of this time."""
-MAX_CELLS: Final = 10_000
+MAX_COMBINATIONS: Final = 10_000
 """The maximum number of combinations of dimensions in one quota, because clients can choose the dimensions. Beyond it,
 the combination with the oldest use is forgotten."""
 
@@ -76,12 +77,12 @@ class QuotaWindows:
         """Use an amount, if enough is left."""
         taken = self._taken.pop(key, {})
         tick = now // TICK
-        taken = {back: each for back, each in taken.items() if back > tick}
+        taken = {expiry: each for expiry, each in taken.items() if expiry > tick}
         fits = sum(taken.values()) + amount <= limit.amount
         if fits:
-            back = tick + -(-limit.seconds // 1) / TICK if limit.seconds else float("inf")
-            taken[back] = taken.get(back, 0) + amount
-        put_newest(self._taken, key, taken, MAX_CELLS)
+            expiry = tick + math.ceil(limit.seconds) / TICK if limit.seconds else math.inf
+            taken[expiry] = taken.get(expiry, 0) + amount
+        put_newest(self._taken, key, taken, MAX_COMBINATIONS)
         return fits
 
 

@@ -239,7 +239,7 @@ def read_granted(data: bytes, name: bytes) -> int | None:
     """The amount that a ``QuotaResult`` grants; None if it does not contain the quota.
 
     Raises:
-        BrokenMessage: the data is not such a message.
+        InvalidMessage: the data is not such a message.
     """
     entries = [fields_of(each) for each in repeated_field(data, 1)]
     return next(
@@ -251,7 +251,7 @@ def read_verdict(remote: MixerRemote, data: bytes) -> Verdict:
     """The decision in a response to a check.
 
     Raises:
-        BrokenMessage: the data is not such a message.
+        InvalidMessage: the data is not such a message.
         ValueError: it defines an invalid reply for the client.
     """
     found = fields_of(data) if remote.gives else {1: data}

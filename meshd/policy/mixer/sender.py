@@ -101,7 +101,6 @@ class Batches:
             exchange.start_task(self._send)
 
     async def _send(self) -> None:
-        """Send all waiting instances."""
         batch_size = self._limits.batch_size
         try:
             while self._waiting:

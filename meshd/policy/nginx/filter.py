@@ -145,7 +145,7 @@ class LocationFilter:
         return NginxRequest(exchange, self._location, self._trusted, self._wall_clock)
 
     def _rewrite(self, request: NginxRequest, origin: bytes, certificate: Check | None) -> Outcome:
-        """Everything before the limits."""
+        """Run the phases that come before the limits."""
         location, exchange = self._location, request.exchange
         head, is_tls = exchange.request, exchange.connection.tls
         request.variables, request.lookups = self._variables | request.variables, self._lookups
@@ -276,8 +276,8 @@ class LocationFilter:
         self, request: NginxRequest, result: Response | Reply, origin: bytes, outcome: Outcome
     ) -> Response | Reply:
         errors, status = self._location.errors, result.status if isinstance(result, Reply) else result.head.status
-        is_own = isinstance(result, Reply) or result.local
-        is_replaced = errors and status in errors.statuses and (is_own or errors.of_application)
+        is_local = isinstance(result, Reply) or result.local
+        is_replaced = errors and status in errors.statuses and (is_local or errors.of_application)
         if is_replaced and self._error_pages and request.error_status is None and not outcome.is_final:
             page = await self._error_pages.fetch(request, status)
             if page is not None and isinstance(result, Reply):
@@ -338,10 +338,8 @@ def _set_status(page: Response | Reply, status: int, outcome: Outcome) -> None:
 async def _replace_error(handler: ErrorHandler, request: NginxRequest, error: Response | Reply) -> Response | Reply:
     """The error page keeps the header with which browsers ask for a password."""
     if isinstance(error, Response):
-        headers, original = (
-            error.head.headers,
-            Reply(error.head.status, detail="error_page", reason="the backend sent it or failed"),
-        )
+        headers = error.head.headers
+        original = Reply(error.head.status, detail="error_page", reason="the backend sent it or failed")
     else:
         headers, original = Headers.of(error.headers), attrs.evolve(error, headers=())
     page = await handler(request, original, was_forwarded=isinstance(error, Response))

@@ -13,7 +13,7 @@ from meshd.protocol.snapshot.filters import RateLimit, RateLimits
 from meshd.protocol.snapshot.nginx import NginxLocation
 from meshd.request.exchange import Exchange, Reply, client_address_key
 
-_MIN_SWEEP_INTERVAL: Final = 64
+_MIN_REQUESTS_PER_SWEEP: Final = 64
 
 
 class _ActiveRequests:
@@ -21,14 +21,14 @@ class _ActiveRequests:
 
     def __init__(self) -> None:
         self._by_client: dict[str, list[Exchange]] = {}
-        self._until_sweep = _MIN_SWEEP_INTERVAL
+        self._until_sweep = _MIN_REQUESTS_PER_SWEEP
 
     def admit(self, client: str, exchange: Exchange, max_requests: int) -> bool:
         self._until_sweep -= 1
         if self._until_sweep <= 0:
             running = ((key, [each for each in known if each.is_running()]) for key, known in self._by_client.items())
             self._by_client = {key: known for key, known in running if known}
-            self._until_sweep = max(_MIN_SWEEP_INTERVAL, sum(map(len, self._by_client.values())))
+            self._until_sweep = max(_MIN_REQUESTS_PER_SWEEP, sum(map(len, self._by_client.values())))
         client_requests = self._by_client.setdefault(client, [])
         if len(client_requests) >= max_requests:
             client_requests[:] = [each for each in client_requests if each.is_running()]

@@ -92,9 +92,9 @@ class NginxRequest:
         # The setting numTrustedProxies of the mesh has priority.
         if forwarding.trusted and not exchange.remote_host:
             exchange.remote_host = self._client_address(forwarding, trusted)
-        own_id = self.header(b"x-request-id")
-        if own_id or location.creates_request_id:
-            exchange.request_id = own_id or exchange.request_id.replace(b"-", b"")
+        client_id = self.header(b"x-request-id")
+        if client_id or location.creates_request_id:
+            exchange.request_id = client_id or exchange.request_id.replace(b"-", b"")
 
     def _read_forwarded_headers(self) -> None:
         self.scheme = self.header(b"x-forwarded-proto") or self.scheme

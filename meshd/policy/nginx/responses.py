@@ -109,13 +109,8 @@ class ResponseHeaders:
             for cookie in request.auth_cookies:
                 headers.add(b"set-cookie", cookie)
         # A block inherits add_header only if it has none of its own.
-        _apply(
-            edits if any(each.action == "add" for each, _ in edits) else self._changes,
-            "add",
-            request,
-            status,
-            headers,
-        )
+        additions = edits if any(each.action == "add" for each, _ in edits) else self._changes
+        _apply(additions, "add", request, status, headers)
 
 
 def _apply(changes: _Changes, action: str, request: NginxRequest, status: int, headers: Headers) -> None:

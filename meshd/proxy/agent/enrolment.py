@@ -75,14 +75,14 @@ class Enrolment:
         self._holder = control.holder
         self._save = save
         self._prove = prove
-        # A key whose certificate request has no response yet is used again, because a token is valid for one key.
         self._trust: BootstrapTrust | None = None
+        # A key whose certificate request has no response yet is used again, because a token is valid for one key.
         self._pending_key: KeyAndRequest | None = None
         self._obtained = False
         self.bundle_version = ""
         self._logged: tuple[Freshness, str] | None = None
         # The serial number of a certificate whose root was removed, and an event that starts a renewal at once.
-        self._rootless = ""
+        self._rootless_serial = ""
         self._renew_now = trio.Event()
 
     @property
@@ -120,7 +120,7 @@ class Enrolment:
 
     def _usable(self) -> bool:
         identity = self._holder.current
-        if identity is None or identity.serial == self._rootless:
+        if identity is None or identity.serial == self._rootless_serial:
             return False
         return identity.not_before <= self._deps.wall_clock() < identity.not_after
 
@@ -376,7 +376,7 @@ class Enrolment:
                 else:
                     return True
         log.error("the root of this certificate was removed, so only a join token can replace the certificate")
-        self._rootless = identity.serial
+        self._rootless_serial = identity.serial
         self._renew_now.set()
         return False
 

@@ -200,7 +200,6 @@ class NodeKeys:
         return [entry for entry in self.snapshot.entries if self._plans[entry.name].is_due(now)]
 
     async def _expire(self) -> NoReturn:
-        """Remove expired certificates."""
         while True:
             now = self._deps.wall_clock()
             identities = self.snapshot.identities

@@ -45,7 +45,7 @@ class PackStore:
             raise ConfigError("this pack is missing or damaged", path=f"pack {digest[:12]}")
         return self._spool.attach(snapshot)
 
-    async def fetch(self, channel: Channel, snapshot: Snapshot, given: bytes) -> Snapshot:
+    async def fetch(self, channel: Channel, snapshot: Snapshot, included: bytes) -> Snapshot:
         """A snapshot with its packs: the available ones, those in the response, and the fetched others.
 
         Raises:
@@ -54,7 +54,7 @@ class PackStore:
         digests = digests_of(snapshot)
         # The packs of an interrupted attempt stay if they are still current, so the next attempt is shorter.
         self._spool.keep(self.applied.union(digests))
-        for pack in split_packs(given):
+        for pack in split_packs(included):
             self._spool.add(pack)
         await self._download(channel, digests)
         return self._spool.attach(snapshot)

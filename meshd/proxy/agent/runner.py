@@ -176,7 +176,7 @@ class Agent:
         renewals = Channel(self._control, self._enrolment.channel_trust)
         polls = Channel(self._control)
         registrations = [(each, self._control.channel_to(address)) for address, each in self._registrars.items()]
-        signals = (
+        report_channels = (
             [self._control.channel_to(each) for each in self._failover.addresses] if len(registrations) > 1 else []
         )
         try:
@@ -188,7 +188,7 @@ class Agent:
                 nursery.start_soon(renew)
                 nursery.start_soon(self._use_saved_later)
                 if len(registrations) > 1:
-                    nursery.start_soon(self.call_reports.run, signals)
+                    nursery.start_soon(self.call_reports.run, report_channels)
                 while True:
                     # Connections from an old address would only end with a timeout.
                     async with trio.open_nursery() as address_nursery:
@@ -201,7 +201,7 @@ class Agent:
                         channel.close()
                     polls.close()
         finally:
-            for channel in (renewals, polls, *signals, *(channel for _, channel in registrations)):
+            for channel in (renewals, polls, *report_channels, *(channel for _, channel in registrations)):
                 channel.close()
         raise AssertionError("the loops do not end")
 
@@ -413,7 +413,7 @@ class Agent:
             async def wait(address: Address, registrar: ProxyRegistrar) -> None:
                 await registrar.wait_known()
                 if address != self._failover.current:
-                    # The present one distributes the proxies evenly, so it may be a little slower.
+                    # The first choice distributes the proxies evenly, so that control plane gets a little more time.
                     await trio.sleep(self._config.limits.poll_interval)
                     while address != self._failover.current:
                         self._failover.leave(self._failover.current)

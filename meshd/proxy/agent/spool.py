@@ -27,7 +27,7 @@ log = logging.getLogger(__name__)
 MAX_UNUSED_SIZE: Final = 1 * MIB
 """A file is replaced when it is this much larger than twice the packs in use."""
 MAX_TOTAL: Final = Limits().total_size
-"""The compressed packs of one process. Those of 10,000 services have about 5 MiB."""
+"""Maximum bytes of the compressed packs of one process. Those of 10,000 services have about 5 MiB."""
 
 
 class _File:
@@ -142,8 +142,8 @@ class Spool:
         digests = digests_of(snapshot)
         for digest in set(digests) - self.packs.keys() - {""}:
             self.packs[digest] = SpooledPack(digest)
-        places = list(map(self.packs.get, digests))
-        return PackedSnapshot.of(snapshot, Catalog(places, self._codecs, str(self.directory or "")))
+        packs = list(map(self.packs.get, digests))
+        return PackedSnapshot.of(snapshot, Catalog(packs, self._codecs, str(self.directory or "")))
 
     def keep(self, digests: Iterable[str]) -> None:
         """Forget all other packs. Configurations that still use them can read them."""

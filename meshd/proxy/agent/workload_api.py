@@ -79,9 +79,7 @@ class WorkloadApiClient:
     """Keeps the proxy's identity equal to the node agent's. Created by ``Agent``."""
 
     _socket: NodeAgentSocket
-    """The node agent's socket."""
     _config: AgentConfig
-    """The proxy's configuration."""
     _deps: AgentDependencies
     """Clock and randomness."""
     _holder: IdentityHolder
@@ -102,13 +100,13 @@ class WorkloadApiClient:
         Returns:
             False if the proxy must continue without the node agent.
         """
-        alone = bool(self._config.token) or self._holder.current is not None
+        can_join = bool(self._config.token) or self._holder.current is not None
         failures = 0
         while True:
             try:
-                await self._first(exact=alone or self._socket.named)
+                await self._fetch_first(exact=can_join or self._socket.named)
             except (Unreachable, IdentityError) as error:
-                if alone:
+                if can_join:
                     log.info(
                         "the node agent of this machine provides no identity; the proxy continues without it",
                         extra={"why": str(error)},
@@ -121,7 +119,7 @@ class WorkloadApiClient:
                 contact.forget(IDENTITY_ACTIVITY)
                 return True
 
-    async def _first(self, *, exact: bool) -> None:
+    async def _fetch_first(self, *, exact: bool) -> None:
         timeout = self._config.limits.connect_timeout
 
         def take(found: Sequence[Identity]) -> bool:
@@ -144,24 +142,26 @@ class WorkloadApiClient:
     def _choose(self, found: Sequence[Identity], *, exact: bool) -> Identity:
         """Return the configured one of several identities, or, unless ``exact``, the first."""
         now = self._deps.wall_clock()
-        faults: list[str] = []
+        problems: list[str] = []
         for any_name in (False,) if exact else (False, True):
             for identity in found:
-                fault = identity_problem(identity, self._config, now, any_name=any_name) or self._foreign(identity)
-                if not fault:
+                problem = identity_problem(identity, self._config, now, any_name=any_name) or self._mesh_problem(
+                    identity
+                )
+                if not problem:
                     if any_name and len(found) > 1:
                         log.warning(
                             "the node agent provides several identities, and none has the expected name: "
                             "choose one with --service-account",
-                            extra={"taken": identity.spiffe_id, "why": faults[0]},
+                            extra={"taken": identity.spiffe_id, "why": problems[0]},
                         )
                     return identity
-                faults.append(fault)
+                problems.append(problem)
         raise IdentityError(
-            f"the node agent at {self._socket.path} has a different identity for this program: {faults[0]}"
+            f"the node agent at {self._socket.path} has a different identity for this program: {problems[0]}"
         )
 
-    def _foreign(self, identity: Identity) -> str:
+    def _mesh_problem(self, identity: Identity) -> str:
         """Return why an identity does not belong to our mesh, "" if it does."""
         present, pin = self._holder.current, self._config.ca_hash.strip().lower().removeprefix("sha256:")
         roots = split_pem(identity.bundle_pem)

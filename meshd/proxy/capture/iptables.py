@@ -120,7 +120,8 @@ class CaptureConfig:
         if not cidr(self.loopback).ip.is_loopback:
             raise ConfigError(f"{self.loopback!r} is no loopback address: expected one of 127.0.0.0/8")
         for server in self.dns_servers:
-            _check_address(server)
+            if not is_ip_literal(server):
+                raise ConfigError(f"{server!r} is not the IP address of a DNS server")
         if not (self.uids or self.gids):
             raise ConfigError(
                 "no user and no group of the proxy is set: the proxy would capture its own connections in an endless loop"
@@ -162,11 +163,6 @@ def cidr(text: str) -> ipaddress.IPv4Interface | ipaddress.IPv6Interface:
         return ipaddress.ip_interface(text)
     except ValueError as error:
         raise ConfigError(f"{text!r:.60} is no address range: expected a CIDR, such as 10.0.0.0/8") from error
-
-
-def _check_address(text: str) -> None:
-    if not is_ip_literal(text):
-        raise ConfigError(f"{text!r} is not the IP address of a DNS server")
 
 
 # The rules of the capture: converts the settings to the input of ``iptables-restore``.
@@ -233,12 +229,10 @@ class Rules:
     def tables(self) -> dict[str, list[str]]:
         """The lines of each table: its chains, then its rules."""
         lines: dict[str, list[str]] = {}
-        known: set[tuple[str, str]] = set()
         # Chains with rules come before chains that are only targets of a jump.
         chains = [(rule.table, rule.chain) for rule in self.rules] + [(rule.table, rule.target) for rule in self.rules]
-        for table, chain in chains:
-            if chain and chain not in BUILT_IN and (table, chain) not in known:
-                known.add((table, chain))
+        for table, chain in dict.fromkeys(chains):
+            if chain and chain not in BUILT_IN:
                 lines.setdefault(table, []).append(f"-N {chain}")
         for rule in self.rules:
             lines.setdefault(rule.table, []).append(str(rule))
@@ -339,13 +333,10 @@ def _rules(config: CaptureConfig, family: _Family) -> Iterator[Rule]:
 
 def _interface_rules(config: CaptureConfig) -> Iterator[Rule]:
     """The first rules: they exclude interfaces that do not belong to the mesh."""
-    for interface in config.excluded_interfaces:
-        yield Rule("nat", "PREROUTING", f"-i {interface} -j RETURN")
-        yield Rule("nat", "OUTPUT", f"-o {interface} -j RETURN")
-    if config.mode is Mode.TPROXY:
+    for table in ("nat", "mangle") if config.mode is Mode.TPROXY else ("nat",):
         for interface in config.excluded_interfaces:
-            yield Rule("mangle", "PREROUTING", f"-i {interface} -j RETURN")
-            yield Rule("mangle", "OUTPUT", f"-o {interface} -j RETURN")
+            yield Rule(table, "PREROUTING", f"-i {interface} -j RETURN")
+            yield Rule(table, "OUTPUT", f"-o {interface} -j RETURN")
     for interface in config.rerouted_interfaces:
         yield Rule("nat", "PREROUTING", f"-i {interface} -j RETURN", 1)
 
@@ -411,16 +402,15 @@ def _proxy_exclusion_rules(config: CaptureConfig, family: _Family, *, dns: bool)
     ranges = (cidr(text) for text in config.outbound_ranges)
     loopback_wanted = any(each.ip.is_loopback for each in ranges)
     others = "-o lo -p tcp ! --dport 53" if dns else "-o lo"
-    owners = [("--uid-owner", uid) for uid in config.uids] + [("--gid-owner", gid) for gid in config.gids]
-    for kind, owner in owners:
+    for owner in _owner_options(config):
         tunnel = f"! --dport {config.tunnel_port}"
-        if dns and kind == "--uid-owner":
+        if dns and owner.startswith("--uid-owner"):
             tunnel = f"-m multiport ! --dports 53,{config.tunnel_port}"
         to_itself = f"-o lo ! -d {family.loopback} -p tcp {tunnel}"
-        yield Rule("nat", OUTPUT, f"{to_itself} -m owner {kind} {owner} -j {IN_REDIRECT}")
+        yield Rule("nat", OUTPUT, f"{to_itself} -m owner {owner} -j {IN_REDIRECT}")
         if not loopback_wanted:
-            yield Rule("nat", OUTPUT, f"{others} -m owner ! {kind} {owner} -j RETURN")
-        yield Rule("nat", OUTPUT, f"-m owner {kind} {owner} -j RETURN")
+            yield Rule("nat", OUTPUT, f"{others} -m owner ! {owner} -j RETURN")
+        yield Rule("nat", OUTPUT, f"-m owner {owner} -j RETURN")
 
 
 def _group_rules(config: CaptureConfig) -> Iterator[Rule]:
@@ -542,22 +532,22 @@ def find_added_rules(before: SavedRules, note: AddedRules, after: SavedRules) ->
     added: dict[str, tuple[str, ...]] = {}
     for table, rules in after.rules.items():
         others = Counter(_foreign_rules(before, note, table))
-        meshd_rules = [rule for rule in rules if rule.split()[1] in BUILT_IN and not _is_other(rule, others)]
+        meshd_rules = [rule for rule in rules if rule.split()[1] in BUILT_IN and not _take_one(rule, others)]
         if meshd_rules:
             added[table] = tuple(meshd_rules)
     return added
 
 
-def _is_other(rule: str, others: Counter[str]) -> bool:
-    if not others[rule]:
+def _take_one(rule: str, remaining: Counter[str]) -> bool:
+    if not remaining[rule]:
         return False
-    others[rule] -= 1
+    remaining[rule] -= 1
     return True
 
 
 def _foreign_rules(saved: SavedRules, note: AddedRules, table: str) -> list[str]:
     noted = Counter(note.get(table, ()))
-    return [rule for rule in saved.rules.get(table, ()) if not (_jumps_to_meshd(rule) or _is_other(rule, noted))]
+    return [rule for rule in saved.rules.get(table, ()) if not (_jumps_to_meshd(rule) or _take_one(rule, noted))]
 
 
 def _jumps_to_meshd(rule: str) -> bool:
@@ -572,7 +562,7 @@ def _removal_lines(saved: SavedRules, note: AddedRules) -> dict[str, list[str]]:
         found = lines.setdefault(table, [])
         for rule in saved.rules.get(table, ()):
             chain = rule.split()[1]
-            if not chain.startswith(PREFIX) and (_jumps_to_meshd(rule) or _is_other(rule, noted)):
+            if not chain.startswith(PREFIX) and (_jumps_to_meshd(rule) or _take_one(rule, noted)):
                 found.append(f"-D{rule[2:]}")
         meshd_chains = [chain for chain in chains if chain.startswith(PREFIX)]
         # The chains refer to each other, so all must be empty before the first one can be deleted.

@@ -13,7 +13,6 @@ import attrs
 
 from meshd.errors import Denied, ResponseFlag
 from meshd.net.abc import Connection
-from meshd.net.http.headers import RequestHead
 from meshd.proxy.config import CompiledFilterChain, CompiledListener, CompiledSnapshot
 from meshd.proxy.dependencies import ProxyDependencies
 from meshd.proxy.http.logins import Logins
@@ -59,7 +58,9 @@ class ActiveConfiguration:
         """Make this the current configuration."""
         self.committed = config
         config.logins = self.logins
-        self.current = make_overloaded_configuration(config, self._counters) if self.refusing else config
+        if self.refusing:
+            config = attrs.evolve(config, listeners=_RefusingListeners(config.listeners, self._counters))
+        self.current = config
 
     def refuse(self, *, active: bool) -> None:
         """Start or stop refusing requests."""
@@ -67,11 +68,6 @@ class ActiveConfiguration:
         self._counters.overload.set(1 if active else 0)
         if self.committed is not None:
             self.adopt(self.committed)
-
-
-def make_overloaded_configuration(config: CompiledSnapshot, counters: ProxyCounters) -> CompiledSnapshot:
-    """A variant of a configuration in which every HTTP chain responds that the proxy is overloaded."""
-    return attrs.evolve(config, listeners=_RefusingListeners(config.listeners, counters))
 
 
 class _RefusingListeners(Mapping[str, CompiledListener]):
@@ -107,13 +103,10 @@ def _refusing_listener(listener: CompiledListener, counters: ProxyCounters) -> C
             exchange.manager.error_pages.show(exchange, response)
         return response
 
-    def find(_request: RequestHead) -> Reply:
-        return OVERLOADED
-
     def variant(chain: CompiledFilterChain) -> CompiledFilterChain:
         if chain.manager is None:
             return chain
-        return attrs.evolve(chain, manager=attrs.evolve(chain.manager, select=find, run=refuse))
+        return attrs.evolve(chain, manager=attrs.evolve(chain.manager, select=lambda _: OVERLOADED, run=refuse))
 
     chains_by_id = {key: variant(chain) for key, chain in listener.chains_by_id.items()}
     chains = {key: chains_by_id[id(chain.chain)] for key, chain in listener.chains.items()}

@@ -31,9 +31,9 @@ class ConnectionCapacity:
 
     def __init__(self, timeout: float, ended: Callable[[int], None]) -> None:
         self._timeout = timeout
-        self._ended = ended
-        self._waiting = trio.Event()
-        self._since: float | None = None
+        self._on_evicted = ended
+        self._room = trio.Event()
+        self._full_since: float | None = None
         self._next_search = 0.0
 
     async def wait(self, full: Callable[[], object], max_connections: int, drains: Iterable[Drain]) -> bool:
@@ -45,9 +45,9 @@ class ConnectionCapacity:
             drains: The drains of the connections of which some may end.
         """
         drains = tuple(drains)
-        if self._since is None:
-            self._since = trio.current_time()
-        deadline = self._since + self._timeout
+        if self._full_since is None:
+            self._full_since = trio.current_time()
+        deadline = self._full_since + self._timeout
         while full():
             now = trio.current_time()
             if now >= self._next_search:
@@ -58,7 +58,7 @@ class ConnectionCapacity:
             if now >= deadline:
                 return False
             with trio.move_on_at(min(deadline, self._next_search)):
-                await self._waiting.wait()
+                await self._room.wait()
         return True
 
     def _end_idle(self, count: int, drains: Iterable[Drain]) -> int:
@@ -66,12 +66,12 @@ class ConnectionCapacity:
         for _, end in idle:
             end()
         if idle:
-            self._ended(len(idle))
+            self._on_evicted(len(idle))
         return len(idle)
 
-    def left(self) -> None:
-        """A connection has ended."""
-        if self._since is not None:
-            self._since = None
-            self._waiting.set()
-            self._waiting = trio.Event()
+    def connection_ended(self) -> None:
+        """Wake the tasks that wait for room."""
+        if self._full_since is not None:
+            self._full_since = None
+            self._room.set()
+            self._room = trio.Event()

@@ -88,7 +88,6 @@ _TAGS: Final[tuple[Json, ...]] = (
 
 
 def _overload_manager(limits: EnvoyLimits) -> Json:
-    """The actions under overload."""
     monitors = []
     if limits.connections:
         kind = f"{_MONITORS}.downstream_connections.v3.DownstreamConnectionsConfig"

@@ -88,7 +88,6 @@ def _auto_sni(cluster: Cluster) -> Json:
 
 
 def _error_matcher(detection: OutlierDetection) -> Json:
-    """Any of the statuses that count as errors."""
     rules = [
         {"http_response_headers_match": {"headers": [{"name": ":status", "string_match": {"exact": str(code)}}]}}
         for code in detection.error_codes
@@ -106,7 +105,7 @@ a failed connection, so it would use a dead address until a long TTL ends."""
 DNS_RETRY: Final = 2.0
 """Seconds until the next lookup after a failed one."""
 KEEPALIVE: Final = (60, 10, 3)
-"""The defaults for TCP keepalive."""
+"""The defaults for TCP keepalive: idle seconds, seconds between probes, and number of probes."""
 MAX_DNS_CACHE_HOSTS: Final = 1024
 """Maximum number of names in the DNS cache of a cluster for unknown hosts."""
 PLAIN: Final = extension(
@@ -162,7 +161,7 @@ def uses_eds(cluster: Cluster, group: EndpointGroup | None) -> bool:
 def _discovery(cluster: Cluster, group: EndpointGroup | None, sockets: EnvoySockets, omit: ReportOmission) -> Json:
     if cluster.discovery is Discovery.ORIGINAL_DESTINATION:
         return _forward_proxy(cluster) if cluster.dynamic_dns else _original_destination(cluster)
-    if cluster.discovery is Discovery.ENDPOINTS and group is not None:
+    if uses_eds(cluster, group):
         return {"type": "EDS", "eds_cluster_config": {"eds_config": sockets.source("eds", cluster.name)}}
     found = load_assignment(cluster, group or EndpointGroup(cluster.name, ()))
     if cluster.discovery is Discovery.ENDPOINTS or not found["endpoints"]:
@@ -272,9 +271,9 @@ def _common_balancing(cluster: Cluster, group: EndpointGroup | None) -> Json:
 def _outlier_detection(detection: OutlierDetection) -> Json:
     result: Json = {
         "consecutive_5xx": detection.consecutive_5xx,
-        "enforcing_consecutive_5xx": _enforcing_percent(detection.consecutive_5xx),
+        "enforcing_consecutive_5xx": 100 if detection.consecutive_5xx else 0,
         "consecutive_gateway_failure": detection.consecutive_gateway_errors,
-        "enforcing_consecutive_gateway_failure": _enforcing_percent(detection.consecutive_gateway_errors),
+        "enforcing_consecutive_gateway_failure": 100 if detection.consecutive_gateway_errors else 0,
         "interval": duration(detection.interval),
         "base_ejection_time": duration(detection.base_ejection_time),
         "max_ejection_percent": detection.max_ejection_percent,
@@ -288,10 +287,6 @@ def _outlier_detection(detection: OutlierDetection) -> Json:
             "enforcing_local_origin_success_rate": 0,
         }
     return result
-
-
-def _enforcing_percent(errors: int) -> int:
-    return 100 if errors else 0
 
 
 def _thresholds(cluster: Cluster) -> Json:
@@ -346,7 +341,7 @@ def _transport_sockets(
 
 
 def _with_proxy_protocol(cluster: Cluster, socket: Json) -> Json:
-    """The same, with the PROXY protocol before it if the servers need the client's address."""
+    """The socket, with the PROXY protocol before it if the servers need the client's address."""
     if not cluster.proxy_protocol:
         return socket
     kind = "envoy.extensions.transport_sockets.proxy_protocol.v3.ProxyProtocolUpstreamTransport"

@@ -5,7 +5,7 @@ each endpoint is a subset of its cluster, by its name (``db-0`` of ``db-0.db``) 
 name from requests, and filter chains for a workload's address contain that address. Requests and connections that
 name no workload use any endpoint.
 
-Source of the numbers: ``api/envoy/config/endpoint/v3`` and ``api/envoy/config/core/v3`` in Envoy's repository.
+Source of field numbers: ``api/envoy/config/endpoint/v3`` and ``api/envoy/config/core/v3`` in Envoy's repository.
 """
 
 from __future__ import annotations
@@ -160,20 +160,15 @@ def _encode_text(number: int, value: str) -> bytes:
 
 
 def _encode_uint32_value(number: int, value: int) -> bytes:
-    """A ``UInt32Value``."""
     return field(number, integer_field(1, value))
 
 
 def _encode_struct_map(number: int, value: Mapping[str, Mapping[str, Any]]) -> bytes:
-    """``map<string, Struct>``."""
     return b"".join([field(number, field(1, name.encode()) + field(2, struct(each))) for name, each in value.items()])
 
 
 def _message_writer(members: Mapping[str, tuple[int, Writer]]) -> Writer:
-    def write(number: int, value: Mapping[str, Any]) -> bytes:
-        return field(number, _encode_members(members, value))
-
-    return write
+    return lambda number, value: field(number, _encode_members(members, value))
 
 
 def _repeated_writer(one: Writer) -> Writer:

@@ -118,7 +118,7 @@ def header_mutations(operations: HeaderOperations) -> list[Json]:
 
 
 def _header_value_options(operations: HeaderOperations, predicate: Callable[[str], bool] = bool) -> list[Json]:
-    """``HeaderValueOption`` values for the headers with a ``predicate`` name; by default, for all."""
+    """``HeaderValueOption`` values for the headers whose names satisfy ``predicate``; by default, for all."""
     actions = ((operations.set, "OVERWRITE_IF_EXISTS_OR_ADD"), (operations.add, "APPEND_IF_EXISTS_OR_ADD"))
     return [
         header_option(name, value_format(value), action)

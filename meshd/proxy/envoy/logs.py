@@ -41,12 +41,12 @@ def access_loggers(telemetry: Telemetry, defaults: LogOutput, omit: ReportOmissi
     """
     if not telemetry.access_log.enabled:
         return {}
-    both = telemetry.access_logs
-    if both is None:
+    targets = telemetry.access_logs
+    if targets is None:
         default = [*_logger(LogTarget(), telemetry, defaults, omit)]
         return dict.fromkeys(Direction, default)
-    client = [result for each in both.client for result in _logger(each, telemetry, defaults, omit)]
-    server = [result for each in both.server for result in _logger(each, telemetry, defaults, omit)]
+    client = [result for each in targets.client for result in _logger(each, telemetry, defaults, omit)]
+    server = [result for each in targets.server for result in _logger(each, telemetry, defaults, omit)]
     return {Direction.INBOUND: server, Direction.OUTBOUND: client, Direction.GATEWAY: client}
 
 
@@ -87,7 +87,6 @@ def _format(encoding: str, layout: str, defaults: LogOutput, omit: ReportOmissio
 
 
 def _collector_logger(collector: LogCollector, layout: str, omit: ReportOmission) -> Json:
-    """A logger that sends its entries to a service."""
     service = grpc_service(collector.cluster, collector.host, COLLECTOR_TIMEOUT)
     common = {"log_name": collector.log_name, "grpc_service": service, "transport_api_version": "V3"}
     if collector.form is LogForm.OTLP:

@@ -83,8 +83,8 @@ class Translator:
     """Creates the resources of successive snapshots. Unchanged parts are not created again."""
 
     def __init__(self) -> None:
-        self._before: dict[Key, tuple[tuple[object, ...], Any]] = {}
-        self._now: dict[Key, tuple[tuple[object, ...], Any]] = {}
+        self._previous: dict[Key, tuple[tuple[object, ...], Any]] = {}
+        self._current: dict[Key, tuple[tuple[object, ...], Any]] = {}
         self._names: dict[EndpointIdentity, str] = {}
 
     def translate(
@@ -100,7 +100,7 @@ class Translator:
         Raises:
             ConfigError: Envoy does not support a security feature of the snapshot.
         """
-        self._now = {}
+        self._current = {}
         clusters: dict[str, bytes] = {}
         others: dict[Key, Resource] = {}
         caches: dict[str, Json] = {}
@@ -118,7 +118,7 @@ class Translator:
         others[LISTENERS] = discovery_response("listeners", (encode_resource("listeners", each) for each in found))
         for name, routes in _routings(snapshot, addresses, context).items():
             others["routes", name] = discovery_response("routes", [encode_resource("routes", routes.make(context))])
-        self._before = self._now
+        self._previous = self._current
         return Resources(snapshot.version, clusters, others)
 
     def _cluster(
@@ -156,10 +156,10 @@ class Translator:
 
     def _cached(self, key: Key, parts: tuple[object, ...], make: Callable[[], T]) -> T:
         """The result for the same inputs from the cache, or a new one."""
-        before = self._before.get(key)
+        before = self._previous.get(key)
         if before is None or any(one is not other for one, other in zip(before[0], parts, strict=True)):
             before = (parts, make())
-        self._now[key] = before
+        self._current[key] = before
         return cast("T", before[1])
 
 
@@ -191,6 +191,6 @@ def _routings(
     result: dict[str, Routing] = {}
     for each in found:
         before = result.get(each.name, each)
-        more = tuple(one for one in each.counting if one not in before.counting)
-        result[each.name] = attrs.evolve(before, counting=before.counting + more) if more else before
+        more = tuple(one for one in each.filters if one not in before.filters)
+        result[each.name] = attrs.evolve(before, filters=before.filters + more) if more else before
     return result

@@ -211,7 +211,6 @@ def _unverified_tls() -> ClientTls:
 
 
 async def _probe_grpc(prober: Prober, probe: Probe) -> str:
-    """Call the gRPC health service."""
     method, target = "/grpc.health.v1.Health/Check", str(target_of(probe, prober.upstream))
 
     def check(stream: ClientStream) -> Awaitable[bytes]:

@@ -43,9 +43,9 @@ _HOST_FAILURE_FLAGS = frozenset(
 
 _GRPC_OF_STATUS = {400: 13, 401: 16, 403: 7, 404: 12, 429: 14, 502: 14, 503: 14, 504: 14}
 _GRPC_UNKNOWN = 2
+_GRPC_DEADLINE_EXCEEDED = 4
 _TLS_RECORD = b"\x16\x03"
 """The first bytes of a TLS handshake."""
-_GRPC_DEADLINE_EXCEEDED = 4
 _UNPRINTABLE = re.compile(r"[^\x20-\x7e]+")
 _MAX_REASON_LENGTH = 300
 _SLOW_BODY = "request_body_timeout"
@@ -293,7 +293,7 @@ def _render_grpc(reply: Reply, reason: bytes) -> ResponseHead:
 
 
 def reason_header(reply: Reply, *, untrusted: bool) -> bytes:
-    """The value ``<flag>; <why>``.
+    """The value ``<flag>; <reason>``.
 
     Clients outside the mesh get only the flag. b"" when there is no reason.
     """

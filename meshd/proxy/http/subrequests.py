@@ -161,7 +161,9 @@ class _Mirror:
             self._failed.inc()
             if upstream is None and not self._reported:
                 self._reported = True
-                _report_missing(exchange, self._cluster)
+                # Clients do not notice this, because they get the response to their own request.
+                reason = exchange.config.missing_cluster_reason(self._cluster)
+                _log.warning("mirrored requests are lost", extra={"cluster": self._cluster, "reason": reason})
         elif self._running >= MAX_MIRROR_COPIES or not self.buffer.take(len(exchange.body)):
             self._dropped.inc()
         else:
@@ -227,18 +229,12 @@ class _Mirror:
         return self._answered
 
 
-def _report_missing(exchange: ProxyExchange, cluster: str) -> None:
-    """Log that a mirror does not exist. Clients do not notice this, because they get the response to their own request."""
-    reason = exchange.config.missing_cluster_reason(cluster)
-    _log.warning("mirrored requests are lost", extra={"cluster": cluster, "reason": reason})
-
-
 def _copy_of(exchange: ProxyExchange, body: Body) -> ProxyExchange:
     """The same request, marked as created by a proxy."""
     head = exchange.request.copy()
     headers = head.headers
     headers.set(_INTERNAL, b"true")
-    local_address = _own_address(exchange.connection)
+    local_address = _local_address(exchange.connection)
     if local_address:
         before = headers.get(FORWARDED_FOR)
         headers.set(FORWARDED_FOR, b"%b,%b" % (before, local_address) if before else local_address)
@@ -252,7 +248,7 @@ def _copy_of(exchange: ProxyExchange, body: Body) -> ProxyExchange:
     return copy
 
 
-def _own_address(connection: ConnectionInfo) -> bytes:
+def _local_address(connection: ConnectionInfo) -> bytes:
     """The address of this machine on the connection. b"" for loopback, where the application of a sidecar is."""
     host = connection.peer.host if connection.direction is Direction.OUTBOUND else connection.local.host
     return b"" if host.startswith("127.") or host == "::1" else host.encode()
@@ -261,7 +257,7 @@ def _own_address(connection: ConnectionInfo) -> bytes:
 # Requests of filters to services of the mesh.
 
 _CONNECTION_LOST: Final = SubrequestResult(failure="the connection ended before the response")
-"""The reason when a connection was closed by chance. The filter may repeat the request."""
+"""The result when the server was just closing a reused connection. ``_send`` repeats the request once."""
 
 
 _UNAVAILABLE: Final = frozenset({502, 503, 504})
@@ -357,7 +353,7 @@ async def _send_once(
         head.headers.remove(b"host")
         head.headers.remove(b"expect")
         assert exchange.lease is not None
-        return await _read_response(head.status, SubrequestResult(head), exchange.lease.stream.body, subrequest)
+        return await _read_response(head, exchange.lease.stream.body, subrequest)
     except (MeshdError, OSError, trio.ClosedResourceError, trio.BrokenResourceError) as error:
         reused = exchange.lease is not None and exchange.lease.pooled.client.requests > 1
         # Such a request may be repeated, whatever the method of the client's request is.
@@ -370,14 +366,14 @@ async def _send_once(
         exchange.release()
 
 
-async def _read_response(status: int, result: SubrequestResult, body: Body, subrequest: Subrequest) -> SubrequestResult:
+async def _read_response(head: ResponseHead, body: Body, subrequest: Subrequest) -> SubrequestResult:
     data = b""
     while not body.ended:
         data += await body.receive()
         if len(data) > subrequest.most:
-            failure = f"the response (status {status}) has more than {subrequest.most} bytes"
+            failure = f"the response (status {head.status}) has more than {subrequest.most} bytes"
             return SubrequestResult(failure=failure, too_large=True)
-    return SubrequestResult(result.head, data, body.trailers)
+    return SubrequestResult(head, data, body.trailers)
 
 
 def _failure(error: Exception, exchange: ProxyExchange, subrequest: Subrequest) -> SubrequestResult:

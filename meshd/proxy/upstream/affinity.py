@@ -153,7 +153,7 @@ def _hash_header(name: str, request: RequestHead) -> int | None:
     if not values:
         return None
     key = 0
-    # Sorted, so that the order of the parameters does not matter.
+    # Sorted, so that the order of the header lines does not matter.
     for value in sorted(values):
         key = xxhash64(value, key)
     return key

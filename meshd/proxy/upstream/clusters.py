@@ -62,7 +62,7 @@ class Upstreams:
         upstream = self.present.get(cluster.name)
         if upstream is None or _connection_settings(upstream.cluster) != _connection_settings(cluster):
             upstream = self._make(cluster, self._connector)
-        self._watch(upstream, cluster)
+        self._update_outliers(upstream, cluster)
         upstream.adopt(cluster, endpoints)
         return upstream
 
@@ -74,7 +74,7 @@ class Upstreams:
         return upstream
 
     def in_use(self, *, sweep: bool) -> list[str]:
-        """The clusters that a configuration with packs must load. ``sweep``: without those that are idle since the last."""
+        """The clusters that a configuration with packs must load. ``sweep``: without those idle since the last sweep."""
         if self._loaded is None:
             return [name for name, each in self.present.items() if _attempt_count(each) or _is_busy(each)]
         if not sweep:
@@ -86,8 +86,7 @@ class Upstreams:
 
     def unused(self, members: Iterator[ClusterEndpoints]) -> Iterator[Upstream]:
         """Upstreams only for display. They open no connection and resolve no name."""
-        deps = self._deps
-        connector = Connector(deps)
+        connector = Connector(self._deps)
         for cluster, endpoints in members:
             upstream = self._make(cluster, connector)
             upstream.adopt(cluster, endpoints)
@@ -120,7 +119,7 @@ class Upstreams:
             case Discovery.ENDPOINTS:
                 return Upstream(cluster, connector, uniform)
 
-    def _watch(self, upstream: Upstream, cluster: Cluster) -> None:
+    def _update_outliers(self, upstream: Upstream, cluster: Cluster) -> None:
         """The outlier detection of a cluster. Changed settings create a new one."""
         outliers, settings = upstream.outliers, cluster.outlier_detection
         if (None if outliers is None else outliers.settings) == settings:

@@ -36,7 +36,7 @@ def capture_source(host: str) -> str:
 def with_original_destinations(snapshot: Snapshot) -> Snapshot:
     """The snapshot for captured traffic, in which inbound clusters lead to the address that the caller used."""
     applications = {group.cluster: group.endpoints[0] for group in snapshot.endpoints if _is_inbound_cluster(group)}
-    own_ports = {
+    listener_ports = {
         listener.port
         for listener in snapshot.listeners
         if listener.direction is Direction.INBOUND and listener.name != VIRTUAL_INBOUND
@@ -49,7 +49,7 @@ def with_original_destinations(snapshot: Snapshot) -> Snapshot:
             continue
         if endpoint.host != CALLED_HOST:
             changed[cluster.name] = attrs.evolve(cluster, source_address=capture_source(endpoint.host))
-        elif endpoint.port in own_ports:
+        elif endpoint.port in listener_ports:
             # With `captureMode: NONE`, the sidecar itself listens at the address that the caller used.
             changed[cluster.name] = attrs.evolve(cluster, source_address=SOURCE_IPV4)
             groups[cluster.name] = (attrs.evolve(endpoint, host="127.0.0.1"),)

@@ -18,10 +18,9 @@ from meshd.protocol.messages.calls import ANY_PATH, CallKind, RecordedCalls
 from meshd.protocol.messages.graph import BOUNDS, TIMES
 
 HOUR: Final = 3600
-DAY: Final = 24
-"""Hours."""
+HOURS_PER_DAY: Final = 24
 MAX_KINDS: Final = 20_000
-RETENTION: Final = 7 * DAY * HOUR
+RETENTION: Final = 7 * HOURS_PER_DAY * HOUR
 """Seconds after its last call for which a kind is kept."""
 MAX_PATHS: Final = 500
 """The maximum number of paths with the same caller, service, method and kind of result."""
@@ -70,7 +69,7 @@ def _merge_by_day(hours: array[int], now: int) -> array[int]:
     for hour, count in zip(hours[::2], hours[1::2], strict=True):
         if hour * HOUR < now * HOUR - RETENTION:
             continue
-        if found and hour < now - DAY and found[-2] // DAY == hour // DAY:
+        if found and hour < now - HOURS_PER_DAY and found[-2] // HOURS_PER_DAY == hour // HOURS_PER_DAY:
             found[-2], found[-1] = hour, found[-1] + count
         else:
             found.extend((hour, count))

@@ -26,7 +26,6 @@ MAX_TREE_HEIGHT: Final = 200
 """The maximum depth of nested operations. Each level is a Python call during the evaluation."""
 
 MAX_INTEGER: Final = 2**64 - 1
-"""The largest integer."""
 _MAX_DIGITS: Final = 24
 
 _TOKEN = re.compile(
@@ -70,7 +69,6 @@ _PRECEDENCE: Final = {
     **dict.fromkeys("+-", 4),
     **dict.fromkeys("*/%", 5),
 }
-"""The precedence of each operator."""
 _FLATTENED: Final = frozenset({"||", "&&", "+"})
 """``a || b || c`` becomes one operation with three parts. Thus a long list is not a deep tree."""
 
@@ -116,7 +114,7 @@ def parse(text: str) -> Node:
     """
     if len(text) > MAX_EXPRESSION_LENGTH:
         raise CelError(f"the expression is longer than {MAX_EXPRESSION_LENGTH} characters")
-    return _Parser(text).whole()
+    return _Parser(text).parse_to_end()
 
 
 def syntax_error(text: str) -> str:
@@ -139,8 +137,7 @@ class _Parser:
         self._word = ""
         self._advance()
 
-    def whole(self) -> Node:
-        """Parse one expression up to the end of the text."""
+    def parse_to_end(self) -> Node:
         found = self._expression()
         if self._kind != "end":
             raise self._unexpected()
@@ -157,8 +154,8 @@ class _Parser:
         self._position = match.end()
         return token
 
-    def _take(self, *marks: str) -> bool:
-        if self._kind in ("mark", "name") and self._word in marks:
+    def _take(self, mark: str) -> bool:
+        if self._kind in ("mark", "name") and self._word == mark:
             self._advance()
             return True
         return False
@@ -256,7 +253,7 @@ class _Parser:
 
     def _primary(self) -> Node:
         if self._kind == "text":
-            return Node("literal", read_text(self._advance()))
+            return Node("literal", _read_string(self._advance()))
         if self._kind == "number":
             return Node("literal", _read_number(self._advance()))
         if self._take("("):
@@ -283,7 +280,7 @@ _ESCAPE = re.compile(r"\\(?:x([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8}
 _ESCAPED: Final = dict(zip("abfnrtv\\?\"'`", "\a\b\f\n\r\t\v\\?\"'`", strict=True))
 
 
-def read_text(token: str) -> str | bytes:
+def _read_string(token: str) -> str | bytes:
     """The value of a string literal.
 
     Raises:

@@ -81,25 +81,18 @@ def envoy_batches(collector: LogCollector, node: Peer) -> MakeRequest:
 def entry_of(collector: LogCollector, node: Peer) -> Renderer:
     """The function that creates the log entry of an exchange. ``node``: the workload of the proxy."""
     states = tuple((name, _STATES[name]) for name in collector.states if name in _STATES)
+    is_tcp = collector.form is LogForm.ENVOY_TCP
 
-    def connection(exchange: Exchange, now: float, wall: float) -> bytes:
-        byte_counts = integer_field(1, exchange.bytes_received) + integer_field(2, exchange.bytes_sent)
-        return field(
-            1,
-            field(1, _common_properties(exchange, now, wall, node.principal) + _filter_data(exchange, states))
-            + field(2, byte_counts),
-        )
+    def encode(exchange: Exchange, now: float, wall: float) -> bytes:
+        entry = field(1, _common_properties(exchange, now, wall, node.principal) + _filter_data(exchange, states))
+        if is_tcp:
+            entry += field(2, integer_field(1, exchange.bytes_received) + integer_field(2, exchange.bytes_sent))
+        else:
+            entry += integer_field(2, _VERSIONS.get(exchange.request.version, 0) if exchange.request.method else 0)
+            entry += field(3, _request(exchange, collector.request_headers)) + field(4, _response(exchange, collector))
+        return field(1, entry)
 
-    def request(exchange: Exchange, now: float, wall: float) -> bytes:
-        entry = (
-            field(1, _common_properties(exchange, now, wall, node.principal) + _filter_data(exchange, states)),
-            integer_field(2, _VERSIONS.get(exchange.request.version, 0) if exchange.request.method else 0),
-            field(3, _request(exchange, collector.request_headers)),
-            field(4, _response(exchange, collector)),
-        )
-        return field(1, b"".join(entry))
-
-    return connection if collector.form is LogForm.ENVOY_TCP else request
+    return encode
 
 
 def _common_properties(exchange: Exchange, now: float, wall: float, local_identity: str) -> bytes:

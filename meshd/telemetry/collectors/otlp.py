@@ -169,7 +169,7 @@ def read_rejection(answer: bytes) -> tuple[int, str]:
     """How many spans or logs the collector rejected by its response, and why.
 
     Raises:
-        BrokenMessage: the response is invalid.
+        InvalidMessage: the response is invalid.
     """
     partial = fields_of(b"".join(repeated_field(answer, 1)))
     return signed_field(partial, 1), bytes_field(partial, 2).decode("utf-8", "replace")

@@ -54,8 +54,8 @@ own labels."""
 
 
 Labels = tuple[str, ...] | NamedLabels
-Marks = dict[Counter | Histogram, tuple[int, ...]]
-"""Earlier values of counters."""
+Reported = dict[Counter | Histogram, tuple[int, ...]]
+"""The values of series at the time of a report."""
 CallKey = tuple[str, str, str, str, str, str, bool]
 """The first fields of ``TrafficRow``."""
 PendingReport = tuple[TrafficRow, Callable[[], None]]
@@ -71,12 +71,12 @@ class _Sum:
     refused: int = 0
     bytes: int = 0
     times: list[int] = attrs.field(factory=lambda: [0] * (len(TIMES) + 1))
-    marks: Marks = attrs.field(factory=dict)
+    values: Reported = attrs.field(factory=dict)
 
-    def add(self, what: str, increase: Sequence[int], outcome: str) -> None:
-        if what == "times":
+    def add(self, field: str, increase: Sequence[int], outcome: str) -> None:
+        if field == "times":
             self.times = [sum(both) for both in zip(self.times, increase, strict=True)]
-        elif what == "bytes":
+        elif field == "bytes":
             self.bytes += increase[0]
         else:
             self.requests += increase[0]
@@ -85,7 +85,7 @@ class _Sum:
             elif outcome == "refused":
                 self.refused += increase[0]
 
-    def seen(self, key: CallKey) -> TrafficRow:
+    def to_row(self, key: CallKey) -> TrafficRow:
         times = tuple(bound for bound, count in zip(BOUNDS, self.times, strict=True) if count)
         counts = tuple(filter(None, self.times))
         return TrafficRow(*key, self.requests, self.errors, self.bytes, times, counts, self.refused)
@@ -98,25 +98,25 @@ class ServiceGraphReporter:
         """``registry``: returns the registry with all metrics."""
         self._registry = registry
         # A strong reference would keep a series from expiring.
-        self._marks: WeakKeyDictionary[Counter | Histogram, tuple[int, ...]] = WeakKeyDictionary()
+        self._reported: WeakKeyDictionary[Counter | Histogram, tuple[int, ...]] = WeakKeyDictionary()
 
     def collect(self) -> Iterator[tuple[PendingReport, ...]]:
         """The new data: empty steps, between which other tasks can run, and then the whole report."""
         sums: dict[CallKey, _Sum] = {}
         families = {family.name: family for family in self._registry().families}
-        for name, names, what in _METRICS:
+        for name, names, field in _METRICS:
             children: Mapping[Labels, Any] = families[name].children if name in families else {}
             for number, (labels, child) in enumerate(tuple(children.items())):
-                now = child.counts if what == "times" else (int(_total(child)),)
-                before = self._marks.get(child, (0,) * len(now))
+                now = child.counts if field == "times" else (int(_total(child)),)
+                before = self._reported.get(child, (0,) * len(now))
                 if now != before:
                     key, outcome = _classify(_known_labels(labels, names))
                     found = sums.setdefault(key, _Sum())
-                    found.add(what, tuple(map(sub, now, before)), outcome)
-                    found.marks[child] = now
+                    found.add(field, tuple(map(sub, now, before)), outcome)
+                    found.values[child] = now
                 if number % SERIES_PER_STEP == SERIES_PER_STEP - 1:
                     yield ()
-        yield tuple((found.seen(key), partial(self._marks.update, found.marks)) for key, found in sums.items())
+        yield tuple((found.to_row(key), partial(self._reported.update, found.values)) for key, found in sums.items())
 
 
 def _total(child: Counter | Histogram) -> float:

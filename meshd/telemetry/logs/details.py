@@ -157,7 +157,7 @@ def _time(moment: float) -> str:
 
 @lru_cache(maxsize=256)
 def _certificate_fields(der: bytes) -> Mapping[str, str]:
-    # This module loads a large library, and few formats need it.
+    # That module loads a large library, and few formats need it.
     from meshd.certs.x509.details import read_details
 
     try:

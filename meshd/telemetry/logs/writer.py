@@ -67,11 +67,6 @@ def open_sink(target: str) -> Sink:
     return sink
 
 
-def named_sink(path: str) -> Sink:
-    """A sink for a path in a resource. The file is opened for the first line."""
-    return _Descriptor(2) if path == "/dev/stderr" else _NamedFile(path)
-
-
 class _Descriptor:
     """A file descriptor that other programs may share.
 
@@ -190,8 +185,6 @@ class _NamedFile(_File):
             return False
 
 
-# Buffers access log lines, with limited memory, and writes them without delaying requests.
-
 _log = logging.getLogger(__name__)
 
 FLUSH_BYTES = 64 * KIB
@@ -205,12 +198,12 @@ MAX_PENDING_LINES = 16 * RENDER_BATCH
 BUFFER_LIMIT = 4096 * KIB
 """Maximum bytes in the buffer: about ten thousand lines in Istio's format. Further lines are dropped."""
 MAX_FILES = 16
-"""Maximum number of files besides the proxy's own log. Each may have a buffer of this size."""
+"""Maximum number of files besides the proxy's own log. Each may have a buffer of ``BUFFER_LIMIT``."""
 
 
 @attrs.frozen
 class LogStatistics:
-    """The number of buffered bytes, and of written and dropped lines."""
+    """The number of buffered, written and dropped lines."""
 
     buffered: int
     written: int
@@ -236,8 +229,8 @@ class LogWriter:
         self._pending: list[tuple[Callable[..., bytes], tuple[object, ...]]] = []
         self._size = 0
         self._not_empty = trio.Event()
-        self._enough = trio.Event()
-        self._batch = trio.Event()
+        self._flush_due = trio.Event()
+        self._render_due = trio.Event()
         self._written = 0
         self._dropped = 0
         self._failing = False
@@ -263,7 +256,8 @@ class LogWriter:
                 extra={"path": path},
             )
             return self
-        writer = self._files[path] = LogWriter(named_sink(path), flush_interval=self._flush_interval)
+        sink = _Descriptor(2) if path == "/dev/stderr" else _NamedFile(path)
+        writer = self._files[path] = LogWriter(sink, flush_interval=self._flush_interval)
         if self._nursery is not None:
             self._nursery.start_soon(writer.run)
         return writer
@@ -294,28 +288,28 @@ class LogWriter:
         self._not_empty.set()
 
     def append_later(self, render: Callable[..., bytes], *arguments: object) -> None:
-        """Add a line that ``render(*given)`` returns. It is rendered soon, together with others."""
+        """Add a line that ``render(*arguments)`` returns. It is rendered soon, together with others."""
         pending = self._pending
         if not pending:
             self._not_empty.set()
         pending.append((render, arguments))
         # Not rendered here, because the last response may not have been sent yet (``net/poller.py``).
         if len(pending) == RENDER_BATCH:
-            self._batch.set()
+            self._render_due.set()
         elif len(pending) >= MAX_PENDING_LINES:
             self._render()
 
     def _render(self) -> None:
         pending, self._pending = self._pending, []
-        if self._batch.is_set():
-            self._batch = trio.Event()
+        if self._render_due.is_set():
+            self._render_due = trio.Event()
         try:
             lines = [render(*arguments) for render, arguments in pending]
         except Exception:  # noqa: BLE001 - a bug loses only one line: the others are rendered again, one by one
-            lines = [line for each in pending if (line := self._attempt(*each))]
+            lines = [line for each in pending if (line := self._render_line(*each))]
         self.extend(lines)
 
-    def _attempt(self, render: Callable[..., bytes], arguments: tuple[object, ...]) -> bytes:
+    def _render_line(self, render: Callable[..., bytes], arguments: tuple[object, ...]) -> bytes:
         """Render a line; b"" when this fails."""
         try:
             return render(*arguments)
@@ -333,22 +327,22 @@ class LogWriter:
             for line in lines:
                 self.append(line)
         elif lines:
-            self._take(lines, size)
+            self._buffer(lines, size)
 
     def append(self, line: bytes) -> None:
         """Add a line (with its line feed), or drop it when the buffer is full."""
         if self._size >= BUFFER_LIMIT:
             self._dropped += 1
             return
-        self._take((line,), len(line))
+        self._buffer((line,), len(line))
 
-    def _take(self, lines: Sequence[bytes], size: int) -> None:
+    def _buffer(self, lines: Sequence[bytes], size: int) -> None:
         if not self._lines:
             self._not_empty.set()
         self._lines += lines
         self._size += size
         if self._size >= FLUSH_BYTES:
-            self._enough.set()
+            self._flush_due.set()
 
     async def run(self) -> None:
         """Write lines until cancelled or ended. Sleeps while there are none."""
@@ -366,14 +360,14 @@ class LogWriter:
 
     async def _keep_rendering(self) -> None:
         while True:
-            await self._batch.wait()
+            await self._render_due.wait()
             self._render()
 
     async def _keep_flushing(self) -> None:
         while True:
             await self._not_empty.wait()
             with trio.move_on_after(self._flush_interval):
-                await self._enough.wait()
+                await self._flush_due.wait()
             await self.flush()
 
     async def flush(self) -> None:
@@ -389,7 +383,7 @@ class LogWriter:
             self._render()
             lines, self._lines, self._size = self._lines, [], 0
             if self._not_empty.is_set():
-                self._not_empty, self._enough = trio.Event(), trio.Event()
+                self._not_empty, self._flush_due = trio.Event(), trio.Event()
             if not lines:
                 return
             try:

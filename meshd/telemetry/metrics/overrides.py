@@ -97,7 +97,7 @@ class Side:
             else:
                 tags = _number_expressions(change.tags, numbers) if change is not None else None
                 self.shapes.append(Shape(family, usual, tags))
-        self._runs = tuple(_value(text, known) for text in numbers)
+        self._expressions = tuple(_compile_label(text, known) for text in numbers)
 
     @property
     def usual(self) -> bool:
@@ -115,7 +115,7 @@ class Side:
 
     def values(self, ended: FinishedExchange) -> tuple[str, ...]:
         """The values of the expressions for an exchange."""
-        return tuple([run(ended) for run in self._runs])
+        return tuple([run(ended) for run in self._expressions])
 
 
 def _number_expressions(tags: Iterable[Tag], numbers: dict[str, int]) -> tuple[tuple[str, int | None], ...]:
@@ -125,7 +125,7 @@ def _number_expressions(tags: Iterable[Tag], numbers: dict[str, int]) -> tuple[t
     )
 
 
-def _value(text: str, known: Vocabulary) -> Callable[[FinishedExchange], str]:
+def _compile_label(text: str, known: Vocabulary) -> Callable[[FinishedExchange], str]:
     try:
         run: Run = compile_cel(text, known)
     except CelError:
@@ -180,9 +180,9 @@ def dispatch_by_side(client: Read | None, server: Read | None) -> Reader | None:
         return None
 
     def read(exchanges: Iterator[Exchange], now: float) -> None:
-        for inbound, some in groupby(exchanges, is_server_side):
+        for inbound, group in groupby(exchanges, is_server_side):
             side = server if inbound else client
             if side is not None:
-                side(some, now)
+                side(group, now)
 
     return Reader(read)

@@ -83,11 +83,11 @@ def overflow_label_values(
     for index, each in enumerate(labels):
         name, value = each if isinstance(each, tuple) else (names[index], each)
         values[name] = value
-    return tuple([_status_class(name, values.get(name, "")) for name in names])
+    return tuple([_overflow_value(name, values.get(name, "")) for name in names])
 
 
-def _status_class(name: str, value: str) -> str:
-    """The class of a status, ``5xx``, which the expressions of dashboards also match."""
+def _overflow_value(name: str, value: str) -> str:
+    """A status becomes its class, such as ``5xx``, which the expressions of dashboards also match."""
     if name == "response_code" and len(value) == 3:
         value = f"{value[0]}xx"
     return value if value in _OVERFLOW_KEPT_VALUES.get(name, ()) else OVERFLOW
@@ -187,12 +187,12 @@ class Histogram:
     def observe_all(self, values: list[float] | list[int]) -> None:
         """Count several observations. They are sorted first, so that a few searches are enough."""
         values.sort()
-        index, many, bounds = 0, len(values), self._bounds
-        while index < many:
+        index, count, bounds = 0, len(values), self._bounds
+        while index < count:
             bucket = bisect_left(bounds, values[index] + 0.0)
             # Many bodies have the same size, for example 0.
             last = bucket == len(bounds) or values[-1] <= bounds[bucket]
-            end = many if last else bisect_right(values, bounds[bucket], index)
+            end = count if last else bisect_right(values, bounds[bucket], index)
             self._counts[bucket] += end - index
             index = end
         self.total += sum(values)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 from binascii import unhexlify
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from struct import Struct
 from typing import Final
@@ -58,7 +58,7 @@ _TRACE, _ID, _PARENT = [tag(number, BYTES) + varint(size) for number, size in ((
 _TIMES: Final = Struct("<cQcQ")
 _STARTED, _ENDED = tag(7, FIXED64), tag(8, FIXED64)
 _MAX_CACHED_LENGTH: Final = 64
-_attribute = lru_cache(maxsize=1024)(attribute)
+_cached_attribute = lru_cache(maxsize=1024)(attribute)
 """A cache of encoded attributes, because most values are the same for many requests."""
 _ERROR: Final = field(15, integer_field(3, 2))
 
@@ -76,7 +76,7 @@ def encode_otlp_span(span: Span) -> bytes:
         _TIMES.pack(_STARTED, int(span.started * 1e9), _ENDED, int(span.ended * 1e9)),
     )
     parts += [
-        (_attribute if len(value) <= _MAX_CACHED_LENGTH else attribute)(9, name, value)
+        (_cached_attribute if len(value) <= _MAX_CACHED_LENGTH else attribute)(9, name, value)
         for name, value in span.tags.items()
     ]
     if span.failed:
@@ -106,11 +106,6 @@ def encode_zipkin_span(span: Span, service: str) -> bytes:
         fields["parentId"] = span.parent.decode()
     # A byte that is not valid UTF-8 is a surrogate here. Many JSON parsers refuse these.
     return json.dumps(fields, separators=(",", ":"), ensure_ascii=False).encode("utf-8", "replace")
-
-
-def encode_zipkin_batch(spans: Iterable[bytes]) -> bytes:
-    """The body of a request with spans."""
-    return b"[%b]" % b",".join(spans)
 
 
 # Batches of spans as requests to a collector.
@@ -152,7 +147,7 @@ class Batches:
             return export_request(
                 collector.cluster, collector.host, method, message, metadata=configured_headers, timeout=timeout
             )
-        body = encode_zipkin_batch(items) if collector.form is Form.ZIPKIN else encode_batch(self._resource, items)
+        body = b"[%b]" % b",".join(items) if collector.form is Form.ZIPKIN else encode_batch(self._resource, items)
         head = RequestHead(
             b"POST",
             (collector.path or _PATHS[collector.form]).encode(),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from meshd.policy.context import FilterContext
-from meshd.policy.limits.leases.client import SharedCounter, open_shared_counter
+from meshd.policy.limits.leases.client import open_shared_counter
 from meshd.policy.limits.rules import CompiledLimit
 from meshd.protocol.snapshot.filters import RateLimits
 from meshd.request.exchange import Exchange, Next, Response
@@ -21,9 +21,7 @@ class SharedLimits:
             ConfigError: as ``CompiledLimit``.
         """
         counters = ((limit, open_shared_counter(limit, context)) for limit in specification.limits if limit.shared)
-        self._compiled_limits: tuple[tuple[CompiledLimit, SharedCounter], ...] = tuple(
-            (CompiledLimit(limit, counter), counter) for limit, counter in counters
-        )
+        self._compiled_limits = tuple((CompiledLimit(limit, counter), counter) for limit, counter in counters)
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response:
         for compiled, counter in self._compiled_limits:

@@ -169,7 +169,7 @@ def read_map(entries: Iterable[bytes]) -> dict[str, str]:
     """Decode a ``map<string, string>`` from its entries.
 
     Raises:
-        BrokenMessage: an entry is invalid.
+        InvalidMessage: an entry is invalid.
     """
     found = (fields_of(entry) for entry in entries)
     return {_read_text(bytes_field(each, 1)): _read_text(bytes_field(each, 2)) for each in found}
@@ -183,7 +183,7 @@ def read_outputs(data: bytes, outputs: Iterable[MixerOutput]) -> dict[str, Any]:
     """The fields of an adapter's response by name. A field that the adapter leaves out has no value, as in Mixer.
 
     Raises:
-        BrokenMessage: the data is not such a message.
+        InvalidMessage: the data is not such a message.
     """
     every: dict[int, list[int | bytes]] = {}
     for number, _, value in read(data):

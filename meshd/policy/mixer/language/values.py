@@ -1,4 +1,4 @@
-"""The types of Mixer's values (text, number, address, host name, URI and others): how each is parsed, compared and written. Pure.
+"""Parses, compares and writes the values of Mixer's types, such as addresses, host names and URIs. Pure.
 
 The module also lists the type of every request attribute of Istio 1.4.
 
@@ -309,7 +309,7 @@ _SUBSECOND_UNITS: Final = (("ms", 1_000_000), ("µs", 1000), ("ns", 1))
 def duration_text(seconds: float) -> str:
     """A duration in Go's format: ``13.601485ms``, ``1m30.5s``, ``0s``."""
     rest = abs(round(seconds * _NANOSECONDS))
-    sign = "-" if seconds < 0 and rest else ""
+    sign = "-" if seconds < 0 else ""
     if not rest:
         return "0s"
     if rest < _NANOSECONDS:

@@ -357,7 +357,6 @@ def upstream_connect_options(filters: Sequence[FilterSpec], omit: ReportOmission
 
 
 def _can_refuse(spec: FilterSpec) -> bool:
-    """Whether these policies can refuse a connection."""
     return isinstance(spec, Authorization) and bool(spec.deny or spec.allow is not None)
 
 

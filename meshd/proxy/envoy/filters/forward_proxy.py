@@ -17,7 +17,7 @@ from meshd.proxy.envoy.values import Json, extension, non_empty
 
 CLUSTER_SUFFIX: Final = "-by-name"
 """The suffix after the name of the original cluster."""
-OWN_NAMES: Final = ("localhost", "127.0.0.1", "[::1]")
+LOOPBACK_HOSTS: Final = ("localhost", "127.0.0.1", "[::1]")
 
 
 def dynamic_forward_proxy_cluster(cluster: Cluster) -> Cluster | None:
@@ -77,4 +77,4 @@ def loop_protection_host(port: int) -> Json:
     """A virtual host for requests to the proxy itself, which would otherwise loop forever."""
     answer = {"status": 503, "body": {"inline_string": "no healthy upstream"}}
     routes = [{"name": "itself", "match": {"prefix": "/"}, "direct_response": answer}]
-    return {"name": "itself", "domains": [f"{name}:{port}" for name in OWN_NAMES], "routes": routes}
+    return {"name": "itself", "domains": [f"{name}:{port}" for name in LOOPBACK_HOSTS], "routes": routes}

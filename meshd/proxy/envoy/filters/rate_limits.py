@@ -148,7 +148,7 @@ def _limit_name(limit: RateLimit) -> str:
 
 
 def _counting_filter(limits: Sequence[RateLimit]) -> Json:
-    written = [_limit_descriptors(each) for each in limits]
+    parts = [_limit_descriptors(each) for each in limits]
     dry_run = limits[0].dry_run
     return extension(
         f"{COUNTER}.tried" if dry_run else COUNTER,
@@ -159,8 +159,8 @@ def _counting_filter(limits: Sequence[RateLimit]) -> Json:
         max_dynamic_descriptors=MAX_BUCKETS,
         rate_limited_as_resource_exhausted=True,
         response_headers_to_add=_RATE_LIMITED_HEADERS,
-        rate_limits=[actions for actions, _ in written],
-        descriptors=[descriptor for _, descriptor in written],
+        rate_limits=[actions for actions, _ in parts],
+        descriptors=[descriptor for _, descriptor in parts],
     )
 
 
@@ -169,7 +169,7 @@ def _runtime_fraction(*, enabled: bool) -> Json:
 
 
 def _limit_descriptors(limit: RateLimit) -> tuple[Json, Json]:
-    """The description of a request for the filter, and the matching descriptors."""
+    """The entries of a limit in ``rate_limits`` and in ``descriptors``."""
     name = _limit_name(limit)
     entries: list[Json] = [{"key": "limit", "value": name}]
     actions = [_generic_key_action("limit", name) if limit.only is None else request_mark_action(name, "limit")]
@@ -223,7 +223,6 @@ def rate_limit_service_http_filters(spec: RateLimitService, origin: ConnectionOr
 
 
 def _without_ports(rule: AuthorizationRule | None, own_ports: tuple[int, ...]) -> AuthorizationRule | None:
-    """The rule, limited to other ports."""
     if not own_ports:
         return rule
     rule = rule or AuthorizationRule()
@@ -254,7 +253,7 @@ def _service_filter(spec: RateLimitService, limits: Sequence[Json]) -> Json:
 
 
 def _unreachable_service(spec: RateLimitService, own_ports: tuple[int, ...], origin: ConnectionOrigin) -> list[Json]:
-    """The settings for a service that is not reachable. Envoy treats this like a missing response."""
+    """A filter that denies the requests for an unreachable service, if its failures deny requests."""
     if spec.dry_run or not spec.failure_deny:
         return []
     rules = tuple(_without_ports(each.only, own_ports) or AuthorizationRule() for each in spec.descriptors)

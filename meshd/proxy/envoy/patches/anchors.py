@@ -97,8 +97,8 @@ def add_http_anchors(filters: list[Json]) -> None:
 def remove_anchors(filters: list[Json]) -> None:
     """Remove the placeholders, and move the router to the end, because Envoy accepts no filter after it.
 
-    The filter for retries returns to the router, so that no other one sees its header. So does the filter for logins,
-    because another one may add credentials.
+    The filter for retries moves directly before the router, so that no other one sees its header. The filter for logins
+    moves there too, because another one may add credentials.
     """
     last = {_LOGIN: 1, _RETRY: 2, ROUTER: 3}
     kept = (each for each in filters if not is_placeholder(each))

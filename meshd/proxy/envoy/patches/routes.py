@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Iterable, Iterator
+from functools import partial
 from typing import Final
 
 from meshd.protocol.snapshot.envoy import EnvoyPatch, RouteCondition
@@ -26,7 +27,7 @@ from meshd.proxy.envoy.routes.hosts import TLS_REDIRECT, domains_of, route_match
 from meshd.proxy.envoy.values import Json, ReportOmission
 
 APPLY_TO: Final = ("ROUTE_CONFIGURATION", "VIRTUAL_HOST", "HTTP_ROUTE")
-_OWN_HOSTS: Final = ("misdirected", "itself")
+_GENERATED_HOSTS: Final = ("misdirected", "itself")
 """Istio does not have these virtual hosts, so patches do not change them."""
 _PLAINTEXT: Final = route_match(TLS_REDIRECT.match)["headers"][0]
 _TUNNEL: Final = "connect"
@@ -47,7 +48,7 @@ def patch_table(table: Json, place: TablePlace, attempt: PatchAttempt, *, explic
     places = [_host_place(each) if explicit else place for each in hosts]
     kept = []
     for host, host_place in zip(hosts, places, strict=True):
-        if host.get("name") in _OWN_HOSTS:
+        if host.get("name") in _GENERATED_HOSTS:
             kept.append(host)
         elif _patch_host(host, host_place, [each for each in active if host_place.matches(each.routes)], attempt):
             _close_host(
@@ -80,7 +81,7 @@ def _split_host(host: Json, place: TablePlace, patches: Iterable[EnvoyPatch]) ->
     wanted = {name for each in patches for name in (each.routes.virtual_host, each.routes.domain)}
     domains = domains_of(host)
     named = [each for each in domains if wanted & {each, *(f"{each}:{port}" for port in place.ports)}]
-    if not named or host.get("name") in _OWN_HOSTS:
+    if not named or host.get("name") in _GENERATED_HOSTS:
         yield host
         return
     port = str(host.get("name")).rpartition(":")[2]
@@ -128,10 +129,7 @@ def _patch_host(host: Json, place: TablePlace, patches: list[EnvoyPatch], attemp
 
 def _patch_routes(routes: list[Json], patch: EnvoyPatch, attempt: PatchAttempt) -> None:
     condition = patch.routes
-
-    def is_anchor(route: Json) -> bool:
-        return _is_route(condition, route)
-
+    is_anchor = partial(_is_route, condition)
     if patch.operation in MERGES:
         for route in filter(is_anchor, routes):
             value = value_of(patch)
@@ -196,7 +194,7 @@ def close_bypasses(table: Json, attempt: PatchAttempt, omit: ReportOmission) -> 
         if not (port or opaque):
             continue
         for host in messages(table, "virtual_hosts"):
-            if host.get("name") not in _OWN_HOSTS and port in {0, *_host_place(host).ports}:
+            if host.get("name") not in _GENERATED_HOSTS and port in {0, *_host_place(host).ports}:
                 routes = messages(host, "routes")
                 routes[:] = (
                     [each for each in routes if each.get("name") != _TUNNEL] if opaque else [_refusal_route(patch)]

@@ -58,8 +58,8 @@ def split_route(route: Route, port: int, scheme: str) -> Iterator[Route]:
     if isinstance(action, Redirect):
         yield from _split_redirect(route, action, port, scheme)
     elif isinstance(action, Forward):
-        for each, forward in _split_by_session(route, action, tls=scheme == "https"):
-            yield from _split_by_method(each, forward)
+        for each in _split_by_session(route, action, tls=scheme == "https"):
+            yield from _split_by_method(each)
     else:
         yield route
 
@@ -85,13 +85,14 @@ def _split_redirect(route: Route, redirect: Redirect, port: int, scheme: str) ->
     yield with_port
 
 
-def _split_by_method(route: Route, forward: Forward) -> Iterator[Route]:
+def _split_by_method(route: Route) -> Iterator[Route]:
     """Requests that the server may have processed are only repeated if this is safe."""
-    retry, method = forward.retry, route.match.method
+    assert isinstance(route.action, Forward)
+    retry, method = route.action.retry, route.match.method
     if retry is None or not retries_processed_requests(retry):
         yield route
         return
-    safe = attrs.evolve(route, action=attrs.evolve(forward, retry=safe_retry_policy(retry)))
+    safe = attrs.evolve(route, action=attrs.evolve(route.action, retry=safe_retry_policy(retry)))
     if method is not None and method.kind is MatchKind.EXACT:
         yield route if method.value in IDEMPOTENT else safe
         return
@@ -99,7 +100,7 @@ def _split_by_method(route: Route, forward: Forward) -> Iterator[Route]:
     yield safe
 
 
-def _split_by_session(route: Route, forward: Forward, *, tls: bool) -> Iterator[tuple[Route, Forward]]:
+def _split_by_session(route: Route, forward: Forward, *, tls: bool) -> Iterator[Route]:
     """A session also stays with one of several destinations.
 
     Envoy first selects the destination, and only then the session's server in it. So a second cookie contains the
@@ -107,19 +108,16 @@ def _split_by_session(route: Route, forward: Forward, *, tls: bool) -> Iterator[
     """
     session = forward.session
     if session is None or not session.cookie or len(forward.clusters) == 1:
-        yield route, forward
+        yield route
         return
     for each in forward.clusters:
         single = attrs.evolve(forward, clusters=(each,))
         cookie = rf"(?:.*;)? *{re.escape(_destination_cookie(session))}={_destination_token(each)}(?:;.*)?"
-        yield (
-            add_header_condition(attrs.evolve(route, action=single), "cookie", StringMatch(MatchKind.REGEX, cookie)),
-            single,
-        )
+        yield add_header_condition(attrs.evolve(route, action=single), "cookie", StringMatch(MatchKind.REGEX, cookie))
     marked = attrs.evolve(
         forward, clusters=tuple(_with_destination_cookie(each, session, tls=tls) for each in forward.clusters)
     )
-    yield attrs.evolve(route, action=marked), marked
+    yield attrs.evolve(route, action=marked)
 
 
 def _destination_cookie(session: Session) -> str:

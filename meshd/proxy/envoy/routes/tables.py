@@ -64,11 +64,11 @@ Tunnels = Mapping[str, TcpProxy | None]
 WILDCARD: Final = "*"
 IDLE_TIMEOUT: Final = 3600.0
 """The idle timeout of a tunnel in seconds, if none is configured (Envoy's default for opaque connections)."""
-_IN_CLUSTERS: Final = ".svc."
+_SERVICE_INFIX: Final = ".svc."
 
 
 def tunnels(listeners: Iterable[Listener], namespace: str = "") -> Tunnels:
-    """The cluster for connections to other workloads, for a client in a namespace."""
+    """The destinations of CONNECT requests, for a client in a namespace."""
     found: dict[str, TcpProxy | None] = {}
     for listener in listeners:
         if listener.direction is not Direction.OUTBOUND:
@@ -107,7 +107,7 @@ def _services(listener: Listener, namespace: str) -> Iterator[str]:
         cluster.rpartition("|")[2].lower() for tcp in targets for cluster, _ in tcp.clusters if "|" in cluster
     }:
         yield host
-        short, inside, _ = host.partition(_IN_CLUSTERS)
+        short, inside, _ = host.partition(_SERVICE_INFIX)
         if inside:
             yield from (short, f"{short}.svc")
             name, _, owner = short.partition(".")
@@ -183,8 +183,7 @@ def explicit_proxy(
             ports.
         omit: Called with each feature that is left out.
         hashing: The hash settings of the snapshot's clusters, by their names.
-        listeners: The listeners of the snapshot, which are the destinations of tunnels (CONNECT). None: there are no
-            tunnels.
+        listeners: The listeners of the snapshot, which are the destinations of tunnels (CONNECT).
         namespace: The namespace of the proxy, whose services also have short names.
 
     Raises:
@@ -194,20 +193,20 @@ def explicit_proxy(
     named = next((table for table in tables if table.name == HTTP_PROXY_TABLE), RouteTable(HTTP_PROXY_TABLE, ()))
     others = _Table(named)
     default = numbered.get(DEFAULT_PORT, others)
-    opened: Tunnels = {**{f"*:{port}": None for port in numbered}, **tunnels(listeners, namespace)}
-    tunnel_ports = {int(end): others for domain in opened if (end := domain.rpartition(":")[2]).isdigit()}
+    targets: Tunnels = {**{f"*:{port}": None for port in numbered}, **tunnels(listeners, namespace)}
+    tunnel_ports = {int(end): others for domain in targets if (end := domain.rpartition(":")[2]).isdigit()}
     hosts: dict[str, VirtualHost] = {}
     for port, table in (tunnel_ports | numbered).items():
         hosts |= {f"{domain}:{port}": host for domain, host in table.domains.items()}
         hosts[f"*:{port}"] = table.rest
     owner = _host_finder(hosts)
-    hosts |= {domain: owner(domain) or UNKNOWN_HOST for domain in opened if domain != WILDCARD}
+    hosts |= {domain: owner(domain) or UNKNOWN_HOST for domain in targets if domain != WILDCARD}
     everywhere = (domain for table in (*numbered.values(), others) for domain in table.domains)
     hosts |= {domain: _without_port(domain, numbered, default) for domain in dict.fromkeys(everywhere)}
     hosts |= {f"{domain}:*": host for domain, host in others.exact.items()}
     first = tuple(_authority_routes(default, others))
     hosts["*"] = attrs.evolve(others.rest, routes=(*first, *others.rest.routes)) if first else others.rest
-    return configuration(NAME, _virtual_hosts(hosts, opened, RouteContext(omit, hashing)))
+    return configuration(NAME, _virtual_hosts(hosts, targets, RouteContext(omit, hashing)))
 
 
 def _host_finder(found: Mapping[str, Found]) -> Callable[[str], Found | None]:
@@ -224,7 +223,7 @@ def _host_finder(found: Mapping[str, Found]) -> Callable[[str], Found | None]:
 
 
 def _without_port(domain: str, numbered: Mapping[int, _Table], default: _Table) -> VirtualHost:
-    """The table for hosts without a port: port 80 if it knows the host, else the only one that knows it, else port 80."""
+    """The virtual host for a domain without a port: that of port 80, else that of the only port that has the domain."""
     by_port = {port: host for port, table in numbered.items() if (host := table.named(domain)) is not None}
     if DEFAULT_PORT in by_port:
         return by_port[DEFAULT_PORT]
@@ -233,10 +232,10 @@ def _without_port(domain: str, numbered: Mapping[int, _Table], default: _Table) 
     return default.named(domain) or default.rest
 
 
-def _virtual_hosts(hosts: Mapping[str, VirtualHost], opened: Tunnels, context: RouteContext) -> list[Json]:
+def _virtual_hosts(hosts: Mapping[str, VirtualHost], targets: Tunnels, context: RouteContext) -> list[Json]:
     """Each virtual host with all its domains. The tables share the one for unknown hosts."""
     domains: dict[tuple[VirtualHost, TcpProxy | None], list[str]] = {}
-    tunnel_to = _host_finder(opened)
+    tunnel_to = _host_finder(targets)
     for domain, host in hosts.items():
         tunnel = tunnel_to(domain) if ":" in domain or domain == WILDCARD else None
         domains.setdefault((host, tunnel), []).append(domain)
@@ -334,7 +333,7 @@ class Routing:
 
     name: str
     http: HttpManager
-    counting: tuple[FilterSpec, ...] = ()
+    filters: tuple[FilterSpec, ...] = ()
     """The filters of all chains that use it.
 
     Chains with the same configuration share their rate limit counters.
@@ -377,7 +376,7 @@ class Routing:
             result = route_configuration(context.tables[http.route_table], context.omit, hashing=hashing)
         if self.server is not None:
             result["virtual_hosts"] = [*_own_hosts(result["virtual_hosts"], *self.server)]
-        return result | {"name": self.name} | non_empty(typed_per_filter_config=table_filters(self.counting))
+        return result | {"name": self.name} | non_empty(typed_per_filter_config=table_filters(self.filters))
 
 
 def routing(
