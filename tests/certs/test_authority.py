@@ -16,11 +16,10 @@ from meshd.certs.tls.contexts import mesh_context
 from meshd.certs.x509.ca_keys import MAX_CSR, MIN_BACKDATE, CaMaterial, make_root, request_pin
 from meshd.certs.x509.crypto import LocalKeyMaker, accept, describe, key_to_pem, load_certificates, make_key_and_request
 from meshd.errors import IdentityError
-from tests.support.builders.pki import REVIEWS, make_ca, to_pem
+from tests.support.builders.pki import DAY, REVIEWS, make_ca, to_pem
 from tests.support.builders.tls import handshake_sync
 
 NOW = 1_800_000_000.0
-DAY = 86400.0
 
 
 def clock() -> float:
@@ -216,11 +215,7 @@ async def test_openssl_takes_what_we_issue() -> None:
             summary.not_after,
             summary.serial,
         )
-        _shake_hands(identity)
-
-
-def _shake_hands(identity: Identity) -> None:
-    handshake_sync(mesh_context(identity, server=False), mesh_context(identity, server=True))
+        handshake_sync(mesh_context(identity, server=False), mesh_context(identity, server=True))
 
 
 def test_plug_in_cas(root: CaMaterial) -> None:

@@ -12,6 +12,13 @@ async def network(nursery):
     return await open_sockets(nursery)
 
 
+@pytest.fixture
+async def socket_pair(network):
+    pairs = Pairs("sockets-epoll", network)
+    yield pairs
+    pairs.close()
+
+
 @pytest.fixture(params=KINDS)
 async def pair(request, nursery):
     pairs = Pairs(request.param, await open_network(request.param, nursery))

@@ -23,13 +23,32 @@ async def send_for_ever(connection, size: int = 100) -> None:
         await connection.send(bytes(size))
 
 
+async def expect(error: type[Exception], operation, *args) -> None:
+    with pytest.raises(error):
+        await operation(*args)
+
+
 async def receive_into(connection, got: bytearray) -> None:
     while piece := await connection.receive():
         got += piece
 
 
-async def test_bytes_go_both_ways(pair):
-    client, server = await pair()
+@pytest.fixture
+async def ends(pair):
+    return await pair()
+
+
+@pytest.fixture
+def client(ends):
+    return ends[0]
+
+
+@pytest.fixture
+def server(ends):
+    return ends[1]
+
+
+async def test_bytes_go_both_ways(client, server):
     await client.send(b"ping")
     assert await server.receive() == b"ping"
     await server.send(b"pong")
@@ -38,8 +57,7 @@ async def test_bytes_go_both_ways(pair):
     assert client.local == server.peer
 
 
-async def test_a_sender_waits_for_its_reader_and_nothing_is_lost(pair):
-    client, server = await pair()
+async def test_a_sender_waits_for_its_reader_and_nothing_is_lost(client, server):
     data = bytes(range(256)) * (MANY // 256)
     done = trio.Event()
 
@@ -60,8 +78,7 @@ async def test_a_sender_waits_for_its_reader_and_nothing_is_lost(pair):
     assert done.is_set()
 
 
-async def test_receive_nowait_tells_what_is_here(pair):
-    client, server = await pair()
+async def test_receive_nowait_tells_what_is_here(client, server):
     assert server.receive_nowait() is None
     await client.send(b"x")
     got: list[bytes] = []
@@ -73,8 +90,7 @@ async def test_receive_nowait_tells_what_is_here(pair):
     assert server.receive_nowait() == b""
 
 
-async def test_unread_bytes_come_first(pair):
-    client, server = await pair()
+async def test_unread_bytes_come_first(client, server):
     await client.send(b"abcdef")
     assert await receive_exactly(server, 2) == b"ab"
     server.unread(b"AB")
@@ -84,8 +100,7 @@ async def test_unread_bytes_come_first(pair):
     assert server.receive_nowait() == b"x"
 
 
-async def test_half_close(pair):
-    client, server = await pair()
+async def test_half_close(client, server):
     await client.send(b"request")
     await client.send_eof()
     await client.send_eof()
@@ -98,9 +113,8 @@ async def test_half_close(pair):
         await client.send(b"more")
 
 
-async def test_bytes_and_end_that_come_together_are_both_told(pair):
+async def test_bytes_and_end_that_come_together_are_both_told(client, server, pair):
     """An edge-triggered reader that takes a short read for an empty socket would wait for ever here."""
-    client, server = await pair()
     for _ in range(3):
         await client.send(b"last words")
     await client.aclose() if pair.kind == "tls" else client.close()
@@ -111,8 +125,7 @@ async def test_bytes_and_end_that_come_together_are_both_told(pair):
 
 
 @pytest.mark.parametrize("size", [64 * KIB - 1, 64 * KIB, 64 * KIB + 1, 128 * KIB])
-async def test_reads_that_fill_the_buffer_exactly(pair, size):
-    client, server = await pair()
+async def test_reads_that_fill_the_buffer_exactly(client, server, size):
     for _ in range(3):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(client.send, bytes(size))
@@ -120,68 +133,50 @@ async def test_reads_that_fill_the_buffer_exactly(pair, size):
         assert server.receive_nowait() is None
 
 
-async def test_after_close_everything_raises_closed(pair):
-    client, server = await pair()
+async def test_after_close_everything_raises_closed(client, server):
     server.close()
     server.close()
     for operation in (server.receive, server.send_eof, lambda: server.send(b"x")):
-        with pytest.raises(trio.ClosedResourceError):
-            await operation()
+        await expect(trio.ClosedResourceError, operation)
     with pytest.raises(trio.ClosedResourceError):
         server.receive_nowait()
     await server.aclose()
     assert await client.receive() == b""
 
 
-async def test_closing_wakes_who_waits(pair):
-    client, server = await pair()
-    outcomes: list[str] = []
-
-    async def receive() -> None:
-        with pytest.raises(trio.ClosedResourceError):
-            await client.receive()
-        outcomes.append("receive")
-
-    async def send() -> None:
-        with pytest.raises(trio.ClosedResourceError):
-            await client.send(bytes(MANY))
-        outcomes.append("send")
-
+async def test_closing_wakes_who_waits(client, server):
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(receive)
-        nursery.start_soon(send)
+        nursery.start_soon(expect, trio.ClosedResourceError, client.receive)
+        nursery.start_soon(expect, trio.ClosedResourceError, client.send, bytes(MANY))
         await wait_all_tasks_blocked(0.01)
         client.close()
-    assert sorted(outcomes) == ["receive", "send"]
     server.close()
 
 
-async def test_abort_raises_its_error_now_and_later(pair):
-    client, _ = await pair()
+async def test_abort_raises_its_error_now_and_later(client):
     outcomes: list[str] = []
 
-    async def expect(operation, *args) -> None:
+    async def expect_deadline(operation, *args) -> None:
         with pytest.raises(DeadlineExceeded, match="idle exceeded"):
             await operation(*args)
         outcomes.append(operation.__name__)
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(expect, client.receive)
-        nursery.start_soon(expect, client.send, bytes(MANY))
+        nursery.start_soon(expect_deadline, client.receive)
+        nursery.start_soon(expect_deadline, client.send, bytes(MANY))
         await wait_all_tasks_blocked(0.01)
         client.abort(DeadlineExceeded("idle"))
         client.abort(DeadlineExceeded("second"))
         client.close()
-    await expect(client.receive)
-    await expect(client.send, b"x")
-    await expect(client.send_eof)
+    await expect_deadline(client.receive)
+    await expect_deadline(client.send, b"x")
+    await expect_deadline(client.send_eof)
     assert len(outcomes) == 5
     await client.aclose()
 
 
-async def test_abort_looks_like_a_reset_to_the_peer(pair):
+async def test_abort_looks_like_a_reset_to_the_peer(client, server):
     """A body without a length must not look whole."""
-    client, server = await pair()
     await client.send(b"half")
     assert await server.receive() == b"half"
     client.abort(ConnectionLost("gave up"))
@@ -190,8 +185,7 @@ async def test_abort_looks_like_a_reset_to_the_peer(pair):
             await server.receive()
 
 
-async def test_what_came_before_a_reset_can_be_read(pair):
-    client, server = await pair()
+async def test_what_came_before_a_reset_can_be_read(client, server):
     await client.send(b"answer")
     client.abort(ConnectionLost("gave up"))
     await wait_all_tasks_blocked(0.01)
@@ -201,8 +195,7 @@ async def test_what_came_before_a_reset_can_be_read(pair):
             await server.receive()
 
 
-async def test_a_send_that_learns_of_the_reset_does_not_hide_it_from_the_reader(pair):
-    client, server = await pair()
+async def test_a_send_that_learns_of_the_reset_does_not_hide_it_from_the_reader(client, server):
     client.abort(ConnectionLost("gave up"))
     await wait_all_tasks_blocked(0.01)
     with pytest.raises(ConnectionLost):
@@ -211,8 +204,7 @@ async def test_a_send_that_learns_of_the_reset_does_not_hide_it_from_the_reader(
         await server.receive()
 
 
-async def test_closing_with_unread_bytes_resets(pair):
-    client, server = await pair()
+async def test_closing_with_unread_bytes_resets(client, server):
     await client.send(b"never read")
     await wait_all_tasks_blocked(0.01)
     server.close()
@@ -220,48 +212,30 @@ async def test_closing_with_unread_bytes_resets(pair):
         await client.receive()
 
 
-async def test_sending_to_a_peer_that_is_gone(pair):
-    client, server = await pair()
+async def test_sending_to_a_peer_that_is_gone(client, server):
     server.close()
     with pytest.raises(ConnectionLost, match=r"broken pipe|connection reset by peer"):
         await send_for_ever(client)
 
 
-async def test_a_sender_learns_that_its_peer_has_gone(pair):
-    client, server = await pair()
-
-    async def send() -> None:
-        with pytest.raises(ConnectionLost):
-            await client.send(bytes(MANY))
-
+async def test_a_sender_learns_that_its_peer_has_gone(client, server):
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(send)
+        nursery.start_soon(expect, ConnectionLost, client.send, bytes(MANY))
         await wait_all_tasks_blocked(0.01)
         server.close()
 
 
-async def test_two_readers_or_two_writers_are_a_mistake(pair):
-    client, _ = await pair()
-
-    async def expect_closed(operation, *args) -> None:
-        with pytest.raises(trio.ClosedResourceError):
-            await operation(*args)
-
+async def test_two_readers_or_two_writers_are_a_mistake(client):
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(expect_closed, client.receive)
-        nursery.start_soon(expect_closed, client.send, bytes(MANY))
+        nursery.start_soon(expect, trio.ClosedResourceError, client.receive)
+        nursery.start_soon(expect, trio.ClosedResourceError, client.send, bytes(MANY))
         await wait_all_tasks_blocked(0.01)
-        with pytest.raises(trio.BusyResourceError):
-            await client.receive()
-        with pytest.raises(trio.BusyResourceError):
-            await client.send(b"y")
-        with pytest.raises(trio.BusyResourceError):
-            await client.send_eof()
+        for operation in (client.receive, lambda: client.send(b"y"), client.send_eof):
+            await expect(trio.BusyResourceError, operation)
         client.close()
 
 
-async def test_a_cancelled_receive_loses_nothing(pair):
-    client, server = await pair()
+async def test_a_cancelled_receive_loses_nothing(client, server):
     for number in range(5):
         with trio.CancelScope() as scope:
             scope.cancel()
@@ -300,8 +274,7 @@ async def cancel_after(steps: int, scope: trio.CancelScope) -> None:
     scope.cancel()
 
 
-async def test_a_hang_up_is_told_once_to_who_does_not_read(pair):
-    client, server = await pair()
+async def test_a_hang_up_is_told_once_to_who_does_not_read(client, server, pair):
     calls: list[str] = []
     server.on_hangup = lambda: calls.append("gone")
     await client.send(b"bytes are no hang-up")
@@ -316,8 +289,7 @@ async def test_a_hang_up_is_told_once_to_who_does_not_read(pair):
     assert calls == ["gone"]
 
 
-async def test_a_reset_is_a_hang_up(pair):
-    client, server = await pair()
+async def test_a_reset_is_a_hang_up(client, server):
     calls: list[str] = []
     server.on_hangup = lambda: calls.append("gone")
     await wait_all_tasks_blocked(0.01)
@@ -327,8 +299,7 @@ async def test_a_reset_is_a_hang_up(pair):
         await server.receive()
 
 
-async def test_a_reader_learns_by_itself(pair):
-    client, server = await pair()
+async def test_a_reader_learns_by_itself(client, server, pair):
     calls: list[str] = []
     server.on_hangup = lambda: calls.append("gone")
 
@@ -342,8 +313,7 @@ async def test_a_reader_learns_by_itself(pair):
     assert calls == []
 
 
-async def test_a_hang_up_may_abort_the_connection(pair):
-    client, server = await pair()
+async def test_a_hang_up_may_abort_the_connection(client, server):
     server.on_hangup = lambda: server.abort(ConnectionLost("client gone"))
     client.close()
     await wait_all_tasks_blocked(0.01)
@@ -351,9 +321,8 @@ async def test_a_hang_up_may_abort_the_connection(pair):
         await server.send(b"too late")
 
 
-async def test_last_words_are_heard_though_we_did_not_listen(pair):
+async def test_last_words_are_heard_though_we_did_not_listen(client, server):
     """A server that answers before it has read the whole request, and closes."""
-    client, server = await pair()
     await client.send(bytes(30 * KIB))
     await wait_all_tasks_blocked(0.01)
 
@@ -368,9 +337,8 @@ async def test_last_words_are_heard_though_we_did_not_listen(pair):
         await client.aclose()
 
 
-async def test_aclose_ends_for_a_peer_that_stays(pair, monkeypatch):
+async def test_aclose_ends_for_a_peer_that_stays(client, server, monkeypatch):
     monkeypatch.setattr(tcp, "DRAIN_TIMEOUT", 0.02)
-    client, server = await pair()
     with trio.fail_after(30):
         await server.aclose()
     with pytest.raises(trio.ClosedResourceError):
@@ -378,23 +346,16 @@ async def test_aclose_ends_for_a_peer_that_stays(pair, monkeypatch):
     assert await client.receive() == b""
 
 
-async def test_aclose_ends_for_a_peer_that_goes_on_sending(pair, monkeypatch):
+async def test_aclose_ends_for_a_peer_that_goes_on_sending(client, server, monkeypatch):
     monkeypatch.setattr(tcp, "DRAIN_BYTES", 100 * KIB)
-    client, server = await pair()
-
-    async def flood() -> None:
-        with pytest.raises(ConnectionLost):
-            await send_for_ever(client, 64 * KIB)
-
     with trio.fail_after(30):
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(flood)
+            nursery.start_soon(expect, ConnectionLost, send_for_ever, client, 64 * KIB)
             await wait_all_tasks_blocked(0.01)
             await server.aclose()
 
 
-async def test_aclose_cancelled_closes(pair):
-    client, server = await pair()
+async def test_aclose_cancelled_closes(client, server):
     with trio.CancelScope() as scope:
         scope.cancel()
         await server.aclose()
@@ -403,8 +364,7 @@ async def test_aclose_cancelled_closes(pair):
     client.close()
 
 
-async def test_aborting_ends_an_aclose_under_way(pair):
-    client, server = await pair()
+async def test_aborting_ends_an_aclose_under_way(client, server):
     async with trio.open_nursery() as nursery:
         nursery.start_soon(server.aclose)
         await wait_all_tasks_blocked(0.01)

@@ -18,7 +18,7 @@ from meshd.net import tcp
 from meshd.net.address import Address
 from meshd.net.network import SocketListener, SocketNetwork, open_socket_network
 from meshd.net.poller import EVENTS_PER_POLL, EdgePoller, LevelPoller
-from tests.support.fakes.connections import LOOPBACK, connected_pair, receive_exactly
+from tests.support.fakes.connections import LOOPBACK, connected_pair, open_network, receive_exactly
 from tests.support.system.ports import free_port
 
 
@@ -124,20 +124,19 @@ async def test_one_address_of_a_port_and_all_others(network, hosts):
     general.close()
 
 
-async def test_options_are_set_on_both_ends(network):
-    client, server = await connected_pair(network)
+async def test_options_are_set_on_both_ends(socket_pair):
+    client, server = await socket_pair()
     for connection in (client, server):
         sock = connection._sock
         assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
         assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
         assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == 60
         assert not os.get_inheritable(sock.fileno())
-        connection.close()
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="others name these options otherwise, or have other bounds")
-async def test_a_connection_may_have_keepalives_of_its_own(network):
-    client, server = await connected_pair(network)
+async def test_a_connection_may_have_keepalives_of_its_own(socket_pair):
+    client, _ = await socket_pair()
 
     def options() -> list[int]:
         names = (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL, socket.TCP_KEEPCNT)
@@ -151,20 +150,17 @@ async def test_a_connection_may_have_keepalives_of_its_own(network):
     assert options() == [32767, 75, 127]
     client.close()
     client.keep_alive(1, 1, 1)
-    server.close()
 
 
-async def test_urgent_data_does_not_strand_what_is_behind_it(network):
+async def test_urgent_data_does_not_strand_what_is_behind_it(socket_pair):
     """A read stops at the urgent mark: a short read that is no proof of an empty socket."""
-    client, server = await connected_pair(network)
+    client, server = await socket_pair()
     client._sock.send(b"before")
     client._sock.send(b"!", socket.MSG_OOB)
     client._sock.send(b"after")
     await wait_all_tasks_blocked(0.01)
     with trio.fail_after(30):
         assert await receive_exactly(server, 11) == b"beforeafter"
-    client.close()
-    server.close()
 
 
 @pytest.mark.parametrize("make_poller", [EdgePoller, LevelPoller])
@@ -327,23 +323,27 @@ async def test_any_other_error_of_accept_is_a_bug():
         await listener.accept()
 
 
-async def test_accepting_lets_others_run():
-    sock = FakeListeningSocket(*["connection"] * 100)
-    listener = fake_listener(sock)
-    others = 0
+async def turns_of_another_task(operation, repetitions: int) -> int:
+    turns = 0
 
     async def other() -> None:
-        nonlocal others
+        nonlocal turns
         while True:
             await trio.lowlevel.checkpoint()
-            others += 1
+            turns += 1
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(other)
-        for _ in range(100):
-            await listener.accept()
+        for _ in range(repetitions):
+            await operation()
         nursery.cancel_scope.cancel()
-    assert others >= 100 // net_network.ACCEPTS_PER_WAKE // 2
+    return turns
+
+
+async def test_accepting_lets_others_run():
+    sock = FakeListeningSocket(*["connection"] * 100)
+    listener = fake_listener(sock)
+    assert await turns_of_another_task(listener.accept, 100) >= 100 // net_network.ACCEPTS_PER_WAKE // 2
 
 
 async def test_closing_a_listener_ends_a_pending_accept(network):
@@ -362,27 +362,12 @@ async def test_closing_a_listener_ends_a_pending_accept(network):
         await listener.accept()
 
 
-async def test_a_reader_that_is_never_kept_waiting_lets_others_run(network):
+async def test_a_reader_that_is_never_kept_waiting_lets_others_run(socket_pair):
     """A fast sender fills every read; other tasks must still get their turn."""
-    client, server = await connected_pair(network)
-    others = 0
-
-    async def other() -> None:
-        nonlocal others
-        while True:
-            await trio.lowlevel.checkpoint()
-            others += 1
-
+    _, server = await socket_pair()
     server._recv = bytes
     server._readable = True
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(other)
-        for _ in range(20 * tcp.READS_PER_TURN):
-            await server.receive()
-        nursery.cancel_scope.cancel()
-    assert others >= 10
-    client.close()
-    server.close()
+    assert await turns_of_another_task(server.receive, 20 * tcp.READS_PER_TURN) >= 10
 
 
 async def test_the_fallback_waits_once_however_often_it_is_asked(nursery):
@@ -400,9 +385,7 @@ async def test_the_fallback_waits_once_however_often_it_is_asked(nursery):
 
 
 async def test_the_fallback_tells_of_a_reset(nursery):
-    poller = LevelPoller()
-    await nursery.start(poller.run)
-    client, server = await connected_pair(SocketNetwork(poller))
+    client, server = await connected_pair(await open_network("sockets-fallback", nursery))
     await wait_all_tasks_blocked(0.01)
     client.abort(ConnectionLost("gave up"))
     await wait_all_tasks_blocked(0.01)
@@ -412,9 +395,9 @@ async def test_the_fallback_tells_of_a_reset(nursery):
     server.close()
 
 
-async def test_unread_bytes_do_not_hide_a_hang_up(network):
+async def test_unread_bytes_do_not_hide_a_hang_up(socket_pair):
     """Only an edge-triggered poller sees an end that lies behind unread bytes."""
-    client, server = await connected_pair(network)
+    client, server = await socket_pair()
     calls = trio.Event()
     server.on_hangup = calls.set
     await client.send(b"unread")
@@ -424,4 +407,3 @@ async def test_unread_bytes_do_not_hide_a_hang_up(network):
         await calls.wait()
     assert await server.receive() == b"unread"
     assert await server.receive() == b""
-    server.close()

@@ -26,6 +26,7 @@ from meshd.net.sniffing import (
     relay_first_line,
 )
 from tests.support.builders.tls import openssl_hello
+from tests.support.fakes.connections import receive_exactly
 
 
 def look(data: bytes):
@@ -134,20 +135,6 @@ def test_what_is_no_proper_hello_is_opaque(message):
 
 
 @pytest.mark.parametrize(
-    "data",
-    [
-        b"\x16\x02\x01\x00\x10",
-        b"\x16\x03\x01\x00\x00",
-        b"\x16\x03\x01\xff\xff\x01",
-        b"\x16\x16",
-        b"\x16\x03\x01\x00\x01\x02",
-    ],
-)
-def test_what_is_no_handshake_record_is_opaque(data):
-    assert look(data) == OPAQUE
-
-
-@pytest.mark.parametrize(
     "line",
     [
         b"GET / HTTP/1.1\r\n",
@@ -182,6 +169,12 @@ def test_request_lines_are_http(line):
         b"GET /a b\r\n",
         b"PRI * HTTP/2.0\r\n\r\nXX",
         b"{}\n",
+        # These only begin like a handshake record.
+        b"\x16\x02\x01\x00\x10",
+        b"\x16\x03\x01\x00\x00",
+        b"\x16\x03\x01\xff\xff\x01",
+        b"\x16\x16",
+        b"\x16\x03\x01\x00\x01\x02",
     ],
 )
 def test_other_greetings_are_opaque(data):
@@ -254,10 +247,7 @@ async def test_everything_is_put_back():
     assert sniffed.transport_protocol == "tls"
     assert sniffed.application_protocols == ("istio", "h2")
     assert sniffed.server_name == "reviews"
-    got = b""
-    while len(got) < len(data) + 4:
-        got += await server.receive()
-    assert got == data + b"rest"
+    assert await receive_exactly(server, len(data) + 4) == data + b"rest"
 
 
 @pytest.mark.parametrize(

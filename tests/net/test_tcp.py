@@ -16,18 +16,11 @@ from trio.testing import wait_all_tasks_blocked
 from meshd.errors import ConnectionLost
 from meshd.net import tcp
 from meshd.net.tcp import PIPE_SIZE, Pipes, relay_until_end
-from tests.support.fakes.connections import Pairs, open_sockets, receive_all, until
+from tests.support.fakes.connections import receive_all, until
 
 MIB = 1024 * 1024
 
 linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has splice")
-
-
-@pytest.fixture
-async def socket_pair(nursery):
-    pairs = Pairs("sockets-epoll", await open_sockets(nursery))
-    yield pairs
-    pairs.close()
 
 
 @pytest.fixture
@@ -177,7 +170,7 @@ def test_a_user_who_may_fill_no_more_pipes_copies(monkeypatch):
 @linux
 async def test_a_pipe_with_something_in_it_is_never_used_again(socket_pair, pipes):
     client, source = await socket_pair()
-    sink, server = await socket_pair()
+    sink, _ = await socket_pair()
     with trio.CancelScope() as scope:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(client.send, bytes(32 * MIB))
@@ -186,7 +179,6 @@ async def test_a_pipe_with_something_in_it_is_never_used_again(socket_pair, pipe
             assert pipes.open == 1
             scope.cancel()
     assert pipes.open == 0
-    del server
 
 
 @linux
@@ -214,7 +206,7 @@ async def test_a_fast_transfer_lets_others_run(socket_pair, pipes, nursery):
 @linux
 async def test_a_connection_closed_meanwhile_ends_it(socket_pair, pipes, nursery):
     client, source = await socket_pair()
-    sink, server = await socket_pair()
+    sink, _ = await socket_pair()
     nursery.start_soon(send_until_lost, client, bytes(32 * MIB))
     carried = Carried(nursery, source, sink, pipes, nothing)
     await wait_all_tasks_blocked(0.01)
@@ -224,4 +216,3 @@ async def test_a_connection_closed_meanwhile_ends_it(socket_pair, pipes, nursery
     assert isinstance(carried.error, trio.ClosedResourceError)
     assert pipes.open == 0
     source.close()
-    del server

@@ -86,11 +86,13 @@ def client_of(remote: ServiceNetwork, login: tuple[str, str] | None = ("root", "
     return EtcdClient(services, login, remote.context)
 
 
+@pytest.fixture
+def client(remote):
+    return client_of(remote)
+
+
 @pytest.mark.parametrize("error", [OLD, EMPTY, INVALID])
-async def test_a_token_that_is_not_valid_any_more_is_renewed(
-    remote: ServiceNetwork, gateway: Gateway, error: str, autojump_clock: MockClock
-) -> None:
-    client = client_of(remote)
+async def test_a_token_that_is_not_valid_any_more_is_renewed(client, gateway, error, autojump_clock) -> None:
     assert await client.get("a") == (None, 7)
     gateway.token, gateway.stale = "t1", error
     assert await client.get("a") == (None, 7)
@@ -102,10 +104,7 @@ async def test_a_token_that_is_not_valid_any_more_is_renewed(
     assert gateway.logins == 3
 
 
-async def test_a_login_that_changes_nothing_is_not_repeated_forever(
-    remote: ServiceNetwork, gateway: Gateway, autojump_clock: MockClock
-) -> None:
-    client = client_of(remote)
+async def test_a_login_that_changes_nothing_is_not_repeated_forever(client, gateway, autojump_clock) -> None:
     gateway.busy = True
     with pytest.raises(ServiceError, match="revision of auth store is old"):
         await client.get("a")
@@ -114,11 +113,8 @@ async def test_a_login_that_changes_nothing_is_not_repeated_forever(
     assert await client.get("a") == (None, 7)
 
 
-async def test_an_etcd_without_authentication_needs_no_login(
-    remote: ServiceNetwork, gateway: Gateway, autojump_clock: MockClock
-) -> None:
+async def test_an_etcd_without_authentication_needs_no_login(client, gateway, autojump_clock) -> None:
     gateway.secured = False
-    client = client_of(remote)
     assert await client.get("a") == (None, 7)
     assert await client.get("a") == (None, 7)
     gateway.secured = True

@@ -32,6 +32,12 @@ class Count:
     number: int
 
 
+async def failed_get(remote: ServiceNetwork, message: str, **options: Any) -> ServiceError:
+    with pytest.raises(ServiceError, match=message) as raised:
+        await remote.client(**options).request("GET")
+    return raised.value
+
+
 async def test_a_request(remote: ServiceNetwork) -> None:
     client = remote.client("http://service/v1/", headers=(SECRET,))
     response = await client.request("PUT", "/x?y=z", headers=(("x-a", "b"),), body=b"hello")
@@ -74,16 +80,14 @@ async def test_what_passes_is_tried_again_with_pauses(remote: ServiceNetwork, au
 
 async def test_only_so_often(remote: ServiceNetwork, autojump_clock: MockClock) -> None:
     remote.upstream.default = answer(503, b'{"message": "sealed"}')
-    with pytest.raises(ServiceError, match=r"^the service responded with status 503: sealed$") as raised:
-        await remote.client(limits=Limits(tries=4)).request("GET")
-    assert (raised.value.status, len(remote.upstream.requests)) == (503, 4)
+    error = await failed_get(remote, r"^the service responded with status 503: sealed$", limits=Limits(tries=4))
+    assert (error.status, len(remote.upstream.requests)) == (503, 4)
 
 
 @pytest.mark.parametrize("status", [400, 403, 404, 500, 501])
 async def test_what_stays_is_not_tried_again(remote: ServiceNetwork, status: int) -> None:
     remote.upstream.default = answer(status)
-    with pytest.raises(ServiceError, match=str(status)):
-        await remote.client().request("GET")
+    await failed_get(remote, str(status))
     assert len(remote.upstream.requests) == 1
 
 
@@ -122,48 +126,41 @@ async def test_a_service_that_says_when_is_asked_as_long_as_there_is_time(
     remote: ServiceNetwork, autojump_clock: MockClock
 ) -> None:
     remote.upstream.default = answer(503, headers=[(b"retry-after", b"2")])
-    with pytest.raises(ServiceError, match="the next request in 2 s"):
-        await remote.client(limits=Limits(total=20)).request("GET")
+    await failed_get(remote, "the next request in 2 s", limits=Limits(total=20))
     assert 12 < autojump_clock.current_time() < 20
     assert len(remote.upstream.requests) > Limits().tries
 
 
 async def test_who_would_be_too_late_does_not_wait(remote: ServiceNetwork, autojump_clock: MockClock) -> None:
     remote.upstream.default = answer(503, headers=[(b"retry-after", b"60")])
-    with pytest.raises(ServiceError, match="the next request in 60 s") as raised:
-        await remote.client().request("GET")
-    assert raised.value.retry_after == 60
+    error = await failed_get(remote, "the next request in 60 s")
+    assert error.retry_after == 60
     assert autojump_clock.current_time() == 0
 
 
 async def test_each_try_and_all_of_them_have_a_deadline(remote: ServiceNetwork, autojump_clock: MockClock) -> None:
     remote.upstream.default = hang()
-    with pytest.raises(ServiceError, match="did not respond: timeout after 2 s"):
-        await remote.client(limits=Limits(answer=2, total=60, tries=2)).request("GET")
+    await failed_get(remote, "did not respond: timeout after 2 s", limits=Limits(answer=2, total=60, tries=2))
     assert autojump_clock.current_time() == pytest.approx(4.1)
-    with pytest.raises(ServiceError, match="did not respond: timeout after 5 s"):
-        await remote.client(limits=Limits(answer=3, total=5)).request("GET")
+    await failed_get(remote, "did not respond: timeout after 5 s", limits=Limits(answer=3, total=5))
     assert autojump_clock.current_time() == pytest.approx(9.1)
 
 
 async def test_an_answer_that_trickles(remote: ServiceNetwork, autojump_clock: MockClock) -> None:
     remote.upstream.default = pieces([b"x"] * 100, gap=1)
-    with pytest.raises(ServiceError, match="timeout after 15 s"):
-        await remote.client(limits=Limits(tries=1)).request("GET")
+    await failed_get(remote, "timeout after 15 s", limits=Limits(tries=1))
     assert autojump_clock.current_time() == pytest.approx(15)
 
 
 async def test_an_answer_is_bounded_while_it_comes(remote: ServiceNetwork) -> None:
     remote.upstream.default = pieces([bytes(1000)] * 100)
-    with pytest.raises(ServiceError, match="more than 5000 bytes, which is the limit"):
-        await remote.client(limits=Limits(body=5000)).request("GET")
+    await failed_get(remote, "more than 5000 bytes, which is the limit", limits=Limits(body=5000))
     assert len(remote.upstream.requests) == 1
 
 
 async def test_nothing_is_decompressed(remote: ServiceNetwork) -> None:
     remote.upstream.default = answer(headers=[(b"content-encoding", b"gzip")])
-    with pytest.raises(ServiceError, match="content coding 'gzip'"):
-        await remote.client().request("GET")
+    await failed_get(remote, "content coding 'gzip'")
 
 
 async def test_connections_are_bounded_and_kept(remote: ServiceNetwork, autojump_clock: MockClock) -> None:
@@ -217,18 +214,14 @@ async def test_redirects_to_strangers_are_not_followed(remote: ServiceNetwork, l
     await remote.serve(other_servers[1], 81)
     await remote.serve(other_servers[2], 443)
     remote.upstream.script(redirect(location))
-    with pytest.raises(
-        ServiceError,
-        match="and meshd does not follow redirects to other servers; if the service has moved there, configure that URL",
-    ):
-        await remote.client(headers=(SECRET,)).request("GET")
+    hint = "and meshd does not follow redirects to other servers; if the service has moved there, configure that URL"
+    await failed_get(remote, hint, headers=(SECRET,))
     assert not any(server.connections for server in other_servers)
 
 
 async def test_redirects_of_what_changes_something_and_without_end(remote: ServiceNetwork) -> None:
     remote.upstream.default = redirect("/", 307)
-    with pytest.raises(ServiceError, match="sent more than 3 redirects"):
-        await remote.client().request("GET")
+    await failed_get(remote, "sent more than 3 redirects")
     assert len(remote.upstream.requests) == 4
     with pytest.raises(ServiceError, match="redirects to /, and meshd does not follow redirects to other servers"):
         await remote.client().request("POST", body=b"x")

@@ -33,9 +33,13 @@ def feed(decoder: Decoder, wire: bytes, step: int) -> bytes:
     return body
 
 
+@pytest.fixture
+def decoder():
+    return ChunkedDecoder(LIMITS)
+
+
 @pytest.mark.parametrize("step", [1, 2, 3, 7, 10, 1000])
-def test_chunked_however_it_is_cut(step: int) -> None:
-    decoder = ChunkedDecoder(LIMITS)
+def test_chunked_however_it_is_cut(decoder, step) -> None:
     assert feed(decoder, CHUNKED_BODY + b"GET /next", step) == b"hello0123456789"
     assert decoder.ended
     assert decoder.rest == b"GET /next"
@@ -44,16 +48,14 @@ def test_chunked_however_it_is_cut(step: int) -> None:
 
 
 @pytest.mark.parametrize("step", [1, 4, 1000])
-def test_chunked_without_trailers(step: int) -> None:
-    decoder = ChunkedDecoder(LIMITS)
+def test_chunked_without_trailers(decoder, step) -> None:
     assert feed(decoder, b"0\r\n\r\nrest", step) == b""
     assert (decoder.ended, decoder.trailers, decoder.rest) == (True, None, b"rest")
 
 
 @pytest.mark.parametrize("step", [1, 2, 1000])
 @pytest.mark.parametrize("line", [b"5;a", b"5 ;a=b", b"5\t ; a", b"5 ", b"5   "])
-def test_spaces_behind_a_chunk_size(line: bytes, step: int) -> None:
-    decoder = ChunkedDecoder(LIMITS)
+def test_spaces_behind_a_chunk_size(decoder, line, step) -> None:
     assert feed(decoder, line + b"\r\nhello\r\n0 ;x\r\n\r\n", step) == b"hello"
     assert decoder.ended
 
@@ -99,8 +101,7 @@ BROKEN = [
 
 @pytest.mark.parametrize("wire", BROKEN)
 @pytest.mark.parametrize("step", [1, 1000])
-def test_broken_chunks_are_refused(wire: bytes, step: int) -> None:
-    decoder = ChunkedDecoder(LIMITS)
+def test_broken_chunks_are_refused(decoder, wire, step) -> None:
     with pytest.raises(ProtocolError) as refused:
         feed(decoder, wire, step)
     assert refused.value.status == 400
@@ -136,16 +137,14 @@ def test_a_pipelined_request_does_not_count_as_trailers() -> None:
     assert decoder.rest.startswith(b"GET")
 
 
-def test_a_cut_body_is_never_whole() -> None:
-    decoder = ChunkedDecoder(LIMITS)
+def test_a_cut_body_is_never_whole(decoder) -> None:
     decoder.feed(b"3\r\n")
     with pytest.raises(ConnectionLost):
         decoder.feed_end()
 
 
 @pytest.mark.parametrize("cut", range(len(CHUNKED_BODY)))
-def test_chunked_cut_at_every_byte(cut: int) -> None:
-    decoder = ChunkedDecoder(LIMITS)
+def test_chunked_cut_at_every_byte(decoder, cut) -> None:
     if cut:
         decoder.feed(CHUNKED_BODY[:cut])
     with pytest.raises(ConnectionLost):
@@ -168,8 +167,7 @@ def test_a_body_in_chunks() -> None:
         ChunkedEncoder().encode_trailers(Headers.of([(b"host", b"b")]))
 
 
-def test_an_upload_may_have_a_signature_in_each_chunk() -> None:
-    decoder = ChunkedDecoder(LIMITS)
+def test_an_upload_may_have_a_signature_in_each_chunk(decoder) -> None:
     chunk = b"400;chunk-signature=%b\r\n%b\r\n" % (b"a" * 64, bytes(1024))
     assert len(decoder.feed(chunk * 500 + b"0\r\n\r\n")) == 500 * 1024
     assert decoder.ended

@@ -12,11 +12,15 @@ from meshd.protocol.snapshot.matches import HeaderMatch, HeaderOperations, Match
 from tests.support.builders.exchanges import exchange
 
 
-def edited(operations: HeaderOperations, *headers: tuple[str, str], **changes: object) -> list[tuple[bytes, bytes]]:
-    made = exchange(headers=headers, **changes)  # type: ignore[arg-type]
+def apply(operations: HeaderOperations, made) -> None:
     edit = compile_request(operations)
     assert edit is not None
     edit(made, made.request)
+
+
+def edited(operations: HeaderOperations, *headers: tuple[str, str], **changes: object) -> list[tuple[bytes, bytes]]:
+    made = exchange(headers=headers, **changes)  # type: ignore[arg-type]
+    apply(operations, made)
     return list(made.request.headers.items())
 
 
@@ -45,22 +49,18 @@ def test_nothing_to_do_is_none() -> None:
 @pytest.mark.parametrize("name", ["Host", ":authority", "host"])
 def test_setting_the_host_rewrites_it(name: str) -> None:
     made = exchange()
-    edit = compile_request(HeaderOperations(set=((name, "%REQ(x)%.example.com"),)))
-    assert edit is not None
     made.request.headers.add(b"x", b"a")
-    edit(made, made.request)
+    apply(HeaderOperations(set=((name, "%REQ(x)%.example.com"),)), made)
     assert made.request.authority == b"a.example.com"
     assert made.request.headers.get(b"host") is None
     assert compile_request(HeaderOperations(add=((name, "x"),))) is None
 
 
 def test_a_host_put_together_from_a_request_must_be_one() -> None:
-    edit = compile_request(HeaderOperations(set=(("host", "%REQ(x)%"),)))
-    assert edit is not None
     for value in (b"a b", b"a/b", b""):
         made = exchange()
         made.request.headers.add(b"x", value)
-        edit(made, made.request)
+        apply(HeaderOperations(set=(("host", "%REQ(x)%"),)), made)
         assert made.request.authority == b"reviews:9080"
 
 
@@ -83,9 +83,7 @@ def test_a_host_put_together_from_a_request_must_be_one() -> None:
 def test_formats(form: str, expected: bytes) -> None:
     made = exchange(headers=(("user-agent", "curl"),))
     made.request.headers.add(b"x-raw", b"\xff")
-    edit = compile_request(HeaderOperations(set=(("y", form),)))
-    assert edit is not None
-    edit(made, made.request)
+    apply(HeaderOperations(set=(("y", form),)), made)
     assert made.request.headers.get(b"y") == expected
 
 
@@ -106,9 +104,7 @@ def test_values_are_read_before_anything_is_written() -> None:
 
 def test_no_value_can_become_a_line() -> None:
     made = exchange(server_name="x\r\nevil: 1")
-    edit = compile_request(HeaderOperations(set=(("y", "%REQUESTED_SERVER_NAME%"),)))
-    assert edit is not None
-    edit(made, made.request)
+    apply(HeaderOperations(set=(("y", "%REQUESTED_SERVER_NAME%"),)), made)
     assert made.request.headers.get(b"y") == b"xevil: 1"
 
 

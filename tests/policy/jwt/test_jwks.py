@@ -20,6 +20,7 @@ from tests.support.mesh.engine import RunningProxy
 
 A, B, ISSUER = "10.0.0.1:9080", "10.0.0.2:9080", "10.0.0.9:80"
 FAILED = b"Jwks remote fetch is failed"
+SIGNER = Signer()
 
 
 def keys(*signers: Signer) -> Behaviour:
@@ -47,47 +48,44 @@ async def ask(proxy: RunningProxy, signer: Signer, **claims: object) -> tuple[in
 
 
 async def test_keys_are_fetched_once_and_claims_choose_the_route(nursery, autojump_clock):
-    signer = Signer()
-    proxy, issuer = await start(nursery, behaviour=keys(signer))
+    proxy, issuer = await start(nursery, behaviour=keys(SIGNER))
     assert (await proxy.get()).status == 200
     assert not issuer.requests, "nobody had a token yet"
     answers: list[tuple[int, bytes]] = []
 
     async def one() -> None:
-        answers.append(await ask(proxy, signer))
+        answers.append(await ask(proxy, SIGNER))
 
     async with trio.open_nursery() as callers:
         for _ in range(5):
             callers.start_soon(one)
     assert answers == [(200, A.encode())] * 5
-    assert await ask(proxy, signer, groups=["x", "admin"]) == (200, B.encode())
+    assert await ask(proxy, SIGNER, groups=["x", "admin"]) == (200, B.encode())
     assert [request.target for request in issuer.requests] == [b"/keys"]
 
 
 @pytest.mark.slow
 async def test_keys_are_renewed_in_time_and_outlive_their_issuer(nursery, autojump_clock):
-    signer = Signer()
-    proxy, issuer = await start(nursery, behaviour=keys(signer))
-    assert (await ask(proxy, signer))[0] == 200
+    proxy, issuer = await start(nursery, behaviour=keys(SIGNER))
+    assert (await ask(proxy, SIGNER))[0] == 200
     issuer.default = hang()
     for minutes in range(1, 60):
         await trio.sleep(60)
         began = trio.current_time()
-        assert (await ask(proxy, signer, minutes=minutes))[0] == 200
+        assert (await ask(proxy, SIGNER, minutes=minutes))[0] == 200
         assert trio.current_time() - began < 1, "nobody waits for keys that are to be renewed"
     assert len(issuer.requests) > 10
 
 
 @pytest.mark.parametrize("behaviour", [answer(500), answer(200, b"[]"), answer(200, b"<html>"), hang()])
 async def test_without_keys_no_token_is_good(nursery, autojump_clock, behaviour):
-    signer = Signer()
     proxy, issuer = await start(nursery, behaviour=behaviour)
     began = trio.current_time()
-    assert await ask(proxy, signer) == (401, FAILED)
+    assert await ask(proxy, SIGNER) == (401, FAILED)
     assert trio.current_time() - began <= 5
-    issuer.default = keys(signer)
+    issuer.default = keys(SIGNER)
     await trio.sleep(2)
-    assert (await ask(proxy, signer))[0] == 200
+    assert (await ask(proxy, SIGNER))[0] == 200
 
 
 KEYS_URL = {"jwks_uri": "http://10.0.0.9/there"}
@@ -106,10 +104,9 @@ KEYS_URL = {"jwks_uri": "http://10.0.0.9/there"}
     ],
 )
 async def test_the_document_of_the_issuer_names_its_keys(nursery, autojump_clock, caplog, document, problem):
-    signer = Signer()
-    proxy, issuer = await start(nursery, behaviour=keys(signer), url="")
+    proxy, issuer = await start(nursery, behaviour=keys(SIGNER), url="")
     issuer.script(answer(200, json.dumps(document).encode()))
-    assert (await ask(proxy, signer))[0] == (401 if problem else 200)
+    assert (await ask(proxy, SIGNER))[0] == (401 if problem else 200)
     targets = [b"/.well-known/openid-configuration"] + ([] if problem else [b"/there"])
     assert [request.target for request in issuer.requests] == targets
     assert [problem in each.reason for each in caplog.records if each.name.endswith("jwks")] == [True] * bool(problem)
@@ -117,9 +114,8 @@ async def test_the_document_of_the_issuer_names_its_keys(nursery, autojump_clock
 
 @pytest.mark.parametrize("works", [True, False])
 async def test_metrics_show_the_outcome_and_no_connection_stays(nursery, autojump_clock, works):
-    signer = Signer()
-    proxy, issuer = await start(nursery, behaviour=keys(signer) if works else answer(200, b"[]"))
-    await ask(proxy, signer)
+    proxy, issuer = await start(nursery, behaviour=keys(SIGNER) if works else answer(200, b"[]"))
+    await ask(proxy, SIGNER)
     await trio.sleep(OUTAGE_DELAY + 2)
     metrics = proxy.metrics()
     assert f'outcome="{"answered" if works else "failed"}"}} 1' in metrics
@@ -132,11 +128,10 @@ async def test_metrics_show_the_outcome_and_no_connection_stays(nursery, autojum
     [(keys(Signer()), 3600, 401), (answer(500), MAX_AGE + 1, 401), (answer(500), 3600, 200)],
 )
 async def test_keys_also_age_while_the_machine_sleeps(nursery, autojump_clock, monkeypatch, behaviour, slept, status):
-    signer = Signer()
-    proxy, issuer = await start(nursery, behaviour=keys(signer))
-    assert (await ask(proxy, signer))[0] == 200
+    proxy, issuer = await start(nursery, behaviour=keys(SIGNER))
+    assert (await ask(proxy, SIGNER))[0] == 200
     issuer.default = behaviour
     monkeypatch.setattr(engine, "EPOCH", engine.EPOCH + slept)
-    await ask(proxy, signer, exp=10**10)
+    await ask(proxy, SIGNER, exp=10**10)
     await trio.sleep(10)
-    assert (await ask(proxy, signer, exp=10**10))[0] == status
+    assert (await ask(proxy, SIGNER, exp=10**10))[0] == status

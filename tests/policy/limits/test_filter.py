@@ -11,10 +11,11 @@ from meshd.policy.limits import buckets, rules
 from meshd.policy.limits.buckets import Buckets
 from meshd.policy.limits.filter import RateLimiter
 from meshd.protocol.snapshot.filters import AuthorizationRule, Condition
-from meshd.protocol.snapshot.matches import MatchKind, Step, StringMatch
+from meshd.protocol.snapshot.matches import Step
 from meshd.request.exchange import Exchange, Reply
 from meshd.request.filter_state import FilterStateStore
 from tests.support.builders.exchanges import exchange_at
+from tests.support.builders.snapshots import exact
 from tests.support.mesh.filters import LIMIT, limiter
 
 
@@ -132,12 +133,8 @@ def test_nobody_can_pretend_to_be_two_others() -> None:
     assert item.request(with_claims({"name": "ann"}, path="/a\n/b")) is None
 
 
-GOLD = AuthorizationRule(
-    claims=(Condition("request.auth.claims[plan]", (StringMatch(MatchKind.EXACT, "gold"),)),),
-)
-OTHERS = AuthorizationRule(
-    claims=(Condition("request.auth.claims[plan]", (), (StringMatch(MatchKind.EXACT, "gold"),)),),
-)
+GOLD = AuthorizationRule(claims=(Condition("request.auth.claims[plan]", exact("gold")),))
+OTHERS = AuthorizationRule(claims=(Condition("request.auth.claims[plan]", (), exact("gold")),))
 
 
 def test_a_limit_is_for_those_whom_it_names() -> None:

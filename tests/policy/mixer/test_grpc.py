@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from meshd.config.model.mixer.descriptors import Variety
-from meshd.net.grpc.wire import Code, frame
+from meshd.net.grpc.wire import Code
 from meshd.net.memory import StaticResolver
 from meshd.policy.context import FilterContext
 from meshd.policy.mixer.filter import make_mixer_filter
@@ -28,8 +28,6 @@ from tests.support.mesh.engine import RunningProxy
 
 pytestmark = pytest.mark.slow
 
-
-GRPC = [(b"content-type", b"application/grpc")]
 
 KEYVAL = template("keyval", Variety.CHECK_WITH_OUTPUT, {"key": (1, "string")}, {"value": (2, "string")})
 REQUEST, RESPONSE = KEYVAL.find("Request"), KEYVAL.find("Response")
@@ -63,13 +61,15 @@ spec:
 """
 
 
+def joined(*texts: str) -> str:
+    return "\n---\n".join(texts)
+
+
 def documents(name: str, descriptor: str, config: str = "") -> str:
     """A template and its adapter."""
     of = "apiVersion: config.istio.io/v1alpha2\nmetadata: {{name: {}, namespace: istio-system}}\nkind: {}\nspec: {}"
     adapter = f"{{templates: [{name}], config: '{config}'}}"
-    return "\n---\n".join(
-        (of.format(name, "template", f"{{descriptor: {descriptor}}}"), of.format(name, "adapter", adapter))
-    )
+    return joined(of.format(name, "template", f"{{descriptor: {descriptor}}}"), of.format(name, "adapter", adapter))
 
 
 def look_up(request: Any) -> Any:
@@ -86,6 +86,7 @@ def look_up(request: Any) -> Any:
     return answer
 
 
+ADAPTER = documents("keyval", KEYVAL.descriptor, settings("keyval", {"table": (1, "map<string, string>")}))
 PARAMS = template("params", Variety.CHECK, {}, Params={"table": (1, "map<string, string>")}).find("Params")
 
 
@@ -104,7 +105,7 @@ def with_adapter(mesh: Mesh, decide: Callable[[Any], Any] = look_up, *, ours: bo
         return decide(request)
 
     if ours:
-        mesh.apply(documents("keyval", KEYVAL.descriptor, settings("keyval", {"table": (1, "map<string, string>")})))
+        mesh.apply(ADAPTER)
     mesh.apply(HANDLER)
     mesh.apply(RULE)
     mesh.service("keyval", program(REQUEST, note), namespace="istio-system", port=9070, protocol="grpc")
@@ -308,19 +309,13 @@ async def test_a_program_is_told_of_answered_requests_in_batches(mesh: Mesh) -> 
 
 
 async def test_a_program_outside_the_mesh_is_found_by_its_name(nursery: trio.Nursery, autojump_clock: object) -> None:
-    config = settings("keyval", {"table": (1, "map<string, string>")})
     handler = HANDLER.replace("keyval:9070", "adapter.example.com:9070")
-    snapshot = compiled(
-        "---\n".join(
-            (documents("keyval", KEYVAL.descriptor, config) + "\n", handler, RULE, HTTPBIN_GATEWAY, HTTPBIN_ENTRY)
-        ),
-        GATEWAY,
-    )
+    snapshot = compiled(joined(ADAPTER, handler, RULE, HTTPBIN_GATEWAY, HTTPBIN_ENTRY), GATEWAY)
     proxy = await RunningProxy.start(nursery, snapshot, resolver=StaticResolver({"adapter.example.com": ("10.0.0.9",)}))
     httpbin = await proxy.upstream("10.0.0.1:80", "httpbin")
     answer = RESPONSE()
     answer.output.value = "admin"
-    response = fakes.answer(200, frame(answer.SerializeToString()), GRPC, trailers=[(b"grpc-status", b"0")])
+    response = fakes.grpc_answer(answer.SerializeToString())
     adapter = await proxy.upstream("10.0.0.9:9070", "adapter", response)
     assert (await proxy.client.get(proxy.address("0.0.0.0_80"), "/headers")).status == 200
     (asked,), (seen,) = adapter.requests, httpbin.requests
@@ -330,14 +325,9 @@ async def test_a_program_outside_the_mesh_is_found_by_its_name(nursery: trio.Nur
 
 
 def test_an_explanation_tells_of_it_and_asks_nobody() -> None:
-    texts = (
-        documents("keyval", KEYVAL.descriptor, settings("keyval", {"table": (1, "map<string, string>")})),
-        HANDLER,
-        RULE,
-    )
     (rules,) = (
         each
-        for listener in compiled("\n---\n".join((*texts, HTTPBIN_GATEWAY)), GATEWAY).listeners
+        for listener in compiled(joined(ADAPTER, HANDLER, RULE, HTTPBIN_GATEWAY), GATEWAY).listeners
         for chain in listener.every_chain
         for each in (chain.http.filters if chain.http is not None else ())
         if isinstance(each, MixerRules)
@@ -396,10 +386,9 @@ async def test_istios_metrics_for_a_program(mesh: Mesh) -> None:
     ],
 )
 def test_how_a_program_is_spoken_to(authentication: str, tls: UpstreamTls) -> None:
-    config = settings("keyval", {"table": (1, "map<string, string>")})
     handler = HANDLER.replace("keyval:9070", "a.example.com:1").replace(
         "timeout: 2s", f"authentication: {{{authentication}}}"
     )
-    snapshot = compiled("\n---\n".join((documents("keyval", KEYVAL.descriptor, config), handler, RULE)))
+    snapshot = compiled(joined(ADAPTER, handler, RULE))
     (cluster,) = (each for each in snapshot.clusters if each.name.startswith("adapter|"))
     assert (cluster.name, cluster.http2, cluster.tls) == ("adapter|1||a.example.com", True, tls)

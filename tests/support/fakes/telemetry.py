@@ -14,6 +14,7 @@ from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsSer
 from prometheus_client.parser import text_string_to_metric_families
 
 from meshd.net.grpc.messages import declare
+from meshd.telemetry.metrics.merge import Totals, WorkerMetrics
 from meshd.telemetry.metrics.prometheus import Registry
 from tests.support.fakes.backends import FakeUpstream
 
@@ -285,3 +286,8 @@ def samples(registry: Registry, name: str) -> list[tuple[dict[str, str], float]]
 
 def page(registry: Registry) -> str:
     return b"".join(registry.render()).decode()
+
+
+def send_reports(worker: WorkerMetrics, totals: Totals, process: int = 1) -> None:
+    for report in filter(None, worker.reports()):
+        totals.add(process, report)

@@ -136,12 +136,11 @@ def test_bytes_of_open_connections_are_told(reporter) -> None:
     assert [(seen.way, seen.requests, seen.errors) for seen in reporter.tell()] == [(LOST, 1, 1)]
 
 
-def test_metrics_with_other_labels_tell_what_they_know() -> None:
+def test_metrics_with_other_labels_tell_what_they_know(registry) -> None:
     changes = (
         MetricChange("istio_requests_total", tags=(Tag("source_version", ""), Tag("path", "request.url_path"))),
         MetricChange("istio_request_bytes", disabled=True),
     )
-    registry = Registry()
     measures = BothMeasures(Measures(changes=changes), Measures())
     telemetry = Telemetry(node=PAGE_PEER, measures=measures)
     observe = count_requests(ObserverContext(telemetry, (REVIEWS_CLUSTER,), registry, None, lambda: 0.0))

@@ -21,9 +21,14 @@ async def sink():
     return FakeSink()
 
 
-async def test_lines_wait_a_second_at_most(autojump_clock: object, nursery: trio.Nursery, sink) -> None:
+@pytest.fixture
+def writer(sink, nursery):
     writer = LogWriter(sink)
     nursery.start_soon(writer.run)
+    return writer
+
+
+async def test_lines_wait_a_second_at_most(writer, autojump_clock, sink) -> None:
     start = trio.current_time()
     await trio.sleep(5)
     writer.append(b"a\n")
@@ -33,7 +38,6 @@ async def test_lines_wait_a_second_at_most(autojump_clock: object, nursery: trio
     assert [data for _, data in sink.data] == [b"a\nb\n"]
     assert sink.data[0][0] - start == pytest.approx(6.0)
     assert writer.statistics() == LogStatistics(buffered=0, written=2, dropped=0)
-    nursery.cancel_scope.cancel()
 
 
 async def test_a_full_buffer_is_written_at_once(autojump_clock, nursery, monkeypatch, sink) -> None:
@@ -45,7 +49,6 @@ async def test_a_full_buffer_is_written_at_once(autojump_clock, nursery, monkeyp
         writer.append(b"1234\n")
     await trio.testing.wait_all_tasks_blocked()
     assert [(at - start, data) for at, data in sink.data] == [(0.0, b"1234\n" * 3)]
-    nursery.cancel_scope.cancel()
 
 
 async def test_a_sink_that_blocks_costs_lines_and_nothing_else(autojump_clock, nursery, monkeypatch, sink) -> None:
@@ -61,21 +64,15 @@ async def test_a_sink_that_blocks_costs_lines_and_nothing_else(autojump_clock, n
     sink.gate.set()
     await trio.sleep(2)
     assert [data for _, data in sink.data] == [b"first 890\n", b"123456789\n" * 5]
-    nursery.cancel_scope.cancel()
 
 
-async def test_a_full_disk_is_said_once_and_lived_with(
-    autojump_clock: object, nursery: trio.Nursery, caplog: pytest.LogCaptureFixture, sink
-) -> None:
+async def test_a_full_disk_is_said_once_and_lived_with(writer, autojump_clock, caplog, sink) -> None:
     sink.errors = [OSError(errno.ENOSPC, "No space left on device") for _ in range(2)]
-    writer = LogWriter(sink)
-    nursery.start_soon(writer.run)
     for _ in range(3):
         writer.append(b"x\n")
         await trio.sleep(2)
     assert [record.message for record in caplog.records] == ["the access log cannot be written"]
     assert writer.statistics() == LogStatistics(buffered=0, written=1, dropped=2)
-    nursery.cancel_scope.cancel()
 
 
 async def test_the_last_flush_takes_what_is_left(sink) -> None:
@@ -221,11 +218,7 @@ async def test_lines_to_be_rendered_later_are_rendered_in_batches_and_in_order(a
     assert writer.statistics().written == RENDER_BATCH + 1
 
 
-async def test_a_line_that_cannot_be_rendered_costs_only_itself(
-    autojump_clock: object, nursery: trio.Nursery, caplog: pytest.LogCaptureFixture, sink
-) -> None:
-    writer = LogWriter(sink)
-    nursery.start_soon(writer.run)
+async def test_a_line_that_cannot_be_rendered_costs_only_itself(writer, autojump_clock, caplog, sink) -> None:
     await trio.testing.wait_all_tasks_blocked()
     for number in range(2 * RENDER_BATCH):
         # Every eighth divides by nothing.
@@ -253,13 +246,11 @@ def test_lines_do_not_pile_up_when_nobody_finds_the_time() -> None:
     assert rendered == list(range(MAX_PENDING_LINES))
 
 
-async def test_one_line_to_be_rendered_later_does_not_wait_for_ever(autojump_clock: object, sink) -> None:
+async def test_one_line_to_be_rendered_later_does_not_wait_for_ever(autojump_clock, nursery, sink) -> None:
     writer = LogWriter(sink)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(writer.run)
-        writer.append_later(lambda: b"alone\n")
-        await trio.sleep(1.5)
-        nursery.cancel_scope.cancel()
+    nursery.start_soon(writer.run)
+    writer.append_later(lambda: b"alone\n")
+    await trio.sleep(1.5)
     assert [data for _, data in sink.data] == [b"alone\n"]
 
 

@@ -20,19 +20,14 @@ from tests.support.builders.exchanges import PAGE_PEER, REVIEWS_CLUSTER, REVIEWS
 from tests.support.fakes.telemetry import samples
 
 
-@pytest.fixture
-def registry():
-    return Registry()
+def reader_of(registry: Registry, telemetry: Telemetry, clusters: list[Cluster]) -> Reader:
+    return Reader(RequestMetrics(registry, telemetry, clusters).read)
 
 
 def test_a_client_reports_the_source(registry) -> None:
-    metrics = RequestMetrics(registry, Telemetry(node=PAGE_PEER), [REVIEWS_CLUSTER])
+    reader = reader_of(registry, Telemetry(node=PAGE_PEER), [REVIEWS_CLUSTER])
     for _ in range(3):
-        tell(
-            Reader(metrics.read),
-            reviews_exchange(Direction.OUTBOUND, upstream_peer=REVIEWS_PEER, upstream_mtls=True),
-            0.012,
-        )
+        tell(reader, reviews_exchange(Direction.OUTBOUND, upstream_peer=REVIEWS_PEER, upstream_mtls=True), 0.012)
     [(labels, value)] = samples(registry, "istio_requests_total")
     assert value == 3
     assert tuple(labels) == REQUEST_LABELS
@@ -70,13 +65,13 @@ def test_a_client_reports_the_source(registry) -> None:
 
 
 def test_a_server_reports_the_destination(registry) -> None:
-    metrics = RequestMetrics(registry, Telemetry(node=REVIEWS_PEER), [REVIEWS_CLUSTER])
+    reader = reader_of(registry, Telemetry(node=REVIEWS_PEER), [REVIEWS_CLUSTER])
     address = Address("127.0.0.1", 1)
     secure = ConnectionInfo(
         Direction.INBOUND, address, address, 9080, principal=PAGE_PEER.principal, mtls=True, tls=True
     )
-    tell(Reader(metrics.read), reviews_exchange(Direction.INBOUND, connection=secure, downstream_peer=PAGE_PEER), 0.001)
-    tell(Reader(metrics.read), reviews_exchange(Direction.INBOUND, status=403), 0.001)
+    tell(reader, reviews_exchange(Direction.INBOUND, connection=secure, downstream_peer=PAGE_PEER), 0.001)
+    tell(reader, reviews_exchange(Direction.INBOUND, status=403), 0.001)
     rows = {labels["response_code"]: labels for labels, _ in samples(registry, "istio_requests_total")}
     assert rows["200"]["reporter"] == "destination"
     assert rows["200"]["source_principal"] == f"spiffe://{PAGE_PEER.principal}"
@@ -90,13 +85,9 @@ def test_a_server_says_by_which_service_it_was_called(registry) -> None:
     served = ServedPort(
         "inbound|9080||", REVIEWS_CLUSTER.service, REVIEWS_CLUSTER.service_name, REVIEWS_CLUSTER.service_namespace
     )
-    metrics = RequestMetrics(registry, Telemetry(node=REVIEWS_PEER, served=(served,)), [Cluster("inbound|9080||")])
-    tell(Reader(metrics.read), reviews_exchange(Direction.INBOUND, cluster="inbound|9080||"), 0.001)
-    tell(
-        Reader(metrics.read),
-        reviews_exchange(Direction.INBOUND, cluster="InboundPassthroughCluster", status=201),
-        0.001,
-    )
+    reader = reader_of(registry, Telemetry(node=REVIEWS_PEER, served=(served,)), [Cluster("inbound|9080||")])
+    tell(reader, reviews_exchange(Direction.INBOUND, cluster="inbound|9080||"), 0.001)
+    tell(reader, reviews_exchange(Direction.INBOUND, cluster="InboundPassthroughCluster", status=201), 0.001)
     names = {
         labels["response_code"]: (labels["destination_service"], labels["destination_service_name"])
         for labels, _ in samples(registry, "istio_requests_total")
@@ -117,22 +108,18 @@ def test_what_is_answered_on_its_way_counts_for_the_service_that_was_meant(regis
 
 def test_blocked_requests_have_the_service_name_that_istio_gives_them(registry) -> None:
     """Source: istio/proxy, ``istio_stats.cc``: the route ``block_all``."""
-    metrics = RequestMetrics(registry, Telemetry(node=PAGE_PEER), [REVIEWS_CLUSTER, Cluster("BlackHoleCluster")])
+    reader = reader_of(registry, Telemetry(node=PAGE_PEER), [REVIEWS_CLUSTER, Cluster("BlackHoleCluster")])
     for virtual_host in ("block_all", "reviews"):
         blocked = reviews_exchange(Direction.OUTBOUND, cluster="", status=502, virtual_host=virtual_host)
-        tell(Reader(metrics.read), blocked, 0.001)
+        tell(reader, blocked, 0.001)
     names = [labels["destination_service_name"] for labels, _ in samples(registry, "istio_requests_total")]
     assert names == ["BlackHoleCluster", "unknown"]
 
 
 def test_what_distinguishes_requests_makes_series(registry) -> None:
-    metrics = RequestMetrics(registry, Telemetry(node=PAGE_PEER), [REVIEWS_CLUSTER])
-    tell(
-        Reader(metrics.read),
-        reviews_exchange(Direction.OUTBOUND, flags=[ResponseFlag.UPSTREAM_TIMEOUT], status=504),
-        15,
-    )
-    tell(Reader(metrics.read), reviews_exchange(Direction.OUTBOUND, grpc=True, grpc_status=14), 1)
+    reader = reader_of(registry, Telemetry(node=PAGE_PEER), [REVIEWS_CLUSTER])
+    tell(reader, reviews_exchange(Direction.OUTBOUND, flags=[ResponseFlag.UPSTREAM_TIMEOUT], status=504), 15)
+    tell(reader, reviews_exchange(Direction.OUTBOUND, grpc=True, grpc_status=14), 1)
     rows = [labels for labels, _ in samples(registry, "istio_requests_total")]
     assert [(r["response_flags"], r["request_protocol"], r["grpc_response_status"]) for r in rows] == [
         ("UT", "http", ""),

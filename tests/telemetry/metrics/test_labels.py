@@ -9,7 +9,6 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Telemetry
 from meshd.telemetry.metrics.istio import TcpMetrics
 from meshd.telemetry.metrics.labels import Callers
-from meshd.telemetry.metrics.prometheus import Registry
 from tests.support.builders.exchanges import PAGE_PEER, REVIEWS_PEER, reviews_exchange
 from tests.support.fakes.telemetry import samples
 
@@ -39,8 +38,7 @@ def test_what_several_have_in_common_is_certain() -> None:
     assert (found.workload, found.app, found.version, found.namespace) == ("reviews", "reviews", "", "default")
 
 
-def test_a_server_tells_who_sent_it_bytes() -> None:
-    registry = Registry()
+def test_a_server_tells_who_sent_it_bytes(registry) -> None:
     metrics = TcpMetrics(registry, Telemetry(node=REVIEWS_PEER), [Cluster("inbound|1||")], GROUPS)
     plain = reviews_exchange(Direction.INBOUND)
     known = attrs.evolve(plain.connection, principal=PAGE_PEER.principal, mtls=True, tls=True)

@@ -9,14 +9,7 @@ from hypothesis import strategies as st
 from meshd.errors import ConfigError
 from meshd.telemetry.metrics.merge import SLICE_SERIES, Totals, WorkerMetrics
 from meshd.telemetry.metrics.prometheus import Registry
-from tests.support.fakes.telemetry import page
-
-
-def tell(tally: WorkerMetrics, totals: Totals, process: int) -> None:
-    for report in tally.reports():
-        if report:
-            totals.add(process, report)
-
+from tests.support.fakes.telemetry import page, send_reports
 
 EVENTS = st.lists(
     st.tuples(st.integers(0, 2), st.sampled_from("abc"), st.integers(0, 2000), st.booleans()), max_size=40
@@ -37,9 +30,9 @@ def test_a_page_is_as_if_one_process_had_counted(events: list[tuple[int, str, in
         count(alone, label, value)
         count(workers[worker], label, value)
         if report:
-            tell(tallies[worker], totals, worker)
+            send_reports(tallies[worker], totals, worker)
     for worker, tally in enumerate(tallies):
-        tell(tally, totals, worker)
+        send_reports(tally, totals, worker)
     assert sorted(page(shown).splitlines()) == sorted(page(alone).splitlines())
 
 
@@ -51,7 +44,7 @@ def test_counts_of_a_process_that_ended_stay_and_its_gauges_go() -> None:
         registry.counter("c_total", "C.").labels().inc(process)
         registry.gauge("open", "Open.").labels().inc(10 * process)
         registry.gauge("meshd_overload_active", "Whether.").labels().set(1)
-        tell(WorkerMetrics(registry), totals, process)
+        send_reports(WorkerMetrics(registry), totals, process)
     assert {"c_total 3", "open 30", "meshd_overload_active 1"} <= set(page(shown).splitlines())
     totals.forget(1)
     assert {"c_total 3", "open 20", "meshd_overload_active 1"} <= set(page(shown).splitlines())
@@ -59,7 +52,7 @@ def test_counts_of_a_process_that_ended_stay_and_its_gauges_go() -> None:
     assert {"c_total 3", "open 0", "meshd_overload_active 0"} <= set(page(shown).splitlines())
     successor = Registry()
     successor.counter("c_total", "C.").labels().inc()
-    tell(WorkerMetrics(successor), totals, 1)
+    send_reports(WorkerMetrics(successor), totals, 1)
     assert "c_total 4" in page(shown).splitlines()
 
 
@@ -71,15 +64,14 @@ def test_what_was_told_is_not_told_again() -> None:
     registry.gauge("g", "G.").labels().set(2)
     tally, shown = WorkerMetrics(registry), Registry()
     totals = Totals(shown)
-    tell(tally, totals, 1)
+    send_reports(tally, totals, 1)
     assert list(tally.reports()) == [b""]
     followed[0] = 7.0
-    tell(tally, totals, 1)
+    send_reports(tally, totals, 1)
     assert {"c_total 1", "f_total 7", "g 2"} <= set(page(shown).splitlines())
 
 
-def test_many_series_come_in_slices() -> None:
-    registry = Registry()
+def test_many_series_come_in_slices(registry) -> None:
     family = registry.counter("c_total", "C.", ("l",))
     for number in range(2 * SLICE_SERIES):
         family.labels(str(number)).inc()

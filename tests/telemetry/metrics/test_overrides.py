@@ -14,6 +14,7 @@ from meshd.telemetry.metrics.overrides import MAX_LABEL_LENGTH, label_name
 from meshd.telemetry.metrics.prometheus import Registry
 from meshd.telemetry.observers import ObserverContext
 from tests.support.builders.exchanges import finished, opaque, received, tell
+from tests.support.fakes.telemetry import send_reports
 
 TOTAL, OPENED = "istio_requests_total", "istio_tcp_connections_opened_total"
 CHANGED = Measures(
@@ -52,8 +53,7 @@ def samples(registry: Registry) -> dict[str, list[dict[str, str]]]:
     return {name: labels for name, labels in found.items() if name.startswith("istio_")}
 
 
-def test_one_side_changes() -> None:
-    registry = Registry()
+def test_one_side_changes(registry) -> None:
     count(BothMeasures(client=CHANGED), registry)
     found = samples(registry)
     out, back = found[TOTAL]
@@ -64,15 +64,13 @@ def test_one_side_changes() -> None:
     assert [each["reporter"] for each in found["istio_response_bytes_count"]] == ["source", "destination"]
 
 
-def test_what_is_disabled_has_no_series() -> None:
-    registry = Registry()
+def test_what_is_disabled_has_no_series(registry) -> None:
     nothing = Measures(disabled=True)
     count(BothMeasures(nothing, nothing), registry)
     assert samples(registry) == {}
 
 
-def test_connections_have_labels_of_their_own_too() -> None:
-    registry = Registry()
+def test_connections_have_labels_of_their_own_too(registry) -> None:
     tags = (Tag("port", "destination.port"), Tag("path", "request.path"))
     count(BothMeasures(Measures(changes=(MetricChange(OPENED, tags=tags),))), registry)
     (labels,) = samples(registry)[OPENED]
@@ -87,8 +85,7 @@ def test_connections_have_labels_of_their_own_too() -> None:
         ("request.path", "/" + "a" * (MAX_LABEL_LENGTH - 1)),
     ],
 )
-def test_values_are_texts_of_some_length(value: str, expected: str) -> None:
-    registry = Registry()
+def test_values_are_texts_of_some_length(registry, value, expected) -> None:
     telemetry = Telemetry(measures=BothMeasures(Measures(changes=(MetricChange(TOTAL, tags=(Tag("a", value),)),))))
     observe = count_requests(ObserverContext(telemetry, (), registry, None, lambda: 0.0))
     exchange = finished()
@@ -124,8 +121,6 @@ def test_other_processes_count_with_the_same_labels() -> None:
     bare = Measures(changes=(MetricChange(TOTAL, tags=tuple(Tag(name) for name in REQUEST_LABELS)),))
     for _ in range(2):
         count(BothMeasures(client=CHANGED, server=bare), mine)
-        for report in tally.reports():
-            if report:
-                totals.add(1, report)
+        send_reports(tally, totals)
     assert samples(page) == samples(mine)
     assert f"{TOTAL} 2\n" in b"".join(page.render()).decode()

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from meshd.telemetry.metrics.process import ProcessMetrics
-from meshd.telemetry.metrics.prometheus import Registry
 from tests.support.fakes.telemetry import samples
 
 
-def test_the_process_tells_its_configuration() -> None:
-    registry = Registry()
+def test_the_process_tells_its_configuration(registry) -> None:
     process = ProcessMetrics(registry, version="1.2.3")
     process.config("aa")
     process.config("bb")

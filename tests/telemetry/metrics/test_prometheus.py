@@ -10,17 +10,12 @@ from prometheus_client.parser import text_string_to_metric_families
 from meshd.errors import ConfigError
 from meshd.telemetry.metrics.merge import Totals, WorkerMetrics
 from meshd.telemetry.metrics.prometheus import MILLISECOND_BUCKETS, SLICE_LINES, Registry, bound_text, number
-from tests.support.fakes.telemetry import page
+from tests.support.fakes.telemetry import page, send_reports
 
 
 def samples(registry: Registry) -> dict[tuple[str, tuple[tuple[str, str], ...]], float]:
     families = text_string_to_metric_families(page(registry))
     return {(s.name, tuple(sorted(s.labels.items()))): s.value for family in families for s in family.samples}
-
-
-@pytest.fixture
-def registry():
-    return Registry()
 
 
 def test_a_counter_is_read_back(registry) -> None:
@@ -208,7 +203,5 @@ def test_workers_tell_of_another_shape() -> None:
     tally, totals = WorkerMetrics(worker), Totals(shown)
     for labels in (("a",), ("b", "c")):
         worker.define("counter", "istio_x", "X.", labels).labels(*labels).inc(2)  # type: ignore[union-attr]
-        for report in tally.reports():
-            if report:
-                totals.add(1, report)
+        send_reports(tally, totals)
     assert istio_samples(shown) == ['istio_x{b="b",c="c"} 2']

@@ -24,8 +24,8 @@ WAIT = 0.002
 class Server:
     """Answers when it is told to, and notes who has gone before."""
 
-    def __init__(self) -> None:
-        self.begin = False
+    def __init__(self, begin: bool) -> None:
+        self.begin = begin
         self.answer = trio.Event()
         self.gone: list[Exception] = []
 
@@ -51,10 +51,10 @@ class Server:
 
 
 @pytest.fixture(params=["plain", "tls"])
-async def served(request, network, nursery, timers, monkeypatch) -> tuple[Server, Connection]:
+async def served(request, network, nursery, timers, monkeypatch, begun) -> tuple[Server, Connection]:
     """A server, and its client, who has asked."""
     monkeypatch.setattr(half_close, "FIRST_PROBE_DELAY", WAIT)
-    server, listener = Server(), network.listen(Address("127.0.0.1", 0))
+    server, listener = Server(begun), network.listen(Address("127.0.0.1", 0))
 
     async def serve() -> None:
         connection: Connection = await listener.accept()
@@ -67,16 +67,15 @@ async def served(request, network, nursery, timers, monkeypatch) -> tuple[Server
     client: Connection = await network.connect(listener.address)
     if request.param == "tls":
         client = await wrap_client(client, tls_contexts(MESH)[0])
+    await client.send(GET)
+    if begun:
+        await client.receive()
     return server, client
 
 
 @pytest.mark.parametrize("begun", [False, True], ids=["waiting", "reading"])
 async def test_who_still_listens_gets_a_whole_answer(served: tuple[Server, Connection], begun: bool) -> None:
     server, client = served
-    server.begin = begun
-    await client.send(GET)
-    if begun:
-        await client.receive()
     await client.send_eof()
     await trio.sleep(10 * WAIT)
     server.answer.set()
@@ -93,10 +92,6 @@ async def test_who_still_listens_gets_a_whole_answer(served: tuple[Server, Conne
 @pytest.mark.parametrize("begun", [False, True], ids=["waiting", "reading"])
 async def test_who_has_gone_is_noticed(served: tuple[Server, Connection], begun: bool, first: str) -> None:
     server, client = served
-    server.begin = begun
-    await client.send(GET)
-    if begun:
-        await client.receive()
     if first == "said all":
         await client.send_eof()
         await trio.sleep(2 * WAIT)

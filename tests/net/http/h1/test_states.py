@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 import h11
 import pytest
@@ -214,10 +215,7 @@ async def play_server(request: h11.Request, acts: list[str], *, read: bool) -> N
     read=st.booleans(),
 )
 def test_the_server_codec_lives_by_it(request: h11.Request, acts: list[str], *, read: bool) -> None:
-    async def play() -> None:
-        await play_server(request, acts, read=read)
-
-    trio.run(play, clock=MockClock(autojump_threshold=0))
+    trio.run(partial(play_server, request, acts, read=read), clock=MockClock(autojump_threshold=0))
 
 
 END = h11.EndOfMessage()
@@ -281,7 +279,4 @@ async def play_client(answer: list[h11.Event], acts: list[str], *, upgrade: bool
     upgrade=st.booleans(),
 )
 def test_the_client_codec_lives_by_it(answer: list[h11.Event], acts: list[str], *, upgrade: bool) -> None:
-    async def play() -> None:
-        await play_client(answer, acts, upgrade=upgrade)
-
-    trio.run(play, clock=MockClock(autojump_threshold=0))
+    trio.run(partial(play_client, answer, acts, upgrade=upgrade), clock=MockClock(autojump_threshold=0))

@@ -103,7 +103,6 @@ async def test_a_parked_task_goes_on_once(nursery: trio.Nursery) -> None:
     waiter.wake()
     await trio.testing.wait_all_tasks_blocked()
     assert turns == [1]
-    nursery.cancel_scope.cancel()
 
 
 async def test_a_cancelled_wait_leaves_nothing_behind() -> None:

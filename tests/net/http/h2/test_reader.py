@@ -120,14 +120,18 @@ def feed(codec: H2Codec, wire: bytes, step: int) -> None:
         codec.receive(wire[at : at + step])
 
 
+def error_code(codec: H2Codec, wire: bytes, step: int = 10**6) -> int:
+    with pytest.raises(H2Error) as refused:
+        feed(codec, wire, step)
+    return refused.value.code
+
+
 @pytest.mark.parametrize("case", REFUSED)
 @pytest.mark.parametrize("step", [1, 10**6])
 def test_refused(case: str, step: int) -> None:
     wire, code = REFUSED[case]
     codec = begun(client=False, limits=HttpLimits(h2_stream_window=20_000))
-    with pytest.raises(H2Error) as refused:
-        feed(codec, wire, step)
-    assert refused.value.code == code
+    assert error_code(codec, wire, step) == code
     goodbye = codec.take_output()[-17:]
     assert goodbye[3] == GOAWAY
     assert goodbye[-1] == code
@@ -250,9 +254,7 @@ def test_refused_from_a_server(case: str) -> None:
     wire, code = FROM_SERVER[case]
     codec = begun(client=True)
     codec.send_head(codec.next_stream_id(), listed(REQUEST_LINES), end=False)
-    with pytest.raises(H2Error) as refused:
-        codec.receive(wire)
-    assert refused.value.code == code
+    assert error_code(codec, wire) == code
 
 
 # The beginning.
@@ -269,9 +271,7 @@ def test_the_first_frame_must_be_settings(first: bytes) -> None:
 
 
 def test_a_frame_beyond_the_limit_is_refused_before_it_has_come() -> None:
-    with pytest.raises(H2Error) as refused:
-        read(b"\0\x40\1\0\0\0\0\0\1")
-    assert refused.value.code == FRAME_SIZE_ERROR
+    assert error_code(begun(client=False), b"\0\x40\1\0\0\0\0\0\1") == FRAME_SIZE_ERROR
 
 
 def test_a_preface_in_pieces() -> None:
@@ -301,9 +301,7 @@ def test_idle_frames_are_counted(idle: bytes) -> None:
     codec = begun(client=False, limits=HttpLimits(h2_idle_frames=10))
     codec.receive(OPEN)
     codec.receive(idle * 10)
-    with pytest.raises(H2Error) as refused:
-        codec.receive(idle)
-    assert refused.value.code == ENHANCE_YOUR_CALM
+    assert error_code(codec, idle) == ENHANCE_YOUR_CALM
 
 
 def test_what_the_peer_has_reason_for_is_credited() -> None:

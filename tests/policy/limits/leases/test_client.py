@@ -135,6 +135,11 @@ def waits(proxy: Proxy) -> float:
     return family.labels("default/reviews").value
 
 
+@pytest.fixture
+def pool():
+    return RemoteStore()
+
+
 @pytest.mark.parametrize(
     ("limit", "loads"),
     [
@@ -144,10 +149,7 @@ def waits(proxy: Proxy) -> float:
         (attrs.evolve(LIMIT, amount=10, per_second=10.0), (14, 4, 1, 1)),
     ],
 )
-async def test_four_proxies_with_uneven_load_keep_the_common_limit(
-    autojump_clock: MockClock, nursery: trio.Nursery, limit: Allowance, loads: Sequence[float]
-) -> None:
-    pool = RemoteStore()
+async def test_four_proxies_with_uneven_load_keep_the_common_limit(pool, autojump_clock, nursery, limit, loads) -> None:
     proxies = [Proxy(str(number), pool, nursery, limit) for number in range(4)]
     began = trio.current_time()
     await run_load(proxies, loads, 12)
@@ -158,10 +160,7 @@ async def test_four_proxies_with_uneven_load_keep_the_common_limit(
     assert max(proxy.slowest for proxy in proxies) <= 0.05
 
 
-async def test_below_the_limit_nobody_is_refused_and_hardly_anybody_waits(
-    autojump_clock: MockClock, nursery: trio.Nursery
-) -> None:
-    pool = RemoteStore()
+async def test_below_the_limit_nobody_is_refused_and_hardly_anybody_waits(pool, autojump_clock, nursery) -> None:
     proxies = [Proxy(str(number), pool, nursery) for number in range(4)]
     began = trio.current_time()
     await run_load(proxies, (25, 10, 3, 2), 20)
@@ -172,17 +171,13 @@ async def test_below_the_limit_nobody_is_refused_and_hardly_anybody_waits(
     assert pool.asked / 20 < 40
 
 
-async def test_one_after_the_other_exactly_as_many_pass_as_may(
-    autojump_clock: MockClock, nursery: trio.Nursery
-) -> None:
-    pool = RemoteStore()
+async def test_one_after_the_other_exactly_as_many_pass_as_may(pool, autojump_clock, nursery) -> None:
     slow = attrs.evolve(LIMIT, amount=10, per_second=10 / 3600)
     proxies = [Proxy(str(number), pool, nursery, slow) for number in range(4)]
     assert [await proxies[number % 4].request() for number in range(14)] == [True] * 10 + [False] * 4
 
 
-async def test_what_one_proxy_does_not_use_the_others_get(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
-    pool = RemoteStore()
+async def test_what_one_proxy_does_not_use_the_others_get(pool, autojump_clock, nursery) -> None:
     slow = attrs.evolve(LIMIT, amount=1000, per_second=0.01)
     one, other = Proxy("one", pool, nursery, slow), Proxy("other", pool, nursery, slow)
     assert await one.request()
@@ -202,9 +197,8 @@ async def test_a_proxy_that_ends_gives_back_what_it_has(autojump_clock: MockCloc
 
 @pytest.mark.parametrize("how", ["broken", "silent"])
 async def test_without_the_pool_each_goes_on_with_its_share_and_comes_back(
-    autojump_clock: MockClock, nursery: trio.Nursery, how: str, caplog: pytest.LogCaptureFixture
+    pool, autojump_clock, nursery, how, caplog
 ) -> None:
-    pool = RemoteStore()
     proxies = [Proxy(str(number), pool, nursery) for number in range(4)]
     loads = (70, 20, 5, 5)
     await run_load(proxies, loads, 5)
@@ -223,11 +217,8 @@ async def test_without_the_pool_each_goes_on_with_its_share_and_comes_back(
     assert passed_since(proxies, began) / 5 == pytest.approx(50, rel=0.1)
 
 
-async def test_strangers_make_neither_memory_nor_questions_grow(
-    autojump_clock: MockClock, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_strangers_make_neither_memory_nor_questions_grow(pool, autojump_clock, nursery, monkeypatch) -> None:
     monkeypatch.setattr(ledger, "MAX_SHARES", 1000)
-    pool = RemoteStore()
     proxy = Proxy("one", pool, nursery)
     for number in range(0, 1500, 100):
         async with trio.open_nursery() as clients:

@@ -11,17 +11,12 @@ import attrs
 import pytest
 import trio
 
-from meshd.certs.tls.clients import client_tls
-from meshd.net.clients.http import ClientContext
 from meshd.net.clients.redis import RedisClient
-from meshd.net.clients.resp import RedisReply, read_server
-from meshd.net.memory import StaticResolver
-from meshd.net.network import open_socket_network
-from meshd.net.timers import Timers
+from meshd.net.clients.resp import RedisReply
 from meshd.policy.limits.leases.ledger import LeaseStoreError
 from meshd.policy.limits.leases.redis import RedisLeaseStore
 from meshd.protocol.snapshot.limits import Allowance, Lease, LeaseReport
-from tests.support.servers.redis import RealRedis, needs_redis
+from tests.support.servers.redis import RealRedis, needs_redis, redis_client
 
 pytestmark = [needs_redis, pytest.mark.slow]
 
@@ -60,11 +55,8 @@ class RedisLeases:
 @pytest.fixture
 async def store(tmp_path: Path, nursery: trio.Nursery) -> AsyncIterator[RedisLeases]:
     with RealRedis(tmp_path) as redis:
-        async with open_socket_network() as network:
-            deps = ClientContext(network, StaticResolver(), Timers(), random.Random(), time.time, client_tls)
-            client = RedisClient(read_server(f"127.0.0.1:{redis.port}"), deps)
+        async with redis_client(f"127.0.0.1:{redis.port}") as client:
             yield RedisLeases(redis, client, RedisLeaseStore(client, nursery.start_soon, time.time))
-            client.close()
 
 
 @pytest.mark.parametrize("allowance", [BUCKET, BUDGET])
