@@ -150,4 +150,4 @@ def assert_needs_all(kind: str, run: AnalyzerFunction, *sources: str) -> None:
     """The one finding disappears if a document of this kind is unreadable, because that document may say anything."""
     known = context_of(*sources)
     assert len(list(run(known))) == 1
-    assert list(run(AnalyzerContext.of(known.documents, unusable=[Key("", kind, "default", "unread")]))) == []
+    assert list(run(AnalyzerContext.of(known.documents, unreadable_keys=[Key("", kind, "default", "unread")]))) == []
