@@ -241,6 +241,8 @@ class UnknownIssuer(IdentityError):
     tls_fault = TlsFault.UNKNOWN_ISSUER
 
 
+WRONG_USAGE: Final = 2
+"""The exit code for invalid flags and arguments."""
 UNUSABLE: Final = 65
 """The exit code for configuration and other input that cannot be used (``EX_DATAERR`` of sysexits.h)."""
 UNREACHABLE: Final = 69

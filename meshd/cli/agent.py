@@ -59,7 +59,7 @@ class JoinFlags(NamedTuple):
     ] = None
 
     def proof(self) -> MachineCertificate | None:
-        """The proof that the flags select. At most one is allowed."""
+        """The certificate of the machine, if the flags give one. At most one proof of identity is allowed."""
         ways = {
             "--token": self.token or self.token_file,
             "--certificate": self.certificate,

@@ -17,15 +17,14 @@ from meshd import __version__
 from meshd.app.process import journal
 from meshd.cli.classes import Command, Group, variable_name, variables_of
 from meshd.cli.variables import warnings_for
+from meshd.errors import WRONG_USAGE
 from meshd.text import similar_names
-
-WRONG_USAGE = 2
 
 
 class Entry(NamedTuple):
     """A command in the table."""
 
-    place: str
+    target: str
     """The module and the function that implement it (``app``: a group of commands)."""
     about: str
     """What it does. It fits into one line of ``meshd --help`` on a terminal with 80 columns."""
@@ -214,7 +213,7 @@ def build_application(names: Collection[str] = COMMANDS) -> typer.Typer:
     app.callback()(meshd)
     for name, entry in COMMANDS.items():
         if name in names:
-            module, _, attribute = entry.place.partition(":")
+            module, _, attribute = entry.target.partition(":")
             found = getattr(import_module(f"meshd.cli.{module}"), attribute)
             if isinstance(found, typer.Typer):
                 for each in found.registered_commands:

@@ -14,6 +14,7 @@ from typing import Annotated, Any, TextIO
 import typer
 
 from meshd.cli.options.parsers import choice
+from meshd.text import mask_unprintable
 
 FORMATS = ("table", "json", "yaml")
 GAP = "   "
@@ -148,7 +149,7 @@ def cell(value: object) -> str:
         return "-"
     if isinstance(value, bool):
         return "yes" if value else "no"
-    return "".join(character if character.isprintable() else "?" for character in str(value))
+    return mask_unprintable(str(value))
 
 
 def print_message(what: str) -> None:

@@ -118,8 +118,8 @@ def endpoint_lines(config: MeshConfiguration, service: Service) -> Iterator[Endp
         )
         version = backend.labels.get("version", "")
         address = f"{backend.host}:{backend.port}"
-        place, account, cluster = backend.locality, backend.service_account, _cluster_label(config, backend.cluster)
-        yield EndpointLine(backend.name, address, version, place, account, ejected, cluster)
+        cluster = _cluster_label(config, backend.cluster)
+        yield EndpointLine(backend.name, address, version, backend.locality, backend.service_account, ejected, cluster)
 
 
 def _bare_endpoint(config: MeshConfiguration, service: Service, backend: Backend) -> ServiceWorkload:

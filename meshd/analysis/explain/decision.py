@@ -208,12 +208,10 @@ class Decision:
                 "status_codes": list(retry.status_codes) if retry else [],
                 "per_try_timeout": retry.per_try_timeout if retry else 0.0,
             },
-            "rewritten": {"path": self.rewritten.path, "host": self.rewritten.host},
+            "rewritten": attrs.asdict(self.rewritten),
             "location": self.location,
             "fault": _fault_json(self.fault),
-            "mirrors": [
-                {"cluster": each.cluster, "percent": each.percent, "missing": each.missing} for each in self.mirrors
-            ],
+            "mirrors": [attrs.asdict(each) for each in self.mirrors],
             "session": None if self.session is None else _session_json(self.session),
             "headers": _join_headers(self.headers),
             "response_headers": _operations_json(self.response_headers),

@@ -30,14 +30,14 @@ def printed_name(name: str, namespace: str, account: str) -> str:
 
 def running_proxy(proxies: Iterable[ProxyAttributes], name: str, namespace: str) -> ProxyAttributes | None:
     """The running proxy with a name of ``proxy-status``; ``namespace`` applies to names without one."""
-    found: tuple[int, ProxyAttributes | None] = (0, None)
+    longest, found = 0, None
     for each in proxies:
         bare_name = _without_namespace(name, each.namespace, namespace)
         for alias in _proxy_names(each):
             # The longest name is the most specific one: ``shop-v2`` also begins like the proxy ``shop``.
-            if bare_name and len(alias) > found[0] and _is_node(bare_name, alias):
-                found = len(alias), each
-    return found[1]
+            if bare_name and len(alias) > longest and _is_node(bare_name, alias):
+                longest, found = len(alias), each
+    return found
 
 
 def described_workload(workloads: Iterable[KnownWorkload], name: str, namespace: str) -> KnownWorkload | None:
@@ -49,14 +49,14 @@ def described_workload(workloads: Iterable[KnownWorkload], name: str, namespace:
     return None
 
 
-def _without_namespace(name: str, alias: str, default: str) -> str:
-    """A name without its namespace, which is before or after it; "" if it has another namespace than ``alias``."""
-    space, slash, bare = name.rpartition("/")
-    if slash and space != alias:
+def _without_namespace(name: str, expected: str, default: str) -> str:
+    """A name without its namespace, which is before or after it; "" if it has another namespace than ``expected``."""
+    prefix, slash, bare = name.rpartition("/")
+    if slash and prefix != expected:
         return ""
-    if bare.endswith(f".{alias}"):
-        return bare.removesuffix(f".{alias}")
-    return bare if slash or alias == default else ""
+    if bare.endswith(f".{expected}"):
+        return bare.removesuffix(f".{expected}")
+    return bare if slash or expected == default else ""
 
 
 def _is_node(bare_name: str, alias: str) -> bool:

@@ -16,10 +16,7 @@ from meshd.cli.clients.control import CONTROL_LIMITS, api_service, find_local_co
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document, Origin
-from meshd.control.sources.sidecars.workloads import (
-    Workload,
-    documents,
-)
+from meshd.control.sources.sidecars.workloads import Workload, documents
 from meshd.errors import UNREACHABLE, MeshdError, StartError
 from meshd.net.clients.service import Service
 from meshd.protocol.messages.operator import FindingRow
@@ -33,7 +30,7 @@ FALLBACK_HINT = "analyze its files with `meshd analyze PATH`"
 SHORT_LIMITS = attrs.evolve(CONTROL_LIMITS, answer=5.0, total=5.0)
 """Seconds to wait. Files can be analyzed without this response."""
 
-_PLACE = re.compile(r"(.*?)(?::([1-9]\d{0,8}))?(?::([1-9]\d{0,8}))?", re.DOTALL)
+_ORIGIN = re.compile(r"(.*?)(?::([1-9]\d{0,8}))?(?::([1-9]\d{0,8}))?", re.DOTALL)
 
 
 @attrs.frozen
@@ -98,7 +95,7 @@ def finding_of(row: FindingRow) -> RemoteFinding:
 
 def _parse_origin(reference: str) -> Origin:
     """Parse ``file.yaml:9:7``, as ``Origin`` writes it."""
-    match = _PLACE.fullmatch(reference)
+    match = _ORIGIN.fullmatch(reference)
     assert match is not None
     file, line, column = match.groups()
     return Origin(file, int(line or 0), int(column or 0))

@@ -32,7 +32,7 @@ class ChildResult:
     failed: bool = False
 
 
-def printable(text: str) -> str:
+def ascii_excerpt(text: str) -> str:
     """Return the beginning of a text, with ``?`` for each character that is not printable ASCII."""
     return "".join(each if " " <= each <= "~" else "?" for each in text[:MAX_RESULT_SIZE])
 
@@ -82,7 +82,7 @@ class Child:
         os.waitpid(self.pid, 0)
         self.has_ended = True
         with os.fdopen(self.pipe, "rb", buffering=0) as pipe:
-            text = printable((pipe.read(MAX_RESULT_SIZE) or b"").decode("ascii", "replace"))
+            text = ascii_excerpt((pipe.read(MAX_RESULT_SIZE) or b"").decode("ascii", "replace"))
         if self._is_killed:
             return None
         if status.si_code != os.CLD_EXITED:
@@ -100,7 +100,7 @@ def _run_child(function: Callable[[], str], pipe: int) -> NoReturn:
             text = str(error)
         except Exception as error:  # noqa: BLE001 - the parent reports it
             text = f"{type(error).__name__}: {error}"
-        os.write(pipe, printable(text).encode())
+        os.write(pipe, ascii_excerpt(text).encode())
     finally:
         os._exit(code)
 

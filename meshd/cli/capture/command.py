@@ -56,7 +56,7 @@ def names_or_all(text: str) -> tuple[str, ...] | None:
     return None if text.strip() == WILDCARD else names(text)
 
 
-OWN_PORTS = "15020,15021,15090"
+SIDECAR_PORTS = "15020,15021,15090"
 PORT_OPTION = {"min": 1, "max": 65535, "metavar": "PORT"}
 
 
@@ -80,7 +80,7 @@ class PortFlags(NamedTuple):
             metavar="PORTS",
             help="Do not capture incoming connections to these ports. Only with --inbound-ports '*'.",
         ),
-    ] = OWN_PORTS
+    ] = SIDECAR_PORTS
     outbound_ranges: Annotated[
         str,
         typer.Option(
@@ -300,7 +300,7 @@ def config_of(
     from meshd.proxy.capture.iptables import CaptureConfig, Mode
 
     inbound, outbound = ports_or_all(ports.inbound_ports), names_or_all(ports.outbound_ranges)
-    if inbound is not None and ports.exclude_inbound_ports not in {"", OWN_PORTS}:
+    if inbound is not None and ports.exclude_inbound_ports not in {"", SIDECAR_PORTS}:
         raise typer.BadParameter("needs --inbound-ports '*'", param_hint="--exclude-inbound-ports")
     servers = servers_of(dns_flags)
     mode = Mode(kernel.inbound_mode) if kernel.tproxy_mark or kernel.tproxy_route_table else Mode.REDIRECT

@@ -30,7 +30,7 @@ import attrs
 
 from meshd.app.capture.kernel import Machine, install_in_pod
 from meshd.app.capture.namespaces import enter_network, enter_pod
-from meshd.cli.capture.child import Child, ChildResult, printable
+from meshd.cli.capture.child import Child, ChildResult, ascii_excerpt
 from meshd.cli.capture.schedule import Outcome, PodSchedule, ProcessSchedule
 from meshd.cli.capture.status import CAPTURED, FAILED, FLAG
 from meshd.errors import ConfigError, MeshdError, StartError
@@ -138,7 +138,7 @@ def install_once(config: Callable[[], CaptureConfig], machine: Machine) -> bool:
     try:
         install_in_pod(config(), machine)
     except MeshdError as error:
-        machine.run(("ip", "link", "set", "dev", "lo", "alias", printable(f"{FAILED}{error}")[:MAX_ALIAS_SIZE]))
+        machine.run(("ip", "link", "set", "dev", "lo", "alias", ascii_excerpt(f"{FAILED}{error}")[:MAX_ALIAS_SIZE]))
         raise
     machine.run(("ip", "link", "set", "dev", "lo", "alias", CAPTURED))
     return True

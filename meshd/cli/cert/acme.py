@@ -40,11 +40,13 @@ def statuses_of_page(page: bytes, proxy: str) -> Iterator[CertificateStatus]:
     for row in rows_of_page(page, proxy):
         name, hosts = f"the automatic certificate of {row['host']}", (row["host"],)
         expiry = datetime.fromisoformat(row["expires"]).timestamp() if row["expires"] else 0.0
-        state = "error" if row["error"] and not row["expires"] else "ok"
-        problem = f"there is none: {row['error']}" if row["error"] else ""
         if row["error"] and row["expires"]:
             state, problem = "warning", f"the renewal failed: {row['error']}"
-        elif not row["expires"] and not row["error"]:
+        elif row["error"]:
+            state, problem = "error", f"there is none: {row['error']}"
+        elif row["expires"]:
+            state, problem = "ok", ""
+        else:
             state, problem = "warning", "there is none yet, because the order is in progress"
         yield CertificateStatus(name, state, (proxy,), hosts, expiry, problem, row["cause"])
 

@@ -17,10 +17,9 @@ from meshd.control import discovery
 from meshd.control.api.operator.bans import BanEditor, NotBanned
 from meshd.control.audit import unexpired_certificates
 from meshd.control.ca.authority import AUDIT_LOG
-from meshd.errors import ConfigError, StartError
+from meshd.errors import WRONG_USAGE, ConfigError, StartError
 from meshd.protocol.messages.operator import BanRequest, BanRow, BansResponse
 
-WRONG_USAGE = 2
 DEFAULT_DOMAIN = "cluster.local"
 
 
@@ -35,19 +34,19 @@ def ban(state: Path | None, request: BanRequest, control: str = "") -> BanRow:
         return send_operator_request(control, BansResponse, "bans", request).bans[0]
     directory = control_state(state)
     try:
-        banning = _ban_editor(directory)
-        request = banning.resolve(request)
+        editor = _ban_editor(directory)
+        request = editor.resolve(request)
         with state_directory_change(directory) as replicate:
-            pending = banning.begin(request.what, request.node, request.reason)
+            pending = editor.begin(request.what, request.node, request.reason)
             # Until they get the ban, other control planes may have signed certificates.
             replicate()
-            row = banning.finish(pending, banning.certificates(pending))
+            row = editor.finish(pending, editor.certificates(pending))
     except ConfigError as error:
         raise StartError(str(error), exit_code=WRONG_USAGE) from error
     except OSError as error:
         raise StartError(f"the audit log cannot be read: {error.strerror}") from error
     write_audit_entry(directory, "banned", kind=row.kind, name=row.name, reason=row.reason)
-    return banning.with_similar_names(row)
+    return editor.with_similar_names(row)
 
 
 def unban(state: Path | None, request: BanRequest, control: str = "") -> BanRow:
@@ -61,10 +60,10 @@ def unban(state: Path | None, request: BanRequest, control: str = "") -> BanRow:
         return send_operator_request(control, BansResponse, "bans/lift", request).bans[0]
     directory = control_state(state)
     try:
-        banning = _ban_editor(directory)
-        request = banning.resolve(request)
+        editor = _ban_editor(directory)
+        request = editor.resolve(request)
         with state_directory_change(directory):
-            row = banning.unban(request.what, request.node)
+            row = editor.unban(request.what, request.node)
     except ConfigError as error:
         raise StartError(str(error), exit_code=WRONG_USAGE) from error
     except NotBanned as error:

@@ -22,10 +22,9 @@ from meshd.certs.x509.roots import check_pin_format
 from meshd.cli.clients.logins import modification_time
 from meshd.control import discovery
 from meshd.control.ca.authority import SIGNING_ROOT
-from meshd.errors import IdentityError, MeshdError, StartError
+from meshd.errors import WRONG_USAGE, IdentityError, MeshdError, StartError
 from meshd.protocol.messages.proxy import BundleResponse
 
-WRONG_USAGE = 2
 MAX_STATE_DIRECTORIES = 64
 """State directories to search for CAs that explain an unknown certificate."""
 
@@ -60,14 +59,14 @@ def read_certificates(path: Path | str) -> CertificateFileContents:
 
 
 def load_trusted_roots(
-    bundle: Path | None, ca_hash: str, shown: tuple[x509.Certificate, ...], *, web: bool = False
+    bundle: Path | None, ca_hash: str, chain: tuple[x509.Certificate, ...], *, web: bool = False
 ) -> TrustedRoots:
     """The roots of a file, or else those of this machine's mesh. With a hash, only the root with this hash.
 
     Args:
         bundle: ``--trust-bundle``.
         ca_hash: ``--ca-hash``.
-        shown: The certificate chain to verify. Its root may be the one with the hash.
+        chain: The certificate chain to verify. Its root may be the one with the hash.
         web: Without a file or hash, also trust the operating system's CAs for web servers.
 
     Raises:
@@ -85,7 +84,7 @@ def load_trusted_roots(
                 exit_code=WRONG_USAGE,
             )
         found = local_roots or TrustedRoots((), "")
-    return _pinned_roots(found, ca_hash, shown) if ca_hash else found
+    return _pinned_roots(found, ca_hash, chain) if ca_hash else found
 
 
 def _system_roots() -> tuple[x509.Certificate, ...]:
@@ -104,12 +103,12 @@ def _readable_certificates(path: Path | str) -> tuple[x509.Certificate, ...]:
         return ()
 
 
-def _pinned_roots(found: TrustedRoots, ca_hash: str, shown: tuple[x509.Certificate, ...]) -> TrustedRoots:
+def _pinned_roots(found: TrustedRoots, ca_hash: str, chain: tuple[x509.Certificate, ...]) -> TrustedRoots:
     try:
         pin = check_pin_format(ca_hash)
     except IdentityError as error:
         raise StartError(f"--ca-hash: {error}", exit_code=WRONG_USAGE) from error
-    named = tuple(each for each in (*found.roots, *shown) if summarize(each).pin == pin)
+    named = tuple(each for each in (*found.roots, *chain) if summarize(each).pin == pin)
     if not named:
         raise StartError(
             "no certificate here has the hash of --ca-hash: give the root certificate itself with --trust-bundle FILE",
@@ -179,13 +178,13 @@ def known_authorities(environ: Mapping[str, str]) -> tuple[KnownAuthority, ...]:
     """Roots that this user's programs know. One of them may have signed an unknown certificate."""
     found: dict[bytes, KnownAuthority] = {}
 
-    def note(where: str, certificates: list[x509.Certificate]) -> None:
+    def add(where: str, certificates: list[x509.Certificate]) -> None:
         for each in certificates:
             found.setdefault(each.signature, KnownAuthority(where, each))
 
     running = discovery.find(discovery.runtime_directory(environ))
     for state in dict.fromkeys([state_home(environ) / "control", *([Path(running.state)] if running else [])]):
-        note(f"the control plane in {state}", list(_roots_of(state)))
+        add(f"the control plane in {state}", list(_roots_of(state)))
     for path, identity in proxy_identities(environ):
-        note(f"the mesh of {path}", load_certificates(identity.bundle_pem) + load_certificates(identity.chain_pem)[1:])
+        add(f"the mesh of {path}", load_certificates(identity.bundle_pem) + load_certificates(identity.chain_pem)[1:])
     return tuple(found.values())

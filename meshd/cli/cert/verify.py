@@ -34,7 +34,6 @@ from meshd.certs.x509.inspection import (
     read_certificate_file,
 )
 from meshd.cli.cert.roots import (
-    WRONG_USAGE,
     TrustedRoots,
     known_authorities,
     load_trusted_roots,
@@ -44,7 +43,7 @@ from meshd.cli.cert.roots import (
 )
 from meshd.cli.clients.runner import run_async
 from meshd.cli.clock import wall_clock
-from meshd.errors import ConfigError, ConnectionLost, IdentityError, MeshdError, ProtocolError, StartError
+from meshd.errors import WRONG_USAGE, ConfigError, ConnectionLost, IdentityError, MeshdError, ProtocolError, StartError
 from meshd.net.address import Address, is_ip_literal
 from meshd.net.clients.dialer import Dialer
 from meshd.net.tls.connection import wrap_client

@@ -44,14 +44,14 @@ LIMITS: Final = Limits(connect=4.0, answer=8.0, total=8.0, tries=1)
 
 
 @attrs.frozen
-class _OwnCertificate:
+class _ProxyCertificate:
     spiffe_id: str = ""
     bundle_pem: str = ""
 
 
 @attrs.frozen
 class _Certificates:
-    certificates: tuple[_OwnCertificate, ...] = ()
+    certificates: tuple[_ProxyCertificate, ...] = ()
 
 
 async def inspect_machine(now: float, *, links: bool) -> Machine:
@@ -130,7 +130,7 @@ async def _inspect_links(deps: ProcessDependencies, machine: Machine, now: float
         for address in proxy.agent.control_planes if proxy.agent is not None and proxy.roots else ():
             roots[address] = proxy.identity, proxy.roots
 
-    async def reach(address: str) -> Link:
+    async def probe_link(address: str) -> Link:
         try:
             with closing(_client(deps, address, *roots[address])) as client:
                 await client.request("GET", "bundle")
@@ -138,7 +138,7 @@ async def _inspect_links(deps: ProcessDependencies, machine: Machine, now: float
             return Link(address, str(error))
         return Link(address)
 
-    links = await map_concurrently(sorted(roots), reach)
+    links = await map_concurrently(sorted(roots), probe_link)
     working = [link.address for link in links if not link.problem]
 
     async def fetch(member: Membership) -> Membership:

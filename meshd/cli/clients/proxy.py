@@ -23,7 +23,7 @@ from meshd.certs.tls.clients import client_context
 from meshd.cli.clients.control import needs_sudo
 from meshd.cli.clients.runner import map_concurrently
 from meshd.config.model.hosts import matches_workload_name
-from meshd.errors import UNREACHABLE, ConfigError, StartError
+from meshd.errors import UNREACHABLE, WRONG_USAGE, ConfigError, StartError
 from meshd.net.address import Address, is_wildcard_host
 from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Limits, Service, ServiceError
@@ -108,7 +108,9 @@ def _proxy_at_address(text: str) -> Proxy | None:
     try:
         address = Address.parse(text, default_host="127.0.0.1")
     except ConfigError as error:
-        raise StartError(f"{text!r} is not the address of an admin interface: {error}", exit_code=2) from error
+        raise StartError(
+            f"{text!r} is not the address of an admin interface: {error}", exit_code=WRONG_USAGE
+        ) from error
     return Proxy(str(address), "", "", address)
 
 

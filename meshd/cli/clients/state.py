@@ -37,7 +37,7 @@ API_PORT = 15012
 REPLICATION_TIMEOUT = 15.0
 POLL_INTERVAL = 0.02
 OWNER = "owner"
-"""The name of this user in the API, too (``control/api/operator/credentials.py``)."""
+"""The name of the state directory's user, in the audit log and in the API (``control/api/operator/credentials.py``)."""
 
 
 @contextmanager

@@ -38,7 +38,7 @@ from meshd.cli.options.traffic import (
 )
 from meshd.cli.output import OutputOption, cell, emit_data, print_message, table, terminal_width
 from meshd.errors import ConfigError, MeshdError, StartError
-from meshd.text import printable
+from meshd.text import format_count, printable
 
 if TYPE_CHECKING:
     from meshd.protocol.messages.operator import ObjectRow, PastChange
@@ -88,7 +88,7 @@ def get(
     elif output == "json":
         items = [json.loads(row.value) for row in found]
         alone = len(items) == 1 and any(selection.values())
-        print(json.dumps(items[0] if alone else {"apiVersion": "v1", "kind": "List", "items": items}, indent=2))
+        emit_data(output, items[0] if alone else {"apiVersion": "v1", "kind": "List", "items": items})
     elif found:
         print(_resource_table(found, one_kind=bool(kind) and len({row.kind for row in found}) == 1))
     else:
@@ -309,16 +309,15 @@ def diff(
     if traffic or current or output != "table":
         show_effect_on_traffic(paths, traffic, current, namespace=namespace, control=control, output=output)
         return
-    from meshd.cli.config.client import RequestRejected, findings_of, send_request
+    from meshd.cli.config.client import RequestRejected, findings_of
     from meshd.cli.files.upload import read_texts
-    from meshd.protocol.messages.operator import ChangeRequest, ChangeResponse
+    from meshd.protocol.messages.operator import ChangeRequest
 
     try:
         request = ChangeRequest(read_texts(paths), namespace=namespace, dry_run=True)
-        response = send_request(control, ChangeResponse, "apply", request)
-    except RequestRejected as refused:
-        show_findings(refused.findings)
-        raise StartError(str(refused), exit_code=max(DIFF_FAILED, refused.exit_code)) from refused
+        response = send_change(control, "apply", request)
+    except RequestRejected as error:
+        raise StartError(str(error), exit_code=max(DIFF_FAILED, error.exit_code)) from error
     except (StartError, ConfigError):
         raise
     except MeshdError as error:
@@ -397,7 +396,7 @@ def _change_line(change: PastChange, width: int) -> dict[str, str]:
     row = _change_row(change)
     by = _change_author(change)
     by = by if not width or len(by) <= MAX_NAME_WIDTH else f"...{by[3 - MAX_NAME_WIDTH :]}"
-    what = change.objects[0].object if change.objects else f"{change.count} object{'' if change.count == 1 else 's'}"
+    what = change.objects[0].object if change.objects else format_count(change.count, "object")
     more = f" +{change.count - 1}" if change.objects and change.count > 1 else ""
     if change.how.startswith("rollback"):
         what = change.how

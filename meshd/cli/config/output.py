@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 _VERSION = re.compile(r"\bresourceVersion[\"']?: *[\"']?meshd-")
 NOT_DONE = 1
 MAX_LISTED_PROBLEMS = 5
-"""Resources with a problem of their own in one output."""
+"""The maximum number of resources or files that one output lists with a problem."""
 COLOURS = {"+": "32", "-": "31", "@": "36"}
 
 NamespaceOption = Annotated[
@@ -110,8 +110,8 @@ def send_change(control: str, path: str, request: object) -> ChangeResponse:
 
     try:
         return send_request(control, ChangeResponse, path, request)
-    except RequestRejected as refused:
-        show_findings(refused.findings)
+    except RequestRejected as error:
+        show_findings(error.findings)
         raise
 
 

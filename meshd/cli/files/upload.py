@@ -37,12 +37,10 @@ def read_texts(paths: Sequence[Path]) -> tuple[SentText, ...]:
 def _read_path(path: Path) -> Iterator[SentText]:
     if str(path) == STDIN:
         yield SentText(STDIN_NAME, _decode_text(standard_input(), STDIN_NAME))
-        return
-    if not path.is_dir():
-        yield SentText(str(path), _decode_text(_read_file(path), str(path)))
-        return
-    for file in config_files(path):
-        yield SentText(str(file), _decode_text(_read_file(file), str(file)), named=False)
+    elif path.is_dir():
+        yield from (SentText(str(file), _read_file(file), named=False) for file in config_files(path))
+    else:
+        yield SentText(str(path), _read_file(path))
 
 
 def config_files(directory: Path) -> Iterator[Path]:
@@ -64,11 +62,11 @@ def _is_other_file(file: Path) -> bool:
     return file.stat().st_size > LARGE_FILE_SIZE and not begins_with_an_object(file)
 
 
-def _read_file(path: Path) -> bytes:
+def _read_file(path: Path) -> str:
     try:
         if (size := path.stat().st_size) > MAX_INPUT_SIZE:
             raise ConfigError(str(too_large_error(size, MAX_INPUT_SIZE)), origin=as_typed(path))
-        return read_file(path)
+        return _decode_text(read_file(path), str(path))
     except OSError as error:
         raise ConfigError(f"it cannot be read: {read_problem(path, error)}", origin=as_typed(path)) from error
 

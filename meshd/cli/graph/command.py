@@ -19,7 +19,7 @@ MAX_WINDOW = 3600.0
 WINDOW_TOLERANCE = 60.0
 """Seconds by which an answer may be shorter than requested, because the control plane stores whole minutes."""
 UNKNOWN_NAME = 1
-"""The exit code if no workload has a name."""
+"""The exit code for a name that matches no workload."""
 
 
 def since(text: str | float) -> float:
@@ -94,14 +94,14 @@ def print_absent_note(graph: GraphResponse, only: tuple[str, ...]) -> None:
         print_message(note)
 
 
-def _print_graph(found: GraphResponse, since: float, fallback_hint: str) -> None:
+def _print_graph(found: GraphResponse, since: float, empty_message: str) -> None:
     from meshd.cli.graph.text import edge_table, sort_edges_by_call_order
 
     edges = sort_edges_by_call_order(found.edges)
     if edges:
         print("\n".join(edge_table(found, edges, terminal_width())))
     else:
-        print_message(fallback_hint)
+        print_message(empty_message)
     if edges and found.seconds < since - WINDOW_TOLERANCE:
         print_message(f"the control plane has data for the last {found.seconds:.0f} s only")
     if found.left_out:

@@ -35,7 +35,7 @@ _DOMAIN: Final = ".svc.cluster.local"
 
 EDGE_COLUMNS: Final = ("from", "to", "req/s", "errors", "refused", "p50", "p99", "mtls")
 LOAD_COLUMNS: Final = ("workload", "req/s", "errors", "refused", "p50", "p99", "own")
-"""The column ``refused`` appears only if there are rejected requests."""
+"""The column ``refused`` appears only if there are refused requests."""
 
 
 def displayed_names(nodes: Iterable[GraphNode]) -> Mapping[str, str]:
@@ -55,11 +55,11 @@ def displayed_names(nodes: Iterable[GraphNode]) -> Mapping[str, str]:
 
 def edge_table(graph: GraphResponse, edges: Sequence[GraphEdge], width: int) -> list[str]:
     """A table with one line per edge."""
-    called = displayed_names(graph.nodes)
+    names = displayed_names(graph.nodes)
     rows = [
         (
-            called.get(edge.source, edge.source),
-            called.get(edge.target, edge.target),
+            names.get(edge.source, edge.source),
+            names.get(edge.target, edge.target),
             format_rate(edge.rate),
             format_share(edge.errors),
             format_share(edge.refused),
@@ -73,10 +73,10 @@ def edge_table(graph: GraphResponse, edges: Sequence[GraphEdge], width: int) -> 
 
 def load_table(graph: GraphResponse, loads: Sequence[Load], width: int) -> list[str]:
     """A table with one line per workload."""
-    called = displayed_names(graph.nodes)
+    names = displayed_names(graph.nodes)
     rows = [
         (
-            called.get(load.id, load.id),
+            names.get(load.id, load.id),
             format_rate(load.rate),
             format_share(load.errors),
             format_share(load.refused),
@@ -125,7 +125,7 @@ _SHAPES: Final = {"gateway": "house", "outside": "ellipse", "unknown": "ellipse"
 _ERROR_THRESHOLD: Final = 0.01
 """The share of errors from which an edge is red."""
 _REFUSAL_THRESHOLD: Final = 0.1
-"""The share of rejected requests from which an edge is orange.
+"""The share of refused requests from which an edge is orange.
 
 Source: Kiali marks a service as degraded at this share of 4xx responses.
 """
@@ -137,10 +137,10 @@ def dot_lines(graph: GraphResponse) -> Iterator[str]:
     yield "  rankdir=LR;"
     yield "  node [shape=box, style=rounded, fontname=Helvetica];"
     yield "  edge [fontname=Helvetica, fontsize=10];"
-    called = _edge_end_names(graph)
+    names = _edge_end_names(graph)
     for node in graph.nodes:
-        if node.id in called:
-            yield f"  {_quote_dot(node.id)} [label={_quote_dot(called[node.id])}, shape={_SHAPES.get(node.kind, 'box')}];"
+        if node.id in names:
+            yield f"  {_quote_dot(node.id)} [label={_quote_dot(names[node.id])}, shape={_SHAPES.get(node.kind, 'box')}];"
     for edge in graph.edges:
         colour = f", color={found}" if (found := _colour(edge)) else ""
         yield f"  {_quote_dot(edge.source)} -> {_quote_dot(edge.target)} [label={_quote_dot(_edge_label(edge))}{colour}];"
@@ -152,10 +152,10 @@ def mermaid_lines(graph: GraphResponse) -> Iterator[str]:
 
     Source: Mermaid's flowcharts. Texts use codes such as ``#34;``.
     """
-    called = _edge_end_names(graph)
-    ids = {node: f"n{number}" for number, node in enumerate(called)}
+    names = _edge_end_names(graph)
+    ids = {node: f"n{number}" for number, node in enumerate(names)}
     yield "flowchart LR"
-    for node, name in called.items():
+    for node, name in names.items():
         yield f'  {ids[node]}["{_escape_mermaid(name)}"]'
     for edge in graph.edges:
         yield f'  {ids[edge.source]} -->|"{_escape_mermaid(_edge_label(edge))}"| {ids[edge.target]}'

@@ -15,7 +15,7 @@ from meshd.cli.clients.control import hot_restart_directory, request_error, reso
 from meshd.cli.clients.proxy import Proxy, client_of, fetch_from_proxies, find_proxies
 from meshd.cli.clients.runner import open_client
 from meshd.cli.tap.text import Record
-from meshd.errors import UNREACHABLE, ConfigError, StartError
+from meshd.errors import UNREACHABLE, WRONG_USAGE, ConfigError, StartError
 from meshd.net.address import Address
 from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Limits, Service, ServiceError, response_error_message
@@ -66,10 +66,11 @@ async def tap(options: TapOptions, show: ShowRecord, notify: Notify) -> None:
         known: set[Address] = set()
 
         async def join() -> list[TappedProxy]:
-            # After this time, a proxy that hangs must not delay the requests of others.
-            found = await find_proxies(
-                options.names, path, *((report_hanging(notify),) if not known else (_ignore_hanging, POLL_INTERVAL))
-            )
+            if known:
+                # A proxy that hangs is reported only at the start, and must not delay the requests of others.
+                found = await find_proxies(options.names, path, lambda _pid: None, POLL_INTERVAL)
+            else:
+                found = await find_proxies(options.names, path, report_hanging(notify))
             fresh = {proxy.admin: proxy for proxy in found if proxy.admin not in known}
             known.update(fresh)
             return [
@@ -87,10 +88,6 @@ def report_hanging(notify: Notify) -> Callable[[int], None]:
     return lambda pid: notify(f"your proxy with process ID {pid} does not respond: it hangs, or was stopped")
 
 
-def _ignore_hanging(_pid: int) -> None:
-    """The proxy was already reported."""
-
-
 async def watch(
     proxies: Sequence[TappedProxy],
     options: TapOptions,
@@ -100,7 +97,7 @@ async def watch(
 ) -> None:
     """Poll the proxies, and show their new records. ``join`` finds new proxies; it raises StartError when there is none at all."""
     started = joined = trio.current_time()
-    hidden = False
+    overflow_reported = False
     while True:
         now = trio.current_time()
         if join is not None and now >= joined + RETRY_INTERVAL:
@@ -116,8 +113,8 @@ async def watch(
             if not fresh:
                 notify("the proxies remember no such request")
             return
-        if not hidden and not options.filters and any(tapped.shown.missed for tapped in proxies):
-            hidden = True
+        if not overflow_reported and not options.filters and any(tapped.shown.missed for tapped in proxies):
+            overflow_reported = True
             notify(OVERFLOW_MESSAGE)
         await trio.sleep(POLL_INTERVAL)
 
@@ -211,7 +208,7 @@ async def tap_mesh(options: TapOptions, control: str, show: ShowRecord, notify: 
             options.names, **options.filters, since=_clamp_seconds(options.since), limit=MAX_TAP_REQUESTS
         )
     except ConfigError as error:
-        raise StartError(str(error), exit_code=2) from error
+        raise StartError(str(error), exit_code=WRONG_USAGE) from error
     service = resolve_control_plane(control, fallback_hint=FALLBACK_HINT, limits=LIMITS)
     async with open_client(service) as client:
         await watch_mesh(service, client, options, tap_request, MeshTapOutput(show, notify))
@@ -230,7 +227,7 @@ async def watch_mesh(
             response = await client.fetch_json(TapResponse, "requests", body=write(tap_request), repeatable=True)
         except ServiceError as error:
             if error.status == 400:
-                raise StartError(response_error_message(error.body), exit_code=2) from error
+                raise StartError(response_error_message(error.body), exit_code=WRONG_USAGE) from error
             if answered == -math.inf or not error.temporary:
                 raise request_error(service, FALLBACK_HINT, error) from error
             output.report_error(str(error))
@@ -248,9 +245,9 @@ class MeshTapOutput:
     """The requests and messages that were already printed."""
 
     show: ShowRecord
-    announce: Notify
+    notify: Notify
     _shown: dict[tuple[str, str], RecordCursor] = attrs.field(factory=dict)
-    _hidden: bool = False
+    _overflow_reported: bool = False
     _error: str = ""
 
     def show_response(self, response: TapResponse, *, first: bool, live: bool, filtered: bool) -> None:
@@ -258,7 +255,7 @@ class MeshTapOutput:
         self._error = ""
         if first:
             for line in _response_notices(response, live=live):
-                self.announce(line)
+                self.notify(line)
         fresh = [
             (Proxy(each.workload, each.namespace, each.kind, NO_ADDRESS), record)
             for each in response.proxies
@@ -267,22 +264,21 @@ class MeshTapOutput:
         for proxy, record in sorted(fresh, key=lambda each: each[1]["ended"]):
             self.show(proxy, record)
         missed = response.more if first else not filtered and any(shown.missed for shown in self._shown.values())
-        if missed and not self._hidden:
-            self._hidden = True
-            self.announce(OVERFLOW_MESSAGE)
+        if missed and not self._overflow_reported:
+            self._overflow_reported = True
+            self.notify(OVERFLOW_MESSAGE)
         if not live and not fresh:
-            self.announce("the proxies remember no such request" if response.queried + response.older else NO_PROXIES)
+            self.notify("the proxies remember no such request" if response.queried + response.older else NO_PROXIES)
 
     def report_error(self, problem: str) -> None:
         """Report a missing response, once until there is a response again."""
         if not self._error:
-            self.announce(f"{problem}; asking again")
+            self.notify(f"{problem}; asking again")
         self._error = problem
 
     def _fresh(self, proxy: ProxyTapResult) -> Iterable[Record]:
         shown = self._shown.setdefault((proxy.namespace, proxy.name), RecordCursor())
-        node: Mapping[str, str] = {"node": proxy.name}
-        return shown.take([{**node, **attrs.asdict(seen)} for seen in proxy.requests])
+        return shown.take([{"node": proxy.name, **attrs.asdict(seen)} for seen in proxy.requests])
 
 
 def _response_notices(response: TapResponse, *, live: bool) -> Iterable[str]:

@@ -26,22 +26,22 @@ class Load:
     own_ms: float
     """The approximate average time that the workload itself needs, without the services that it calls."""
     refused: float = 0.0
-    """The share of requests that were rejected."""
+    """The share of requests that were refused."""
 
 
 def workload_loads(graph: GraphResponse) -> tuple[Load, ...]:
     """One row for each workload with incoming requests."""
-    called = grouped((edge.target, edge) for edge in graph.edges)
-    calls = grouped((edge.source, edge) for edge in graph.edges if edge.protocol != "tcp")
-    return tuple(_load(name, edges, calls.get(name, ())) for name, edges in called.items())
+    incoming = grouped((edge.target, edge) for edge in graph.edges)
+    outgoing = grouped((edge.source, edge) for edge in graph.edges if edge.protocol != "tcp")
+    return tuple(_load(name, edges, outgoing.get(name, ())) for name, edges in incoming.items())
 
 
-def _load(name: str, edges: Sequence[GraphEdge], calls: Iterable[GraphEdge]) -> Load:
+def _load(name: str, edges: Sequence[GraphEdge], outgoing: Iterable[GraphEdge]) -> Load:
     requests = [edge for edge in edges if edge.protocol != "tcp"]
     counted = requests or edges
     rate = sum(edge.rate for edge in counted)
     failed = sum(edge.rate * edge.errors for edge in counted)
-    waited = sum(edge.rate * edge.mean_ms for edge in calls)
+    waited = sum(edge.rate * edge.mean_ms for edge in outgoing)
     own_ms = (sum(edge.rate * edge.mean_ms for edge in requests) - waited) / rate if rate else 0.0
     return Load(
         id=name,
@@ -63,10 +63,10 @@ def quantile(edges: Sequence[GraphEdge], share: float) -> float:
     total = sum(edge.rate for edge in busy)
     before, ended = 0.0, 0.0
     for moment in sorted({each for edge in busy for each in (edge.p50_ms, edge.p90_ms, edge.p99_ms)}):
-        now = sum(edge.rate * _share_within(edge, moment) for edge in busy) / total
-        if now >= share:
-            return before + (moment - before) * (share - ended) / (now - ended)
-        before, ended = moment, now
+        reached = sum(edge.rate * _share_within(edge, moment) for edge in busy) / total
+        if reached >= share:
+            return before + (moment - before) * (share - ended) / (reached - ended)
+        before, ended = moment, reached
     return before
 
 

@@ -14,7 +14,7 @@ from meshd.cli.clients.control import hot_restart_directory, query_control_plane
 from meshd.cli.clients.proxy import Proxy, client_of, fetch_from_proxies, find_proxies
 from meshd.cli.tap.text import Hop, sort_hops
 from meshd.cli.tap.watch import Notify, report_hanging
-from meshd.errors import UNREACHABLE, ConfigError, StartError
+from meshd.errors import UNREACHABLE, WRONG_USAGE, ConfigError, StartError
 from meshd.net.clients.http import ServiceClient
 from meshd.protocol.messages.recorder import RecallRequest, RecallResponse
 from meshd.telemetry.recorder.json import MAX_RESPONSE_RECORDS
@@ -49,10 +49,10 @@ def find_mesh_hops(request: str, control: str, notify: Notify) -> list[Hop]:
     try:
         recall_request = RecallRequest(request)
     except ConfigError as error:
-        raise StartError(f"{request[:80]!r}: {error.message}", exit_code=2) from error
+        raise StartError(f"{request[:80]!r}: {error.message}", exit_code=WRONG_USAGE) from error
     service = resolve_control_plane(control, fallback_hint="ask the proxies directly: omit --mesh and --control")
     response = query_control_plane(
-        service, RecallResponse, "recall", recall_request, rejected=partial(StartError, exit_code=2)
+        service, RecallResponse, "recall", recall_request, rejected=partial(StartError, exit_code=WRONG_USAGE)
     )
     if response.silent:
         notify(f"{response.silent} of {response.queried} proxies did not respond (ended, or of an older release)")

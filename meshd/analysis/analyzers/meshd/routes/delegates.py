@@ -51,6 +51,7 @@ UNUSED: Final = Code(
 
 
 Name = tuple[str, str]
+"""The namespace and the name of a VirtualService."""
 
 
 def _has_or_is_delegate(document: Document) -> Iterable[Hashable]:
@@ -70,17 +71,17 @@ def check_delegates(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds delegates that do not exist or are not usable, and delegates that no VirtualService uses."""
     documents = context.by(_has_or_is_delegate, VirtualService).get()
     known: dict[Name, Document] = {(document.namespace, document.name): document for document in documents}
-    named: dict[Name, list[tuple[Document, HTTPRoute]]] = {}
+    references: dict[Name, list[tuple[Document, HTTPRoute]]] = {}
     for document in documents:
         problems: list[Problem] = []
         for index, route in enumerate(document.resource.http):
             if route.delegate is not None:
                 name = (route.delegate.namespace or document.namespace, route.delegate.name)
-                named.setdefault(name, []).append((document, route))
+                references.setdefault(name, []).append((document, route))
                 problems += _check_reference(context, known, document, name, ("spec", "http", index, "delegate"))
         yield from findings_of(document, problems)
     for document in documents:
-        roots = named.get((document.namespace, document.name), [])
+        roots = references.get((document.namespace, document.name), [])
         if not document.resource.hosts and (roots or not context.has_unreadable("VirtualService")):
             yield from findings_of(document, _check_delegate(document, roots))
 
