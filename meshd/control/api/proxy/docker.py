@@ -116,5 +116,6 @@ class DockerApi:
             yield from report(
                 PROXIES, ERROR, f"Docker on {node}: some containers are not in the mesh", each.errors, hint
             )
-            warnings = (*each.warnings, *each.limits)
-            yield from report(PROXIES, WARNING, f"Docker on {node}: the capture has limits", warnings, "")
+            # Each warning has its own solution, so none is left out. The size of a report is limited.
+            if warnings := (*each.warnings, *each.limits):
+                yield Line(PROXIES, WARNING, f"Docker on {node}: the capture has limits", warnings)
