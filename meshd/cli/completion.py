@@ -140,7 +140,6 @@ def _complete_command(name: str, before: Sequence[str], current: str) -> Iterato
 
 
 def _complete_argument(command: Any, flags: Mapping[str, Any], before: Sequence[str]) -> Iterator[Completion]:
-    """The completions in the place of an argument."""
     given, value = 0, False
     for word in before:
         if value:

@@ -521,7 +521,6 @@ def control(
 
 
 def _check_identity_flags(identities: IdentityFlags, nodes: NodeFlags, ca: CaFlags, vault: VaultFlags) -> None:
-    """Reject combinations of flags that are not valid."""
     if identities.certificate_ttl < 1.0:
         raise typer.BadParameter("the lifetime must be at least 1 second", param_hint="--certificate-ttl")
     if bool(nodes.node_kubernetes) != bool(nodes.node_account):

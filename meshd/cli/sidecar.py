@@ -255,7 +255,6 @@ def prepare_sidecar(flags: SidecarFlags) -> SidecarSettings:
 
 
 def _check_flags(flags: SidecarFlags) -> None:
-    """Reject combinations of flags that are not valid."""
     application, addresses, integration, control_flags, *_, config = flags
     upstream = application.upstream
     if upstream is not None and integration.captured:

@@ -48,8 +48,7 @@ MAX_COMPARED_LENGTH = 80
 
 def find_service(config: MeshConfiguration, name: str, namespace: str) -> Service | None:
     """A service by a name that callers in a namespace use for it, or by ``namespace/name``."""
-    prefix, slash, bare = name.partition("/")
-    viewer, wanted = (prefix, bare) if slash else (namespace, name)
+    viewer, wanted = name.split("/", 1) if "/" in name else (namespace, name)
     wanted = wanted.lower().removesuffix(".")
     matching = [host for host in config.mesh.by_host if wanted in service_aliases(host, viewer)]
     # A service of the own namespace has priority over an external host that consists of one word.
@@ -69,14 +68,12 @@ def find_workload(config: MeshConfiguration, name: str, namespace: str) -> Known
     described = [each for each in config.pods.everything if each.document is not None]
     if (identity := without_spiffe(name)) != name:
         return next((each for each in described if f"{each.namespace}/{account_of(each)}" == identity), None)
-    prefix, slash, bare = name.partition("/")
-    wanted = bare if slash else name
+    namespace, wanted = name.split("/", 1) if "/" in name else (namespace, name)
     for each in described:
-        if each.namespace == (prefix if slash else namespace) and each.name == wanted:
+        if each.namespace == namespace and each.name == wanted:
             return each
     for each in described:
-        in_namespace = each.namespace == (prefix if slash else namespace)
-        if (in_namespace and each.name.startswith(f"{wanted}.")) or _proxy_name(each) == wanted:
+        if (each.namespace == namespace and each.name.startswith(f"{wanted}.")) or _proxy_name(each) == wanted:
             return each
     # reviews-v1.default
     return next(
@@ -91,17 +88,16 @@ def _proxy_name(workload: KnownWorkload) -> str:
 
 def find_gateway(config: MeshConfiguration, name: str, namespace: str) -> ProxyAttributes | None:
     """A running gateway, by its own name or its name in ``proxy-status``, in any namespace if the name is unique."""
-    prefix, slash, bare = name.partition("/")
-    wanted = bare if slash else name
+    namespace, wanted = name.split("/", 1) if "/" in name else (namespace, name)
     candidates = [
         each
         for each in config.proxies
         if each.kind == GATEWAY and (wanted == each.name or wanted.startswith(f"{each.name}."))
     ]
     for each in candidates:
-        if each.namespace == (prefix if slash else namespace) or wanted.endswith(f".{each.namespace}"):
+        if each.namespace == namespace or wanted.endswith(f".{each.namespace}"):
             return each
-    return candidates[0] if not slash and len({each.namespace for each in candidates}) == 1 else None
+    return candidates[0] if "/" not in name and len({each.namespace for each in candidates}) == 1 else None
 
 
 def unknown_name_error(config: MeshConfiguration, name: str, namespace: str) -> ConfigError:

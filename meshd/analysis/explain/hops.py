@@ -46,7 +46,7 @@ from meshd.analysis.explain.first_hop import (
     map_gateway_service_port,
 )
 from meshd.analysis.explain.hosts import resolve_call_address, unknown_host_reason
-from meshd.analysis.explain.live_state import reject_banned_client, with_ejections, without_ejected_endpoints
+from meshd.analysis.explain.live_state import reject_banned_client, unlisted_ejections_text, with_ejections
 from meshd.analysis.explain.names import printed_name
 from meshd.analysis.explain.request import MESH_ALPN, WEB_ALPN, Call, ExplainRequest, Protocol, Tls
 from meshd.analysis.explain.routing import accept_connection, decide_http_request
@@ -165,7 +165,7 @@ def decide_hop(config: MeshConfiguration, proxy: DecidingProxy, call: Call) -> H
     decision = with_ejections(config, proxy.mode, scope, decision)
     missing = unknown_host_reason(config, proxy, call, decision)
     assumed = assumed_certificate(config, scope, decision)
-    notes = (*proxy.notes, *filter(None, (missing, assumed, without_ejected_endpoints(config, scope))))
+    notes = (*proxy.notes, *filter(None, (missing, assumed, unlisted_ejections_text(config, scope))))
     decision = reject_banned_client(config, proxy, call, with_responsible_resources(config, proxy, call, decision))
     found = Hop(proxy, call, decision, notes)
     return found if proxy.mode is Direction.INBOUND else _with_automatic_tls(config, found)

@@ -91,7 +91,6 @@ def _qualified_name(service: Service) -> str:
 
 
 def _similar_service(config: MeshConfiguration, host: str) -> str:
-    """A service with a similar name."""
     names = {
         name: None for each in config.mesh.services for name in (each.name, f"{each.name}.{each.namespace}", each.host)
     }

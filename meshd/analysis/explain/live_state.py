@@ -65,7 +65,7 @@ def with_ejections(config: MeshConfiguration, mode: Direction, scope: ProxyAttri
     )
 
 
-def without_ejected_endpoints(config: MeshConfiguration, scope: ProxyAttributes) -> str:
+def unlisted_ejections_text(config: MeshConfiguration, scope: ProxyAttributes) -> str:
     """The number of ejected endpoints that a proxy does not report by name, as text; "" if there are none."""
     more = [each for each in _deciding_proxies(config, scope) if each.ejections.more]
     text = ", ".join(

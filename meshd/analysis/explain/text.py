@@ -132,7 +132,6 @@ def explanation_rows(explanation: Explanation, *, verbose: bool = False) -> dict
 
 
 def _verdict_text(explanation: Explanation, style: TextStyle) -> str:
-    """The verdict and its sentence."""
     verdict = explanation.verdict
     status = f" {explanation.status}" if explanation.status else ""
     head = f"{verdict.value}{status}"

@@ -7,6 +7,7 @@ result of a comparison depends on one of them, the comparison must say so and no
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import chain
 from typing import Final
 
 import attrs
@@ -40,7 +41,7 @@ def possible_requests(kind: CallKind, parts: ComparedParts) -> tuple[PossibleReq
     if not kind.method:
         return (first,)
     found = {first: None}
-    for each in _single_part_variants(kind, parts, first):
+    for each in chain(_single_part_variants(kind, parts, first), _combined_variants(kind, parts, first)):
         if len(found) >= MAX_VARIANTS:
             break
         found.setdefault(each)
@@ -66,7 +67,6 @@ def _single_part_variants(kind: CallKind, parts: ComparedParts, first: PossibleR
     for name, value in _unrecorded_examples(kind.claims, parts.claims.items()):
         claims = {ISSUER: issuer, SUBJECT: ANY_TEXT, **dict(first.claims), name: value}
         yield attrs.evolve(first, claims=tuple(claims.items()), assumed=f"claim {name}: {value}")
-    yield from _combined_variants(kind, parts, first)
 
 
 def _combined_variants(kind: CallKind, parts: ComparedParts, first: PossibleRequest) -> Iterator[PossibleRequest]:

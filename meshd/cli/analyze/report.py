@@ -202,10 +202,10 @@ def _position_text(finding: Finding) -> str:
 def _condense_findings(findings: Sequence[Finding]) -> tuple[list[Finding], dict[str, int]]:
     """The findings to show, and the number of hidden findings per code."""
     shown: list[Finding] = []
-    seen: dict[str, int] = {}
+    seen = Counter[str]()
     for finding in findings:
         if finding.level is Level.INFO or finding.code in UNSUPPORTED_CODES:
-            seen[finding.code] = seen.get(finding.code, 0) + 1
+            seen[finding.code] += 1
             if seen[finding.code] > MAX_SIMILAR_FINDINGS:
                 continue
         shown.append(finding)

@@ -101,16 +101,16 @@ def check_mesh(control: str, now: float) -> Iterator[Line]:
         control: As for ``resolve_control_plane``.
         now: Seconds since the epoch.
     """
-    seen = _ReportedState()
+    reported = _ReportedState()
     operator = bool(control) or has_default_control_plane()
-    lines = list(_check_as_operator(control, now, seen)) if operator else []
+    lines = list(_check_as_operator(control, now, reported)) if operator else []
     # The proxies of this machine do not belong to a mesh on another machine.
     if not control:
         fetch = partial(trio.run, partial(inspect_machine, now, links=not operator))
         machine = _fetch_until_stable(fetch, lambda machine: machine.is_changing)
         if not operator:
             lines += _check_as_member(machine, now)
-        lines += _check_machine(machine, lines, seen)
+        lines += _check_machine(machine, lines, reported)
     parts = (CONTROL, PROXIES, TRAFFIC, HERE)
     return iter(sorted(lines, key=lambda line: parts.index(line.part) if line.part in parts else len(parts)))
 
@@ -126,8 +126,8 @@ def _fetch_until_stable(fetch: Callable[[], T], changing: Callable[[T], bool]) -
     return found
 
 
-def _check_as_operator(control: str, now: float, seen: _ReportedState) -> Iterator[Line]:
-    """The lines about the whole mesh. ``seen`` gets what the checks of this machine need."""
+def _check_as_operator(control: str, now: float, reported: _ReportedState) -> Iterator[Line]:
+    """The lines about the whole mesh. ``reported`` gets what the checks of this machine need."""
     try:
         service = resolve_control_plane(control, fallback_hint=FALLBACK_HINT)
         nodes = _fetch_until_stable(
@@ -136,15 +136,15 @@ def _check_as_operator(control: str, now: float, seen: _ReportedState) -> Iterat
     except StartError as error:
         yield from _outage_lines(str(error), now, is_local=not control)
         return
-    seen.proxies |= {row["name"] for row in status_rows(nodes) if not row["absent"]}
+    reported.proxies |= {row["name"] for row in status_rows(nodes) if not row["absent"]}
     yield Line(CONTROL, OK, f"{service.name} answers")
-    local_lines: list[Line] = []
+    control_lines: list[Line] = []
     try:
-        local_lines += _check_control_plane(service, now, seen)
+        control_lines += _check_control_plane(service, now, reported)
     except StartError as error:
-        local_lines.append(Line(CONTROL, ERROR, str(error)))
-    yield from check_nodes(nodes, now, changed=seen.changed)
-    yield from local_lines
+        control_lines.append(Line(CONTROL, ERROR, str(error)))
+    yield from check_nodes(nodes, now, changed=reported.changed)
+    yield from control_lines
 
 
 def _status_of(error: StartError) -> int:
@@ -152,7 +152,7 @@ def _status_of(error: StartError) -> int:
     return error.__cause__.status if isinstance(error.__cause__, ServiceError) else 0
 
 
-def _check_control_plane(service: Service, now: float, seen: _ReportedState) -> Iterator[Line]:
+def _check_control_plane(service: Service, now: float, reported: _ReportedState) -> Iterator[Line]:
     try:
         health = query_control_plane(service, HealthResponse, "health")
     except StartError as error:
@@ -165,7 +165,7 @@ def _check_control_plane(service: Service, now: float, seen: _ReportedState) -> 
             roots = describe(query_control_plane(service, BundleResponse, "bundle").bundle)
             yield check_root_certificates([each.not_after for each in roots], now)
     else:
-        seen.restarted, seen.changed = health.restarted, health.changed
+        reported.restarted, reported.changed = health.restarted, health.changed
         yield from health.lines
         yield from check_clock(wall_clock() - health.at)
     try:
@@ -216,13 +216,12 @@ def _check_as_member(machine: Machine, now: float) -> Iterator[Line]:
     yield from reported_requests(machine)
 
 
-def _check_machine(machine: Machine, before: Sequence[Line], seen: _ReportedState) -> list[Line]:
+def _check_machine(machine: Machine, before: Sequence[Line], reported: _ReportedState) -> list[Line]:
     """The lines about this machine's programs, without the problems that the control plane has reported."""
     reachable = not before or any(line.part == CONTROL and line.state == OK for line in before)
-    known = seen.proxies
-    restarted = seen.restarted or any(each.health.restarted for each in machine.members if each.health)
-    lines = list(check_local_proxies(machine, known, reachable=reachable and not restarted))
-    served = [each for proxy in machine.proxies if proxy.node not in known for each in proxy.served]
+    restarted = reported.restarted or any(each.health.restarted for each in machine.members if each.health)
+    lines = list(check_local_proxies(machine, reported.proxies, reachable=reachable and not restarted))
+    served = [each for proxy in machine.proxies if proxy.node not in reported.proxies for each in proxy.served]
     hint = "renew or correct them; running proxies read changed files"
     lines += (attrs.evolve(line, part=HERE, hint=line.hint and hint) for line in check_served_certificates(served))
     # The proxies know the exact reasons, and know them seconds before the control plane does.

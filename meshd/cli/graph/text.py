@@ -170,7 +170,6 @@ def _colour(edge: GraphEdge) -> str:
 
 
 def _edge_end_names(graph: GraphResponse) -> dict[str, str]:
-    """The names of all nodes with an edge."""
     every = displayed_names(graph.nodes)
     ends = dict.fromkeys(end for edge in graph.edges for end in (edge.source, edge.target))
     return {end: every.get(end, end) for end in ends}

@@ -86,7 +86,6 @@ def _dry_run_policies(control: str) -> list[Resource]:
 
 
 def _without_dry_run(policy: Resource) -> Resource:
-    """The same policy without dry run."""
     metadata = policy["metadata"]
     others = {key: value for key, value in metadata["annotations"].items() if key not in {DRY_RUN, PROPOSED_ANNOTATION}}
     return {**policy, "metadata": {**metadata, "annotations": others}}

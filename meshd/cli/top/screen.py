@@ -43,11 +43,11 @@ class Ranking:
     @classmethod
     def of(cls, graph: GraphResponse, names: tuple[str, ...], order: str) -> Ranking:
         """``names``: see ``filter_graph``; ``order``: one of ``ORDERS``."""
-        weigh, selected = ORDERS[order], node_ids_by_name(graph, names)
+        sort_key, selected = ORDERS[order], node_ids_by_name(graph, names)
         # Computed from all edges. Otherwise the time of called services would count as a workload's own time.
         busy = [load for load in workload_loads(graph) if load.rate and (load.id in selected or not names)]
-        busy.sort(key=weigh, reverse=True)
-        edges = sorted((edge for edge in filter_graph(graph, names).edges if edge.rate), key=weigh, reverse=True)
+        busy.sort(key=sort_key, reverse=True)
+        edges = sorted((edge for edge in filter_graph(graph, names).edges if edge.rate), key=sort_key, reverse=True)
         return cls(tuple(busy), tuple(edges), names)
 
 

@@ -387,7 +387,6 @@ def check_claim_routes(context: AnalyzerContext, document: Document) -> Iterator
 
 
 def _claim_matches(service: VirtualService) -> Iterator[tuple[Path, str]]:
-    """The matches on claims."""
     for path, match in http_matches(service):
         for field in ("headers", "withoutHeaders"):
             yield from (((*path, field, name), name) for name in getattr(match, field) if is_claim(name.lower()))

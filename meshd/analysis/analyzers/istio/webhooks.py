@@ -214,7 +214,6 @@ def _with_revisions(labels: tuple[dict[str, str], ...], revisions: list[str]) ->
 
 
 def _revisions(document: Document) -> set[str]:
-    """The revisions in a configuration."""
     found = {document.labels[REVISION]} if REVISION in document.labels else set()
     for _, hook in webhooks_of(document):
         for field in ("namespaceSelector", "objectSelector"):

@@ -90,7 +90,7 @@ def ports_of_policy(context: AnalyzerContext, document: Document) -> PolicyPorts
     if not known:
         return PolicyPorts(((document.namespace, tuple(sorted(selector.items()))),))
     return PolicyPorts(
-        tuple((each.namespace, each.labels) for each in known.values()),
+        tuple(known),
         tuple((each, served) for each in known.values() for served in context.workloads.ports(each)),
     )
 
@@ -198,10 +198,7 @@ def _allowed_tcp_ports(context: AnalyzerContext) -> set[tuple[str, SortedLabels,
 def _uses_request_attributes(rule: Rule) -> bool:
     return (
         any(_nonempty_fields(operation, REQUEST_FIELDS) for operation in _operations(rule))
-        or any(
-            _nonempty_fields(source, TOKEN_FIELDS)
-            for source in (each.source for each in rule.from_ if each.source is not None)
-        )
+        or any(_nonempty_fields(each.source, TOKEN_FIELDS) for each in rule.from_ if each.source is not None)
         or any(condition.key.startswith("request.") for condition in rule.when)
     )
 

@@ -233,7 +233,6 @@ def _hint(value: str, mode: NormalizationType, *, exact: bool) -> str:
 
 
 def _path_matches(pattern: str, path: str) -> bool:
-    """Whether a policy's value matches a path."""
     if pattern == "*":
         return True
     if pattern.endswith("*"):

@@ -480,7 +480,6 @@ def _tls_secret_names(tls: GatewayTLSConfig) -> Iterator[str]:
 
 
 def _secret_name_values(value: Any) -> Iterator[str]:
-    """The value of every ``secretName``."""
     for entry in (*(look_up(value, "spec", "tls") or ()), *_volumes(value)):
         name = look_up(entry, "secretName") or look_up(entry, "secret", "secretName")
         if isinstance(name, str):

@@ -70,12 +70,12 @@ def _chooses_envoy(annotations: Map[str, str]) -> bool:
 
 
 def _pod_annotations(workloads: Workloads, context: AnalyzerContext) -> Iterator[Map[str, str]]:
-    """The annotations of the known pods."""
     if not workloads.gateway:
         yield from (
             each.annotations for each in context.pods.select(dict(workloads.labels), workloads.namespace or None)
         )
-    for each in context.kind("Gateway", GATEWAY_API) if workloads.gateway else ():
+        return
+    for each in context.kind("Gateway", GATEWAY_API):
         if (each.namespace, each.name) == (workloads.namespace, workloads.gateway):
             yield proxy_annotations(each)
 

@@ -133,5 +133,4 @@ def _is_for_gateways(context: AnalyzerContext, document: Document) -> bool:
 
 
 def _destination_hosts(document: Document) -> set[str]:
-    """The hosts to which a VirtualService sends requests."""
     return {resolve(target.host, document.namespace) for _, target in destinations(document.resource)}
