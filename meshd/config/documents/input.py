@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import sys
+from functools import lru_cache
 from pathlib import Path
+from typing import BinaryIO
 
 from meshd.config.yaml.parser import DEFAULT_LIMITS
 from meshd.errors import UNUSABLE, StartError
@@ -24,10 +26,16 @@ def standard_input() -> bytes:
     if sys.stdin is None:
         raise StartError("standard input is closed: pipe a text in, or give a file", exit_code=UNUSABLE)
     try:
-        return sys.stdin.buffer.read(MAX_INPUT_SIZE + 1)
+        return _read_once(sys.stdin.buffer)
     except OSError as error:
         reason = (error.strerror or str(error)).lower()
         raise StartError(f"standard input cannot be read: {reason}", exit_code=UNUSABLE) from error
+
+
+@lru_cache(maxsize=1)
+def _read_once(stream: BinaryIO) -> bytes:
+    """Several steps of a command may need the text, but a pipe gives it only once."""
+    return stream.read(MAX_INPUT_SIZE + 1)
 
 
 def read_file(path: Path | str) -> bytes:
