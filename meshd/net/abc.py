@@ -19,11 +19,13 @@ Rules of a connection:
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Protocol, runtime_checkable
+from typing import Protocol, TypeVar, runtime_checkable
 
 import attrs
 
 from meshd.net.address import Address
+
+T = TypeVar("T")
 
 
 @attrs.frozen
@@ -236,3 +238,9 @@ class NameService(Protocol):
     async def lifetime(self, host: str) -> float:
         """For how many seconds the result of ``look_up`` is valid (the TTL in DNS); 0.0 when it is unknown."""
         ...
+
+
+class Work(Protocol):
+    """Runs a slow function without blocking the event loop, usually in a thread."""
+
+    def __call__(self, function: Callable[[], T], /) -> Awaitable[T]: ...

@@ -16,7 +16,6 @@ from meshd.analysis.analyzers.incremental import IncrementalAnalysis
 from meshd.analysis.analyzers.suppression import is_suppressed_by_annotation, suppressions_from_annotations
 from meshd.app.findings import FindingLog
 from meshd.app.process import logs
-from meshd.app.process.runtime import Work
 from meshd.config.documents.merge import MergeResult
 from meshd.config.documents.version import pause_after_move
 from meshd.config.kinds.networking.entries import ServiceEntry, WorkloadEntry
@@ -35,6 +34,7 @@ from meshd.control.store.changes import Change
 from meshd.control.store.history import VersionHistory
 from meshd.control.store.plan import StoreContent, WritableStore
 from meshd.incremental.persistent import difference
+from meshd.net.abc import Work
 
 logger = logging.getLogger(__name__)
 

@@ -22,13 +22,13 @@ from meshd.analysis.explain.hops import explain
 from meshd.analysis.explain.request import ExplainRequest
 from meshd.analysis.explain.text import explanation_rows, explanation_text
 from meshd.app.control.components import Components
-from meshd.app.process.runtime import Work
 from meshd.config.model.findings import Finding
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
 from meshd.control.api.requests import Refusal
 from meshd.errors import ConfigError, MeshdError
+from meshd.net.abc import Work
 from meshd.protocol.messages.proxy import NodeStatus
 from meshd.text import parse_json
 

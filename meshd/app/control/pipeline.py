@@ -30,7 +30,7 @@ from meshd.app.control.mesh_flags import FlagSettings
 from meshd.app.control.settings import ControlSettings
 from meshd.app.control.stores import OpenStore
 from meshd.app.findings import FindingLog, error_lines
-from meshd.app.process.runtime import ProcessDependencies, Work
+from meshd.app.process.runtime import ProcessDependencies
 from meshd.config.documents.merge import MergeResult
 from meshd.config.documents.source import Source
 from meshd.config.documents.version import Change, changes_only_endpoints
@@ -49,6 +49,7 @@ from meshd.control.sources.supervisor import State, Supervisor
 from meshd.control.store.apply import ChangeDependencies, ConfigurationChanger
 from meshd.incremental.persistent import as_tuple, difference
 from meshd.net import clock_jumps
+from meshd.net.abc import Work
 from meshd.net.linux import own_addresses
 
 KEY_CHECK_INTERVAL = 300.0

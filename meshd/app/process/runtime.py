@@ -15,9 +15,9 @@ import os
 import random
 import socket
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection
+from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol
 
 import attrs
 import trio
@@ -37,7 +37,7 @@ from meshd.errors import MeshdError, StartError, describe_os_error
 from meshd.internals.bytecode import BYTECODE
 from meshd.internals.clock import make_clock
 from meshd.net import clock_jumps, linux, open_files
-from meshd.net.abc import Listener, Network, Resolver
+from meshd.net.abc import Listener, Network, Resolver, Work
 from meshd.net.address import Address
 from meshd.net.dns.resolver import SystemResolver
 from meshd.net.handover import TransferableResources
@@ -50,7 +50,6 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 GC_THRESHOLD = 20_000
 """The number of young objects that starts a garbage collection.
@@ -67,12 +66,6 @@ A control plane that starts after ten sidecars must find its port free.
 OFFSET_HINT = " (for ports that never change, set --port-offset 1000 or MESHD_SIDECAR_PORT_OFFSET=1000)"
 OFFSET_HINT_FLAGS = frozenset({"inbound", "outbound"})
 """Applications and firewalls depend on these two ports of a sidecar."""
-
-
-class Work(Protocol):
-    """Runs slow functions without blocking the event loop."""
-
-    def __call__(self, function: Callable[[], T], /) -> Awaitable[T]: ...
 
 
 @attrs.frozen

@@ -143,7 +143,6 @@ class Proxy:
     _certificate_metrics: ServedCertificateMetrics | None = attrs.field(default=None, init=False)
     _quit: trio.Event = attrs.field(factory=trio.Event, init=False)
     _feed_scope: trio.CancelScope = attrs.field(factory=trio.CancelScope, init=False)
-    """Cancels the feed."""
     _idle_ports: IdlePorts | None = attrs.field(default=None, init=False)
     _max_workers: int = attrs.field(default=1, init=False)
     _worker_warning: str = attrs.field(default="", init=False)

@@ -22,7 +22,7 @@ import pwd
 import select
 import socket
 import struct
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
@@ -33,6 +33,7 @@ from meshd.caches import put_newest
 from meshd.certs.workload_api.identities import KeyringSnapshot
 from meshd.certs.workload_api.selectors import Caller, entries_for, needs_hash, needs_names
 from meshd.errors import IdentityError
+from meshd.net.abc import Work
 from meshd.net.grpc.wire import CallFailed, Code
 from meshd.net.log_limit import LogLimit
 from meshd.protocol.messages.node import Entry
@@ -340,9 +341,6 @@ them."""
 
 NO_IDENTITY = "no identity issued"
 """The message of SPIRE, which clients look for."""
-
-Work = Callable[[Callable[[], Attestation]], Awaitable[Attestation]]
-"""Runs slow functions without blocking the event loop."""
 
 
 class AttestedCaller(Protocol):

@@ -22,13 +22,12 @@ from meshd.certs.workload_api.attestation import (
     Process,
     Programs,
     UnknownCaller,
-    Work,
     make_thread_runner,
 )
 from meshd.certs.workload_api.identities import Keyring
 from meshd.certs.workload_api.services import SecretDiscovery, WorkloadApi
 from meshd.errors import ConfigError, IdentityError
-from meshd.net.abc import Connection
+from meshd.net.abc import Connection, Work
 from meshd.net.address import Address
 from meshd.net.grpc.calls import GrpcServer, ServerCall
 from meshd.net.grpc.wire import Code

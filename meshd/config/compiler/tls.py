@@ -249,7 +249,6 @@ def _istio_mutual_tls(
     alpn: tuple[str, ...],
     connection_settings: ConnectionSettings,
 ) -> DownstreamTls:
-    """The settings for ISTIO_MUTUAL."""
     return DownstreamTls(
         WORKLOAD_CERTIFICATE,
         MESH_ROOTS,

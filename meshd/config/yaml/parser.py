@@ -348,7 +348,6 @@ def _raise_first_error(text: str, first_line: int, limits: Limits) -> None:
 
 
 def _items_field(split_list: SplitList, first_line: int, items: list[Tree]) -> Tree:
-    """The field ``items``."""
     place = (first_line + split_list.items_line + 1, 1)
     first = (first_line + split_list.first_line + 1, split_list.indentation + 1)
     children: dict[str, Node] = {"items": (pack_mark(place, first), [tree.marks.root for tree in items])}

@@ -26,8 +26,8 @@ from meshd.control.peers.messages import EXCHANGE_PATH, ExchangeRequest, Exchang
 from meshd.control.peers.table import Peer, Peers
 from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.status import Node, NodeKey, absence_reason, scope_of
-from meshd.control.sources.files import RunSync
 from meshd.errors import MeshdError
+from meshd.net.abc import Work
 from meshd.protocol.messages.calls import RecordedCalls
 from meshd.protocol.messages.proxy import read, write
 from meshd.units import SECONDS
@@ -85,7 +85,7 @@ class PeerExchange:
     nodes: Nodes
     graph: CallReports
     add_calls: Callable[[RecordedCalls], None]
-    work: RunSync
+    work: Work
     _links: list[Link] = attrs.field(factory=list, init=False)
     _started_at: float = attrs.field(default=math.inf, init=False)
     _is_ready: bool = attrs.field(default=False, init=False)

@@ -25,8 +25,8 @@ from meshd.certs import files
 from meshd.control.ca.signing import upstream
 from meshd.control.quotas.counters import QUOTAS_FILE
 from meshd.control.replicas.client import KeyValueClient
-from meshd.control.sources.files import RunSync
 from meshd.errors import MeshdError
+from meshd.net.abc import Work
 from meshd.units import KIB, SECONDS
 
 log = logging.getLogger(__name__)
@@ -107,7 +107,7 @@ class Checkpoint:
 
     state: Path
     client: KeyValueClient
-    work: RunSync
+    work: Work
     _saved: dict[str, Stamp] = attrs.field(factory=dict, init=False)
     _too_large: set[str] = attrs.field(factory=set, init=False)
 

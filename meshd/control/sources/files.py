@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import math
 import threading
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from pathlib import Path
 from typing import NoReturn, Protocol, TypeVar
@@ -20,6 +20,7 @@ from meshd.config.model.findings import CANNOT_BE_READ, Finding
 from meshd.config.yaml.document import Origin
 from meshd.incremental.persistent import difference
 from meshd.internals.watcher import INTERNAL, Notifications
+from meshd.net.abc import Work
 from meshd.net.clients.liveness import MAX_SILENCE, run_first
 
 log = logging.getLogger(__name__)
@@ -196,12 +197,6 @@ class Store(Protocol):
         ...
 
 
-class RunSync(Protocol):
-    """Runs a function that may be slow, usually in a thread."""
-
-    def __call__(self, function: Callable[[], T], /) -> Awaitable[T]: ...
-
-
 async def inline(function: Callable[[], T], /) -> T:
     """Run the function directly: for virtual time, where there are no threads."""
     await trio.lowlevel.checkpoint()
@@ -232,7 +227,7 @@ class FileSource:
         store: Store,
         watch: Callable[[], Watcher],
         *,
-        run_sync: RunSync = trio.to_thread.run_sync,
+        run_sync: Work = trio.to_thread.run_sync,
         rescan: float = RESCAN_INTERVAL,
         after: Callable[[], bool] | None = None,
         expect: Callable[[Collection[str]], None] = lambda _paths: None,

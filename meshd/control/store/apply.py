@@ -18,7 +18,7 @@ from meshd.config.yaml.document import Document, Key
 from meshd.config.yaml.loader import Loader
 from meshd.control.api.operator.roles import Operator, Role
 from meshd.control.api.requests import Refusal
-from meshd.control.sources.files import RunSync, wait_until
+from meshd.control.sources.files import wait_until
 from meshd.control.sources.sidecars.workloads import restore_generated_services
 from meshd.control.store.changes import AnnouncedChange, Change
 from meshd.control.store.history import VersionHistory
@@ -39,6 +39,7 @@ from meshd.control.store.plan import (
     plan_texts,
 )
 from meshd.errors import MeshdError
+from meshd.net.abc import Work
 from meshd.protocol.messages.operator import SentText
 from meshd.units import SECONDS
 
@@ -122,7 +123,7 @@ class ChangeDependencies:
     """Returns whether the whole content of the store is in force."""
     record: Callable[..., None]
     """Writes a line of the audit log. If this fails, the change is rejected."""
-    work: RunSync
+    work: Work
     validating: ValidatingStore | None = None
     """A store with its own validation, instead of ``writable``."""
     registered: Callable[[], tuple[Document, ...]] = tuple

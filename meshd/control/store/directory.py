@@ -26,9 +26,10 @@ import attrs
 
 from meshd.certs import files
 from meshd.config.documents.source import SourceSet
-from meshd.control.sources.files import RunSync, Store
+from meshd.control.sources.files import Store
 from meshd.control.store.plan import APPLIED_PREFIX, ConcurrentChange, NotWritable, digest_of
 from meshd.errors import describe_os_error
+from meshd.net.abc import Work
 from meshd.protocol.snapshot.codec import read_json
 
 JOURNAL: Final = "change.json"
@@ -56,7 +57,7 @@ class WritableDirectory:
 
     root: Path
     state: Path
-    work: RunSync
+    work: Work
     """Runs blocking functions in a thread."""
     written: tuple[str, ...] = attrs.field(default=(), init=False)
     """The absolute paths of the files of the last change."""

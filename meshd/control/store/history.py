@@ -28,7 +28,6 @@ from meshd.certs import files
 from meshd.config.documents.version import object_digests, pause_after_move
 from meshd.config.yaml.document import Document
 from meshd.control.autosave import load_json
-from meshd.control.sources.files import RunSync
 from meshd.control.sources.sidecars.workloads import ORIGIN
 from meshd.control.store.changes import (
     AnnouncedChange,
@@ -43,6 +42,7 @@ from meshd.control.store.changes import (
 )
 from meshd.errors import ConfigError
 from meshd.incremental.persistent import SortedMap, difference
+from meshd.net.abc import Work
 from meshd.units import MIB
 
 log = logging.getLogger(__name__)
@@ -201,7 +201,7 @@ class VersionHistory:
     """Adds every published configuration to the history, and knows the version in force."""
 
     storage: HistoryStorage
-    work: RunSync
+    work: Work
     """Runs slow functions in a thread, so that they do not block the event loop."""
     wall_clock: Callable[[], float]
     on_version: Callable[[str, Change | None], None] = lambda _version, _change: None

@@ -109,7 +109,6 @@ class AdapterClient:
     rule: str
     handler: str
     log_failure: Callable[[str], None]
-    """Logs a failure."""
     answered: Counter
     failed: Counter
     numbers: Iterator[int]

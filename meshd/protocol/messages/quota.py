@@ -18,7 +18,6 @@ import attrs
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.limits import Lease, LeaseReport
 
-PERIODS: Final = ("hour", "day", "week", "month")
 HOUR: Final = 3600
 QUARTER: Final = HOUR // 4
 

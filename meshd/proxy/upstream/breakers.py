@@ -14,6 +14,7 @@ import trio
 
 from meshd.errors import ResponseFlag, UpstreamError
 from meshd.protocol.snapshot.cluster import UNLIMITED, Cluster
+from meshd.protocol.snapshot.names import cluster_text
 from meshd.proxy.limits import OtherWorkers
 
 _HINTS: Final = {
@@ -125,9 +126,6 @@ class Usage:
     def overflow(self, limit: str, value: int) -> UpstreamError:
         """The error when a limit is reached."""
         self._count(limit)
-        # Loaded here because most proxies reach no limit.
-        from meshd.protocol.snapshot.names import cluster_text
-
         cause = f"{cluster_text(self.cluster)} is at its limit {limit}={value}: {_HINTS[limit]}"
         return UpstreamError("overflow", ResponseFlag.UPSTREAM_OVERFLOW, cause=cause)
 

@@ -45,7 +45,9 @@ def positions(documents: Sequence[Document]) -> list[object]:
 def facts(mesh: Mesh) -> dict[str, Any]:
     found = {field.name: getattr(mesh, field.name) for field in attrs.fields(Mesh)}
     found["restrictions"] = [mesh.restrictions.refusal("default", "x", {"app": name}) for name in NAMES]
-    found["serving"] = [(mesh.serving.targets(each), mesh.serving.place_of("default", each.address)) for each in SCOPES]
+    found["serving"] = [
+        (mesh.serving.targets(each), mesh.serving.locality_and_node("default", each.address)) for each in SCOPES
+    ]
     return found
 
 

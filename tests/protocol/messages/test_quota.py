@@ -8,7 +8,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from meshd.errors import ConfigError
-from meshd.protocol.messages.quota import PERIODS, consumer_name, period_at, value_name
+from meshd.protocol.messages.quota import consumer_name, period_at, value_name
 from meshd.protocol.snapshot.limits import MAX_KEY_LENGTH, LeaseReport
 
 
@@ -39,7 +39,7 @@ def test_a_day_may_have_another_length() -> None:
     assert [(end - begin) / 3600 for begin, end in lengths] == [23, 25]
 
 
-@pytest.mark.parametrize("period", PERIODS)
+@pytest.mark.parametrize("period", ["hour", "day", "week", "month"])
 def test_every_moment_is_in_its_period_and_the_next_one_follows(period: str) -> None:
     now = at("2026-01-01")
     for _ in range(60):

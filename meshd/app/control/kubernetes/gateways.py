@@ -14,7 +14,7 @@ from meshd.app.control.components import Components
 from meshd.app.control.kubernetes.store import SCHEME, pod_namespace, server_for_url
 from meshd.app.control.kubernetes.webhooks import proxy_settings
 from meshd.app.control.settings import ControlSettings
-from meshd.app.process.runtime import ProcessDependencies, Work
+from meshd.app.process.runtime import ProcessDependencies
 from meshd.config.compiler.servers import served_gateways
 from meshd.config.model.discovery.kubernetes import GATEWAY_PROXY, from_pod
 from meshd.config.model.gateway_api.own_proxies import (
@@ -36,6 +36,7 @@ from meshd.control.kubernetes.gateways.plan import DeploymentPlan, deployment_pl
 from meshd.control.kubernetes.injection.pod import Sidecar
 from meshd.control.kubernetes.status import Status, StatusWriter
 from meshd.control.registry.proxies import Nodes
+from meshd.net.abc import Work
 from meshd.units import SECONDS
 
 CHECK_INTERVAL: Final = 0.5 * SECONDS

@@ -326,7 +326,6 @@ def _spec_charges(spec: api.QuotaSpec) -> Iterator[tuple[str, MixerCharge]]:
 
 
 def _clause_expression(clause: api.Clause) -> str:
-    """A clause as an expression."""
     return " && ".join(_match_expression(name, matching) for name, matching in clause.clause.items())
 
 

@@ -51,7 +51,6 @@ class Field:
 
     name: str
     json_name: str
-    """Its name in JSON."""
     number: int
     kind: str
     """``string``, ``int64``, ``message``, ``enum`` ..."""

@@ -19,7 +19,7 @@ from meshd.control.kubernetes.admission.reviews import AdmissionRequest, admit_p
 from meshd.control.kubernetes.admission.validation import validate
 from meshd.control.kubernetes.injection.pod import Sidecar
 from meshd.control.kubernetes.injection.users import ProxyUser
-from meshd.control.sources.files import RunSync
+from meshd.net.abc import Work
 from meshd.net.http.abc import ServerStream
 from meshd.protocol.messages.proxy import is_name
 
@@ -40,7 +40,7 @@ class Webhooks:
 
     _sidecar: Callable[[], Sidecar | None]
     """Returns the sidecar for new pods; None: no image is configured."""
-    _work: RunSync
+    _work: Work
     _controllers: Callable[[], Controllers] = Controllers
 
     async def handle(self, stream: ServerStream) -> None:

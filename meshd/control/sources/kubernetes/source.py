@@ -27,7 +27,7 @@ from meshd.config.kinds.registry import CORE, Kind
 from meshd.config.model.findings import CANNOT_BE_READ, Finding
 from meshd.config.yaml.document import Origin
 from meshd.control.autosave import load_json, save_json
-from meshd.control.sources.files import FileSource, ManualWatcher, RunSync, Store, inline, wait_until
+from meshd.control.sources.files import FileSource, ManualWatcher, Store, inline, wait_until
 from meshd.control.sources.kubernetes.cache import NAME, Objects
 from meshd.control.sources.kubernetes.client import ApiServer, ResourceWatcher
 from meshd.control.sources.kubernetes.kinds import (
@@ -41,6 +41,7 @@ from meshd.control.sources.kubernetes.kinds import (
     versions_to_discover,
 )
 from meshd.errors import ConfigError
+from meshd.net.abc import Work
 from meshd.net.clients.http import ClientContext
 from meshd.net.clients.service import Service, ServiceError
 from meshd.units import SECONDS
@@ -84,7 +85,7 @@ class ClusterObjectCache:
 
     file: Path
     wall_clock: Callable[[], float]
-    work: RunSync
+    work: Work
     _since: float | None = attrs.field(default=None, init=False)
     _responded: bool = attrs.field(default=False, init=False)
     _changed: trio.Event = attrs.field(factory=trio.Event, init=False)
@@ -168,7 +169,7 @@ class KubernetesSource:
         cluster: str = "",
         memory: ClusterObjectCache | None = None,
         last_good: LastGoodStore | None = None,
-        work: RunSync = inline,
+        work: Work = inline,
     ) -> None:
         self._service = service
         self._context = context
