@@ -6,6 +6,7 @@ from meshd.config.kinds.networking.proxies import Gateway
 from meshd.config.kinds.registry import NETWORKING
 from meshd.config.model.discovery.kubernetes import labels_text
 from tests.analysis.analyzers.cases import deployment, istio, join, loaded_context, pod
+from tests.support.builders.resources import resource
 
 GATEWAY = istio("Gateway", "g", "{servers: [{port: {number: 80, name: a, protocol: HTTP}, hosts: ['*']}]}")
 REFUSED = GATEWAY.replace("number: 80", "number: 0").replace("name: g,", "name: bad,")
@@ -31,12 +32,8 @@ def test_what_is_refused_is_there_and_part_of_no_mesh() -> None:
 
 def test_workloads() -> None:
     entry = istio("WorkloadEntry", "w", "{address: 10.0.0.1, labels: {a: b}}", metadata="labels: {c: d}")
-    cron = """
-apiVersion: batch/v1
-kind: CronJob
-metadata: {name: c}
-spec: {jobTemplate: {spec: {template: {metadata: {labels: {a: b}}, spec: {containers: []}}}}}
-"""
+    spec = "{jobTemplate: {spec: {template: {metadata: {labels: {a: b}}, spec: {containers: []}}}}}"
+    cron = resource("CronJob", "c", spec, api="batch/v1")
     found = loaded_context(join(pod("p", "a: b"), deployment("d", "a: b, c: d"), entry, cron)).pods
 
     def names(selector: dict[str, str], namespace: str | None = None) -> set[str]:

@@ -20,6 +20,7 @@ from tests.support.builders.corpus import corpus_path
 from tests.support.builders.documents import LOADER
 from tests.support.builders.large_mesh import service_text
 from tests.support.builders.random_mesh import RandomMesh
+from tests.support.builders.resources import resource
 from tests.support.counting import calls
 
 
@@ -59,12 +60,9 @@ def test_the_examples_of_istio_in_any_order():
 
 
 def test_a_file_with_certificates_is_read_again_after_each_change():
-    rule = """
-apiVersion: networking.istio.io/v1
-kind: DestinationRule
-metadata: {name: a}
-spec: {host: a.example, trafficPolicy: {tls: {mode: SIMPLE, caCertificates: /ca.pem}}}
-"""
+    rule = resource(
+        "DestinationRule", "a", "{host: a.example, trafficPolicy: {tls: {mode: SIMPLE, caCertificates: /ca.pem}}}"
+    )
     paths, documents = [], load(rule, "a.yaml")
     analysis = IncrementalAnalysis(lambda path: paths.append(path) or "")
     for changed in (documents, [*documents, *load(service_text(9, []), "b.yaml")]):

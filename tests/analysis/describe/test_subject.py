@@ -13,6 +13,7 @@ from meshd.errors import ConfigError
 from meshd.protocol.messages.proxy import NodeStatus
 from meshd.protocol.messages.reports import EjectedHost, Ejections
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import gateway
 
 BASE = """
 apiVersion: v1
@@ -58,13 +59,7 @@ spec:
   http: [{match: [{uri: {prefix: /r}}], route: [{destination: {host: reviews}}]}]
 """
 
-DOOR = """
----
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: door}
-spec: {selector: {app: door}, servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}]}
-"""
+DOOR = gateway('{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}', "door", selector="app: door")
 
 
 def policy(name: str, spec: str, kind: str = "AuthorizationPolicy") -> str:

@@ -11,14 +11,11 @@ from meshd.analysis.explain.hops import explain
 from meshd.analysis.explain.request import ExplainRequest
 from tests.support.builders.analysis import configuration
 from tests.support.builders.pki import make_ca
-from tests.support.builders.resources import resource
+from tests.support.builders.resources import joined, kubernetes_gateway, resource, route_to
 
-GATEWAY = """
-apiVersion: v1
-kind: Service
-metadata: {name: plain}
-spec: {ports: [{name: http, port: 80}]}
----
+GATEWAY = joined(
+    resource("Service", "plain", "{ports: [{name: http, port: 80}]}"),
+    """
 apiVersion: networking.istio.io/v1
 kind: Gateway
 metadata: {name: edge, namespace: default}
@@ -27,15 +24,9 @@ spec:
   servers:
   - {port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}
   - {port: {number: 443, name: https, protocol: HTTPS}, hosts: ["*"], tls: {mode: SIMPLE, credentialName: cert}}
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: all}
-spec:
-  hosts: ["*"]
-  gateways: [edge]
-  http: [{route: [{destination: {host: plain, port: {number: 80}}}]}]
-"""
+""",
+    route_to("all", "*", "plain", gateway="edge", port=80),
+)
 OTHER = """
 apiVersion: v1
 kind: Secret
@@ -109,17 +100,9 @@ def test_system_authorities_need_no_secret() -> None:
 
 
 def test_references_that_are_invalid() -> None:
-    route = """
-apiVersion: gateway.networking.k8s.io/v1
-kind: Gateway
-metadata: {name: g}
-spec: {gatewayClassName: istio, listeners: [{name: http, port: 80, protocol: HTTP}]}
----
-apiVersion: gateway.networking.k8s.io/v1
-kind: HTTPRoute
-metadata: {name: r}
-spec: {parentRefs: [{name: g}], rules: [{backendRefs: [REF]}]}
-"""
+    route = joined(
+        kubernetes_gateway("g"), resource("HTTPRoute", "r", "{parentRefs: [{name: g}], rules: [{backendRefs: [REF]}]}")
+    )
     for reference, why in (
         ("{name: a, namespace: b, port: 80}", "no ReferenceGrant there allows this"),
         ("{name: a, kind: Foo, group: x.y, port: 80}", "something that cannot be a backend"),

@@ -6,7 +6,7 @@ import pytest
 
 from meshd.analysis.explain.request import InvalidRequestSpec
 from tests.support.builders.analysis import explained
-from tests.support.builders.resources import app_service, joined, resource
+from tests.support.builders.resources import app_service, dns_service, gateway, joined, kubernetes_gateway, resource
 
 NAMED = "gateway.networking.k8s.io/gateway-name"
 URL = "http://shop.example.com/"
@@ -53,29 +53,17 @@ spec:
 
 
 def test_policies_ask_for_the_older_label_too() -> None:
-    policy = """
----
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: nobody, namespace: shop}
-spec: {selector: {matchLabels: {istio.io/gateway-name: edge, tier: front}}}
-"""
+    spec = "{selector: {matchLabels: {istio.io/gateway-name: edge, tier: front}}}"
+    policy = resource("AuthorizationPolicy", "nobody", spec, namespace="shop")
     labelled = edge(", infrastructure: {labels: {tier: front}}")
     assert explained(labelled + policy, URL, through="edge").verdict == "deny"
     assert explained(edge() + policy, URL, through="edge").verdict == "redirect"
 
 
-OUTSIDE = """
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: news}
-spec: {hosts: [news.example], ports: [{number: 80, name: http, protocol: HTTP}], resolution: DNS}
----
-apiVersion: gateway.networking.k8s.io/v1
-kind: Gateway
-metadata: {name: exit, annotations: {%s}}
-spec: {gatewayClassName: istio, listeners: [{name: http, port: 80, protocol: HTTP}]}
----
+OUTSIDE = joined(
+    dns_service("news", "news.example"),
+    kubernetes_gateway("exit", annotations="{%s}"),
+    """
 apiVersion: gateway.networking.k8s.io/v1
 kind: HTTPRoute
 metadata: {name: to-exit}
@@ -89,7 +77,8 @@ metadata: {name: from-exit}
 spec:
   parentRefs: [{name: exit}]
   rules: [{backendRefs: [{group: networking.istio.io, kind: Hostname, name: news.example, port: 80}]}]
-"""
+""",
+)
 
 
 @pytest.mark.parametrize(
@@ -154,15 +143,9 @@ def test_what_browsers_are_told() -> None:
     assert any("'https://b.example' is not allowed" in step.because for step in found.steps)
 
 
-DOOR = """
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: door, namespace: edge}
-spec:
-  selector: {istio: ingressgateway}
-  servers:
-  - {port: {number: 80, name: http, protocol: HTTP}, hosts: [shop.example.com]}
----
+DOOR = joined(
+    gateway("{port: {number: 80, name: http, protocol: HTTP}, hosts: [shop.example.com]}", "door", namespace="edge"),
+    """
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: istio-ingressgateway, namespace: edge}
@@ -170,7 +153,8 @@ spec:
   template:
     metadata: {labels: {istio: ingressgateway, app: door}}
     spec: {serviceAccountName: doorman}
-"""
+""",
+)
 
 
 def test_a_service_account_s_sidecar() -> None:
@@ -213,13 +197,8 @@ def test_without_a_word_the_gateway_that_takes_the_host_or_a_sidecar() -> None:
     view = explained(DOOR, "http://shop.example.com/").hops[0].view
     assert str(view) == "gateway edge/door"
     assert "because a Gateway has this host" in view.notes[0]
-    rule = """
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: door, namespace: edge}
-spec: {hosts: [shop.example.com], gateways: [door], http: [{redirect: {uri: /}}]}
-"""
+    spec = "{hosts: [shop.example.com], gateways: [door], http: [{redirect: {uri: /}}]}"
+    rule = resource("VirtualService", "door", spec, namespace="edge")
     everybody = DOOR.replace("hosts: [shop.example.com]", "hosts: ['*']")
     namesake = rule.replace("shop.", "reviews.")
     assert str(explained(everybody + namesake, "http://reviews.example.com/").hops[0].view) == "gateway edge/door"
@@ -243,14 +222,8 @@ def test_exactly_one_proxy() -> None:
 
 
 def test_a_gateway_s_service_maps_ports() -> None:
-    service = """
-apiVersion: v1
-kind: Service
-metadata: {name: door, namespace: edge}
-spec:
-  selector: {istio: ingressgateway}
-  ports: [{name: http, port: 80, targetPort: 8080}]
-"""
+    spec = "{selector: {istio: ingressgateway}, ports: [{name: http, port: 80, targetPort: 8080}]}"
+    service = resource("Service", "door", spec, namespace="edge")
     found = explained(f"{DOOR}\n---\n{service}", "http://shop.example.com/", through="door")
     assert found.hops[0].decision.listener == "0.0.0.0_8080"
     assert found.hops[0].note == "the gateway's Service maps port 80 to 8080"

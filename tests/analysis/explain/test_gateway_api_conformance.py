@@ -25,6 +25,7 @@ from tests.support.builders.gateway_api import (
     conformance_gateways,
     conformance_mesh,
 )
+from tests.support.builders.resources import resource
 
 pytestmark = pytest.mark.slow
 
@@ -116,8 +117,7 @@ def test_conformance(case: dict[str, Any], row: dict[str, Any]) -> None:
 
 
 ECHOES = "".join(
-    f"---\napiVersion: v1\nkind: Service\nmetadata: {{name: {name}, namespace: gateway-conformance-mesh}}\n"
-    "spec: {ports: [{port: 80, name: http}]}\n"
+    resource("Service", name, "{ports: [{port: 80, name: http}]}", namespace="gateway-conformance-mesh")
     for name in ("echo", "echo-v1", "echo-v2")
 )
 """The services that the cases for meshes speak of."""

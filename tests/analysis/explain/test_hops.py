@@ -16,30 +16,14 @@ from meshd.analysis.explain.text import explanation_text
 from tests.support.builders.analysis import DATABASES, configuration, explained
 from tests.support.builders.configurations import TWO_NETWORKS
 from tests.support.builders.envoy_filters import envoy_filter, login, security
-from tests.support.builders.resources import joined, resource
+from tests.support.builders.resources import joined, resource, subsets
 
+NOBODY = security("AuthorizationPolicy", {})
 ONLY_V2_REFUSES = resource("AuthorizationPolicy", "nobody", "{selector: {matchLabels: {app: reviews, version: v2}}}")
-SUBSETS = """
-apiVersion: networking.istio.io/v1
-kind: DestinationRule
-metadata: {name: reviews}
-spec:
-  host: reviews
-  subsets: [{name: v1, labels: {version: v1}}, {name: v2, labels: {version: v2}}]
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: reviews}
-spec:
-  hosts: [reviews]
-  http: [{route: [{destination: {host: reviews, subset: v1}}]}]
-"""
-ENTRY = """
-apiVersion: networking.istio.io/v1
-kind: WorkloadEntry
-metadata: {{name: reviews-vm}}
-spec: {{address: 10.0.0.3, ports: {{http: 8888}}, labels: {{app: reviews}}{more}}}
-"""
+SUBSETS = subsets("reviews", "v1", "v2") + resource(
+    "VirtualService", "reviews", "{hosts: [reviews], http: [{route: [{destination: {host: reviews, subset: v1}}]}]}"
+)
+ENTRY = resource("WorkloadEntry", "reviews-vm", "{address: 10.0.0.3, ports: {http: 8888}, labels: {app: reviews}%s}")
 
 
 def test_the_server_gets_what_the_client_s_sidecar_sends() -> None:
@@ -170,7 +154,7 @@ def test_only_the_subset_s_workloads_are_asked() -> None:
 
 
 def test_workloads_with_addresses_go_before_templates() -> None:
-    found = explained(ENTRY.format(more=", serviceAccount: vm"), from_="default/web")
+    found = explained(ENTRY % ", serviceAccount: vm", from_="default/web")
     assert found.hops[0].decision.endpoints == ("10.0.0.3:8888",)
     server = found.hops[1]
     assert (str(server.view), server.call.address, server.call.port) == (
@@ -201,13 +185,12 @@ def test_a_workload_that_is_called_by_its_name_gets_the_call() -> None:
 
 
 def test_a_workload_without_a_sidecar_decides_nothing() -> None:
-    found = explained(ENTRY.format(more=""), from_="default/web")
+    found = explained(ENTRY % "", from_="default/web")
     assert len(found.hops) == 1
     assert found.hops[0].decision.mtls.mode == "disable"
 
 
-def test_an_external_service_is_the_end() -> None:
-    entry = """
+EXTERNAL = """
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
 metadata: {name: out}
@@ -216,8 +199,12 @@ spec:
   location: MESH_EXTERNAL
   resolution: DNS
   ports: [{number: 80, name: http, protocol: HTTP}]
+---
 """
-    found = explained(entry, "http://api.example.com/", from_="default/web")
+
+
+def test_an_external_service_is_the_end() -> None:
+    found = explained(EXTERNAL, "http://api.example.com/", from_="default/web")
     assert len(found.hops) == 1
     assert found.hops[0].decision.cluster == "outbound|80||api.example.com"
 
@@ -247,15 +234,6 @@ spec:
   - {port: {number: 80, name: http, protocol: HTTP}, hosts: [api.example.com]}
 ---
 apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: out}
-spec:
-  hosts: [api.example.com]
-  location: MESH_EXTERNAL
-  resolution: DNS
-  ports: [{number: 80, name: http, protocol: HTTP}]
----
-apiVersion: networking.istio.io/v1
 kind: DestinationRule
 metadata: {name: egress, namespace: istio-system}
 spec: {host: egress.istio-system.svc.cluster.local, trafficPolicy: {tls: {mode: DISABLE}}}
@@ -275,7 +253,7 @@ spec:
 
 
 def test_by_way_of_an_egress_gateway() -> None:
-    found = explained(EGRESS, "http://api.example.com/x", from_="default/web")
+    found = explained(EXTERNAL + EGRESS, "http://api.example.com/x", from_="default/web")
     assert [str(hop.view) for hop in found.hops] == [
         "sidecar of default/web, outbound",
         "gateway istio-system/egress",
@@ -289,7 +267,7 @@ def test_by_way_of_an_egress_gateway() -> None:
 
 
 def test_a_circle_is_given_up() -> None:
-    circle = EGRESS.replace(
+    circle = EXTERNAL + EGRESS.replace(
         "route: [{destination: {host: api.example.com}}]",
         "route: [{destination: {host: egress.istio-system.svc.cluster.local}}]",
     )
@@ -364,24 +342,18 @@ def test_a_gateway_that_is_installed_apart_is_passed_too() -> None:
     assert left.because == "not for this proxy: gateways mesh, but this is default/out"
 
 
-CALLERS_LABELS = """
-apiVersion: config.istio.io/v1alpha2
-kind: denier
-metadata: {name: refusal}
-spec: {status: {code: 7, message: not you}}
----
-apiVersion: config.istio.io/v1alpha2
-kind: checknothing
-metadata: {name: any}
-spec: {}
----
+CALLERS_LABELS = joined(
+    resource("denier", "refusal", "{status: {code: 7, message: not you}}", api="config.istio.io/v1alpha2"),
+    resource("checknothing", "any", "{}", api="config.istio.io/v1alpha2"),
+    """
 apiVersion: config.istio.io/v1alpha2
 kind: rule
 metadata: {name: by-label}
 spec:
   match: source.labels["version"] == "v3"
   actions: [{handler: refusal.denier, instances: [any.checknothing]}]
-"""
+""",
+)
 
 
 @pytest.mark.parametrize(("version", "verdict"), [("v3", Verdict.DENY), ("v2", Verdict.ALLOW)])
@@ -505,10 +477,7 @@ def test_whatever_is_asked(url: str, method: str, mode: str, sender: str, throug
 
 
 def test_the_call_s_verdict_is_the_first_refusal_s() -> None:
-    found = explained(
-        resource("AuthorizationPolicy", "nobody", "{}"),
-        from_="default/web",
-    )
+    found = explained(NOBODY, from_="default/web")
     document = found.to_json()
     assert (document["verdict"], document["status"]) == ("deny", 403)
     assert document["decided_by"] == "sidecar of default/reviews-v1, inbound"
@@ -557,7 +526,6 @@ def test_without_a_collector_nothing_is_said_of_traces() -> None:
     assert "tracing" not in {step.at for step in explained(from_="default/web").hops[0].decision.steps}
 
 
-NOBODY = security("AuthorizationPolicy", {})
 NAMESPACE = "apiVersion: v1\nkind: Namespace\nmetadata: {name: %s, labels: {%s}}\n---\n"
 CALLER = joined(
     resource("Deployment", "batch", "{template: {metadata: {labels: {app: batch}}, spec: {}}}", namespace="jobs"),

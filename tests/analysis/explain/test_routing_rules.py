@@ -10,29 +10,25 @@ from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.explain.hops import explain
 from meshd.analysis.explain.request import ExplainRequest
 from tests.support.builders.documents import documents
-
-
-def kind(kind: str, /, group: str = "networking.istio.io/v1", **meta: str) -> str:
-    about = ", ".join(f"{key}: {value}" for key, value in meta.items())
-    return f"---\napiVersion: {group}\nkind: {kind}\nmetadata: {{{about}}}\n"
+from tests.support.builders.resources import resource
 
 
 def service(name: str, port: str, more: str = "", **meta: str) -> str:
-    return kind("Service", "v1", name=name, **meta) + f"spec: {{{more}ports: [{{{port}}}]}}\n"
+    return resource("Service", name, f"{{{more}ports: [{{{port}}}]}}", **meta)
 
 
 def entry(host: str, port: str, more: str = "", **meta: str) -> str:
     about = {"name": host.strip("*.").replace(".", "-"), **meta}
-    return kind("ServiceEntry", **about) + f'spec: {{hosts: ["{host}"], resolution: DNS, {more}ports: [{{{port}}}]}}\n'
+    return resource("ServiceEntry", spec=f'{{hosts: ["{host}"], resolution: DNS, {more}ports: [{{{port}}}]}}', **about)
 
 
 def rule(name: str, spec: str, **meta: str) -> str:
-    return kind("VirtualService", name=name, **meta) + f"spec: {{{spec}}}\n"
+    return resource("VirtualService", name, f"{{{spec}}}", **meta)
 
 
 def gateway(name: str, *servers: str, **meta: str) -> str:
     listed = ", ".join(f"{{{each}}}" for each in servers)
-    return kind("Gateway", name=name, **meta) + f"spec: {{selector: {{istio: ingressgateway}}, servers: [{listed}]}}\n"
+    return resource("Gateway", name, f"{{selector: {{istio: ingressgateway}}, servers: [{listed}]}}", **meta)
 
 
 def asked(text: str, url: str, **result: Any) -> dict[str, Any]:
@@ -201,7 +197,7 @@ def test_an_alias_of_a_host_outside(url: str, meant: str) -> None:
 
 
 def sidecar(egress: str) -> str:
-    return kind("Sidecar", name="s") + f"spec: {{egress: [{egress}]}}\n"
+    return resource("Sidecar", "s", f"{{egress: [{egress}]}}")
 
 
 def test_egress_listeners_have_istio_s_names() -> None:
@@ -260,8 +256,7 @@ def test_a_virtual_service_has_the_routes_of_the_first_port_where_it_has_any() -
         "port: {number: 82, name: b, protocol: HTTP}, hosts: [a.com]",
     )
     ports = "ports: [{port: 81, targetPort: 80, name: http-a}, {port: 82, targetPort: 80, name: http-b}]"
-    text += kind("Service", "v1", name="door", namespace="istio-system")
-    text += f"spec: {{selector: {{istio: ingressgateway}}, {ports}}}\n"
+    text += resource("Service", "door", f"{{selector: {{istio: ingressgateway}}, {ports}}}", namespace="istio-system")
     text += rule(
         "v", "hosts: [a.com], gateways: [a], http: [{match: [{port: 82}], route: [{destination: {host: b.com}}]}]"
     )
@@ -271,9 +266,9 @@ def test_a_virtual_service_has_the_routes_of_the_first_port_where_it_has_any() -
 @pytest.mark.parametrize("resolution", ["STATIC", "DNS", "NONE"])
 @pytest.mark.parametrize(("namespace", "port"), [("istio-system", 8080), ("default", 80)])
 def test_a_gateway_listens_where_a_service_entry_of_its_own_leads(resolution: str, namespace: str, port: int) -> None:
-    text = kind("ServiceEntry", name="door", namespace=namespace)
-    text += f"spec: {{hosts: [door.com], resolution: {resolution}, endpoints: [{{address: 1.1.1.1}}], "
-    text += "ports: [{number: 80, targetPort: 8080, name: http, protocol: HTTP}]}\n"
+    ports = "ports: [{number: 80, targetPort: 8080, name: http, protocol: HTTP}]"
+    spec = f"{{hosts: [door.com], resolution: {resolution}, endpoints: [{{address: 1.1.1.1}}], {ports}}}"
+    text = resource("ServiceEntry", "door", spec, namespace=namespace)
     text += gateway("a", "port: {number: 80, name: a, protocol: HTTP}, hosts: [a.com]")
     found = through(text, f"http://a.com:{port}/", proxy_ip="1.1.1.1")
     assert (found["listener"], found["route_config"]) == (f"0.0.0.0_{port}", f"http.{port}")

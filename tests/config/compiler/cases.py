@@ -6,16 +6,12 @@ from pathlib import Path
 
 from meshd.config.model.proxy import ProxyAttributes
 from tests.support.builders.configurations import GOLDEN_SNAPSHOTS, SECTION_BREAK, TWO_NETWORKS
-from tests.support.builders.resources import mesh_config
+from tests.support.builders.resources import app_service, http_gateway, joined, mesh_config, resource
 
-WEB_PORTS = """
-apiVersion: v1
-kind: Service
-metadata: {name: web}
-spec:
-  selector: {app: web}
-  ports: [{port: 80, name: http, targetPort: 8080}, {port: 90, name: tcp}, {port: 70, name: odd}, {port: 60, name: grpc}]
-"""
+WEB_PORTS = app_service(
+    "web",
+    "{port: 80, name: http, targetPort: 8080}, {port: 90, name: tcp}, {port: 70, name: odd}, {port: 60, name: grpc}",
+)
 WEB_SIDECAR = ProxyAttributes(labels=(("app", "web"),), app_ports=(8080, 90, 70, 60))
 
 LOCALITIES = ["r1/z1/s1", "r1/z1/s2", "r1/z2/s1", "r2/z1/s1", "r3/z1/s1"]
@@ -25,18 +21,13 @@ EJECTS = "outlierDetection: {}"
 def spread_service(policy: str = "", places: list[str] = LOCALITIES, service: str = "", more: str = "") -> str:
     """One workload of ``web`` in each place; the first has the label v=1, the others v=2, v=3..."""
     spec = f"selector: {{app: web}}, ports: [{{port: 80, name: http}}], {service}"
-    parts = [f"{{apiVersion: v1, kind: Service, metadata: {{name: web}}, spec: {{{spec}}}}}"]
-    parts += [
-        f"{{apiVersion: networking.istio.io/v1, kind: WorkloadEntry, metadata: {{name: w{at}}}, "
-        f"spec: {{address: 10.0.0.{at}, labels: {{app: web, v: '{at}'}}, locality: {place}}}}}"
-        for at, place in enumerate(places, 1)
-    ]
+    parts = [resource("Service", "web", f"{{{spec}}}")]
+    for at, place in enumerate(places, 1):
+        workload = f"{{address: 10.0.0.{at}, labels: {{app: web, v: '{at}'}}, locality: {place}}}"
+        parts.append(resource("WorkloadEntry", f"w{at}", workload))
     if policy:
-        parts.append(
-            "{apiVersion: networking.istio.io/v1, kind: DestinationRule, metadata: {name: web}, "
-            f"spec: {{host: web, trafficPolicy: {{{policy}}}}}}}"
-        )
-    return "\n---\n".join([*parts, more] if more else parts)
+        parts.append(resource("DestinationRule", "web", f"{{host: web, trafficPolicy: {{{policy}}}}}"))
+    return joined(*parts, more)
 
 
 def locality_policy(setting: str, others: str = f"{EJECTS}, ") -> str:
@@ -93,23 +84,16 @@ MESHES = {
 } | {path.stem: SECTION_BREAK.split(path.read_text())[0] for path in sorted(Path(GOLDEN_SNAPSHOTS).glob("*.yaml"))}
 
 JAEGER = "jaeger.tools.svc.cluster.local"
-TRACING_SERVICES = """
----
-apiVersion: v1
-kind: Service
-metadata: {name: jaeger, namespace: tools}
-spec: {ports: [{name: http-otlp, port: 4318}, {name: grpc-otlp, port: 4317}, {name: http-zipkin, port: 9411}]}
----
-apiVersion: v1
-kind: Service
-metadata: {name: web, namespace: default}
-spec: {selector: {app: web}, ports: [{name: http, port: 80, targetPort: 8080}]}
----
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: door, namespace: default}
-spec: {selector: {istio: ingressgateway}, servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}]}
-"""
+TRACING_SERVICES = joined(
+    resource(
+        "Service",
+        "jaeger",
+        "{ports: [{name: http-otlp, port: 4318}, {name: grpc-otlp, port: 4317}, {name: http-zipkin, port: 9411}]}",
+        namespace="tools",
+    ),
+    app_service("web", "{name: http, port: 80, targetPort: 8080}", namespace="default"),
+    http_gateway("door", namespace="default"),
+)
 OTEL = f"{{name: otel, opentelemetry: {{service: {JAEGER}, port: 4318, http: {{path: v1/traces, timeout: 3s}}}}}}"
 ZIPKIN = f"{{name: zip, zipkin: {{service: tools/{JAEGER}, port: 9411}}}}"
 

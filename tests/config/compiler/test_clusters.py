@@ -21,14 +21,11 @@ from meshd.protocol.snapshot.cluster import (
     Tunnel,
 )
 from tests.support.builders.compiled import GATEWAY, SIDECAR, cluster, compiled
-from tests.support.builders.resources import joined, mesh_config, resource, route_to
+from tests.support.builders.resources import dns_service, joined, mesh_config, resource, route_to
 
-SERVICE = """
-apiVersion: v1
-kind: Service
-metadata: {name: web}
-spec: {ports: [{port: 80, name: http}, {port: 81, name: grpc}, {port: 443, name: https}]}
-"""
+SERVICE = resource(
+    "Service", "web", "{ports: [{port: 80, name: http}, {port: 81, name: grpc}, {port: 443, name: https}]}"
+)
 EXTERNAL = """
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
@@ -185,7 +182,7 @@ def test_http2() -> None:
     ],
 )
 def test_the_protocol_towards_servers(port: str, rule_: str, scope: ProxyAttributes, spoken: str) -> None:
-    service = f"apiVersion: v1\nkind: Service\nmetadata: {{name: web}}\nspec: {{ports: [{{port: 80, {port}}}]}}\n"
+    service = resource("Service", "web", f"{{ports: [{{port: 80, {port}}}]}}")
     text = service + rule(f"trafficPolicy: {{connectionPool: {{http: {{{rule_}}}}}}}")
     if scope is GATEWAY:
         text += ENTRANCE
@@ -247,8 +244,7 @@ def test_whose_a_connection_is() -> None:
 
 @pytest.mark.parametrize(("port", "http2"), [("name: grpc", True), ("name: http2-a", True), ("name: http", False)])
 def test_a_sniffed_port_s_name_may_say_http2(port: str, http2: bool) -> None:
-    text = "apiVersion: networking.istio.io/v1\nkind: ServiceEntry\nmetadata: {name: a}\n"
-    text += f"spec: {{hosts: [a.com], ports: [{{number: 80, {port}}}], resolution: DNS}}\n"
+    text = dns_service("a", "a.com", f"{{number: 80, {port}}}")
     found = {each.name: each.http2 for each in compiled(text).clusters}
     assert found["outbound|80||a.com"] == http2
 
@@ -296,7 +292,7 @@ def test_the_mesh_s_cipher_suites_and_curves_hold_for_servers_outside() -> None:
 
 
 def test_how_names_are_looked_up_is_the_entry_s_and_the_mesh_s_word() -> None:
-    mesh = '---\napiVersion: v1\nkind: ConfigMap\nmetadata: {name: istio, namespace: istio-system}\ndata: {mesh: "dnsRefreshRate: 5s"}\n'
+    mesh = mesh_config("dnsRefreshRate: 5s")
     seen = {}
     for resolution, name in (
         ("DNS", "api.example.com"),
@@ -371,21 +367,12 @@ def test_ports_and_subsets_have_their_own() -> None:
     }  # fmt: skip
 
 
-MESH = f"""
----
-apiVersion: v1
-kind: ConfigMap
-metadata: {{name: istio, namespace: istio-system}}
-data:
-  mesh: |
-    defaultTrafficPolicy: {{{percent(50)}}}
-"""
+MESH = mesh_config(f"defaultTrafficPolicy: {{{percent(50)}}}")
 
 
 def test_the_mesh_s_default_is_for_whom_no_rule_speaks() -> None:
     snapshot = compiled(
         SERVICE
-        + "---"
         + EXTERNAL % "NONE"
         + MESH
         + rule("trafficPolicy: {portLevelSettings: [{port: {number: 81}, outlierDetection: {}}]}")

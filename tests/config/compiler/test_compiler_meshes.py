@@ -42,6 +42,7 @@ from tests.config.strategies import (
     texts,
 )
 from tests.support.builders.documents import LOADER
+from tests.support.builders.resources import manifest
 from tests.support.mesh.engine import RunningProxy
 
 Written = list[dict[str, Any]]
@@ -196,14 +197,7 @@ def _document(version: str, kind: str, spec: object, name: str, namespace: str) 
 OBJECT = st.sampled_from(sorted(OWN)).flatmap(
     lambda kind: st.tuples(OWN[kind][1], NAMES, NAMESPACES).map(lambda made: _document(OWN[kind][0], kind, *made))
 )
-SETTINGS = MESH.map(
-    lambda mesh: {
-        "apiVersion": "v1",
-        "kind": "ConfigMap",
-        "metadata": {"name": "istio", "namespace": "istio-system"},
-        "data": {"mesh": json.dumps(mesh)},
-    }
-)
+SETTINGS = MESH.map(lambda mesh: manifest("ConfigMap", "istio", {"mesh": json.dumps(mesh)}, namespace="istio-system"))
 MESHES = st.tuples(st.lists(OBJECT, min_size=1, max_size=6), st.lists(SETTINGS, max_size=1)).map(
     lambda two: [*two[0], *two[1]]
 )

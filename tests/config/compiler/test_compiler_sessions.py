@@ -6,19 +6,12 @@ import pytest
 
 from meshd.protocol.snapshot.route import Forward, Session
 from tests.support.builders.compiled import compiled, routes
-from tests.support.builders.resources import resource
+from tests.support.builders.resources import joined, resource
 
-SERVICES = """
-apiVersion: v1
-kind: Service
-metadata: {name: cart, labels: {%s}}
-spec: {clusterIP: 10.0.0.1, ports: [{port: 80, name: http}]}
----
-apiVersion: v1
-kind: Service
-metadata: {name: other}
-spec: {clusterIP: 10.0.0.2, ports: [{port: 80, name: http}]}
-"""
+SERVICES = joined(
+    resource("Service", "cart", "{clusterIP: 10.0.0.1, ports: [{port: 80, name: http}]}", labels="{%s}"),
+    resource("Service", "other", "{clusterIP: 10.0.0.2, ports: [{port: 80, name: http}]}"),
+)
 RULE = resource("VirtualService", "other", "{hosts: [other], http: [{route: [{destination: {host: %s}}]}]}")
 ROUTE = """
 ---

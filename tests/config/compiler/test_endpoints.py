@@ -17,21 +17,17 @@ from tests.support.builders.configurations import (
     mesh_networks,
     web_entry,
 )
-from tests.support.builders.resources import peer_authentication, resource
+from tests.support.builders.resources import gateway, peer_authentication, resource
 
 WEB = "outbound|80||web.default.svc.cluster.local"
 ONWARD = "outbound_.80_._.web.default.svc.cluster.local"
 NETWORK = "topology.istio.io/network"
-GATEWAY = """
----
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: east-west, namespace: istio-system}
-spec:
-  selector: {istio: eastwestgateway}
-  servers:
-  - {port: {number: 15443, name: tls, protocol: TLS}, hosts: ["*.local"], tls: {mode: AUTO_PASSTHROUGH}}
-"""
+GATEWAY = gateway(
+    '{port: {number: 15443, name: tls, protocol: TLS}, hosts: ["*.local"], tls: {mode: AUTO_PASSTHROUGH}}',
+    "east-west",
+    "istio-system",
+    selector="istio: eastwestgateway",
+)
 
 
 def at(network: str, **more: object) -> ProxyAttributes:
@@ -107,13 +103,9 @@ status: {{loadBalancer: {{ingress: [{{ip: 192.0.2.9}}]}}}}
 
 def test_a_service_can_be_named_as_a_gateway() -> None:
     named = {"registryServiceName": "ew.istio-system.svc.cluster.local", "port": 15443}
-    service = """
----
-apiVersion: v1
-kind: Service
-metadata: {name: ew, namespace: istio-system}
-spec: {ports: [{port: 15443, name: tls}], externalIPs: [192.0.2.8]}
-"""
+    service = resource(
+        "Service", "ew", "{ports: [{port: 15443, name: tls}], externalIPs: [192.0.2.8]}", namespace="istio-system"
+    )
     text = WEB_SERVICE + IN_WEST + mesh_networks(west={**WEST, "gateways": [named]}) + service
     assert [each[:2] for each in seen(text, at("east"))] == [("192.0.2.8", 15443)]
 
@@ -252,10 +244,6 @@ def test_a_workload_whose_port_takes_no_mtls_is_spoken_to_in_plaintext() -> None
 
 
 def test_a_bare_address_is_nobody_in_particular() -> None:
-    text = """
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: ext}
-spec: {hosts: [a.com], ports: [{number: 80, name: http}], resolution: STATIC, endpoints: [{address: 192.0.2.1}]}
-"""
+    spec = "{hosts: [a.com], ports: [{number: 80, name: http}], resolution: STATIC, endpoints: [{address: 192.0.2.1}]}"
+    text = resource("ServiceEntry", "ext", spec)
     assert endpoints(compiled(text), "outbound|80||a.com") == (Endpoint("192.0.2.1", 80),)

@@ -16,7 +16,7 @@ from meshd.protocol.snapshot.route import Forward
 from tests.support.builders.compiled import GATEWAY, cluster, compiled, endpoints, listener, routes, virtual_host
 from tests.support.builders.corpus import corpus_path
 from tests.support.builders.documents import documents
-from tests.support.builders.resources import gateway, joined, resource
+from tests.support.builders.resources import document, gateway, joined, resource, route_to
 from tests.support.counting import calls
 
 
@@ -26,13 +26,7 @@ def virtual_service(
     rules: str = "http: [{route: [{destination: {host: web, port: {number: 80}}}]}]",
     more: str = "",
 ) -> str:
-    return f"""
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {{name: {name}{more}}}
-spec: {{hosts: [{hosts}], gateways: [default/gw], {rules}}}
-"""
+    return resource("VirtualService", name, f"{{hosts: [{hosts}], gateways: [default/gw], {rules}}}", metadata=more)
 
 
 HTTP = '{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}'
@@ -84,9 +78,9 @@ def test_virtual_services_of_one_host_follow_each_other_what_catches_all_last() 
     at = "http: [{match: [{uri: {prefix: /%s}}], route: [{destination: {host: web, port: {number: 80}}}]}]"
     text = (
         gateway(HTTP)
-        + virtual_service("young", "a.com", at % "young", ', creationTimestamp: "2022-01-01T00:00:00Z"')
-        + virtual_service("old-all", "a.com", more=', creationTimestamp: "2020-01-01T00:00:00Z"')
-        + virtual_service("middle", "a.com", at % "middle", ', creationTimestamp: "2021-01-01T00:00:00Z"')
+        + virtual_service("young", "a.com", at % "young", 'creationTimestamp: "2022-01-01T00:00:00Z"')
+        + virtual_service("old-all", "a.com", more='creationTimestamp: "2020-01-01T00:00:00Z"')
+        + virtual_service("middle", "a.com", at % "middle", 'creationTimestamp: "2021-01-01T00:00:00Z"')
     )
     found = routes(compiled(text, GATEWAY), "http.80", "a.com:80")
     assert [route.origin.resource for route in found] == [
@@ -273,16 +267,8 @@ def test_every_name_is_a_chain_without_a_server_name() -> None:
 
 
 def test_authorization_stands_before_a_gateway() -> None:
-    text = (
-        gateway(HTTP)
-        + """
----
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: deny, namespace: istio-system}
-spec: {action: DENY, selector: {matchLabels: {istio: ingressgateway}}, rules: [{}]}
-"""
-    )
+    spec = "{action: DENY, selector: {matchLabels: {istio: ingressgateway}}, rules: [{}]}"
+    text = gateway(HTTP) + resource("AuthorizationPolicy", "deny", spec, namespace="istio-system")
     (chain,) = listener(compiled(text, GATEWAY), "0.0.0.0_80").chains
     assert chain.http is not None
     assert len(chain.http.filters) == 1
@@ -346,12 +332,8 @@ def _check_call(snapshot: Snapshot, call: dict[str, object], result: dict[str, s
 
 
 def test_a_gateway_with_its_own_proxies_is_served_by_no_other() -> None:
-    text = """
-apiVersion: gateway.networking.k8s.io/v1
-kind: Gateway
-metadata: {name: inside}
-spec: {gatewayClassName: meshd, listeners: [{name: http, port: 80, protocol: HTTP}]}
-"""
+    spec = "{gatewayClassName: meshd, listeners: [{name: http, port: 80, protocol: HTTP}]}"
+    text = document("Gateway", spec, name="inside", api="gateway.networking.k8s.io/v1")
     decided = text + 'status: {conditions: [{type: meshd.dev/OwnProxies, status: "True"}]}\n'
     own = (("gateway.networking.k8s.io/gateway-name", "inside"),)
     shared = (("istio", "ingressgateway"),)
@@ -367,15 +349,7 @@ def text(count: int) -> str:
         for each in range(count)
     )
     head = resource("Gateway", "gw", f"{{selector: {{istio: ingressgateway}}, servers: [{servers}]}}")
-    rules = [
-        f"""
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {{name: v{each}}}
-spec: {{hosts: [h{each}.example.com], gateways: [gw], http: [{{route: [{{destination: {{host: s.example.com}}}}]}}]}}
-"""
-        for each in range(count)
-    ]
+    rules = [route_to(f"v{each}", f"h{each}.example.com", "s.example.com", gateway="gw") for each in range(count)]
     return "---".join([head, *rules])
 
 

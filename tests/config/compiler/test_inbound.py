@@ -13,7 +13,7 @@ from meshd.protocol.snapshot.route import Forward, RetryPolicy
 from tests.config.compiler.cases import WEB_PORTS, WEB_SIDECAR
 from tests.support.builders.compiled import MESH_TCP, cluster, compiled, endpoints, listener, routes, selected_chain
 from tests.support.builders.corpus import corpus_path
-from tests.support.builders.resources import peer_authentication
+from tests.support.builders.resources import joined, peer_authentication, resource
 
 MESH_HTTP = ("istio-http/1.1", "istio", "http/1.1")
 
@@ -169,17 +169,10 @@ def test_another_workload_on_the_same_machine_is_not_this_one() -> None:
 
 
 def test_a_port_of_several_services_is_the_oldest_ones() -> None:
-    text = """
-apiVersion: v1
-kind: Service
-metadata: {name: aaa}
-spec: {selector: {app: web}, ports: [{port: 8080, name: web}]}
----
-apiVersion: v1
-kind: Service
-metadata: {name: bbb%s}
-spec: {selector: {app: web}, ports: [{port: 80, targetPort: 8080, name: http}]}
-"""
+    text = joined(
+        resource("Service", "aaa", "{selector: {app: web}, ports: [{port: 8080, name: web}]}"),
+        resource("Service", "bbb%s", "{selector: {app: web}, ports: [{port: 80, targetPort: 8080, name: http}]}"),
+    )
     scope = ProxyAttributes(labels=(("app", "web"),), app_ports=(8080,))
     assert protocols_of(text % "", scope) == {"inbound|8080||": False}
     old = ', creationTimestamp: "2020-01-01T00:00:00Z"'

@@ -14,7 +14,7 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import Forward
 from tests.support.builders.compiled import cluster, compiled, listener, routes, shares, virtual_host
 from tests.support.builders.documents import documents
-from tests.support.builders.resources import joined, resource
+from tests.support.builders.resources import app_service, dns_service, joined, mesh_config, resource
 
 
 def entry(name: str, protocol: str, more: str = "", port: int = 70) -> str:
@@ -157,28 +157,17 @@ def test_a_listener_that_did_not_change_is_the_same_object_which_is_not_written_
 
 def test_requests_beside_a_listener_for_bytes_of_the_same_port_have_routes() -> None:
     """The listener for bytes has an address of its own; the port's requests elsewhere come to the one for all ports."""
-    snapshot = compile_snapshot(Mesh.of(documents(BYTES_AT_LOOPBACK)), ProxyAttributes())
-    (shared,) = (each for each in snapshot.listeners if each.name == "0.0.0.0_9080")
+    snapshot = compiled(BYTES_AT_LOOPBACK)
+    shared = listener(snapshot, "0.0.0.0_9080")
     tables = {chain.http.route_table for chain in shared.every_chain if chain.http is not None}
     assert tables == {"9080"}
     (table,) = (each for each in snapshot.route_tables if each.name == "9080")
     assert "reviews.default.svc.cluster.local:9080" in {host.name for host in table.virtual_hosts}
 
 
-BYTES_AT_LOOPBACK = """
-apiVersion: v1
-kind: Service
-metadata: {name: reviews}
-spec: {selector: {app: reviews}, ports: [{port: 9080, name: http}]}
----
-apiVersion: networking.istio.io/v1
-kind: Sidecar
-metadata: {name: default}
-spec:
-  egress:
-  - {port: {number: 9080, protocol: TCP, name: x}, bind: 127.0.0.1, hosts: ["*/*"]}
-  - hosts: ["*/*"]
-"""
+BYTES_AT_LOOPBACK = app_service("reviews", "{port: 9080, name: http}") + sidecar(
+    '{port: {number: 9080, protocol: TCP, name: x}, bind: 127.0.0.1, hosts: ["*/*"]}, {hosts: ["*/*"]}'
+)
 
 
 def test_each_declaration_of_a_host_is_listened_for_where_it_says() -> None:
@@ -219,17 +208,15 @@ def test_tls_with_a_short_name_of_the_service() -> None:
         resource("Service", "web", "{ports: [{port: 70, name: https}]}"),
         resource("Service", "other", "{ports: [{port: 70, name: https}]}"),
     )
-    found = listener(compiled(service), "0.0.0.0_70")
+    snapshot = compiled(service)
     for name, expected in (
         ("web", "web"),
         ("web.default.svc", "web"),
         ("web.default.svc.cluster.local", "web"),
         ("other.default", "other"),
     ):
-        chain = select_chain(found, ConnectionProperties(70, server_name=name, transport_protocol="tls"))
-        assert chain is not None
-        assert chain.tcp is not None
-        assert chain.tcp.clusters[0][0] == f"outbound|70||{expected}.default.svc.cluster.local"
+        found = chain_of(snapshot, "0.0.0.0_70", ConnectionProperties(70, server_name=name, transport_protocol="tls"))
+        assert found == f"tcp outbound|70||{expected}.default.svc.cluster.local"
 
 
 SERVICES = """
@@ -278,13 +265,8 @@ def test_unknown_hosts_go_where_they_were_going() -> None:
 
 
 def test_a_domain_is_the_first_services_that_has_it() -> None:
-    text = """
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: a, namespace: other}
-spec: {hosts: [web.default, only.example.com], ports: [{number: 80, name: a, protocol: HTTP}], resolution: NONE}
-"""
-    snapshot = compiled(SERVICES + "---" + text)
+    spec = "{hosts: [web.default, only.example.com], ports: [{number: 80, name: a, protocol: HTTP}], resolution: NONE}"
+    snapshot = compiled(SERVICES + resource("ServiceEntry", "a", spec, namespace="other"))
     # A service's full name is its own, even where it is a short name of another.
     assert virtual_host(snapshot, "80", "web.default:80").domains == ("web.default",)
     assert "web.default" not in virtual_host(snapshot, "80", "web.default.svc.cluster.local:80").domains
@@ -326,17 +308,10 @@ def test_virtual_outbound_is_a_proxy_for_http_and_passes_the_rest() -> None:
     assert chain_of(snapshot, "virtualOutbound", ConnectionProperties(15001)) == "tcp BlackHoleCluster"
 
 
-TABLE_TLS = """
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: one}
-spec: {hosts: [one.example.com], ports: [{number: 443, name: a, protocol: TLS}], resolution: DNS}
----
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: two}
-spec: {hosts: [two.example.com], ports: [{number: 443, name: a, protocol: TLS}], resolution: DNS}
----
+TABLE_TLS = joined(
+    dns_service("one", "one.example.com", "{number: 443, name: a, protocol: TLS}"),
+    dns_service("two", "two.example.com", "{number: 443, name: a, protocol: TLS}"),
+    """
 apiVersion: networking.istio.io/v1
 kind: VirtualService
 metadata: {name: two}
@@ -347,7 +322,8 @@ spec:
     route: [{destination: {host: one.example.com}, weight: 1}, {destination: {host: gone}, weight: 0}]
   - match: [{sniHosts: [x.example.com], port: 444}]
     route: [{destination: {host: gone}}]
-"""
+""",
+)
 
 
 def test_tls_goes_by_server_name() -> None:
@@ -363,13 +339,9 @@ def test_tls_goes_by_server_name() -> None:
 
 
 def test_two_services_without_an_address_on_one_tcp_port() -> None:
-    entry = """
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: %s, creationTimestamp: "%s"}
-spec: {hosts: [%s.example.com], ports: [{number: 9, name: tcp}], resolution: DNS}
-"""
-    text = entry % ("young", "2021-01-01T00:00:00Z", "young") + "---" + entry % ("old", "2020-01-01T00:00:00Z", "old")
+    port = "{number: 9, name: tcp}"
+    text = dns_service("young", "young.example.com", port, creationTimestamp='"2021-01-01T00:00:00Z"')
+    text += dns_service("old", "old.example.com", port, creationTimestamp='"2020-01-01T00:00:00Z"')
     assert chain_of(compiled(text), "0.0.0.0_9") == "tcp outbound|9||old.example.com"
 
 
@@ -387,12 +359,7 @@ def test_a_sniffed_port_with_an_address() -> None:
 
 
 def test_unknown_hosts_may_be_looked_up_when_they_are_called() -> None:
-    mesh = """
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: istio, namespace: istio-system}
-data: {mesh: "outboundTrafficPolicy: {mode: %s, tls: {mode: SIMPLE, caCertificates: /ca}}"}
-"""
+    mesh = mesh_config("outboundTrafficPolicy: {mode: %s, tls: {mode: SIMPLE, caCertificates: /ca}}")
     dynamic, plain = compiled(mesh % "ALLOW_ANY_DYNAMIC_DNS"), compiled(mesh % "ALLOW_ANY")
     found = cluster(dynamic, "AllowAnyDynamicDNSCluster")
     assert (found.discovery, found.dynamic_dns, found.named_by_calls) == (Discovery.ORIGINAL_DESTINATION, True, True)
@@ -400,9 +367,7 @@ data: {mesh: "outboundTrafficPolicy: {mode: %s, tls: {mode: SIMPLE, caCertificat
         (route,) = routes(dynamic, table, "allow_any_dynamic_dns")
         assert shares(route) == {found.name: 1}
     chains = {
-        name: [
-            chain.name for each in snapshot.listeners if each.name == "virtualOutbound" for chain in each.every_chain
-        ]
+        name: [chain.name for chain in listener(snapshot, "virtualOutbound").every_chain]
         for name, snapshot in (("dynamic", dynamic), ("plain", plain))
     }
     assert set(chains["dynamic"]) - set(chains["plain"]) == {"virtualOutbound-catchall-tcp-http"}

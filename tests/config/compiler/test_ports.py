@@ -6,18 +6,9 @@ import pytest
 
 from meshd.config.model.proxy import ProxyAttributes
 from tests.support.builders.compiled import compiled
+from tests.support.builders.resources import app_service, joined, resource
 
-SERVICE = """
-apiVersion: v1
-kind: Service
-metadata: {name: reviews}
-spec: {ports: [{port: 9080, name: http}], selector: {app: reviews}}
----
-apiVersion: networking.istio.io/v1
-kind: Sidecar
-metadata: {name: one}
-spec: {SPEC}
-"""
+SERVICE = joined(app_service("reviews", "{port: 9080, name: http}"), resource("Sidecar", "one", "{SPEC}"))
 SCOPE = ProxyAttributes(labels=(("app", "reviews"),), app_ports=(9080,), address="10.0.0.1")
 OWN = ["virtualInbound", "virtualOutbound"]
 

@@ -18,7 +18,7 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import DirectResponse
-from tests.support.builders.compiled import REVIEWS_SIDECAR, compile_for, is_refused
+from tests.support.builders.compiled import GATEWAY, REVIEWS_SIDECAR, compile_for, is_refused
 from tests.support.builders.configurations import CUSTOM, PROVIDER
 from tests.support.builders.configurations import SITE as PLAIN_SITE
 from tests.support.builders.documents import documents
@@ -60,45 +60,15 @@ from tests.support.builders.envoy_filters import (
     wasm,
     waypoint_user,
 )
+from tests.support.builders.resources import app_service, static_service
 from tests.support.mesh.proxies import UNDECLARED, start_proxy
 
-SERVICES = documents("""
-apiVersion: v1
-kind: Service
-metadata: {name: reviews}
-spec:
-  selector: {app: reviews}
-  ports: [{name: http, port: 80, targetPort: 9080}, {name: tcp, port: 7000}]
----
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: shop}
-spec:
-  hosts: [shop.test]
-  ports: [{name: http, number: 8080, protocol: HTTP}]
-  resolution: STATIC
-  endpoints: [{address: 10.0.0.8}]
----
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: db}
-spec:
-  hosts: [db.test]
-  ports: [{name: tcp, number: 5432, protocol: TCP}]
-  resolution: STATIC
-  endpoints: [{address: 10.0.0.9}]
-""")
-WEB = documents("""
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: web}
-spec:
-  hosts: [web.default.svc.cluster.local]
-  ports: [{name: http, number: 9080, protocol: HTTP}]
-  resolution: STATIC
-  endpoints: [{address: 10.0.0.7}]
-""")
-GATEWAY = ProxyAttributes("gateway", "istio-system", labels=(("istio", "ingressgateway"),))
+SERVICES = documents(
+    app_service("reviews", "{name: http, port: 80, targetPort: 9080}, {name: tcp, port: 7000}")
+    + static_service("shop.test", "10.0.0.8", number=8080)
+    + static_service("db.test", "10.0.0.9", number=5432, protocol="TCP")
+)
+WEB = documents(static_service("web.default.svc.cluster.local", "10.0.0.7", number=9080))
 OLD_GATEWAY = attrs.evolve(GATEWAY, reads=3)
 NETWORKING = "networking.istio.io/v1"
 MUTUAL = RequestOptions(tls="mtls", peer="spiffe://cluster.local/ns/default/sa/web")

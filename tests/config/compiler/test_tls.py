@@ -17,7 +17,7 @@ from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.root import SecretRef
 from tests.support.builders.compiled import GATEWAY, cluster, compiled
 from tests.support.builders.documents import documents
-from tests.support.builders.resources import mesh_config, resource
+from tests.support.builders.resources import http_gateway, joined, mesh_config, resource
 
 FILES = {"serverCertificate": "/c", "privateKey": "/k", "caCertificates": "/ca"}
 
@@ -112,12 +112,9 @@ def test_the_meshs_defaults() -> None:
     assert made(mode=ServerTLSmode.SIMPLE, **own, **FILES) == ("TLSv1_2", ("S",))
 
 
-TEXT = """
-apiVersion: v1
-kind: Service
-metadata: {name: pay, namespace: shop}
-spec: {ports: [{port: 443, name: secure}, {port: 444, name: other}]}
----
+TEXT = joined(
+    resource("Service", "pay", "{ports: [{port: 443, name: secure}, {port: 444, name: other}]}", namespace="shop"),
+    """
 apiVersion: networking.istio.io/v1
 kind: VirtualService
 metadata: {name: pay, namespace: shop}
@@ -127,34 +124,20 @@ spec:
   http:
   - match: [{port: 80}]
     route: [{destination: {host: pay, port: {number: 443}}, weight: 50}, {destination: {host: pay, port: {number: 444}}, weight: 50}]
----
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: edge, namespace: shop}
-spec: {selector: {istio: ingressgateway}, servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}]}
----
-"""
+""",
+    http_gateway("edge", namespace="shop"),
+)
 
 
 def policy(name: str, section: str = "") -> str:
     target = f"group: '', kind: Service, name: pay{f', sectionName: {section}' if section else ''}"
-    return f"""
-apiVersion: gateway.networking.k8s.io/v1
-kind: BackendTLSPolicy
-metadata: {{name: {name}, namespace: shop}}
-spec: {{targetRefs: [{{{target}}}], validation: {{hostname: {name}.example, wellKnownCACertificates: System}}}}
----
-"""
+    spec = f"{{targetRefs: [{{{target}}}], validation: {{hostname: {name}.example, wellKnownCACertificates: System}}}}"
+    return resource("BackendTLSPolicy", name, spec, namespace="shop")
 
 
 def rule(policy: str, namespace: str = "shop") -> str:
-    return f"""
-apiVersion: networking.istio.io/v1
-kind: DestinationRule
-metadata: {{name: pay, namespace: {namespace}}}
-spec: {{host: pay.shop.svc.cluster.local, trafficPolicy: {{{policy}}}}}
----
-"""
+    spec = f"{{host: pay.shop.svc.cluster.local, trafficPolicy: {{{policy}}}}}"
+    return resource("DestinationRule", "pay", spec, namespace=namespace)
 
 
 def clusters(text: str) -> dict[int, Cluster]:

@@ -6,6 +6,7 @@ from meshd.config.documents.source import GENERATED_RANK, SourceSet, read_entrie
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.yaml.document import Document, Origin
 from meshd.config.yaml.loader import Loader
+from tests.support.builders.resources import document
 
 
 def test_of_documents() -> None:
@@ -22,10 +23,7 @@ def test_of_documents() -> None:
 
 
 def test_an_error_of_validation_keeps_a_document_out() -> None:
-    text = (
-        "apiVersion: networking.istio.io/v1\nkind: VirtualService\nmetadata: {name: a}\n"
-        "spec: {hosts: [a], http: [{route: [{destination: {host: b}, weight: -1}]}]}\n"
-    )
+    text = document("VirtualService", "{hosts: [a], http: [{route: [{destination: {host: b}, weight: -1}]}]}", name="a")
     [entry] = read_entries(Loader(), text, "f.yaml", 5.0)
     assert entry.document is None
     assert entry.key is not None

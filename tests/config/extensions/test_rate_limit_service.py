@@ -11,23 +11,13 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.filters import DescriptorEntry, RateLimitDescriptor, RateLimitService
 from meshd.protocol.snapshot.root import Snapshot
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import app_service, joined, resource
 
-MESH = """
-apiVersion: v1
-kind: Service
-metadata: {name: web}
-spec: {selector: {app: web}, ports: [{name: http, port: 80}]}
----
-apiVersion: v1
-kind: Service
-metadata: {name: ratelimit, namespace: infra}
-spec: {selector: {app: ratelimit}, ports: [{name: grpc, port: 8081, targetPort: 9000}]}
----
-apiVersion: networking.istio.io/v1
-kind: Sidecar
-metadata: {name: narrow}
-spec: {egress: [{hosts: ["./*"]}]}
----
+MESH = joined(
+    app_service("web", "{name: http, port: 80}"),
+    app_service("ratelimit", "{name: grpc, port: 8081, targetPort: 9000}", namespace="infra"),
+    resource("Sidecar", "narrow", '{egress: [{hosts: ["./*"]}]}'),
+    """
 apiVersion: meshd.dev/v1
 kind: RateLimit
 metadata: {name: all, namespace: istio-system}
@@ -38,7 +28,8 @@ spec:
     domain: shop
     timeout: 50ms
     descriptors: [{entries: [{key: a, value: b}, {key: ip, by: remote.ip}]}]
-"""
+""",
+)
 CLUSTER = "outbound|8081||ratelimit.infra.svc.cluster.local"
 
 

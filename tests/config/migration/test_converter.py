@@ -23,27 +23,17 @@ from tests.support.builders.configurations import (
     mixer_denial,
 )
 from tests.support.builders.corpus import corpus_path
+from tests.support.builders.resources import resource
 
 pytestmark = pytest.mark.slow
 
-
-LIST = """
----
-apiVersion: config.istio.io/v1alpha2
-kind: handler
-metadata: {name: %(name)s}
-spec: {compiledAdapter: listchecker, params: {overrides: %(entries)s, blacklist: %(refuses)s, entryType: %(type)s}}
----
-apiVersion: config.istio.io/v1alpha2
-kind: instance
-metadata: {name: %(name)s}
-spec: {compiledTemplate: listentry, params: {value: '%(value)s'}}
----
-"""
+MIXER = "config.istio.io/v1alpha2"
 
 
 def listed(value: str, entries: str, *, refuses: bool = False, type: str = "STRINGS") -> str:
-    made = LIST % {"name": "list", "entries": entries, "refuses": str(refuses).lower(), "type": type, "value": value}
+    params = f"{{overrides: {entries}, blacklist: {str(refuses).lower()}, entryType: {type}}}"
+    made = resource("handler", "list", f"{{compiledAdapter: listchecker, params: {params}}}", api=MIXER)
+    made += resource("instance", "list", f"{{compiledTemplate: listentry, params: {{value: '{value}'}}}}", api=MIXER)
     return made + MIXER_RULE % ("listed", """'destination.labels["app"] == "reviews"'""", "list", "list")
 
 
@@ -120,12 +110,9 @@ async def test_who_comes_by_the_gateway_is_refused_there(mesh: Mesh) -> None:
         assert found == [403, 200, 200]
 
 
-DEPLOYMENT = """
-apiVersion: apps/v1
-kind: Deployment
-metadata: {name: %s}
-spec: {template: {metadata: {labels: {app: %s, version: v1}}, spec: {serviceAccountName: %s}}}
-"""
+DEPLOYMENT = resource(
+    "Deployment", "%s", "{template: {metadata: {labels: {app: %s, version: v1}}, spec: {serviceAccountName: %s}}}"
+)
 
 
 async def test_labels_of_callers_become_accounts_where_nobody_else_has_them(mesh: Mesh) -> None:

@@ -130,6 +130,19 @@ def gateway(servers: str, name: str = "gw", namespace: str = "default", selector
     return resource("Gateway", name, f"{{selector: {{{selector}}}, servers: [{servers}]}}", namespace=namespace)
 
 
+def kubernetes_gateway(
+    name: str, listeners: str = "{name: http, port: 80, protocol: HTTP}", *, class_name: str = "istio", **metadata: Any
+) -> str:
+    """A Gateway of the Gateway API."""
+    spec = f"{{gatewayClassName: {class_name}, listeners: [{listeners}]}}"
+    return resource("Gateway", name, spec, api="gateway.networking.k8s.io/v1", **metadata)
+
+
+def dns_service(name: str, hosts: str, ports: str = "{number: 80, name: http, protocol: HTTP}", **metadata: Any) -> str:
+    """A ServiceEntry whose hosts are resolved by DNS."""
+    return resource("ServiceEntry", name, f"{{hosts: [{hosts}], ports: [{ports}], resolution: DNS}}", **metadata)
+
+
 def mesh_config(text: str) -> str:
     """The ConfigMap with these settings of the mesh."""
     return resource("ConfigMap", "istio", {"mesh": text}, namespace="istio-system")

@@ -9,6 +9,7 @@ import pytest
 from meshd.analysis.analyzers.istio.injection import check_injection, check_proxy_images
 from meshd.analysis.analyzers.istio.webhooks import check_auto_images
 from tests.analysis.analyzers.cases import deployment, istio, join, mesh, namespace, pod, summaries
+from tests.support.builders.resources import resource
 
 PROXY = "containers: [{name: app, image: app}, {name: istio-proxy, image: hub/proxyv2:1}]"
 ENABLED = "istio-injection: enabled"
@@ -43,10 +44,7 @@ def injector(
         "global": {"hub": "hub", "tag": tag, "proxy": {"image": image}},
         "sidecarInjectorWebhook": {"enableNamespacesByDefault": default},
     }
-    return (
-        f"apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: {name}, namespace: istio-system}}\n"
-        f"data: {{values: '{json.dumps(values)}'}}\n"
-    )
+    return resource("ConfigMap", name, f"{{values: '{json.dumps(values)}'}}", namespace="istio-system")
 
 
 def test_injected_by_default() -> None:

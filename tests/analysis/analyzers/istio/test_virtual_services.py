@@ -14,6 +14,7 @@ from meshd.analysis.analyzers.istio.virtual_services import (
 )
 from meshd.analysis.analyzers.meshd.gateways import hosts_without_routes
 from tests.analysis.analyzers.cases import deployment, istio, join, pod, service, sorted_findings, summaries
+from tests.support.builders.resources import kubernetes_gateway
 
 
 def route(
@@ -190,10 +191,7 @@ def test_a_gateway_that_is_broken_is_not_missing() -> None:
     [("", []), ("hostname: a.example.com", []), ("hostname: '*.example.com'", []), ("hostname: b.c", ["IST0132"])],
 )
 def test_gateways_of_the_gateway_api(listener: str, expected: list[str]) -> None:
-    other = (
-        "apiVersion: gateway.networking.k8s.io/v1\nkind: Gateway\nmetadata: {name: g}\n"
-        f"spec: {{gatewayClassName: istio, listeners: [{{name: l, port: 80, protocol: HTTP, {listener}}}]}}\n"
-    )
+    other = kubernetes_gateway("g", f"{{name: l, port: 80, protocol: HTTP, {listener}}}")
     source = join(route("host: shop", others=", gateways: [g]"), other)
     assert [each.code for each in sorted_findings(check_gateways, source)] == expected
 

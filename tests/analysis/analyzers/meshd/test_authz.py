@@ -11,6 +11,7 @@ from meshd.analysis.analyzers.meshd.authz import (
     skipped_authorizers,
 )
 from tests.analysis.analyzers.cases import assert_needs_all, codes, lines, policy, service, workload
+from tests.support.builders.resources import mesh_config
 
 A = workload("a", "app: a")
 
@@ -176,11 +177,9 @@ def test_policies_for_other_objects() -> None:
     assert codes(check_service_ports, targeted, A, MAPPED) == []
 
 
-PROVIDERS = """apiVersion: v1
-kind: ConfigMap
-metadata: {name: istio, namespace: istio-system}
-data: {mesh: '{extensionProviders: [{name: web, envoyExtAuthzHttp: {}}, {name: all, envoyExtAuthzGrpc: {}}]}'}
-"""
+PROVIDERS = mesh_config(
+    "{extensionProviders: [{name: web, envoyExtAuthzHttp: {}}, {name: all, envoyExtAuthzGrpc: {}}]}"
+)
 
 
 @pytest.mark.parametrize(

@@ -19,6 +19,7 @@ from meshd.analysis.analyzers.meshd.certificates import (
 from meshd.analysis.analyzers.registry import analyze
 from tests.analysis.analyzers.cases import context_of, rule
 from tests.support.builders.pki import DAY, TestCa, make_ca
+from tests.support.builders.resources import kubernetes_gateway, resource
 
 NOW = 1_800_000_000.0
 TIME = datetime.fromtimestamp(NOW, UTC)
@@ -125,12 +126,11 @@ def test_a_secret_of_another_namespace() -> None:
 
 
 def virtual_service(host: str) -> str:
-    return f"""
-    apiVersion: networking.istio.io/v1
-    kind: VirtualService
-    metadata: {{name: shop}}
-    spec: {{hosts: [{host}], gateways: [door], http: [{{route: [{{destination: {{host: shop}}}}]}}]}}
-    """
+    return resource(
+        "VirtualService",
+        "shop",
+        f"{{hosts: [{host}], gateways: [door], http: [{{route: [{{destination: {{host: shop}}}}]}}]}}",
+    )
 
 
 def test_a_wildcard_stands_for_the_hosts_with_routes() -> None:
@@ -175,15 +175,10 @@ def test_files() -> None:
 
 
 def test_listeners_of_the_gateway_api() -> None:
-    source = """
-    apiVersion: gateway.networking.k8s.io/v1
-    kind: Gateway
-    metadata: {name: door}
-    spec:
-      gatewayClassName: istio
-      listeners:
-      - {name: https, port: 443, protocol: HTTPS, hostname: shop.example.com, tls: {certificateRefs: [{name: cert}]}}
-    """
+    source = kubernetes_gateway(
+        "door",
+        "{name: https, port: 443, protocol: HTTPS, hostname: shop.example.com, tls: {certificateRefs: [{name: cert}]}}",
+    )
     assert codes(check_listener_certificates, source, secret()) == []
     assert codes(check_listener_certificates, source, secret(dns="www.example.com")) == ["MD0142"]
     assert codes(check_listener_certificates, source, secret(end=3 * DAY)) == ["MD0141"]
@@ -191,12 +186,8 @@ def test_listeners_of_the_gateway_api() -> None:
 
 
 def test_ingresses() -> None:
-    source = """
-    apiVersion: networking.k8s.io/v1
-    kind: Ingress
-    metadata: {name: door, annotations: {kubernetes.io/ingress.class: CLASS}}
-    spec: {tls: [{hosts: [shop.example.com], secretName: cert}]}
-    """
+    spec = "{tls: [{hosts: [shop.example.com], secretName: cert}]}"
+    source = resource("Ingress", "door", spec, annotations="{kubernetes.io/ingress.class: CLASS}")
     assert codes(check_ingress_certificates, source.replace("CLASS", "istio"), secret(end=-DAY)) == ["MD0140"]
     assert codes(check_ingress_certificates, source.replace("CLASS", "nginx"), secret(end=-DAY)) == []
 

@@ -6,7 +6,7 @@ import pytest
 
 from meshd.analysis.analyzers.meshd.certificates import unused_credentials
 from tests.analysis.analyzers.cases import assert_needs_all, codes, lines
-from tests.support.builders.resources import document, resource
+from tests.support.builders.resources import document, kubernetes_gateway, resource
 
 
 def secret(name: str, *, namespace: str = "edge", key: str = "tls.crt") -> str:
@@ -23,12 +23,9 @@ GATEWAY = document(
     name="gw",
 )
 INGRESS = resource("Ingress", "i", "{tls: [{secretName: other}]}", namespace="edge")
-LISTENER = """
-apiVersion: gateway.networking.k8s.io/v1
-kind: Gateway
-metadata: {name: g, namespace: edge}
-spec: {gatewayClassName: istio, listeners: [{name: a, port: 443, protocol: HTTPS, tls: {certificateRefs: [{name: other}]}}]}
-"""
+LISTENER = kubernetes_gateway(
+    "g", "{name: a, port: 443, protocol: HTTPS, tls: {certificateRefs: [{name: other}]}}", namespace="edge"
+)
 SET = LISTENER.replace("kind: Gateway", "kind: ListenerSet").replace("gatewayClassName: istio", "parentRef: {name: g}")
 SHOWN = LISTENER.replace("name: other", "name: used").replace(
     "gatewayClassName: istio", "gatewayClassName: istio, tls: {backend: {clientCertificateRef: {name: other}}}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.meshd.destination_rules import ineffective_outlier_detection
-from tests.analysis.analyzers.cases import lines
+from tests.analysis.analyzers.cases import lines, rule
 
 CART = """
 apiVersion: networking.istio.io/v1
@@ -17,17 +17,12 @@ spec:
   resolution: STATIC
   endpoints: [{}]
 """
-RULE = """
-apiVersion: networking.istio.io/v1
-kind: DestinationRule
-metadata: {{name: cart}}
-spec: {{host: cart.example.com, trafficPolicy: {{{}}}}}
-"""
 
 
 def of(policy: str, endpoints: int = 3) -> list[str]:
     entry = CART.format(", ".join(f"{{address: 10.0.0.{at}}}" for at in range(1, endpoints + 1)))
-    return lines(ineffective_outlier_detection, RULE.format(policy), entry)
+    spec = f"{{host: cart.example.com, trafficPolicy: {{{policy}}}}}"
+    return lines(ineffective_outlier_detection, rule(spec, name="cart"), entry)
 
 
 def test_too_few_for_the_percentage() -> None:

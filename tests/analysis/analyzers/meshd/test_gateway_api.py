@@ -7,25 +7,20 @@ import pytest
 from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.meshd.gateway_api import check_listeners, check_routes
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import joined, resource
 
-GATEWAY = """
+GATEWAY = joined(
+    """
 apiVersion: gateway.networking.k8s.io/v1
 kind: Gateway
 metadata: {name: edge, namespace: shop}
 spec:
   gatewayClassName: %s
   listeners: [{name: http, port: 80, protocol: HTTP, hostname: "*.example.com"}%s]
----
-apiVersion: v1
-kind: Service
-metadata: {name: cart, namespace: shop}
-spec: {ports: [{port: 80, name: http}]}
----
-apiVersion: v1
-kind: Service
-metadata: {name: gold, namespace: vault}
-spec: {ports: [{port: 80, name: http}]}
-"""
+""",
+    resource("Service", "cart", "{ports: [{port: 80, name: http}]}", namespace="shop"),
+    resource("Service", "gold", "{ports: [{port: 80, name: http}]}", namespace="vault"),
+)
 ROUTE = """
 ---
 apiVersion: gateway.networking.k8s.io/v1

@@ -42,13 +42,8 @@ stringData: {{tls.crt: x}}
 
 def policy(target: str, name: str = "p", roots: str = "roots", kind: str = "ConfigMap") -> str:
     references = f"[{{group: '', kind: {kind}, name: {roots}}}]"
-    return f"""
-apiVersion: gateway.networking.k8s.io/v1
-kind: BackendTLSPolicy
-metadata: {{name: {name}, namespace: shop}}
-spec: {{targetRefs: [{{{target}}}], validation: {{hostname: a, caCertificateRefs: {references}}}}}
----
-"""
+    spec = f"{{targetRefs: [{{{target}}}], validation: {{hostname: a, caCertificateRefs: {references}}}}}"
+    return resource("BackendTLSPolicy", name, spec, namespace="shop")
 
 
 STRICT = resource("PeerAuthentication", "all", "{mtls: {mode: STRICT}}", namespace="shop")

@@ -6,6 +6,7 @@ import pytest
 
 from meshd.analysis.analyzers.meshd.tls import check_application_tls, check_double_tls, tls_conflicts
 from tests.analysis.analyzers.cases import codes, lines, policy, rule, service, workload
+from tests.support.builders.resources import dns_service, route_to
 
 SERVICE = service("a", "{name: http, port: 80}, {name: tcp, port: 9000, targetPort: 9001}", selector="app: a")
 
@@ -104,20 +105,10 @@ def test_tls_that_is_looked_into_or_not_guarded(documents: tuple[str, ...]) -> N
 
 
 def external(protocol: str) -> str:
-    return f"""
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {{name: api}}
-spec: {{hosts: [api.example.com], resolution: DNS, ports: [{{number: 443, name: a, protocol: {protocol}}}]}}
-"""
+    return dns_service("api", "api.example.com", f"{{number: 443, name: a, protocol: {protocol}}}")
 
 
-ROUTE = """
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: api}
-spec: {hosts: [api.example.com], http: [{route: [{destination: {host: api.example.com, port: {number: 443}}}]}]}
-"""
+ROUTE = route_to("api", "api.example.com", "api.example.com", port=443)
 
 
 def test_calls_that_are_encrypted_twice() -> None:

@@ -20,14 +20,9 @@ from tests.support.builders.envoy_filters import (
     ingress,
     security,
 )
+from tests.support.builders.resources import kubernetes_gateway
 
-WAYPOINT = """
-apiVersion: gateway.networking.k8s.io/v1
-kind: Gateway
-metadata: {name: waypoint}
-spec: {gatewayClassName: istio-waypoint, listeners: [{name: mesh, port: 15008, protocol: HBONE}]}
----
-"""
+WAYPOINT = kubernetes_gateway("waypoint", "{name: mesh, port: 15008, protocol: HBONE}", class_name="istio-waypoint")
 EXPERIMENTAL = {"rules": [{"when": [{"key": "experimental.envoy.filters.a[b]", "values": ["c"]}]}]}
 AMBIENT = {"istio.io/dataplane-mode": "ambient"}
 

@@ -11,6 +11,7 @@ from meshd.analysis.traffic.proposals.authz import PolicyProposal, propose_polic
 from meshd.analysis.traffic.proposals.paths import path_patterns
 from meshd.analysis.traffic.proposals.yaml import proposal_yaml
 from meshd.protocol.messages.calls import CallKind
+from tests.support.builders.resources import http_gateway
 from tests.support.builders.traffic import (
     GATEWAY,
     GET,
@@ -106,12 +107,7 @@ def test_a_policy_has_the_path_after_a_rewrite() -> None:
 
 
 def test_the_gateway_of_a_namespace_stays_open() -> None:
-    gateway = """
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: door}
-spec: {selector: {app: page}, servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}]}
-"""
+    gateway = http_gateway("door").replace("istio: ingressgateway", "app: page")
     found = proposed(GET, more=gateway)
     assert [(each.name, each.everything, bool(each.rules)) for each in found.policies] == [
         ("reviews", False, True),

@@ -6,7 +6,7 @@ import pytest
 
 from meshd.protocol.snapshot.filters import ExternalAuthorization
 from tests.support.builders.compiled import GATEWAY, SIDECAR, compiled
-from tests.support.builders.resources import authorization_policy, http_gateway, mesh_config, resource
+from tests.support.builders.resources import authorization_policy, dns_service, http_gateway, mesh_config, resource
 
 SERVICE = resource("Service", "auth", "{ports: [{name: http, port: 8000}, {name: grpc, port: 9000}]}", namespace="%s")
 ASK = "{action: CUSTOM, provider: {name: p}, rules: [{}]}"
@@ -75,13 +75,7 @@ def test_http_asks_about_requests_only_and_grpc_about_connections_too() -> None:
 
 
 def test_a_host_of_several_namespaces_needs_one() -> None:
-    entry = """
----
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: auth, namespace: %s}
-spec: {hosts: [auth.example], ports: [{number: 80, name: http, protocol: HTTP}], resolution: DNS}
-"""
+    entry = dns_service("auth", "auth.example", namespace="%s")
     text = (
         mesh("{name: p, envoyExtAuthzHttp: {service: WHERE, port: 80}}")
         + entry % "a"

@@ -11,7 +11,7 @@ from meshd.config.kinds.mesh.providers import EnvoyFileAccessLogProvider, Extens
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from tests.support.builders.documents import documents
-from tests.support.builders.resources import authorization_policy, resource
+from tests.support.builders.resources import authorization_policy, joined, kubernetes_gateway, resource
 
 WEB = {"app": "web"}
 SELECTOR = "selector: {matchLabels: {app: web}}"
@@ -88,17 +88,15 @@ SPECS = {
     "HeaderPolicy": "rules: [{headers: {request: {set: {x-a: b}}}}]",
     "Adapter": "file: rule.py",
 }
-DOOR = """
-apiVersion: gateway.networking.k8s.io/v1
-kind: Gateway
-metadata: {name: door}
-spec: {gatewayClassName: istio, listeners: [{name: http, port: 80, protocol: HTTP}]}
----
-apiVersion: meshd.dev/v1
-kind: KIND
-metadata: {name: one}
-spec: {SPEC, targetRefs: [{group: gateway.networking.k8s.io, kind: Gateway, name: GATEWAY}]}
-"""
+DOOR = joined(
+    kubernetes_gateway("door"),
+    resource(
+        "KIND",
+        "one",
+        "{SPEC, targetRefs: [{group: gateway.networking.k8s.io, kind: Gateway, name: GATEWAY}]}",
+        api="meshd.dev/v1",
+    ),
+)
 
 
 @pytest.mark.parametrize("kind", SPECS)

@@ -32,17 +32,8 @@ SERVICES = joined(
 )
 
 
-def virtual_service(http: str, name: str = "web", hosts: str = "web", metadata: str = "", spec: str = "") -> str:
-    return f"""
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {{name: {name}{metadata}}}
-spec:
-  hosts: [{hosts}]
-  {spec}
-  http: {http}
-"""
+def virtual_service(http: str, name: str = "web", hosts: str = "web", metadata: str = "") -> str:
+    return resource("VirtualService", name, f"{{hosts: [{hosts}], http: {http}}}", metadata=metadata)
 
 
 def of(http: str, port: int = 80) -> tuple[Route, ...]:
@@ -252,8 +243,8 @@ def test_sidecars_take_the_oldest_virtual_service_of_a_host_and_no_other() -> No
         found = routes(compiled(SERVICES + "".join(texts)), "80", "web.default.svc.cluster.local:80")
         return [route.origin.resource for route in found]
 
-    old = virtual_service(f"[{{{TO}}}]", "z-old", metadata=', creationTimestamp: "2020-01-01T00:00:00Z"')
-    new = virtual_service(f"[{{{TO}}}]", "a-new", metadata=', creationTimestamp: "2021-01-01T00:00:00Z"')
+    old = virtual_service(f"[{{{TO}}}]", "z-old", metadata='creationTimestamp: "2020-01-01T00:00:00Z"')
+    new = virtual_service(f"[{{{TO}}}]", "a-new", metadata='creationTimestamp: "2021-01-01T00:00:00Z"')
     undated = virtual_service(f"[{{{TO}}}]", "a-undated")
     assert names_of(undated, new, old) == ["VirtualService default/z-old"]
     wide = virtual_service(f"[{{{TO}}}]", "wide", hosts='"*.svc.cluster.local"')

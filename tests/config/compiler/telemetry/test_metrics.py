@@ -11,6 +11,7 @@ from meshd.config.kinds.telemetry import METRIC_NAMES
 from meshd.config.model.mesh import Mesh
 from meshd.protocol.snapshot.root import BothMeasures, Measures, MetricChange, Tag
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import resource
 
 PROMETHEUS = "providers: [{name: prometheus}]"
 EMPTY = f"{{{PROMETHEUS}}}"
@@ -38,8 +39,7 @@ def everything(*, count: tuple[Tag, ...] = COMMON) -> Measures:
 
 def measures(*entries: tuple[str, str], default: tuple[str, ...] = ()) -> BothMeasures:
     text = "".join(
-        f"\n---\napiVersion: telemetry.istio.io/v1\nkind: Telemetry\n"
-        f"metadata: {{name: default, namespace: {namespace}}}\nspec: {{metrics: [{metrics}]}}"
+        resource("Telemetry", "default", f"{{metrics: [{metrics}]}}", namespace=namespace)
         for namespace, metrics in entries
     )
     held = telemetries_for(Mesh.of(documents(text)).telemetries, "default", {"app": "test"}, "istio-system")

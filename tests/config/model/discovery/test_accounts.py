@@ -14,14 +14,9 @@ from meshd.control.sources.sidecars.workloads import (
 )
 from meshd.protocol.messages.proxy import Registration
 from tests.support.builders.documents import documents as written
+from tests.support.builders.resources import app_service, resource
 
-SERVICE = """
-apiVersion: v1
-kind: Service
-metadata: {name: payments, annotations: {ANNOTATIONS}}
-spec: {selector: {app: payments}, ports: [{port: 80, name: http, targetPort: 9080}]}
----
-"""
+SERVICE = app_service("payments", "{port: 80, name: http, targetPort: 9080}", annotations="{ANNOTATIONS}")
 GROUP = """
 apiVersion: networking.istio.io/v1
 kind: WorkloadGroup
@@ -29,13 +24,9 @@ metadata: {name: payments}
 spec: {metadata: {labels: {app: payments}}, template: {serviceAccount: payments}}
 ---
 """
-ENTRY = """
-apiVersion: networking.istio.io/v1
-kind: WorkloadEntry
-metadata: {name: old-machine}
-spec: {address: 10.9.9.9, labels: {app: payments}, serviceAccount: payments}
----
-"""
+ENTRY = resource(
+    "WorkloadEntry", "old-machine", "{address: 10.9.9.9, labels: {app: payments}, serviceAccount: payments}"
+)
 SERVICE_ENTRY = """
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry

@@ -135,12 +135,8 @@ def test_one_host_declared_twice_is_called_where_each_declaration_says() -> None
 
 
 def test_who_sees_fewer_declarations_of_a_host_calls_another_service() -> None:
-    entry = """
-        apiVersion: networking.istio.io/v1
-        kind: ServiceEntry
-        metadata: {name: %s, namespace: default}
-        spec: {hosts: [a.example.com], exportTo: [%s], ports: [{number: %d, name: x, protocol: HTTP}]}
-    """
+    spec = "{hosts: [a.example.com], exportTo: [%s], ports: [{number: %d, name: x, protocol: HTTP}]}"
+    entry = resource("ServiceEntry", "%s", spec, namespace="default")
     given = (("a", '"*"', 80), ("b", '"."', 81), ("c", "other", 82), ("d", '"~"', 83))
     mesh = Mesh.of(documents("\n---\n".join(entry % each for each in given)))
 

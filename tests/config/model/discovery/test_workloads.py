@@ -8,7 +8,7 @@ from meshd.config.kinds.fields import Map
 from meshd.config.model.discovery.workloads import Backend, app_port
 from meshd.config.model.mesh import Mesh
 from tests.support.builders.documents import documents
-from tests.support.builders.resources import app_service
+from tests.support.builders.resources import app_service, resource
 
 SERVICE = app_service("reviews", "{port: 9080, name: http}")
 
@@ -23,22 +23,16 @@ def addresses(found: tuple[Backend, ...]) -> list[tuple[str, int]]:
 
 
 def entry(name: str, spec: str, metadata: str = "") -> str:
-    return f"""
----
-apiVersion: networking.istio.io/v1
-kind: WorkloadEntry
-metadata: {{name: {name}{metadata}}}
-spec: {{{spec}}}
-"""
+    return resource("WorkloadEntry", name, f"{{{spec}}}", metadata=metadata)
 
 
 def test_a_service_selects_workload_entries_of_its_namespace() -> None:
     found = backends(
         SERVICE
         + entry("a", "address: 10.0.0.2, labels: {app: reviews}, serviceAccount: rev, weight: 3, locality: r/z")
-        + entry("b", "address: 10.0.0.1, labels: {app: other}", ", labels: {app: reviews, version: v1}")
+        + entry("b", "address: 10.0.0.1, labels: {app: other}", "labels: {app: reviews, version: v1}")
         + entry("c", "address: 10.0.0.3, labels: {app: other}")
-        + entry("d", "address: 10.0.0.4, labels: {app: reviews}", ", namespace: elsewhere")
+        + entry("d", "address: 10.0.0.4, labels: {app: reviews}", "namespace: elsewhere")
         + entry("e", 'address: "unix:///run/x", labels: {app: reviews}, ports: {}')
     )
     assert addresses(found) == [("10.0.0.1", 9080), ("10.0.0.2", 9080)]
@@ -92,7 +86,7 @@ def test_a_registered_workload_is_reached_at_its_sidecar() -> None:
         + entry(
             "a",
             "address: 127.0.0.1, labels: {app: reviews}",
-            ', annotations: {meshd.dev/inbound-port: "31006", meshd.dev/app-port: "31080"}',
+            'annotations: {meshd.dev/inbound-port: "31006", meshd.dev/app-port: "31080"}',
         )
     )
     assert [(each.host, each.port, each.app_port) for each in found] == [("127.0.0.1", 31006, 31080)]
@@ -100,8 +94,7 @@ def test_a_registered_workload_is_reached_at_its_sidecar() -> None:
 
 def test_an_annotation_that_is_no_port_is_as_if_it_were_absent() -> None:
     found = backends(
-        SERVICE
-        + entry("a", "address: 127.0.0.1, labels: {app: reviews}", ', annotations: {meshd.dev/app-port: "99999"}')
+        SERVICE + entry("a", "address: 127.0.0.1, labels: {app: reviews}", 'annotations: {meshd.dev/app-port: "99999"}')
     )
     assert [(each.port, each.app_port) for each in found] == [(9080, 9080)]
 
@@ -110,7 +103,7 @@ TWO_PORTS = app_service("reviews", "{port: 80, name: http, targetPort: 8080}, {p
 
 
 def test_of_several_ports_a_registered_workload_serves_the_one_that_is_its_own() -> None:
-    registered = ', annotations: {meshd.dev/inbound-port: "31006", meshd.dev/app-port: "8080"}'
+    registered = 'annotations: {meshd.dev/inbound-port: "31006", meshd.dev/app-port: "8080"}'
     text = TWO_PORTS + entry("a", "address: 127.0.0.1, labels: {app: reviews}", registered)
     assert addresses(backends(text, 80)) == [("127.0.0.1", 31006)]
     assert backends(text, 81) == ()

@@ -11,18 +11,14 @@ from meshd.protocol.snapshot.root import Snapshot
 from tests.support.builders.compiled import GATEWAY, compiled
 from tests.support.builders.documents import documents
 from tests.support.builders.gateway_api import SERVICES, gateway, grant, route
+from tests.support.builders.resources import resource
 
 OWN = "{name: own, port: 80, protocol: HTTP, hostname: '*.example.com'}"
 
 
 def listener_set(listeners: str, *, name: str = "more", namespace: str = "shop") -> str:
-    return f"""
----
-apiVersion: gateway.networking.k8s.io/v1
-kind: ListenerSet
-metadata: {{name: {name}, namespace: {namespace}}}
-spec: {{parentRef: {{name: edge, namespace: shop}}, listeners: [{listeners}]}}
-"""
+    spec = f"{{parentRef: {{name: edge, namespace: shop}}, listeners: [{listeners}]}}"
+    return resource("ListenerSet", name, spec, namespace=namespace)
 
 
 def snapshot(text: str) -> Snapshot:

@@ -13,10 +13,10 @@ from meshd.protocol.snapshot.filters import Cors
 from meshd.protocol.snapshot.matches import MatchKind
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import DirectResponse, Forward, Origin, Redirect, Route
-from tests.support.builders.compiled import GATEWAY, compiled
+from tests.support.builders.compiled import GATEWAY, compiled, virtual_host
 from tests.support.builders.documents import documents
-from tests.support.builders.gateway_api import SERVICES, gateway, grant, route, secret, served
-from tests.support.builders.resources import resource
+from tests.support.builders.gateway_api import GATEWAY_NAME_LABEL, SERVICES, gateway, grant, route, secret, served
+from tests.support.builders.resources import dns_service, resource
 
 
 def streams(snapshot: Snapshot) -> list[tuple[tuple[str, ...], list[str]]]:
@@ -125,14 +125,13 @@ def test_backends_elsewhere_need_a_grant() -> None:
         assert served(text + grant(kind, to))["http.80"] == {"*": ["not-permitted"]}
 
 
+def proxy_of(name: str, namespace: str) -> ProxyAttributes:
+    return ProxyAttributes(kind="gateway", namespace=namespace, labels=((GATEWAY_NAME_LABEL, name),))
+
+
 def test_which_proxies_serve_it() -> None:
     text = gateway(HTTP % "") + route()
-    named = ProxyAttributes(
-        kind="gateway", namespace="shop", labels=(("gateway.networking.k8s.io/gateway-name", "edge"),)
-    )
-    other = ProxyAttributes(
-        kind="gateway", namespace="shop", labels=(("gateway.networking.k8s.io/gateway-name", "else"),)
-    )
+    named, other = proxy_of("edge", "shop"), proxy_of("else", "shop")
     assert served(text, named) == served(text) != {}
     assert (
         served(text, other) == served(text, ProxyAttributes(kind="gateway", labels=(("istio", "egressgateway"),))) == {}
@@ -143,15 +142,9 @@ def test_of_namesakes_a_proxy_serves_the_one_of_its_own_namespace() -> None:
     other = gateway(HTTP % "").replace("namespace: shop", "namespace: vault")
     text = gateway(HTTP % "") + route() + other
     text += route(name="s", namespace="vault", to="{name: gold, port: 80}")
-
-    def scope(namespace: str) -> ProxyAttributes:
-        return ProxyAttributes(
-            kind="gateway", namespace=namespace, labels=(("gateway.networking.k8s.io/gateway-name", "edge"),)
-        )
-
-    assert served(text, scope("shop")) == {"http.80": {"*": ["cart"]}}
-    assert served(text, scope("vault")) == {"http.80": {"*": ["gold"]}}
-    assert served(text, scope("elsewhere")) == served(text)
+    assert served(text, proxy_of("edge", "shop")) == {"http.80": {"*": ["cart"]}}
+    assert served(text, proxy_of("edge", "vault")) == {"http.80": {"*": ["gold"]}}
+    assert served(text, proxy_of("edge", "elsewhere")) == served(text)
 
 
 @pytest.mark.parametrize("controller", ["example.com/other", "istio.io/gateway-controller"])
@@ -303,9 +296,7 @@ def routes(
 ) -> tuple[Route, ...]:
     """The routes of a host in one table."""
     snapshot = compiled(MESH_SERVICES + text, ProxyAttributes(namespace=seen_from))
-    [table] = [table for table in snapshot.route_tables if table.name == str(port)]
-    [found] = [each for each in table.virtual_hosts if each.name == f"{host}:{port}"]
-    return found.routes
+    return virtual_host(snapshot, str(port), f"{host}:{port}").routes
 
 
 def clusters(text: str, **where: Any) -> list[str]:
@@ -444,19 +435,9 @@ def test_redirects(redirect: str, wanted: Redirect) -> None:
 
 
 def test_the_hosts_of_a_service_entry_are_parents_too() -> None:
-    entry = """
----
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: far, namespace: shop}
-spec: {hosts: [a.example, b.example], ports: [{number: 80, name: http, protocol: HTTP}], resolution: DNS}
----
-apiVersion: gateway.networking.k8s.io/v1
-kind: HTTPRoute
-metadata: {name: r, namespace: shop}
-spec:
-  parentRefs: [{group: networking.istio.io, kind: ServiceEntry, name: far}]
-  rules: [{backendRefs: [{group: networking.istio.io, kind: Hostname, name: c.example, port: 443}]}]
-"""
+    entry = dns_service("far", "a.example, b.example", namespace="shop") + route(
+        parent="group: networking.istio.io, kind: ServiceEntry, name: far",
+        to="{group: networking.istio.io, kind: Hostname, name: c.example, port: 443}",
+    )
     for host in ("a.example", "b.example"):
         assert clusters(entry, host=host) == ["outbound|443||c.example"]

@@ -84,12 +84,8 @@ def test_a_host_index_goes_from_specific_to_general() -> None:
 
 
 def test_virtual_services_of_a_gateway_and_of_the_sidecars() -> None:
-    text = """
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: %s, namespace: %s}
-spec: {hosts: ["*", web, a.com], gateways: [%s], exportTo: [%s], http: [{route: [{destination: {host: x}}]}]}
-"""
+    spec = '{hosts: ["*", web, a.com], gateways: [%s], exportTo: [%s], http: [{route: [{destination: {host: x}}]}]}'
+    text = resource("VirtualService", "%s", spec, namespace="%s")
     mesh = Mesh.of(
         documents(
             "---".join(

@@ -22,13 +22,8 @@ def sidecar(spec: str, name: str = "s", namespace: str = "one", stamp: str = "")
 
 
 def virtual(name: str, namespace: str, hosts: str, to: str, more: str = "") -> str:
-    return f"""
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {{name: {name}, namespace: {namespace}}}
-spec: {{hosts: [{hosts}], {more} http: [{{route: [{{destination: {{host: {to}}}}}]}}]}}
-"""
+    spec = f"{{hosts: [{hosts}], {more} http: [{{route: [{{destination: {{host: {to}}}}}]}}]}}"
+    return resource("VirtualService", name, spec, namespace=namespace)
 
 
 def scope(text: str, namespace: str = "one", labels: tuple[tuple[str, str], ...] = ()) -> SidecarScope:
@@ -136,13 +131,8 @@ def test_virtual_services_come_by_namespace_and_host_and_bring_where_they_send()
 
 
 def test_of_one_host_in_several_namespaces_the_own_one_then_kubernetes_then_the_oldest() -> None:
-    entry = """
----
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: e, namespace: %s, creationTimestamp: "%s"}
-spec: {hosts: [%s], ports: [{number: 80, name: http}], resolution: NONE}
-"""
+    spec = "{hosts: [%s], ports: [{number: 80, name: http}], resolution: NONE}"
+    entry = resource("ServiceEntry", "e", spec, namespace="%s", creationTimestamp='"%s"')
     squatter = entry % ("two", "2000-01-01T00:00:00Z", "c.three.svc.cluster.local")
     (service,) = (each for each in scope(squatter).services if each.host == "c.three.svc.cluster.local")
     assert service.namespace == "three"

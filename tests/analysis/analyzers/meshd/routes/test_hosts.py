@@ -6,15 +6,11 @@ import pytest
 
 from meshd.analysis.analyzers.meshd.routes.hosts import edit_distance, is_misspelt, misspelt_hosts
 from tests.analysis.analyzers.cases import findings, lines, service, virtual_service
+from tests.support.builders.resources import dns_service
 
 TO = "route: [{destination: {host: reviews}}]"
 KNOWN = (service("reviews", "{name: http, port: 80}"), service("db-1", "{name: tcp, port: 81}"))
-ENTRY = """
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: e}
-spec: {hosts: [api.example.com], resolution: DNS, ports: [{number: 80, name: http, protocol: HTTP}]}
-"""
+ENTRY = dns_service("e", "api.example.com")
 
 
 @pytest.mark.parametrize(
