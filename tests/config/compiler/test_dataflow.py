@@ -11,12 +11,12 @@ from meshd.protocol.snapshot.encoder import join
 from meshd.protocol.snapshot.formats import FORMAT
 from tests.config.compiler.cases import tracing_mesh
 from tests.support.builders.documents import documents
-from tests.support.builders.resources import resource
+from tests.support.builders.resources import app_service, resource
 
 
 def service(number: int, timeout: int = 1) -> str:
     return (
-        resource("Service", f"s{number}", f"{{selector: {{app: s{number}}}, ports: [{{port: 80, name: http}}]}}")
+        app_service(f"s{number}", "{port: 80, name: http}")
         + resource(
             "VirtualService",
             f"s{number}",
@@ -158,7 +158,7 @@ def test_a_proxy_s_own_half_stays_whatever_routes_and_servers_others_have() -> N
     telling = documents(tracing_mesh("defaultProviders: {tracing: [otel]}"))
     scope = ProxyAttributes(labels=(("app", "s1"),), app_ports=(80,))
     own, shared = compile_halves(Mesh.of([*mesh(), *telling]), scope, flow)
-    rule = "{apiVersion: networking.istio.io/v1, kind: DestinationRule, metadata: {name: s9}, spec: {host: s9}}"
+    rule = resource("DestinationRule", "s9", "{host: s9}")
     for changed in (mesh(changed=7), mesh()[:-1], [*mesh(), *documents(rule)]):
         now, others = compile_halves(Mesh.of([*changed, *telling]), scope, flow)
         assert now is own

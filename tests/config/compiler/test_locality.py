@@ -8,10 +8,12 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.cluster import BackendUtilization, Cluster, Warmup, Zones
 from tests.config.compiler.cases import EJECTS, locality_policy, spread_service
 from tests.support.builders.compiled import cluster, compiled, endpoints
-from tests.support.builders.resources import mesh_config
+from tests.support.builders.resources import mesh_config, resource
 
 WEB = "outbound|80||web.default.svc.cluster.local"
-ANNOTATED = "annotations: {networking.istio.io/traffic-distribution: PreferClose}"
+ANNOTATED_NAMESPACE = resource(
+    "Namespace", "default", "{}", annotations="{networking.istio.io/traffic-distribution: PreferClose}"
+)
 
 
 def at(place: str, **labels: str) -> ProxyAttributes:
@@ -62,12 +64,7 @@ def test_priorities_without_a_first_one_begin_at_0() -> None:
         ("trafficDistribution: PreferClose", "", at("r1/z1"), [0, 0, 1, 2, 2]),
         ("trafficDistribution: PreferSameZone", "", at("r1/z1"), [0, 0, 1, 2, 2]),
         ("trafficDistribution: PreferSameNode", "", at("r1/z1/s1"), [0, 1, 2, 3, 3]),
-        (
-            "",
-            f"{{apiVersion: v1, kind: Namespace, metadata: {{name: default, {ANNOTATED}}}}}",
-            at("r1/z1"),
-            [0, 0, 1, 2, 2],
-        ),
+        ("", ANNOTATED_NAMESPACE, at("r1/z1"), [0, 0, 1, 2, 2]),
         ("", mesh_config("localityLbSetting: {enabled: false}"), at("r1/z1"), [0, 0, 0, 0, 0]),
         ("", mesh_config("zoneAwareLbSetting: {}"), at("r1/z1"), [0, 0, 0, 1, 1]),
         ("", mesh_config("defaultTrafficPolicy: {outlierDetection: {}}"), at("r1/z1/s1"), [0, 1, 2, 3, 3]),

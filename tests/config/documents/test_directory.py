@@ -240,7 +240,7 @@ def test_large_files_are_read_only_if_they_are_configuration(tmp_path: Path) -> 
 @pytest.mark.slow
 def test_five_megabytes_of_configuration_are_read(tmp_path: Path) -> None:
     (tmp_path / "big.yaml").write_text(f"{namespace('a')}# {'x' * 5_000_000}\n")
-    assert names(DirectoryStore([tmp_path], Loader(), wall_clock=later).read()) == ["a"]
+    assert names(store(tmp_path).read()) == ["a"]
 
 
 def test_the_size_of_a_file_is_a_setting(tmp_path: Path) -> None:
@@ -288,7 +288,7 @@ UNREADABLE = """
     found = DirectoryStore(["."], loader, wall_clock=lambda: 1e12).read()
     for finding in found.findings:
         print(finding)
-    print(found.unsure)
+    print(found.uncertain)
     print([entry.document.name for entry in found.entries if entry.document])
 """
 
@@ -320,8 +320,7 @@ def test_what_may_not_be_read(tmp_path: Path) -> None:
 
 
 def test_load_paths(tmp_path: Path) -> None:
-    good = "apiVersion: v1\nkind: Namespace\nmetadata: {name: prod}\n"
-    (tmp_path / "a.yaml").write_text(good)
+    (tmp_path / "a.yaml").write_text(namespace("prod"))
     (tmp_path / "b.yaml").write_text("kind: [")
     documents, findings = load_paths([tmp_path])
     assert [str(each) for each in documents] == ["Namespace prod"]

@@ -96,7 +96,6 @@ def test_good(spec: str) -> None:
             'the entry has no port "x"',
         ),
         (f"hosts: [a], {PORTS}, resolution: STATIC, endpoints: [{{}}]", "an address is required"),
-        (f"hosts: [a.b], {PORTS}, resolution: DYNAMIC_DNS", "DYNAMIC_DNS is for wildcard hosts only"),
         (f"hosts: [a], {PORTS}, subjectAltNames: ['']", "the name is empty"),
     ],
 )

@@ -20,6 +20,7 @@ from meshd.config.yaml.document import Key
 from meshd.config.yaml.loader import Loader, LoadResult, ObjectLoader
 from meshd.config.yaml.parser import Limits, parse
 from tests.config.strategies import SHAPES
+from tests.support.builders.resources import manifest
 
 
 @pytest.fixture(scope="module")
@@ -319,12 +320,7 @@ def test_it_is_what_a_file_says(file: Path) -> None:
 
 
 def test_mistakes_name_the_field_and_no_line() -> None:
-    value = {
-        "apiVersion": "networking.istio.io/v1",
-        "kind": "VirtualService",
-        "metadata": {"name": "reviews"},
-        "spec": {"hosts": ["reviews"], "htp": []},
-    }
+    value = manifest("VirtualService", "reviews", {"hosts": ["reviews"], "htp": []})
     (loaded,) = ObjectLoader().load(json.dumps(value), PLACE)
     assert loaded.document is None
     (problem,) = loaded.problems
@@ -334,7 +330,7 @@ def test_mistakes_name_the_field_and_no_line() -> None:
 
 def test_the_settings_of_a_mesh_are_read() -> None:
     data = {"mesh": "trustDomain: example.org\nrootNamespace: 7\n"}
-    value = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "istio", "namespace": "istio-system"}}
+    value = manifest("ConfigMap", "istio", namespace="istio-system")
     (loaded,) = ObjectLoader().load(json.dumps(value | {"data": data}), PLACE)
     wrong = [problem.path for problem in loaded.problems if problem.level is Level.ERROR]
     assert wrong == [("data", "mesh", "rootNamespace")]

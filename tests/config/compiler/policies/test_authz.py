@@ -102,14 +102,12 @@ def test_an_empty_policy_denies_all_and_an_empty_rule_allows_all() -> None:
     assert rule("{}") == AuthorizationRule()
 
 
-def test_selection() -> None:
-    def names(text: str) -> list[str]:
-        mesh = Mesh.of(documents(text))
-        return [
-            each.name
-            for each in policies_for(mesh.authorization_policies, "default", (("app", "web"),), "istio-system")
-        ]
+def names(text: str, labels: tuple[tuple[str, str], ...] = (("app", "web"),)) -> list[str]:
+    policies = Mesh.of(documents(text)).authorization_policies
+    return [each.name for each in policies_for(policies, "default", labels, "istio-system")]
 
+
+def test_selection() -> None:
     assert names(
         authorization_policy("{}", "own")
         + authorization_policy("{}", "root", "istio-system")
@@ -124,19 +122,15 @@ def test_selection() -> None:
 
 
 def test_a_gateway_of_the_gateway_api_is_a_target() -> None:
-    def names(text: str, namespace: str = "default") -> list[str]:
-        labels = (("gateway.networking.k8s.io/gateway-name", "g"),)
-        mesh = Mesh.of(documents(text))
-        return [each.name for each in policies_for(mesh.authorization_policies, namespace, labels, "istio-system")]
-
+    labels = (("gateway.networking.k8s.io/gateway-name", "g"),)
     target = authorization_policy(
         "{targetRefs: [{kind: Gateway, name: %s, group: gateway.networking.k8s.io}]}", "p", "%s"
     )
-    assert names(target % ("default", "g")) == ["p"]
-    assert names(target % ("default", "other")) == []
-    assert names(target % ("istio-system", "g")) == []
-    assert names(authorization_policy("{targetRef: {kind: Service, name: g}}")) == []
-    assert names(authorization_policy("{}")) == ["p"]
+    assert names(target % ("default", "g"), labels) == ["p"]
+    assert names(target % ("default", "other"), labels) == []
+    assert names(target % ("istio-system", "g"), labels) == []
+    assert names(authorization_policy("{targetRef: {kind: Service, name: g}}"), labels) == []
+    assert names(authorization_policy("{}"), labels) == ["p"]
 
 
 def test_deny_and_allow_are_apart_and_in_order_of_names() -> None:

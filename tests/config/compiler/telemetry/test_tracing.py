@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import attrs
 import pytest
 
 from meshd.config.compiler.dataflow import MeshDataflow
@@ -13,7 +14,7 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.tracing import Form, Naming, Propagation, Tag, TagKind, Tracing
 from tests.config.compiler.cases import JAEGER, tracing_mesh
-from tests.support.builders.compiled import GATEWAY, compiled
+from tests.support.builders.compiled import GATEWAY, compiled, endpoints
 from tests.support.builders.documents import documents as read
 from tests.support.builders.documents import problem_lines
 from tests.support.builders.resources import document, resource
@@ -35,12 +36,8 @@ def of(snapshot: Snapshot, *directions: Direction) -> Tracing | None:
         for chain in listener.every_chain
         if chain.http is not None
     }
-    (one,) = {each and Tracing(**{**_fields(each), "operation": ""}) for each in found}
+    (one,) = {each and attrs.evolve(each, operation="") for each in found}
     return one
-
-
-def _fields(each: Tracing) -> dict[str, object]:
-    return {name: getattr(each, name) for name in Tracing.__slots__ if not name.startswith("_")}
 
 
 def sent(text: str, scope: ProxyAttributes = SIDECAR) -> Tracing | None:
@@ -165,8 +162,7 @@ def test_grpc_to_an_address_outside_the_mesh() -> None:
     assert (found.collector.form, found.collector.host, found.environment) == (Form.OTLP_GRPC, "10.1.2.3:4317", True)
     (cluster,) = (each for each in snapshot.clusters if each.name == found.collector.cluster)
     assert (cluster.discovery, cluster.http2, cluster.tls) == (Discovery.ENDPOINTS, True, None)
-    (group,) = (each for each in snapshot.endpoints if each.cluster == cluster.name)
-    assert group.endpoints == (Endpoint("10.1.2.3", 4317),)
+    assert endpoints(snapshot, cluster.name) == (Endpoint("10.1.2.3", 4317),)
 
 
 @pytest.mark.parametrize(
