@@ -163,8 +163,8 @@ BALANCING: Final = {
 _NO_POLICY: Final = TrafficPolicy()
 _NO_BALANCER: Final = LoadBalancerSettings()
 DEFAULT_RING_SIZE: Final = 1024
-"""The default sizes of a ring hash and of a Maglev table (Istio)."""
 DEFAULT_MAGLEV_SIZE: Final = 65537
+"""The default sizes of a ring hash and of a Maglev table (Istio)."""
 
 
 @attrs.frozen(cache_hash=True)

@@ -157,10 +157,8 @@ def _move_endpoints(
     if view.sees_all_hosts:
         view = view.with_mesh(excerpt_of(view.mesh, hosts, view.flow))
     new = list(_groups(view, hosts, routed))
-    positions = [_position(groups, each.cluster) for each in new]
-    return (
-        None if None in positions else splice(groups, (groups[at] for at in positions if at is not None), new, _CLUSTER)
-    )
+    old = [groups[at] for each in new if (at := _position(groups, each.cluster)) is not None]
+    return splice(groups, old, new, _CLUSTER) if len(old) == len(new) else None
 
 
 _endpoints: Final = Updatable(_find_endpoints, FOLLOWED, _update_endpoints)

@@ -153,7 +153,6 @@ def _merge_endpoints(duplicates: Sequence[Endpoint]) -> Endpoint:
 
 
 def _common_locality(places: Sequence[Parts]) -> str:
-    """The common part of these localities."""
     same = [len(set(each)) == 1 for each in zip(*places, strict=True)]
     known = same.index(False) if False in same else len(same)
     return format_locality(*(part if at < known else "" for at, part in enumerate(places[0])))

@@ -24,7 +24,7 @@ from meshd.config.compiler.http import ConnectionSettings, with_grpc_web
 from meshd.config.compiler.inbound import MESH_ALPN, InboundPolicies, SnapshotPart
 from meshd.config.compiler.nginx import compile_backends, password_secrets, subrequest_clusters, with_server_settings
 from meshd.config.compiler.routes.matches import catches_all
-from meshd.config.compiler.routes.tcp import tcp_route, tls_routes
+from meshd.config.compiler.routes.tcp import connection_match, tcp_route, tls_routes
 from meshd.config.compiler.servers import GatewayServerOnPort, merge_servers, servers_of
 from meshd.config.compiler.tls import downstream_tls, with_certificate, with_revocation_lists
 from meshd.config.compiler.view import ProxyView
@@ -68,9 +68,7 @@ def tcp_chains(
         common: The settings that all of its chains have.
         taken: As for ``passthrough_chains``.
     """
-    for bound in rules:
-        if not placed.meets(bound):
-            continue
+    for bound in filter(placed.meets, rules):
         rule = bound.rule
         proxy = tcp_route(view.bind(rule, placed.server.port.number, placed.name))
         if proxy is None:
@@ -83,8 +81,7 @@ def tcp_chains(
         if wanted:
             taken.update(wanted)
             name = f"{common.name}.{rule.name}.{rule.namespace}"
-            match = FilterChainMatch(server_names=() if "*" in wanted else wanted)
-            yield attrs.evolve(common, name=name, match=match, tcp=proxy)
+            yield attrs.evolve(common, name=name, match=connection_match(wanted, ()), tcp=proxy)
 
 
 def passthrough_chains(
@@ -99,19 +96,16 @@ def passthrough_chains(
     ``taken`` are the server names of this address that already have a chain; a match with one of them is omitted
     completely.
     """
-    for bound in rules:
-        if not placed.meets(bound):
-            continue
+    for bound in filter(placed.meets, rules):
         rule = bound.rule
         routes = tls_routes(view.bind(rule, placed.server.port.number, placed.name))
         for number, (attributes, proxy) in enumerate(routes):
             wanted = tuple(sorted({name.lower() for name in attributes.sniHosts}))
-            if not proxy.clusters or not taken.isdisjoint(wanted):
+            if not taken.isdisjoint(wanted):
                 continue
             taken.update(wanted)
             name = f"{placed.table}.{rule.name}.{rule.namespace}.{number}"
-            match = FilterChainMatch(server_names=() if "*" in wanted else wanted)
-            yield FilterChain(name, match, filters=inbound_policies, tcp=proxy)
+            yield FilterChain(name, connection_match(wanted, ()), filters=inbound_policies, tcp=proxy)
 
 
 # Gateways between networks, which forward mesh mTLS by its server name.

@@ -368,10 +368,11 @@ def compile_inbound(
     )
     bound_listeners = tuple(_own_listener(each, builder) for each in served if each.bound)
     http_ports = [each for each in (*served, PASSTHROUGH_PORT) if each.protocol.may_be_http]
+    passthrough = Cluster(names.INBOUND_PASSTHROUGH, discovery=Discovery.ORIGINAL_DESTINATION)
     return SnapshotPart(
         listeners=(virtual, *bound_listeners),
         tables=tuple(_table(each, config.defaultInboundHttpRetryPolicy) for each in http_ports),
-        clusters=(*(_cluster(each, config.connectTimeout) for each in served), _passthrough_cluster()),
+        clusters=(*(_cluster(each, config.connectTimeout) for each in served), passthrough),
         endpoints=tuple(_endpoints(served)),
     )
 
@@ -428,10 +429,6 @@ def _endpoints(served: Iterable[InboundPort]) -> Iterable[EndpointGroup]:
     for each in served:
         endpoints = () if each.host.startswith(UNIX) else (Endpoint(each.host, each.app_port),)
         yield EndpointGroup(each.cluster, endpoints)
-
-
-def _passthrough_cluster() -> Cluster:
-    return Cluster(names.INBOUND_PASSTHROUGH, discovery=Discovery.ORIGINAL_DESTINATION)
 
 
 # The service of each inbound port, for the metrics of the server side.

@@ -209,12 +209,13 @@ class _Builder:
             hosts = self._workloads(service, port)
             # A ServiceEntry without workloads gets all connections to its port that have no listener of their own.
             if hosts or service.headless or service.selector:
+                # The address of the proxy itself belongs to the inbound side.
                 yield from ((host, "") for host in hosts if host != self.view.scope.address)
                 return
         yield "", ""
 
     def _workloads(self, service: Service, port: Port) -> tuple[str, ...]:
-        """The addresses of a service's workloads, without that of the proxy itself, which belongs to the inbound side."""
+        """The addresses of a service's workloads."""
         backends = dict(backends_of(self.view.mesh, service)).get(port.number, ())
         known = (each for each in backends if not each.unready or knows_unready_endpoints(self.view.scope))
         return tuple(dict.fromkeys(each.host for each in known if is_ip(each.host)))

@@ -147,6 +147,6 @@ def _tls(view: ProxyView, settings: ClientTLSSettings | None) -> UpstreamTls | N
     if settings is None or settings.mode is ClientTLSmode.DISABLE:
         return None
     if settings.mode is ClientTLSmode.ISTIO_MUTUAL:
-        domains = (view.scope.trust_domain, *view.config.trustDomainAliases)
+        domains = view.trust_domains
         return UpstreamTls(TlsMode.ISTIO_MUTUAL, settings.sni, settings.subjectAltNames, trust_domains=domains)
     return web_tls(settings, settings.subjectAltNames, view.client.tls_defaults, credentials=False)

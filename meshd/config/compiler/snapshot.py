@@ -306,7 +306,7 @@ def _compile_policies(
     )
     tokens = compile_tokens(rules, OwnIssuer.of(scope.trust_domain, mesh.jwks), reroute=view.is_gateway)
     verifies = bool(rules) or (bool(mesh.envoy_filters) and _patch_verifies_tokens(view))
-    domains = (scope.trust_domain, *mesh.config.trustDomainAliases)
+    domains = view.trust_domains
     authorization, opaque = (
         authz.compile_authorization(
             tuple(as_in_ztunnel(each, tcp=tcp) for each in policies) if scope.ambient else policies,

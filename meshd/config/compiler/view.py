@@ -338,6 +338,11 @@ class ProxyView:
         return settings_for(self.scope, self.mesh.config, self.mesh.proxy_configs)
 
     @property
+    def trust_domains(self) -> tuple[str, ...]:
+        """The trust domain of the proxy, and its aliases."""
+        return (self.scope.trust_domain, *self.config.trustDomainAliases)
+
+    @property
     def retries(self) -> HTTPRetry | None:
         """The retries of routes without settings of their own; None for Istio's default."""
         return self.config.defaultHttpRetryPolicy
@@ -427,8 +432,8 @@ class ProxyView:
         """The properties of this proxy and of the mesh's settings that clusters depend on."""
         config, default = self.config, self.config.defaultTrafficPolicy
         return Client(
-            trust_domains=(self.scope.trust_domain, *config.trustDomainAliases),
-            gateway=self.scope.kind == GATEWAY,
+            trust_domains=self.trust_domains,
+            gateway=self.is_gateway,
             auto_mtls=config.enableAutoMtls or self.scope.ambient,
             ambient=self.scope.ambient,
             connect_timeout=config.connectTimeout,

@@ -159,7 +159,6 @@ def _alias_target(alias: Service, services: Mapping[str, Service]) -> str:
 
 
 def _find_scope(mesh: Mesh, sidecar: NamedResource[Sidecar] | None, namespace: str) -> SidecarScope:
-    """The services that a sidecar sees."""
     rules = virtual_services(mesh, namespace)
     return scope_of(mesh, sidecar, namespace, rules, destination_hosts)
 

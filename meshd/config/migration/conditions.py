@@ -36,9 +36,7 @@ WHEN: Final = {
     "connection.requested_server_name": "connection.sni",
 }
 ADDRESSES: Final = frozenset({"source.ip", "origin.ip"})
-CONNECTION_ATTRIBUTES: Final = frozenset(
-    {"source.account", "source.principal", "source.user", "source.namespace", "source.ip", "origin.ip"}
-)
+CONNECTION_ATTRIBUTES: Final = frozenset({*SOURCE, "connection.mtls", "destination.port"} - {"request.auth.principal"})
 """Attributes that are known without HTTP."""
 
 
@@ -109,10 +107,7 @@ def _values(condition: Condition) -> list[str]:
 
 def needs_http(conditions: Iterable[Condition]) -> bool:
     """Whether some condition needs data of a request."""
-    return any(
-        condition.attribute not in {*CONNECTION_ATTRIBUTES, "connection.mtls", "destination.port"}
-        for condition in conditions
-    )
+    return any(condition.attribute not in CONNECTION_ATTRIBUTES for condition in conditions)
 
 
 def exclude_tcp_ports(rule: dict[str, Any], ports: Iterable[int]) -> dict[str, Any]:

@@ -33,8 +33,8 @@ from meshd.config.model.discovery.services import from_kubernetes
 from meshd.config.model.mixer.rules import Mixer, find_part
 from meshd.config.model.resource import NamedResource
 from meshd.config.validation.registry import validate
-from meshd.config.yaml.document import Document, Origin
-from meshd.config.yaml.loader import Loader, objects_of
+from meshd.config.yaml.document import Origin
+from meshd.config.yaml.loader import Loader, LoadResult, objects_of
 from meshd.config.yaml.parser import parse
 
 QUOTA_KINDS: Final = ("QuotaSpec", "QuotaSpecBinding")
@@ -89,11 +89,7 @@ def convert(texts: Iterable[Text], *, namespace: str, root_namespace: str) -> Co
         known = {each.origin: each for each in loaded}
         for value, _, origin in objects_of(parse(text.text).trees, text.name):
             if _group(value) in {MIXER, *OLD_SECURITY_GROUPS}:
-                found = known.get(origin)
-                first_problem = "" if found is None else "; ".join(_errors(found.problems))
-                old.append(
-                    _old_resource(value, origin, None if found is None else found.document, namespace, first_problem)
-                )
+                old.append(_old_resource(value, origin, known.get(origin), namespace))
     workloads = MeshWorkloads(tuple(services), tuple(pods), root_namespace)
     documents, notes = _convert_mixer([each for each in old if _group(each.value) == MIXER], workloads)
     security = SecurityConverter([each for each in old if _group(each.value) != MIXER], workloads)
@@ -107,19 +103,15 @@ def _group(value: Any) -> str:
     return str(value.get("apiVersion", "")).rpartition("/")[0] if isinstance(value, dict) else ""
 
 
-def _old_resource(
-    value: PlainResource, origin: Origin, document: Document | None, namespace: str, problem: str
-) -> OldResource:
+def _old_resource(value: PlainResource, origin: Origin, loaded: LoadResult | None, namespace: str) -> OldResource:
     metadata = value.get("metadata")
     metadata = metadata if isinstance(metadata, dict) else {}
+    document, problems = (None, ()) if loaded is None else (loaded.document, loaded.problems)
     if document is not None:
-        problem = "; ".join(_errors(validate(document)))
+        problems = validate(document)
+    problem = "; ".join(each.message for each in problems if each.level is Level.ERROR)
     named = str(metadata.get("name", "")), str(metadata.get("namespace") or namespace)
     return OldResource(value, origin, str(value.get("kind", "")), *named, document, problem)
-
-
-def _errors(problems: Iterable[Any]) -> Iterator[str]:
-    return (problem.message for problem in problems if problem.level is Level.ERROR)
 
 
 def _convert_mixer(

@@ -100,18 +100,8 @@ def conjunction(one: Clauses, other: Clauses) -> Clauses:
 
 def _is_satisfiable(clause: Clause) -> bool:
     """Whether it contains no contradiction."""
-    if any(~condition in clause for condition in clause):
-        return False
-    return not any(
-        condition.comparison is Comparison.PRESENT
-        and not condition.holds
-        and any(_needs_attribute(other, condition.attribute) for other in clause)
-        for condition in clause
-    )
-
-
-def _needs_attribute(condition: Condition, attribute: str) -> bool:
-    return condition.attribute == attribute and condition.holds
+    needed = (Condition(each.attribute, Comparison.PRESENT) for each in clause if each.holds)
+    return not any(~condition in clause for condition in (*clause, *needed))
 
 
 def match_clauses(expression: str) -> Clauses:
@@ -226,12 +216,8 @@ def _function(node: Call, *, wanted: bool) -> Clauses:
     same = {Comparison.PREFIX: str.startswith, Comparison.SUFFIX: str.endswith}.get(comparison, str.__eq__)
     if not text and comparison is not Comparison.EQUAL:
         return ALWAYS if wanted else NEVER
-    found = text
     return _compared(
-        target,
-        lambda name: Condition(name, comparison, (found,)),
-        lambda each: bool(same(each, found)),
-        wanted=wanted,
+        target, lambda name: Condition(name, comparison, (text,)), lambda each: bool(same(each, text)), wanted=wanted
     )
 
 

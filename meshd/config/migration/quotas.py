@@ -161,10 +161,6 @@ def dimension(node: Node, selection: SelectedWorkloads) -> Dimension:
     if constant is not None:
         return Dimension(constant)
     if isinstance(node, Call) and node.name == "|":
-        first = attribute_of(node.arguments[0])
-        if first.startswith("destination.labels["):
-            value = dict(selection.labels).get(first[len("destination.labels[") : -1])
-            return Dimension(value or "")
         # Requests without a value share one limit, whatever their default value is.
         return dimension(node.arguments[0], selection)
     name = attribute_of(node)

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from meshd.config.kinds import mixer as api
 from meshd.config.kinds.mixer import HeaderOperation, Operation
-from meshd.config.migration.conditions import SECURITY, exclude_tcp_ports, needs_http, rule_of
+from meshd.config.migration.conditions import ADDRESSES, SECURITY, exclude_tcp_ports, needs_http, rule_of
 from meshd.config.migration.expressions import (
     Clause,
     Clauses,
@@ -371,8 +371,7 @@ def _list_condition(settings: api.ListChecker, instance: HandlerOrInstance) -> C
     if settings.entryType is api.EntryType.REGEX:
         raise NotConvertible("its list has regular expressions, which current policies do not support")
     condition = membership_condition(instance.settings.value, settings.overrides)
-    addresses = condition.attribute in {"source.ip", "origin.ip"}
-    if addresses is not (settings.entryType is api.EntryType.IP_ADDRESSES):
+    if (condition.attribute in ADDRESSES) is not (settings.entryType is api.EntryType.IP_ADDRESSES):
         raise NotConvertible(f"it compares {condition.attribute} with entries of type {settings.entryType}")
     if settings.entryType is api.EntryType.CASE_INSENSITIVE_STRINGS:
         raise NotConvertible("its list ignores case")

@@ -104,14 +104,11 @@ def _tokens(name: str, spec: Mapping[str, Any], target: Target, workloads: MeshW
             (ConversionEffect.DIFFERS, "an invalid token is refused for every path, not only for the paths of the rule")
         )
     if not spec.get("originIsOptional"):
-        needed = {"from": [{"source": {"notRequestPrincipals": ["*"]}}]}
-        listed = [] if {} in operations else operations
-        denials = [{**needed, "to": [{"operation": each}]} for each in listed] or [needed]
-        ports = {"ports": [str(port) for port in target.ports]}
-        if target.ports:
-            denials = [{**needed, "to": [{"operation": {**each, **ports}}]} for each in listed or [{}]]
-        opaque = workloads.opaque_ports(target.selection)
-        denials = [exclude_tcp_ports(each, opaque or ()) for each in denials]
+        listed = [{}] if {} in operations else operations
+        ports = {"ports": [str(port) for port in target.ports]} if target.ports else {}
+        opaque = workloads.opaque_ports(target.selection) or ()
+        without_token = {"notRequestPrincipals": ["*"]}
+        denials = [exclude_tcp_ports(written_rule(without_token, each | ports, []), opaque) for each in listed]
         documents.append(
             target.selection.policy(
                 SECURITY, "AuthorizationPolicy", f"{name}-token", {"action": "DENY", "rules": denials}

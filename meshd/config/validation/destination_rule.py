@@ -178,7 +178,7 @@ MAX_MAGLEV_SIZE = 5_000_011
 """Envoy's limit for the size of a Maglev table (exclusive)."""
 
 LARGE_TABLE_SIZE = 250_000
-"""The maximum size of a hash table, because the proxy needs some microseconds for each entry."""
+"""A larger hash table causes a warning, because the proxy needs some microseconds for each entry."""
 
 _HASH_KEY_FIELDS = ("httpHeaderName", "httpCookie", "useSourceIp", "httpQueryParameterName")
 _TOPOLOGY = ("topology.kubernetes.io/region", "topology.kubernetes.io/zone", "topology.istio.io/subzone")
@@ -297,10 +297,8 @@ def _check_table(size: int, path: Path) -> Iterator[Problem]:
 
 
 def _is_prime(number: int) -> bool:
-    """Whether a size is a prime. As in Envoy, 1 counts as one."""
-    if number < 4:
-        return number != 0
-    return number % 2 != 0 and all(number % factor for factor in range(3, isqrt(number) + 1, 2))
+    """Whether a size above 0 is a prime. As in Envoy, 1 counts as one."""
+    return number < 4 or all(number % factor for factor in range(2, isqrt(number) + 1))
 
 
 def check_locality(setting: LocalityLoadBalancerSetting, path: Path, *, ejects: bool) -> Iterator[Problem]:

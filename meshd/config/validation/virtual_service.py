@@ -29,8 +29,7 @@ from meshd.config.kinds.networking.virtual_service import (
     VirtualService,
 )
 from meshd.config.kinds.problems import Problem, error, no_effect, warning
-from meshd.config.model import hosts
-from meshd.config.model.hosts import is_ip
+from meshd.config.model.hosts import MESH, covers, is_ip, overlaps
 from meshd.config.validation import fields, selectors
 from meshd.config.validation.matches import (
     check_gateway_names,
@@ -362,8 +361,6 @@ def _check_mirrors(route: HTTPRoute, path: Path) -> Iterator[Problem]:
 
 # Validation of a single VirtualService: hosts, gateways, TLS and TCP routes.
 
-MESH = "mesh"
-
 
 def validate(document: Document) -> Iterator[Problem]:
     """Istio's rules for a VirtualService."""
@@ -392,8 +389,7 @@ def validate(document: Document) -> Iterator[Problem]:
         yield from _check_stream_destinations(tls.route, here)
     for index, tcp in enumerate(service.tcp):
         here = (*path, "tcp", index)
-        for at, match in enumerate(tcp.match):
-            yield from only_errors(_check_l4_match(match, (*here, "match", at)))
+        yield from only_errors(fields.check_each(_check_l4_match, tcp.match, (*here, "match")))
         yield from _check_stream_destinations(tcp.route, here)
     yield from selectors.check_export_to(service.exportTo, (*path, "exportTo"), document.namespace)
 
@@ -419,16 +415,12 @@ def _check_hosts(service: VirtualService, path: Path) -> Iterator[Problem]:
     sni = not in_mesh and any(match.sniHosts for route in service.tls for match in route.match)
     for index, host in enumerate(service.hosts):
         here = (*path, index)
-        if is_ip(host):
-            pass
-        elif sni:
-            yield from fields.check_sni_host(host, here)
-        else:
-            yield from fields.check_wildcard_host(host, here)
+        if not is_ip(host):
+            yield from fields.check_sni_host(host, here) if sni else fields.check_wildcard_host(host, here)
         if in_mesh and host == "*":
             yield error(here, 'the host "*" is not allowed in the mesh: bind it to a gateway, or write host names')
         for other in service.hosts[:index]:
-            if hosts.overlaps(host, other):
+            if overlaps(host, other):
                 yield error(here, f'"{host}" and "{other}" overlap: it is not clear which one a request matches')
                 break
 
@@ -458,7 +450,7 @@ def _check_tls_match(match: TLSMatchAttributes, service: VirtualService, path: P
         yield from (
             fields.check_wildcard_host(sni, here) if MESH in service.gateways else fields.check_sni_host(sni, here)
         )
-        if service.hosts and not any(hosts.covers(host, sni) for host in service.hosts):
+        if service.hosts and not any(covers(host, sni) for host in service.hosts):
             service_hosts = ", ".join(service.hosts)
             yield error(here, f'the SNI host "{sni}" is not one of the hosts of this VirtualService ({service_hosts})')
     yield from _check_l4_match(match, path)

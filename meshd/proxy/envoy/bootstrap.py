@@ -27,7 +27,7 @@ def bootstrap(node: str, peer: Peer, sockets: EnvoySockets, limits: EnvoyLimits,
         peer: The workload that it serves.
         sockets: The addresses of Envoy and of its configuration.
         limits: The limits of the process.
-        buckets: The buckets of histograms (``stats_config.buckets``).
+        buckets: The buckets of histograms (``stats.buckets``).
     """
     result: Json = {
         "node": {"id": node, "cluster": f"{peer.app or peer.workload or 'proxy'}.{peer.namespace or 'default'}"},

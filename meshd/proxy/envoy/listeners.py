@@ -9,6 +9,7 @@ address is the proxy itself.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import product
 from typing import Final
 
 import attrs
@@ -156,21 +157,16 @@ def _with_http10(listener: Listener, matched: MatchedFilterChain) -> FilterChain
 def _reject_duplicates(listener: Listener, matched: Iterable[MatchedFilterChain]) -> None:
     seen: dict[tuple[object, ...], FilterChain] = {}
     for each in matched:
-        for key in _match_keys(each.match):
-            other = seen.setdefault(key, each.chain)
+        match = each.match
+        lists = (match.prefix_ranges, match.server_names, match.application_protocols)
+        for key in product(*(values or ("",) for values in lists)):
+            other = seen.setdefault((match.destination_port, match.transport_protocol, *key), each.chain)
             if other is not each.chain:
                 raise ConfigError(
-                    f"filter chains {other.name} and {each.chain.name} both match {describe_match(each.match)}, "
+                    f"filter chains {other.name} and {each.chain.name} both match {describe_match(match)}, "
                     "which Envoy does not allow: remove one of the servers, or start this proxy without --envoy",
                     origin=f"listener {listener.name}",
                 )
-
-
-def _match_keys(match: FilterChainMatch) -> Iterator[tuple[object, ...]]:
-    for range_ in match.prefix_ranges or ("",):
-        for name in match.server_names or ("",):
-            for protocol in match.application_protocols or ("",):
-                yield match.destination_port, range_, name, match.transport_protocol, protocol
 
 
 KIND: Final = "envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy"

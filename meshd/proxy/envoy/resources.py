@@ -21,7 +21,7 @@ from meshd.proxy.envoy.http import identity_header_options
 from meshd.proxy.envoy.listeners import address, listener
 from meshd.proxy.envoy.routes.tables import Routing, routing
 from meshd.proxy.envoy.stats import add_endpoint_identities
-from meshd.proxy.envoy.values import Json
+from meshd.proxy.envoy.values import Json, typed
 
 T = TypeVar("T")
 Key = tuple[str, str]
@@ -67,7 +67,7 @@ def discovery_response(kind: str, resources: Iterable[bytes]) -> Resource:
 
 def encode_resource(kind: str, resource: Json) -> bytes:
     """One resource in a response."""
-    return json.dumps({"@type": f"type.googleapis.com/{KINDS[kind]}", **resource}, separators=(",", ":")).encode()
+    return json.dumps(typed(KINDS[kind]) | resource, separators=(",", ":")).encode()
 
 
 @attrs.frozen

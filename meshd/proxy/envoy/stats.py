@@ -42,25 +42,24 @@ TAGS: Final = {
 def request_logger(direction: Direction) -> Json:
     """Counts completed requests."""
     side = SIDES[direction]
-    return _logger(side, _counter(REQUESTS, side), histograms=True)
+    histograms = [
+        {"stat": _stat(REQUEST_DURATION, side), "unit": "Milliseconds", "value_format": "%DURATION%"},
+        {"stat": _stat(REQUEST_BYTES, side), "unit": "Bytes", "value_format": "%BYTES_RECEIVED%"},
+        {"stat": _stat(RESPONSE_BYTES, side), "unit": "Bytes", "value_format": "%BYTES_SENT%"},
+    ]
+    return _logger(counters=[_counter(REQUESTS, side)], histograms=histograms)
 
 
 def connection_logger(direction: Direction) -> Json:
     """Counts opaque connections that have ended."""
     side = SIDES[direction]
     received = _counter(BYTES_RECEIVED, side, "%BYTES_RECEIVED%")
-    return _logger(side, _counter(CONNECTIONS, side), received, _counter(BYTES_SENT, side, "%BYTES_SENT%"))
+    return _logger(counters=[_counter(CONNECTIONS, side), received, _counter(BYTES_SENT, side, "%BYTES_SENT%")])
 
 
-def _logger(side: str, *counters: Json, histograms: bool = False) -> Json:
-    settings: Json = {"stats_scope": {"prefix": PREFIX}, "counters": list(counters)}
-    if histograms:
-        settings["histograms"] = [
-            {"stat": _stat(REQUEST_DURATION, side), "unit": "Milliseconds", "value_format": "%DURATION%"},
-            {"stat": _stat(REQUEST_BYTES, side), "unit": "Bytes", "value_format": "%BYTES_RECEIVED%"},
-            {"stat": _stat(RESPONSE_BYTES, side), "unit": "Bytes", "value_format": "%BYTES_SENT%"},
-        ]
-    return extension(COUNTER, "envoy.extensions.access_loggers.stats.v3.Config", **settings)
+def _logger(**statistics: list[Json]) -> Json:
+    kind = "envoy.extensions.access_loggers.stats.v3.Config"
+    return extension(COUNTER, kind, stats_scope={"prefix": PREFIX}, **statistics)
 
 
 def _counter(name: str, side: str, value: str = "") -> Json:

@@ -135,7 +135,6 @@ def caller_checks(view: ProxyView) -> tuple[CallerCheck, ...]:
     """The checks of one proxy. Proxies with equal results share their outbound side."""
     scope = view.scope
     caller = KnownCaller(scope.identity.removeprefix("spiffe://"), scope.address)
-    domains = (scope.trust_domain, *view.config.trustDomainAliases)
     found = []
     for each in view.flow.call(unchecked_services, view.mesh):
         if each.only_responds and scope.envoy:
@@ -147,7 +146,7 @@ def caller_checks(view: ProxyView) -> tuple[CallerCheck, ...]:
         for port in each.service.ports:
             policies = WaypointPolicies.of(view.mesh, each.policies.binding, port.number).authorization
             http, tcp = (
-                reason or _filter_for_caller(compile_authorization(policies, domains, tcp=tcp), caller)
+                reason or _filter_for_caller(compile_authorization(policies, view.trust_domains, tcp=tcp), caller)
                 for tcp in (False, True)
             )
             if isinstance(tcp, Authorization):

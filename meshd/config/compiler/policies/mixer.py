@@ -152,7 +152,7 @@ def _remote_adapters(view: ProxyView) -> Iterator[RemoteHandler]:
 def _adapter_cluster(view: ProxyView, adapter: RemoteHandler) -> tuple[Cluster, EndpointGroup]:
     name, connection = adapter_cluster_name(adapter), adapter.connection
     host, port = split_address(connection.address)
-    tls = _tls(connection, host, view.client.trust_domains)
+    tls = _tls(connection, host, view.trust_domains)
     service = _find_service(view, host, adapter.namespace)
     if service is None:
         cluster = Cluster(name, discovery=Discovery.DNS, http2=True, tls=tls, external=True)

@@ -209,8 +209,7 @@ def authorizations(
     view: ProxyView, workload_authz: Authorization | None, attached: tuple[WaypointPolicies, ...], *, tcp: bool
 ) -> tuple[Authorization, ...]:
     """The filters of one port: those of the waypoints, then ``workload_authz``, that of the workload."""
-    domain = view.scope.trust_domain
-    domains = (domain, *view.config.trustDomainAliases)
+    domain, domains = view.scope.trust_domain, view.trust_domains
     found = []
     if tcp:
         attached = tuple(each for each in attached if each.call is None or not each.call.only_routed)

@@ -93,7 +93,7 @@ def _operations(operations: ApiOperations | None) -> HeaderOperations:
     if operations is None:
         return HeaderOperations()
     return HeaderOperations(
-        remove=tuple(name.lower() for name in operations.remove if _editable_headers(name)),
+        remove=tuple(name.lower() for name in operations.remove if _is_editable(name)),
         set=_pairs(operations.set.items()),
         add=_pairs(operations.add.items()),
     )
@@ -102,9 +102,7 @@ def _operations(operations: ApiOperations | None) -> HeaderOperations:
 def _pairs(items: Iterable[tuple[str, str]]) -> tuple[tuple[str, str], ...]:
     return tuple(
         sorted(
-            (name.lower(), value)
-            for name, value in items
-            if _editable_headers(name) and _is_supported_value(name, value)
+            (name.lower(), value) for name, value in items if _is_editable(name) and _is_supported_value(name, value)
         )
     )
 
@@ -123,11 +121,8 @@ def _is_supported_value(name: str, value: str) -> bool:
     return True
 
 
-def _editable_headers(name: str) -> bool:
-    """The headers without the request line and Host, which cannot be changed as headers.
-
-    ``set`` of Host is a host rewrite instead.
-    """
+def _is_editable(name: str) -> bool:
+    """Whether a route can change this header. It cannot change the request line, and ``set`` of Host is a rewrite."""
     return not name.startswith(":") and name.lower() != "host"
 
 

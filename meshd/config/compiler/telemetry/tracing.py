@@ -21,7 +21,6 @@ from meshd.config.kinds.mesh.proxy_config import ProxyConfig, TracingServiceName
 from meshd.config.kinds.mesh.proxy_config import Tracing as ProxyTracing
 from meshd.config.kinds.telemetry import CustomTag, WorkloadMode
 from meshd.config.kinds.telemetry import Tracing as TelemetryTracing
-from meshd.config.model.proxy import GATEWAY
 from meshd.policy.checks import layout_for, log_format_error
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
@@ -130,7 +129,7 @@ def _side_from_provider(view: ProxyView, entries: Iterable[TelemetryTracing], *,
     target = collector_of(view, provider) if provider is not None else None
     if provider is None or target is None:
         return None
-    share, gateway = settings.randomSamplingPercentage, view.scope.kind == GATEWAY
+    share, gateway = settings.randomSamplingPercentage, view.is_gateway
     tracing = _base_settings(view, target, provider.name, settings.customTags)
     tracing = attrs.evolve(
         tracing,
@@ -163,13 +162,10 @@ def _side_from_provider(view: ProxyView, entries: Iterable[TelemetryTracing], *,
 
 def _side_from_proxy_config(view: ProxyView, *, client: bool) -> SideTracing | None:
     """The settings with only a ProxyConfig: its Zipkin gets spans for requests, but not for attempts."""
-    proxy_config = view.own_config.defaultConfig
-    proxy_tracing = proxy_config.tracing or ProxyTracing()
-    target = (
-        collector_at(view, proxy_tracing.zipkin.address, proxy_tracing.tlsSettings)
-        if proxy_tracing.zipkin is not None
-        else None
-    )
+    proxy_tracing = view.own_config.defaultConfig.tracing
+    if proxy_tracing is None or proxy_tracing.zipkin is None:
+        return None
+    target = collector_at(view, proxy_tracing.zipkin.address, proxy_tracing.tlsSettings)
     if target is None:
         return None
     tracing = _base_settings(view, target, PROXY_CONFIG_PROVIDER, {})

@@ -311,9 +311,9 @@ def _precedence(rule: Rule) -> tuple[int, int, bool, int, int]:
     match = rule.http.match[0]
     rank, length = NO_PATH_RANK, 0
     if match.uri is not None:
-        for listener, text in enumerate((match.uri.exact, match.uri.prefix, match.uri.regex)):
+        for position, text in enumerate((match.uri.exact, match.uri.prefix, match.uri.regex)):
             if text is not None:
-                rank, length = listener, -len(text)
+                rank, length = position, -len(text)
     if match.uri in {None, ANY_PATH} and (match.method, match.headers, match.queryParams) == (None, Map(), Map()):
         rank = LAST_RANK  # Otherwise regular expressions would never match, because less specific prefixes come first.
     return (rank, length, match.method is None, -len(match.headers), -len(match.queryParams))

@@ -119,15 +119,18 @@ class GatewayListener:
         """The hosts of the listener."""
         return self.listener.hostname or "*"
 
+    def is_named(self, parent: ParentReference) -> bool:
+        """Whether the section and the port of a parent reference include the listener."""
+        return parent.sectionName in {None, "", self.listener.name} and parent.port in {None, self.listener.port}
+
+    def allows(self, route: Document) -> bool:
+        """Whether it accepts the kind and the namespace of a route."""
+        in_namespace = self.namespaces is None or route.namespace in self.namespaces
+        return in_namespace and route.kind in accepted_kinds(self.listener)
+
     def takes(self, route: Document, parent: ParentReference) -> bool:
-        """Whether this parent reference of a route means the listener."""
-        listener = self.listener
-        return (
-            parent.sectionName in {None, "", listener.name}
-            and parent.port in {None, listener.port}
-            and route.kind in accepted_kinds(listener)
-            and (self.namespaces is None or route.namespace in self.namespaces)
-        )
+        """Whether this parent reference attaches a route to the listener."""
+        return self.is_named(parent) and self.allows(route)
 
     def hosts_of(self, hostnames: Sequence[str]) -> Iterator[str]:
         """The hosts of a route that belong to this listener, without those of a more specific listener."""
@@ -209,8 +212,7 @@ def gateway_of_listener_set(listener_set: Document) -> tuple[str, str] | None:
 
 def allows_listener_sets(gateway: Document, namespace: str, namespaces: Mapping[str, Labels]) -> bool:
     """Whether a Gateway accepts ListenerSets of a namespace; by default it accepts none."""
-    allowed = gateway.resource.allowedListeners
-    allowed_namespaces = AllowedListeners().namespaces if allowed is None else allowed.namespaces
+    allowed_namespaces = (gateway.resource.allowedListeners or AllowedListeners()).namespaces
     match allowed_namespaces.from_:
         case ListenersFrom.ALL:
             return True

@@ -90,11 +90,7 @@ def attached_listeners(route: Document, listeners: Iterable[GatewayListener]) ->
         listener
         for listener in listeners
         if any(listener.takes(route, parent) for parent in parents.get(listener.owner.key, ()))
-        or (
-            anywhere
-            and is_default_gateway(listener.owner)
-            and listener.takes(route, ParentReference(listener.owner.name))
-        )
+        or (anywhere and is_default_gateway(listener.owner) and listener.allows(route))
     )
 
 

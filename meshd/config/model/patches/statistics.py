@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import json
 from typing import Any, Final
 
 from meshd.config.kinds.fields import Map, look_up_map, look_up_text
 from meshd.config.model.patches.values import Message
 from meshd.config.model.unsupported.envoy_values import field
+from meshd.text import json_object
 
 _TYPES: Final = frozenset(
     {
@@ -42,13 +42,14 @@ def is_unnecessary(value: Message) -> bool:
     """
     config = value.typed()
     if config.type in _TYPES:
-        settings = Map({name: config.raw(name) for name in _CUSTOM_METRIC_FIELDS})
+        settings: object = Map({name: config.raw(name) for name in _CUSTOM_METRIC_FIELDS})
     elif config.type.endswith(".Wasm") and config.has("config"):
         plugin = config.raw("config")
         code = look_up_map(field(plugin, "vmconfig", "code", "local"))
         if not code or not _MODULES.issuperset(map(look_up_text, code.values())):
             return False
-        settings = _parse_configuration(field(plugin, "configuration"))
+        configuration = field(plugin, "configuration")
+        settings = json_object(look_up_text(configuration) or look_up_text(field(configuration, "value")) or "{}")
     else:
         return False
     if _changes_metrics(settings):
@@ -56,13 +57,6 @@ def is_unnecessary(value: Message) -> bool:
     config.ignore_rest()
     value.ignore("name")
     return True
-
-
-def _parse_configuration(configuration: Any) -> Any:
-    try:
-        return json.loads(look_up_text(configuration) or look_up_text(field(configuration, "value")) or "{}")
-    except (ValueError, RecursionError):
-        return {"definitions": True}
 
 
 def _changes_metrics(settings: Any) -> bool:

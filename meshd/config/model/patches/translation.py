@@ -159,10 +159,10 @@ def _failed_translation(document: Document, failures: Iterable[Untranslatable]) 
 def _translate(patch: Patch) -> tuple[Effect, ...]:
     if patch.is_for_waypoint:
         raise Untranslatable((*patch.path, "match"), "a patch for a waypoint")
-    if look_up(patch.match, "proxy", "metadata") and not only_statistics(patch):
-        raise Untranslatable((*patch.path, "match", "proxy", "metadata"), "a condition for the metadata of a proxy")
     if only_statistics(patch):
         return ()
+    if look_up(patch.match, "proxy", "metadata"):
+        raise Untranslatable((*patch.path, "match", "proxy", "metadata"), "a condition for the metadata of a proxy")
     value = Message(patch.value, (*patch.path, "patch", "value"))
     try:
         effects = tuple(_effects(patch, value))

@@ -42,6 +42,11 @@ class PatchAttempt:
         """The patches to apply to one type of parts."""
         return [each for each in self._of((part,), direction) if each.resource not in self.failed]
 
+    def added(self, part: str, outbound: Direction) -> list[Json]:
+        """The new listeners or clusters of both sides of a proxy."""
+        found = (each for direction in (outbound, Direction.INBOUND) for each in self.active(part, direction))
+        return [value_of(each) for each in dict.fromkeys(found) if each.operation == "ADD"]
+
     def closing(self, parts: Collection[str], direction: Direction) -> list[EnvoyPatch]:
         """The patches whose traffic is refused."""
         return [each for each in self.protecting(parts, direction) if each.resource in self.failed]

@@ -39,11 +39,9 @@ def patch_clusters(
         if any(each.operation == "REMOVE" or each.resource in attempt.failed for each in selected):
             continue
         result[name] = _merge_patches(body, selected, attempt) if selected else body
-    for patch in dict.fromkeys(each for direction in directions for each in active[direction]):
-        if patch.operation == "ADD":
-            value = value_of(patch)
-            # As in Istio, the first cluster with a name is used.
-            result.setdefault(str(value.get("name", "")), encode_resource("clusters", value))
+    for value in attempt.added("CLUSTER", outbound):
+        # As in Istio, the first cluster with a name is used.
+        result.setdefault(str(value.get("name", "")), encode_resource("clusters", value))
     return result
 
 

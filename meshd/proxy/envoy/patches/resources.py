@@ -9,13 +9,12 @@ from typing import Final
 import attrs
 
 from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6
-from meshd.protocol.snapshot.envoy import EnvoyPatch
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.envoy.listeners import matched_chains
 from meshd.proxy.envoy.patches import listeners, routes
-from meshd.proxy.envoy.patches.attempt import PatchAttempt, value_of
+from meshd.proxy.envoy.patches.attempt import PatchAttempt
 from meshd.proxy.envoy.patches.clusters import patch_clusters
 from meshd.proxy.envoy.patches.extensions import Download, WasmModule, complete_patches
 from meshd.proxy.envoy.patches.merge import get, messages
@@ -98,7 +97,7 @@ def _apply(resources: Resources, snapshot: Snapshot, attempt: PatchAttempt, omit
         Direction.GATEWAY in each.directions and Direction.OUTBOUND not in each.directions for each in attempt.patches
     )
     outbound = Direction.GATEWAY if gateway else Direction.OUTBOUND
-    kept += map(value_of, _added_listeners(attempt, outbound))
+    kept += attempt.added("LISTENER", outbound)
     others = {key: each for key, each in resources.others.items() if key[0] != "routes"}
     others[LISTENERS] = discovery_response("listeners", (encode_resource("listeners", each) for each in kept))
     # Envoy never requests the routes of a removed filter chain, so it would never confirm them.
@@ -112,11 +111,6 @@ def _apply(resources: Resources, snapshot: Snapshot, attempt: PatchAttempt, omit
             others["routes", name] = discovery_response("routes", [encode_resource("routes", table | {"name": name})])
     patched = patch_clusters(resources.clusters, snapshot.telemetry.served, outbound, attempt)
     return Resources(resources.version, patched, others)
-
-
-def _added_listeners(attempt: PatchAttempt, outbound: Direction) -> list[EnvoyPatch]:
-    found = (each for direction in (outbound, Direction.INBOUND) for each in attempt.active("LISTENER", direction))
-    return [each for each in dict.fromkeys(found) if each.operation == "ADD"]
 
 
 def _chains(listener: Json) -> list[Json]:

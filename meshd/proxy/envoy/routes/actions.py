@@ -208,11 +208,10 @@ def forward_action(
     Raises:
         ConfigError: Envoy does not support the status for a missing cluster, or the value of a header.
     """
-    result: Json = {
-        **_clusters(forward, first),
-        **_rewrite(forward.rewrite, path),
-        **_timeout_settings(forward.timeout),
-    }
+    result = _clusters(forward, first) | _rewrite(forward.rewrite, path) | {"timeout": duration(forward.timeout)}
+    # With a timeout, ``split_by_timeout`` has the route for gRPC requests with a shorter one.
+    if not forward.timeout:
+        result["max_stream_duration"] = dict(NO_TIMEOUT)
     if forward.missing_cluster_status not in _CLUSTER_NOT_FOUND_CODES:
         status = forward.missing_cluster_status
         raise ConfigError(
@@ -224,13 +223,6 @@ def forward_action(
         retry_policy=retry_policy(forward.retry) if forward.retry is not None and forward.retry.attempts > 0 else None,
         request_mirror_policies=[_mirror(each) for each in forward.mirrors],
     )
-
-
-def _timeout_settings(timeout: float) -> Json:
-    """The timeout of the response. ``split_by_timeout`` has the route for gRPC requests with a shorter one."""
-    if timeout:
-        return {"timeout": duration(timeout)}
-    return {"timeout": "0s", "max_stream_duration": dict(NO_TIMEOUT)}
 
 
 def split_by_timeout(route: Json, forward: Forward) -> list[Json]:
@@ -329,7 +321,7 @@ def redirect_action(redirect: Redirect, path: StringMatch | None) -> Json:
     """A ``RedirectAction``.
 
     Args:
-        redirect: The new location. ``split`` has already set the port.
+        redirect: The new location. ``split_route`` has already set the port.
         path: The path condition of the route. The redirect may replace the matched part.
     """
     result: Json = {"response_code": _REDIRECTS[redirect.status]}

@@ -139,7 +139,7 @@ def _conditions(listener: Listener, fault: Fault | None, *, lacks_tls: bool, ser
     elif lacks_tls:
         yield rejected_condition(UNSUPPORTED, f"{listener.protocol} needs a tls section")
     elif fault is not None and fault.reason in {BAD_AUTHORITY, BAD_AUTHORITY_KIND, NOT_PERMITTED}:
-        yield rejected_condition("NoValidCACertificate", fault.message)
+        yield rejected_condition(NO_AUTHORITY, fault.message)
     else:
         yield Condition("Accepted", "Accepted", "the listener is valid")
     yield Condition("Conflicted", "NoConflicts", "it has no conflict with other listeners", holds=False)
@@ -178,17 +178,12 @@ def accepted_condition(listeners: Iterable[GatewayListener], route: Document, pa
 
 def not_attached_reason(listener: GatewayListener, route: Document, parent: ParentReference) -> str:
     """The reason why a route is not attached to a listener; "" if it is attached."""
-    if parent.port not in {None, listener.listener.port} or parent.sectionName not in {
-        None,
-        "",
-        listener.listener.name,
-    }:
+    if not listener.is_named(parent):
         return NO_PARENT
     hostnames = getattr(route.resource, "hostnames", ()) or ("*",)
     if not any(overlaps(listener.host, host) for host in hostnames):
         return NO_HOSTNAME
-    allowed = listener.namespaces is None or route.namespace in listener.namespaces
-    return "" if allowed and route.kind in accepted_kinds(listener.listener) else NOT_ALLOWED
+    return "" if listener.allows(route) else NOT_ALLOWED
 
 
 # Checks of the references of routes: whether the target exists, and whether the reference is permitted.

@@ -71,18 +71,14 @@ def _comparison(message: Message, *, of_client: bool) -> RbacCondition:
     if message.has("url_path"):
         path = string_match(message.message("url_path").message("path"))
         return RbacCondition(attribute=RbacAttribute.PATH, text=path)
-    if (found := _principal_condition(message) if of_client else _permission_condition(message)) is not None:
+    if of_client and (found := _principal_condition(message)) is not None:
         return found
+    if not of_client and message.has("requested_server_name"):
+        name = string_match(message.message("requested_server_name"))
+        return RbacCondition(attribute=RbacAttribute.SERVER_NAME, text=name)
     if not message.flag("any"):
         message.refuse_unread("any", "in a rule of rbac")
     return RbacCondition()
-
-
-def _permission_condition(permission: Message) -> RbacCondition | None:
-    if not permission.has("requested_server_name"):
-        return None
-    name = string_match(permission.message("requested_server_name"))
-    return RbacCondition(attribute=RbacAttribute.SERVER_NAME, text=name)
 
 
 def _principal_condition(principal: Message) -> RbacCondition | None:
