@@ -48,6 +48,8 @@ HARMLESS = {change for group in LISTS["harmless"] for change in group["mutants"]
 ONLY_FUNCTIONS = {path: set(names.split()) for path, names in LISTS.get("only_functions", {}).items()}
 MAX_TEST_TIME = 5.0
 """The seconds of processor time for the tests of one mutant. Thousands of tests call some of the functions."""
+MAX_CHEAP_TEST_TIME = 0.3
+"""A test that needs more seconds runs after the others."""
 MAX_IDLE_TIME = 1.5
 """The seconds after which a test that uses no processor time counts as hanging. Fast tests do not sleep."""
 NEARBY_LINES = range(-1, 4)
@@ -311,7 +313,8 @@ class SessionRunner(TestRunner):
         nearest = f"{folder}/test_{module}"
 
         def rank(test: str) -> tuple[bool, ...]:
-            return test not in killers, not test.startswith(nearest), folder not in test, "/security/" not in test
+            distance = not test.startswith(nearest), folder not in test, "/security/" not in test
+            return state().duration_by_test[test] > MAX_CHEAP_TEST_TIME, test not in killers, *distance
 
         # pytest lists this directory for each test, so it must not collect the directories of all mutants.
         temporary = self.session.config._tmp_path_factory

@@ -184,6 +184,9 @@ def test_the_other_files_come_back(store: Keystore) -> None:
     )
     assert (store.joined_with("roots"), store.joined_with("other")) == (True, False)
     assert store.load_unchecked("../identity.json") is store.load_part(name(b"x")) is None
+    path = store.directory / "secrets.json"
+    path.write_text(path.read_text().replace("{", '{"unknown": "may withdraw trust", '))
+    assert not store.load_secrets()
     store.directory.chmod(0o755)
     with pytest.raises(ConfigError, match="other users"):
         Keystore.open(store.directory)

@@ -17,11 +17,12 @@ from tests.support.mesh.nginx import TLS, certificate, config_map, ingress, secr
 from tests.support.mesh.proxies import CLIENT, CLOSED, GATEWAY, SERVICES, start_proxy
 
 SETTING = mesh_config("ingressNginx: {}")
-PASSWORDS = "ann:{PLAIN}right\nbob:{PLAIN}other\n#eve:{PLAIN}right"
+PASSWORDS = "ann:{PLAIN}right\nbob:{PLAIN}other\n#eve:{PLAIN}right\n\n:{PLAIN}right\nguest:{PLAIN}"
 USERS = secret("users", {"auth": PASSWORDS})
 BASIC = {"auth-type": "basic", "auth-secret": "users"}
 AUTH_URL = {"auth-url": "http://login.default.svc.cluster.local/check", "auth-response-headers": "x-user"}
 INSIDE, OUTSIDE = {"whitelist-source-range": f"{CLIENT}/32"}, {"whitelist-source-range": "192.0.2.0/24"}
+FORWARDED = {"auth-tls-pass-certificate-to-upstream": "true"}
 ANY = {"satisfy": "any"}
 
 
@@ -69,19 +70,34 @@ async def test_passwords(nursery: trio.Nursery, autojump_clock) -> None:
     proxy = await start_proxy(nursery, site(a=BASIC), GATEWAY, secret=lambda _name: passwords[0])
     assert await proxy.status("/a", basic("ann:right")) == 200
     assert proxy.received("authorization") is None
-    for headers in ({}, *map(basic, ("ann:wrong", "ann:wrong", "ann:", "bob:right", "#eve:right", "nobody:right"))):
+    for headers in (
+        {},
+        *map(basic, ("ann:wrong", "ann:wrong", "ann:", "bob:right", "#eve:right", "nobody:right", ":right", "guest")),
+    ):
         assert await proxy.status("/a", headers) == 401, headers
+    for old, new in (("Basic", "Bearer"), (" ", " *"), (" ", " " * 2000)):
+        assert await proxy.status("/a", {"authorization": basic("ann:right")["authorization"].replace(old, new)}) == 401
     for passwords[0], status in (("ann:{PLAIN}changed", 401), ("", 503)):
         assert await proxy.status("/a", basic("ann:right")) == status
 
 
 async def test_the_authorization_service(nursery: trio.Nursery, autojump_clock) -> None:
     proxy = await start_proxy(nursery, site(a=AUTH_URL), GATEWAY)
-    forged = {"x-user": "forged", "x-original-uri": "/public", "x-original-url": "/public"}
+    forged = {
+        "x-user": "forged",
+        "x-original-uri": "/public",
+        "x-original-url": "/public",
+        "x-forwarded-for": "1.1.1.1",
+    }
     for headers, user in (([(b"x-user", b"ann")], "ann"), ([], None)):
         proxy.login.script(answer(200, headers=headers))
         assert (await proxy.status("/a", forged), proxy.received("x-user")) == (200, user)
-    assert b"/public" not in dict(proxy.login.requests[0].headers.items()).values()
+    asked = proxy.login.requests[0].headers
+    assert (b"/public" in asked.render(), asked.get(b"x-original-uri"), asked.get(b"x-forwarded-for")) == (
+        False,
+        b"/a",
+        CLIENT.encode(),
+    )
     for behaviour, status in ((answer(401), 401), (answer(403), 403), (answer(302), 500), (reset(), 500)):
         proxy.login.default = behaviour
         assert await proxy.status("/a") == status
@@ -104,7 +120,7 @@ async def test_several_checks(nursery: trio.Nursery, autojump_clock) -> None:
     assert await served({}) == ["inside", "service"]
     assert await served(basic("ann:right")) == ["all", "inside", "password", "service"]
     proxy.login.default = answer(403)
-    assert await served({}) == ["inside"]
+    assert (await served({}), await proxy.status("/service")) == (["inside"], 401)
     assert proxy.received("x-user") is None
     assert await served(basic("ann:right")) == ["inside", "password", "service"]
     assert proxy.received("x-user") is None
@@ -130,7 +146,7 @@ class Secrets(dict):
 @pytest.mark.parametrize(
     ("annotations", "results"),
     [
-        ({}, ["SUCCESS", "SUCCESS", CLOSED, 400]),
+        (FORWARDED, ["SUCCESS", "SUCCESS", CLOSED, 400]),
         ({"auth-tls-match-cn": "CN=ann"}, ["SUCCESS", 403, CLOSED, 400]),
         ({"auth-tls-match-cn": "CN=ann", "auth-tls-verify-client": "optional"}, ["SUCCESS", 403, CLOSED, 400]),
         pytest.param(
@@ -144,6 +160,9 @@ async def test_client_certificates(
 ) -> None:
     protected = ingress({"auth-tls-secret": "default/site", **annotations}, "/a", tls=TLS)
     text = SETTING + certificate("site", "a.test") + protected + ingress({"ssl-redirect": "false"}, "/b", name="b")
+    text += config_map(
+        {"location-snippet": "proxy_set_header x-result $ssl_client_verify; error_page 400 403 https://b.test/;"}
+    )
     proxy = await start_proxy(nursery, text, GATEWAY, Secrets(site=SITE_SECRET))
     forged, found = {"ssl-client-verify": "SUCCESS", "ssl-client-subject-dn": "forged"}, []
     for context in (ANN, BOB, STRANGER, tls_client()):
@@ -151,6 +170,12 @@ async def test_client_certificates(
         found.append(proxy.received("ssl-client-verify").partition(":")[0] if status == 200 else status)
     assert found == results
     assert proxy.received("ssl-client-subject-dn") != "forged"
+    first = proxy.app.requests[0].headers
+    assert (b"CN=ann" in first.get(b"ssl-client-subject-dn"), b"ssl-client-issuer-dn" in first) == (True, True)
+    assert (first.get(b"x-result"), b"ssl-client-cert" in first) == (
+        b"SUCCESS",
+        FORWARDED.items() <= annotations.items(),
+    )
     assert await proxy.status("/b") == (200 if results[-1] == "NONE" else 400)
 
 
@@ -173,11 +198,67 @@ async def test_a_redirect_of_the_application_passes_the_checks(nursery, autojump
 
 @pytest.mark.parametrize("verify", ["on", "off"])
 def test_the_certificate_of_a_backend(verify: str) -> None:
-    names = {"proxy-ssl-secret": "site", "proxy-ssl-name": "b.test", "proxy-ssl-verify": verify}
+    names = {
+        "proxy-ssl-secret": "site",
+        "proxy-ssl-name": "b.test",
+        "proxy-ssl-verify": verify,
+        "proxy-ssl-server-name": verify,
+    }
     mesh = Mesh.of((*SERVICES, *documents(site(a={"backend-protocol": "HTTPS", **names}))))
     (tls,) = (each.tls for each in compile_snapshot(mesh, GATEWAY).clusters if each.tls and each.tls.credential)
+    assert tls.sni == "b.test" * (verify == "on")
     expected = (False, ("b.test",), True) if verify == "on" else (True, (), False)
     assert (tls.mode, tls.insecure_skip_verify, tls.subject_alt_names, bool(tls.validation)) == (
         TlsMode.MUTUAL,
         *expected,
     )
+
+
+@pytest.mark.parametrize(
+    ("flags", "header", "address"),
+    [
+        ("", "1.1.1.1", CLIENT),
+        ("use-forwarded-headers", "1.1.1.1:80", "1.1.1.1"),
+        ("enable-real-ip compute-full-forwarded-for", "[fd00::1]:80", "fd00::1"),
+        ("enable-real-ip", "fe80::1%a", CLIENT),
+        ("use-forwarded-headers compute-full-forwarded-for", "1.1.1.1", f"1.1.1.1, {CLIENT}"),
+        ("use-proxy-protocol use-forwarded-headers", "1.1.1.1", "192.0.2.1"),
+        ("use-proxy-protocol proxy-real-ip-cidr", "1.1.1.1", "192.0.2.1"),
+        ("use-proxy-protocol use-forwarded-headers proxy-real-ip-cidr", "1.1.1.1", "1.1.1.1"),
+        ("enable-real-ip location-snippet", "1.1.1.1", "1.1.1.1"),
+        ("enable-real-ip location-snippet", "none", "2.2.2.2"),
+        ("http-snippet", "1.1.1.1", "2.2.2.2"),
+    ],
+)
+async def test_the_address_for_the_application_and_the_login(nursery, autojump_clock, flags, header, address) -> None:
+    values = {
+        "proxy-real-ip-cidr": "0.0.0.0/0",
+        "location-snippet": "real_ip_header X-Real-IP;",
+        "http-snippet": "set_real_ip_from 0.0.0.0/0;",
+    }
+    proxy = await start_proxy(
+        nursery, site(a=AUTH_URL) + config_map({each: values.get(each, "true") for each in flags.split()}), GATEWAY
+    )
+    first = "PROXY TCP4 192.0.2.1 10.0.0.2 5000 80\r\n" * ("use-proxy-protocol" in flags)
+    await proxy.forwards(
+        f"{first}GET /a HTTP/1.1\r\nhost: a.test\r\nx-forwarded-for: {header}\r\nx-real-ip: 2.2.2.2\r\n\r\n".encode(),
+        port=80,
+    )
+    assert (
+        proxy.received("x-forwarded-for") == proxy.login.requests[0].headers.get(b"x-forwarded-for").decode() == address
+    )
+
+
+async def test_the_login_decides_about_the_headers_with_the_user(nursery, autojump_clock) -> None:
+    snippet = (
+        "auth_request_set $a $upstream_status$upstream_http_a; proxy_set_header a $a$upstream_status$upstream_http_a;"
+    )
+    annotations = {"auth-response-headers": "x-forwarded-user", "auth-snippet": "proxy_set_header x-scheme a;"}
+    proxy = await start_proxy(nursery, site(a=AUTH_URL | annotations | {"configuration-snippet": snippet}), GATEWAY)
+    proxy.login.default = answer(202, headers=[(b"a", b"ann")])
+    await proxy.status("/a", {"x-forwarded-user": "forged"})
+    assert (proxy.received("a"), proxy.received("x-forwarded-user")) == ("202ann", None)
+    assert [list(proxy.login.requests[0].headers.get_all(each)) for each in (b"x-scheme", b"x-forwarded-user")] == [
+        [b"a"],
+        [b"forged"],
+    ]

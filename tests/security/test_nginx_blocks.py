@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import attrs
 import pytest
 
+from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
 from tests.support.builders.documents import documents
 from tests.support.fakes.backends import answer
@@ -12,6 +14,7 @@ from tests.support.mesh.proxies import CLIENT, GATEWAY, start_proxy
 
 LUA = "access_by_lua_block { ngx.exit(403) }"
 ALLOWED = {"allow-snippet-annotations": "true"}
+ACCEPTED = {"meshd.dev/accept-unenforced": "true"}
 LOGIN = "http://login.default.svc/"
 OUTSIDE = {"whitelist-source-range": "10.0.0.0/8"}
 BASIC = {"auth-type": "basic", "auth-secret": "users"}
@@ -89,7 +92,7 @@ CASES = {
     "accepted loss in a block": (accepted(location(f"if ($uri) {{ {LUA} }}")), {"/": 200}),
     "invalid requests": (
         ingress(),
-        {"TRACE /": 405, "/a/%2e%2e/../b": 400, "/" + "a" * 9000: 414, "/ a:" + "a" * 9000: 400},
+        {"TRACE /": 405, "/a/../../b": 400, "/%2e%2e/b": 400, "/" + "a" * 9000: 414, "/ a:" + "a" * 9000: 400},
     ),
     "address rules": (location("deny 10.0.0.1; allow 203.0.113.0/24; deny all;"), {"/": 200}),
     "address rules of the server": (server("allow 10.0.0.1; deny all;"), {"/": 403}),
@@ -142,6 +145,41 @@ CASES = {
     "snippet for a login": (
         ingress({"auth-url": LOGIN, "auth-snippet": "if ($http_a) { return 200; }", "auth-signin": "https://b.test/"}),
         {"/": 302, "/ a:1": 200},
+    ),
+    "forbidden snippet": (
+        config_map({})
+        + ingress({"a": "b", "server-snippet": "return 204;"}, "/a")
+        + ingress({"auth-snippet": ""}, name="b"),
+        {"/a": 403, "/b": 200},
+    ),
+    "accepted setting": (config_map({"plugins": "a"}, annotations=ACCEPTED) + ingress(), {"/": 200}),
+    "accepted word": (config_map({"annotation-value-word-blocklist": "10"}) + accepted(ingress(OUTSIDE)), {"/": 403}),
+    "named page": (server("error_page 410 = @a; return 410; location @a { internal; return 204; }"), {"/": 204}),
+    "page of a location": (
+        ingress({"server-snippet": "return 410;", "configuration-snippet": "error_page 405 410 https://b.test/;"}),
+        {"/": 410, "TRACE /": 405},
+    ),
+    "first result": (
+        location(
+            "set $a b; if ($arg_a) { break; } if ($uri ~ (b)) { set $a $1; } if ($a = b) { return 410; } return 204;"
+        ),
+        {"/?a=1": 200, "/b": 410},
+    ),
+    "one run of the server": (server("if ($uri = /b) { return 410; } rewrite ^/a /b;"), {"/a": 200, "/b": 410}),
+    "groups of a path": (
+        ingress({"use-regex": "true", "configuration-snippet": "if ($1 = a) { return 410; }"}, "~/(.)"),
+        {"/a": 410, "/b": 200},
+    ),
+    "denial before HTTPS": (
+        ingress({"force-ssl-redirect": "true", "configuration-snippet": "return 410;"}),
+        {"/": 410},
+    ),
+    "CORS": (ingress(OUTSIDE | {"enable-cors": "true"}), {"/ origin:a": 403, "OPTIONS / origin:a": 204}),
+    "no users": (ingress(BASIC | {"satisfy": "any", "auth-url": LOGIN}), {"/": 503}),
+    "certificate off": (ingress({"auth-tls-secret": "ca", "auth-tls-verify-client": "off"}), {"/": 200}),
+    "page for a certificate": (
+        ingress({"auth-tls-secret": "ca", "auth-tls-error-page": "https://b.test/"}),
+        {"/": 302},
     ),
     "limit of a body": (ingress({"proxy-body-size": "1"}), {"POST /": 413}),
 }
@@ -203,11 +241,27 @@ async def test_statuses(nursery, autojump_clock, case: str) -> None:
         assert await proxy.status(target, headers, method=method, body=body) == status, request
 
 
-@pytest.mark.parametrize("settings", [{"enable-modsecurity": "true"}, {"plugins": "a"}, {}])
+@pytest.mark.parametrize(
+    "settings",
+    [
+        config_map({"enable-modsecurity": "true"}),
+        config_map({"plugins": "a"}),
+        config_map({"plugins": "a"}, annotations=ACCEPTED),
+        config_map({})
+        + config_map(
+            {"a": "b"},
+            name="ingress-nginx-b-controller",
+            labels={"app.kubernetes.io/name": "ingress-nginx", "app.kubernetes.io/component": "controller"},
+        ),
+    ],
+    ids=range(4),
+)
 async def test_the_default_backend_needs_all_protections(nursery, autojump_clock, settings) -> None:
     service = "---\n{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {ports: [{port: 9080}]}}"
-    text = SETTING.replace("{}", "{defaultBackend: default/web}") + ingress() + config_map(settings) + service
-    assert (await (await start_proxy(nursery, text, GATEWAY)).status(host="other.test") == 404) == bool(settings)
+    text = SETTING.replace("{}", "{defaultBackend: default/web}") + ingress() + settings + service
+    assert (await (await start_proxy(nursery, text, GATEWAY)).status(host="other.test") == 404) == (
+        "accept" not in settings
+    )
 
 
 @pytest.mark.parametrize(
@@ -241,6 +295,9 @@ def protects(text: str, fields: str = "") -> list[bool] | None:
 )
 def test_a_firewall_closes_unless_it_only_logs(rules: str, expected) -> None:
     assert protects(ingress({"enable-modsecurity": "true", "modsecurity-snippet": rules})) == [expected]
+    for is_on in (True, False):
+        controller = config_map({"enable-modsecurity": str(is_on), "modsecurity-snippet": rules})
+        assert protects(controller + ingress({"enable-modsecurity": "yes"})) == [expected or not is_on]
 
 
 @pytest.mark.parametrize(
@@ -282,3 +339,17 @@ def test_flags_that_hide_an_ingress() -> None:
 )
 def test_an_invalid_protection_of_the_controller_closes_all_ingresses(key: str) -> None:
     assert protects(config_map({key: "~(;", "enable-real-ip": "true"}) + ingress()) == [True]
+
+
+@pytest.mark.parametrize("kind", ["Ingress", "ConfigMap"])
+def test_an_invalid_resource_closes_the_ingress(kind: str) -> None:
+    found = (attrs.evolve(each, stands_in=each.kind == kind) for each in documents(config_map({}) + ingress()))
+    snapshot = compile_snapshot(Mesh.of((*documents(SETTING), *found)), GATEWAY)
+    assert "status=403" in repr(snapshot)
+
+
+def test_only_a_lost_protection_closes_tls() -> None:
+    assert protects(ingress({"ssl-passthrough": "true"})) == protects(ingress(OUTSIDE)) == []
+    assert protects(ingress(OUTSIDE | {"ssl-passthrough": "true"}, "/a")) == [], "only the path / passes TLS through"
+    assert protects(ingress(tls=[{"hosts": ["a.test"]}])) == [False]
+    assert protects(ingress({"auth-url": "http://$host/"})) == [True]

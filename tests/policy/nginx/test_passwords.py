@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import base64
+import hashlib
+from unittest.mock import Mock
 
 import bcrypt
 import pytest
+import trio
 
 from meshd.control.sources.kubernetes.cache import is_relevant_object
-from meshd.policy.nginx.passwords import verify
+from meshd.policy.nginx.passwords import BasicAuthentication, verify
+from meshd.protocol.snapshot.nginx import NginxLocation
 from tests.support.builders.compiled import GATEWAY, compiled
 from tests.support.builders.tokens import basic
 from tests.support.mesh.nginx import SETTING, ingress, secret, seen, serve
@@ -33,7 +37,9 @@ def test_formats(hashed) -> None:
 
 
 @pytest.mark.parametrize(
-    "hashed", ["", "secret", "$apr1$", BCRYPT.replace("$04$", "$31$"), "$6$rounds=999999999$a$b"], ids=range(5)
+    "hashed",
+    ["", "secret", "$apr1$", BCRYPT.replace("$04$", "$31$"), "$6$rounds=999999999$a$" + "." * 86],
+    ids=range(5),
 )
 def test_invalid_and_expensive_hashes_match_nothing(hashed) -> None:
     assert not verify(b"secret", hashed)
@@ -68,6 +74,10 @@ def test_a_snapshot_has_only_the_name_of_the_secret() -> None:
     snapshot = compiled(SETTING + ingress(LOGIN) + secret("users", {"auth": f"ann:{APR1}"}), GATEWAY)
     assert [each.name for each in snapshot.secrets] == ["htpasswd://default/users"]
     assert APR1[-22:] not in repr(snapshot)
+    of_map = compiled(
+        SETTING + ingress(LOGIN | {"auth-secret-type": "auth-map"}) + secret("users", {"ann": APR1}), GATEWAY
+    )
+    assert of_map.secrets[0].name != snapshot.secrets[0].name
 
 
 def test_a_control_plane_stores_only_secrets_with_hashes() -> None:
@@ -77,3 +87,24 @@ def test_a_control_plane_stores_only_secrets_with_hashes() -> None:
     assert stored("auth", f"ann:{APR1}")
     assert all(stored("ann", each) for each in (*HASHES, BCRYPT))
     assert not stored("password", "of a database")
+
+
+async def test_only_few_passwords_wait_for_their_check(autojump_clock, nursery, monkeypatch) -> None:
+    async def in_thread(function):
+        await trio.sleep(2)
+        return function()
+
+    monkeypatch.setattr("meshd.policy.nginx.passwords.MAX_WAITING_REQUESTS", 1)
+    hashed = base64.b64encode(hashlib.sha1(b"a:b", usedforsecurity=False).digest()).decode()
+    context = Mock(secret=lambda _: f"ann:{{SHA}}{hashed}", in_thread=in_thread, kept=Mock(find=lambda _, make: make()))
+    check = BasicAuthentication(NginxLocation("web"), context)
+    right, wrong = (
+        Mock(request=Mock(headers={b"authorization": b"Basic  " + base64.b64encode(each)}))
+        for each in (b"ann:a:b", b"ann:a")
+    )
+    assert await check(right) is None
+    nursery.start_soon(check, wrong)
+    await trio.sleep(1)
+    assert (await check(right), (await check(wrong)).status) == (None, 503)
+    await trio.sleep(2)
+    assert (await check(wrong)).status == 401

@@ -8,7 +8,7 @@ import os
 import tarfile
 from contextlib import contextmanager
 from functools import cache, partial
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import attrs
 import pytest
@@ -100,6 +100,7 @@ def test_the_settings_of_proxies_can_stay_out(tmp_path, backup):
     new = install(tmp_path / "new", files={"etc/meshd/sidecar-shop.env": b"B=2\n"})
     restore(backup, new, proxies=False)
     assert files_of(new)["etc/meshd/sidecar-shop.env"] == b"B=2\n"
+    assert CONTROL_ENV in files_of(new)
 
 
 @pytest.mark.parametrize(
@@ -158,6 +159,8 @@ def test_a_backup_writes_only_files_of_meshd(tmp_path, backup):
             attrs.evolve(backup, settings={name: b""}, permissions={name: Permissions("root", "root", 0o644)}),
             install(tmp_path / "new"),
         )
+    with pytest.raises(StartError, match="not a file of meshd"):
+        restore(attrs.evolve(backup, permissions={}), install(tmp_path / "other"))
     for path in ("../outside.yaml", "/outside.yaml"):
         with pytest.raises(ConfigError, match="not a relative path"):
             unpack(pack(attrs.evolve(backup, store={path: b""})))
@@ -241,7 +244,10 @@ def test_a_backup_with_only_settings(tmp_path, monkeypatch, has_etcd):
     assert (files_of(used), os.environ) == (files | before, {"KUBECONFIG": "a"})
 
 
-@pytest.mark.parametrize("obstacle", [(os, "access", lambda *_, **__: False), (trio.Path, "is_mount", AsyncMock())])
+@pytest.mark.parametrize(
+    "obstacle",
+    [(os, "access", lambda *_, effective_ids=False: not effective_ids), (trio.Path, "is_mount", AsyncMock())],
+)
 def test_a_place_that_cannot_be_written_is_found_before_the_first_change(tmp_path, monkeypatch, backup, obstacle):
     new = install(tmp_path / "new")
     monkeypatch.setattr(*obstacle)
@@ -273,3 +279,13 @@ def test_root_uses_the_state_and_the_store_only_as_their_owner(tmp_path, backup)
     restore(backup, new)
     backup_of(new)
     assert seen == [set(), set(), set(backup.settings), *[set(files_of(new))] * 3]
+
+
+def test_the_settings_get_their_owners_before_etcd_needs_them(tmp_path, monkeypatch, backup):
+    etcd, chown = FakeEtcd(away=True), Mock()
+    monkeypatch.setattr("meshd.app.control.backup.settings.chown", chown)
+    new = attrs.evolve(install(tmp_path / "new"), location=Location(etcd.install(monkeypatch)))
+    with pytest.raises(StartError, match="etcd"):
+        restore(backup, new)
+    assert files_of(new) == backup.settings
+    assert [each.kwargs for each in chown.call_args_list[-2:]] == [{"user": os.geteuid()}, {"group": os.getegid()}]

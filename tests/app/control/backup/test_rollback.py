@@ -1,12 +1,17 @@
 """What `meshd backup` may replace, and which access `meshd restore` gives back."""
 
+import io
+import os
 import shutil
 import time
+from contextlib import suppress
+from unittest.mock import Mock
 
 import pytest
 import typer
 
 from meshd.app.control.backup.archive import Backup, lost_root, pack, root_ids
+from meshd.app.control.backup.create import Installation
 from meshd.app.control.backup.rollback import prepare_state, warnings
 from meshd.app.control.ca import rotation_steps
 from meshd.cli import backup as commands
@@ -14,7 +19,7 @@ from meshd.control.api.operator.credentials import OperatorStore, Role
 from meshd.control.ca.authority import open_authority
 from meshd.control.ca.bans import NODE, Ban, Bans
 from meshd.control.ca.tokens import TokenStore
-from meshd.errors import IdentityError, StartError
+from meshd.errors import ConfigError, IdentityError, StartError
 
 NOW = time.time()
 
@@ -154,3 +159,37 @@ def test_a_command_guesses_no_store_and_accepts_no_damaged_ca(machine):
     machine.file.write_bytes(pack(Backup(0, "1", state={"ca/key.pem": b"damaged"})))
     with pytest.raises(StartError, match="the CA is damaged"):
         commands.backup(file=str(machine.file), **machine.place, verify=True, abandon_root="")
+
+
+def test_a_backup_goes_through_a_pipe_but_not_to_a_terminal_or_a_directory(machine, monkeypatch):
+    monkeypatch.chdir(machine.file.parent)
+    pipe = Mock(buffer=io.BytesIO())
+    monkeypatch.setattr(commands, "sys", Mock(stdin=pipe, stdout=pipe))
+    for machine.file in (".", "-"):
+        with pytest.raises(typer.BadParameter):
+            machine.backup()
+    pipe.isatty.return_value = False
+    machine.backup()
+    pipe.buffer.seek(0)
+    assert machine.root in root_ids(commands.read_backup("-").state)
+    monkeypatch.setattr(commands, "pack", lambda _: b"damaged")
+    with pytest.raises(ConfigError):
+        machine.backup()
+
+
+@pytest.mark.parametrize(
+    ("state", "is_enabled", "has_systemd"),
+    [("none", False, True), ("none", True, True), ("state", False, True), ("none", False, False)],
+)
+def test_only_a_machine_without_a_control_plane_saves_only_settings(
+    machine, tmp_path, monkeypatch, state, is_enabled, has_systemd
+):
+    installation = Installation(tmp_path / state, None, tmp_path if has_systemd else None)
+    monkeypatch.setattr(commands.PlaceFlags, "find_installation", lambda _: installation)
+    monkeypatch.setattr(commands, "ENABLED_UNIT", Mock(is_symlink=lambda: is_enabled))
+    monkeypatch.setattr(os, "environ", {})
+    (tmp_path / "etc/meshd").mkdir(parents=True)
+    (tmp_path / "etc/meshd/control.env").write_text("KUBECONFIG=a")
+    with suppress(StartError):
+        machine.backup()
+    assert machine.file.exists() == ("KUBECONFIG" in os.environ) == (has_systemd and state == "none" and not is_enabled)

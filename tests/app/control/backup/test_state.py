@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from base64 import b64encode
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,7 @@ from meshd.app.control.backup.archive import Backup, pack, unpack
 from meshd.app.control.backup.create import Installation, create_backup
 from meshd.app.control.backup.location import Location
 from meshd.app.control.backup.restore import Restore, RestoreOptions
+from meshd.app.control.replication import open_shared_state
 from meshd.app.control.stores import ETCD_MARK, etcd_of
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.control.store.etcd import MAX_VALUE_SIZE
@@ -166,3 +168,23 @@ async def test_only_the_state_of_a_directory_can_move_into_a_cluster(autojump_cl
         with refused("not from a cluster"):
             await restore(in_cluster, location=location, store={"a.yaml": b""})
     await restore(in_cluster, location=location)
+
+
+async def test_an_object_without_a_namespace_and_no_needless_namespace_are_restored(
+    autojump_clock, cluster, in_cluster, store
+):
+    cluster.types["gateway.networking.k8s.io"] = "gatewayclasses", "GatewayClass"
+    text = b"{apiVersion: gateway.networking.k8s.io/v1, kind: GatewayClass, metadata: {name: a}}"
+    namespaces = {name: data for name, data in store.items() if "Namespace" in name}
+    await restore(in_cluster, store=namespaces | {"applied/GatewayClass-a.yaml": text}, state={})
+    assert cluster.writes == ["apis/gateway.networking.k8s.io/v1/gatewayclasses/a"]
+
+
+async def test_etcd_is_not_restored_while_a_control_plane_reports(autojump_clock, etcd, in_etcd, tmp_path):
+    await restore(in_etcd)
+    with closing(await open_shared_state(in_etcd.location.store, in_etcd.location.key, tmp_path / "a", DEPS)) as shared:
+        store = shared.replica.copy.store
+        folder = f"{store.prefix}files/{(await store.read_past())[0].folder}"
+        etcd.put(f"{folder}/control-planes/a", store.encryption.encrypt("control-planes/a", b""))
+    with refused("stop all of them"):
+        await restore(in_etcd, "state")

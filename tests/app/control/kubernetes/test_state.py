@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -16,6 +17,7 @@ from meshd.control.ca.authority import open_authority
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.control.peers.table import Peer, Peers
 from meshd.control.replicas.kubernetes.volume import CHECK_INTERVAL
+from meshd.control.replicas.mirror import Mirror
 from meshd.control.replicas.sync import INITIAL_MARK, SyncMark
 from tests.support.fakes.objects import FakeCluster
 from tests.support.fakes.process import memory_dependencies
@@ -134,3 +136,29 @@ async def test_the_tasks_free_a_deleted_claim_and_keep_the_secrets_complete(
     del cluster.objects[part]
     await trio.sleep(REPAIR_INTERVAL)
     assert part in cluster.objects
+
+
+@pytest.mark.parametrize("template", ["", "missing"])
+async def test_without_a_volume_it_starts_and_only_the_first_one_saves(
+    autojump_clock, nursery, cluster, store, volume, template
+):
+    cluster.on_request = lambda _, path, __: path.endswith("/") and 403
+    state = ClusterState.open(
+        ControlSettings(store=store, state_volume=template), SECRET, volume, memory_dependencies()
+    )
+    assert await starts(state)
+    state.follow(Mock(running=[Peer("a")], local=lambda: Peer("b")))
+    for task in state.tasks():
+        nursery.start_soon(task)
+    await trio.sleep(100)
+    assert not await state.client.get_all("")
+
+
+async def test_the_mirror_reports_only_a_complete_copy(autojump_clock, nursery, state, store, volume, monkeypatch):
+    monkeypatch.setattr(Mirror, "synchronize", AsyncMock(side_effect=[False, False, OSError, True, True, True]))
+    mirror = await start_mirror(nursery, volume / "new", store, "old")
+    assert not await state.client.get_all("")
+    await trio.sleep(1)
+    with trio.fail_after(1):
+        await mirror.drain()
+    assert (await state.client.get("mirrored"))[1] == 1

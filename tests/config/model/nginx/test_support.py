@@ -11,7 +11,7 @@ import pytest
 from meshd.config.kinds.mesh.config import IngressNginxController
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.nginx import snippets
-from meshd.config.model.nginx.annotations import Annotations
+from meshd.config.model.nginx.annotations import Annotations, RefusalScope
 from meshd.config.model.nginx.support import ANNOTATIONS, DIRECTIVES, FLAGS, KEYS, Support
 from tests.support.builders.documents import documents
 from tests.support.mesh.nginx import SETTING, config_map, ingress
@@ -112,3 +112,58 @@ def test_each_supported_flag_has_a_field() -> None:
 
 def test_no_name_leaves_its_group_in_the_manual() -> None:
     assert (Path(__file__).parents[4] / "docs/reference/ingress-nginx-index.md").read_text() == ingress_nginx.page()
+
+
+@pytest.mark.parametrize(
+    ("level", "closing", "others"),
+    [
+        (
+            "HTTP",
+            "return 403; | if ($uri) { return 403; } | location /a { } | server { listen 1; listen 80; }",
+            "map $uri $connection_upgrade { } | server { listen 1; server_name a; } | proxy_set_header a $unknown;",
+        ),
+        (
+            "SERVER",
+            "limit_except GET { } | map $uri $a { }",
+            "location /a { set $a b; } | location @a { if ($uri) { a; } }",
+        ),
+        (
+            "LOCATION",
+            (
+                "limit_except { } | limit_except GET { gzip on; } | other GET { } | location @a { } | set a b; | set $uri a;"
+                " | if ($uri) { if ($uri) { return 403; } } | if ($unknown) { add_header a b; return 403; } | if { return 403; }"
+                " | if [$uri) { return 403; } | more_set_input_headers host:a; | stub_status; | location /a { set $a b; }"
+            ),
+            "if ( $uri ) { return 403; } | if ($unknown) { add_header a b; }",
+        ),
+        ("AUTH", "rewrite a b; | set $a $uri; | deny all;", "return 200; | proxy_set_header a $uri;"),
+    ],
+)
+def test_a_protection_in_the_wrong_place_or_form_closes(level, closing, others) -> None:
+    assert [
+        each for each in f"{closing} | {others}".split(" | ") if any(findings(each, snippets.Level[level]))
+    ] == closing.split(" | ")
+
+
+def test_a_value_without_an_effect_is_no_finding() -> None:
+    annotations = Annotations(DOCUMENT, {"plugins": "OFF", "default-type": "text/html", "unknown": "a"}, "", {})
+    annotations.report_if_enabled(KEYS)
+    assert list(annotations.unsupported()) == findings("if ($uri) { expires 1d; }") == []
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "setting", "expected"),
+    [
+        ("ssl-redirect", "1", "2", "1"),
+        ("ssl-redirect", "", "2", "2"),
+        ("ssl-redirect", "a", "2", "2"),
+        ("ssl-redirect", "a", "b", ""),
+        ("satisfy", "", "2", ""),
+        ("satisfy", "a", "2", ""),
+        ("auth-url", "", "", "3"),
+    ],
+)
+def test_which_annotations_a_setting_replaces(name, value, setting, expected) -> None:
+    annotations = Annotations(DOCUMENT, {name: value, "secret": "other/a"}, "", {name: setting, "global-auth-url": "3"})
+    annotations.uses_global_auth = True
+    assert (annotations.text(name, "[0-9]"), annotations.secret("secret", RefusalScope.PATHS)) == (expected, "")

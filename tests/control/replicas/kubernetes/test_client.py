@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -240,3 +241,29 @@ async def test_a_watch_reports_that_the_secret_was_replaced(clock, cluster, is_d
     await writer.change((), {"x/1": b"", "y": b""})
     with trio.fail_after(1):
         assert [each.key for each in (await reader.wait_events("x/", revision)).events] == ["x/1"]
+
+
+async def test_a_watch_waits_without_requests_and_reports_the_changes_in_their_order(clock, cluster, nursery):
+    async def write():
+        await trio.sleep(100)
+        await writer.change((), {"a": b""})
+
+    reader, writer = client_of(cluster), client_of(cluster)
+    for revision in (0, 1):
+        cluster.on_request = Mock(return_value=None)
+        nursery.start_soon(write)
+        with trio.fail_after(101):
+            assert (await reader.wait_events("", revision)).revision == revision + 1
+        assert cluster.on_request.call_count < 9
+    for puts in ({"b": b""}, {"log/1": LARGE}):
+        await writer.change((), puts)
+    assert [each.key for each in (await reader.wait_events("", 2)).events] == ["b", "log/1"]
+    assert (await reader.wait_events("", 2)).events is None, "deletions since then are unknown"
+    assert [each.get("immutable") for each in cluster.objects.values()] == [None, True]
+    cluster.put(HEAD, cluster.objects[HEAD], uid="restored")
+    with trio.fail_after(1):
+        assert (await reader.wait_events("", 4)).events is None
+    for secret in reversed(cluster.objects.values()):
+        del secret["data"]
+        with pytest.raises(ConfigError, match="restore it"):
+            await client_of(cluster).get("a")
