@@ -96,7 +96,9 @@ class H2Body:
             return
         if self._error is None:
             self._error = error
-        if at_once:
+        if at_once and self._pieces:
+            # The reader must not take the rest for the whole body.
+            self._complete = False
             self.discard()
         if self._waiter is not None:
             self._waiter.wake()
