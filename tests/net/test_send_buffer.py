@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import itertools
+import os
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -13,7 +16,7 @@ from trio.testing import wait_all_tasks_blocked
 from meshd.errors import ConnectionLost
 from meshd.net.network import SocketNetwork, open_socket_network
 from meshd.net.poller import MAX_DELAYED_SENDS, DelayedSends, EdgePoller
-from meshd.net.send_buffer import MAX_HELD_SIZE
+from meshd.net.send_buffer import MAX_HELD_SIZE, SendBuffer
 from meshd.net.tcp import SocketConnection
 from tests.support.fakes.connections import connected_pair, receive_all, receive_exactly
 
@@ -206,3 +209,56 @@ def test_bytes_come_once_and_in_order(steps: list[tuple[str, int]]) -> None:
             assert got == sent
 
     trio.run(main)
+
+
+@pytest.mark.parametrize("step", ["send", "splice", "eof"])
+async def test_held_data_leaves_first_through_a_full_socket(nursery, autojump_clock, monkeypatch, step) -> None:
+    def send(data):
+        if next(is_full):
+            raise BlockingIOError
+        sent.append(bytes(data[:1]))
+        return 1
+
+    sent, is_full, poller = [], itertools.cycle((False, True)), Mock(edge_triggered=False)
+    if step == "send":
+        next(is_full)
+    monkeypatch.setattr(os, "splice", lambda *_, **__: send(b"d"))
+    buffer = SendBuffer(Mock(send=send, shutdown=lambda _: sent.append(b"d")), poller, Mock())
+    buffer.send_nowait(b"abc")
+    nursery.start_soon(
+        *{"send": (buffer.send, b"d"), "splice": (buffer.splice_from, 0, 1), "eof": (buffer.send_eof,)}[step]
+    )
+    await trio.sleep(1)
+    with pytest.raises(trio.BusyResourceError):
+        buffer.send_nowait(b"x")
+    for other in (buffer.send(b"x"), buffer.send_eof()):
+        with trio.fail_after(1), pytest.raises(trio.BusyResourceError):
+            await other
+    assert not buffer.holds(1)
+    while buffer.busy:
+        buffer.on_writable()
+        await trio.sleep(1)
+    assert (b"".join(sent), poller.rearm.call_count) == (b"abcd", {"send": 7, "splice": 5, "eof": 4}[step])
+
+
+async def test_a_failed_or_ended_connection_accepts_no_data(nursery, autojump_clock) -> None:
+    sock, connection, poller = Mock(), Mock(explain=lambda error: error), Mock()
+    buffer, sock.send.side_effect = SendBuffer(sock, poller, connection), OSError
+    poller.delayed_sends.open = False
+    with pytest.raises(OSError):
+        buffer.holds(1) or buffer.send_nowait(b"a")
+    poller.delayed_sends.open = True
+    buffer.send_nowait(b"a")
+    buffer.flush()
+    assert (connection.lose.call_count, buffer.holds(1)) == (1, False)
+    sock.shutdown.side_effect, sock.send.side_effect = [None, OSError], [ConnectionResetError, 0, 0, OSError]
+    for _ in range(2):
+        await buffer.send_eof()
+    with pytest.raises(ConnectionResetError):
+        await buffer.send(b"a")
+    with trio.move_on_after(1):
+        await buffer.send(b"a")
+    trio.lowlevel.current_trio_token().run_sync_soon(buffer.end, ConnectionLost("ended"))
+    for step in (buffer.send(b"a"), buffer.send_eof()):
+        with trio.fail_after(1), pytest.raises(ConnectionLost):
+            await step

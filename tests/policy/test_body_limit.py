@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from unittest.mock import AsyncMock, Mock
+
 import pytest
 import trio
 
+from meshd.policy.body_limit import BodyLimiter
 from meshd.protocol.snapshot.filters import BodyLimit
 from tests.support.builders.snapshots import A, gateway_to
 from tests.support.fakes.backends import answer
@@ -34,3 +37,12 @@ async def test_an_unknown_length(nursery, autojump_clock, hold, pause, rest, sta
         await trio.sleep(1)
     await connection.send(rest + b"\r\n0\r\n\r\n")
     assert (await connection.receive()).split()[1] == status
+
+
+@pytest.mark.parametrize(
+    ("method", "upgrade", "is_held"), [(b"POST", b"", True), (b"GET", b"websocket", False), (b"CONNECT", b"", False)]
+)
+async def test_the_data_of_a_tunnel_is_no_body(method, upgrade, is_held) -> None:
+    exchange = AsyncMock(request=Mock(length=None, method=method, upgrade=upgrade))
+    await BodyLimiter(BodyLimit("web", 10, hold=True))(exchange, AsyncMock())
+    assert exchange.hold_body.called == is_held

@@ -15,6 +15,7 @@ from meshd.net.http.body import (
     NoBodyEncoder,
     PlainEncoder,
     UntilCloseDecoder,
+    whole_body,
 )
 from meshd.net.http.headers import Headers
 from meshd.net.http.limits import HttpLimits
@@ -192,3 +193,28 @@ def test_bodies_without_framing_and_none() -> None:
     assert PlainEncoder().encode(b"abc", end=True) == b"abc"
     for encoder in (NoBodyEncoder(), PlainEncoder()):
         assert encoder.encode_trailers(Headers()) == b""
+
+
+@pytest.mark.parametrize(
+    "wire",
+    [
+        b"\r\n",
+        b"0\r\na\0",
+        b"0\r\ncontent-length: 1\r\n\r\n",
+        *(b"1;" + b"a" * LIMITS.max_chunk_line + end for end in (b"", b"\r\n")),
+    ],
+    ids=range(5),
+)
+def test_a_response_with_unclear_framing_is_refused(wire) -> None:
+    with pytest.raises(ProtocolError):
+        ChunkedDecoder(LIMITS, is_request=False).feed(wire)
+
+
+def test_no_byte_is_sent_twice_or_belongs_to_another_message(decoder) -> None:
+    body = whole_body(b"a")
+    assert (body.receive_nowait(), body.receive_nowait(), body.received, whole_body(b"").ended) == (b"a", b"", 1, True)
+    assert body.is_complete() is whole_body(b"").is_complete() is True
+    decoder.feed(CHUNKED_BODY + b"next\r\n\r\n")
+    assert decoder.rest == b"next\r\n\r\n"
+    with pytest.raises(ValueError, match="longer than declared"):
+        LengthEncoder(1).count_spliced(1)

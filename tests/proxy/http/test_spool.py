@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import random
 import tempfile
+from unittest.mock import Mock, create_autospec
 
 import pytest
 import trio
@@ -38,8 +39,16 @@ async def upload(nursery):
 
 
 @pytest.mark.parametrize("size", [0, 10, PIECE_SIZE, 3 * PIECE_SIZE + 1])
-async def test_the_backend_gets_the_length(upload, autojump_clock, size):
+async def test_the_backend_gets_the_length(upload, autojump_clock, monkeypatch, size):
+    monkeypatch.setattr(os, "pread", read := Mock(wraps=os.pread))
+    monkeypatch.setattr(
+        SpooledBody,
+        "close_at_end",
+        close := create_autospec(SpooledBody.close_at_end, side_effect=SpooledBody.close_at_end),
+    )
     assert await upload(size) == await upload(size, trailers=[(b"a", b"b")]) == size
+    assert close.called or not read.called
+    assert all(each.args[1] <= PIECE_SIZE for each in read.call_args_list)
 
 
 async def test_the_annotations(upload, autojump_clock):
@@ -62,11 +71,12 @@ async def test_a_full_disk_loses_only_the_length(upload, autojump_clock, monkeyp
 
 async def test_all_bodies_share_a_limit_and_a_lost_file_is_no_end(monkeypatch):
     space = SpoolSpace(10)
-    first, second = SpooledBody(whole_body(b""), space), SpooledBody(whole_body(b""), space)
+    first, second = SpooledBody(whole_body(b""), space), SpooledBody(whole_body(b"rest"), space)
     assert (first.write(b"x" * 6), second.write(b"x" * 6), first.ended) == (True, False, False)
     monkeypatch.setattr(os, "pread", lambda *_: fail())
     with pytest.raises(ConnectionLost):
         await first.receive()
-    with trio.move_on_after(0):
-        await first.close_at_end()
-    assert space.free == 10
+    for body in (first, second):
+        with trio.move_on_after(0):
+            await body.close_at_end()
+    assert (space.free, first._file.closed, second.receive_nowait()) == (10, True, b"rest")

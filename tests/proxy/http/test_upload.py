@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import math
+from unittest.mock import AsyncMock, Mock
+
 import pytest
 import trio
 import trio.testing
 
+from meshd.errors import ConnectionLost, DeadlineExceeded, ProtocolError, UpstreamError, upstream_protocol_error
 from meshd.net.grpc.wire import frame
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.policy import chain
 from meshd.protocol.snapshot.filters import HeaderEdit
 from meshd.protocol.snapshot.matches import Percent
 from meshd.protocol.snapshot.route import Mirror, RetryPolicy, Session
+from meshd.proxy.http.request import ProxyExchange
+from meshd.proxy.http.upload import RequestUpload, UploadMonitor, hold_body
 from meshd.proxy.limits import ProxyLimits
 from meshd.request.exchange import TOO_LARGE
 from tests.support.builders.snapshots import A, forward, gateway, gateway_to, route
@@ -152,3 +158,94 @@ async def test_other_requests_have_no_messages(nursery, autojump_clock) -> None:
     proxy = await RunningProxy.start(nursery, gateway_to(A), backends=[A])
     await proxy.client.post(proxy.address(), "/", HELLO)
     assert "istio_request_messages_total{" not in proxy.metrics()
+
+
+class SlowBody:
+    """Each piece needs a second."""
+
+    def __init__(self, *pieces, trailers=None):
+        self.pieces, self._trailers = list(pieces), trailers
+
+    ended = property(lambda self: not self.pieces)
+    trailers = property(lambda self: self._trailers if self.ended else None)
+
+    async def receive(self):
+        await trio.sleep(1)
+        if isinstance(piece := self.pieces.pop(0), Exception):
+            raise piece
+        return piece
+
+
+@pytest.fixture
+async def exchange(nursery, monkeypatch):
+    """``watch`` stands for the monitor of slow clients, and ``splice`` for the kernel."""
+    exchange = Mock(nursery=nursery, attempts=0, body=b"", splice=AsyncMock(), **{"config.now": trio.current_time})
+    exchange.__class__ = ProxyExchange
+    del exchange.observed_body
+    monkeypatch.setattr(UploadMonitor, "watch", exchange.watch)
+    monkeypatch.setattr("meshd.proxy.http.upload.splice_body", exchange.splice)
+    monkeypatch.setattr("meshd.proxy.http.upload.MIN_SPLICE_SIZE", 2)
+    return exchange
+
+
+def assert_waited(exchange, seconds):
+    wait = exchange.watch.call_args.args[0]
+    assert (wait.waited, wait.waiting_since, exchange.touch.call_count) == (seconds, math.inf, seconds)
+    assert exchange.watch.return_value.end.called
+
+
+@pytest.mark.parametrize("keep", [0, 99])
+@pytest.mark.parametrize("trailers", [None, Headers()])
+@pytest.mark.parametrize("pieces", [(), (b"de", b"f", b"gh")])
+async def test_only_the_last_step_ends_an_upload(exchange, autojump_clock, keep, trailers, pieces):
+    ends, server = [], AsyncMock()
+    upload = RequestUpload(
+        SlowBody(*pieces, trailers=trailers), b"abc", keep=keep, done=lambda: ends.append(trio.current_time())
+    )
+    await upload.begin(server, None, exchange)
+    await trio.sleep(5)
+    steps = [b"ab", b"c", *pieces, *([] if trailers is None else [trailers])]
+    assert [(each.args[-1], each.kwargs.get("end", True)) for each in server.mock_calls] == [
+        (each, each is steps[-1]) for each in steps
+    ]
+    assert (ends, exchange.splice.call_count) == ([len(pieces)], bool(pieces and not keep))
+    assert_waited(exchange, len(pieces))
+
+
+@pytest.mark.parametrize("sent", [False, True])
+async def test_a_long_body_is_sent_again_only_if_the_server_got_nothing(exchange, autojump_clock, sent):
+    upload, server = RequestUpload(SlowBody(b"d"), b"abc", keep=0, done=Mock()), AsyncMock()
+    server.send_head.side_effect, server.send.side_effect = (
+        [upstream_protocol_error("", sent=sent), None],
+        ConnectionLost(""),
+    )
+    with pytest.raises(UpstreamError):
+        await upload.begin(server, None, exchange)
+    assert upload.replayable != sent
+    await upload.begin(server, None, exchange)
+    await trio.sleep(2 * sent)
+    await upload.stop()
+    assert_waited(exchange, 0)
+
+
+@pytest.mark.parametrize(("error", "aborts"), [(DeadlineExceeded(""), True), (ProtocolError(""), False)])
+async def test_a_broken_body_has_no_end_and_a_response_can_finish(exchange, autojump_clock, error, aborts):
+    await RequestUpload(SlowBody(error), b"", keep=0, done=Mock()).begin(server := AsyncMock(), None, exchange)
+    await trio.sleep(2)
+    assert (server.send.called, exchange.abort.called) == (False, aborts)
+
+
+@pytest.mark.parametrize(
+    ("size", "part", "held", "reads"), [(1, False, None, 2), (1, True, b"a", 1), (3, False, b"abc", 3)]
+)
+async def test_a_filter_gets_a_part_only_on_request(exchange, autojump_clock, size, part, held, reads):
+    exchange.stream.body = SlowBody(b"a", b"b", b"c")
+    assert await (hold_body(exchange, size, part) if part else hold_body(exchange, size)) == held
+    assert (exchange.nursery is None) == (exchange.uploaded == reads) == (reads == 3)
+    assert_waited(exchange, reads)
+    exchange.attempts, exchange.stream.body = 1, SlowBody(b"unread")
+    ProxyExchange.replace_body(exchange, b"new")
+    assert await hold_body(exchange, 99) == (b"new" if reads == 3 else None)
+    assert ProxyExchange.discard_response(exchange) == exchange.release.called == (reads == 3)
+    exchange.stream.body = SlowBody()
+    assert ProxyExchange.discard_response(exchange)

@@ -1,0 +1,160 @@
+"""The windows and buffers of HTTP/2 streams, without a connection."""
+
+from __future__ import annotations
+
+import math
+from contextlib import nullcontext
+from unittest.mock import Mock
+
+import pytest
+import trio
+
+from meshd.errors import ConnectionLost
+from meshd.net.http.body import LengthEncoder
+from meshd.net.http.h2.connection import H2Engine
+from meshd.net.http.h2.frames import H2Error
+from meshd.net.http.h2.state import Stream
+from meshd.net.http.h2.streams import MAX_BODY_PIECES, H2Body, H2StreamBase
+from meshd.net.http.headers import Headers
+from meshd.net.http.limits import HttpLimits
+
+HEAD = Headers.of([(b"a", b"b")])
+DATA, HEADERS, WINDOW_UPDATE, END, PADDED = 0, 1, 8, 1, 8
+
+
+class Sender(H2StreamBase):
+    abort = H2StreamBase.fail_sending
+
+
+class Endpoint:
+    """An engine with the open streams 1, 3 and 5. ``frames`` has the type and the end flag of what it has sent."""
+
+    def __init__(self):
+        limits, self.frames = HttpLimits(h2_send_buffer=100, h2_idle_frames=2), []
+        self.engine = H2Engine(Mock(send_nowait=self._send, tls=None), None, client=False, limits=limits, timers=None)
+        self.state = self.engine.codec._state
+        for number in (1, 3, 5):
+            self.state.streams[number], self.engine.streams[number] = Stream(10, 10**6), Sender(self.engine, number)
+        self.stream = self.engine.streams[1]
+
+    def _send(self, data):
+        self.frames.append((data[3], data[4] & END))
+        return len(data)
+
+    def receive(self, number, payload, flags=0):
+        self.engine.codec._reader._data(number, flags, payload, [])
+
+
+@pytest.fixture
+async def endpoint():
+    return Endpoint()
+
+
+@pytest.mark.parametrize(
+    ("is_complete", "at_once", "kept"), [(True, False, b"a"), (False, False, b"a"), (True, True, b"")]
+)
+async def test_only_a_complete_body_ends_after_a_failure(is_complete, at_once, kept):
+    body = H2Body(stream := Mock(), expected=None, complete=False)
+    body.feed(b"a", ended=is_complete)
+    for reason in ("first", "second"):
+        body.fail(ConnectionLost(reason), at_once=at_once)
+    assert not kept or (await body.receive(), body.received, body.ended) == (kept, 1, is_complete)
+    if not body.ended:
+        with pytest.raises(ConnectionLost, match="first"):
+            await body.receive()
+        stream.acknowledge.assert_called_once_with(1)
+
+
+async def test_a_body_keeps_few_pieces_and_trailers_wake_its_reader(endpoint, nursery, autojump_clock):
+    body = H2Body(endpoint.stream, expected=None, complete=False)
+    for _ in range(MAX_BODY_PIECES):
+        body.feed(b"a", ended=False)
+    assert (len(body._pieces), len(body.receive_nowait())) == (1, MAX_BODY_PIECES)
+    nursery.start_soon(body.receive)
+    await trio.sleep(1)
+    body.complete(HEAD)
+    await trio.sleep(1)
+    assert (body.trailers, endpoint.stream.read_deadline) == (HEAD, math.inf)
+
+
+@pytest.mark.parametrize(
+    ("data", "is_complete", "has_ended"), [(b"a", True, False), (b"", False, False), (b"", True, True)]
+)
+def test_the_early_data_of_a_tunnel_stays(data, is_complete, has_ended):
+    body = H2Body(Mock(), expected=0, complete=False)
+    body.hold()
+    body.feed(data, ended=is_complete)
+    assert body.ended
+    body.release()
+    assert (body.ended, body.receive_nowait()) == (has_ended, data)
+
+
+@pytest.mark.parametrize("end", ["head", "data", "empty", "trailers"])
+async def test_a_message_ends_once(endpoint, end):
+    stream = endpoint.stream
+    assert not stream.send_nowait(b"a")
+    stream._encoder = LengthEncoder(2)
+    await stream.begin(HEAD, b"", end=end == "head")
+    assert stream.send_nowait(b"a") == (end != "head")
+    if end == "trailers":
+        stream.write_trailers(Headers())
+    elif end != "head":
+        await stream.write(b"b" * (end == "data"), end=True)
+    assert endpoint.frames == ([(HEADERS, END)] if end == "head" else [(HEADERS, 0), (DATA, 0), (DATA, END)])
+    assert (stream.send_ended, stream.send_nowait(b"a"), stream.read_deadline) == (True, False, math.inf)
+
+
+async def test_a_failed_stream_and_a_full_or_closed_connection_send_nothing(endpoint):
+    stream, engine = endpoint.stream, endpoint.engine
+    stream._encoder = LengthEncoder(2)
+    for reason in ("first", "second"):
+        stream.abort(ConnectionLost(reason))
+    with pytest.raises(ConnectionLost, match="first"):
+        stream.write_trailers(HEAD)
+    assert (stream.has_failed, stream.send_nowait(b"a"), engine.has_room_for(101)) == (True, False, False)
+    engine.closed = True
+    assert (engine.has_room_for(1), engine.room(3)) == (False, 0)
+    endpoint.state.put(bytes(400))
+    assert engine._is_output_full()
+
+
+async def test_all_streams_get_the_window_of_the_connection(endpoint, nursery, autojump_clock):
+    engine, endpoint.state.window = endpoint.engine, 0
+    for stream, size in zip(engine.streams.values(), (11, 1, 1), strict=True):
+        nursery.start_soon(lambda stream=stream, size=size: stream.write(bytes(size), end=True))
+        await trio.sleep(1)
+    endpoint.state.window = 100
+    for number in (0, 7):
+        engine.window_opened(number)
+    await trio.sleep(1)
+    expected = [(10, engine.send_timeout), (1, math.inf), (1, math.inf)]
+    assert [(each.bytes_sent, each.write_deadline) for each in engine.streams.values()] == expected
+    with trio.move_on_after(1):
+        await engine.streams[3].write(bytes(10), end=False)
+    assert engine.streams[3].write_deadline == math.inf
+
+
+async def test_the_peer_gets_back_exactly_the_window_that_it_has_used(endpoint):
+    state, stream = endpoint.state, endpoint.state.streams[1]
+    endpoint.receive(1, b"\2abc", PADDED)
+    for size in (40_000, 1):
+        state.acknowledge(1, size)
+    state.change_credit(state.stream_credit + 5)
+    assert (stream.credit, stream.taken) == (10**6 - 4 + 40_003 + 5, 1)
+    endpoint.receive(1, b"", END)
+    state.acknowledge(1, 40_000)
+    state.ended = True
+    state.acknowledge(3, 40_000)
+    state.count_arrived(10**9)
+    assert [each[3] for each in state.out] == [WINDOW_UPDATE]
+    with pytest.raises(H2Error, match="than the window allows"):
+        endpoint.receive(3, bytes(65_535))
+
+
+@pytest.mark.parametrize("is_client", [False, True])
+async def test_only_a_server_limits_empty_frames_for_a_reset_stream(endpoint, is_client):
+    endpoint.state.client, endpoint.state.dropped, endpoint.state.streams[1].answered = is_client, {7: None}, True
+    for number, data in [(7, b"a"), (7, b""), (1, b"a")] * 3 + [(7, b"")] * 2:
+        endpoint.receive(number, data)
+    with nullcontext() if is_client else pytest.raises(H2Error, match="without effect"):
+        endpoint.receive(7, b"")
