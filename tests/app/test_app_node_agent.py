@@ -50,7 +50,7 @@ async def machine(tmp_path: Path, nursery: trio.Nursery) -> AsyncIterator[FakeNo
         control.publish(reviews=snapshot("one"))
         found = FakeNodeAgent(control, time.time, timers, services, os.geteuid())
         await trio.Path(tmp_path / "run").mkdir(mode=0o700)
-        services.start_soon(found.door.serve, open_socket(network, tmp_path / "run" / "agent.sock"))
+        services.start_soon(found.server.serve, open_socket(network, tmp_path / "run" / "agent.sock"))
         yield found
         services.cancel_scope.cancel()
     control.audit.close()

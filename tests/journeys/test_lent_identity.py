@@ -43,14 +43,14 @@ async def test_a_workload_identity_becomes_a_sidecars(
     nursery.start_soon(node.run)
 
     machine = FakeNodeAgent(control, clock, timers, nursery)
-    machine.door = WorkloadApiServer(node, timers, clock)
+    machine.server = WorkloadApiServer(node, timers, clock)
     sidecar = make_agent(network, clock, lender=machine.lender, service_account="reviews")
     nursery.start_soon(sidecar.run)
     await trio.sleep(5)
     assert sidecar.agent.status.ready, sidecar.agent.status.reason
     assert sidecar.agent.status.spiffe_id == REVIEWS
 
-    client = await connect_caller(machine.door, timers, nursery, FakeCaller())
+    client = await connect_caller(machine.server, timers, nursery, FakeCaller())
     request = WORKLOAD.JWTSVIDRequest(audience=["shop"]).SerializeToString()
     (svid,) = WORKLOAD.JWTSVIDResponse.FromString(await call_unary(call(client, "FetchJWTSVID"), request)).svids
     request = WORKLOAD.ValidateJWTSVIDRequest(audience="shop", svid=svid.svid).SerializeToString()

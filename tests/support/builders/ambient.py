@@ -22,7 +22,7 @@ def waypoint(traffic: str = "service", **metadata: Any) -> str:
 
 
 def namespace(labels: dict[str, str]) -> str:
-    return resource("Namespace", "default", {}, labels=labels)
+    return resource("Namespace", "default", None, labels=labels)
 
 
 def service(name: str, labels: dict[str, str], port: str = "http", app: str = "") -> str:

@@ -102,10 +102,11 @@ async def test_only_a_complete_report_of_an_allowed_machine_removes_silent_proxi
 
 async def test_check_shows_a_report_while_it_is_recent(control, autojump_clock):
     report = {"captured": 2, "errors": ["store-db-1: it has no network"], "limits": ["after a reboot"]}
+    report["warnings"] = [f"web-{number}: add a label" for number in range(9)]
     await client(control, "meshd/node/docker-1").ask("PUT", "/v1/node/containers", report)
     assert [(line.state, line.details) for line in control.docker.check()] == [
         ("error", ("store-db-1: it has no network",)),
-        ("warning", ("after a reboot",)),
+        ("warning", (*report["warnings"], "after a reboot")),
     ]
     await trio.sleep(REPORT_TTL)
     assert not list(control.docker.check())
