@@ -97,7 +97,8 @@ def test_files_of_ones_own_are_replaced(tmp_path: Path, server: ThreadedServer) 
         (tmp_path / name).mkdir()
     first, second = make_ca("first"), make_ca("second")
     put(tmp_path / "cacerts", first.intermediate("mesh"), first)
-    with running(tmp_path, *control_arguments(tmp_path), "--ca-dir", "cacerts", "--certificate-ttl", "20s") as control:
+    # The new root waits for a tenth of this lifetime. With a shorter one, a renewal could bring it to the sidecar.
+    with running(tmp_path, *control_arguments(tmp_path), "--ca-dir", "cacerts", "--certificate-ttl", "90s") as control:
         assert ca_hash(control) == describe(first.pem)[0].pin
         with running(
             tmp_path, "sidecar", "--upstream", f":{server.server_port}", "--inbound", "127.0.0.1:0",
