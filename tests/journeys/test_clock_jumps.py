@@ -38,7 +38,7 @@ async def test_calls_work_within_ten_seconds(mesh, monkeypatch, jumps):
     for file in (mesh.control.state / "tokens").iterdir():
         file.unlink()
     monkeypatch.setattr(mesh.control, "access", lambda *_: attrs.evolve(access, token=mesh.control.components.secret))
-    monkeypatch.setattr("meshd.control.ca.issuer.is_loopback", lambda _host: True)
+    monkeypatch.setattr("meshd.control.ca.issuer.is_loopback_ip", lambda _host: True)
     await start_shop(mesh)
     for jump in jumps:
         mesh.clocks.leap(jump)

@@ -36,7 +36,7 @@ class Handler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(body)
 
-    do_POST = do_GET  # noqa: N815 - the name of the standard library
+    do_POST = do_GET
 
     def log_message(self, *_):
         pass

@@ -362,11 +362,7 @@ class AttestedCaller(Protocol):
 def make_thread_runner() -> Work:
     """Return separate threads for identification, so that it does not block other work."""
     limiter = trio.CapacityLimiter(MAX_CONCURRENT_CALLERS)
-
-    async def work(function: Callable[[], Attestation]) -> Attestation:
-        return await trio.to_thread.run_sync(function, abandon_on_cancel=True, limiter=limiter)
-
-    return work
+    return lambda function: trio.to_thread.run_sync(function, abandon_on_cancel=True, limiter=limiter)
 
 
 def check_ready(snapshot: KeyringSnapshot) -> None:
