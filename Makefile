@@ -99,7 +99,7 @@ $(VENV)/.mutants: pyproject.toml constraints.txt tools/venv.sh
 	@tools/venv.sh dev mutants
 	@touch $@ $(VENV)/.dev $(VENV)/.run $(VENV)/.binary $(VENV)/.docs
 
-mutants: $(VENV)/.mutants ## faults in the code that decides who gets in, which the fast tests must notice: see CONTRIBUTING.md
+mutants: $(VENV)/.mutants ## faults in the code that decides who gets in or can lose data, which the fast tests must notice: see CONTRIBUTING.md
 	$(BIN)/python -m tools.mutants $(ARGS)
 
 bench: $(VENV)/.dev ## meshd beside Envoy, nginx and aiohttp: see benchmarks/README.md

@@ -17,6 +17,7 @@ from meshd.control.api.proxy.docker import REPORT_TTL
 from meshd.control.ca.bans import IDENTITY, NODE, Ban
 from meshd.control.ca.site_permits import SITES_DIRECTORY, SitePermits
 from meshd.control.sources.sidecars.sites import PublishedSites
+from meshd.net.token_bucket import Buckets, Rate
 from meshd.protocol.messages.docker import EngineReport
 from meshd.protocol.messages.proxy import write
 from tests.support.builders.workloads import container, servers
@@ -35,7 +36,9 @@ def client(control, path):
 @pytest.mark.parametrize("banned", [(NODE, "docker-1"), (IDENTITY, "spiffe://cluster.local/ns/store/sa/shop")])
 async def test_an_allowed_machine_gets_a_token_until_a_ban(control, banned):
     machine = client(control, "meshd/node/docker-1")
+    control.docker.allowed += ("other",)
     token = (await machine.ask("POST", TOKENS, SHOP)).json["token"]
+    assert "container_admitted" in (control.state / "audit.log").read_text()
     assert control.tokens.check(token).identity == "ns/store/sa/shop"
     control.authority.bans.add(Ban(*banned, 0.0, "stolen"))
     assert (await machine.ask("POST", TOKENS, SHOP)).status == 403
@@ -101,7 +104,7 @@ async def test_only_a_complete_report_of_an_allowed_machine_removes_silent_proxi
 
 
 async def test_check_shows_a_report_while_it_is_recent(control, autojump_clock):
-    report = {"captured": 2, "errors": ["store-db-1: it has no network"], "limits": ["after a reboot"]}
+    report = {"captured": 2, "errors": ["store-db-1: it has no network"], "limits": ["after a reboot"], "new": 1}
     report["warnings"] = [f"web-{number}: add a label" for number in range(9)]
     await client(control, "meshd/node/docker-1").ask("PUT", "/v1/node/containers", report)
     assert [(line.state, line.details) for line in control.docker.check()] == [
@@ -110,3 +113,8 @@ async def test_check_shows_a_report_while_it_is_recent(control, autojump_clock):
     ]
     await trio.sleep(REPORT_TTL)
     assert not list(control.docker.check())
+
+
+async def test_the_tokens_of_a_machine_have_a_limit(control):
+    machine, control.docker._rates = client(control, "meshd/node/docker-1"), Buckets(Rate(0.001, 1.0))
+    assert [(await machine.ask("POST", TOKENS, SHOP)).status for _ in range(2)] == [200, 429]
