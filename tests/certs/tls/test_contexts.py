@@ -17,7 +17,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.tls import contexts as contexts_module
-from meshd.certs.tls.contexts import Credential, TlsContexts, TlsSettings, mesh_context
+from meshd.certs.tls.contexts import NO_CHECK_TIME, Credential, TlsContexts, TlsSettings, mesh_context, new_context
 from meshd.certs.tls.peers import _matches, verify_names, verify_spiffe, verify_times
 from meshd.certs.tls.servers import gateway_server
 from meshd.errors import ConfigError, IdentityError, MeshdError
@@ -35,7 +35,7 @@ from tests.support.builders.pki import (
     make_crl,
     to_pem,
 )
-from tests.support.builders.tls import IdentityHolder, handshake, handshake_error, needs_chains
+from tests.support.builders.tls import IdentityHolder, handshake, handshake_error, issue, needs_chains
 from tests.support.fakes.connections import both
 
 
@@ -541,3 +541,19 @@ def test_a_resumed_session_ends_with_its_certificate(ca, clock):
     verify_times(clock)(tls)
     with pytest.raises(IdentityError, match="has expired"):
         verify_times(lambda: clock.now + 11)(tls)
+
+
+def test_the_defaults_of_a_server_in_the_mesh() -> None:
+    context = TlsContexts(IdentityHolder(issue(REVIEWS)), wall_clock=time.time).mesh_server(alpn=())
+    assert (context.verify_mode, context.num_tickets) == (ssl.CERT_REQUIRED, 0)
+    assert context.options & ssl.OP_NO_RENEGOTIATION
+    assert context.verify_flags & ssl.VERIFY_X509_PARTIAL_CHAIN
+    assert all(each["aead"] for each in context.get_ciphers())
+    assert new_context(TlsSettings(minimum_version="TLSv1_3"), server=True).minimum_version == ssl.TLSVersion.TLSv1_3
+
+
+@pytest.mark.parametrize(("clock", "is_checked"), [(time.time, True), (float, False)])
+def test_without_chains_openssl_checks_the_real_time(monkeypatch, clock, is_checked) -> None:
+    monkeypatch.setattr("meshd.certs.tls.contexts.has_chains", lambda: False)
+    context = TlsContexts(IdentityHolder(identity := issue(REVIEWS)), wall_clock=clock).mesh_server(alpn=())
+    assert (not context.verify_flags & NO_CHECK_TIME, identity.chain_pem in context.chain_pem) == (is_checked, True)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import time
 from pathlib import Path
+from random import Random
 
 import attrs
 import pytest
@@ -16,11 +17,12 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from trio.testing import MockClock
 
 from meshd.certs.spiffe.id import SpiffeId
+from meshd.certs.x509.crypto import make_key_and_request
 from meshd.control.api.requests import Caller, Refusal, ServiceAccount
 from meshd.control.audit import AuditLog
 from meshd.control.ca.authority import open_authority
 from meshd.control.ca.bans import Ban
-from meshd.control.ca.issuer import Issuer, IssueRates
+from meshd.control.ca.issuer import ControlIdentity, Issuer, IssueRates
 from meshd.control.ca.tokens import TokenStore
 from meshd.errors import IdentityError
 from meshd.net.address import Address
@@ -169,3 +171,21 @@ def test_requests_and_failures_have_rate_limits(ca: Ca) -> None:
     guess, valid = (attrs.evolve(STRANGER, bearer=each) for each in ("guess", ca.tokens.create("shop", "web")[1]))
     assert [ca.issue(each) for each in (guess, guess, valid)] == [403, 403, 429]
     assert ca.issue(valid, 1.0) == WEB
+
+
+async def test_a_token_gives_one_key_only_its_identity(control) -> None:
+    headers, statuses = {"authorization": f"Bearer {control.token()}"}, []
+    for account in ("other", "reviews", "reviews"):
+        body = {"csr": make_key_and_request().csr_pem, "namespace": "default", "service_account": account}
+        statuses.append((await Client(control).ask("POST", "/v1/certificates", body, **headers)).status)
+    assert statuses == [403, 200, 403]
+
+
+async def test_the_control_plane_renews_a_certificate_from_the_future(tmp_path, autojump_clock, nursery) -> None:
+    now = [time.time()]
+    identity = ControlIdentity(open_authority(tmp_path, "cluster.local", lambda: now[0]), lambda: now[0], Random(1))
+    nursery.start_soon(identity.run)
+    for jump in (86400, -86400):
+        now[0] += jump
+        await trio.sleep(400)
+        assert identity.current.not_before <= now[0]
