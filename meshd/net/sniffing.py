@@ -196,9 +196,8 @@ def _read_message(message: bytes) -> SniffResult | None:
 
 def _read_hello(data: bytes, end: int) -> ClientHello:
     """RFC 8446, section 4.1.2. Section 4.2 allows each type of extension only once."""
-    offset = _skip_short_vector(
-        data, 4 + 2 + 32, end
-    )  # the header, the version and the random bytes; then the session id
+    offset = 4 + 2 + 32  # the header, the version and the random bytes
+    offset = _skip_short_vector(data, offset, end)  # session id
     offset = _skip_vector(data, offset, end)  # cipher suites
     offset = _skip_short_vector(data, offset, end)  # compression methods
     if offset == end:
