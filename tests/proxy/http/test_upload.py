@@ -223,7 +223,8 @@ async def test_a_long_body_is_sent_again_only_if_the_server_got_nothing(exchange
         await upload.begin(server, None, exchange)
     assert upload.replayable != sent
     await upload.begin(server, None, exchange)
-    await trio.sleep(2 * sent)
+    if sent:
+        await trio.sleep(2)
     await upload.stop()
     assert_waited(exchange, 0)
 

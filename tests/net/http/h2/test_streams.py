@@ -158,3 +158,21 @@ async def test_only_a_server_limits_empty_frames_for_a_reset_stream(endpoint, is
         endpoint.receive(number, data)
     with nullcontext() if is_client else pytest.raises(H2Error, match="without effect"):
         endpoint.receive(7, b"")
+
+
+async def test_a_failure_wakes_the_reader_and_leaves_a_read_body_complete(endpoint, autojump_clock):
+    body, read = (H2Body(endpoint.stream, expected=None, complete=False) for _ in range(2))
+    trio.lowlevel.current_trio_token().run_sync_soon(lambda: body.fail(ConnectionLost(""), at_once=False))
+    with trio.fail_after(1), pytest.raises(ConnectionLost):
+        await body.receive()
+    read.complete(None)
+    read.fail(ConnectionLost(""), at_once=True)
+    assert await read.receive() == b""
+
+
+async def test_a_cancelled_sender_takes_no_turn_and_no_update_is_empty(endpoint, autojump_clock):
+    with trio.move_on_after(1):
+        await endpoint.engine.wait_room(endpoint.stream)
+    endpoint.state.open_window()
+    endpoint.engine.codec._reader._window_update(0, 0, (1).to_bytes(4), [])
+    assert (endpoint.engine._queue, endpoint.state.out, endpoint.state.peak_window) == ({}, [], 65_536)
