@@ -327,7 +327,7 @@ async def test_a_status_that_calls_for_another_try(loopback: LoopbackMesh, port:
     assert service.calls == ["Busy"] * 3
 
 
-@pytest.mark.parametrize("door", ["sidecars"], indirect=True)
+@pytest.mark.parametrize("client", ["sidecars"], indirect=True)
 async def test_the_server_answers_keepalive_pings_and_does_not_count_them(client: GrpcClient) -> None:
     options = {"keepalive_time_ms": 600, "http2.ping_timeout_ms": 2500, "http2.max_pings_without_data": 0}
 
