@@ -61,15 +61,17 @@ class LookupGate:
         """Whether the lookups of a container wait."""
         return identifier in self._held
 
-    def hold(self, identifier: str) -> None:
-        """Let the lookups of a container wait, also those of its next start."""
+    def hold(self, identifier: str, *, is_new: bool) -> None:
+        """Let the lookups of a container wait, also those of its next start. ``is_new``: it has never run."""
         if identifier in self._held or not self.works:
             return
         path = self._path_of(identifier)
         # Before the first start, the file is missing. The engine writes into an existing one, and keeps its mode.
-        with suppress(OSError):
-            path.touch(exist_ok=False)
-            path.chmod(0o644)
+        # Later, it is missing only during the removal of the container, which would fail because of a new file.
+        if is_new:
+            with suppress(OSError):
+                path.touch(exist_ok=False)
+                path.chmod(0o644)
         if self._mark(_IGNORE_MOUNT, path) and self._mark(_MARK_ADD, path):
             self._held[identifier] = trio.Event()
 

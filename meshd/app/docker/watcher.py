@@ -181,7 +181,7 @@ class EngineWatcher:
         identifier = attributes.get("container", "") if event["Type"] == "network" else event["Actor"]["ID"]
         # A pass may come too late for the next start.
         if action in {"create", "die"} and not self._refusal and self._state.is_candidate(attributes):
-            self._lookups.hold(identifier)
+            self._lookups.hold(identifier, is_new=action == "create")
         elif action == "destroy":
             self._lookups.release(identifier)
         if action == "kill" and identifier in self._captured:
@@ -302,7 +302,7 @@ class EngineWatcher:
                 if (known := self._state.details.get(identifier)) is not None and kernel.is_running(known):
                     details[identifier] = known
                 else:
-                    self._lookups.hold(identifier)
+                    self._lookups.hold(identifier, is_new=summary["State"] == "created")
                 if is_full or identifier not in details or identifier in changed or identifier in self._failures:
                     nursery.start_soon(inspect, identifier)
         return attrs.evolve(state, details=details, networks=await engine.request("GET", "/networks"))

@@ -20,7 +20,7 @@ async def gate(tmp_path, nursery):
     (tmp_path / ":/hosts").write_text("hosts")
     running = LookupGate(tmp_path)
     await nursery.start(running.run)
-    running.hold(":/")
+    running.hold(":/", is_new=True)
     if not running.holds(":/") or ":/" not in kernel.control_groups(os.getpid()):
         pytest.skip("needs root and fanotify")
     await trio.Path(tmp_path / ":/resolv.conf").write_text("resolv.conf")
@@ -61,9 +61,15 @@ async def test_the_engine_and_log_collectors_do_not_wait_for_an_agent_that_hangs
     assert gate.holds(":/")
 
 
+async def test_a_container_gets_no_file_during_its_removal(gate):
+    (gate.directory / "old").mkdir()
+    gate.hold("old", is_new=False)
+    assert not (gate.directory / "old/resolv.conf").exists()
+
+
 async def test_all_users_can_read_the_file_that_the_agent_creates(gate):
     (gate.directory / "new").mkdir()
     before = os.umask(0o077)
-    gate.hold("new")
+    gate.hold("new", is_new=True)
     os.umask(before)
     assert stat.S_IMODE((gate.directory / "new/resolv.conf").stat().st_mode) == 0o644
