@@ -19,6 +19,7 @@ from meshd.net.poller import MAX_DELAYED_SENDS, DelayedSends, EdgePoller
 from meshd.net.send_buffer import MAX_HELD_SIZE, SendBuffer
 from meshd.net.tcp import SocketConnection
 from tests.support.fakes.connections import connected_pair, receive_all, receive_exactly
+from tests.support.marks import plain_python
 
 MEGABYTE = 1 << 20
 
@@ -212,6 +213,7 @@ def test_bytes_come_once_and_in_order(steps: list[tuple[str, int]]) -> None:
 
 
 @pytest.mark.parametrize("step", ["send", "splice", "eof"])
+@plain_python
 async def test_held_data_leaves_first_through_a_full_socket(nursery, autojump_clock, monkeypatch, step) -> None:
     def send(data):
         if next(is_full):
@@ -241,6 +243,7 @@ async def test_held_data_leaves_first_through_a_full_socket(nursery, autojump_cl
     assert (b"".join(sent), poller.rearm.call_count) == (b"abcd", {"send": 7, "splice": 5, "eof": 4}[step])
 
 
+@plain_python
 async def test_a_failed_or_ended_connection_accepts_no_data(nursery, autojump_clock) -> None:
     sock, connection, poller = Mock(), Mock(explain=lambda error: error), Mock()
     buffer, sock.send.side_effect = SendBuffer(sock, poller, connection), OSError

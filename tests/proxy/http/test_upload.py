@@ -23,6 +23,7 @@ from meshd.request.exchange import TOO_LARGE
 from tests.support.builders.snapshots import A, forward, gateway, gateway_to, route
 from tests.support.fakes.backends import answer, echo
 from tests.support.fakes.telemetry import samples
+from tests.support.marks import plain_python
 from tests.support.mesh.engine import RunningProxy, with_backend
 
 HEAD = b"POST / HTTP/1.1\r\nHost: example.com\r\n"
@@ -197,6 +198,7 @@ def assert_waited(exchange, seconds):
 @pytest.mark.parametrize("keep", [0, 99])
 @pytest.mark.parametrize("trailers", [None, Headers()])
 @pytest.mark.parametrize("pieces", [(), (b"de", b"f", b"gh")])
+@plain_python
 async def test_only_the_last_step_ends_an_upload(exchange, autojump_clock, keep, trailers, pieces):
     ends, server = [], AsyncMock()
     upload = RequestUpload(
@@ -213,6 +215,7 @@ async def test_only_the_last_step_ends_an_upload(exchange, autojump_clock, keep,
 
 
 @pytest.mark.parametrize("sent", [False, True])
+@plain_python
 async def test_a_long_body_is_sent_again_only_if_the_server_got_nothing(exchange, autojump_clock, sent):
     upload, server = RequestUpload(SlowBody(b"d"), b"abc", keep=0, done=Mock()), AsyncMock()
     server.send_head.side_effect, server.send.side_effect = (
@@ -230,6 +233,7 @@ async def test_a_long_body_is_sent_again_only_if_the_server_got_nothing(exchange
 
 
 @pytest.mark.parametrize(("error", "aborts"), [(DeadlineExceeded(""), True), (ProtocolError(""), False)])
+@plain_python
 async def test_a_broken_body_has_no_end_and_a_response_can_finish(exchange, autojump_clock, error, aborts):
     await RequestUpload(SlowBody(error), b"", keep=0, done=Mock()).begin(server := AsyncMock(), None, exchange)
     await trio.sleep(2)
@@ -239,6 +243,7 @@ async def test_a_broken_body_has_no_end_and_a_response_can_finish(exchange, auto
 @pytest.mark.parametrize(
     ("size", "part", "held", "reads"), [(1, False, None, 2), (1, True, b"a", 1), (3, False, b"abc", 3)]
 )
+@plain_python
 async def test_a_filter_gets_a_part_only_on_request(exchange, autojump_clock, size, part, held, reads):
     exchange.stream.body = SlowBody(b"a", b"b", b"c")
     assert await (hold_body(exchange, size, part) if part else hold_body(exchange, size)) == held

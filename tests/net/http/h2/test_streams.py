@@ -17,6 +17,9 @@ from meshd.net.http.h2.state import Stream
 from meshd.net.http.h2.streams import MAX_BODY_PIECES, H2Body, H2StreamBase
 from meshd.net.http.headers import Headers
 from meshd.net.http.limits import HttpLimits
+from tests.support.marks import plain_python
+
+pytestmark = plain_python
 
 HEAD = Headers.of([(b"a", b"b")])
 DATA, HEADERS, WINDOW_UPDATE, END, PADDED = 0, 1, 8, 1, 8
