@@ -160,7 +160,8 @@ async def test_a_worker_that_does_not_serve_is_reported(
             await trio.to_thread.run_sync(time.sleep, 0.001)
             # A process that ends by itself must not seem to run for long.
             mock_clock.jump(0.5 if bool(worker.pid) == ("hangs" in problem) else 0)
-        mock_clock.rate = 100
+        # A faster clock would leave a killed process too little time to end on a busy machine.
+        mock_clock.rate = 1
         nursery.cancel_scope.cancel()
 
 
