@@ -143,7 +143,7 @@ async def test_its_workload_stays_on_the_map_after_a_restart(
     assert again.workloads == ()
 
 
-async def test_a_docker_machine_removes_only_the_proxies_of_its_ended_containers(nodes):
+async def test_a_docker_machine_removes_only_the_proxies_of_its_ended_containers(nodes, autojump_clock):
     kept = ["reviews.my-db.web-1.15006", "reviews.gone.web-2.15006", "reviews.web-1.9080"]
     for name in (*kept, "reviews.gone.web-1.15006"):
         register(nodes, name)

@@ -9,7 +9,9 @@ from tests.support.mesh.control import RunningControl
 
 
 @pytest.mark.parametrize("has_same_key", [True, False])
-async def test_a_root_from_the_future_is_replaced_only_with_its_key(control, launch, clock, nursery, has_same_key):
+async def test_a_root_from_the_future_is_replaced_only_with_its_key(
+    control, launch, clock, nursery, autojump_clock, has_same_key
+):
     def create_token():
         return control.tokens.create("default", "reviews")[1]
 
