@@ -37,11 +37,11 @@ def pod_addresses(mesh: Mesh, cluster: str, trust_domain: str) -> EndpointGroup:
     found: dict[str, Document] = {}
     for pod in mesh.pods.values():
         if pod.cluster == cluster and pod.status.get("phase") not in ("Succeeded", "Failed"):
-            more = (each.get("ip") for each in pod.status.get("podIPs") or () if isinstance(each, Map))
-            for address in map(str, filter(None, (pod.status.get("podIP"), *more))):
+            pod_ips = (each.get("ip") for each in pod.status.get("podIPs") or () if isinstance(each, Map))
+            for address in map(str, filter(None, (pod.status.get("podIP"), *pod_ips))):
                 # A new pod can get the address of one that is still listed.
                 found[address] = max(found.get(address, pod), pod, key=lambda each: each.age_key)
-    plain = {
+    without_mtls = {
         namespace
         for namespace in {pod.namespace for pod in found.values()}
         if not waypoints.is_ambient(namespace, {})
@@ -49,7 +49,7 @@ def pod_addresses(mesh: Mesh, cluster: str, trust_domain: str) -> EndpointGroup:
     }
     endpoints = []
     for address, pod in sorted(found.items()):
-        if pod.namespace not in plain and waypoints.is_ambient(pod.namespace, pod.labels):
+        if pod.namespace not in without_mtls and waypoints.is_ambient(pod.namespace, pod.labels):
             workload = from_pod(pod)
             if workload.mtls:
                 identity = spiffe_id(trust_domain, pod.namespace, workload.service_account)

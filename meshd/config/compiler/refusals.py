@@ -57,10 +57,14 @@ def refusals_for(view: ProxyView, direction: Direction) -> tuple[TrafficRefusal,
         is_gateway_service = direction not in selection.directions
         return Selection(Workloads(), frozenset({direction}), Chains() if is_gateway_service else selection.traffic)
 
-    raw = {each.refusal for each in view.mesh.raw_resources} if view.scope.envoy else set()
+    run_by_envoy = {each.refusal for each in view.mesh.raw_resources} if view.scope.envoy else set()
 
     def is_carried_out(refusal: TrafficRefusal) -> bool:
-        return refusal.name in raw if view.scope.envoy else refusal.translated and view.scope.reads >= PATCHES_SINCE
+        return (
+            refusal.name in run_by_envoy
+            if view.scope.envoy
+            else refusal.translated and view.scope.reads >= PATCHES_SINCE
+        )
 
     return tuple(
         attrs.evolve(
@@ -85,8 +89,10 @@ def selects_proxy(workloads: Workloads, view: ProxyView) -> bool:
     scope = view.scope
     labels = dict(scope.labels)
     if not workloads.gateway:
-        inside = workloads.namespace in {"", scope.namespace} and scope.namespace not in workloads.excluded_namespaces
-        return inside and selects(workloads.labels, labels)
+        in_namespace = (
+            workloads.namespace in {"", scope.namespace} and scope.namespace not in workloads.excluded_namespaces
+        )
+        return in_namespace and selects(workloads.labels, labels)
     # A proxy may serve a Gateway without having its name as a label.
     servers = servers_of(view.mesh.gateways, scope, view.targets) if view.is_gateway else ()
     served = {tuple(map(each.gateway.annotations.get, (GATEWAY_NAMESPACE, GATEWAY_NAME))) for each in servers}
@@ -189,9 +195,9 @@ def _refuse_chains(snapshot: Snapshot, refusal: TrafficRefusal, test: ChainTest)
         outbound = listener.direction is Direction.OUTBOUND
         if chain.http is None:
             # ``--bind`` copies only the destination of a chain.
-            nowhere = TcpProxy(((refusal.name, 1),), missing=((refusal.name, refusal.reason),))
+            closed = TcpProxy(((refusal.name, 1),), missing=((refusal.name, refusal.reason),))
             return attrs.evolve(
-                chain, filters=_with_deny_policy(chain.filters, refusal), tcp=nowhere if outbound else chain.tcp
+                chain, filters=_with_deny_policy(chain.filters, refusal), tcp=closed if outbound else chain.tcp
             )
         if outbound or refusal.exemptions:
             tables.update((chain.http.route_table, str(listener.port)))
@@ -239,9 +245,8 @@ def _refuse_routes(
 
     def refused(table: RouteTable) -> RouteTable:
         of_table = ports[table.name]
-        if (table_names is not None and table.name not in table_names) or not matches_table(
-            routes, table.name, of_table
-        ):
+        may_change = table_names is None or table.name in table_names
+        if not may_change or not matches_table(routes, table.name, of_table):
             return table
         exempt = [each.traffic for each in refusal.exemptions if isinstance(each.traffic, Routes)]
         exempt = [each for each in exempt if matches_table(each, table.name, of_table)]
@@ -290,7 +295,7 @@ def matches_table(routes: Routes, name: str, ports: set[int]) -> bool:
 
 
 def matches_host(routes: Routes, host: VirtualHost, ports: set[int], *, exactly: bool) -> bool:
-    """Hosts with the same routes are one virtual host. Unless ``exactly`` is set, the name of each one selects it."""
+    """Whether the conditions for hosts match. Without ``exactly``, the name of each merged host counts."""
     domains = host.domains[:1] if exactly and not host.service else host.domains
     host_names = {host.name, *(f"{domain}:{port}" for domain in domains for port in ports)}
     with_ports = {f"{domain}:{port}" for domain in host.domains for port in ports}

@@ -20,7 +20,7 @@ from meshd.config.compiler.inbound import InboundPolicies, SnapshotPart, compile
 from meshd.config.compiler.names import by_cluster, by_name
 from meshd.config.compiler.outbound import compile_outbound, secrets_of, special_clusters, with_reasons
 from meshd.config.compiler.policies import authz
-from meshd.config.compiler.policies.authn import OwnIssuer, compile_tokens, rules_for
+from meshd.config.compiler.policies.authn import MeshIssuer, compile_tokens, rules_for
 from meshd.config.compiler.policies.callers import CallerCheck, caller_checks, with_checks
 from meshd.config.compiler.policies.ext_authz import CompiledAuthorizers, compile_external_authorization
 from meshd.config.compiler.policies.extensions import compile_extensions
@@ -304,7 +304,7 @@ def _compile_policies(
     rules = (
         tuple(dict.fromkeys((*rules, *(rule for each in attached for rule in each.token_rules)))) if attached else rules
     )
-    tokens = compile_tokens(rules, OwnIssuer.of(scope.trust_domain, mesh.jwks), reroute=view.is_gateway)
+    tokens = compile_tokens(rules, MeshIssuer.of(scope.trust_domain, mesh.jwks), reroute=view.is_gateway)
     verifies = bool(rules) or (bool(mesh.envoy_filters) and _patch_verifies_tokens(view))
     domains = view.trust_domains
     authorization, opaque = (

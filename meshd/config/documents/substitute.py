@@ -79,14 +79,14 @@ def restrictive_policy(loader: Loader, loaded: LoadResult) -> Document | None:
     # Fields beside ``spec`` have the wrong indentation. ``labels`` belongs to the metadata.
     outside = {name: each for name, each in value.items() if name not in (*ENVELOPE, "spec", "labels")}
     written = {**outside, **_fields(value.get("spec"))}
-    selects = key.group not in (GATEWAY_API, INGRESS, MIXER) and kind not in UNSUPPORTED_PROTECTIONS
-    spec = _with_selector(written, key.kind) if selects else written
+    has_selector = key.group not in (GATEWAY_API, INGRESS, MIXER) and kind not in UNSUPPORTED_PROTECTIONS
+    spec = _with_selector(written, key.kind) if has_selector else written
     if not spec and (spec is None or "spec" not in value):
         return None
     if kind not in _SUBSTITUTES:
         return _untyped_substitute(loaded, spec) if _protects(key, spec, annotations) else None
-    _, paths = _load_substitute(loader, loaded, spec)
-    substitutes = (_load_substitute(loader, loaded, each)[0] for each in _SUBSTITUTES[kind](spec, paths))
+    _, error_paths = _load_substitute(loader, loaded, spec)
+    substitutes = (_load_substitute(loader, loaded, each)[0] for each in _SUBSTITUTES[kind](spec, error_paths))
     return next(filter(None, substitutes), None)
 
 
@@ -104,7 +104,7 @@ def _protects(key: Key, spec: Spec, annotations: Mapping[str, str]) -> bool:
     if key.kind == "Sidecar":
         return "REGISTRY_ONLY" in repr(spec)
     if key.kind == "Ingress":
-        return any(reach is not RefusalScope.NOTHING for _, reach in annotation_scopes(annotations))
+        return any(scope is not RefusalScope.NOTHING for _, scope in annotation_scopes(annotations))
     return (key.group, key.kind) in _UNTYPED_KINDS or "targetRefs" in spec
 
 
@@ -133,11 +133,11 @@ def _load_substitute(loader: Loader, loaded: LoadResult, spec: Spec) -> tuple[Do
     # The marks belong to the original document: they are correct for lines, but not for the presence of fields.
     problems = () if reloaded.document is None else validate(attrs.evolve(reloaded.document, marks=None))
     errors = (each.path for each in (*reloaded.problems, *problems) if each.level is Level.ERROR)
-    paths = {path for path in errors if path[:1] != ("metadata",)}
-    if paths or reloaded.document is None:
-        return None, paths
+    error_paths = {path for path in errors if path[:1] != ("metadata",)}
+    if error_paths or reloaded.document is None:
+        return None, error_paths
     created = "" if loaded.without_resource is None else loaded.without_resource.creation_timestamp
-    return attrs.evolve(reloaded.document, stands_in=True, creation_timestamp=created), paths
+    return attrs.evolve(reloaded.document, stands_in=True, creation_timestamp=created), error_paths
 
 
 def _fields(value: object) -> Mapping[str, Any]:
@@ -184,18 +184,18 @@ def _labels(selector: object) -> Iterator[tuple[str, str]]:
             yield str(name), _text(each)
 
 
-def _authorization_substitutes(spec: Spec, paths: set[Path]) -> Iterator[Spec]:
+def _authorization_substitutes(spec: Spec, error_paths: set[Path]) -> Iterator[Spec]:
     """Possible substitutes for an AuthorizationPolicy; the first valid one is used."""
     selection = {name: spec[name] for name in SELECTION_FIELDS if name in spec}
     action = spec.get("action") or "ALLOW"
     if action == "AUDIT" or (action in ("DENY", "CUSTOM") and not spec.get("rules")):
         # Such policies never reject requests, with or without errors.
         return
-    rule_paths = {path for path in paths if path[:2] == ("spec", "rules")}
-    other_paths = {path for path in paths - rule_paths if path != ("spec",) and path[:2] != ("spec", "provider")}
+    rule_paths = {path for path in error_paths if path[:2] == ("spec", "rules")}
+    other_paths = {path for path in error_paths - rule_paths if path != ("spec",) and path[:2] != ("spec", "provider")}
     if action in ("ALLOW", "DENY", "CUSTOM") and not other_paths:
         rules = _rules(spec.get("rules"), rule_paths, allow=action == "ALLOW")
-        if paths == rule_paths:
+        if error_paths == rule_paths:
             yield {**spec, "rules": rules}
         elif action != "ALLOW":
             # The authorizer is not known.
@@ -203,21 +203,21 @@ def _authorization_substitutes(spec: Spec, paths: set[Path]) -> Iterator[Spec]:
     yield selection
 
 
-def _rules(rules: object, paths: set[Path], *, allow: bool) -> list[Any]:
-    if not isinstance(rules, list) or ("spec", "rules") in paths:
+def _rules(rules: object, error_paths: set[Path], *, allow: bool) -> list[Any]:
+    if not isinstance(rules, list) or ("spec", "rules") in error_paths:
         return [] if allow else [{}]
-    invalid = grouped((int(index), tuple(rest)) for _, _, index, *rest in paths)
+    invalid = grouped((int(index), tuple(rest)) for _, _, index, *rest in error_paths)
     if allow:
         return [MATCHES_NOTHING if index in invalid else rule for index, rule in enumerate(rules)]
     return [_widen_rule(rule, invalid[index]) if index in invalid else rule for index, rule in enumerate(rules)]
 
 
-def _widen_rule(rule: object, paths: list[Path]) -> dict[Any, Any]:
+def _widen_rule(rule: object, error_paths: list[Path]) -> dict[Any, Any]:
     """A rule without its wrong parts."""
-    if not isinstance(rule, dict) or () in paths:
+    if not isinstance(rule, dict) or () in error_paths:
         return {}
-    conditions = {path[1] for path in paths if path[0] == "when" and len(path) > 1}
-    removed = {path[0] for path in paths if path[0] != "when" or len(path) == 1}
+    conditions = {path[1] for path in error_paths if path[0] == "when" and len(path) > 1}
+    removed = {path[0] for path in error_paths if path[0] != "when" or len(path) == 1}
     wider = {name: part for name, part in rule.items() if name not in removed}
     if wider.get("when"):
         wider["when"] = [each for index, each in enumerate(wider["when"]) if index not in conditions]
@@ -242,14 +242,14 @@ def _mtls_substitutes(spec: Spec, _paths: set[Path]) -> Iterator[Spec]:
     yield {**selection, "mtls": {"mode": "STRICT"}}
 
 
-def _route_substitutes(field: str, match: str, refusal: Spec, spec: Spec, paths: set[Path]) -> Iterator[Spec]:
+def _route_substitutes(field: str, match: str, refusal: Spec, spec: Spec, error_paths: set[Path]) -> Iterator[Spec]:
     """For routes of which some refuse requests: without them, a less specific route would serve these requests."""
     rules = spec.get(field)
     if not isinstance(rules, list) or not _REFUSING_RULE.search(repr(rules)):
         return
 
-    def has_error(*place: str | int) -> bool:
-        return any(path[: len(place) + 2] == ("spec", field, *place) for path in paths)
+    def has_error(*steps: str | int) -> bool:
+        return any(path[: len(steps) + 2] == ("spec", field, *steps) for path in error_paths)
 
     def refusing(index: int) -> Spec:
         return {**refusal, match: None if has_error(index, match) else _fields(rules[index]).get(match)}

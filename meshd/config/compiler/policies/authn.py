@@ -119,9 +119,11 @@ def ports_with_mode(
 def _workload_policy(
     policies: tuple[Policy, ...], namespace: str, labels: tuple[tuple[str, str], ...]
 ) -> Policy | None:
-    known = dict(labels)
+    workload_labels = dict(labels)
     with_selector = (each for each in policies if each.namespace == namespace and selector_labels(each.resource))
-    return next((each for each in with_selector if selects(selector_labels(each.resource).items(), known)), None)
+    return next(
+        (each for each in with_selector if selects(selector_labels(each.resource).items(), workload_labels)), None
+    )
 
 
 def _inherit_mode(inherited: EffectiveMtlsMode, policy: Policy | None) -> EffectiveMtlsMode:
@@ -146,27 +148,27 @@ def rules_for(
     root_namespace: str,
 ) -> tuple[api.JWTRule, ...]:
     """The rules of all RequestAuthentications for a workload, sorted by issuer."""
-    known = dict(labels)
-    applicable = (policy for policy in policies if applies_to(policy, namespace, known, root_namespace))
+    workload_labels = dict(labels)
+    applicable = (policy for policy in policies if applies_to(policy, namespace, workload_labels, root_namespace))
     return tuple(
         sorted((rule for policy in applicable for rule in policy.resource.jwtRules), key=lambda rule: rule.issuer)
     )
 
 
 @attrs.frozen
-class OwnIssuer:
+class MeshIssuer:
     """The issuer of the tokens of the mesh's own workloads (JWT-SVIDs), and its public keys."""
 
     name: str
     jwks: str
 
     @classmethod
-    def of(cls, trust_domain: str, jwks: str) -> OwnIssuer:
+    def of(cls, trust_domain: str, jwks: str) -> MeshIssuer:
         """The issuer for a trust domain."""
         return cls(f"spiffe://{trust_domain}", jwks)
 
 
-def compile_tokens(rules: tuple[api.JWTRule, ...], mesh_issuer: OwnIssuer, *, reroute: bool) -> TokenRules | None:
+def compile_tokens(rules: tuple[api.JWTRule, ...], mesh_issuer: MeshIssuer, *, reroute: bool) -> TokenRules | None:
     """The result of ``rules_for`` as one filter; None if there is nothing to verify.
 
     Args:
@@ -177,7 +179,7 @@ def compile_tokens(rules: tuple[api.JWTRule, ...], mesh_issuer: OwnIssuer, *, re
     return TokenRules(tuple(_rule(rule, mesh_issuer) for rule in rules), reroute=reroute) if rules else None
 
 
-def _rule(rule: api.JWTRule, mesh_issuer: OwnIssuer) -> TokenRule:
+def _rule(rule: api.JWTRule, mesh_issuer: MeshIssuer) -> TokenRule:
     jwks = rule.jwks or (mesh_issuer.jwks if rule.issuer == mesh_issuer.name and not rule.jwksUri else "")
     return TokenRule(
         issuer=rule.issuer,
@@ -200,6 +202,8 @@ def _public_jwks(text: str) -> str:
     """A key set without private members. An invalid set becomes an empty one, so that no token is accepted."""
     data = json_object(text)
     keys = [] if data is None else data.get("keys", [data])
-    known = [key for key in keys if isinstance(key, dict) and key.get("kty") != "oct"] if isinstance(keys, list) else []
-    public = [{name: key[name] for name in _PUBLIC_KEY_MEMBERS if name in key} for key in known]
+    asymmetric = (
+        [key for key in keys if isinstance(key, dict) and key.get("kty") != "oct"] if isinstance(keys, list) else []
+    )
+    public = [{name: key[name] for name in _PUBLIC_KEY_MEMBERS if name in key} for key in asymmetric]
     return json.dumps({"keys": public}, separators=(",", ":"))

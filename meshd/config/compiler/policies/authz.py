@@ -34,7 +34,7 @@ from meshd.protocol.snapshot.filters import (
 )
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 
-OWN_DOMAIN: Final = "cluster.local"
+MESH_DOMAIN_ALIAS: Final = "cluster.local"
 """This trust domain in a policy always means that of the mesh, whatever its name is (Istio)."""
 
 PRINCIPAL_SLASHES: Final = 4
@@ -50,7 +50,7 @@ def expand_principals(principal: str, domains: tuple[str, ...]) -> tuple[str, ..
     """
     domain, _, path = principal.partition("/")
     if principal.count("/") != PRINCIPAL_SLASHES or not (
-        domain == OWN_DOMAIN or any(_matches_domain(domain, each) for each in domains)
+        domain == MESH_DOMAIN_ALIAS or any(_matches_domain(domain, each) for each in domains)
     ):
         return (principal,)
     # With a wildcard at the beginning, it already matches some of the names.
@@ -76,7 +76,7 @@ def _matches_suffix(pattern: str, domain: str) -> bool:
 # Conversion of AuthorizationPolicies to filters of a proxy.
 
 NEVER_MATCHING_RULE: Final = AuthorizationRule(operations=(Operation(ports=(0,)),))
-"""A condition that never matches, because no connection has port 0."""
+"""A rule that never matches, because no connection has port 0."""
 
 JWT_KEY_PREFIX: Final = "request.auth."
 _SHORT_KEYS: Final = {
@@ -107,7 +107,7 @@ HEADER_KEY = re.compile(r"request\.headers\[[!#$%&'*+\-.^_`|~0-9A-Za-z]+\]")
 
 
 PATH_CHARACTERS: Final = r"a-zA-Z0-9\-._~%!$&'()*+,;:@="
-"""The regular expressions for the operators of a path template, as in Envoy."""
+"""The characters that the operators of a path template match, as in Envoy."""
 
 
 class _UnmatchableRule(Exception):
@@ -125,8 +125,8 @@ def policies_for(
     root_namespace: str,
 ) -> tuple[NamedResource[api.AuthorizationPolicy], ...]:
     """The policies for a workload."""
-    known = dict(labels)
-    return tuple(policy for policy in policies if applies_to(policy, namespace, known, root_namespace))
+    workload_labels = dict(labels)
+    return tuple(policy for policy in policies if applies_to(policy, namespace, workload_labels, root_namespace))
 
 
 def compile_authorization(
@@ -172,7 +172,7 @@ def compile_authorization(
 def compile_custom_policy(
     policy: NamedResource[api.AuthorizationPolicy], trust_domains: tuple[str, ...], *, tcp: bool
 ) -> AuthorizationPolicy:
-    """A policy whose rules select the requests for an external authorizer (CUSTOM). In doubt, they select too many."""
+    """A policy that selects the requests for an external authorizer (CUSTOM). Unsupported conditions count as true."""
     compiler = _RuleCompiler(policy.namespace, trust_domains, allow=False, tcp=tcp, tokens=False)
     rules = tuple(compiler.rule(rule) for rule in policy.resource.rules)
     return AuthorizationPolicy(names.policy(policy.namespace, policy.name), rules)
@@ -223,8 +223,8 @@ def path_match(text: str, *, lax: bool) -> StringMatch:
     """
     if "{*}" not in text and "{**}" not in text:
         return string_match(text)
-    one, rest = ("[^/]+", ".*") if lax else (f"[{PATH_CHARACTERS}]+", f"[{PATH_CHARACTERS}/]*")
-    pattern = re.escape(text).replace(re.escape("{**}"), rest).replace(re.escape("{*}"), one)
+    segment, rest = ("[^/]+", ".*") if lax else (f"[{PATH_CHARACTERS}]+", f"[{PATH_CHARACTERS}/]*")
+    pattern = re.escape(text).replace(re.escape("{**}"), rest).replace(re.escape("{*}"), segment)
     return StringMatch(MatchKind.REGEX, pattern)
 
 
@@ -250,7 +250,7 @@ class _RuleCompiler:
         except _UnmatchableRule:
             return NEVER_MATCHING_RULE
 
-    def _unsupported(self) -> None:
+    def _handle_unsupported(self) -> None:
         """Handle a condition that the proxy cannot evaluate.
 
         An ALLOW rule with it never matches, and a DENY rule ignores it.
@@ -274,8 +274,10 @@ class _RuleCompiler:
 
     def _source(self, source: api.Source) -> Source:
         if source == api.Source():
-            self._unsupported()
-        has_token = self._token(source.requestPrincipals, source.notRequestPrincipals, _UnmatchableAlternative)
+            self._handle_unsupported()
+        has_token = self._evaluates_token(
+            source.requestPrincipals, source.notRequestPrincipals, _UnmatchableAlternative
+        )
         return Source(
             request_principals=tuple(map(principal_match, source.requestPrincipals)) if has_token else (),
             not_request_principals=tuple(map(principal_match, source.notRequestPrincipals)) if has_token else (),
@@ -293,8 +295,10 @@ class _RuleCompiler:
             not_remote_ip_blocks=source.notRemoteIpBlocks,
         )
 
-    def _token(self, values: tuple[str, ...], not_values: tuple[str, ...], never: type[Exception]) -> bool:
-        """Whether to evaluate a field about a verified token. If not, the rule may be impossible.
+    def _evaluates_token(
+        self, values: tuple[str, ...], not_values: tuple[str, ...], unmatchable: type[Exception]
+    ) -> bool:
+        """Whether to evaluate a field about a verified token. Raises ``unmatchable`` if it cannot match.
 
         If the proxy verifies no tokens, every value is absent: it never equals, and a negative condition always
         matches.
@@ -302,9 +306,9 @@ class _RuleCompiler:
         if not values and not not_values:
             return False
         if self.tcp:
-            self._unsupported()
+            self._handle_unsupported()
         elif values and not self.tokens:
-            raise never
+            raise unmatchable
         return self.tokens and not self.tcp
 
     def _account(self, text: str) -> StringMatch:
@@ -329,11 +333,11 @@ class _RuleCompiler:
 
     def _operation(self, operation: api.Operation) -> Operation:
         if operation == api.Operation():
-            self._unsupported()
+            self._handle_unsupported()
         ports, not_ports = _ports(operation.ports), _ports(operation.notPorts)
         if self.tcp:
             if attrs.evolve(operation, ports=(), notPorts=()) != api.Operation():
-                self._unsupported()
+                self._handle_unsupported()
             return Operation(ports=ports, not_ports=not_ports)
         return Operation(
             hosts=tuple(string_match(each, ignore_case=True) for each in operation.hosts),
@@ -359,15 +363,15 @@ class _RuleCompiler:
                 if condition.values:
                     raise _UnmatchableRule
             else:
-                self._unsupported()
+                self._handle_unsupported()
         return tuple(found)
 
     def _claims(self, conditions: tuple[api.Condition, ...]) -> tuple[Condition, ...]:
-        """A condition on a verified token."""
+        """The conditions on a verified token."""
         found = []
         for condition in conditions:
             key = condition.key
-            if not key.startswith(JWT_KEY_PREFIX) or not self._token(
+            if not key.startswith(JWT_KEY_PREFIX) or not self._evaluates_token(
                 condition.values, condition.notValues, _UnmatchableRule
             ):
                 continue
@@ -398,14 +402,14 @@ class _RuleCompiler:
             return self._principals
         if key == "source.trustDomain":
             return self._domains
-        one: Callable[[str], StringMatch] = string_match
+        match_of: Callable[[str], StringMatch] = string_match
         if key == "source.serviceAccount":
-            one = self._account
+            match_of = self._account
         elif key == "source.namespace":
-            one = glob_match
+            match_of = glob_match
         elif key not in CONDITION_KEYS:
-            one = _header_match
-        return lambda values: tuple(map(one, values))
+            match_of = _header_match
+        return lambda values: tuple(map(match_of, values))
 
 
 def _header_match(text: str) -> StringMatch:

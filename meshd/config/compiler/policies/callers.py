@@ -175,13 +175,13 @@ def _filter_for_caller(authorization: Authorization | None, caller: KnownCaller)
     """The rest of a filter for one caller: None if it allows everything, a reason if it allows nothing."""
     if authorization is None:
         return None
-    always = AuthorizationRule()
+    matches_all = AuthorizationRule()
     deny, allow = (_policies_for_caller(each, caller) for each in (authorization.deny, authorization.allow or ()))
-    if denying := next((each for each in deny if always in each.rules), None):
+    if denying := next((each for each in deny if matches_all in each.rules), None):
         return f"denied by {denying.name}"
     if authorization.allow is not None and not allow:
         return f"no ALLOW rule of {', '.join(each.name for each in authorization.allow)} matches this caller and port"
-    is_open = authorization.allow is None or any(always in each.rules for each in allow)
+    is_open = authorization.allow is None or any(matches_all in each.rules for each in allow)
     return Authorization(deny, None if is_open else allow) if deny or not is_open else None
 
 
@@ -190,13 +190,15 @@ def _policies_for_caller(
 ) -> tuple[AuthorizationPolicy, ...]:
     """The policies that can match a caller, without their conditions on it. The rules keep their numbers."""
 
-    def rest(rule: AuthorizationRule) -> AuthorizationRule:
-        known = tuple(each for each in rule.conditions if each.key.startswith(("source.", "remote.")))
-        if not caller.matches(AuthorizationRule(rule.sources, conditions=known)):
+    def without_caller(rule: AuthorizationRule) -> AuthorizationRule:
+        on_caller = tuple(each for each in rule.conditions if each.key.startswith(("source.", "remote.")))
+        if not caller.matches(AuthorizationRule(rule.sources, conditions=on_caller)):
             return NEVER_MATCHING_RULE
-        return attrs.evolve(rule, sources=(), conditions=tuple(each for each in rule.conditions if each not in known))
+        return attrs.evolve(
+            rule, sources=(), conditions=tuple(each for each in rule.conditions if each not in on_caller)
+        )
 
-    found = (attrs.evolve(each, rules=tuple(map(rest, each.rules))) for each in policies)
+    found = (attrs.evolve(each, rules=tuple(map(without_caller, each.rules))) for each in policies)
     return tuple(each for each in found if set(each.rules) - {NEVER_MATCHING_RULE})
 
 

@@ -37,8 +37,10 @@ def rules_by_service(mesh: Mesh) -> Iterator[tuple[Service, tuple[Rule, ...]]]:
         for host in rule.resource.hosts if MESH in (rule.resource.gateways or (MESH,)) else ():
             rules.setdefault("*" if "*" in host else resolve(host, rule.namespace), []).append(rule)
     for service in mesh.services:
-        wide = (each for each in rules.get("*", ()) if any(covers(one, service.host) for one in each.resource.hosts))
-        yield service, (*rules.get(service.host, ()), *wide)
+        wildcard = (
+            each for each in rules.get("*", ()) if any(covers(one, service.host) for one in each.resource.hosts)
+        )
+        yield service, (*rules.get(service.host, ()), *wildcard)
 
 
 def header_changes(rule: Rule) -> list[HeaderOperations]:
@@ -71,7 +73,7 @@ def edited_checked_headers(mesh: Mesh, rule: Rule, binding: Binding) -> list[str
 
 
 def cross_service_routes(mesh: Mesh) -> Mapping[tuple[str, str], tuple[CrossServiceRoute, ...]]:
-    """The detours that a backend can recognize by the Host header, by the host and the namespace of the backend.
+    """The routes that a backend can recognize by the Host header, by the host and the namespace of the backend.
 
     All resources must be in one namespace. Otherwise each namespace could decide who may call a workload.
     """

@@ -65,16 +65,16 @@ def compile_external_authorization(
     http, tcp = (
         ExternalAuthorization(
             provider=",".join(sorted(providers)),
-            policies=tuple(compile_custom_policy(each, trust_domains, tcp=opaque) for each in custom),
+            policies=tuple(compile_custom_policy(each, trust_domains, tcp=is_tcp) for each in custom),
             problem=problem,
             unrouted=unrouted,
         )
-        for opaque in (False, True)
+        for is_tcp in (False, True)
     )
     if problem:
         return CompiledAuthorizers(http, tcp)
-    named = next(each for each in view.mesh.config.extensionProviders if each.name in providers)
-    authorizer = authorizer_of(named)
+    provider = next(each for each in view.mesh.config.extensionProviders if each.name in providers)
+    authorizer = authorizer_of(provider)
     assert authorizer is not None
     return _with_cluster(view, authorizer, http, tcp)
 
@@ -82,14 +82,14 @@ def compile_external_authorization(
 def _with_cluster(
     view: ProxyView, authorizer: Authorizer, http: ExternalAuthorization, tcp: ExternalAuthorization
 ) -> CompiledAuthorizers:
-    access = service_cluster(view, service_of(view.mesh, authorizer), authorizer.port)
-    http, tcp = (_with_provider_settings(each, authorizer, access) for each in (http, tcp))
+    cluster = service_cluster(view, service_of(view.mesh, authorizer), authorizer.port)
+    http, tcp = (_with_provider_settings(each, authorizer, cluster) for each in (http, tcp))
     identity = view.scope.identity
     return CompiledAuthorizers(
         attrs.evolve(http, identity=identity) if http.grpc else http,
         attrs.evolve(tcp, identity=identity) if http.grpc else None,
-        access.clusters,
-        access.endpoints,
+        cluster.clusters,
+        cluster.endpoints,
     )
 
 

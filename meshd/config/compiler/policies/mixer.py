@@ -7,6 +7,7 @@ Source: Istio 1.4, ``mixer/pkg/runtime`` and the quota adapters for policies, an
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import product
 from typing import Final
 
 import attrs
@@ -71,15 +72,15 @@ def remote_action(
     template = instance.settings
     if remote is None or template.variety not in {Variety.CHECK, Variety.CHECK_WITH_OUTPUT, Variety.QUOTA}:
         return None
-    counts = template.variety is Variety.QUOTA
-    if counts and not charges:
+    is_quota = template.variety is Variety.QUOTA
+    if is_quota and not charges:
         return None
     return MixerAction(
-        REMOTE_QUOTA if counts else REMOTE_CHECK,
+        REMOTE_QUOTA if is_quota else REMOTE_CHECK,
         handler.istio_name,
         instance.istio_name,
         template.plan.values,
-        charges=charges if counts else (),
+        charges=charges if is_quota else (),
         remote=remote,
     )
 
@@ -118,11 +119,9 @@ def adapter_cluster_name(adapter: RemoteHandler) -> str:
 
 def compile_adapter_clusters(view: ProxyView) -> ExtraClusters:
     """A cluster for each external adapter in the rules of a workload."""
-    found = {
-        cluster.name: (cluster, group)
-        for cluster, group in (_adapter_cluster(view, each) for each in _remote_adapters(view))
-    }
-    return ExtraClusters(tuple(cluster for cluster, _ in found.values()), tuple(group for _, group in found.values()))
+    adapters = {adapter_cluster_name(each): each for each in _remote_adapters(view)}
+    found = [_adapter_cluster(view, each) for each in adapters.values()]
+    return ExtraClusters(tuple(cluster for cluster, _ in found), tuple(group for _, group in found))
 
 
 def adapter_ports(view: ProxyView) -> tuple[int, ...]:
@@ -159,7 +158,7 @@ def _adapter_cluster(view: ProxyView, adapter: RemoteHandler) -> tuple[Cluster, 
         return cluster, EndpointGroup(name, (Endpoint(host, port),))
     outbound = names.outbound_cluster(port, "", service.host)
     service_cluster = next((each for each in view.clusters(service) if each.name == outbound), Cluster(name))
-    # The other settings of the cluster are for clients of the service, and these are not.
+    # The other settings of the cluster are for the application's calls, and the proxy makes these itself.
     service_cluster = attrs.evolve(
         service_cluster, name=name, service="", addresses=(), headless=False, http2=True, client_protocol=False
     )
@@ -297,20 +296,18 @@ def _limits(settings: api.MemQuota | api.RedisQuota, instance: HandlerOrInstance
         rolls_by = 0.0
         if isinstance(limit, api.RedisQuotaLimit) and limit.rateLimitAlgorithm is ROLLING:
             rolls_by = limit.bucketDuration
-        for other in limit.overrides:
-            seconds = other.validDuration if isinstance(other, api.QuotaOverride) else limit.validDuration
-            yield MixerLimit(other.maxAmount, seconds, tuple(sorted(other.dimensions.items())), rolls_by)
+        for override in limit.overrides:
+            seconds = override.validDuration if isinstance(override, api.QuotaOverride) else limit.validDuration
+            yield MixerLimit(override.maxAmount, seconds, tuple(sorted(override.dimensions.items())), rolls_by)
         yield MixerLimit(limit.maxAmount, limit.validDuration, rolls_by=rolls_by)
 
 
-def _charges(mixer: Mixer, services: Iterable[Service]) -> dict[str, tuple[MixerCharge, ...]]:
+def _charges(mixer: Mixer, services: tuple[Service, ...]) -> dict[str, tuple[MixerCharge, ...]]:
     """The amounts that requests for these services use, by the name of the quota."""
-    known = tuple(services)
     found: dict[str, tuple[MixerCharge, ...]] = {}
     for binding in mixer.bindings:
-        if not any(
-            _binds_service(each, binding.namespace, service) for each in binding.resource.services for service in known
-        ):
+        pairs = product(binding.resource.services, services)
+        if not any(_binds_service(bound, binding.namespace, service) for bound, service in pairs):
             continue
         for spec in mixer.specs_of(binding):
             for name, charge in _spec_charges(spec.resource):

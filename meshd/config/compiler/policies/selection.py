@@ -51,9 +51,9 @@ def policies_for_workload(
     policies: Iterable[NamedResource[Policy]], namespace: str, labels: tuple[tuple[str, str], ...], root_namespace: str
 ) -> Iterator[NamedResource[Policy]]:
     """The policies for a workload, those of the root namespace first, then by name."""
-    known = dict(labels)
+    workload_labels = dict(labels)
     for policy in sorted(policies, key=lambda each: (each.namespace != root_namespace, each.namespace, each.name)):
-        if applies_to(policy, namespace, known, root_namespace):
+        if applies_to(policy, namespace, workload_labels, root_namespace):
             yield policy
 
 

@@ -101,19 +101,21 @@ def _resolve_port_conditions(
         listed, excluded = ({each.lstrip("0") for each in texts} for texts in (values, not_values))
         return (not values or port in listed) and port not in excluded
 
-    def decided(rule: api.Rule) -> api.Rule:
+    def resolved(rule: api.Rule) -> api.Rule:
         operations = [each.operation or api.Operation() for each in rule.to]
         if api.Operation() in operations:
             return rule
-        left = [attrs.evolve(each, ports=(), notPorts=()) for each in operations if holds(each.ports, each.notPorts)]
+        matching = [
+            attrs.evolve(each, ports=(), notPorts=()) for each in operations if holds(each.ports, each.notPorts)
+        ]
         on_port = [each for each in rule.when if each.key == "destination.port"]
-        if (operations and not left) or not all(holds(each.values, each.notValues) for each in on_port):
+        if (operations and not matching) or not all(holds(each.values, each.notValues) for each in on_port):
             return NEVER_MATCHING_RULE
         when = tuple(each for each in rule.when if each not in on_port)
-        return attrs.evolve(rule, to=() if api.Operation() in left else tuple(map(api.To, left)), when=when)
+        return attrs.evolve(rule, to=() if api.Operation() in matching else tuple(map(api.To, matching)), when=when)
 
     return attrs.evolve(
-        policy, resource=attrs.evolve(policy.resource, rules=tuple(map(decided, policy.resource.rules)))
+        policy, resource=attrs.evolve(policy.resource, rules=tuple(map(resolved, policy.resource.rules)))
     )
 
 
@@ -137,26 +139,26 @@ def policies_by_port(view: ProxyView) -> dict[int, tuple[WaypointPolicies, ...]]
     ]
     found: dict[int, list[WaypointPolicies]] = {0: []}
     calls = _requests_by_port(view)
-    for service, port, number in ports:
-        listed = found.setdefault(number, [])
+    for service, port, target_port in ports:
+        listed = found.setdefault(target_port, [])
         binding = waypoints.services.get((service.host, service.namespace))
-        if binding is not None and (policies := WaypointPolicies.of(mesh, binding, 0 if port == number else port)):
+        if binding is not None and (policies := WaypointPolicies.of(mesh, binding, 0 if port == target_port else port)):
             policies = attrs.evolve(policies, host=service.host)
-            if (number, service.host) in calls:
-                policies = attrs.evolve(policies, call=calls[number, service.host][0])
+            if (target_port, service.host) in calls:
+                policies = attrs.evolve(policies, call=calls[target_port, service.host][0])
             # A port that may not belong to the service does not trust its waypoint.
-            listed.append(policies if number else attrs.evolve(policies, binding=Binding(service.namespace, None)))
+            listed.append(policies if target_port else attrs.evolve(policies, binding=Binding(service.namespace, None)))
     of_workload = WaypointPolicies.of(mesh, waypoints.binding(scope.namespace, dict(scope.labels), "workload"))
     for listed in found.values() if of_workload else ():
         listed.append(of_workload)
-    for (number, host), (call, service_port) in calls.items():
+    for (target_port, host), (call, service_port) in calls.items():
         if not call.only_routed:
             continue
         policies = WaypointPolicies.of(mesh, waypoints.services[host, scope.namespace], service_port)
         # Callers refuse these requests if they have policies that need more than authorization rules.
         rules = tuple(each for each in policies.authorization if each.resource.action is not api.Action.CUSTOM)
-        found[number].append(WaypointPolicies(policies.binding, rules, (), (), call))
-    return {number: tuple(listed) for number, listed in found.items()}
+        found[target_port].append(WaypointPolicies(policies.binding, rules, (), (), call))
+    return {target_port: tuple(listed) for target_port, listed in found.items()}
 
 
 def _requests_by_port(view: ProxyView) -> dict[tuple[int, str], tuple[ServiceRequests, int]]:
@@ -269,23 +271,19 @@ def _for_direct_calls(
     if all(each.host or each.call for each in used):
         return _exempt_services(workload_authz, used, tcp=tcp)
     # The workload has a waypoint. It gets the calls to the address of the pod, and so those for headless services.
-    bare = {each.service.host for each in view.targets if not each.service.headless} - {each.host for each in used}
-    return (
-        _for_server_names(workload_authz, Condition(_SERVER_NAME, _server_names(sorted(bare))), used, tcp=tcp)
-        if bare
-        else None
-    )
+    direct = {each.service.host for each in view.targets if not each.service.headless} - {each.host for each in used}
+    if not direct:
+        return None
+    return _for_server_names(workload_authz, Condition(_SERVER_NAME, _server_names(sorted(direct))), used, tcp=tcp)
 
 
 def _exempt_services(
     authorization: Authorization, attached: tuple[WaypointPolicies, ...], *, tcp: bool
 ) -> Authorization:
     names = _server_names(each.host for each in attached if each.host)
-    return (
-        _for_server_names(authorization, Condition(_SERVER_NAME, (), names), attached, tcp=tcp)
-        if names
-        else authorization
-    )
+    if not names:
+        return authorization
+    return _for_server_names(authorization, Condition(_SERVER_NAME, (), names), attached, tcp=tcp)
 
 
 def _for_server_names(
@@ -335,7 +333,7 @@ def _gateway_rules(view: ProxyView, workload_authz: Authorization) -> Iterator[A
     """The workload's ALLOW rules for the gateways whose principals they list. In Istio, these use no waypoint."""
     assert view.mesh.waypoints is not None
     accounts = view.mesh.waypoints.ingress_accounts
-    gateways = {StringMatch(MatchKind.EXACT, f"{view.scope.trust_domain}/ns/{at}/sa/{name}") for at, name in accounts}
+    gateways = {StringMatch(MatchKind.EXACT, f"{view.scope.trust_domain}/ns/{ns}/sa/{name}") for ns, name in accounts}
 
     def narrowed(rule: AuthorizationRule) -> Iterator[AuthorizationRule]:
         for source in rule.sources:

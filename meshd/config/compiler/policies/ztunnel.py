@@ -13,7 +13,9 @@ from meshd.config.kinds.security import Action, AuthorizationPolicy, From, Opera
 from meshd.config.model.resource import NamedResource
 
 NEVER_MATCHING_RULE: Final = Rule(to=(To(Operation(ports=("0",))),))
-_KEYS: Final = frozenset({"source.ip", "source.namespace", "source.principal", "destination.ip", "destination.port"})
+_SUPPORTED_KEYS: Final = frozenset(
+    {"source.ip", "source.namespace", "source.principal", "destination.ip", "destination.port"}
+)
 
 
 def _known_parts(rule: Rule) -> Rule:
@@ -30,7 +32,7 @@ def _known_parts(rule: Rule) -> Rule:
             To(each.operation and Operation(ports=each.operation.ports, notPorts=each.operation.notPorts))
             for each in rule.to
         ),
-        when=tuple(each for each in rule.when if each.key in _KEYS),
+        when=tuple(each for each in rule.when if each.key in _SUPPORTED_KEYS),
     )
 
 

@@ -103,12 +103,12 @@ class Annotations:
         return self._settings.get(key, "").strip() if key else self.declared.get(name, "")
 
     def text(
-        self, name: str, form: str = r"[ -~]+", default: str = "", reach: RefusalScope = RefusalScope.NOTHING
+        self, name: str, form: str = r"[ -~]+", default: str = "", scope: RefusalScope = RefusalScope.NOTHING
     ) -> str:
-        """The value if it matches ``form``. Another value is unsupported with this ``reach``."""
+        """The value if it matches ``form``. Another value is unsupported with this ``scope``."""
         value = self.peek(name)
         if value and not re.fullmatch(form, value):
-            self.report_unsupported(name, "with this value", reach)
+            self.report_unsupported(name, "with this value", scope)
             value = self._settings.get(name, "").strip() if name in INHERITED_ANNOTATIONS else ""
             return value if value and re.fullmatch(form, value) else default
         return value or default
@@ -127,82 +127,75 @@ class Annotations:
         value = self.text(name, SIZE)
         return parse_size(value) if value else default
 
-    def items(self, name: str, form: str, reach: RefusalScope = RefusalScope.NOTHING) -> tuple[str, ...]:
+    def items(self, name: str, form: str, scope: RefusalScope = RefusalScope.NOTHING) -> tuple[str, ...]:
         """The items of a list with commas that match ``form``. Another item is unsupported."""
         listed = [each.strip() for each in self.text(name, r"(?s).+").split(",") if each.strip()]
         valid = tuple(each for each in listed if re.fullmatch(form, each))
         if len(valid) < len(listed):
-            self.report_unsupported(name, "with this value", reach)
+            self.report_unsupported(name, "with this value", scope)
         return valid
 
-    def blocks(self, *names: str, reach: RefusalScope) -> tuple[str, ...]:
+    def blocks(self, *names: str, scope: RefusalScope) -> tuple[str, ...]:
         """The address blocks of the first of these names that has a value."""
         name = next((each for each in names if self.peek(each)), names[0])
-        blocks = self.items(name, r"[0-9A-Fa-f.:/]+", reach)
+        blocks = self.items(name, r"[0-9A-Fa-f.:/]+", scope)
         try:
             for block in blocks:
                 read_block(block)
         except ConfigError as error:
-            self.report_unsupported(name, f"({error.message})", reach)
+            self.report_unsupported(name, f"({error.message})", scope)
             return ()
         if self.peek(name) and not blocks:
-            self.report_unsupported(name, "with this value", reach)
+            self.report_unsupported(name, "with this value", scope)
         return blocks
 
     def template(
-        self, name: str, form: str = URL, reach: RefusalScope = RefusalScope.NOTHING, *, service: bool = False
+        self, name: str, form: str = URL, scope: RefusalScope = RefusalScope.NOTHING, *, service: bool = False
     ) -> str:
         """A text with nginx's variables. With ``service``, the caller replaces those of ``SERVICE_VARIABLE``."""
         variables = {"namespace": self.document.namespace, "ingress_name": self.document.name}
-        value = _INGRESS_VARIABLE.sub(lambda found: variables[found[1] or found[2]], self.text(name, form, reach=reach))
+        value = _INGRESS_VARIABLE.sub(lambda found: variables[found[1] or found[2]], self.text(name, form, scope=scope))
         try:
             compile_text(SERVICE_VARIABLE.sub("", value) if service else value, self.variables)
         except ConfigError as error:
-            self.report_unsupported(name, f"({error.message})", reach)
+            self.report_unsupported(name, f"({error.message})", scope)
             return ""
         return value
 
-    def secret(self, name: str, reach: RefusalScope) -> str:
+    def secret(self, name: str, scope: RefusalScope) -> str:
         """A Secret as ``NAMESPACE/NAME``."""
-        namespace, _, plain = self.text(name, rf"(?:{NAME_FORM}/)?{NAME_FORM}", reach=reach).rpartition("/")
+        namespace, _, secret = self.text(name, rf"(?:{NAME_FORM}/)?{NAME_FORM}", scope=scope).rpartition("/")
         namespace = namespace or self.document.namespace
-        return f"{namespace}/{plain}" if plain and self.may_read(name, namespace, reach) else ""
+        return f"{namespace}/{secret}" if secret and self.may_read(name, namespace, scope) else ""
 
-    def may_read(self, name: str, namespace: str, reach: RefusalScope) -> bool:
+    def may_read(self, name: str, namespace: str, scope: RefusalScope) -> bool:
         """Whether an annotation may name a resource of this namespace. Otherwise it is unsupported."""
         if self.allows_other_namespaces or namespace == self.document.namespace:
             return True
         needs = "the setting allow-cross-namespace-resources, or an ingressNginx.version below 1.12"
-        self.report_unsupported(name, f"with a resource of another namespace (this needs {needs})", reach)
+        self.report_unsupported(name, f"with a resource of another namespace (this needs {needs})", scope)
         return False
 
-    def report_unsupported(self, name: str, detail: str = "", reach: RefusalScope = RefusalScope.NOTHING) -> None:
+    def report_unsupported(self, name: str, detail: str = "", scope: RefusalScope = RefusalScope.NOTHING) -> None:
         """Record that an annotation or a setting is not carried out."""
         key = self._setting_for(name) if self._prefix else name
         what = f"the setting {key} of ingress-nginx" if key else f"the annotation {self._prefix}{name}"
         of_ingress: Path = ("spec",) if key else ("metadata", "annotations", self._prefix + name)
         replacement = "a supported value" if detail else INSTEAD_OF_SETTING if key else REPLACEMENT
-        path, protects = of_ingress if self._prefix else ("data", key), reach is not RefusalScope.NOTHING
-        self.add(
-            UnsupportedPart(
-                path, f"{what} {detail}".rstrip(), protects, alternative=replacement if protects or detail else ""
-            ),
-            reach,
-        )
+        path, protects = of_ingress if self._prefix else ("data", key), scope is not RefusalScope.NOTHING
+        alternative = replacement if protects or detail else ""
+        self.add(UnsupportedPart(path, f"{what} {detail}".rstrip(), protects, alternative=alternative), scope)
 
     def report_if_enabled(self, table: Mapping[str, Entry]) -> None:
         """Record the names that are not carried out, if their value has an effect."""
         for name, value in self.declared.items():
             entry = table.get(name)
-            if (
-                entry
-                and entry.support in (Support.IGNORED, Support.PROTECTING)
-                and entry.is_enabled(value)
-                and name != FIREWALL
-            ):
-                self.report_unsupported(name, reach=RefusalScope.PATHS if entry.protects else RefusalScope.NOTHING)
+            if entry is None or name == FIREWALL:
+                continue
+            if entry.support in (Support.IGNORED, Support.PROTECTING) and entry.is_enabled(value):
+                self.report_unsupported(name, scope=RefusalScope.PATHS if entry.protects else RefusalScope.NOTHING)
 
-    def report_firewall(self, reach: RefusalScope) -> None:
+    def report_firewall(self, scope: RefusalScope) -> None:
         """Record ModSecurity. It only writes logs if a snippet says so, because a volume can replace its default rules."""
         # An invalid value, such as "off", leaves the setting of the controller in force.
         if ANNOTATIONS[FIREWALL].is_enabled(self.peek(FIREWALL)) or self.flag(FIREWALL):
@@ -210,11 +203,11 @@ class Annotations:
             rules = f"{inherited.get('modsecurity-snippet', '')}\n{self.peek('modsecurity-snippet')}"
             modes = [each.lower() for each in _FIREWALL_MODE.findall(rules)]
             only_logs = modes[-1:] in (["detectiononly"], ["off"]) and "ctl:ruleengine" not in rules.lower()
-            self.report_unsupported(FIREWALL, reach=RefusalScope.NOTHING if only_logs else reach)
+            self.report_unsupported(FIREWALL, scope=RefusalScope.NOTHING if only_logs else scope)
 
-    def add(self, part: UnsupportedPart, reach: RefusalScope = RefusalScope.NOTHING) -> None:
+    def add(self, part: UnsupportedPart, scope: RefusalScope = RefusalScope.NOTHING) -> None:
         """Record any unsupported part of the resource."""
-        self._unsupported[part] = reach
+        self._unsupported[part] = scope
 
     def unsupported(self) -> Iterator[tuple[UnsupportedPart, RefusalScope]]:
         """All unsupported parts so far."""

@@ -50,7 +50,7 @@ class ControllerMaps:
         """The ConfigMaps that could belong to a controller."""
         if controller.configMap:
             return [self.by_name[controller.configMap]] if controller.configMap in self.by_name else []
-        trusted = self._trusted(controller)
+        trusted = self._trusted_namespaces(controller)
         found = [each for each in self._of_class(controller, self._settings) if each.namespace in trusted]
         if len(found) > 1:
             # Names such as nginx-internal-controller contain the class.
@@ -84,7 +84,7 @@ class ControllerMaps:
             each for each in self._settings if each.namespace == ports.namespace and each not in candidates[:1]
         ]
         if not candidates:
-            return ports.namespace in self._trusted(controller) and not neighbours
+            return ports.namespace in self._trusted_namespaces(controller) and not neighbours
         if candidates[0].namespace != ports.namespace:
             return False
         # The chart gives both ConfigMaps the name of its release.
@@ -96,7 +96,7 @@ class ControllerMaps:
         self, controller: IngressNginxController, services: Iterable[Document], gateway: Mapping[str, str]
     ) -> list[Document]:
         """The Services that select the gateway with these labels."""
-        trusted = self._trusted(controller)
+        trusted = self._trusted_namespaces(controller)
         return [
             each for each in services if each.namespace in trusted and selects(gateway.items(), each.resource.selector)
         ]
@@ -111,7 +111,7 @@ class ControllerMaps:
             each for each in maps if each.labels.get(_INSTANCE) not in others
         ]
 
-    def _trusted(self, controller: IngressNginxController) -> set[str]:
+    def _trusted_namespaces(self, controller: IngressNginxController) -> set[str]:
         found = {self._root, *self._nginx.controllerNamespaces, *self._nginx.gatewayNamespaces}
         document = self._classes.get(controller.className)
         if document is not None and _RELEASE_NAMESPACE in document.annotations:
@@ -121,18 +121,15 @@ class ControllerMaps:
     def exposure(
         self, controller: IngressNginxController, services: Iterable[Document], gateway: Mapping[str, str]
     ) -> UnsupportedPart | None:
-        """The unsupported part of each Ingress, if only its gateway may have public load balancers, and not its controller."""
+        """The unsupported part of each Ingress if its controller is internal, but its gateway may be public."""
         balancers = [each for each in services if each.resource.type == "LoadBalancer"]
-        trusted = self._trusted(controller)
+        trusted = self._trusted_namespaces(controller)
         known = [each for each in balancers if each.namespace in trusted]
         of_class = self._of_class(controller, (each for each in known if belongs_to_controller(each.name, each.labels)))
         of_gateway = self.gateway_services(controller, known, gateway)
         is_public = not all(map(_is_internal, of_gateway))
-        if (
-            not of_class
-            or not all(map(_is_internal, of_class))
-            or not (is_public or not (of_gateway or controller.gatewaySelector))
-        ):
+        may_be_public = is_public or not (of_gateway or controller.gatewaySelector)
+        if not (of_class and all(map(_is_internal, of_class)) and may_be_public):
             return None
         replacement = "a gateway with an internal load balancer (ingressNginx.otherControllers)"
         return UnsupportedPart(
@@ -142,7 +139,7 @@ class ControllerMaps:
     def unused(self) -> Iterator[tuple[Document, UnsupportedPart]]:
         """The ConfigMaps of the controllers that have no effect, although their owners probably expect one."""
         for controller in self._nginx.controllers():
-            trusted = self._trusted(controller)
+            trusted = self._trusted_namespaces(controller)
             for each in () if controller.configMap else self._of_class(controller, self._settings):
                 if each.resource.data and each.namespace not in trusted:
                     what = (

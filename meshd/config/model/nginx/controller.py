@@ -103,16 +103,14 @@ class Controller:
             )
         keys = dict.fromkeys(
             str(part.path[-1])
-            for part, reach in self.settings.unsupported()
-            if part.protects and reach is not RefusalScope.BLOCK
+            for part, scope in self.settings.unsupported()
+            if part.protects and scope is not RefusalScope.BLOCK
         )
         if document.stands_in:
             return UnsupportedPart(("spec",), f"the invalid {document.key}", alternative="a valid one")
-        return (
-            UnsupportedPart(("spec",), f"{', '.join(keys)} in {document.key}", alternative=REPLACEMENT)
-            if keys and not accepts_unenforced(document)
-            else None
-        )
+        if not keys or accepts_unenforced(document):
+            return None
+        return UnsupportedPart(("spec",), f"{', '.join(keys)} in {document.key}", alternative=REPLACEMENT)
 
 
 def read_controller(spec: IngressNginxController, maps: ControllerMaps) -> Controller:
@@ -170,7 +168,7 @@ def _paths(settings: Annotations, name: str) -> tuple[str, ...]:
 
 
 def _version(spec: IngressNginxController, document: Document) -> tuple[int, ...]:
-    """Empty if it is unknown."""
+    """The version of the controller; empty if it is unknown."""
     text = spec.version or document.labels.get("app.kubernetes.io/version", "")
     found = re.match(r"v?([01])\.([0-9]{1,3})(?:\.([0-9]{1,3}))?", text)
     return tuple(map(int, found.groups("0"))) if found else ()
@@ -217,7 +215,7 @@ def _forwarding(settings: Annotations) -> Forwarding:
     header = settings.text("forwarded-for-header", NAME_FORM, "x-forwarded-for", RefusalScope.PATHS).lower()
     if not (trusts_headers or has_proxy_header or settings.flag("enable-real-ip")):
         return Forwarding(original=header)
-    blocks = settings.blocks("proxy-real-ip-cidr", reach=RefusalScope.PATHS)
+    blocks = settings.blocks("proxy-real-ip-cidr", scope=RefusalScope.PATHS)
     # Behind the PROXY protocol, older controllers never read the header. Newer ones read it from trusted addresses,
     # which by default are all.
     reads_header = not has_proxy_header or (trusts_headers and bool(blocks))
@@ -232,13 +230,13 @@ def _forwarding(settings: Annotations) -> Forwarding:
 
 def _server(settings: Annotations, class_name: str) -> ServerAdditions:
     versions = set(
-        settings.text("ssl-protocols", r"(?:(?:TLSv1(?:\.[123])?|SSLv[23])\s*)+", reach=RefusalScope.PATHS).split()
+        settings.text("ssl-protocols", r"(?:(?:TLSv1(?:\.[123])?|SSLv[23])\s*)+", scope=RefusalScope.PATHS).split()
     )
-    known = sorted(each.replace(".", "_") for each in versions & {"TLSv1.2", "TLSv1.3"})
-    if len(known) < len(versions):
+    supported = sorted(each.replace(".", "_") for each in versions & {"TLSv1.2", "TLSv1.3"})
+    if len(supported) < len(versions):
         settings.report_unsupported("ssl-protocols", "with versions below TLS 1.2")
-    names = settings.text("ssl-ecdh-curve", default="auto").lower().split(":")
-    if names != ["auto"] and not _CURVES.keys() >= set(names):
+    curves = settings.text("ssl-ecdh-curve", default="auto").lower().split(":")
+    if curves != ["auto"] and not _CURVES.keys() >= set(curves):
         settings.report_unsupported("ssl-ecdh-curve", f"with other curves than {', '.join(_CURVES)}")
     count, size = _header_buffers(settings)
     keep_alive = settings.number("keep-alive", -1)
@@ -255,15 +253,15 @@ def _server(settings: Annotations, class_name: str) -> ServerAdditions:
         limits=limits if limits.given() else None,
         body_timeout=float(settings.number("client-body-timeout")),
         http2=settings.flag("use-http2", default=True),
-        tls_versions=(known[0], known[-1]) if known else None,
-        ciphers=settings.text("ssl-ciphers", CIPHERS, reach=RefusalScope.PATHS),
-        ecdh_curves=tuple(_CURVES[each] for each in names if each in _CURVES),
+        tls_versions=(supported[0], supported[-1]) if supported else None,
+        ciphers=settings.text("ssl-ciphers", CIPHERS, scope=RefusalScope.PATHS),
+        ecdh_curves=tuple(_CURVES[each] for each in curves if each in _CURVES),
     )
 
 
 def _http_snippet(settings: Annotations, maps: Mapping[str, Document]) -> Snippet:
     block_rules = Snippet(
-        address_rules=tuple((DENY, each) for each in settings.blocks("block-cidrs", reach=RefusalScope.PATHS)),
+        address_rules=tuple((DENY, each) for each in settings.blocks("block-cidrs", scope=RefusalScope.PATHS)),
         hidden_headers=tuple(each.lower() for each in settings.items("hide-headers", NAME_FORM)),
     )
     added = headers_of_map(settings, "add-headers", maps)
@@ -275,16 +273,14 @@ def headers_of_map(annotations: Annotations, name: str, maps: Mapping[str, Docum
     is_request, reference = name.endswith("set-headers"), annotations.peek(name)
     if not reference:
         return Snippet()
-    reach, namespace = (
-        RefusalScope.NOTHING if name == "add-headers" else RefusalScope.PATHS,
-        annotations.document.namespace,
-    )
+    scope = RefusalScope.NOTHING if name == "add-headers" else RefusalScope.PATHS
+    namespace = annotations.document.namespace
     reference = reference if "/" in reference else f"{namespace}/{reference}"
-    if name == "auth-proxy-set-headers" and not annotations.may_read(name, reference.partition("/")[0], reach):
+    if name == "auth-proxy-set-headers" and not annotations.may_read(name, reference.partition("/")[0], scope):
         return Snippet()
     if reference not in maps:
         detail = "without its ConfigMap, whose name must end with headers or which needs the label app.kubernetes.io/name: ingress-nginx"
-        annotations.report_unsupported(name, detail, reach)
+        annotations.report_unsupported(name, detail, scope)
         return Snippet()
     pairs = sorted(maps[reference].resource.data.items())
     if name == "custom-headers":
@@ -295,7 +291,7 @@ def headers_of_map(annotations: Annotations, name: str, maps: Mapping[str, Docum
         else Directive("more_set_headers", (f"{key}: {value}",))
         for key, value in pairs
     ]
-    return translate(annotations, name, directives, Level.LOCATION, reach)
+    return translate(annotations, name, directives, Level.LOCATION, scope)
 
 
 def _blocked_clients(settings: Annotations, name: str, variable: str) -> Iterator[Branch]:
@@ -336,11 +332,8 @@ def compression_of(default: Compression | None, snippet: Snippet) -> Compression
     gzip = snippet.option("gzip", "on" if "gzip" in default.algorithms else "off") == "on"
     algorithms = (*(each for each in default.algorithms if each != "gzip"), *(("gzip",) if gzip else ()))
     types = snippet.option("gzip_types", " ".join(default.content_types))
-    return (
-        _with_types(algorithms, types, int(snippet.option("gzip_min_length") or default.min_length))
-        if algorithms
-        else None
-    )
+    min_length = int(snippet.option("gzip_min_length") or default.min_length)
+    return _with_types(algorithms, types, min_length) if algorithms else None
 
 
 def _with_types(algorithms: tuple[str, ...], listed: str, min_length: int) -> Compression:

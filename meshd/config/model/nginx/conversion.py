@@ -28,7 +28,14 @@ from meshd.config.model.nginx.backends import Services
 from meshd.config.model.nginx.controller import Controller
 from meshd.config.model.nginx.hosts import ANY_HOST, Host, collect_hosts
 from meshd.config.model.nginx.result import Conversion, NginxIngresses
-from meshd.config.model.nginx.rules import HostRules, Rule, Secrets, passthrough_destination, tls_entries
+from meshd.config.model.nginx.rules import (
+    HostRules,
+    IngressRefusal,
+    Rule,
+    Secrets,
+    passthrough_destination,
+    tls_entries,
+)
 from meshd.config.model.nginx.settings import Settings, read_settings
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.routing.ingress import NAMESPACE
@@ -99,8 +106,9 @@ class HostGroup:
             for settings in self._ingresses:
                 settings.annotations.add(exposure, RefusalScope.PATHS if exposure.protects else RefusalScope.NOTHING)
         self.hosts = collect_hosts(self._ingresses, context.services)
-        self.rules = HostRules(self.hosts, self._controller, context.services, context.secrets)
-        self.rules.rules_of = lambda name: self._owner(name).rules
+        self.rules: HostRules = HostRules(
+            self.hosts, self._controller, context.services, context.secrets, lambda name: self._owner(name).rules
+        )
 
     def _owner(self, name: str) -> HostGroup:
         return self if name in self.hosts else self._group_of(name) or self
@@ -139,12 +147,12 @@ class HostGroup:
         for host in self.hosts.values():
             for settings in host.ingresses:
                 self.rules.find_unsupported(host, settings)
-                passes = passthrough_destination(host) is not None
-                if settings.passthrough and passes and any(map(_protects, host.ingresses)):
+                is_passthrough = passthrough_destination(host) is not None
+                if settings.passthrough and is_passthrough and any(map(_protects, host.ingresses)):
                     settings.annotations.report_unsupported(
                         "ssl-passthrough", "for a host with a protection", RefusalScope.HOSTS
                     )
-                elif tls_entries(settings) and not passes and not self._certificate(host.name, host):
+                elif tls_entries(settings) and not is_passthrough and not self._certificate(host.name, host):
                     replacement = "a secretName, or set ingressNginx.defaultCertificate"
                     settings.annotations.add(
                         UnsupportedPart(
@@ -157,15 +165,17 @@ class HostGroup:
             if refusing_part is not None:
                 settings.annotations.add(refusing_part, RefusalScope.PATHS)
             protecting = [
-                (reach, part.what)
-                for part, reach in settings.annotations.unsupported()
-                if part.protects and reach is not RefusalScope.BLOCK
+                (scope, part.what)
+                for part, scope in settings.annotations.unsupported()
+                if part.protects and scope is not RefusalScope.BLOCK
             ]
             if document.stands_in:
                 protecting.append((RefusalScope.PATHS, ""))
             if protecting and not accepts_unenforced(document):
-                reach, what = max(protecting, key=lambda each: each[0] is RefusalScope.HOSTS)
-                self.rules.refusals[settings.annotations.resource] = (reach, refusing_rule(document, what))
+                scope, what = max(protecting, key=lambda each: each[0] is RefusalScope.HOSTS)
+                self.rules.refusals[settings.annotations.resource] = IngressRefusal(
+                    scope, refusing_rule(document, what)
+                )
 
     def _resources(self, for_all_hosts: Callable[[], list[Rule]]) -> Iterator[Resources]:
         """The resources of all hosts, aliases and redirects from or to ``www``."""
@@ -179,13 +189,13 @@ class HostGroup:
                 redirect = (self._controller.location.https_status, f"$pass_access_scheme://{host.name}$request_uri")
                 served.setdefault(name, (other, [self.rules.redirect(other, settings, None, redirect)]))
         for name, (host, host_rules) in served.items():
-            passed = None if self.rules.host_refusal(host) else passthrough_destination(host)
-            tls = ServerTLSSettings(mode=ServerTLSmode.PASSTHROUGH) if passed else self._tls(name, host)
+            passthrough = None if self.rules.host_refusal(host) else passthrough_destination(host)
+            tls = ServerTLSSettings(mode=ServerTLSmode.PASSTHROUGH) if passthrough else self._tls(name, host)
             servers = (_http_server(name), *((_https_server(name, tls),) if tls is not None else ()))
             # The rules come before all others for the host, so that no other rule bypasses their protection.
             gateway = self._gateway(name.replace("*", "_"), host, servers, ("", "", name))
             limited = _wildcard_rules(name, host_rules, for_all_hosts()) if name.startswith("*.") else host_rules
-            yield _virtual_service(name, host, gateway, limited, passed), gateway
+            yield _virtual_service(name, host, gateway, limited, passthrough), gateway
 
     def convert_unknown_hosts(self, *, has_tls: bool) -> Conversion:
         """The default certificate also serves clients that send no server name, and hosts without a certificate."""
@@ -217,7 +227,7 @@ class HostGroup:
     def _certificate(self, name: str, host: Host) -> str:
         """The Secret as ``NAMESPACE/NAME``; "" if there is none."""
         wildcard = _wildcard_of(name)
-        host_entries = [entry for each in host.ingresses for entry in tls_entries(each) if entry[1]]
+        host_entries = [entry for each in host.ingresses for entry in tls_entries(each) if entry.secret]
         parent = self._owner(wildcard).hosts.get(wildcard, Host(wildcard))
         candidates = (
             *(secret for names, secret in host_entries if name in names),
@@ -285,8 +295,8 @@ def _virtual_service(
 def _protects(settings: Settings) -> bool:
     """Whether an Ingress itself asks for a protection, which nginx does not apply to passed connections either."""
     location, annotations = settings.location, settings.annotations
-    lists = any(annotations.declared.get(f"{each}list-source-range") for each in ("allow", "white", "deny"))
-    carried_out = lists or location.passwords or annotations.declared.get("auth-url") or location.client_certificate
+    has_lists = any(annotations.declared.get(f"{each}list-source-range") for each in ("allow", "white", "deny"))
+    carried_out = has_lists or location.passwords or annotations.declared.get("auth-url") or location.client_certificate
     return bool(carried_out) or any(part.protects for part, _ in annotations.unsupported())
 
 

@@ -52,19 +52,17 @@ class NginxConverter:
         """
         assert config.ingressNginx is not None
         class_documents = [each for each in documents if each.kind == "IngressClass"]
-        maps, classes = (
-            ControllerMaps(kinds.get("ConfigMap", ()), class_documents, config),
-            controllers(class_documents),
-        )
+        maps = ControllerMaps(kinds.get("ConfigMap", ()), class_documents, config)
+        classes = controllers(class_documents)
         by_host = {each.host: each for each in reversed(services)}
         secrets = dict(lists.map("certificates", _has_certificate, kinds.get("Secret", ())))
         earlier, self._classes = self._classes, {}
         parts: list[Conversion] = []
         for spec in config.ingressNginx.controllers():
             controller, selector = read_controller(spec, maps), _selector(spec, config)
-            common = _Common(controller, config, classes, maps.exposure(spec, kinds.get("Service", ()), selector))
+            inputs = _ClassInputs(controller, config, classes, maps.exposure(spec, kinds.get("Service", ()), selector))
             steps = earlier.get(spec.className)
-            steps = self._classes[spec.className] = steps if steps and steps.common == common else _ClassSteps(common)
+            steps = self._classes[spec.className] = steps if steps and steps.inputs == inputs else _ClassSteps(inputs)
             parts.append(
                 Conversion.of_unsupported(controller.settings.document, *dict(controller.settings.unsupported()))
             )
@@ -95,7 +93,7 @@ def _comparable(controller: Controller) -> object:
 
 
 @attrs.frozen
-class _Common:
+class _ClassInputs:
     """The data on which all Ingresses of a class depend."""
 
     controller: Controller = attrs.field(eq=_comparable)
@@ -123,19 +121,19 @@ class _GroupResult:
 class _ClassSteps:
     """The conversion for one controller. A group has the key of its first host name in alphabetical order."""
 
-    def __init__(self, common: _Common) -> None:
-        assert common.config.ingressNginx is not None
-        self.common, spec = common, common.controller.spec
+    def __init__(self, inputs: _ClassInputs) -> None:
+        assert inputs.config.ingressNginx is not None
+        self.inputs, spec = inputs, inputs.controller.spec
         self._dataflow = flow = Dataflow()
         self._services, self._secrets = TrackedMapping[str, Service](flow), TrackedMapping[str, bool](flow)
         self._maps = TrackedMapping[str, Document](flow)
         self.context = ClassContext(
-            attrs.evolve(common.controller, maps=self._maps),
+            attrs.evolve(inputs.controller, maps=self._maps),
             Services(self._services.get, allows_external_names=not spec.disableSvcExternalName),
             self._secrets,
-            _selector(spec, common.config),
-            common.config.ingressNginx.gatewayNamespaces,
-            common.exposure,
+            _selector(spec, inputs.config),
+            inputs.config.ingressNginx.gatewayNamespaces,
+            inputs.exposure,
         )
         self._read = MemberStep(flow, self._read_ingress)
         self._consulted: Index[str, Document] = Index(flow, Step(flow, self._select_shared))
@@ -170,10 +168,10 @@ class _ClassSteps:
         return found
 
     def _read_ingress(self, document: Document) -> None:
-        common, controller = self.common, self.context.controller
+        inputs, controller = self.inputs, self.context.controller
         if document.kind != "Ingress":
             return
-        if nginx_controller(document, common.classes, common.config) != controller.spec:
+        if nginx_controller(document, inputs.classes, inputs.config) != controller.spec:
             return
         settings = read_settings(document, attrs.evolve(controller, settings=controller.settings.copy()))
         ingress = _Ingress(document, sorted(served_names(settings)))

@@ -21,7 +21,7 @@ from meshd.config.kinds.networking.virtual_service import Destination
 from meshd.config.model.hosts import service_host
 from meshd.config.model.nginx.backends import Services
 from meshd.config.model.nginx.settings import Settings
-from meshd.config.model.nginx.snippets import OwnLocation, ordered_locations, whole_path_regex
+from meshd.config.model.nginx.snippets import SnippetLocation, ordered_locations, whole_path_regex
 from meshd.config.model.nginx.syntax import is_pattern, to_re2
 from meshd.config.model.unsupported.ingress import RefusalScope, protected_path
 from meshd.config.model.unsupported.parts import UnsupportedPart, accepts_unenforced
@@ -43,6 +43,11 @@ class Location:
     kind: str
     destination: Destination | None
     canary: Location | None = None
+
+    @property
+    def key(self) -> tuple[str, bool]:
+        """Its key in ``Host.locations``."""
+        return self.path, self.kind == "Exact"
 
     @property
     def rewrites(self) -> bool:
@@ -86,9 +91,7 @@ def collect_hosts(ingresses: Iterable[Settings], services: Services) -> dict[str
                 continue
             if location.field_path == ("spec", "defaultBackend"):
                 defaults.append((name, location))
-            elif (
-                host.locations.setdefault((location.path, location.kind == "Exact"), location).settings is not settings
-            ):
+            elif host.locations.setdefault(location.key, location).settings is not settings:
                 settings.annotations.add(
                     UnsupportedPart(location.field_path, "a path that an older Ingress also has", protects=False)
                 )
@@ -109,21 +112,17 @@ def _locations(settings: Settings, services: Services) -> Iterator[tuple[str, Lo
             return None
         return services.destination(host, look_up(port, "number") or look_up(port, "name"))
 
-    default, rules = (
-        document.resource.get("spec", "defaultBackend"),
-        look_up_list(document.resource.get("spec", "rules")),
-    )
+    default = document.resource.get("spec", "defaultBackend")
+    rules = look_up_list(document.resource.get("spec", "rules"))
     for index, rule in enumerate(rules or ((None,) if default is not None else ())):
         name = str(look_up(rule, "host") or ANY_HOST).lower()
         if settings.canary is None:
             yield name, None
-        for at, each in enumerate(look_up_list(rule, "http", "paths")):
-            field_path: Path = ("spec", "rules", index, "http", "paths", at)
+        for path_index, each in enumerate(look_up_list(rule, "http", "paths")):
+            field_path: Path = ("spec", "rules", index, "http", "paths", path_index)
             path, kind = str(look_up(each, "path") or "/"), str(look_up(each, "pathType"))
-            yield (
-                name,
-                Location(settings, index, field_path, path, kind, destination(look_up(each, "backend"), field_path)),
-            )
+            backend = destination(look_up(each, "backend"), field_path)
+            yield name, Location(settings, index, field_path, path, kind, backend)
         if default is not None:
             field_path = ("spec", "defaultBackend")
             yield name, Location(settings, index, field_path, "/", "Prefix", destination(default, field_path))
@@ -131,14 +130,11 @@ def _locations(settings: Settings, services: Services) -> Iterator[tuple[str, Lo
 
 def _add_canary(host: Host | None, canary: Location | None) -> None:
     assert canary is not None
-    annotations, key = canary.settings.annotations, (canary.path, canary.kind == "Exact")
+    annotations, key = canary.settings.annotations, canary.key
     main = None if host is None else host.locations.get(key)
     if host is None or main is None or main.canary is not None:
-        annotations.add(
-            UnsupportedPart(
-                canary.field_path, "a canary without a main Ingress of its own for this path", protects=False
-            )
-        )
+        what = "a canary without a main Ingress of its own for this path"
+        annotations.add(UnsupportedPart(canary.field_path, what, protects=False))
         return
     host.locations[key] = attrs.evolve(main, canary=canary)
 
@@ -148,14 +144,14 @@ class Match:
     """The condition of one location."""
 
     uri: StringMatch
-    location: Location | OwnLocation
+    location: Location | SnippetLocation
     adds_slash: bool = False
     """The route is nginx's redirect from ``/a`` to the location ``/a/``."""
 
 
-def ordered_matches(host: Host, of_snippets: Iterable[OwnLocation]) -> list[Match]:
+def ordered_matches(host: Host, of_snippets: Iterable[SnippetLocation]) -> list[Match]:
     """The conditions of the Ingresses and of the locations in server snippets, in nginx's order."""
-    snippet_matches = [Match(_own_condition(each), each) for each in ordered_locations(of_snippets)]
+    snippet_matches = [Match(_snippet_condition(each), each) for each in ordered_locations(of_snippets)]
     others = _ingress_matches(host)
     paths = {each.uri.exact or each.uri.prefix for each in snippet_matches}
     matches = [*snippet_matches, *(each for each in others if not (each.adds_slash and each.uri.exact in paths))]
@@ -163,7 +159,7 @@ def ordered_matches(host: Host, of_snippets: Iterable[OwnLocation]) -> list[Matc
     patterns = [*(each for each in snippet_matches if each.uri.regex is not None), *(others if is_regex else ())]
     prefixes = [each for each in (snippet_matches if is_regex else matches) if each.uri.prefix is not None]
     prefixes.sort(key=lambda each: -len(each.uri.prefix or ""))
-    early = [each for each in prefixes if isinstance(each.location, OwnLocation) and each.location.modifier == "^~"]
+    early = [each for each in prefixes if isinstance(each.location, SnippetLocation) and each.location.modifier == "^~"]
     late = [each for each in prefixes if all(each is not one for one in early)]
     exact = [each for each in matches if each.uri.exact is not None]
     plain = [each.uri for each in (*exact, *prefixes)]
@@ -195,7 +191,7 @@ def _regex_without_prefixes(texts: list[bytes]) -> str:
     return f"(?:|[^{''.join(by_first)}].*{deeper})"
 
 
-def _own_condition(location: OwnLocation) -> StringMatch:
+def _snippet_condition(location: SnippetLocation) -> StringMatch:
     if location.modifier == "~":
         return StringMatch(regex=whole_path_regex(location.path))
     return StringMatch(exact=location.path) if location.modifier == "=" else StringMatch(prefix=location.path)

@@ -45,7 +45,7 @@ class Blocks:
 def inherit(location: NginxLocation, blocks: Blocks, constants: Mapping[str, str]) -> NginxLocation:
     """The location with its directives. ``constants`` has the values of the controller's variables."""
     inner, levels, outer = blocks.inner, blocks.levels, attrs.evolve(blocks, inner=Snippet())
-    every, headers = join_snippets(*reversed(levels)), dict(inner.request_headers)
+    joined, headers = join_snippets(*reversed(levels)), dict(inner.request_headers)
     has_lists = location.allowed or location.denied
     hidden = _first_nonempty(each.hidden_headers for each in levels)
     found = attrs.evolve(
@@ -55,7 +55,7 @@ def inherit(location: NginxLocation, blocks: Blocks, constants: Mapping[str, str
         script=(*inner.guards, *inner.script),
         address_rules=inner.address_rules if has_lists else _first_nonempty(each.address_rules for each in levels),
         satisfy_any=location.satisfy_any or blocks.option("satisfy") == "any",
-        input_headers=every.input_headers,
+        input_headers=joined.input_headers,
         request_headers=(*location.request_headers, *((("host", headers["host"]),) if "host" in headers else ())),
         added_headers=(*location.added_headers, *(each for each in inner.request_headers if each[0] != "host")),
         hidden_headers=tuple(dict.fromkeys((*location.hidden_headers, *hidden))),
@@ -71,7 +71,7 @@ def inherit(location: NginxLocation, blocks: Blocks, constants: Mapping[str, str
         == "off",
     )
     lookups = blocks.controller.lookups
-    values = {**dict.fromkeys((*every.variables, *CONSTANTS), ""), **constants}
+    values = {**dict.fromkeys((*joined.variables, *CONSTANTS), ""), **constants}
     used = used_variables(found, lookups) | set(CONSTANTS if found.errors else ())
     return attrs.evolve(
         found,

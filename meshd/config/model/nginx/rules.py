@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 import attrs
 
@@ -26,7 +26,7 @@ from meshd.config.model.nginx.hosts import Host, Location, Match, ordered_matche
 from meshd.config.model.nginx.inheritance import Blocks, inherit
 from meshd.config.model.nginx.result import Backend
 from meshd.config.model.nginx.settings import Canary, Settings, with_directives
-from meshd.config.model.nginx.snippets import OwnLocation, Snippet, join_snippets
+from meshd.config.model.nginx.snippets import Snippet, SnippetLocation, join_snippets
 from meshd.config.model.nginx.syntax import is_pattern
 from meshd.config.model.resource import LAST_ROUTE, RuleAdditions
 from meshd.config.model.unsupported.ingress import RefusalScope
@@ -34,7 +34,7 @@ from meshd.config.model.unsupported.parts import UnsupportedPart, accepts_unenfo
 from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
 from meshd.protocol.snapshot.filters import FilterSpec, ResponseCompression
 from meshd.protocol.snapshot.matches import HeaderOperations
-from meshd.protocol.snapshot.nginx import AuthRequest, ErrorBackend, NginxLocation
+from meshd.protocol.snapshot.nginx import AuthRequest, ClientCertificate, ErrorBackend, NginxLocation
 from meshd.protocol.snapshot.pcre import match_path, needs_pcre
 from meshd.protocol.snapshot.regex import MatchLimitError
 from meshd.protocol.snapshot.route import WeightedCluster
@@ -58,10 +58,31 @@ class Rule:
     origin: tuple[str, int]
 
 
+class IngressRefusal(NamedTuple):
+    """The requests that an Ingress refuses, and the rule that does so."""
+
+    scope: RefusalScope
+    http: HTTPRoute
+
+
+class TlsEntry(NamedTuple):
+    """An entry of ``spec.tls``. ``secret`` is ``NAMESPACE/NAME`` or ""."""
+
+    hosts: tuple[str, ...]
+    secret: str
+
+
 class HostRules:
     """Creates the rules. It collects the ``secrets`` and the ``backends`` that they use."""
 
-    def __init__(self, hosts: Mapping[str, Host], controller: Controller, services: Services, secrets: Secrets) -> None:
+    def __init__(
+        self,
+        hosts: Mapping[str, Host],
+        controller: Controller,
+        services: Services,
+        secrets: Secrets,
+        rules_of: Callable[[str], HostRules],
+    ) -> None:
         self._hosts = hosts
         self._controller = controller
         self._services = services
@@ -72,9 +93,9 @@ class HostRules:
         for host in hosts.values():
             for alias in (alias for each in host.ingresses for alias in each.aliases if alias not in hosts):
                 self.aliases.setdefault(alias, host)
-        self.refusals: dict[str, tuple[RefusalScope, HTTPRoute]] = {}
+        self.refusals: dict[str, IngressRefusal] = {}
         """By the Ingress whose traffic is closed."""
-        self.rules_of: Callable[[str], HostRules] = lambda _: self
+        self._rules_of = rules_of
         """The rules of the group that serves a host name."""
         self.secrets: set[str] = set()
         self.backends: dict[str, Backend] = {}
@@ -106,8 +127,8 @@ class HostRules:
     def host_refusal(self, host: Host) -> Rule | None:
         """The only rule of a host that is closed completely."""
         for resource in (each.annotations.resource for each in host.ingresses):
-            if resource in self.refusals and self.refusals[resource][0] is RefusalScope.HOSTS:
-                return Rule(self.refusals[resource][1], RuleAdditions((NginxLocation(resource),)), (resource, 0))
+            if resource in self.refusals and self.refusals[resource].scope is RefusalScope.HOSTS:
+                return Rule(self.refusals[resource].http, RuleAdditions((NginxLocation(resource),)), (resource, 0))
         return None
 
     def of_host(self, host: Host) -> Iterator[Rule]:
@@ -125,7 +146,7 @@ class HostRules:
 
     def _of_match(self, host: Host, match: Match) -> Iterator[Rule]:
         uri, location = match.uri, match.location
-        if isinstance(location, OwnLocation):
+        if isinstance(location, SnippetLocation):
             yield self._of_snippet(host, uri, location)
             return
         resource = location.settings.annotations.resource
@@ -133,13 +154,13 @@ class HostRules:
             redirect = (301, "$scheme://$http_host$uri/$is_args$args")
             yield attrs.evolve(self.redirect(host, location.settings, uri, redirect), origin=(resource, location.rule))
         elif resource in self.refusals:
-            http = attrs.evolve(self.refusals[resource][1], match=(HTTPMatchRequest(uri=uri),))
+            http = attrs.evolve(self.refusals[resource].http, match=(HTTPMatchRequest(uri=uri),))
             yield Rule(http, RuleAdditions((NginxLocation(resource),)), (resource, location.rule))
         elif not (location.is_regex and not is_pattern(location.path)):
             yield from self._forwarding(host, uri, location)
 
     def _other_paths(self, host: Host) -> Rule:
-        """The controller gives them the annotations of the oldest Ingress, and its default backend."""
+        """The rule for all other paths. They get the annotations of the oldest Ingress, and the default backend."""
         settings = host.ingresses[0]
         if settings.annotations.resource in self.refusals:
             location = attrs.evolve(self._controller.location, resource=settings.annotations.resource)
@@ -169,22 +190,20 @@ class HostRules:
             yield Rule(http, RuleAdditions((location,), self._subset(Backend())), (resource, 0))
 
     def redirect(self, host: Host, settings: Settings, uri: StringMatch | None, redirect: tuple[int, str]) -> Rule:
-        """The filter responds, so the action of the rule is never used."""
+        """A rule that redirects. Its filter responds, so the action of the rule is never used."""
         resource = settings.annotations.resource
         location = attrs.evolve(self._controller.location, resource=resource, redirect=redirect)
         location = self._inherit(location, host, Snippet(variables=settings.annotations.variables))
         http = HTTPRoute(match=(HTTPMatchRequest(uri=uri),), directResponse=_NO_BACKEND)
         return Rule(http, RuleAdditions((location,)), (resource, 0))
 
-    def _of_snippet(self, host: Host, uri: StringMatch, snippet_location: OwnLocation) -> Rule:
+    def _of_snippet(self, host: Host, uri: StringMatch, snippet_location: SnippetLocation) -> Rule:
         resource = (host.snippet_owner or host.ingresses[0]).annotations.resource
         location = attrs.evolve(
             self._controller.location,
             resource=resource,
             pattern=snippet_location.path if snippet_location.modifier == "~" else "",
-            client_certificate=next(
-                (each.location.client_certificate for each in host.ingresses if each.authorities), None
-            ),
+            client_certificate=_client_certificate(host),
             hsts="",
         )
         http = HTTPRoute(match=(HTTPMatchRequest(uri=uri),), directResponse=_NO_FILES)
@@ -212,13 +231,13 @@ class HostRules:
         http = HTTPRoute(retries=settings.retries, session=session)
         route: tuple[HTTPRouteDestination, ...] = (HTTPRouteDestination(location.destination),)
         if canary and canary.destination and (rules := canary.settings.canary) is not None:
-            other = (canary.settings.annotations.resource, canary.rule)
+            canary_origin = (canary.settings.annotations.resource, canary.rule)
             with_canary = attrs.evolve(additions, fallback=WeightedCluster(_cluster(location.destination, subset)))
             for header, condition, chosen in _canary_conditions(rules):
                 match = HTTPMatchRequest(uri=uri, headers=Map({header: condition}))
-                to = (HTTPRouteDestination(canary.destination),) if chosen else route
-                rule = attrs.evolve(http, match=(match,), route=to)
-                yield Rule(rule, with_canary, other) if chosen else Rule(rule, additions, origin)
+                destinations = (HTTPRouteDestination(canary.destination),) if chosen else route
+                rule = attrs.evolve(http, match=(match,), route=destinations)
+                yield Rule(rule, with_canary, canary_origin) if chosen else Rule(rule, additions, origin)
             additions = with_canary if rules.weight or session else additions
             route = (
                 HTTPRouteDestination(location.destination, weight=rules.total - rules.weight),
@@ -248,9 +267,7 @@ class HostRules:
             annotated,
             pattern=f"(?i){location.path}" if location.is_regex else "",
             rewrite=annotated.rewrite if location.rewrites else "",
-            client_certificate=next(
-                (each.location.client_certificate for each in host.ingresses if each.authorities), None
-            ),
+            client_certificate=_client_certificate(host),
             https_only=annotated.https_only or (settings.ssl_redirect and secured),
             auth=self._auth(host, settings),
             request_headers=tuple(
@@ -319,17 +336,17 @@ class HostRules:
         auth, url = settings.location.auth, settings.auth_url
         if auth is None or url is None:
             return None
-        other = self.rules_of(url.host or host.name)
-        served = other._hosts.get(url.host or host.name) or other.aliases.get(url.host)
-        location = other._plain_location(served, auth.target) if served and url.port in (80, 443) else None
+        owner = self._rules_of(url.host or host.name)
+        served = owner._hosts.get(url.host or host.name) or owner.aliases.get(url.host)
+        location = owner._plain_location(served, auth.target) if served and url.port in (80, 443) else None
         if location is not None and location.destination is not None and location.destination.port is not None:
             name, port, backend = location.destination.host, location.destination.port.number, location.settings.backend
         elif url.host:
             name, port = f"{url.host}.{DOMAIN}" if url.host.endswith(".svc") else url.host, url.port
             # nginx verifies no server. meshd does so outside of the cluster, where servers have public certificates.
-            inside = name.endswith(f".svc.{DOMAIN}")
+            in_cluster = name.endswith(f".svc.{DOMAIN}")
             backend = Backend(
-                tls=UpstreamTls(TlsMode.SIMPLE, sni=url.host, insecure_skip_verify=inside) if url.tls else None
+                tls=UpstreamTls(TlsMode.SIMPLE, sni=url.host, insecure_skip_verify=in_cluster) if url.tls else None
             )
         else:
             # A DNS lookup would let the client choose the server.
@@ -349,7 +366,7 @@ class HostRules:
             except MatchLimitError:
                 return None
             if is_match or path == uri.exact or (uri.prefix is not None and path.startswith(uri.prefix)):
-                if isinstance(location, OwnLocation):
+                if isinstance(location, SnippetLocation):
                     return None
                 annotated, snippet = location.settings.location, location.settings.snippet
                 script = (*self._servers[host.name].script, *snippet.script)
@@ -371,17 +388,13 @@ def passthrough_destination(host: Host) -> Destination | None:
     return root.destination if wanted and root is not None else None
 
 
-def tls_entries(settings: Settings) -> list[tuple[tuple[str, ...], str]]:
-    """The host names of each entry of ``spec.tls``, and its Secret as ``NAMESPACE/NAME`` or ""."""
-    document = settings.annotations.document
-    entries = (
-        (look_up(each, "hosts"), look_up(each, "secretName"))
-        for each in look_up_list(document.resource.get("spec", "tls"))
-    )
-    return [
-        (tuple(str(name).lower() for name in look_up_list(names)), f"{document.namespace}/{secret}" if secret else "")
-        for names, secret in entries
-    ]
+def tls_entries(settings: Settings) -> list[TlsEntry]:
+    """The entries of ``spec.tls``."""
+    document, entries = settings.annotations.document, []
+    for each in look_up_list(document.resource.get("spec", "tls")):
+        hosts, secret = tuple(str(name).lower() for name in look_up_list(each, "hosts")), look_up(each, "secretName")
+        entries.append(TlsEntry(hosts, f"{document.namespace}/{secret}" if secret else ""))
+    return entries
 
 
 def _with_extended_syntax(rule: Rule) -> Rule:
@@ -390,6 +403,10 @@ def _with_extended_syntax(rule: Rule) -> Rule:
         for each in rule.additions.filters
     )
     return attrs.evolve(rule, additions=attrs.evolve(rule.additions, filters=tuple(filters)))
+
+
+def _client_certificate(host: Host) -> ClientCertificate | None:
+    return next((each.location.client_certificate for each in host.ingresses if each.authorities), None)
 
 
 def _has_satisfy(host: Host) -> bool:
@@ -402,12 +419,12 @@ def _cluster(destination: Destination, subset: str) -> str:
 
 
 def _constants(location: Location) -> dict[str, str]:
-    to, document = location.destination or Destination(""), location.settings.annotations.document
+    destination, document = location.destination or Destination(""), location.settings.annotations.document
     return {
         "namespace": document.namespace,
         "ingress_name": document.name,
-        "service_name": to.host.partition(".")[0],
-        "service_port": str(to.port.number if to.port else ""),
+        "service_name": destination.host.partition(".")[0],
+        "service_port": str(destination.port.number if destination.port else ""),
         "location_path": location.path,
     }
 

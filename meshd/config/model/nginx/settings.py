@@ -135,11 +135,12 @@ def read_settings(document: Document, controller: Controller) -> Settings:
     is_inherited = not (annotations.declared.get(FIREWALL) or annotations.declared.get("modsecurity-snippet"))
     if not (is_inherited and accepts_unenforced(controller.settings.document)):
         annotations.report_firewall(RefusalScope.PATHS)
+    # These two calls only report other values as unsupported.
     annotations.text("proxy-http-version", r"1\.1")
     annotations.text("connection-proxy-header", "(?i)keep-alive|upgrade")
     backend = _backend(annotations)
     auth_url, auth = _auth(annotations, controller)
-    authorities, trust_anyone, certificate = _client_certificate(annotations)
+    authorities, certificate = _client_certificate(annotations)
     location = attrs.evolve(_location(annotations, controller), auth=auth, client_certificate=certificate)
     service = annotations.text("default-backend", NAME_FORM)
     return Settings(
@@ -159,9 +160,9 @@ def read_settings(document: Document, controller: Controller) -> Settings:
         server_snippet=read_snippet(annotations, "server-snippet", Level.SERVER)
         if annotations.peek("server-snippet")
         else None,
-        ciphers=annotations.text("ssl-ciphers", CIPHERS, reach=RefusalScope.HOSTS),
+        ciphers=annotations.text("ssl-ciphers", CIPHERS, scope=RefusalScope.HOSTS),
         authorities=authorities,
-        trust_anyone=trust_anyone,
+        trust_anyone=bool(authorities) and annotations.peek("auth-tls-verify-client") == "optional_no_ca",
         passthrough=annotations.flag("ssl-passthrough") and controller.spec.enableSslPassthrough,
         app_root=annotations.template("app-root", r"/[!-~]*"),
         aliases=tuple(
@@ -252,14 +253,14 @@ def _location(annotations: Annotations, controller: Controller) -> NginxLocation
         keep_slash=annotations.flag("preserve-trailing-slash"),
         rates=_rate_limits(annotations),
         max_running=annotations.number("limit-connections"),
-        unlimited=annotations.blocks("limit-allowlist", "limit-whitelist", reach=RefusalScope.NOTHING),
-        denied=annotations.blocks("denylist-source-range", reach=RefusalScope.PATHS),
-        allowed=annotations.blocks("allowlist-source-range", "whitelist-source-range", reach=RefusalScope.PATHS),
+        unlimited=annotations.blocks("limit-allowlist", "limit-whitelist", scope=RefusalScope.NOTHING),
+        denied=annotations.blocks("denylist-source-range", scope=RefusalScope.PATHS),
+        allowed=annotations.blocks("allowlist-source-range", "whitelist-source-range", scope=RefusalScope.PATHS),
         passwords=_passwords(annotations),
         realm=annotations.text("auth-realm", r"[^\x00-\x1f\x7f\"\\]+"),
         satisfy_any=annotations.text("satisfy", "any|all") == "any",
         # Without its rewrite, an Ingress would publish other paths of the application.
-        rewrite=annotations.template("rewrite-target", reach=RefusalScope.PATHS),
+        rewrite=annotations.template("rewrite-target", scope=RefusalScope.PATHS),
         request_headers=_request_headers(annotations),
         hash_key=annotations.template("upstream-hash-by"),
         cookie=_cookie(annotations),
@@ -304,8 +305,8 @@ def _backend(annotations: Annotations) -> Backend:
 def _backend_tls(annotations: Annotations) -> UpstreamTls:
     """Nginx verifies the server only with ``proxy-ssl-verify`` and ``proxy-ssl-secret``."""
     secret = annotations.secret("proxy-ssl-secret", RefusalScope.PATHS)
-    verifies = bool(secret) and annotations.text("proxy-ssl-verify", "on|off", reach=RefusalScope.PATHS) == "on"
-    name = annotations.text("proxy-ssl-name", NAME_FORM, reach=RefusalScope.PATHS)
+    verifies = bool(secret) and annotations.text("proxy-ssl-verify", "on|off", scope=RefusalScope.PATHS) == "on"
+    name = annotations.text("proxy-ssl-name", NAME_FORM, scope=RefusalScope.PATHS)
     if verifies and not name:
         annotations.report_unsupported("proxy-ssl-verify", "without proxy-ssl-name", RefusalScope.PATHS)
     return UpstreamTls(
@@ -319,8 +320,8 @@ def _backend_tls(annotations: Annotations) -> UpstreamTls:
 
 
 def _passwords(annotations: Annotations) -> str:
-    basic = annotations.text("auth-type", "basic", reach=RefusalScope.PATHS)
-    is_map = annotations.text("auth-secret-type", "auth-file|auth-map", reach=RefusalScope.PATHS) == "auth-map"
+    basic = annotations.text("auth-type", "basic", scope=RefusalScope.PATHS)
+    is_map = annotations.text("auth-secret-type", "auth-file|auth-map", scope=RefusalScope.PATHS) == "auth-map"
     if not annotations.peek("auth-type"):
         return ""
     if not annotations.peek("auth-secret"):
@@ -330,7 +331,7 @@ def _passwords(annotations: Annotations) -> str:
 
 
 def _auth(annotations: Annotations, controller: Controller) -> tuple[AuthUrl | None, AuthRequest | None]:
-    url = annotations.template("auth-url", reach=RefusalScope.PATHS)
+    url = annotations.template("auth-url", scope=RefusalScope.PATHS)
     found = _AUTH_URL.fullmatch(url)
     if found is None or int(found[3] or 0) > 65535:
         if url:
@@ -341,10 +342,8 @@ def _auth(annotations: Annotations, controller: Controller) -> tuple[AuthUrl | N
         read_snippet(annotations, "auth-snippet", Level.AUTH),
     )
     scheme, host, port, target = found.groups("")
-    signin, parameter = (
-        annotations.template("auth-signin"),
-        annotations.text("auth-signin-redirect-param", NAME_FORM, "rd"),
-    )
+    signin = annotations.template("auth-signin")
+    parameter = annotations.text("auth-signin-redirect-param", NAME_FORM, "rd")
     if signin and not re.search(rf"[?&]{re.escape(parameter)}=[^&]", signin):
         signin += f"{'&' if '?' in signin else '?'}{parameter}=$pass_access_scheme://$http_host$escaped_request_uri"
     auth = AuthRequest(
@@ -362,15 +361,15 @@ def _auth(annotations: Annotations, controller: Controller) -> tuple[AuthUrl | N
         request_headers=tuple(each for each in snippet.request_headers if each[0] != "host"),
     )
     tls = scheme == "https"
-    return AuthUrl(
-        tls, "" if host.startswith("$") else host.lower().removesuffix("."), int(port or (443 if tls else 80))
-    ), auth
+    name = "" if host.startswith("$") else host.lower().removesuffix(".")
+    return AuthUrl(tls, name, int(port or (443 if tls else 80))), auth
 
 
-def _client_certificate(annotations: Annotations) -> tuple[str, bool, ClientCertificate | None]:
+def _client_certificate(annotations: Annotations) -> tuple[str, ClientCertificate | None]:
+    """The Secret with the authorities of clients, and the requirements for their certificates."""
     mode = annotations.text("auth-tls-verify-client", "on|off|optional|optional_no_ca", "on")
     secret = annotations.secret("auth-tls-secret", RefusalScope.HOSTS)
-    subject = annotations.text("auth-tls-match-cn", reach=RefusalScope.HOSTS)
+    subject = annotations.text("auth-tls-match-cn", scope=RefusalScope.HOSTS)
     if subject and not (secret and mode in ("on", "optional") and is_pattern(subject)):
         annotations.report_unsupported(
             "auth-tls-match-cn", "without a verified certificate and a valid expression", RefusalScope.HOSTS
@@ -384,7 +383,7 @@ def _client_certificate(annotations: Annotations) -> tuple[str, bool, ClientCert
         # The controller also uses 1 in place of 0.
         max_intermediates=None if mode == "optional_no_ca" else annotations.number("auth-tls-verify-depth") or 1,
     )
-    return (secret, mode == "optional_no_ca", certificate) if secret and mode != "off" else ("", False, None)
+    return (secret, certificate) if secret and mode != "off" else ("", None)
 
 
 def _cors(annotations: Annotations) -> tuple[str, tuple[tuple[str, str], ...]]:
@@ -421,7 +420,7 @@ def _redirect(annotations: Annotations) -> tuple[int, str] | None:
 
 
 def _rate_limits(annotations: Annotations) -> tuple[tuple[int, float, int], ...]:
-    """Nginx's burst does not include the first request."""
+    """The requests, seconds and burst of each limit. Nginx's burst does not include the first request."""
     multiplier = annotations.number("limit-burst-multiplier") or DEFAULT_BURST_MULTIPLIER
     rates = ((annotations.number("limit-rps"), 1.0), (annotations.number("limit-rpm"), 60.0))
     return tuple((requests, seconds, requests * multiplier + 1) for requests, seconds in rates if requests)
@@ -436,7 +435,7 @@ def _request_headers(annotations: Annotations) -> tuple[tuple[str, str], ...]:
 
 
 def _cookie(annotations: Annotations) -> tuple[str, str] | None:
-    """The attributes lack the path."""
+    """The name of the session cookie, and its attributes except the path."""
     name = annotations.text("session-cookie-name", NAME_FORM, "INGRESSCOOKIE")
     # Browsers prefer Max-Age to Expires, and both annotations are seconds from now.
     seconds = [annotations.number(f"session-cookie-{each}") for each in ("max-age", "expires")]

@@ -89,7 +89,7 @@ class Level(Enum):
     LOCATION = "location"
     AUTH = "auth"
     """The location that sends the request of ``auth-url``."""
-    OWN = "own"
+    SNIPPET_LOCATION = "snippet location"
     """A location that the snippet defines."""
     IF = "if"
 
@@ -116,8 +116,8 @@ class Snippet:
     auth_variables: tuple[tuple[str, str], ...] = ()
     options: tuple[tuple[str, str], ...] = ()
     """Directives with one value."""
-    locations: tuple[OwnLocation, ...] = ()
-    named_locations: tuple[OwnLocation, ...] = ()
+    locations: tuple[SnippetLocation, ...] = ()
+    named_locations: tuple[SnippetLocation, ...] = ()
 
     def option(self, name: str, default: str = "") -> str:
         """The value of a directive in ``options``."""
@@ -125,7 +125,7 @@ class Snippet:
 
 
 @attrs.frozen
-class OwnLocation:
+class SnippetLocation:
     """A location of a snippet. It has no ``proxy_pass``, so it ends with 404 unless it responds or rewrites."""
 
     modifier: str
@@ -158,34 +158,34 @@ def declared_variables(texts: Iterable[str]) -> tuple[str, ...]:
 
 def read_snippet(annotations: Annotations, name: str, level: Level) -> Snippet:
     """The snippet in an annotation or a setting. ``annotations`` records the unsupported parts."""
-    reach = RefusalScope.HOSTS if level in (Level.HTTP, Level.SERVER) else RefusalScope.PATHS
+    scope = RefusalScope.HOSTS if level in (Level.HTTP, Level.SERVER) else RefusalScope.PATHS
     try:
         directives = parse_directives(annotations.peek(name))
     except ConfigError as error:
-        annotations.report_unsupported(name, f"({error.message})", reach)
+        annotations.report_unsupported(name, f"({error.message})", scope)
         return Snippet()
-    return translate(annotations, name, directives, level, reach)
+    return translate(annotations, name, directives, level, scope)
 
 
 def translate(
-    annotations: Annotations, name: str, directives: Sequence[Directive], level: Level, reach: RefusalScope
+    annotations: Annotations, name: str, directives: Sequence[Directive], level: Level, scope: RefusalScope
 ) -> Snippet:
     """The same as ``read_snippet``, for directives that the controller writes for the annotation ``name``."""
     if not directives:
         return Snippet()
-    snippet = _Translator(annotations, name, reach).block(directives, level)
+    snippet = _Translator(annotations, name, scope).block(directives, level)
     return attrs.evolve(snippet, variables=annotations.variables)
 
 
 class _Translator:
     """Its methods raise ``ConfigError`` for a directive without a translation."""
 
-    def __init__(self, annotations: Annotations, name: str, reach: RefusalScope) -> None:
-        """``reach`` has the requests that an unsupported protection closes."""
+    def __init__(self, annotations: Annotations, name: str, scope: RefusalScope) -> None:
+        """``scope`` has the requests that an unsupported protection closes."""
         self._annotations = annotations
         self._name = name
         self._names = frozenset((*CONSTANTS, *annotations.variables))
-        self._reach = reach
+        self._scope = scope
         self._has_cookie_flags = False
 
     def block(self, directives: Sequence[Directive], level: Level) -> Snippet:
@@ -200,25 +200,25 @@ class _Translator:
                 elif refusal := self._refuse(detail):
                     parts.append(Snippet(guards=(Branch(refusal),)))
         snippet = join_snippets(*parts)
-        if level in (Level.LOCATION, Level.OWN):
+        if level in (Level.LOCATION, Level.SNIPPET_LOCATION):
             nested = map(self._inner()._nested_branch, ordered_locations(snippet.locations))
             snippet = attrs.evolve(snippet, guards=(*snippet.guards, *nested), locations=())
         return _with_content_type(snippet)
 
     def _inner(self) -> _Translator:
         """The translator for a block that refuses only its own requests."""
-        reach = self._reach if self._reach is RefusalScope.NOTHING else RefusalScope.BLOCK
-        return _Translator(self._annotations, self._name, reach)
+        scope = self._scope if self._scope is RefusalScope.NOTHING else RefusalScope.BLOCK
+        return _Translator(self._annotations, self._name, scope)
 
     def _warn(self, detail: str) -> None:
         self._annotations.report_unsupported(self._name, f"({printable(detail)})")
 
     def _refuse(self, detail: str) -> tuple[Statement, ...]:
         """Report an unsupported protection. Returns the statement with which an inner block refuses its requests."""
-        document, is_inner = self._annotations.document, self._reach is RefusalScope.BLOCK
+        document, is_inner = self._annotations.document, self._scope is RefusalScope.BLOCK
         where = "in one block " if is_inner else ""
-        self._annotations.report_unsupported(self._name, f"{where}({printable(detail)})", self._reach)
-        if self._reach is not RefusalScope.NOTHING and (not is_inner or accepts_unenforced(document)):
+        self._annotations.report_unsupported(self._name, f"{where}({printable(detail)})", self._scope)
+        if self._scope is not RefusalScope.NOTHING and (not is_inner or accepts_unenforced(document)):
             return ()
         reason = refusal_reason(document, f"a block in the {self._name}")
         return (Statement("return", str(REFUSAL_STATUS), REFUSAL_BODY, refusal=reason),)
@@ -232,9 +232,9 @@ class _Translator:
         if directive.block is not None:
             if name == "if" and level not in (Level.HTTP, Level.IF):
                 return self._if(arguments, directive.block)
-            if name == "location" and level in (Level.SERVER, Level.LOCATION, Level.OWN):
+            if name == "location" and level in (Level.SERVER, Level.LOCATION, Level.SNIPPET_LOCATION):
                 return self._location(arguments, directive.block, nested=level is not Level.SERVER)
-            if name == "limit_except" and level in (Level.LOCATION, Level.OWN) and arguments:
+            if name == "limit_except" and level in (Level.LOCATION, Level.SNIPPET_LOCATION) and arguments:
                 return self._inner()._limit_except(arguments, directive.block)
         elif name in ("set", "return", "rewrite", "break"):
             if level is not Level.HTTP and not (level is Level.AUTH and name == "rewrite"):
@@ -257,7 +257,9 @@ class _Translator:
                 return Snippet(grpc_headers=self._request_header(_header_name(header), value).request_headers)
             case ("more_set_input_headers" | "more_clear_input_headers", *items) if level is not Level.AUTH:
                 pairs = (each.partition(":") for each in items)
-                return Snippet(input_headers=tuple((_own_header(key), self._value(text)) for key, _, text in pairs))
+                return Snippet(
+                    input_headers=tuple((_editable_header(key), self._value(text)) for key, _, text in pairs)
+                )
             case "proxy_hide_header" | "grpc_hide_header", header:
                 return Snippet(hidden_headers=(_header_name(header),))
             case "auth_request_set", variable, value:
@@ -268,7 +270,7 @@ class _Translator:
                 return Snippet()
             case ("access_by_lua_block", code) if _COOKIE_COPY.fullmatch(code):
                 return Snippet()
-            case ("internal",) if level is Level.OWN:
+            case ("internal",) if level is Level.SNIPPET_LOCATION:
                 return Snippet(guards=(Branch((Statement("return", "404", external_only=True),)),))
             case ("proxy_cookie_flags", cookie, *flags) if not self._has_cookie_flags:
                 self._has_cookie_flags = True
@@ -294,7 +296,9 @@ class _Translator:
             if other := next((each for each in block if each.name not in ("allow", "deny")), None):
                 statements = self._refuse(f"limit_except: {other.name} is not supported here")
             else:
-                rules = join_snippets(*(self._setting(each.name, each.arguments, Level.OWN) for each in block))
+                rules = join_snippets(
+                    *(self._setting(each.name, each.arguments, Level.SNIPPET_LOCATION) for each in block)
+                )
                 statements = _denial(rules.address_rules)
         except ConfigError as error:
             statements = self._refuse(f"limit_except: {error.message}")
@@ -312,7 +316,7 @@ class _Translator:
             self._value(_DESCRIPTIVE_VARIABLE.sub("", value))
             self._warn(f"the variable {found[0]} is not supported, so the gateway removes the header {name}")
             value = ""
-        return Snippet(request_headers=((name if name == "host" else _own_header(name), self._value(value)),))
+        return Snippet(request_headers=((name if name == "host" else _editable_header(name), self._value(value)),))
 
     def _response_headers(self, name: str, arguments: tuple[str, ...]) -> tuple[HeaderChange, ...]:
         match name, *arguments:
@@ -386,10 +390,10 @@ class _Translator:
     def _named_location(self, name: str, block: tuple[Directive, ...]) -> Snippet:
         """Only errors lead here. Without the location, they remain errors, so no other request is closed."""
         translator = _Translator(self._annotations, self._name, RefusalScope.NOTHING)
-        snippet = translator.block([each for each in block if each.name != "internal"], Level.OWN)
+        snippet = translator.block([each for each in block if each.name != "internal"], Level.SNIPPET_LOCATION)
         if any(statement.refusal for each in snippet.guards for statement in each.statements):
             return Snippet()
-        return Snippet(named_locations=(OwnLocation("", name, snippet),))
+        return Snippet(named_locations=(SnippetLocation("", name, snippet),))
 
     def _location(self, arguments: tuple[str, ...], block: tuple[Directive, ...], *, nested: bool) -> Snippet:
         if len(arguments) == 1 and arguments[0].startswith("@") and not nested:
@@ -401,9 +405,9 @@ class _Translator:
         if modifier.startswith("~"):
             modifier, path = "~", read_pattern(path, ignores_case=modifier == "~*")
             read_pattern(whole_path_regex(path))
-        return Snippet(locations=(OwnLocation(modifier, path, self._inner().block(block, Level.OWN)),))
+        return Snippet(locations=(SnippetLocation(modifier, path, self._inner().block(block, Level.SNIPPET_LOCATION)),))
 
-    def _nested_branch(self, location: OwnLocation) -> Branch:
+    def _nested_branch(self, location: SnippetLocation) -> Branch:
         """A location inside another one. It inherits no backend, so it responds to all its requests."""
         snippet = location.snippet
         branches = (*snippet.guards, *snippet.script)
@@ -435,7 +439,7 @@ def whole_path_regex(pattern: str) -> str:
     return f"(?s:.*)(?:{pattern})(?s:.*)"
 
 
-def ordered_locations(locations: Iterable[OwnLocation]) -> list[OwnLocation]:
+def ordered_locations(locations: Iterable[SnippetLocation]) -> list[SnippetLocation]:
     """Exact paths, prefixes with ``^~``, patterns in their order, and then the other prefixes, the longest first."""
     ranks = ("=", "^~", "~", "")
     return sorted(
@@ -460,9 +464,8 @@ def expiry_headers(value: str) -> tuple[HeaderChange, ...]:
         case _:
             offset = -parse_time(value[1:]) if value.startswith("-") else parse_time(value.removeprefix("+"))
             date, control = "", "no-cache" if offset < 0 else f"max-age={offset}"
-    return HeaderChange("set", "expires", date, ADDED_STATUSES, offset), HeaderChange(
-        "set", "cache-control", control, ADDED_STATUSES
-    )
+    expires = HeaderChange("set", "expires", date, ADDED_STATUSES, offset)
+    return expires, HeaderChange("set", "cache-control", control, ADDED_STATUSES)
 
 
 def _needs_no_translation(directive: Directive, level: Level) -> bool:
@@ -470,7 +473,7 @@ def _needs_no_translation(directive: Directive, level: Level) -> bool:
         # ``lookups.py`` reads these. Many snippets repeat the controller's map for WebSockets.
         variable = defined_variable(directive)
         return level is Level.HTTP and (variable == "connection_upgrade" or not is_builtin(variable))
-    if level in (Level.HTTP, Level.SERVER, Level.OWN) and _OVERRIDDEN_DIRECTIVE.fullmatch(directive.name):
+    if level in (Level.HTTP, Level.SERVER, Level.SNIPPET_LOCATION) and _OVERRIDDEN_DIRECTIVE.fullmatch(directive.name):
         return True
     entry = DIRECTIVES.get(directive.name, UNKNOWN)
     return entry.support is Support.TUNING or (bool(entry.neutral) and set(directive.arguments) == set(entry.neutral))
@@ -514,6 +517,8 @@ def _cookie_flag(cookie: str, flag: str) -> Iterator[Replacement]:
 
 def _with_content_type(snippet: Snippet) -> Snippet:
     content_type = snippet.option("default_type")
+    if not content_type:
+        return snippet
 
     def typed(statement: Statement) -> Statement:
         return (
@@ -523,11 +528,7 @@ def _with_content_type(snippet: Snippet) -> Snippet:
     def all_typed(branches: Iterable[Branch]) -> tuple[Branch, ...]:
         return tuple(attrs.evolve(each, statements=tuple(map(typed, each.statements))) for each in branches)
 
-    return (
-        attrs.evolve(snippet, guards=all_typed(snippet.guards), script=all_typed(snippet.script))
-        if content_type
-        else snippet
-    )
+    return attrs.evolve(snippet, guards=all_typed(snippet.guards), script=all_typed(snippet.script))
 
 
 def _option(name: str, arguments: tuple[str, ...]) -> str:
@@ -570,7 +571,7 @@ def _header_name(name: str) -> str:
     return name.strip().lower()
 
 
-def _own_header(name: str) -> str:
+def _editable_header(name: str) -> str:
     name = _header_name(name)
     if name in FRAMING or name == "host" or name.startswith(("x-envoy-", "x-meshd-", "x-forwarded-client-cert")):
         raise ConfigError(f"the gateway sets the header {name} itself")

@@ -93,8 +93,8 @@ def _convert_port(document: Document, key: str, context: ClassContext) -> Conver
     destination = None if found is None else context.services.destination(host, found.name or found.number)
     if destination is None:
         return _warning(document, key, "without its backend", f"a Service {host} with the TCP port {port}")
-    reads, sends = ((entry[each] or "").upper() == "PROXY" for each in ("reads", "sends"))
-    backend, class_name = Backend(sends_proxy_header=sends), context.controller.spec.className
+    reads_header, sends_header = ((entry[each] or "").upper() == "PROXY" for each in ("reads", "sends"))
+    backend, class_name = Backend(sends_proxy_header=sends_header), context.controller.spec.className
     timeout = _seconds(context.controller.settings.peek("proxy-stream-timeout")) or DEFAULT_IDLE_TIMEOUT
     gateway = NamedResource(
         "Gateway",
@@ -104,7 +104,7 @@ def _convert_port(document: Document, key: str, context: ClassContext) -> Conver
         # A Gateway that the operator has written for this port keeps it.
         ("~~", class_name, key),
         http_origins=((str(document.key), 0),),
-        server_additions=ServerAdditions(class_name, reads, tcp_subset=backend.subset, tcp_idle_timeout=timeout),
+        server_additions=ServerAdditions(class_name, reads_header, tcp_subset=backend.subset, tcp_idle_timeout=timeout),
     )
     route = TCPRoute(route=(RouteDestination(destination),))
     spec = VirtualService(("*",), (f"{NAMESPACE}/{gateway.name}",), tcp=(route,))

@@ -44,20 +44,21 @@ _MODES: Final = {"SERVER": INBOUND, "CLIENT": ALL_DIRECTIONS - INBOUND}
 _FILTERS: Final = ("HTTP_FILTER", "NETWORK_FILTER", "LISTENER_FILTER")
 _ROUTES: Final = ("ROUTE_CONFIGURATION", "VIRTUAL_HOST", "HTTP_ROUTE")
 ADD_OPERATIONS: Final = ("ADD", "INSERT_FIRST", "INSERT_BEFORE", "INSERT_AFTER")
-_PATHS: Final = {"prefix": MatchKind.PREFIX, "path": MatchKind.EXACT, "pathseparatedprefix": MatchKind.PATH_PREFIX}
-_FIELDS: Final = frozenset({"workloadSelector", "targetRefs", "priority"})
-"""The fields of an EnvoyFilter without patches."""
+_PATH_MATCH_KINDS: Final = {
+    "prefix": MatchKind.PREFIX,
+    "path": MatchKind.EXACT,
+    "pathseparatedprefix": MatchKind.PATH_PREFIX,
+}
+_OTHER_FIELDS: Final = frozenset({"workloadSelector", "targetRefs", "priority"})
+"""The fields of an EnvoyFilter besides its patches."""
 
 
 def protecting_patches(document: Document, targets: Targets) -> Iterator[UnsupportedPart]:
     """The patches of an EnvoyFilter that protect, for a proxy that does not carry it out."""
     spec = document.resource.get("spec")
     patches = look_up_list(spec, "configPatches")
-    if (
-        not patches
-        and document.stands_in
-        and any(each for name, each in look_up_map(spec).items() if name not in _FIELDS)
-    ):
+    has_content = any(each for name, each in look_up_map(spec).items() if name not in _OTHER_FIELDS)
+    if document.stands_in and has_content and not patches:
         yield UnsupportedPart(("spec",), "the patches", selections=targets.select(document, ALL_DIRECTIONS, Chains()))
     discovered = {
         look_up_text(each, "patch", "value", "name"): look_up(each, "patch", "value")
@@ -76,7 +77,7 @@ def protecting_patches(document: Document, targets: Targets) -> Iterator[Unsuppo
 def exemptions(document: Document, targets: Targets) -> Iterator[tuple[str, Selection]]:
     """The routes on which an EnvoyFilter disables a filter, each with the name of the filter."""
     for patch in look_up_list(document.resource.get("spec", "configPatches")):
-        # In doubt, a filter stays enabled.
+        # The filter stays enabled if meshd cannot tell whether the patch applies.
         certain = look_up(patch, "patch", "operation") == "MERGE" and not look_up(patch, "match", "proxy")
         if certain and _patched_part(patch) in _ROUTES and look_up(patch, "match", "context") != "WAYPOINT":
             for name in disabled_filters(look_up(patch, "patch", "value")):
@@ -166,7 +167,7 @@ def _routes(part: str, match: Any, added: Any) -> Routes:
 
 def _path(match: Any) -> StringMatch:
     """The paths of a new route. Its other conditions count as true."""
-    for name, kind in _PATHS.items():
+    for name, kind in _PATH_MATCH_KINDS.items():
         if path := look_up_text(field(match, name)):
             return StringMatch(kind, path, ignore_case=field(match, "casesensitive") is False)
     pattern = look_up_text(field(match, "saferegex", "regex"))

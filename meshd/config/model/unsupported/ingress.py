@@ -56,7 +56,7 @@ _HOST_WIDE_NAME: Final = re.compile(
     r"auth-tls-.*|server-snippets?|mutual-authentication|.*client-(?:ca|cr[lt]|cert).*|.*tls\.options"
 )
 """Names that apply to all paths of a host, also to those of other Ingresses."""
-_PATTERN: Final = re.compile(r"[\\^$*+?()\[\]{}|]")
+_REGEX_OPERATOR: Final = re.compile(r"[\\^$*+?()\[\]{}|]")
 MAX_PREFIX_LENGTH: Final = 256
 """Characters. With escapes, the expression stays below the limit for regular expressions."""
 _OFF_VALUES: Final = frozenset({"", "false", "off", "none"})
@@ -79,28 +79,28 @@ class RefusalScope(Enum):
 
 def unsupported_ingress_parts(document: Document) -> Iterator[UnsupportedPart]:
     """The unsupported parts of an Ingress that meshd serves. ``routing/ingress.py`` refuses its requests."""
-    for name, reach in annotation_scopes(document.annotations):
-        protects = reach is not RefusalScope.NOTHING
+    for name, scope in annotation_scopes(document.annotations):
+        protects = scope is not RefusalScope.NOTHING
         yield UnsupportedPart(
             ("metadata", "annotations", name), f"the annotation {name}", protects, alternative=REPLACEMENT
         )
     if document.resource.get("spec", "defaultBackend") is not None:
         yield UnsupportedPart(("spec", "defaultBackend"), "the default backend", protects=False)
     for index, rule in enumerate(look_up_list(document.resource.get("spec", "rules"))):
-        for at, path in enumerate(look_up_list(rule, "http", "paths")):
+        for path_index, path in enumerate(look_up_list(rule, "http", "paths")):
             if look_up(path, "backend", "service") is None:
-                where = ("spec", "rules", index, "http", "paths", at, "backend")
-                yield UnsupportedPart(where, "a path without backend.service", protects=False)
+                field_path = ("spec", "rules", index, "http", "paths", path_index, "backend")
+                yield UnsupportedPart(field_path, "a path without backend.service", protects=False)
 
 
 def refusal_of(document: Document) -> tuple[RefusalScope, HTTPRoute | None]:
-    """The widest reach of the annotations of an Ingress, and the rule that refuses these requests."""
+    """The widest scope of the annotations of an Ingress, and the rule that refuses these requests."""
     order = list(RefusalScope)
     found = () if accepts_unenforced(document) else annotation_scopes(document.annotations)
-    name, reach = max(found, key=lambda each: order.index(each[1]), default=("", RefusalScope.NOTHING))
-    if reach is RefusalScope.NOTHING:
-        return reach, None
-    return reach, refusing_rule(document, f"the annotation {name}")
+    name, scope = max(found, key=lambda each: order.index(each[1]), default=("", RefusalScope.NOTHING))
+    if scope is RefusalScope.NOTHING:
+        return scope, None
+    return scope, refusing_rule(document, f"the annotation {name}")
 
 
 def refusing_rule(document: Document, what: str) -> HTTPRoute:
@@ -117,11 +117,11 @@ def uses_patterns(document: Document) -> bool:
 
 def protected_path(path: str, kind: object, *, patterns: bool) -> StringMatch:
     """All paths that another controller would protect. Istio's reading of the same path may cover fewer."""
-    if patterns or (kind not in ("Exact", "Prefix") and _PATTERN.search(path)):
+    if patterns or (kind not in ("Exact", "Prefix") and _REGEX_OPERATOR.search(path)):
         pattern = f"(?i)(?:{path}).*"
         if any(check_regex(pattern, ())):
             # RE2 lacks some constructs of PCRE. The text before the first operator is part of every match.
-            start = "" if "|" in path else _PATTERN.split(path.removeprefix("^"))[0][:-1]
+            start = "" if "|" in path else _REGEX_OPERATOR.split(path.removeprefix("^"))[0][:-1]
             pattern = f"(?i){re.escape(start[:MAX_PREFIX_LENGTH])}.*"
         return StringMatch(regex=pattern)
     if kind == "Exact":
@@ -165,13 +165,13 @@ def _annotation_scope(prefix: str, name: str, value: str) -> RefusalScope:
 
 def _snippet_protects(snippet: str) -> bool:
     """Whether a piece of nginx's configuration has a block, or a directive that is not known to be harmless."""
-    first = True
+    is_name = True
     for word in _SNIPPET_WORD.findall(snippet):
         if word.startswith("#"):
             continue
         if word == "{" or (
-            first and word != ";" and DIRECTIVES.get(word, UNKNOWN).protects and word not in _HEADER_DIRECTIVES
+            is_name and word != ";" and DIRECTIVES.get(word, UNKNOWN).protects and word not in _HEADER_DIRECTIVES
         ):
             return True
-        first = word == ";"
+        is_name = word == ";"
     return False

@@ -48,8 +48,8 @@ def can_refuse(document: Document) -> bool:
     policy = document.resource
     if not isinstance(policy, AuthorizationPolicy):
         return True
-    idle = policy.action is Action.AUDIT or (policy.action is not Action.ALLOW and not policy.rules)
-    return not idle and document.annotations.get(DRY_RUN, "") not in TRUE
+    harmless = policy.action is Action.AUDIT or (policy.action is not Action.ALLOW and not policy.rules)
+    return not harmless and document.annotations.get(DRY_RUN, "") not in TRUE
 
 
 def unsupported_waypoint_targets(document: Document, targets: Targets) -> Iterator[UnsupportedPart]:
@@ -98,9 +98,9 @@ def enforceable_match(rule: HTTPRoute, match: HTTPMatchRequest | None) -> HTTPMa
 def unsupported_pseudo_headers(document: Document) -> Iterator[UnsupportedPart]:
     """Conditions on pseudo-headers in rules that refuse requests."""
     for index, rule in enumerate(document.resource.http):
-        for at, match in enumerate(rule.match if _refuses(rule) else ()):
+        for match_index, match in enumerate(rule.match if _refuses(rule) else ()):
             for name in (each for each in match.headers if each.startswith(":")):
-                path = ("spec", "http", index, "match", at, "headers", name)
+                path = ("spec", "http", index, "match", match_index, "headers", name)
                 yield UnsupportedPart(path, f"the condition on {name}", alternative="uri, method, scheme or authority")
 
 
@@ -116,7 +116,7 @@ def unsupported_invalid_resource(document: Document, targets: Targets) -> Iterat
 
 def unsupported_installation(document: Document, targets: Targets) -> Iterator[UnsupportedPart]:
     """An IstioOperator that refuses unknown hosts, unless the mesh's own settings do this too."""
-    paths = [(*place, "outboundTrafficPolicy", "mode") for place in reversed(SETTINGS_PATHS["mesh"])]
+    paths = [(*prefix, "outboundTrafficPolicy", "mode") for prefix in reversed(SETTINGS_PATHS["mesh"])]
     path = next((each for each in paths if document.resource.get(*each)), paths[0])
     current_mode = targets.config.outboundTrafficPolicy.mode
     if document.resource.get(*path) == "REGISTRY_ONLY" and current_mode is not OutboundTrafficPolicyMode.REGISTRY_ONLY:

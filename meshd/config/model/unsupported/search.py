@@ -69,8 +69,8 @@ def _unsupported_patches(document: Document, targets: Targets) -> Iterator[Unsup
     protecting = tuple(envoy_filters.protecting_patches(document, targets))
     for part in protecting:
         cause = next((each for each in failures if each.path[: len(part.path)] == part.path), failures[0])
-        same = cause.what == part.what or document.stands_in
-        yield part if same else attrs.evolve(part, what=f"{part.what} (because of {cause.what})")
+        is_cause = cause.what == part.what or document.stands_in
+        yield part if is_cause else attrs.evolve(part, what=f"{part.what} (because of {cause.what})")
     reported = {each.what for each in protecting}
     for each in () if document.stands_in else failures:
         if each.what not in reported:

@@ -29,7 +29,7 @@ from meshd.config.model.unsupported.parts import ALL_DIRECTIONS, Clusters, Selec
 from meshd.config.yaml.document import Document
 from meshd.protocol.snapshot.matches import Direction
 
-Lookup = Callable[[str, str], Sequence[Document]]
+DocumentLookup = Callable[[str, str], Sequence[Document]]
 """Returns the documents of a kind, by its name and group."""
 
 
@@ -51,7 +51,7 @@ def references_of(document: Document) -> tuple[PolicyTargetReference, ...]:
 class Targets:
     """The resources that others can be attached to. It reads them only when a resource has such a target."""
 
-    kind: Lookup
+    kind: DocumentLookup
     config: MeshConfig
 
     def select(self, document: Document, directions: frozenset[Direction], traffic: Traffic) -> tuple[Selection, ...]:

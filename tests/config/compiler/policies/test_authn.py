@@ -8,7 +8,7 @@ import pytest
 
 from meshd.config.compiler.policies.authn import (
     EffectiveMtlsMode,
-    OwnIssuer,
+    MeshIssuer,
     compile_tokens,
     effective_mtls_mode,
     mode_at,
@@ -58,7 +58,7 @@ metadata: {name: elsewhere, namespace: other}
 spec: {jwtRules: [{issuer: them}]}
 """
 
-OWN = OwnIssuer.of("cluster.local", '{"keys": [{"kty": "EC", "x": "ours"}]}')
+OWN = MeshIssuer.of("cluster.local", '{"keys": [{"kty": "EC", "x": "ours"}]}')
 
 
 def test_every_field_and_no_secret() -> None:
