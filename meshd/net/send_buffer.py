@@ -85,12 +85,12 @@ class SendBuffer:
         """See ``Connection.send_nowait``. Accepted data may be held until the current round of tasks is over."""
         # When it is writable, no other task is sending, and there is no rest of held data.
         if self.writable:
-            delayed_sends, before = self._delayed_sends, self._held_size
-            if delayed_sends is not None and delayed_sends.open and before + len(data) <= MAX_HELD_SIZE:
+            delayed_sends, held_size = self._delayed_sends, self._held_size
+            if delayed_sends is not None and delayed_sends.open and held_size + len(data) <= MAX_HELD_SIZE:
                 if data:
                     self._held.append(data)
-                    self._held_size = before + len(data)
-                    if not before:
+                    self._held_size = held_size + len(data)
+                    if not held_size:
                         delayed_sends.add(self._release)
                 return len(data)
         self._check_no_writer()

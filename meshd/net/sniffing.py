@@ -25,7 +25,7 @@ from meshd.units import KIB
 
 MAX_HELLO_SIZE: Final = 16 * KIB
 """A longer ClientHello is treated as unknown. Envoy's tls_inspector reads 16 KiB."""
-MAX_RECORD: Final = 16 * KIB + 256
+MAX_RECORD_SIZE: Final = 16 * KIB + 256
 """RFC 8446, section 5.2: the maximum size of a record."""
 MAX_FRAGMENTS: Final = 16
 """Maximum number of records in a ClientHello. Each check costs time for every record, and a client could put a single
@@ -84,15 +84,17 @@ class SniffResult:
     Args:
         hello: The ClientHello; None without TLS.
         protocols: With TLS, the ALPN protocols of the client; otherwise ``http/1.1``, ``h2c`` or nothing.
-        old: Whether it is HTTP/1.0.
+        is_http10: Whether it is HTTP/1.0.
     """
 
-    __slots__ = ("application_protocols", "hello", "old", "server_name", "transport_protocol")
+    __slots__ = ("application_protocols", "hello", "is_http10", "server_name", "transport_protocol")
 
-    def __init__(self, hello: ClientHello | None = None, protocols: tuple[str, ...] = (), *, old: bool = False) -> None:
+    def __init__(
+        self, hello: ClientHello | None = None, protocols: tuple[str, ...] = (), *, is_http10: bool = False
+    ) -> None:
         self.hello: Final = hello
         self.application_protocols: Final = protocols
-        self.old: Final = old
+        self.is_http10: Final = is_http10
         self.transport_protocol: Final = "raw_buffer" if hello is None else "tls"
         """As in ``FilterChainMatch``."""
         self.server_name: Final = "" if hello is None else hello.server_name
@@ -103,7 +105,7 @@ OPAQUE: Final = SniffResult()
 """An unknown protocol."""
 UNFINISHED: Final = SniffResult()
 """A message without a line end, such as ``ruok`` of ZooKeeper. It continues as TCP, with ``relay_first_line``."""
-HTTP10: Final = SniffResult(None, ("http/1.1",), old=True)
+HTTP10: Final = SniffResult(None, ("http/1.1",), is_http10=True)
 HTTP11: Final = SniffResult(None, ("http/1.1",))
 HTTP2: Final = SniffResult(None, ("h2c",))
 """HTTP/2 without TLS, with prior knowledge."""
@@ -167,7 +169,7 @@ def _classify_tls(data: bytes) -> SniffResult | None:
         if offset + 5 > size:
             return None
         length = data[offset + 3] << 8 | data[offset + 4]
-        if not 0 < length <= MAX_RECORD:
+        if not 0 < length <= MAX_RECORD_SIZE:
             return OPAQUE
         message += data[offset + 5 : offset + 5 + length]
         found = _read_message(message)
@@ -189,7 +191,7 @@ def _read_message(message: bytes) -> SniffResult | None:
         return None
     try:
         hello = _read_hello(message, 4 + length)
-    except _Malformed:
+    except _MalformedHello:
         return OPAQUE
     return SniffResult(hello, hello.alpn)
 
@@ -203,7 +205,7 @@ def _read_hello(data: bytes, end: int) -> ClientHello:
     if offset == end:
         return ClientHello()
     if _skip_vector(data, offset, end) != end:
-        raise _Malformed
+        raise _MalformedHello
     offset += 2
     name, curves = "", b""
     alpn: tuple[str, ...] = ()
@@ -212,7 +214,7 @@ def _read_hello(data: bytes, end: int) -> ClientHello:
         start, stop = offset + 4, _skip_vector(data, offset + 2, end)
         kind = data[offset] << 8 | data[offset + 1]
         if kind in seen:
-            raise _Malformed
+            raise _MalformedHello
         seen.add(kind)
         if kind == _SERVER_NAME:
             name = _read_server_name(data, start + 2, _skip_vector(data, start, stop))
@@ -222,7 +224,7 @@ def _read_hello(data: bytes, end: int) -> ClientHello:
             # Two steps, because compiled code raises an error when a slice of bytes ends before its start.
             curves = data[start:stop][2:]
         elif kind == _SUPPORTED_VERSIONS and (_skip_short_vector(data, start, stop) - start - 1) % 2:
-            raise _Malformed
+            raise _MalformedHello
         offset = stop
     return ClientHello(name, alpn, curves)
 
@@ -235,7 +237,7 @@ def _read_server_name(data: bytes, offset: int, end: int) -> str:
         if data[offset] == 0:
             value = data[offset + 3 : stop]
             if found or not _HOST_NAME.fullmatch(value):
-                raise _Malformed
+                raise _MalformedHello
             # Some clients send the dot at the end of the name, although the RFC forbids it.
             found = value.decode("ascii").lower().removesuffix(".")
         offset = stop
@@ -249,28 +251,28 @@ def _read_alpn(data: bytes, offset: int, end: int) -> tuple[str, ...]:
         stop = _skip_short_vector(data, offset, end)
         value = data[offset + 1 : stop]
         if not value:
-            raise _Malformed
+            raise _MalformedHello
         if value.isascii():
             found.append(value.decode("ascii"))
         offset = stop
     return tuple(found)
 
 
-class _Malformed(Exception):  # used only in this file
+class _MalformedHello(Exception):
     """The bytes are not a valid ClientHello."""
 
 
 def _skip_vector(data: bytes, offset: int, end: int) -> int:
     """The position after the vector at ``offset``, whose length has two bytes. The vector must not reach beyond ``end``."""
     if offset + 2 > end or (stop := offset + 2 + (data[offset] << 8 | data[offset + 1])) > end:
-        raise _Malformed
+        raise _MalformedHello
     return stop
 
 
 def _skip_short_vector(data: bytes, offset: int, end: int) -> int:
     """The same for a vector whose length has one byte."""
     if offset >= end or (stop := offset + 1 + data[offset]) > end:
-        raise _Malformed
+        raise _MalformedHello
     return stop
 
 
@@ -315,7 +317,7 @@ def inspect_nowait(connection: Connection, *, tls: bool, http: bool) -> SniffRes
     return classify(data, tls=tls, http=http)
 
 
-async def relay_first_line(source: Connection, sink: Connection, moved: Callable[[int], None]) -> None:
+async def relay_first_line(source: Connection, sink: Connection, count_bytes: Callable[[int], None]) -> None:
     """Forward an ``UNFINISHED`` message and the next bytes, until they can no longer become HTTP.
 
     Raises:
@@ -328,5 +330,5 @@ async def relay_first_line(source: Connection, sink: Connection, moved: Callable
         found = _classify_http(data)
         if (found is not None and found is not OPAQUE) or _is_request(data):
             raise ConnectionLost("the client paused inside of an unusual HTTP request line: declare the port as http")
-        moved(len(piece))
+        count_bytes(len(piece))
         await sink.send(piece)

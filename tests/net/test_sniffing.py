@@ -366,7 +366,7 @@ def test_no_other_bytes_count_as_a_name():
         look(first + b"\x17" + records(hello(sni(b"a"))[9:])[1:]) is look(records(hello(b"", tail=sni(b"a")))) is OPAQUE
     )
     assert look(records(hello(name))).server_name == OPAQUE.server_name == ""
-    assert (OPAQUE.transport_protocol, HTTP11.old) == ("raw_buffer", False)
+    assert (OPAQUE.transport_protocol, HTTP11.is_http10) == ("raw_buffer", False)
 
 
 async def test_a_request_without_its_line_end_is_http():

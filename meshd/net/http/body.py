@@ -148,7 +148,11 @@ UNTIL_CLOSE: Final = 3
 
 LAST_CHUNK: Final = b"0\r\n\r\n"
 
-_SIZE_DIGITS: Final = 16
+_BEFORE_SIZE: Final = 0
+_AFTER_DATA: Final = -1
+_IN_TRAILERS: Final = -2
+
+_MAX_SIZE_DIGITS: Final = 16
 """Enough for 64-bit numbers."""
 _HEX_VALUES: Final = bytes([int(chr(byte), 16) if chr(byte) in hexdigits else 16 for byte in range(256)])
 # The extension must not contain control characters. Spaces before an extension are part of the grammar (RFC 9112 section
@@ -209,18 +213,18 @@ class UntilCloseDecoder:
 class ChunkedDecoder:
     """A chunked body, read strictly.
 
-    States: before the size line of a chunk (``_left`` 0), inside a chunk (``_left`` > 0), before the CR LF after it
-    (``_left`` -1), in the trailers (``_left`` -2). ``_held`` contains an incomplete line until the rest arrives.
+    ``_left`` is the number of missing bytes inside a chunk, and otherwise ``_BEFORE_SIZE``, ``_AFTER_DATA`` or
+    ``_IN_TRAILERS``. ``_held`` contains an incomplete line until the rest arrives.
     """
 
-    __slots__ = ("_extensions", "_held", "_is_request", "_left", "_limits", "ended", "rest", "trailers")
+    __slots__ = ("_extension_bytes", "_held", "_is_request", "_left", "_limits", "ended", "rest", "trailers")
 
     def __init__(self, limits: HttpLimits, *, is_request: bool = True) -> None:
         self._limits = limits
         self._is_request = is_request
-        self._left = 0
+        self._left = _BEFORE_SIZE
         self._held = b""
-        self._extensions = 0
+        self._extension_bytes = 0
         self.ended = False
         self.rest = b""
         self.trailers: Headers | None = None
@@ -236,22 +240,17 @@ class ChunkedDecoder:
                 piece = data[offset : offset + left]
                 pieces.append(piece)
                 offset += len(piece)
-                self._left = left - len(piece) or -1
-            elif left == -1:
+                self._left = left - len(piece) or _AFTER_DATA
+            elif left == _AFTER_DATA:
                 if data[offset : offset + 2] == b"\r\n":
                     offset += 2
-                    self._left = 0
+                    self._left = _BEFORE_SIZE
                 elif data[offset:] == b"\r":
                     break
                 else:
                     raise _framing_error("a chunk is longer than its size")
-            elif left == 0:
-                end = self._read_size_line(data, offset)
-                if end < 0:
-                    break
-                offset = end
             else:
-                end = self._end_of_trailers(data, offset)
+                end = self._read_trailers(data, offset) if left == _IN_TRAILERS else self._read_size_line(data, offset)
                 if end < 0:
                     break
                 offset = end
@@ -263,7 +262,7 @@ class ChunkedDecoder:
 
     def _read_size_line(self, data: bytes, start: int) -> int:
         """The index after the size line of a chunk; -1 while it is incomplete."""
-        size, offset, last = 0, start, min(len(data), start + _SIZE_DIGITS)
+        size, offset, last = 0, start, min(len(data), start + _MAX_SIZE_DIGITS)
         while offset < last and (digit := _HEX_VALUES[data[offset]]) < 16:
             size = size * 16 + digit
             offset += 1
@@ -279,13 +278,13 @@ class ChunkedDecoder:
 
     def _begin_chunk(self, size: int, extension: int) -> None:
         if extension:
-            self._extensions += extension
-            if extension > self._limits.max_chunk_line or self._extensions > self._limits.max_chunk_extensions:
+            self._extension_bytes += extension
+            if extension > self._limits.max_chunk_line or self._extension_bytes > self._limits.max_chunk_extensions:
                 raise _framing_error("the body has too many chunk extensions")
-        if self._extensions:
+        if self._extension_bytes:
             # Uploads to S3 have a signature in each chunk. Only extensions without data are an attack.
-            self._extensions = max(0, self._extensions - 2 * (size + 1))
-        self._left = size or -2
+            self._extension_bytes = max(0, self._extension_bytes - 2 * (size + 1))
+        self._left = size or _IN_TRAILERS
 
     def _check_start_of_line(self, data: bytes, offset: int) -> None:
         if len(data) - offset > self._limits.max_chunk_line:
@@ -293,7 +292,7 @@ class ChunkedDecoder:
         if _CHUNK_LINE_START.fullmatch(data, offset) is None:
             raise _framing_error("a chunk size is invalid")
 
-    def _end_of_trailers(self, data: bytes, offset: int) -> int:
+    def _read_trailers(self, data: bytes, offset: int) -> int:
         """The index after the trailers; -1 while they are incomplete."""
         if data[offset : offset + 2] == b"\r\n":
             self.ended = True
@@ -329,8 +328,8 @@ class ChunkedDecoder:
             raise truncation_error()
 
 
-def _framing_error(what: str) -> ProtocolError:
-    return ProtocolError(what, detail="http1.codec_error")
+def _framing_error(problem: str) -> ProtocolError:
+    return ProtocolError(problem, detail="http1.codec_error")
 
 
 class ChunkedEncoder(Encoder):

@@ -99,8 +99,8 @@ def _check_target(target: bytes) -> None:
         raise _path_error("has an encoded NUL (%00)")
 
 
-def _path_error(what: str) -> ProtocolError:
-    return ProtocolError(f"the request's path {what}", status=400, detail="path_normalization_failed")
+def _path_error(problem: str) -> ProtocolError:
+    return ProtocolError(f"the request's path {problem}", status=400, detail="path_normalization_failed")
 
 
 def _canonical_path(path: bytes) -> bytes:
@@ -143,7 +143,7 @@ def _decode_segment(segment: bytes) -> bytes:
 
 
 def _without_new_escapes(pieces: list[bytes]) -> bytes:
-    """Join the segments.
+    """Join the pieces of a segment.
 
     If decoding created a new percent-code, its ``%`` becomes ``%25`` (``%2%65`` is not ``%2e``).
     """

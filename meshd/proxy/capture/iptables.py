@@ -14,7 +14,7 @@ Source: Istio's ``tools/istio-iptables``. The chains have the same names, so tha
 them.
 
 The kernel replaces a table as a whole, so the capture has no gap. All rules in chains of meshd, and all jumps to
-these chains, belong to meshd. In the chains of the kernel, a note lists the rules that meshd added.
+these chains, belong to meshd. Its other rules in the chains of the kernel are recorded in ``AddedRules``.
 """
 
 from __future__ import annotations
@@ -364,10 +364,10 @@ def _inbound_tproxy(config: CaptureConfig, family: _Family) -> Iterator[Rule]:
     if config.all_inbound:
         for port in config.excluded_inbound_ports:
             yield Rule("mangle", INBOUND, f"-p tcp --dport {port} -j RETURN")
-    for which in ports:
+    for port_match in ports:
         # Packets of existing connections belong to the socket of the connection. All others start a new connection.
-        yield Rule("mangle", INBOUND, f"-p tcp {which}-m conntrack --ctstate RELATED,ESTABLISHED -j {DIVERT}")
-        yield Rule("mangle", INBOUND, f"-p tcp {which}-j {TPROXY}")
+        yield Rule("mangle", INBOUND, f"-p tcp {port_match}-m conntrack --ctstate RELATED,ESTABLISHED -j {DIVERT}")
+        yield Rule("mangle", INBOUND, f"-p tcp {port_match}-j {TPROXY}")
 
 
 def _source_rules(config: CaptureConfig, sources: SourceRange) -> Iterator[Rule]:
@@ -401,7 +401,7 @@ def _proxy_exclusion_rules(config: CaptureConfig, family: _Family, *, dns: bool)
     """
     ranges = (cidr(text) for text in config.outbound_ranges)
     loopback_wanted = any(each.ip.is_loopback for each in ranges)
-    others = "-o lo -p tcp ! --dport 53" if dns else "-o lo"
+    over_loopback = "-o lo -p tcp ! --dport 53" if dns else "-o lo"
     for owner in _owner_options(config):
         tunnel = f"! --dport {config.tunnel_port}"
         if dns and owner.startswith("--uid-owner"):
@@ -409,7 +409,7 @@ def _proxy_exclusion_rules(config: CaptureConfig, family: _Family, *, dns: bool)
         to_itself = f"-o lo ! -d {family.loopback} -p tcp {tunnel}"
         yield Rule("nat", OUTPUT, f"{to_itself} -m owner {owner} -j {IN_REDIRECT}")
         if not loopback_wanted:
-            yield Rule("nat", OUTPUT, f"{others} -m owner ! {owner} -j RETURN")
+            yield Rule("nat", OUTPUT, f"{over_loopback} -m owner ! {owner} -j RETURN")
         yield Rule("nat", OUTPUT, f"-m owner {owner} -j RETURN")
 
 
@@ -466,8 +466,8 @@ def _mark_rules(config: CaptureConfig, family: _Family) -> Iterator[Rule]:
     yield Rule("mangle", "PREROUTING", f"-p tcp -m mark --mark {mark} -j CONNMARK --save-mark")
     yield Rule("mangle", "OUTPUT", f"-p tcp -o lo -m mark --mark {mark} -j RETURN")
     for owner in _owner_options(config):
-        own_address = f"! -d {family.loopback} -p tcp -o lo"
-        yield Rule("mangle", "OUTPUT", f"{own_address} -m owner {owner} -j MARK --set-mark {OUTBOUND_MARK}")
+        to_itself = f"! -d {family.loopback} -p tcp -o lo"
+        yield Rule("mangle", "OUTPUT", f"{to_itself} -m owner {owner} -j MARK --set-mark {OUTBOUND_MARK}")
     yield Rule("mangle", "OUTPUT", f"-p tcp -m connmark --mark {mark} -j CONNMARK --restore-mark")
     yield Rule("mangle", INBOUND, f"-p tcp -m mark --mark {mark} -j RETURN", 1)
     yield Rule("mangle", INBOUND, f"-p tcp -s {family.passthrough} -i lo -j RETURN", 2)
@@ -513,25 +513,25 @@ def parse(text: str) -> SavedRules:
     )
 
 
-def render_rule_replacement(saved: SavedRules, note: AddedRules, wanted: Rules) -> str:
+def render_rule_replacement(saved: SavedRules, recorded: AddedRules, wanted: Rules) -> str:
     """The input for ``iptables-restore --noflush`` that removes all rules of meshd and adds the wanted ones."""
-    lines = _removal_lines(saved, note)
+    lines = _removal_lines(saved, recorded)
     for table, added in wanted.tables().items():
         lines[table] = lines.get(table, []) + added
     return render({table: each for table, each in lines.items() if each})
 
 
-def find_added_rules(before: SavedRules, note: AddedRules, after: SavedRules) -> AddedRules:
+def find_added_rules(before: SavedRules, recorded: AddedRules, after: SavedRules) -> AddedRules:
     """The rules that were added to the chains of the kernel between two outputs of ``iptables-save``.
 
     Args:
         before: The output before the change.
-        note: The rules of meshd before the change, which the change removed.
+        recorded: The rules of meshd before the change, which the change removed.
         after: The output after the change.
     """
     added: dict[str, tuple[str, ...]] = {}
     for table, rules in after.rules.items():
-        others = Counter(_foreign_rules(before, note, table))
+        others = Counter(_foreign_rules(before, recorded, table))
         meshd_rules = [rule for rule in rules if rule.split()[1] in BUILT_IN and not _take_one(rule, others)]
         if meshd_rules:
             added[table] = tuple(meshd_rules)
@@ -545,9 +545,9 @@ def _take_one(rule: str, remaining: Counter[str]) -> bool:
     return True
 
 
-def _foreign_rules(saved: SavedRules, note: AddedRules, table: str) -> list[str]:
-    noted = Counter(note.get(table, ()))
-    return [rule for rule in saved.rules.get(table, ()) if not (_jumps_to_meshd(rule) or _take_one(rule, noted))]
+def _foreign_rules(saved: SavedRules, recorded: AddedRules, table: str) -> list[str]:
+    remaining = Counter(recorded.get(table, ()))
+    return [rule for rule in saved.rules.get(table, ()) if not (_jumps_to_meshd(rule) or _take_one(rule, remaining))]
 
 
 def _jumps_to_meshd(rule: str) -> bool:
@@ -555,14 +555,14 @@ def _jumps_to_meshd(rule: str) -> bool:
     return any(word in {"-j", "-g"} and words[index + 1].startswith(PREFIX) for index, word in enumerate(words[:-1]))
 
 
-def _removal_lines(saved: SavedRules, note: AddedRules) -> dict[str, list[str]]:
+def _removal_lines(saved: SavedRules, recorded: AddedRules) -> dict[str, list[str]]:
     lines: dict[str, list[str]] = {}
     for table, chains in saved.chains.items():
-        noted = Counter(note.get(table, ()))
+        remaining = Counter(recorded.get(table, ()))
         found = lines.setdefault(table, [])
         for rule in saved.rules.get(table, ()):
             chain = rule.split()[1]
-            if not chain.startswith(PREFIX) and (_jumps_to_meshd(rule) or _take_one(rule, noted)):
+            if not chain.startswith(PREFIX) and (_jumps_to_meshd(rule) or _take_one(rule, remaining)):
                 found.append(f"-D{rule[2:]}")
         meshd_chains = [chain for chain in chains if chain.startswith(PREFIX)]
         # The chains refer to each other, so all must be empty before the first one can be deleted.

@@ -75,7 +75,7 @@ from meshd.request.exchange import (
 _log = logging.getLogger(__name__)
 
 
-_CAPTURING: Final = frozenset({VIRTUAL_INBOUND, VIRTUAL_OUTBOUND})
+_CAPTURING_LISTENERS: Final = frozenset({VIRTUAL_INBOUND, VIRTUAL_OUTBOUND})
 
 
 MAX_REMEMBERED_PROTOCOLS: Final = 4
@@ -112,7 +112,7 @@ def match_listener(
         listener: The listener that is bound to this address.
     """
     bound_listener = listener.listener
-    captures = bound_listener.name in _CAPTURING or listener.explicit
+    captures = bound_listener.name in _CAPTURING_LISTENERS or listener.explicit
     destination = _destination(connection) if captures else connection.local
     # Without capture, the destination is the port of the proxy. TPROXY does not change the destination.
     if not captures or destination.port == bound.port:
@@ -321,13 +321,13 @@ async def _probe(
             sniffed = await _inspect_until(connection, matched, config.now() + _sniff_timeout(context, matched))
             is_usable = probe.server is not ServerState.UNREACHABLE and context.active_config.current is config
             tcp.checks_first_line = sniffed is UNFINISHED
-            stays = is_usable and (sniffed is OPAQUE or sniffed is UNFINISHED)
+            is_tcp = is_usable and (sniffed is OPAQUE or sniffed is UNFINISHED)
         else:
-            stays = probe.server is not ServerState.SENT_HTTP
+            is_tcp = probe.server is not ServerState.SENT_HTTP
     except BaseException:
         tcp.discard()
         raise
-    if stays:
+    if is_tcp:
         if probe.server is ServerState.GREETED:
             speakers.note(path, Speaker.SERVER, config.now())
         opaque.tcp = tcp
@@ -374,7 +374,7 @@ def _select_chain(matched: ListenerConnection, host: str, sniffed: SniffResult) 
             if len(selected) >= 16 + 4 * len(listener.chains):
                 selected.clear()
             selected[key] = found
-    if sniffed.old and found is not None:
+    if sniffed.is_http10 and found is not None:
         return _chain_for_http10(listener, _connection_properties(matched, host, sniffed), found)
     return found
 
@@ -561,8 +561,7 @@ class FilterChainConnections:
         self.captured = captured
         self.drain = Drain()
         """The drain of its HTTP connections."""
-        self.opaque: set[trio.CancelScope] = set()
-        """The cancel scopes of its TCP connections."""
+        self.tcp_scopes: set[trio.CancelScope] = set()
         self._limits: tuple[HttpManager, HttpLimits] | None = None
 
     def limits(self, settings: HttpManager, limits: HttpLimits) -> HttpLimits:
@@ -571,17 +570,17 @@ class FilterChainConnections:
             self._limits = (settings, _combine_limits(settings, limits))
         return self._limits[1]
 
-    def stays(self, listener: CompiledListener | None) -> bool:
+    def is_configured(self, listener: CompiledListener | None) -> bool:
         """Whether a configuration still has this chain."""
         if listener is None or listener.listener.name != self.listener:
             return False
         present = listener.chains.get(self.chain.kind)
         return present is not None and present.chain.tls == self.chain.tls
 
-    def leave(self, timers: Timers, deadline: float) -> None:
+    def end_by(self, timers: Timers, deadline: float) -> None:
         """End the connections by ``deadline`` (trio's clock). Running HTTP exchanges may finish."""
         timers.at(deadline, self.drain.begin)
-        for scope in self.opaque:
+        for scope in self.tcp_scopes:
             scope.deadline = min(scope.deadline, deadline)
 
 
@@ -598,21 +597,21 @@ class ActiveFilterChains:
 
     def of(self, listener: str, chain: FilterChain, *, captured: bool = False) -> FilterChainConnections:
         """The shared state for a new connection of this chain."""
-        foreign = listener if captured else ""
-        entry = self._by_identity.get((foreign, id(chain)))
+        captured_listener = listener if captured else ""
+        entry = self._by_identity.get((captured_listener, id(chain)))
         if entry is not None:
             return entry[1]
-        key = (foreign, chain.kind, chain.tls)
-        known = self._chains.get(key)
-        if known is None:
-            known = self._chains[key] = FilterChainConnections(listener, chain, captured=captured)
-            known.drain.follow(self._drain)
-        self._by_identity[foreign, id(chain)] = (chain, known)
-        return known
+        key = (captured_listener, chain.kind, chain.tls)
+        connections = self._chains.get(key)
+        if connections is None:
+            connections = self._chains[key] = FilterChainConnections(listener, chain, captured=captured)
+            connections.drain.follow(self._drain)
+        self._by_identity[captured_listener, id(chain)] = (chain, connections)
+        return connections
 
     def captured(self) -> list[tuple[str, FilterChain]]:
         """The chains that have captured connections now, each with the name of its listener."""
-        used = (each for each in self._chains.values() if each.opaque or each.drain.connections)
+        used = (each for each in self._chains.values() if each.tcp_scopes or each.drain.connections)
         return [(each.listener, each.chain) for each in used if each.captured]
 
     def adopt(
@@ -627,11 +626,13 @@ class ActiveFilterChains:
             deadline: The end of the drain on trio's clock.
         """
         self._by_identity.clear()
-        for key, known in list(self._chains.items()):
-            if not known.stays(listeners.get(known.listener if known.captured else listener_name)):
+        for key, connections in list(self._chains.items()):
+            if not connections.is_configured(
+                listeners.get(connections.listener if connections.captured else listener_name)
+            ):
                 del self._chains[key]
-                self._drain.forget(known.drain)
-                known.leave(timers, deadline)
+                self._drain.forget(connections.drain)
+                connections.end_by(timers, deadline)
 
 
 # Serves a connection on its filter chain, as HTTP or TCP, until it ends or must end.
@@ -640,11 +641,11 @@ class ActiveFilterChains:
 async def serve_opaque(connection: TcpConnection, chain_connections: FilterChainConnections) -> None:
     """Forward bytes until the connection ends, or its filter chain no longer exists."""
     with trio.CancelScope() as scope:
-        chain_connections.opaque.add(scope)
+        chain_connections.tcp_scopes.add(scope)
         try:
             await connection.run()
         finally:
-            chain_connections.opaque.discard(scope)
+            chain_connections.tcp_scopes.discard(scope)
 
 
 async def serve_http(
@@ -678,8 +679,8 @@ async def serve_http(
         record_request(info, context.active_config.current, error, reply, head)
         return head, body
 
-    own_age = None if settings.limits is None else settings.limits.connection_age
-    age = deps.limits.connection_age if own_age is None else own_age
+    chain_age = None if settings.limits is None else settings.limits.connection_age
+    age = deps.limits.connection_age if chain_age is None else chain_age
     maximum_age = _MaximumAge(context, listener, chain_connections.drain, age) if age else None
     try:
         await serve_connection(
@@ -740,8 +741,8 @@ def _combine_limits(http: HttpManager, limits: HttpLimits) -> HttpLimits:
         # In Istio, 0 means "off". The limit of the process then still ends inactive streams.
         stream_idle_timeout=http.stream_idle_timeout or limits.stream_idle_timeout,
     )
-    given = {} if http.limits is None else attrs.asdict(http.limits)
-    overrides = {name: value for name, value in given.items() if value is not None}
+    configured = {} if http.limits is None else attrs.asdict(http.limits)
+    overrides = {name: value for name, value in configured.items() if value is not None}
     overrides.pop("connection_age", None)
     if "max_head" in overrides:
         # Envoy limits only the whole head.

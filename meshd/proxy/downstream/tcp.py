@@ -77,7 +77,7 @@ class TcpConnection:
         self._chain = chain
         # The record of a TCP connection is an exchange without a method.
         self._exchange = TcpExchange(info, RequestHead(b"", b""), config.now(), config=config)
-        self._early: _ServerConnection | MeshdError | None = None
+        self._early_result: _ServerConnection | MeshdError | None = None
         self.checks_first_line = False
         """Whether the first bytes of the client can still become HTTP."""
         self.idle_timeout = 0.0
@@ -88,17 +88,17 @@ class TcpConnection:
         try:
             server = await self._open()
         except MeshdError as error:
-            self._early = error
+            self._early_result = error
             return None
-        self._early = server
+        self._early_result = server
         return server.connection
 
     def discard(self) -> None:
         """Close the connection of ``connect_early``. ``run`` opens no other one."""
-        early = self._early
+        early = self._early_result
         if isinstance(early, _ServerConnection):
             early.close()
-            self._early = ConnectionLost("the connection ended before either side sent data")
+            self._early_result = ConnectionLost("the connection ended before either side sent data")
 
     async def run(self) -> None:
         """Forward bytes until both directions have ended; then report the record to the observers."""
@@ -141,7 +141,7 @@ class TcpConnection:
         exchange, config = self._exchange, self._config
         tcp = self._chain.tcp
         assert tcp is not None
-        upstream = self._choose(tcp)
+        upstream = self._choose_upstream(tcp)
         called = exchange.connection.local
         instance: Host | None = None
         if isinstance(called, InstanceDestination) and upstream.cluster.name != BLACK_HOLE:
@@ -149,26 +149,26 @@ class TcpConnection:
         exchange.cluster = upstream.cluster.name
         limits = upstream.cluster.limits
         # Keep-alive probes find dead peers, so only a gateway needs a default against clients that never leave.
-        applies = limits.has_tcp_idle_timeout or exchange.connection.direction is Direction.GATEWAY
-        self.idle_timeout = tcp.idle_timeout or (limits.tcp_idle_timeout if applies else math.inf)
+        has_timeout = limits.has_tcp_idle_timeout or exchange.connection.direction is Direction.GATEWAY
+        self.idle_timeout = tcp.idle_timeout or (limits.tcp_idle_timeout if has_timeout else math.inf)
         await upstream.wait_ready()
-        host, other = await self._connect(upstream, instance)
-        return _ServerConnection(upstream, host, other)
+        host, connection = await self._connect(upstream, instance)
+        return _ServerConnection(upstream, host, connection)
 
     async def _relay(self) -> None:
-        exchange, config, early = self._exchange, self._config, self._early
-        self._early = None
+        exchange, config, early = self._exchange, self._config, self._early_result
+        self._early_result = None
         if isinstance(early, MeshdError):
             raise early
         server = early or await self._open()
-        other = server.connection
-        exchange.upstream_local = str(other.local)
-        exchange.upstream_link = ("", other.tls)
-        exchange.upstream_mtls = other.tls is not None and bool(other.tls.peer_uri)
+        connection = server.connection
+        exchange.upstream_local = str(connection.local)
+        exchange.upstream_link = ("", connection.tls)
+        exchange.upstream_mtls = connection.tls is not None and bool(connection.tls.peer_uri)
         series = config.tcp_metrics.series(exchange)
         series.opened.inc()
         try:
-            relay = _Relay((self._connection, other), exchange, config, series, self.idle_timeout)
+            relay = _Relay((self._connection, connection), exchange, config, series, self.idle_timeout)
             await relay.run(
                 server.upstream.cluster.limits.max_connection_duration, checks_first_line=self.checks_first_line
             )
@@ -181,7 +181,7 @@ class TcpConnection:
         exchange, tried = self._exchange, list[Host]()
 
         async def pick() -> Host:
-            picked = instance or await self._host(upstream, tried)
+            picked = instance or await self._pick_host(upstream, tried)
             tried.append(picked)
             exchange.attempts += 1
             host = tcp_view(upstream, picked, exchange.connection)
@@ -203,11 +203,11 @@ class TcpConnection:
         self._exchange.upstream_host = host.name
         self._exchange.upstream_peer = host.endpoint.peer
 
-    def _choose(self, tcp: TcpProxy) -> Upstream:
+    def _choose_upstream(self, tcp: TcpProxy) -> Upstream:
         config = self._config
         point = config.rng.random() * sum(weight for _, weight in tcp.clusters)
         name = ""
-        for name, weight in tcp.clusters:  # noqa: B007 - the last one stands when rounding leaves the loop
+        for name, weight in tcp.clusters:  # noqa: B007 - after a rounding error, the last one is used
             point -= weight
             if point < 0:
                 break
@@ -220,16 +220,14 @@ class TcpConnection:
     def _reason(self, error: UpstreamError) -> str:
         """The reason of a failure. The cluster for connections without a destination does not know their address."""
         exchange, snapshot = self._exchange, self._config.snapshot
-        if error.flag is not ResponseFlag.NO_HEALTHY_UPSTREAM:
+        if error.flag is not ResponseFlag.NO_HEALTHY_UPSTREAM or exchange.cluster != BLACK_HOLE:
             return str(error)
         from meshd.proxy.reasons import bound_host, closed_connection_reason
 
-        if exchange.cluster != BLACK_HOLE:
-            return str(error)
         clusters = self._config.clusters_like(bound_host(exchange.connection.listener))
         return closed_connection_reason(clusters, exchange.connection, snapshot.telemetry.node.namespace)
 
-    async def _host(self, upstream: Upstream, failed: Sequence[Host]) -> Host:
+    async def _pick_host(self, upstream: Upstream, failed: Sequence[Host]) -> Host:
         if not isinstance(upstream, PassthroughUpstream):
             requested = upstream.requested_host(self._exchange.connection) if upstream.cluster.headless else None
             return (
@@ -260,55 +258,55 @@ class _Relay:
         self._series = series
         self._config = config
         self._timeout = timeout
-        self._timer: Timer | None = None
-        self._check: Timer | None = None
+        self._idle_timer: Timer | None = None
+        self._peer_check_timer: Timer | None = None
         self._keepalive_reads = MAX_KEEPALIVE_READS if exchange.connection.direction is Direction.OUTBOUND else 0
-        self._complete: tuple[Connection, ...] = ()
+        self._finished_sinks: tuple[Connection, ...] = ()
         """The sides to which all data of the other side was sent."""
         self._failure: Exception | None = None
 
     async def run(self, duration: float, *, checks_first_line: bool) -> None:
         """Forward until both sides have ended, or for this number of seconds; 0: no limit."""
         timeout = self._timeout
-        end = self._config.timers.after(duration, self._duration_exceeded) if duration else None
+        duration_timer = self._config.timers.after(duration, self._duration_exceeded) if duration else None
         if timeout and timeout < math.inf:
-            self._timer = self._config.timers.after(timeout, self._idle)
+            self._idle_timer = self._config.timers.after(timeout, self._idle_timeout_exceeded)
         if self._keepalive_reads:
-            self._check = self._config.timers.after(FIRST_PEER_CHECK, self._check_peers)
+            self._peer_check_timer = self._config.timers.after(FIRST_PEER_CHECK, self._check_peers)
         try:
             # A failure in either direction ends both, because it aborts the two connections.
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._pump, self._server, self._client, self._count_down)
-                await self._pump(self._client, self._server, self._count_up, checks_first_line=checks_first_line)
+                nursery.start_soon(self._pump, self._server, self._client, self._count_sent)
+                await self._pump(self._client, self._server, self._count_received, checks_first_line=checks_first_line)
         finally:
-            for timer in (self._timer, self._check, end):
+            for timer in (self._idle_timer, self._peer_check_timer, duration_timer):
                 if timer is not None:
                     timer.cancel()
-            if len(self._complete) == 2:
+            if len(self._finished_sinks) == 2:
                 # Without a reset, the kernel can still deliver the rest after the deadline of a drain.
                 self._client.close()
         if self._failure is not None and not isinstance(self._failure, DeadlineExceeded):
             raise self._failure
 
     # The metrics grow during the connection, because it may last for days (Istio reports every 15 s).
-    def _count_up(self, size: int) -> None:
+    def _count_received(self, size: int) -> None:
         self._exchange.bytes_received += size
         self._series.received.value += size
         self._touch()
 
-    def _count_down(self, size: int) -> None:
+    def _count_sent(self, size: int) -> None:
         self._exchange.bytes_sent += size
         self._series.sent.value += size
         self._touch()
 
     def _touch(self) -> None:
-        if self._timer is not None:
-            self._timer.deadline = self._config.now() + self._timeout
-        if self._check is None:
-            self._check = self._config.timers.after(PEER_CHECK_INTERVAL, self._check_peers)
+        if self._idle_timer is not None:
+            self._idle_timer.deadline = self._config.now() + self._timeout
+        if self._peer_check_timer is None:
+            self._peer_check_timer = self._config.timers.after(PEER_CHECK_INTERVAL, self._check_peers)
 
     def _check_peers(self) -> None:
-        self._check = None
+        self._peer_check_timer = None
         client, server = socket_of(self._client), socket_of(self._server)
         if self._keepalive_reads and client is not None and server is not None:
             self._keepalive_reads -= 1
@@ -319,13 +317,13 @@ class _Relay:
                 self._fail(ConnectionLost(f"{each.peer} no longer acknowledges data"))
                 return
         if waiting:
-            self._check = self._config.timers.after(PEER_CHECK_INTERVAL, self._check_peers)
+            self._peer_check_timer = self._config.timers.after(PEER_CHECK_INTERVAL, self._check_peers)
 
     def _duration_exceeded(self) -> None:
         self._exchange.flags.append(ResponseFlag.DURATION_TIMEOUT)
         self._fail(DeadlineExceeded("tcp connection duration"))
 
-    def _idle(self) -> None:
+    def _idle_timeout_exceeded(self) -> None:
         self._fail(DeadlineExceeded("tcp idle timeout"))
 
     def _fail(self, error: Exception) -> None:
@@ -345,19 +343,18 @@ class _Relay:
                 await relay_first_line(source, sink, count)
             await relay_until_end(source, sink, self._config.pipes, count)
             await sink.send_eof()
-            self._complete += (sink,)
+            self._finished_sinks += (sink,)
             if self._exchange.bytes_sent + self._exchange.bytes_received > CHUNK:
                 # Neither the timeout below nor a proxy that stops may cut off a slow receiver.
                 await wait_delivered(sink)
             if self._timeout:
                 # The other direction may continue, but not without data for ever.
-                limit = min(self._timeout, self._config.limits.tcp_half_close_timeout)
-                self._timeout = limit
-                if self._timer is not None:
-                    self._timer.cancel()
-                self._timer = self._config.timers.after(limit, self._idle)
+                self._timeout = min(self._timeout, self._config.limits.tcp_half_close_timeout)
+                if self._idle_timer is not None:
+                    self._idle_timer.cancel()
+                self._idle_timer = self._config.timers.after(self._timeout, self._idle_timeout_exceeded)
         except (ConnectionLost, DeadlineExceeded, OSError, trio.ClosedResourceError, trio.BrokenResourceError) as error:
-            if source in self._complete:
+            if source in self._finished_sinks:
                 # The other side has sent everything and closed. The reset must not destroy the end of its data.
                 await wait_delivered(source)
             self._fail(error)

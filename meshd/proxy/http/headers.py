@@ -47,10 +47,10 @@ _URI_SEPARATORS: Final = re.compile(r"[^!#-+\--:<-~]")
 _CERT_SETTING_MODES: Final = ("append_forward", "sanitize_set")
 
 # The groups of the names below.
-_FOR: Final = 1
+_XFF: Final = 1
 _LOGIN: Final = 2
 _ATTEMPTS: Final = 3
-_OF_PROXY: Final = 4
+_REAL_IP_OR_FORWARDED: Final = 4
 _CERTIFICATE: Final = 5
 _ID: Final = 6
 _PROTO: Final = 7
@@ -91,7 +91,7 @@ def _client_id(values: dict[int, bytes]) -> bytes | None:
     """The value for ``Exchange.client_id``. A proxy adds at least one of the headers in ``_ORIGIN``."""
     if _LOGIN in values:
         return values[_LOGIN] or None
-    return None if _ATTEMPTS in values or _FOR in values or _OF_PROXY in values else b""
+    return None if _ATTEMPTS in values or _XFF in values or _REAL_IP_OR_FORWARDED in values else b""
 
 
 def client_cert_entry(tls: TlsInfo | None, *, complete: bool = False) -> bytes:
@@ -134,17 +134,17 @@ class ForwardingHeaders:
     """The header changes for the requests of one connection. ``apply`` is called once per request."""
 
     __slots__ = (
-        "_appends",
-        "_entry",
-        "_entry_line",
+        "_appends_certificate",
+        "_cert_entry",
+        "_cert_line",
         "_forwards_certificate",
-        "_hops",
         "_keeps_id",
+        "_new_request_id",
         "_peer",
         "_proto",
         "_proto_line",
         "_removed",
-        "_request_id",
+        "_trusted_hops",
         "_untrusted",
     )
 
@@ -157,25 +157,25 @@ class ForwardingHeaders:
         request_id: Callable[[], bytes],
     ) -> None:
         self._untrusted = http.use_remote_address
-        self._hops = http.trusted_hops
+        self._trusted_hops = http.trusted_hops
         self._keeps_id = http.keeps_request_id
         self._peer = peer.host.encode()
         self._proto = b"http" if tls is None else b"https"
-        self._entry = client_cert_entry(tls, complete=http.use_remote_address)
+        self._cert_entry = client_cert_entry(tls, complete=http.use_remote_address)
         mode = _client_cert_mode(
-            http.forward_client_cert, has_certificate=tls is not None and bool(self._entry) and tls.trusted
+            http.forward_client_cert, has_certificate=tls is not None and bool(self._cert_entry) and tls.trusted
         )
-        self._request_id = request_id
+        self._new_request_id = request_id
         # Rendered once, because nearly every request gets the same lines.
-        certifies = bool(self._entry) and mode in _CERT_SETTING_MODES
-        self._entry_line = b"%b: %b" % (CLIENT_CERT, self._entry) if certifies else b""
-        self._appends = bool(self._entry) and mode == "append_forward"
+        sets_certificate = bool(self._cert_entry) and mode in _CERT_SETTING_MODES
+        self._cert_line = b"%b: %b" % (CLIENT_CERT, self._cert_entry) if sets_certificate else b""
+        self._appends_certificate = bool(self._cert_entry) and mode == "append_forward"
         self._forwards_certificate = mode == "always_forward"
-        keeps = self._appends or self._forwards_certificate
-        if self._hops:
-            self._removed = _RESERVED_BUT_CERTIFICATE if keeps else _RESERVED
+        keeps_certificate = self._appends_certificate or self._forwards_certificate
+        if self._trusted_hops:
+            self._removed = _RESERVED_BUT_CERTIFICATE if keeps_certificate else _RESERVED
         else:
-            self._removed = _UNTRUSTED_BUT_CERTIFICATE if keeps else _UNTRUSTED
+            self._removed = _UNTRUSTED_BUT_CERTIFICATE if keeps_certificate else _UNTRUSTED
         self._proto_line = b"%b: %b" % (FORWARDED_PROTO, self._proto)
 
     def apply(self, exchange: Exchange) -> bytes:
@@ -202,9 +202,9 @@ class ForwardingHeaders:
         if certificates is not None and not self._forwards_certificate:
             headers.remove(CLIENT_CERT)
         self._add_certificate(headers, certificates)
-        forwarded_for = values.get(_FOR)
+        forwarded_for = values.get(_XFF)
         if forwarded_for:
-            exchange.remote_host = _host_before(forwarded_for, self._hops)
+            exchange.remote_host = _host_before(forwarded_for, self._trusted_hops)
         forwarded_proto = values.get(_PROTO)
         if forwarded_proto is None:
             headers.put(FORWARDED_PROTO, self._proto_line)
@@ -215,7 +215,7 @@ class ForwardingHeaders:
         if not request_id:
             if request_id is not None:
                 headers.remove(REQUEST_ID)
-            request_id = self._request_id()
+            request_id = self._new_request_id()
             headers.put(REQUEST_ID, b"x-request-id: " + request_id)
         exchange.request_id = request_id
         if _OVERRIDES in values and exchange.connection.direction is Direction.OUTBOUND:
@@ -226,38 +226,38 @@ class ForwardingHeaders:
         headers.remove(_PEER_METADATA)
         return metadata
 
-    def _add_certificate(self, headers: Headers, before: bytes | None) -> None:
-        if before and self._appends:
-            headers.put(CLIENT_CERT, b"%b: %b,%b" % (CLIENT_CERT, before, self._entry))
-        elif self._entry_line:
-            headers.put(CLIENT_CERT, self._entry_line)
+    def _add_certificate(self, headers: Headers, received: bytes | None) -> None:
+        if received and self._appends_certificate:
+            headers.put(CLIENT_CERT, b"%b: %b,%b" % (CLIENT_CERT, received, self._cert_entry))
+        elif self._cert_line:
+            headers.put(CLIENT_CERT, self._cert_line)
 
     def _apply_untrusted(self, exchange: Exchange) -> None:
         """At a gateway, the headers that the client must not set are replaced."""
         head = exchange.request
         headers = head.headers
         scheme = b""
-        if self._hops:
-            exchange.remote_host = forwarded_host(headers, self._hops - 1)
+        if self._trusted_hops:
+            exchange.remote_host = forwarded_host(headers, self._trusted_hops - 1)
             scheme = _scheme(headers.get(FORWARDED_PROTO) or b"", b"")
             if not scheme:
                 headers.remove(FORWARDED_PROTO)
         head.scheme = scheme or self._proto
-        own_id = headers.get(REQUEST_ID) if self._keeps_id else None
+        received_id = headers.get(REQUEST_ID) if self._keeps_id else None
         values = headers.take(self._removed)
-        before, client_id = values.get(_FOR, b""), _client_id(values)
+        received, client_id = values.get(_XFF, b""), _client_id(values)
         # With trusted proxies, the peer is one of them.
-        exchange.client_id = (client_id or None) if self._hops else client_id
+        exchange.client_id = (client_id or None) if self._trusted_hops else client_id
         certificates = None
-        if self._appends:
+        if self._appends_certificate:
             certificates = headers.get(CLIENT_CERT)
             headers.remove(CLIENT_CERT)
         self._add_certificate(headers, certificates)
-        headers.put(FORWARDED_FOR, b"x-forwarded-for: %b%b%b" % (before, b"," if before else b"", self._peer))
+        headers.put(FORWARDED_FOR, b"x-forwarded-for: %b%b%b" % (received, b"," if received else b"", self._peer))
         headers.put(EXTERNAL_ADDRESS, b"x-envoy-external-address: " + (exchange.remote_host.encode() or self._peer))
         if not scheme:
             headers.put(FORWARDED_PROTO, self._proto_line)
-        exchange.request_id = request_id = own_id or self._request_id()
+        exchange.request_id = request_id = received_id or self._new_request_id()
         headers.put(REQUEST_ID, b"x-request-id: " + request_id)
 
 
@@ -299,7 +299,7 @@ class RandomBits(Protocol):
 
 
 class RequestIds:
-    """Creates the ids."""
+    """Creates random UUIDs for x-request-id, in batches."""
 
     def __init__(self, rng: RandomBits) -> None:
         self._rng = rng
@@ -312,8 +312,8 @@ class RequestIds:
         return self._ready.pop()
 
     def _fill(self) -> None:
-        # 48 bits belong to the id and 74 to its batch. Two ids are equal as rarely as one in 2**33 batches has a
-        # repeated own part. The own part comes first because samplers use the first digits of an id.
+        # 48 random bits differ within a batch, and 74 are shared. One in 2**33 batches has two equal ids. The 48 bits
+        # come first because samplers use the first digits of an id.
         size = _UNIQUE_DIGITS * _ID_BATCH_SIZE
         digits = b"%0*x" % (size + 32, self._rng.getrandbits(4 * (size + 32)))
         batch = digits[size:]

@@ -72,11 +72,17 @@ class WrappedBody:
         return self._pass_on(self._body.receive_nowait())
 
 
+def arriving_body(exchange: ProxyExchange) -> Body:
+    """The rest of the request body, as the filters pass it on."""
+    return getattr(exchange, "observed_body", exchange.stream.body)
+
+
 class ProxyExchange(Exchange):
     """One request and its response in this proxy."""
 
     __slots__ = (
-        "_timeout",
+        "_idle_timeout_override",
+        "_timeout_error",
         "body",
         "config",
         "current",
@@ -90,7 +96,6 @@ class ProxyExchange(Exchange):
         "no_route",
         "nursery",
         "observed_body",
-        "own_idle_timeout",
         "scope",
         "stream",
         "tunnel",
@@ -100,11 +105,11 @@ class ProxyExchange(Exchange):
     """Set for a CONNECT without a route. It opens a connection that is treated like a captured connection to an address.
     Returns None when there are too many connections."""
 
-    _timeout: Callable[[], DeadlineExceeded]
+    _timeout_error: Callable[[], DeadlineExceeded]
     """Creates the error for ``deadline``."""
 
     observed_body: Body
-    """Set for an upload that is also mirrored. It replaces the body of the stream."""
+    """Set for an upload that a filter or a mirror reads. It replaces the body of the stream."""
 
     def __init__(
         self,
@@ -135,7 +140,7 @@ class ProxyExchange(Exchange):
         self.deadline: Timer | None = None
         self.idle: Timer | None = None
         """Ends the exchange when no data was transferred for the manager's ``stream_idle_timeout``."""
-        self.own_idle_timeout = 0.0
+        self._idle_timeout_override = 0.0
         """Replaces that timeout, see ``limit_idle``."""
         self.tunnel: Tunnel | None = None
         """The upstream side after a change of protocol. Bytes are forwarded until both sides have ended."""
@@ -162,7 +167,7 @@ class ProxyExchange(Exchange):
         return self.manager.enter_route(self)
 
     def discard_response(self) -> bool:
-        if self.nursery is not None and not getattr(self, "observed_body", self.stream.body).ended:
+        if self.nursery is not None and not arriving_body(self).ended:
             return False
         self.release()
         self.nursery, self.body, self.attempts, self.request.length = None, b"", 0, 0
@@ -195,10 +200,10 @@ class ProxyExchange(Exchange):
     def watch_body(self, pass_on: Callable[[bytes], bytes]) -> None:
         pass_on(self.body)
         if self.nursery is not None:
-            self.observed_body = WrappedBody(getattr(self, "observed_body", self.stream.body), pass_on)
+            self.observed_body = WrappedBody(arriving_body(self), pass_on)
 
     def wrap_body(self, wrap: Callable[[bytes, Body], Body]) -> None:
-        self.observed_body = wrap(self.body, getattr(self, "observed_body", self.stream.body))
+        self.observed_body = wrap(self.body, arriving_body(self))
         self.body = b""
 
     def has_whole_body(self) -> bool:
@@ -207,7 +212,7 @@ class ProxyExchange(Exchange):
     def limit_idle(self, seconds: float, what: str) -> None:
         if self.idle is not None:
             self.idle.cancel()
-        self.own_idle_timeout = seconds
+        self._idle_timeout_override = seconds
         self.idle = self.config.timers.after(seconds, partial(self.abort, DeadlineExceeded(what)))
 
     def is_running(self) -> bool:
@@ -227,16 +232,18 @@ class ProxyExchange(Exchange):
         """Abort the exchange with such an error at this time (trio's clock). An earlier call has no effect any more."""
         if self.deadline is not None:
             self.deadline.cancel()
-        self._timeout = timeout
+        self._timeout_error = timeout
         self.deadline = self.config.timers.at(deadline, self._timed_out)
 
     def _timed_out(self) -> None:
-        self.abort(self._timeout())
+        self.abort(self._timeout_error())
 
     def touch(self) -> None:
         """Data was transferred: restart the idle timer."""
         if self.idle is not None:
-            self.idle.deadline = self.config.now() + (self.own_idle_timeout or self.manager.http.stream_idle_timeout)
+            self.idle.deadline = self.config.now() + (
+                self._idle_timeout_override or self.manager.http.stream_idle_timeout
+            )
 
     def client_gone(self, error: Exception) -> None:
         """The client disconnected or reset its stream (``ServerStream.on_abort``)."""

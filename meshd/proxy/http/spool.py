@@ -19,7 +19,7 @@ import trio
 from meshd.errors import ConnectionLost
 from meshd.net.http.abc import Body
 from meshd.net.http.headers import Headers
-from meshd.proxy.http.request import ProxyExchange
+from meshd.proxy.http.request import ProxyExchange, arriving_body
 from meshd.request.exchange import Exchange, SpoolSpace
 
 PIECE_SIZE: Final = 256 * 1024
@@ -106,7 +106,7 @@ async def measure_body(exchange: Exchange, space: SpoolSpace) -> None:
     if nursery is None or exchange.nursery is None:
         exchange.request.length = len(exchange.body)
         return
-    body = SpooledBody(getattr(exchange, "observed_body", source), space)
+    body = SpooledBody(arriving_body(exchange), space)
     nursery.start_soon(body.close_at_end)
     while not source.ended and body.write(exchange.body):
         exchange.body = b""

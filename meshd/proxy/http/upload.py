@@ -28,11 +28,11 @@ import trio
 
 from meshd.errors import DeadlineExceeded, MeshdError, ProtocolError, UpstreamError
 from meshd.net.http.abc import Body, ClientStream
-from meshd.net.http.headers import Headers, RequestHead
+from meshd.net.http.headers import RequestHead
 from meshd.net.http.relay import MIN_SPLICE_SIZE, splice_body
 from meshd.net.timers import Timer
 from meshd.proxy.http.replies import REQUEST_TIMEOUT, ClientGone, StreamIdle
-from meshd.proxy.http.request import ProxyExchange, WrappedBody
+from meshd.proxy.http.request import ProxyExchange, WrappedBody, arriving_body
 from meshd.request.exchange import Exchange, Response
 from meshd.telemetry.metrics.istio import MessageCounter
 
@@ -70,15 +70,15 @@ class UploadMonitor:
         limits = exchange.config.limits
         timeout = exchange.manager.http.body_timeout or limits.body_timeout
         checks_rate = bool(timeout) and not exchange.grpc and _has_foreseeable_end(exchange)
-        total = exchange.manager.http.request_timeout
-        if not checks_rate and not total:
+        request_timeout = exchange.manager.http.request_timeout
+        if not checks_rate and not request_timeout:
             return None
-        found = cls(wait, exchange, timeout, limits.body_rate, exchange.stream.bytes_received)
+        monitor = cls(wait, exchange, timeout, limits.body_rate, exchange.stream.bytes_received)
         if checks_rate:
-            found._timer = exchange.config.timers.after(timeout, found._check)
-        if total:
-            found._deadline = exchange.config.timers.at(exchange.started + total, found._expire)
-        return found
+            monitor._timer = exchange.config.timers.after(timeout, monitor._check)
+        if request_timeout:
+            monitor._deadline = exchange.config.timers.at(exchange.started + request_timeout, monitor._expire)
+        return monitor
 
     def end(self) -> None:
         """Stop, because the body is complete or no longer needed."""
@@ -98,11 +98,11 @@ class UploadMonitor:
         exchange, wait = self.exchange, self.wait
         received = exchange.stream.bytes_received
         waited = wait.waited + max(0.0, exchange.config.now() - wait.waiting_since)
-        more, longer = received - self._received, waited - self._waited
+        new_bytes, new_wait = received - self._received, waited - self._waited
         # A client is too slow if the proxy mostly waited for it, and it sent less than the minimum in this time.
         # A client that waits for the server's 100 response is not slow.
-        waits = exchange.stream.expectation_forwarded and not received
-        if longer > self.timeout / 2 and more < self.min_rate * longer and not waits:
+        expects_continue = exchange.stream.expectation_forwarded and not received
+        if new_wait > self.timeout / 2 and new_bytes < self.min_rate * new_wait and not expects_continue:
             self._timer = None
             exchange.config.slow_bodies(exchange.connection.listener)
             exchange.abort(
@@ -140,14 +140,14 @@ async def _read_body(exchange: ProxyExchange, max_size: int) -> None:
     Raises:
         MeshdError: the client disconnected, sent an invalid body, or sent nothing for too long.
     """
-    body: Body = getattr(exchange, "observed_body", exchange.stream.body)
+    body = arriving_body(exchange)
     now, wait = exchange.config.now, ClientWaitTime()
-    read = bytearray(exchange.body)
-    watch = UploadMonitor.watch(wait, exchange)
+    data = bytearray(exchange.body)
+    monitor = UploadMonitor.watch(wait, exchange)
     try:
-        while not body.ended and len(read) <= max_size:
+        while not body.ended and len(data) <= max_size:
             wait.waiting_since = now()
-            read += await body.receive()
+            data += await body.receive()
             wait.waited += now() - wait.waiting_since
             wait.waiting_since = math.inf
             exchange.touch()
@@ -155,19 +155,19 @@ async def _read_body(exchange: ProxyExchange, max_size: int) -> None:
         raise StreamIdle from None
     except ProtocolError:
         raise
-    except (MeshdError, trio.ClosedResourceError, trio.BrokenResourceError) as error:
+    except _CLOSED_ERRORS as error:
         raise ClientGone(str(error)) from error
     finally:
-        if watch is not None:
-            watch.end()
-    exchange.body = bytes(read)
+        if monitor is not None:
+            monitor.end()
+    exchange.body = bytes(data)
     # Only an upload can send trailers.
     if body.ended and body.trailers is None:
         exchange.nursery = None
         exchange.uploaded = now()
 
 
-_CLOSED: Final = (MeshdError, trio.ClosedResourceError, trio.BrokenResourceError)
+_CLOSED_ERRORS: Final = (MeshdError, trio.ClosedResourceError, trio.BrokenResourceError)
 """The exceptions of a connection that the peer or this process has ended."""
 
 
@@ -177,12 +177,12 @@ class RequestUpload:
     def __init__(self, body: Body, first: bytes, *, keep: int, done: Callable[[], None]) -> None:
         """``first`` was already read; ``done`` is called once when the client has sent everything."""
         self._body = body
-        self._keep = keep
-        self._done = done
+        self._max_kept_size = keep
+        self._on_complete = done
         # The kept beginning is None when it became too long.
         self._kept: bytearray | None = bytearray(first)
         self._unsent = first
-        self._untouched = True
+        self._nothing_sent = True
         self._complete = False
         self._scope: trio.CancelScope | None = None
         self._stopped: trio.Event | None = None
@@ -192,7 +192,7 @@ class RequestUpload:
     @property
     def replayable(self) -> bool:
         """Whether another attempt can send the body from the beginning."""
-        return self._kept is not None or self._untouched
+        return self._kept is not None or self._nothing_sent
 
     @property
     def read(self) -> bool:
@@ -205,16 +205,16 @@ class RequestUpload:
         if len(prefix) > MIN_SPLICE_SIZE:
             # The server may respond while it reads, so its response must be read at the same time.
             prefix, rest = prefix[:MIN_SPLICE_SIZE], prefix[MIN_SPLICE_SIZE:]
-        self._untouched = False
-        ended, trailers = _end_of(self._body)
-        whole = ended and trailers is None and not rest
+        self._nothing_sent = False
+        is_last = self._ends_with_data()
+        whole = is_last and not rest
         try:
             await stream.send_head(head, prefix, end=whole)
         except UpstreamError as error:
-            self._untouched = not error.sent
+            self._nothing_sent = not error.sent
             raise
         self._unsent = b""
-        if ended and trailers is None:
+        if is_last:
             self._mark_complete()
         if whole:
             return
@@ -234,22 +234,21 @@ class RequestUpload:
         scope, stopped = self._scope, self._stopped
         assert scope is not None
         assert stopped is not None
-        watch = UploadMonitor.watch(self._wait, exchange)
+        monitor = UploadMonitor.watch(self._wait, exchange)
         try:
             with scope:
                 if not rest or await self._send_rest(stream, rest):
                     await self._pump(stream, exchange)
         finally:
-            if watch is not None:
-                watch.end()
+            if monitor is not None:
+                monitor.end()
             stopped.set()
 
     async def _send_rest(self, stream: ClientStream, rest: bytes) -> bool:
         """Send the kept data that did not fit with the head. Returns False when the server accepts no more."""
-        ended, trailers = _end_of(self._body)
         try:
-            await stream.send(rest, end=ended and trailers is None)
-        except _CLOSED:
+            await stream.send(rest, end=self._ends_with_data())
+        except _CLOSED_ERRORS:
             return False
         return True
 
@@ -270,21 +269,21 @@ class RequestUpload:
                 if not exchange.stream.response_started:
                     exchange.abort(error)
                 return
-            except _CLOSED as error:
+            except _CLOSED_ERRORS as error:
                 # The client disconnected, so the exchange is over.
                 exchange.abort(ClientGone(str(error)))
                 return
             exchange.touch()
             if data:
                 self._remember(data)
-            ended, trailers = _end_of(body)
+            ended = body.ended
             if ended:
                 self._mark_complete()
             try:
-                await stream.send(data, end=ended and trailers is None)
+                await stream.send(data, end=self._ends_with_data())
                 if len(data) >= MIN_SPLICE_SIZE and self._kept is None and not ended:
                     await splice_body(body, stream, exchange.config.pipes, exchange.touch)
-            except _CLOSED:
+            except _CLOSED_ERRORS:
                 # The server accepts no more data, or has responded and closed the connection. The code that reads the
                 # response decides which.
                 return
@@ -292,8 +291,12 @@ class RequestUpload:
             self._mark_complete()
             try:
                 await stream.send_trailers(body.trailers)
-            except _CLOSED:
+            except _CLOSED_ERRORS:
                 return
+
+    def _ends_with_data(self) -> bool:
+        """Whether the body has ended, and no trailers follow."""
+        return self._body.ended and self._body.trailers is None
 
     def _remember(self, data: bytes) -> None:
         if self._kept is not None:
@@ -301,18 +304,13 @@ class RequestUpload:
             self._forget_if_long()
 
     def _forget_if_long(self) -> None:
-        if self._kept is not None and len(self._kept) > self._keep:
+        if self._kept is not None and len(self._kept) > self._max_kept_size:
             self._kept = None
 
     def _mark_complete(self) -> None:
         if not self._complete:
             self._complete = True
-            self._done()
-
-
-def _end_of(body: Body) -> tuple[bool, Headers | None]:
-    """Whether a body has ended, and with which trailers."""
-    return body.ended, body.trailers
+            self._on_complete()
 
 
 def count_requests(exchange: ProxyExchange) -> MessageCounter:
@@ -320,7 +318,7 @@ def count_requests(exchange: ProxyExchange) -> MessageCounter:
     messages = MessageCounter()
     messages.pass_on(exchange.body)
     if exchange.nursery is not None:
-        exchange.observed_body = WrappedBody(getattr(exchange, "observed_body", exchange.stream.body), messages.pass_on)
+        exchange.observed_body = WrappedBody(arriving_body(exchange), messages.pass_on)
     return messages
 
 

@@ -11,7 +11,7 @@ from meshd.certs.spiffe.svid import IdentitySource, SecretMaterial
 from meshd.certs.tls.contexts import Credential, TlsContexts, TlsSettings
 from meshd.certs.tls.peers import verify_host_pattern, verify_names, verify_spiffe
 from meshd.certs.tls.servers import gateway_server, mesh_server
-from meshd.errors import IdentityError
+from meshd.errors import IdentityError, describe_os_error
 from meshd.net.abc import Connection
 from meshd.net.tls.connection import TlsConnection, Verify, wrap_client, wrap_server
 from meshd.net.tls.context import VerifyingSslContext
@@ -66,9 +66,7 @@ class TlsKeys:
             secret, reason = None, error.__cause__
             if isinstance(reason, OSError):
                 # The name of such a secret consists of the names of its files.
-                raise IdentityError(
-                    f"{reason.filename} cannot be read: {(reason.strerror or str(reason)).lower()}"
-                ) from error
+                raise IdentityError(f"{reason.filename} cannot be read: {describe_os_error(reason)}") from error
         if secret is None and name.startswith(ACME_CERTIFICATE):
             host = name.removeprefix(ACME_CERTIFICATE)
             raise IdentityError(f"there is no certificate for {host} yet; `meshd cert list` shows the reason")
@@ -82,14 +80,14 @@ class TlsKeys:
         Raises:
             IdentityError: the secret is missing or has no certificate authorities.
         """
-        found = "\n".join(secret.ca_pem for secret in self._named(name) if secret.ca_pem)
+        found = "\n".join(secret.ca_pem for secret in self._find_secrets(name) if secret.ca_pem)
         if not found:
             raise IdentityError(f"the secret {name} is missing or has no certificates of authorities (ca.crt)")
         return found
 
     def lists(self, name: str) -> str:
         """The revocation lists in one secret, or in several secrets separated by commas; or ""."""
-        return "\n".join(secret.crl_pem for secret in self._named(name) if secret.crl_pem)
+        return "\n".join(secret.crl_pem for secret in self._find_secrets(name) if secret.crl_pem)
 
     def revocations(self, name: str) -> str:
         """The revocation lists, which are required.
@@ -102,7 +100,7 @@ class TlsKeys:
             raise IdentityError(f"the secret {name} is missing or has no revocation lists")
         return found
 
-    def _named(self, names: str) -> Iterator[SecretMaterial]:
+    def _find_secrets(self, names: str) -> Iterator[SecretMaterial]:
         found = (self.secrets.get(name) for name in single_secrets(names))
         return (secret for secret in found if secret is not None)
 
@@ -120,7 +118,7 @@ class TlsKeys:
 
 # The client side of the proxy's TLS: handshakes with servers inside and outside the mesh.
 
-_SYSTEM = frozenset({"", "system"})
+_SYSTEM_ROOTS = frozenset({"", "system"})
 """The value of ``caCertificates`` for the certificate authorities of this machine (Istio)."""
 
 
@@ -137,8 +135,8 @@ def check_client_settings(keys: TlsKeys, tls: UpstreamTls) -> str:
             read_lists(lists)
     except IdentityError as error:
         return str(error)
-    fault = keys.contexts.fault_of(credential) if credential is not None else ""
-    return fault or (keys.contexts.fault_of_roots(roots) if roots else "")
+    problem = keys.contexts.fault_of(credential) if credential is not None else ""
+    return problem or (keys.contexts.fault_of_roots(roots) if roots else "")
 
 
 async def _connect_in_mesh(
@@ -152,11 +150,15 @@ async def _connect_in_mesh(
 ) -> TlsConnection:
     # Certificates with the old trust domain stay valid after the trust domain changes.
     endpoint_names = names_of(endpoint.identity, tls.trust_domains) if endpoint.identity else ()
-    known = tls.subject_alt_names or endpoint_names
+    expected_ids = tls.subject_alt_names or endpoint_names
     # As in Istio, an explicit ISTIO_MUTUAL without names for the server also accepts other trust domains. Automatic
-    # mutual TLS accepts only the own mesh, so that no server from elsewhere can take the place of a workload.
-    others = keys.other_domains if not known and tls.mode is TlsMode.ISTIO_MUTUAL else ()
-    verify = verify_spiffe(ids=known) if known else verify_spiffe(trust_domains=(*tls.trust_domains, *others))
+    # mutual TLS accepts only this mesh, so that no server from elsewhere can take the place of a workload.
+    other_domains = keys.other_domains if not expected_ids and tls.mode is TlsMode.ISTIO_MUTUAL else ()
+    verify = (
+        verify_spiffe(ids=expected_ids)
+        if expected_ids
+        else verify_spiffe(trust_domains=(*tls.trust_domains, *other_domains))
+    )
     context = keys.contexts.mesh_client(alpn=alpn)
     return await wrap_client(
         connection, context, server_hostname=server_name or None, verify=verify, local_uri=keys.local_uri
@@ -194,10 +196,10 @@ async def connect(
         ecdh_curves=tls.ecdh_curves,
         crl_pem="" if tls.insecure_skip_verify else _revocations(keys, tls),
     )
-    names = None
+    verify = None
     if not tls.insecure_skip_verify and (sans or pattern):
-        names = verify_names(sans) if sans else verify_host_pattern(pattern)
-    return await wrap_client(connection, context, server_hostname=server_name or None, verify=names)
+        verify = verify_names(sans) if sans else verify_host_pattern(pattern)
+    return await wrap_client(connection, context, server_hostname=server_name or None, verify=verify)
 
 
 def _server_roots(keys: TlsKeys, tls: UpstreamTls) -> str | None:
@@ -208,7 +210,7 @@ def _server_roots(keys: TlsKeys, tls: UpstreamTls) -> str | None:
         return (
             None if secret is not None and secret.certificate_pem and not secret.ca_pem else keys.roots(tls.validation)
         )
-    if tls.ca_certificates in _SYSTEM:
+    if tls.ca_certificates in _SYSTEM_ROOTS:
         return None
     kept = keys.secrets.get(root_file(tls.ca_certificates))
     return kept.ca_pem if kept is not None and kept.ca_pem else keys.file(tls.ca_certificates)
@@ -220,8 +222,8 @@ def _revocations(keys: TlsKeys, tls: UpstreamTls) -> str:
         return keys.lists(tls.validation)
     if not tls.revocations:
         return ""
-    kept = keys.secrets.get(revocation_list_file(tls.revocations))
-    found = kept.crl_pem if kept is not None else keys.file(tls.revocations)
+    secret = keys.secrets.get(revocation_list_file(tls.revocations))
+    found = secret.crl_pem if secret is not None else keys.file(tls.revocations)
     if not found.strip():
         raise IdentityError(f"{tls.revocations} has no revocation lists")
     return found
@@ -244,22 +246,22 @@ def _credential(keys: TlsKeys, tls: UpstreamTls) -> Credential | None:
 
 def check_server_settings(keys: TlsKeys, tls: DownstreamTls) -> str:
     """Why no handshake with a client can succeed, or "". The agent checks the certificate of the workload."""
-    faults = []
+    problems = []
     if tls.certificate.startswith(ACME_CERTIFICATE) and tls.certificate not in keys.secrets:
         # The log contains the state of the order.
         return ""
     try:
         if tls.certificate != WORKLOAD:
-            faults = [keys.contexts.fault_of(keys.credential(each)) for each in (tls.certificate, *tls.certificates)]
+            problems = [keys.contexts.fault_of(keys.credential(each)) for each in (tls.certificate, *tls.certificates)]
         if tls.validation not in {"", MESH_ROOTS} and not tls.trust_anyone:
-            faults.append(keys.contexts.fault_of_roots(keys.roots(tls.validation)))
+            problems.append(keys.contexts.fault_of_roots(keys.roots(tls.validation)))
         if tls.revocations:
             from meshd.certs.x509.crl import read_lists
 
             read_lists(keys.revocations(tls.revocations))
     except IdentityError as error:
         return str(error)
-    return next((fault for fault in faults if fault), "")
+    return next((problem for problem in problems if problem), "")
 
 
 async def accept(keys: TlsKeys, connection: Connection, tls: DownstreamTls, server_name: str) -> TlsConnection:
@@ -356,20 +358,20 @@ def _client_revocations(keys: TlsKeys, tls: DownstreamTls) -> str:
 def _verify(tls: DownstreamTls) -> Verify | None:
     """The check of the client's identity, in addition to the check of its certificate authority."""
     optional = not tls.require_client_certificate
-    names: Verify | None = None
+    check_names: Verify | None = None
     if tls.of_the_mesh:
-        names = verify_spiffe(ids=tls.subject_alt_names, trust_domains=tls.trust_domains, optional=optional)
+        check_names = verify_spiffe(ids=tls.subject_alt_names, trust_domains=tls.trust_domains, optional=optional)
     elif tls.subject_alt_names:
-        names = verify_names(tls.subject_alt_names, optional=optional)
+        check_names = verify_names(tls.subject_alt_names, optional=optional)
     if not tls.certificate_hashes and not tls.key_hashes:
-        return names
+        return check_names
     from meshd.certs.tls.pinning import check_hashes
 
     def verify(peer: ssl.SSLObject) -> str:
         certificate = peer.getpeercert(binary_form=True)
         if certificate is not None:
             check_hashes(certificate, tls.certificate_hashes, tls.key_hashes)
-        return names(peer) if names is not None else ""
+        return check_names(peer) if check_names is not None else ""
 
     return verify
 

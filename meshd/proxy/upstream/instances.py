@@ -45,7 +45,7 @@ class Instance:
     """Its address among the endpoints of the service."""
     is_stopping: bool = False
     accepts_mtls: bool = True
-    _last: InstanceHost | None = attrs.field(default=None, init=False)
+    _last_host: InstanceHost | None = attrs.field(default=None, init=False)
     _service_authority: bytes | None = attrs.field(default=None, init=False)
 
     def is_meant(self, authority: bytes, routed: Cluster) -> bool:
@@ -65,11 +65,11 @@ class Instance:
     def find_host(self, find_upstream: Callable[[str], Upstream | None], routed: Upstream) -> InstanceHost:
         """The host for a call whose route leads to ``routed``."""
         name = f"outbound|{self.address.port}||{self.service}"
-        upstream, last = find_upstream(name), self._last
+        upstream, last = find_upstream(name), self._last_host
         if upstream is None:
             return self._host_without_cluster(name, routed)
         if last is None or last.upstream is not upstream or last.host.retired:
-            last = self._last = InstanceHost(upstream, self._host_in(upstream))
+            last = self._last_host = InstanceHost(upstream, self._host_in(upstream))
         return last
 
     def _host_in(self, upstream: Upstream) -> Host:

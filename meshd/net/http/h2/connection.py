@@ -116,39 +116,39 @@ class TaskPool(Generic[Work]):
 
     Args:
         nursery: Runs the tasks. It may only be cancelled as a whole.
-        do: Executes one piece of work. Its exceptions go to the nursery.
+        execute: Executes one piece of work. Its exceptions go to the nursery.
     """
 
-    __slots__ = ("_do", "_idle", "_is_dismissed", "_nursery")
+    __slots__ = ("_execute", "_idle", "_is_dismissed", "_nursery")
 
-    def __init__(self, nursery: trio.Nursery, do: Callable[[Work], Awaitable[None]]) -> None:
+    def __init__(self, nursery: trio.Nursery, execute: Callable[[Work], Awaitable[None]]) -> None:
         self._nursery = nursery
-        self._do = do
+        self._execute = execute
         self._idle: list[_PooledTask[Work]] = []
         self._is_dismissed = False
 
     def begin(self, work: Work) -> None:
         """Execute a piece of work soon."""
         if self._idle:
-            member = self._idle.pop()
-            member.work = work
-            member.wake()
+            pooled = self._idle.pop()
+            pooled.work = work
+            pooled.wake()
         else:
-            self._nursery.start_soon(self._run_member, _PooledTask(work))
+            self._nursery.start_soon(self._run_task, _PooledTask(work))
 
-    async def _run_member(self, member: _PooledTask[Work]) -> None:
-        member.task = current_task()
-        work = member.take_work()
+    async def _run_task(self, pooled: _PooledTask[Work]) -> None:
+        pooled.task = current_task()
+        work = pooled.take_work()
         while work is not None:
-            await self._do(work)
+            await self._execute(work)
             # A waiting task must not keep references to old work.
             work = None
             if not self._is_dismissed and len(self._idle) < MAX_IDLE_TASKS:
-                self._idle.append(member)
-                await wait_task_rescheduled(self._give_up)
-                work = member.take_work()
+                self._idle.append(pooled)
+                await wait_task_rescheduled(self._abort_wait)
+                work = pooled.take_work()
 
-    def _give_up(self, _: object) -> Abort:
+    def _abort_wait(self, _: object) -> Abort:
         """The nursery was cancelled: no task may wait any longer."""
         self._is_dismissed = True
         self._idle.clear()
@@ -157,8 +157,8 @@ class TaskPool(Generic[Work]):
     def release_idle(self) -> None:
         """End the waiting tasks, because there was no work for some time."""
         idle, self._idle = self._idle, []
-        for member in idle:
-            member.wake()
+        for pooled in idle:
+            pooled.wake()
 
     def dismiss(self) -> None:
         """There will be no more work. Running work is finished."""
@@ -272,9 +272,9 @@ class H2Engine:
             self.send_timeout,
             limits.header_timeout or math.inf,
         )
-        self._head = 0
+        self._unfinished_head = 0
         self._head_since = math.inf
-        self._send_due = math.inf
+        self._send_deadline = math.inf
 
     # Running
 
@@ -310,9 +310,9 @@ class H2Engine:
                 self._writing = True
                 data, self._rest = self._rest + self.codec.take_output(), b""
                 if data:
-                    self._send_due = self._now() + self.send_timeout
+                    self._send_deadline = self._now() + self.send_timeout
                     await self.connection.send(data)
-                    self._send_due = math.inf
+                    self._send_deadline = math.inf
                     self._drained.wake()
                     self.pass_room_on()
                 elif self._finishing:
@@ -330,9 +330,9 @@ class H2Engine:
                     await self._drained.wait()
                 else:
                     await receive_while(self.connection, self._receive, wakes_tasks=True)
-        except H2Error as refused:
+        except H2Error as violation:
             # The writer still sends the GOAWAY with the reason.
-            self._report_failure(refused)
+            self._report_failure(violation)
         except (MeshdError, trio.ClosedResourceError) as error:
             self.fail(error)
 
@@ -351,9 +351,9 @@ class H2Engine:
         self.received_at = self._now()
         for event in codec.receive(data):
             self._side.handle(event)
-        if codec.unfinished_head != self._head:
-            self._head = codec.unfinished_head
-            self._head_since = self.received_at if self._head else math.inf
+        if codec.unfinished_head != self._unfinished_head:
+            self._unfinished_head = codec.unfinished_head
+            self._head_since = self.received_at if self._unfinished_head else math.inf
         self.flush()
         return not (self.closed or self._is_output_full())
 
@@ -450,12 +450,12 @@ class H2Engine:
         now = trio.current_time()
         self.codec.reset_idle_count()
         self._side.release_idle()
-        header_due = self._head_since + (self.limits.header_timeout or math.inf)
-        if min(header_due, self._send_due) <= now:
+        header_deadline = self._head_since + (self.limits.header_timeout or math.inf)
+        if min(header_deadline, self._send_deadline) <= now:
             self._timer = None
-            self.fail(DeadlineExceeded("request head" if header_due <= now else "stream idle timeout"))
+            self.fail(DeadlineExceeded("request head" if header_deadline <= now else "stream idle timeout"))
             return
-        next_check = min(now + self._check_interval, header_due, self._send_due)
+        next_check = min(now + self._check_interval, header_deadline, self._send_deadline)
         for stream in list(self.streams.values()):
             deadline = min(stream.read_deadline, stream.write_deadline)
             if deadline <= now:

@@ -63,6 +63,8 @@ from meshd.units import KIB
 
 MAX_DATA_FRAME_SIZE: Final = 64 * KIB
 """Maximum bytes of a body in one frame, if the peer accepts so many."""
+_IDLE_CREDIT_PER_HEAD: Final = 8
+_PRIORITY_SIZE: Final = 5
 _HEADERS_KIND: Final = bytes((HEADERS,))
 _SETTINGS_ACK: Final = frame(SETTINGS, ACK, 0)
 
@@ -77,17 +79,17 @@ class H2Reader:
     """
 
     __slots__ = (
-        "_begun",
         "_block",
-        "_block_ends",
+        "_block_ends_stream",
+        "_block_stream_id",
         "_decoder",
         "_encoder",
-        "_heads",
+        "_has_settings",
+        "_head_count",
         "_held",
         "_limits",
         "_preface",
         "_state",
-        "block_of",
         "reports_pings",
     )
 
@@ -99,12 +101,12 @@ class H2Reader:
         self._decoder = HpackDecoder(frames.max_header_list(limits, client=state.client))
         # Incomplete received data: the preface, a frame, or a header block.
         self._preface = b"" if state.client else PREFACE
-        self._begun = False
+        self._has_settings = False
         self._held = b""
         self._block: list[bytes] = []
-        self._block_ends = False
-        self._heads = 0
-        self.block_of = 0
+        self._block_ends_stream = False
+        self._head_count = 0
+        self._block_stream_id = 0
         """The stream of the incomplete header block; 0 when there is none."""
 
     def read(self, data: bytes, events: list[Event]) -> None:
@@ -122,10 +124,10 @@ class H2Reader:
             kind, flags = data[offset + 3], data[offset + 4]
             start = offset + HEADER_SIZE
             end = start + (data[offset] * 0x100 + data[offset + 1]) * 0x100 + data[offset + 2]
-            if not self._begun:
+            if not self._has_settings:
                 if kind != SETTINGS or flags & ACK:
                     raise H2Error("the received data is not HTTP/2")
-                self._begun = True
+                self._has_settings = True
             if end - start > MAX_FRAME:
                 raise H2Error("a frame is too large", code=FRAME_SIZE_ERROR)
             if end > len(data):
@@ -134,7 +136,7 @@ class H2Reader:
                 ((data[offset + 5] & 0x7F) * 0x100 + data[offset + 6]) * 0x100 + data[offset + 7]
             ) * 0x100 + data[offset + 8]
             offset = end
-            if self.block_of and (kind != CONTINUATION or stream_id != self.block_of):
+            if self._block_stream_id and (kind != CONTINUATION or stream_id != self._block_stream_id):
                 raise H2Error("another frame interrupts a header block")
             if kind == HEADERS:
                 self._headers(stream_id, flags, data[start:end], events)
@@ -149,7 +151,7 @@ class H2Reader:
     @property
     def unfinished_head(self) -> int:
         """The number of the incomplete header block, even in the middle of a frame; 0 when there is none."""
-        return self._heads + 1 if self.block_of or self._held[3:4] == _HEADERS_KIND else 0
+        return self._head_count + 1 if self._block_stream_id or self._held[3:4] == _HEADERS_KIND else 0
 
     def _read_preface(self, data: bytes) -> int:
         received = data[: len(self._preface)]
@@ -163,19 +165,19 @@ class H2Reader:
     def _headers(self, stream_id: int, flags: int, payload: bytes, events: list[Event]) -> None:
         payload = unpad(payload, flags)
         if flags & WITH_PRIORITY:
-            _check_priority(stream_id, payload[:5])
-            payload = payload[5:]
+            _check_priority(stream_id, payload[:_PRIORITY_SIZE])
+            payload = payload[_PRIORITY_SIZE:]
         if flags & END_HEADERS:
             self._head(stream_id, payload, events, ended=bool(flags & END_STREAM))
         elif not stream_id:
             raise H2Error("a HEADERS frame has no stream")
         else:
             self._block = [payload]
-            self.block_of = stream_id
-            self._block_ends = bool(flags & END_STREAM)
+            self._block_stream_id = stream_id
+            self._block_ends_stream = bool(flags & END_STREAM)
 
     def _continuation(self, stream_id: int, flags: int, payload: bytes, events: list[Event]) -> None:
-        if not self.block_of:
+        if not self._block_stream_id:
             raise H2Error("a CONTINUATION frame follows no header block")
         self._state.count_idle()
         self._block.append(payload)
@@ -183,12 +185,12 @@ class H2Reader:
             raise H2Error("a header block is too long", code=ENHANCE_YOUR_CALM)
         if flags & END_HEADERS:
             block, self._block = b"".join(self._block), []
-            self.block_of = 0
-            self._head(stream_id, block, events, ended=self._block_ends)
+            self._block_stream_id = 0
+            self._head(stream_id, block, events, ended=self._block_ends_stream)
 
     def _head(self, stream_id: int, block: bytes, events: list[Event], *, ended: bool) -> None:
         state = self._state
-        self._heads += 1
+        self._head_count += 1
         # In every case, the compression table must stay in sync with the peer.
         fields = self._decoder.decode(block)
         stream = state.streams.get(stream_id)
@@ -198,7 +200,7 @@ class H2Reader:
                 # As for resets: this proxy itself determines how many responses a server sends.
                 state.count_idle()
             return
-        state.credit_idle(8)
+        state.credit_idle(_IDLE_CREDIT_PER_HEAD)
         if stream is None:
             state.highest_peer_stream = stream_id
             stream = state.streams[stream_id] = Stream(state.stream_window, state.stream_credit)
@@ -254,8 +256,7 @@ class H2Reader:
 
     # The connection
 
-    def _reset(self, stream_id: int, flags: int, payload: bytes, events: list[Event]) -> None:
-        del flags
+    def _reset(self, stream_id: int, _flags: int, payload: bytes, events: list[Event]) -> None:
         _check_size(payload, 4)
         state = self._state
         if state.streams.pop(stream_id, None) is not None:
@@ -266,16 +267,15 @@ class H2Reader:
             # A server may have good reasons to reset streams, and this proxy controls their number.
             state.count_idle()
 
-    def _window_update(self, stream_id: int, flags: int, payload: bytes, events: list[Event]) -> None:
-        del flags
+    def _window_update(self, stream_id: int, _flags: int, payload: bytes, events: list[Event]) -> None:
         _check_size(payload, 4)
         state = self._state
         state.count_idle()
-        more = int.from_bytes(payload, "big") & MAX_WINDOW
-        if not more:
+        increment = int.from_bytes(payload, "big") & MAX_WINDOW
+        if not increment:
             raise H2Error("a WINDOW_UPDATE frame has the increment 0")
         if not stream_id:
-            state.window += more
+            state.window += increment
             check_window(state.window)
             state.peak_window = max(state.peak_window, state.window)
         else:
@@ -284,7 +284,7 @@ class H2Reader:
                 if state.is_unstarted(stream_id):
                     raise H2Error("a WINDOW_UPDATE frame names a stream that does not exist")
                 return
-            stream.window += more
+            stream.window += increment
             check_window(stream.window)
         events.append(WindowOpened(stream_id))
 
@@ -326,8 +326,7 @@ class H2Reader:
         elif payload == OUR_PING:
             events.append(PingAcknowledged())
 
-    def _goaway(self, stream_id: int, flags: int, payload: bytes, events: list[Event]) -> None:
-        del flags
+    def _goaway(self, stream_id: int, _flags: int, payload: bytes, events: list[Event]) -> None:
         self._state.count_idle()
         if stream_id:
             raise H2Error("a GOAWAY frame names a stream")
@@ -336,15 +335,13 @@ class H2Reader:
         last = int.from_bytes(payload[:4], "big") & MAX_STREAM_ID
         events.append(GoAway(last, int.from_bytes(payload[4:8], "big")))
 
-    def _priority(self, stream_id: int, flags: int, payload: bytes, events: list[Event]) -> None:
-        del flags, events
+    def _priority(self, stream_id: int, _flags: int, payload: bytes, _events: list[Event]) -> None:
         self._state.count_idle()
         if not stream_id:
             raise H2Error("a PRIORITY frame has no stream")
         _check_priority(stream_id, payload)
 
-    def _push(self, stream_id: int, flags: int, payload: bytes, events: list[Event]) -> None:
-        del stream_id, flags, payload, events
+    def _push(self, _stream_id: int, _flags: int, _payload: bytes, _events: list[Event]) -> None:
         raise H2Error("the peer sent a push, which is not allowed")
 
 
@@ -372,7 +369,7 @@ def _check_size(payload: bytes, size: int) -> None:
 
 def _check_priority(stream_id: int, payload: bytes) -> None:
     """Priorities are ignored, but must be valid (RFC 9113 section 6.3, RFC 7540 section 5.3.1)."""
-    _check_size(payload, 5)
+    _check_size(payload, _PRIORITY_SIZE)
     if int.from_bytes(payload[:4], "big") & MAX_STREAM_ID == stream_id:
         raise H2Error("a stream depends on itself")
 

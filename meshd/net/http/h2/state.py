@@ -6,7 +6,7 @@ Rules of this module:
 - After a reset by this side, frames of the peer may still arrive, and are dropped. Only the latest resets are
   remembered, because a client processes them in order, and cannot have more open streams than allowed. A server may
   allow any number, so for a client every stream up to the highest forgotten one counts as reset.
-- Frames without effect are counted. Other frames give the peer credit for them. Credit for what this side sends is
+- Frames without effect ("idle") are counted. Other frames give the peer credit for them. Credit for what this side sends is
   saved, because the peer's reaction arrives later, for all streams at once.
 - The window of a stream opens for bytes that were read. The window of the connection opens for bytes that have
   arrived, so streams that nobody reads cannot stop the others (as in HAProxy). The peer is informed after half a
@@ -48,7 +48,7 @@ class Stream:
         self.credit = credit
         """Number of bytes that the peer may send."""
         self.taken = 0
-        """Number of read bytes that the peer does not know yet."""
+        """Number of bytes that were read since the last window update."""
         self.sending = True
         """Whether this side is open."""
         self.receiving = True
@@ -67,8 +67,8 @@ class H2State:
 
     __slots__ = (
         "_arrived",
-        "_forgotten",
-        "_idle",
+        "_highest_forgotten",
+        "_idle_frames",
         "_limits",
         "_stream_update_at",
         "_update_at",
@@ -99,7 +99,7 @@ class H2State:
         self.streams: dict[int, Stream] = {}
         self.dropped: dict[int, None] = {}
         """The latest streams that this side reset."""
-        self._forgotten = 0
+        self._highest_forgotten = 0
         self.next_id = 1
         self.highest_peer_stream = 0
         # What this side may send.
@@ -117,7 +117,7 @@ class H2State:
         self._arrived = 0
         self._update_at = max(DEFAULT_WINDOW, limits.h2_connection_window) // 2
         self._stream_update_at = min(DEFAULT_WINDOW, limits.h2_stream_window) // 2
-        self._idle = 0
+        self._idle_frames = 0
         self.out: list[bytes] = []
         self.pending = 0
 
@@ -138,7 +138,7 @@ class H2State:
             # Removes the older half at once, because removing single items from the start of a dict is slow.
             for old in list(dropped)[: self._limits.h2_max_streams]:
                 del dropped[old]
-                self._forgotten = max(self._forgotten, old)
+                self._highest_forgotten = max(self._highest_forgotten, old)
         return True
 
     def end_receiving(self, stream_id: int, stream: Stream) -> None:
@@ -162,7 +162,7 @@ class H2State:
         if stream_id not in self.dropped:
             if self.is_unstarted(stream_id):
                 raise H2Error("a frame names a stream that does not exist")
-            if not self.client or stream_id > self._forgotten:
+            if not self.client or stream_id > self._highest_forgotten:
                 raise H2Error("a frame names a stream that has ended", code=STREAM_CLOSED)
 
     # Windows
@@ -194,10 +194,10 @@ class H2State:
 
     def change_credit(self, size: int) -> None:
         """From now on, the peer respects the stream window of this side."""
-        more, self.stream_credit = size - self.stream_credit, size
-        if more:
+        difference, self.stream_credit = size - self.stream_credit, size
+        if difference:
             for stream in self.streams.values():
-                stream.credit += more
+                stream.credit += difference
 
     def change_window(self, size: int) -> None:
         """The peer has changed the windows of all its streams.
@@ -205,10 +205,10 @@ class H2State:
         Raises:
             H2Error: a window is now too large.
         """
-        more, self.stream_window = size - self.stream_window, size
-        if more:
+        difference, self.stream_window = size - self.stream_window, size
+        if difference:
             for stream in self.streams.values():
-                stream.window += more
+                stream.window += difference
                 check_window(stream.window)
 
     # Frames without effect
@@ -219,23 +219,23 @@ class H2State:
         Raises:
             H2Error: there are too many.
         """
-        self._idle += 1
-        if self._idle > self._limits.h2_idle_frames:
+        self._idle_frames += 1
+        if self._idle_frames > self._limits.h2_idle_frames:
             raise H2Error("the peer sent too many frames without effect", code=ENHANCE_YOUR_CALM)
 
     def credit_idle(self, frames: int) -> None:
         """The peer sent a useful frame, so this number of its frames without effect no longer count."""
-        if self._idle > 0:
-            self._idle = self._idle - frames if self._idle > frames else 0
+        if self._idle_frames > 0:
+            self._idle_frames = self._idle_frames - frames if self._idle_frames > frames else 0
 
     def expect_idle(self, frames: int) -> None:
         """This side sent something to which the peer may react with this number of frames."""
-        if self._idle > -MAX_IDLE_CREDIT:
-            self._idle -= frames
+        if self._idle_frames > -MAX_IDLE_CREDIT:
+            self._idle_frames -= frames
 
     def reset_idle_count(self) -> None:
         """Reset the counter. Called regularly, for long connections."""
-        self._idle = min(self._idle, 0)
+        self._idle_frames = min(self._idle_frames, 0)
 
 
 def check_window(window: int) -> None:

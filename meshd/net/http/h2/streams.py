@@ -29,8 +29,8 @@ class H2Body:
     __slots__ = (
         "_arrived",
         "_complete",
+        "_declared_length",
         "_error",
-        "_expected",
         "_on_first_read",
         "_pieces",
         "_stream",
@@ -46,7 +46,7 @@ class H2Body:
         self._stream = None if complete else stream
         self._pieces: list[bytes] = []
         self._arrived = 0
-        self._expected = expected
+        self._declared_length = expected
         self._complete = complete
         self._error: Exception | None = None
         self._waiter: Waiter | None = None
@@ -72,8 +72,8 @@ class H2Body:
                 self._pieces = [b"".join(self._pieces)]
         if ended:
             self.complete(None)
-        elif self._expected is not None and self._arrived > self._expected:
-            raise _wrong_length()
+        elif self._declared_length is not None and self._arrived > self._declared_length:
+            raise _wrong_length_error()
         if self._waiter is not None:
             self._waiter.wake()
 
@@ -83,8 +83,8 @@ class H2Body:
         Raises:
             ProtocolError: the body is longer or shorter than declared.
         """
-        if self._expected not in (None, self._arrived):
-            raise _wrong_length()
+        if self._declared_length not in (None, self._arrived):
+            raise _wrong_length_error()
         self._complete = True
         self._trailers = trailers
         if self._waiter is not None:
@@ -117,16 +117,16 @@ class H2Body:
 
     def hold(self) -> None:
         """Behave like an empty body. The data that arrives belongs to a tunnel, if one is accepted."""
-        self._expected = None
+        self._declared_length = None
         self.ended = True
 
     def release(self) -> None:
         """The tunnel begins, or was refused."""
         self.ended = self._complete and not self._pieces
 
-    def before_first_read(self, before: Callable[[], Awaitable[None]]) -> None:
-        """Call ``before`` when the body is first read."""
-        self._on_first_read = before
+    def before_first_read(self, callback: Callable[[], Awaitable[None]]) -> None:
+        """Call ``callback`` when the body is first read."""
+        self._on_first_read = callback
 
     # Called by the user of the stream
 
@@ -138,8 +138,8 @@ class H2Body:
             if self._error is not None:
                 raise self._error
             if self._on_first_read is not None:
-                before, self._on_first_read = self._on_first_read, None
-                await before()
+                callback, self._on_first_read = self._on_first_read, None
+                await callback()
                 continue
             if self._waiter is None:
                 self._waiter = Waiter()
@@ -176,7 +176,7 @@ class H2Body:
         self.trailers = self._trailers
 
 
-def _wrong_length() -> ProtocolError:
+def _wrong_length_error() -> ProtocolError:
     return ProtocolError("the body does not have the declared length", detail="http2.content_length_mismatch")
 
 

@@ -265,7 +265,7 @@ def test_refused_from_a_server(case: str) -> None:
 )
 def test_the_first_frame_must_be_settings(first: bytes) -> None:
     codec = begun(client=True)
-    codec._reader._begun = False
+    codec._reader._has_settings = False
     with pytest.raises(H2Error, match="not HTTP/2"):
         codec.receive(first)
 
@@ -276,7 +276,7 @@ def test_a_frame_beyond_the_limit_is_refused_before_it_has_come() -> None:
 
 def test_a_preface_in_pieces() -> None:
     codec = begun(client=False)
-    codec._reader._preface, codec._reader._begun = PREFACE, False
+    codec._reader._preface, codec._reader._has_settings = PREFACE, False
     events = [event for byte in PREFACE + HELLO for event in codec.receive(bytes([byte]))]
     assert events == [SettingsReceived()]
 
