@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import os
 from contextlib import closing
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
@@ -19,7 +20,6 @@ from meshd.net.poller import MAX_DELAYED_SENDS, DelayedSends, EdgePoller
 from meshd.net.send_buffer import MAX_HELD_SIZE, SendBuffer
 from meshd.net.tcp import SocketConnection
 from tests.support.fakes.connections import connected_pair, receive_all, receive_exactly
-from tests.support.marks import plain_python
 
 MEGABYTE = 1 << 20
 
@@ -212,8 +212,21 @@ def test_bytes_come_once_and_in_order(steps: list[tuple[str, int]]) -> None:
     trio.run(main)
 
 
+class FakePoller:
+    """Its round of tasks never ends, and it reports no events."""
+
+    edge_triggered = False
+
+    def __init__(self):
+        self.rearms = 0
+        self.delayed_sends = DelayedSends()
+        self.delayed_sends.open = True
+
+    def rearm(self, sock, events):
+        self.rearms += 1
+
+
 @pytest.mark.parametrize("step", ["send", "splice", "eof"])
-@plain_python
 async def test_held_data_leaves_first_through_a_full_socket(nursery, autojump_clock, monkeypatch, step) -> None:
     def send(data):
         if next(is_full):
@@ -221,11 +234,11 @@ async def test_held_data_leaves_first_through_a_full_socket(nursery, autojump_cl
         sent.append(bytes(data[:1]))
         return 1
 
-    sent, is_full, poller = [], itertools.cycle((False, True)), Mock(edge_triggered=False)
+    sent, is_full, poller = [], itertools.cycle((False, True)), FakePoller()
     if step == "send":
         next(is_full)
     monkeypatch.setattr(os, "splice", lambda *_, **__: send(b"d"))
-    buffer = SendBuffer(Mock(send=send, shutdown=lambda _: sent.append(b"d")), poller, Mock())
+    buffer = SendBuffer(Mock(send=send, fileno=int, shutdown=lambda _: sent.append(b"d")), poller, None)
     buffer.send_nowait(b"abc")
     nursery.start_soon(
         *{"send": (buffer.send, b"d"), "splice": (buffer.splice_from, 0, 1), "eof": (buffer.send_eof,)}[step]
@@ -240,12 +253,12 @@ async def test_held_data_leaves_first_through_a_full_socket(nursery, autojump_cl
     while buffer.busy:
         buffer.on_writable()
         await trio.sleep(1)
-    assert (b"".join(sent), poller.rearm.call_count) == (b"abcd", {"send": 7, "splice": 5, "eof": 4}[step])
+    assert (b"".join(sent), poller.rearms) == (b"abcd", {"send": 7, "splice": 5, "eof": 4}[step])
 
 
-@plain_python
 async def test_a_failed_or_ended_connection_accepts_no_data(nursery, autojump_clock) -> None:
-    sock, connection, poller = Mock(), Mock(explain=lambda error: error), Mock()
+    sock, poller, losses = Mock(), FakePoller(), []
+    connection = SimpleNamespace(explain=lambda error: error, lose=losses.append)
     buffer, sock.send.side_effect = SendBuffer(sock, poller, connection), OSError
     poller.delayed_sends.open = False
     with pytest.raises(OSError):
@@ -253,7 +266,7 @@ async def test_a_failed_or_ended_connection_accepts_no_data(nursery, autojump_cl
     poller.delayed_sends.open = True
     buffer.send_nowait(b"a")
     buffer.flush()
-    assert (connection.lose.call_count, buffer.holds(1)) == (1, False)
+    assert (len(losses), buffer.holds(1)) == (1, False)
     sock.shutdown.side_effect, sock.send.side_effect = [None, OSError], [ConnectionResetError, 0, 0, OSError]
     for _ in range(2):
         await buffer.send_eof()

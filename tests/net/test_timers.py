@@ -1,5 +1,7 @@
 from __future__ import annotations
 
+import math
+
 import pytest
 import trio
 
@@ -52,10 +54,9 @@ async def test_a_callback_may_set_a_timer(timers, autojump_clock):
 
 
 async def test_nothing_to_do_wakes_nobody(timers, autojump_clock):
-    before = trio.current_time()
-    with trio.move_on_after(1_000_000):
-        await trio.sleep_forever()
-    assert trio.current_time() - before == 1_000_000
+    timers.after(1, lambda: None)
+    await trio.sleep(2)
+    assert trio.lowlevel.current_statistics().seconds_to_next_deadline == math.inf
 
 
 async def test_cancelled_timers_do_not_pile_up(timers, autojump_clock):

@@ -62,7 +62,7 @@ def talk() -> GrpcService:
 
 
 @pytest.fixture
-async def connection(talk: GrpcService, nursery: trio.Nursery, autojump_clock, timers: Timers) -> H2ClientConnection:
+async def connection(talk: GrpcService, nursery: trio.Nursery, timers: Timers) -> H2ClientConnection:
     near, far = memory_pair()
 
     async def serve() -> None:
@@ -107,8 +107,7 @@ async def test_how_calls_fail(
     assert len(talk.bugs) == (name == "fail")
 
 
-@pytest.mark.slow
-async def test_a_call_ends_with_its_time_on_the_servers_side(connection: H2ClientConnection, talk: GrpcService) -> None:
+async def test_a_call_ends_with_its_time_on_the_servers_side(connection, talk, autojump_clock) -> None:
     began = trio.current_time()
     with pytest.raises(CallFailed, match="DEADLINE_EXCEEDED"):
         await calls.call_unary(call(connection, "hang", metadata=[(b"grpc-timeout", b"2500m")]), b"")
@@ -116,8 +115,7 @@ async def test_a_call_ends_with_its_time_on_the_servers_side(connection: H2Clien
     assert talk.left.is_set()
 
 
-@pytest.mark.slow
-async def test_a_client_that_goes_ends_its_call(connection: H2ClientConnection, talk: GrpcService) -> None:
+async def test_a_client_that_goes_ends_its_call(connection, talk, autojump_clock) -> None:
     with trio.move_on_after(1), call(connection, "hang") as asked:
         await asked.send(b"")
         await asked.receive()

@@ -18,7 +18,7 @@ def network() -> MemoryNetwork:
 
 
 @pytest.fixture
-async def clock(autojump_clock: trio.testing.MockClock) -> WallClock:
+async def clock() -> WallClock:
     return WallClock()
 
 

@@ -78,7 +78,7 @@ def has(*names: str) -> Callable[[KeyringSnapshot], bool]:
 
 
 @pytest.mark.slow
-async def test_a_machine_gets_the_keys_of_its_workloads(control: RunningControl, start) -> None:
+async def test_a_machine_gets_the_keys_of_its_workloads(control: RunningControl, start, autojump_clock) -> None:
     agent = start(workload_identity("payments"), workload_identity("elsewhere", "db-*"))
     held = await until(agent, has("shop/payments"))
     assert (agent.node, agent.waiting_for(), held.trust_domain) == ("web-1", "", "cluster.local")
@@ -312,7 +312,7 @@ async def test_one_entry_does_not_use_up_the_tokens_of_a_machine(
 
 @pytest.mark.slow
 async def test_workloads_get_new_certificates_when_their_root_is_removed(
-    control: RunningControl, clock: WallClock, start
+    control: RunningControl, clock: WallClock, start, autojump_clock: MockClock
 ) -> None:
     agent = start(workload_identity("payments"))
     before = (await until(agent, has("shop/payments"))).identities["shop/payments"]

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import math
-from unittest.mock import AsyncMock, Mock
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
+import attrs
 import pytest
 import trio
 import trio.testing
@@ -12,6 +14,8 @@ import trio.testing
 from meshd.errors import ConnectionLost, DeadlineExceeded, ProtocolError, UpstreamError, upstream_protocol_error
 from meshd.net.grpc.wire import frame
 from meshd.net.http.headers import Headers, RequestHead
+from meshd.net.http.relay import MIN_SPLICE_SIZE
+from meshd.net.timers import Timers
 from meshd.policy import chain
 from meshd.protocol.snapshot.filters import HeaderEdit
 from meshd.protocol.snapshot.matches import Percent
@@ -20,10 +24,11 @@ from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.http.upload import RequestUpload, UploadMonitor, hold_body
 from meshd.proxy.limits import ProxyLimits
 from meshd.request.exchange import TOO_LARGE
+from tests.support.builders import exchanges
 from tests.support.builders.snapshots import A, forward, gateway, gateway_to, route
 from tests.support.fakes.backends import answer, echo
+from tests.support.fakes.connections import both
 from tests.support.fakes.telemetry import samples
-from tests.support.marks import plain_python
 from tests.support.mesh.engine import RunningProxy, with_backend
 
 HEAD = b"POST / HTTP/1.1\r\nHost: example.com\r\n"
@@ -177,81 +182,102 @@ class SlowBody:
         return piece
 
 
+class FakeServer:
+    """Keeps each step of an upload with its end flag. The steps raise the given errors, one each."""
+
+    def __init__(self, *errors):
+        self.steps, self._errors = [], iter(errors)
+
+    async def send(self, data, *, end=True):
+        if error := next(self._errors, None):
+            raise error
+        self.steps.append((data, end))
+
+    async def send_head(self, head, data, *, end):
+        await self.send(data, end=end)
+
+    send_trailers = send
+
+
+LONG = bytes(MIN_SPLICE_SIZE)
+IDLE_TIMEOUT = 100
+
+
 @pytest.fixture
-async def exchange(nursery, monkeypatch):
-    """``watch`` stands for the monitor of slow clients, and ``splice`` for the kernel."""
-    exchange = Mock(nursery=nursery, attempts=0, body=b"", splice=AsyncMock(), **{"config.now": trio.current_time})
-    exchange.__class__ = ProxyExchange
-    del exchange.observed_body
-    monkeypatch.setattr(UploadMonitor, "watch", exchange.watch)
-    monkeypatch.setattr("meshd.proxy.http.upload.splice_body", exchange.splice)
-    monkeypatch.setattr("meshd.proxy.http.upload.MIN_SPLICE_SIZE", 2)
+async def exchange(nursery):
+    """Its body is still arriving, and its response has begun. Its timers never fire."""
+    proxy = await RunningProxy.start(nursery, gateway_to(A), limits=ProxyLimits(body_timeout=60))
+    config = attrs.evolve(proxy.engine.config, timers=Timers())
+    (filter_chain,) = config.listeners["0.0.0.0_80"].chains.values()
+    stream = SimpleNamespace(request=RequestHead(b"POST", b"/"), bytes_received=0, response_started=True)
+    exchange = ProxyExchange(exchanges.connection(), stream, config, filter_chain.manager)
+    exchange.nursery, exchange.uploaded = nursery, 0.0
+    exchange.limit_idle(IDLE_TIMEOUT, "idle")
     return exchange
 
 
-def assert_waited(exchange, seconds):
-    wait = exchange.watch.call_args.args[0]
-    assert (wait.waited, wait.waiting_since, exchange.touch.call_count) == (seconds, math.inf, seconds)
-    assert exchange.watch.return_value.end.called
+async def running_monitor(exchange) -> UploadMonitor:
+    await trio.testing.wait_all_tasks_blocked()
+    return exchange.config.timers._recent[-1]._callback.__self__
 
 
-@pytest.mark.parametrize("keep", [0, 99])
+def assert_waited(exchange, wait, seconds):
+    assert (wait.waited, wait.waiting_since, exchange.idle.deadline) == (seconds, math.inf, seconds + IDLE_TIMEOUT)
+    assert exchange.config.timers.pending() == 1, "the monitor has ended, so only the idle timer is left"
+
+
+@pytest.mark.parametrize("keep", [0, 10 * MIN_SPLICE_SIZE])
 @pytest.mark.parametrize("trailers", [None, Headers()])
-@pytest.mark.parametrize("pieces", [(), (b"de", b"f", b"gh")])
-@plain_python
-async def test_only_the_last_step_ends_an_upload(exchange, autojump_clock, keep, trailers, pieces):
-    ends, server = [], AsyncMock()
+@pytest.mark.parametrize("pieces", [(), (LONG, b"f", LONG)])
+async def test_only_the_last_step_ends_an_upload(exchange, autojump_clock, monkeypatch, keep, trailers, pieces):
+    monkeypatch.setattr("meshd.proxy.http.upload.splice_body", splice := AsyncMock())
+    ends, server = [], FakeServer()
     upload = RequestUpload(
-        SlowBody(*pieces, trailers=trailers), b"abc", keep=keep, done=lambda: ends.append(trio.current_time())
+        SlowBody(*pieces, trailers=trailers), LONG + b"c", keep=keep, done=lambda: ends.append(trio.current_time())
     )
-    await upload.begin(server, None, exchange)
+    await upload.begin(server, exchange.request, exchange)
     await trio.sleep(5)
-    steps = [b"ab", b"c", *pieces, *([] if trailers is None else [trailers])]
-    assert [(each.args[-1], each.kwargs.get("end", True)) for each in server.mock_calls] == [
-        (each, each is steps[-1]) for each in steps
-    ]
-    assert (ends, exchange.splice.call_count) == ([len(pieces)], bool(pieces and not keep))
-    assert_waited(exchange, len(pieces))
+    *steps, last = [LONG, b"c", *pieces, *([] if trailers is None else [trailers])]
+    assert server.steps == [*((each, False) for each in steps), (last, True)]
+    assert (ends, splice.call_count) == ([len(pieces)], bool(pieces and not keep))
+    assert_waited(exchange, upload._wait, len(pieces))
 
 
 @pytest.mark.parametrize("sent", [False, True])
-@plain_python
 async def test_a_long_body_is_sent_again_only_if_the_server_got_nothing(exchange, autojump_clock, sent):
-    upload, server = RequestUpload(SlowBody(b"d"), b"abc", keep=0, done=Mock()), AsyncMock()
-    server.send_head.side_effect, server.send.side_effect = (
-        [upstream_protocol_error("", sent=sent), None],
-        ConnectionLost(""),
-    )
+    upload = RequestUpload(SlowBody(b"d"), LONG + b"c", keep=0, done=pytest.fail)
+    server = FakeServer(upstream_protocol_error("", sent=sent), None, ConnectionLost(""))
     with pytest.raises(UpstreamError):
-        await upload.begin(server, None, exchange)
+        await upload.begin(server, exchange.request, exchange)
     assert upload.replayable != sent
-    await upload.begin(server, None, exchange)
+    await upload.begin(server, exchange.request, exchange)
     if sent:
         await trio.sleep(2)
     await upload.stop()
-    assert_waited(exchange, 0)
+    assert_waited(exchange, upload._wait, 0)
 
 
 @pytest.mark.parametrize(("error", "aborts"), [(DeadlineExceeded(""), True), (ProtocolError(""), False)])
-@plain_python
 async def test_a_broken_body_has_no_end_and_a_response_can_finish(exchange, autojump_clock, error, aborts):
-    await RequestUpload(SlowBody(error), b"", keep=0, done=Mock()).begin(server := AsyncMock(), None, exchange)
+    server = FakeServer()
+    await RequestUpload(SlowBody(error), b"", keep=0, done=pytest.fail).begin(server, exchange.request, exchange)
     await trio.sleep(2)
-    assert (server.send.called, exchange.abort.called) == (False, aborts)
+    assert (server.steps, exchange.failure is not None) == ([(b"", False)], aborts)
 
 
 @pytest.mark.parametrize(
     ("size", "part", "held", "reads"), [(1, False, None, 2), (1, True, b"a", 1), (3, False, b"abc", 3)]
 )
-@plain_python
 async def test_a_filter_gets_a_part_only_on_request(exchange, autojump_clock, size, part, held, reads):
     exchange.stream.body = SlowBody(b"a", b"b", b"c")
-    assert await (hold_body(exchange, size, part) if part else hold_body(exchange, size)) == held
+    arguments = (size, part) if part else (size,)
+    body, monitor = await both(lambda: hold_body(exchange, *arguments), lambda: running_monitor(exchange))
+    assert body == held
     assert (exchange.nursery is None) == (exchange.uploaded == reads) == (reads == 3)
-    assert_waited(exchange, reads)
+    assert_waited(exchange, monitor.wait, reads)
     exchange.attempts, exchange.stream.body = 1, SlowBody(b"unread")
-    ProxyExchange.replace_body(exchange, b"new")
+    exchange.replace_body(b"new")
     assert await hold_body(exchange, 99) == (b"new" if reads == 3 else None)
-    assert ProxyExchange.discard_response(exchange) == exchange.release.called == (reads == 3)
+    assert exchange.discard_response() == (exchange.idle is None) == (reads == 3)
     exchange.stream.body = SlowBody()
-    assert ProxyExchange.discard_response(exchange)
+    assert exchange.discard_response()

@@ -4,45 +4,50 @@ from __future__ import annotations
 
 import math
 from contextlib import nullcontext
-from unittest.mock import Mock
 
 import pytest
 import trio
 
 from meshd.errors import ConnectionLost
 from meshd.net.http.body import LengthEncoder
-from meshd.net.http.h2.connection import H2Engine
+from meshd.net.http.h2.connection import H2Engine, Side
 from meshd.net.http.h2.frames import H2Error
+from meshd.net.http.h2.server import H2ServerStream
 from meshd.net.http.h2.state import Stream
-from meshd.net.http.h2.streams import MAX_BODY_PIECES, H2Body, H2StreamBase
-from meshd.net.http.headers import Headers
+from meshd.net.http.h2.streams import MAX_BODY_PIECES, H2Body
+from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.http.limits import HttpLimits
-from tests.support.marks import plain_python
+from meshd.net.timers import Timers
 
-pytestmark = plain_python
-
+GET = RequestHead(b"GET", b"/")
 HEAD = Headers.of([(b"a", b"b")])
 DATA, HEADERS, WINDOW_UPDATE, END, PADDED = 0, 1, 8, 1, 8
 
 
-class Sender(H2StreamBase):
-    abort = H2StreamBase.fail_sending
+class FrameLog:
+    """A connection that keeps the type and the end flag of each frame."""
+
+    tls = None
+
+    def __init__(self):
+        self.frames = []
+
+    def send_nowait(self, data):
+        self.frames.append((data[3], data[4] & END))
+        return len(data)
 
 
 class Endpoint:
-    """An engine with the open streams 1, 3 and 5. ``frames`` has the type and the end flag of what it has sent."""
+    """An engine with the open streams 1, 3 and 5."""
 
     def __init__(self):
-        limits, self.frames = HttpLimits(h2_send_buffer=100, h2_idle_frames=2), []
-        self.engine = H2Engine(Mock(send_nowait=self._send, tls=None), None, client=False, limits=limits, timers=None)
-        self.state = self.engine.codec._state
+        limits = HttpLimits(h2_send_buffer=100, h2_idle_frames=2)
+        self.engine = H2Engine(FrameLog(), Side(), client=False, limits=limits, timers=Timers())
+        self.state, self.frames = self.engine.codec._state, self.engine.connection.frames
         for number in (1, 3, 5):
-            self.state.streams[number], self.engine.streams[number] = Stream(10, 10**6), Sender(self.engine, number)
+            self.state.streams[number] = Stream(10, 10**6)
+            self.engine.streams[number] = H2ServerStream(self.engine, number, GET, pytest.fail, ended=True)
         self.stream = self.engine.streams[1]
-
-    def _send(self, data):
-        self.frames.append((data[3], data[4] & END))
-        return len(data)
 
     def receive(self, number, payload, flags=0):
         self.engine.codec._reader._data(number, flags, payload, [])
@@ -56,8 +61,8 @@ async def endpoint():
 @pytest.mark.parametrize(
     ("is_complete", "at_once", "kept"), [(True, False, b"a"), (False, False, b"a"), (True, True, b"")]
 )
-async def test_only_a_complete_body_ends_after_a_failure(is_complete, at_once, kept):
-    body = H2Body(stream := Mock(), expected=None, complete=False)
+async def test_only_a_complete_body_ends_after_a_failure(endpoint, is_complete, at_once, kept):
+    body = H2Body(endpoint.stream, expected=None, complete=False)
     body.feed(b"a", ended=is_complete)
     for reason in ("first", "second"):
         body.fail(ConnectionLost(reason), at_once=at_once)
@@ -65,7 +70,7 @@ async def test_only_a_complete_body_ends_after_a_failure(is_complete, at_once, k
     if not body.ended:
         with pytest.raises(ConnectionLost, match="first"):
             await body.receive()
-        stream.acknowledge.assert_called_once_with(1)
+        assert endpoint.state.streams[1].taken == 1
 
 
 async def test_a_body_keeps_few_pieces_and_trailers_wake_its_reader(endpoint, nursery, autojump_clock):
@@ -83,8 +88,8 @@ async def test_a_body_keeps_few_pieces_and_trailers_wake_its_reader(endpoint, nu
 @pytest.mark.parametrize(
     ("data", "is_complete", "has_ended"), [(b"a", True, False), (b"", False, False), (b"", True, True)]
 )
-def test_the_early_data_of_a_tunnel_stays(data, is_complete, has_ended):
-    body = H2Body(Mock(), expected=0, complete=False)
+async def test_the_early_data_of_a_tunnel_stays(endpoint, data, is_complete, has_ended):
+    body = H2Body(endpoint.stream, expected=0, complete=False)
     body.hold()
     body.feed(data, ended=is_complete)
     assert body.ended
@@ -111,7 +116,7 @@ async def test_a_failed_stream_and_a_full_or_closed_connection_send_nothing(endp
     stream, engine = endpoint.stream, endpoint.engine
     stream._encoder = LengthEncoder(2)
     for reason in ("first", "second"):
-        stream.abort(ConnectionLost(reason))
+        stream.fail_sending(ConnectionLost(reason))
     with pytest.raises(ConnectionLost, match="first"):
         stream.write_trailers(HEAD)
     assert (stream.has_failed, stream.send_nowait(b"a"), engine.has_room_for(101)) == (True, False, False)
