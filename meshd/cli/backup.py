@@ -39,7 +39,7 @@ from meshd.text import format_count
 CHART_SECRET = ServiceAddress("meshd-system", "meshd-state")
 
 
-class PlaceFlags(NamedTuple):
+class LocationFlags(NamedTuple):
     """The same flags as for the control plane."""
 
     store: Annotated[
@@ -68,10 +68,10 @@ class PlaceFlags(NamedTuple):
         return None if self.store is None else Location(self.store, self.state_key)
 
     def find_installation(self) -> Installation:
-        """The places of the flags, completed with those of this user's control plane or of the systemd units."""
+        """The locations in the flags, completed with those of this user's control plane or of the systemd units."""
         location = self.location()
-        is_elsewhere = self.state is not None or (self.store is not None and is_kubernetes(self.store))
-        user = find_systemd_user(os.environ) if os.geteuid() == 0 and not is_elsewhere else None
+        has_explicit_state = self.state is not None or (self.store is not None and is_kubernetes(self.store))
+        user = find_systemd_user(os.environ) if os.geteuid() == 0 and not has_explicit_state else None
         if user is not None:
             os.environ.update(user.environment())
             create_home(user)
@@ -92,7 +92,7 @@ FileArgument = Annotated[str, typer.Argument(metavar="FILE", help="The backup; `
 def backup(
     file: FileArgument,
     *,
-    place: PlaceFlags,
+    place: LocationFlags,
     verify: Annotated[
         bool, typer.Option("--verify", help="Only check that an existing backup is complete and has a usable CA.")
     ] = False,
@@ -177,25 +177,25 @@ def read_backup(file: str) -> Backup:
         StartError: it cannot be read, or is damaged (exit code 65).
     """
     try:
-        found = unpack(sys.stdin.buffer.read() if file == STDIN else Path(file).read_bytes())
-        check_ca(found)
+        archive = unpack(sys.stdin.buffer.read() if file == STDIN else Path(file).read_bytes())
+        check_ca(archive)
     except OSError as error:
         raise StartError(f"{file} cannot be read: {error.strerror}", exit_code=UNUSABLE) from error
     except ConfigError as error:
         raise StartError(f"{file}: {error}", exit_code=UNUSABLE) from error
-    return found
+    return archive
 
 
-def describe(found: Backup) -> str:
+def describe(archive: Backup) -> str:
     """The content of a backup in one line."""
-    parts = [f"{format_count(len(found.settings), 'file')} of settings"] if found.settings else []
-    if found.state:
-        parts.insert(0, f"the state with the root {', '.join(sorted(root_ids(found.state))) or 'of an external CA'}")
+    parts = [f"{format_count(len(archive.settings), 'file')} of settings"] if archive.settings else []
+    if archive.state:
+        parts.insert(0, f"the state with the root {', '.join(sorted(root_ids(archive.state))) or 'of an external CA'}")
     else:
         parts.append("no state of a control plane")
-    if found.location is not None:
-        parts.insert(1, f"{format_count(len(found.store), 'file')} of configuration")
-    return f"{', '.join(parts)} (meshd {found.release}, {format_time(found.time)})"
+    if archive.location is not None:
+        parts.insert(1, f"{format_count(len(archive.store), 'file')} of configuration")
+    return f"{', '.join(parts)} (meshd {archive.release}, {format_time(archive.time)})"
 
 
 def replaceable_part(text: str) -> str:
@@ -209,7 +209,7 @@ def replaceable_part(text: str) -> str:
 def restore(
     file: FileArgument,
     *,
-    place: PlaceFlags,
+    place: LocationFlags,
     replace: Annotated[
         list[str] | None,
         typer.Option(
@@ -238,20 +238,20 @@ def restore(
 
     Example for Kubernetes: meshd restore meshd-backup.tar.gz --store kubernetes://
     """
-    found = read_backup(file)
-    installation = _choose_target(found, place)
+    archive = read_backup(file)
+    installation = _choose_target(archive, place)
     suffix = time.strftime("before-restore-%Y%m%d-%H%M%S", time.gmtime(wall_clock()))
 
-    def keep(present: Backup) -> None:
+    def save_present(present: Backup) -> None:
         path = (installation.state.parent if file == STDIN else Path(file).parent) / f"meshd-{suffix}.tar.gz"
         if path.exists():
             raise StartError(f"{path} exists already: try again", exit_code=1)
         _write(path, pack(present))
         print_message(f"saved the present data in {path}")
 
-    print_message(f"the backup has {describe(found)}")
-    options = RestoreOptions(print_message, keep, suffix, replace or (), not no_proxies, dry_run, keep_tokens)
-    postponed = run_command(lambda deps: Restore(found, installation, options, deps).run())
+    print_message(f"the backup has {describe(archive)}")
+    options = RestoreOptions(print_message, save_present, suffix, replace or (), not no_proxies, dry_run, keep_tokens)
+    postponed = run_command(lambda deps: Restore(archive, installation, options, deps).run())
     if postponed:
         raise StartError(
             f"the cluster cannot accept {format_count(len(postponed), 'resource')} yet, such as {postponed[0]}: install the "
@@ -260,17 +260,17 @@ def restore(
         )
 
 
-def _choose_target(found: Backup, place: PlaceFlags) -> Installation:
+def _choose_target(archive: Backup, place: LocationFlags) -> Installation:
     installation = place.find_installation()
-    if found.location is None:
+    if archive.location is None:
         if installation.root is None:
             raise StartError("this backup has only settings of the systemd units: install meshd, and use sudo")
         return attrs.evolve(installation, location=None)
     if installation.location is not None:
         return installation
     # With another state directory, or another kubeconfig, the store of the backup may belong to a running mesh.
-    if place.state is not None or is_kubernetes(found.location.store):
+    if place.state is not None or is_kubernetes(archive.location.store):
         raise typer.BadParameter(
             "give the store to restore into, such as a directory or kubernetes://", param_hint="--store"
         )
-    return attrs.evolve(installation, location=found.location)
+    return attrs.evolve(installation, location=archive.location)

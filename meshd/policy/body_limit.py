@@ -11,8 +11,9 @@ from collections.abc import Callable
 import attrs
 
 from meshd.errors import ProtocolError
+from meshd.policy.context import filter_step
 from meshd.protocol.snapshot.filters import BodyLimit
-from meshd.protocol.snapshot.matches import Recorder, Step
+from meshd.protocol.snapshot.matches import Recorder
 from meshd.request.exchange import TOO_LARGE, Exchange, Next, Reply, Response
 
 
@@ -60,5 +61,5 @@ class BodyLimiter:
         """Report the limit to a recorder."""
         limit = self._limit
         reason = f"the request body may have at most {limit.max_size} bytes"
-        record(Step("filter", -1, matched=True, because=reason, resource=limit.resource, name="body-limit"))
+        record(filter_step("body-limit", reason, limit.resource))
         return self._refusal() if (exchange.request.length or 0) > limit.max_size else None

@@ -147,7 +147,7 @@ def _build_inserted(
 
 FILTERS: tuple[FilterRegistration, ...] = (
     FilterRegistration("tracing", Tracing, (_tracer,)),
-    # The authority cannot fulfil the conditions of any policy.
+    # The certificate authority cannot fulfil the conditions of any policy.
     FilterRegistration(
         "certificate-challenge", ChallengeResponses, (_plain_factory(Lazy("challenge", "ChallengeResponder")),)
     ),

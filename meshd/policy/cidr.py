@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
+from typing import NamedTuple
 
 from meshd.caches import put_or_reset
 from meshd.errors import ConfigError
@@ -21,7 +22,7 @@ def compile_blocks(blocks: Iterable[str]) -> Callable[[str], bool]:
     Raises:
         ConfigError: a block is neither an address nor a CIDR range.
     """
-    masks = [_mask(block) for block in blocks]
+    masks = list(map(_mask, blocks))
     cache: dict[str, bool] = {}
 
     def contains(host: str) -> bool:
@@ -50,13 +51,18 @@ def read_block(block: str) -> IPv4Network | IPv6Network:
         ) from error
 
 
-def _mask(block: str) -> tuple[int, int, int]:
-    """(IP version, mask, network)."""
+class _Mask(NamedTuple):
+    version: int
+    netmask: int
+    network: int
+
+
+def _mask(block: str) -> _Mask:
     network = read_block(block)
-    return network.version, int(network.netmask), int(network.network_address)
+    return _Mask(network.version, int(network.netmask), int(network.network_address))
 
 
-def _contains(masks: list[tuple[int, int, int]], host: str) -> bool:
+def _contains(masks: list[_Mask], host: str) -> bool:
     try:
         address: IPv4Address | IPv6Address = ip_address(host.partition("%")[0])
     except ValueError:

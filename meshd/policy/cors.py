@@ -51,11 +51,11 @@ class CrossOrigin:
     __slots__ = (
         "_allows",
         "_credentials",
+        "_echoed_headers",
         "_expose",
         "_expose_all",
         "_forward",
-        "_permission",
-        "_requested",
+        "_preflight_headers",
         "_varies",
     )
 
@@ -70,18 +70,18 @@ class CrossOrigin:
         self._forward = policy.forward_unmatched_preflights
         self._credentials = policy.allow_credentials
         self._expose = policy.expose_headers.encode()
-        named = (
+        configured = (
             (b"access-control-allow-methods", policy.allow_methods),
             (b"access-control-allow-headers", policy.allow_headers),
             (b"access-control-max-age", policy.max_age),
         )
-        self._permission = tuple((name, value.encode()) for name, value in named if value)
+        self._preflight_headers = tuple((name, value.encode()) for name, value in configured if value)
         names = (
             (b"access-control-allow-methods", REQUESTED_METHOD),
             (b"access-control-allow-headers", REQUESTED_HEADERS),
         )
-        self._requested = {
-            name: requested for name, requested in names if _has_wildcard(dict(self._permission).get(name, b""))
+        self._echoed_headers = {
+            name: requested for name, requested in names if _has_wildcard(dict(self._preflight_headers).get(name, b""))
         }
         self._expose_all = policy.allow_credentials and _has_wildcard(self._expose)
 
@@ -94,7 +94,9 @@ class CrossOrigin:
         if not origin or not any(request.headers.get_all(REQUESTED_METHOD)):
             return None
         if self._allows(origin):
-            return Reply(200, headers=self._permission_for(exchange), detail="cors_response", reason=PERMITTED_REASON)
+            return Reply(
+                200, headers=self._preflight_headers_for(exchange), detail="cors_response", reason=PERMITTED_REASON
+            )
         if self._forward:
             return None
         reason = (
@@ -102,13 +104,16 @@ class CrossOrigin:
         )
         return Reply(200, detail="cors_response", reason=reason)
 
-    def _permission_for(self, exchange: Exchange) -> tuple[tuple[bytes, bytes], ...]:
-        if not self._requested:
-            return self._permission
+    def _preflight_headers_for(self, exchange: Exchange) -> tuple[tuple[bytes, bytes], ...]:
+        if not self._echoed_headers:
+            return self._preflight_headers
         headers = exchange.request.headers
         permission = (
-            (name, value if name not in self._requested else b",".join(headers.get_all(self._requested[name])))
-            for name, value in self._permission
+            (
+                name,
+                value if name not in self._echoed_headers else b",".join(headers.get_all(self._echoed_headers[name])),
+            )
+            for name, value in self._preflight_headers
         )
         return tuple((name, value) for name, value in permission if value)
 

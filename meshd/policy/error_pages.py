@@ -41,9 +41,9 @@ def show_error_page(exchange: Exchange, response: Response) -> None:
     page = None if pages is None else pages.get(head.status)
     if page is None or not (response.local or REASON_HEADER in head.headers):
         return
-    kind = head.headers.get(b"content-type")
+    content_type = head.headers.get(b"content-type")
     # A fixed response can have its own page.
-    if (kind is not None and not kind.startswith(_TEXT)) or not _is_browser(exchange.request):
+    if (content_type is not None and not content_type.startswith(_TEXT)) or not _is_browser(exchange.request):
         return
     # Usually the old body has arrived. If it is read, the connection to the other proxy can be used again.
     response.body.receive_nowait()
@@ -94,8 +94,10 @@ class EarlyErrorPages:
         """
         request = _readable_part(partial_head, server_name)
         # A long URL or a large header can hide `Accept`. Such requests mostly come from browsers.
-        hidden = head.status in (414, 431) and b"accept" not in request.headers and b"\r\n\r\n" not in partial_head
-        page = self._pages_for(request).get(head.status) if hidden or _is_browser(request) else None
+        accept_is_cut_off = (
+            head.status in (414, 431) and b"accept" not in request.headers and b"\r\n\r\n" not in partial_head
+        )
+        page = self._pages_for(request).get(head.status) if accept_is_cut_off or _is_browser(request) else None
         if page is not None:
             _describe_page(head, page)
         return page

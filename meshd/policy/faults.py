@@ -66,13 +66,12 @@ class Abort:
     def __init__(self, abort: FaultAbort, rng: Randomness) -> None:
         self._grpc_status = abort.grpc_status
         by_grpc = _HTTP_STATUS[abort.grpc_status] if 0 <= abort.grpc_status < len(_HTTP_STATUS) else 500
-        self._status = abort.http_status if abort.http_status >= 0 else by_grpc
+        status = abort.http_status if abort.http_status >= 0 else by_grpc
         self._reset = abort.http2_error
-        if self._reset >= 0:
-            self._status = 0
+        self._status = 0 if self._reset >= 0 else status
         self._is_sampled = sampler(abort.percent, rng)
 
-    def request(self, exchange: Exchange) -> Reply | None:  # noqa: ARG002 - how filters are called
+    def request(self, exchange: Exchange) -> Reply | None:  # noqa: ARG002 - required by HeadFilter
         if not self._is_sampled():
             return None
         return Reply(

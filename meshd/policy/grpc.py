@@ -16,13 +16,13 @@ def grpc_request(cluster: str, host: str, method: str, message: bytes, timeout: 
     return Subrequest(cluster, head, body, timeout, grpc=True)
 
 
-def response_message(answer: SubrequestResult) -> bytes:
+def response_message(result: SubrequestResult) -> bytes:
     """The message in a gRPC response.
 
     Raises:
         CallFailed: there is none.
     """
-    if answer.head is None:
-        raise CallFailed(Code.UNAVAILABLE, answer.failure)
-    raise_for_grpc_status(answer.head.status, answer.trailers, answer.head.headers)
-    return only_message(answer.body)
+    if result.head is None:
+        raise CallFailed(Code.UNAVAILABLE, result.failure)
+    raise_for_grpc_status(result.head.status, result.trailers, result.head.headers)
+    return only_message(result.body)

@@ -50,11 +50,11 @@ class ReplyRewriter:
 
     def rewrite(self, exchange: Exchange, reply: Reply) -> Reply:
         """The reply after the first matching mapper and the format. The argument remains unchanged."""
-        chosen = self._format
+        reply_format = self._format
         mapper = next((each for each in self._mappers if each.matches(exchange, reply)), None)
         if mapper is not None:
-            reply, chosen = mapper.apply(exchange, reply), mapper.format or chosen
-        return reply if chosen is None else chosen.apply(exchange, reply)
+            reply, reply_format = mapper.apply(exchange, reply), mapper.format or reply_format
+        return reply if reply_format is None else reply_format.apply(exchange, reply)
 
 
 class _Mapper:

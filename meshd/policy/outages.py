@@ -104,18 +104,18 @@ class Outages:
                 for name, each in self._dependencies.items()
                 if each.running or now - each.failed_at < FAILURE_TTL
             }
-            found = {
+            outages = {
                 name: (each.kind, f"{name}: {each.problem or 'it does not respond'}")
                 for name, each in self._dependencies.items()
                 if now - each.waiting_since >= OUTAGE_DELAY
             }
             for name, (kind, _) in self._reported.items():
-                if name not in found or found[name][0] != kind:
+                if name not in outages or outages[name][0] != kind:
                     self._on_problem(kind, name, "")
                     gauge.labels(name).set(0)
-            for name, (kind, problem) in found.items():
+            for name, (kind, problem) in outages.items():
                 if self._reported.get(name) != (kind, problem):
                     self._on_problem(kind, name, problem)
                     gauge.labels(name).set(1)
-            self._reported = found
+            self._reported = outages
         self._stop()

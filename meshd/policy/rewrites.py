@@ -46,8 +46,8 @@ def compile_rewrite(match: RouteMatch, rewrite: Rewrite) -> TargetRewrite | None
         whole = rewrite.full.encode()
         return lambda target: _change_path(target, lambda _path: whole)
     if rewrite.prefix is not None:
-        swap = compile_prefix(match, rewrite.prefix)
-        return lambda target: _change_path(target, swap)
+        replace_prefix = compile_prefix(match, rewrite.prefix)
+        return lambda target: _change_path(target, replace_prefix)
     return None
 
 
@@ -63,9 +63,9 @@ def compile_prefix(match: RouteMatch, prefix: str) -> Callable[[bytes], bytes]:
     if path is not None and path.kind not in {MatchKind.PREFIX, MatchKind.PATH_PREFIX, MatchKind.PRESENT}:
         return lambda _path: new
     if path is not None and path.kind is MatchKind.PATH_PREFIX:
-        stem = len(path.value.rstrip("/").encode())
+        prefix_length = len(path.value.rstrip("/").encode())
         base = new.rstrip(b"/")
-        return lambda path: base + path[stem:] or b"/"
+        return lambda path: base + path[prefix_length:] or b"/"
     length = len(path.value.encode()) if path is not None and path.kind is MatchKind.PREFIX else 1
     return lambda path: new + path[length:]
 
@@ -133,15 +133,15 @@ def _origin(request: RequestHead, scheme: bytes, host: bytes, port: bytes) -> by
 def _request_host(request: RequestHead, scheme: bytes, port: bytes) -> bytes:
     """The authority of the request, without its port if the port is no longer valid."""
     authority = request.authority
-    bare = authority[: len(host_of(authority))]
+    host = authority[: len(host_of(authority))]
     has_old_default = scheme != request.scheme and port_of(authority) == _DEFAULT_PORTS.get(request.scheme)
-    return bare if port or has_old_default else authority
+    return host if port or has_old_default else authority
 
 
 def _path_change(match: RouteMatch, redirect: Redirect) -> Callable[[bytes], bytes] | None:
     if redirect.prefix is not None:
-        swap = compile_prefix(match, redirect.prefix)
-        return lambda target: _append_query(swap(target.partition(b"?")[0]), target)
+        replace_prefix = compile_prefix(match, redirect.prefix)
+        return lambda target: _append_query(replace_prefix(target.partition(b"?")[0]), target)
     if redirect.path:
         check_path(redirect.path)
         whole = redirect.path.encode()

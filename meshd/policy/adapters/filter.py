@@ -74,13 +74,13 @@ class AdapterServices:
                 self._clients.pop(next(iter(self._clients))).close()
         path = url.partition("://")[2].partition("/")[2]
         try:
-            answer = await client.request(method.upper(), path, headers=tuple(headers.items()), body=body)
+            response = await client.request(method.upper(), path, headers=tuple(headers.items()), body=body)
         except ServiceError as error:
             if not error.status:
                 raise
             return Fetched(error.status, {}, error.body)
-        fields = {name.decode("latin-1"): value.decode("latin-1") for name, value in answer.headers.items()}
-        return Fetched(answer.status, fields, answer.body)
+        fields = {name.decode("latin-1"): value.decode("latin-1") for name, value in response.headers.items()}
+        return Fetched(response.status, fields, response.body)
 
     def _client(self, origin: tuple[str, str, int]) -> ServiceClient:
         deps = self._deps
@@ -102,7 +102,7 @@ MAX_TEXT_SIZE = 64 * 1024
 
 @attrs.define(eq=False)
 class AdapterCall:
-    """The common part of both filters."""
+    """The code, limits and counters of an adapter, for the plain filter and the async filter."""
 
     name: str
     """The name of the adapter, such as ``shop/hours``."""
@@ -118,7 +118,7 @@ class AdapterCall:
     failures: Counter
     seconds: Counter
 
-    def failed(self, reason: str) -> Reply | None:
+    def handle_failure(self, reason: str) -> Reply | None:
         """The result for a request if the adapter failed."""
         self.failures.inc()
         self.log_failure(reason)
@@ -134,19 +134,21 @@ class AdapterCall:
             self.allowed.inc()
             return None
         if not isinstance(answer, Answer) or not 200 <= answer.status <= 599:
-            return self.failed(f"it returned {answer!r:.80}; expected None or an Answer with a status from 200 to 599")
+            return self.handle_failure(
+                f"it returned {answer!r:.80}; expected None or an Answer with a status from 200 to 599"
+            )
         try:
             headers = tuple((name.lower().encode("ascii"), value.encode()) for name, value in answer.headers.items())
             text = answer.text.encode("utf-8", "replace")[:MAX_TEXT_SIZE]
         except (AttributeError, UnicodeError):
-            return self.failed("the text and the headers of its response must be strings")
+            return self.handle_failure("the text and the headers of its response must be strings")
         if any(b"\n" in value or b"\r" in value or not name for name, value in headers):
-            return self.failed("a header of its response has a line break")
+            return self.handle_failure("a header of its response has a line break")
         self.answered.inc()
         reason = f"adapter {self.name} responded with {answer.status}"
         return Reply(answer.status, text, headers, detail=f"adapter_answered[{self.name}]", reason=reason)
 
-    def respond(self, exchange: Exchange, response: ResponseHead) -> None:
+    def edit_response(self, exchange: Exchange, response: ResponseHead) -> None:
         """Let the adapter change a response."""
         code = self.source.code
         if code is None or code.response is None:
@@ -179,13 +181,13 @@ class PlainAdapterFilter:
         started = perf_counter()
         code = call.source.current_code(started)
         if code is None:
-            return call.failed(call.source.problem)
+            return call.handle_failure(call.source.problem)
         call.memory.begin(code)
         call.watchdog.begin(call.timeout, started)
         try:
             answer = code.request(Request(exchange, call.services))
         except (AdapterTimeout, Exception) as error:  # noqa: BLE001 - whatever a user's code raises
-            return call.failed(call.describe(error))
+            return call.handle_failure(call.describe(error))
         finally:
             call.watchdog.end()
             call.memory.end()
@@ -196,7 +198,7 @@ class PlainAdapterFilter:
         return call.to_reply(answer)
 
     def response(self, exchange: Exchange, response: ResponseHead) -> None:
-        self._call.respond(exchange, response)
+        self._call.edit_response(exchange, response)
 
 
 class AsyncAdapterFilter:
@@ -216,19 +218,19 @@ class AsyncAdapterFilter:
         response = await next(exchange)
         code = call.source.code
         if code is None or code.response is None or not code.response_waits:
-            call.respond(exchange, response.head)
+            call.edit_response(exchange, response.head)
             return response
         method, head = code.response, response.head
-        seen = adapter.Response(head.status, head.headers, request, response)
+        adapter_response = adapter.Response(head.status, head.headers, request, response)
         # The method may have to remove secrets from the body, so its failure is that of the request.
-        return await self._run(lambda _: method(seen), lambda _: None) or response
+        return await self._run(lambda _: method(adapter_response), lambda _: None) or response
 
     async def _run(self, start: Callable[[Code], Any], finish: Callable[[object], Reply | None]) -> Reply | None:
         call = self._call
         started = perf_counter()
         code = call.source.current_code(started)
         if code is None:
-            return call.failed(call.source.problem)
+            return call.handle_failure(call.source.problem)
         answer: Any = None
         try:
             with trio.fail_after(call.timeout):
@@ -236,11 +238,11 @@ class AsyncAdapterFilter:
                     start(code), call.watchdog, call.timeout, partial(call.memory.begin, code), call.memory.end
                 )
         except (trio.TooSlowError, AdapterTimeout):
-            return call.failed(call.describe(AdapterTimeout()))
+            return call.handle_failure(call.describe(AdapterTimeout()))
         except MeshdError as error:
-            return call.failed(str(error))
+            return call.handle_failure(str(error))
         except Exception as error:  # noqa: BLE001 - whatever a user's code raises
-            return call.failed(call.describe(error))
+            return call.handle_failure(call.describe(error))
         finally:
             call.seconds.inc(perf_counter() - started)
         return finish(answer)
@@ -271,10 +273,10 @@ def make_adapter(specification: Adapter, context: FilterContext) -> HeadFilter |
         (*key, "memory"), lambda: MemoryUsage(context.memory, partial(source.disable, MEMORY_EXCEEDED))
     )
     timers = context.surroundings.timers
-    limit = context.kept.find("adapter log", lambda: LogLimit(timers))
+    log_limit = context.kept.find("adapter log", lambda: LogLimit(timers))
 
     def log_failure(reason: str) -> None:
-        limit.log(log, logging.ERROR, "an adapter failed", kind={"adapter": name}, extra={"error": reason})
+        log_limit.log(log, logging.ERROR, "an adapter failed", kind={"adapter": name}, extra={"error": reason})
 
     counters = (*(outcomes.labels(name, each) for each in ("allowed", "answered", "failed")), seconds.labels(name))
     call = AdapterCall(

@@ -57,7 +57,7 @@ class Source:
         self._module = ""
         self._waits: bool | None = None
         self.problem = "" if folder else "this proxy has no directory for adapters; start it with --adapters DIR"
-        self._state: tuple[int, int] | None = None
+        self._file_stamp: tuple[int, int] | None = None
         self._next_check = 0.0
 
     @property
@@ -83,11 +83,11 @@ class Source:
 
     def _reload(self, path: Path) -> None:
         try:
-            found = path.stat()
-            state = (found.st_mtime_ns, found.st_size)
-            if state == self._state:
+            status = path.stat()
+            stamp = (status.st_mtime_ns, status.st_size)
+            if stamp == self._file_stamp:
                 return
-            self._state = state
+            self._file_stamp = stamp
             code = self._load(path)
         except (OSError, ConfigError) as error:
             reason = f"{path}: {(error.strerror or str(error)).lower()}" if isinstance(error, OSError) else str(error)
@@ -144,25 +144,25 @@ class Source:
             sys.modules.pop(unneeded, None)
 
     def _find(self, module: ModuleType, origin: str) -> Code:
-        found = getattr(module, self._name, None)
-        if found is None:
+        adapter = getattr(module, self._name, None)
+        if adapter is None:
             raise ConfigError(f"has no function or class {self._name!r}", origin=origin)
-        if inspect.isclass(found):
-            arguments = (dict(self._settings),) if _accepts_arguments(found, 1) else ()
-            instance: object = found(*arguments)
+        if inspect.isclass(adapter):
+            arguments = (dict(self._settings),) if _accepts_arguments(adapter, 1) else ()
+            instance: object = adapter(*arguments)
             request, response = getattr(instance, "request", None), getattr(instance, "response", None)
             if not callable(request):
                 raise ConfigError(f"the class {self._name} has no method request(self, request)", origin=origin)
             if not inspect.iscoroutinefunction(response):
                 return Code(request, response, inspect.iscoroutinefunction(request))
             return Code(_as_async(request), response, waits=True, response_waits=True)
-        if not callable(found):
+        if not callable(adapter):
             raise ConfigError(f"{self._name} is neither a function nor a class", origin=origin)
-        waits = inspect.iscoroutinefunction(found)
-        if not _accepts_arguments(found, 2):
-            return Code(found, None, waits)
+        waits = inspect.iscoroutinefunction(adapter)
+        if not _accepts_arguments(adapter, 2):
+            return Code(adapter, None, waits)
         settings = dict(self._settings)
-        return Code(lambda request: found(request, settings), None, waits)
+        return Code(lambda request: adapter(request, settings), None, waits)
 
 
 def _as_async(function: Callable[..., Any]) -> Callable[..., Any]:

@@ -27,33 +27,41 @@ class MemoryUsage:
         on_exceeded: Called when the adapter exceeds the limit.
     """
 
-    __slots__ = ("_before", "_calls", "_code", "_estimate", "_first", "_on_exceeded", "_used")
+    __slots__ = (
+        "_calls",
+        "_code",
+        "_estimate",
+        "_memory_at_load",
+        "_memory_before_call",
+        "_on_exceeded",
+        "_read_memory",
+    )
 
     def __init__(self, used: Callable[[], int], on_exceeded: Callable[[], None]) -> None:
-        self._used = used
+        self._read_memory = used
         self._on_exceeded = on_exceeded
         self._code: object = None
-        self._first = 0
+        self._memory_at_load = 0
         self._estimate = 0
         self._calls = 0
-        self._before = 0
+        self._memory_before_call = 0
 
     def begin(self, code: object) -> None:
         """A call starts."""
         self._calls += 1
         if not self._calls & (CALLS_PER_SAMPLE - 1) or code is not self._code:
-            self._before = self._used()
+            self._memory_before_call = self._read_memory()
             if code is not self._code:
-                self._code, self._first, self._estimate = code, self._before, 0
+                self._code, self._memory_at_load, self._estimate = code, self._memory_before_call, 0
 
     def end(self) -> None:
         """The call has ended."""
-        if not self._before:
+        if not self._memory_before_call:
             return
-        now = self._used()
-        self._estimate += max(0, now - self._before) * CALLS_PER_SAMPLE
-        self._before = 0
-        grown = now - self._first
-        if grown > MAX_MEMORY_GROWTH and self._estimate > grown // 2:
+        memory = self._read_memory()
+        self._estimate += max(0, memory - self._memory_before_call) * CALLS_PER_SAMPLE
+        self._memory_before_call = 0
+        growth = memory - self._memory_at_load
+        if growth > MAX_MEMORY_GROWTH and self._estimate > growth // 2:
             self._code = None
             self._on_exceeded()

@@ -24,26 +24,26 @@ class AdapterTimeout(BaseException):
 
 
 class Watchdog:
-    """One for the whole process. The caller uses ``begin`` and ``end`` around each function call.
+    """Interrupts the adapters of one process. The caller uses ``begin`` and ``end`` around each function call.
 
     Setting the timer is a system call, so one timer serves many function calls. If it expires while the current call
     still has time, it is set again for that call.
     """
 
-    __slots__ = ("_deadline", "_expiry", "works")
+    __slots__ = ("_deadline", "_expiry", "is_enabled")
 
     def __init__(self) -> None:
         # An infinite time means never.
         self._deadline = math.inf
         self._expiry = math.inf
-        self.works = self._install_handler()
+        self.is_enabled = self._install_handler()
 
     def _install_handler(self) -> bool:
         if not hasattr(signal, "setitimer") or threading.current_thread() is not threading.main_thread():
             return False
-        before = signal.getsignal(signal.SIGALRM)
-        if before not in {signal.SIG_DFL, signal.SIG_IGN} and not isinstance(
-            getattr(before, "__self__", None), Watchdog
+        handler = signal.getsignal(signal.SIGALRM)
+        if handler not in {signal.SIG_DFL, signal.SIG_IGN} and not isinstance(
+            getattr(handler, "__self__", None), Watchdog
         ):
             return False
         signal.signal(signal.SIGALRM, self._on_signal)
@@ -55,20 +55,20 @@ class Watchdog:
         now = perf_counter()
         self._expiry = math.inf
         if self._deadline <= now:
-            self._set(now + REPEAT_INTERVAL, now)
+            self._set_timer(now + REPEAT_INTERVAL, now)
             raise AdapterTimeout
         if self._deadline < math.inf:
-            self._set(self._deadline, now)
+            self._set_timer(self._deadline, now)
 
-    def _set(self, expiry: float, now: float) -> None:
+    def _set_timer(self, expiry: float, now: float) -> None:
         self._expiry = expiry
         signal.setitimer(signal.ITIMER_REAL, max(expiry - now, 1e-4))
 
     def begin(self, seconds: float, now: float) -> None:
         """A function starts at the time ``now`` (``perf_counter``)."""
         deadline = self._deadline = now + seconds
-        if deadline < self._expiry and self.works:
-            self._set(deadline, now)
+        if deadline < self._expiry and self.is_enabled:
+            self._set_timer(deadline, now)
 
     def end(self) -> None:
         """The function has ended."""
@@ -111,5 +111,5 @@ class WatchedCoroutine:
                 self._end()
             try:
                 value, resume = (yield waits_for), steps.send
-            except BaseException as error:  # noqa: BLE001 - it is the coroutine's
+            except BaseException as error:  # noqa: BLE001 - the coroutine handles it
                 value, resume = error, steps.throw

@@ -16,7 +16,7 @@ from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.protocol.snapshot.matching import Predicate, compile_any, host_of
 from meshd.request.exchange import ConnectionInfo
 
-_PATTERN: Final = re.compile(r"\.\+/ns/(.+)/\(\.\+/\|\)sa/(.+)\(/\.\+\)\?")
+_ACCOUNT_PATTERN: Final = re.compile(r"\.\+/ns/(.+)/\(\.\+/\|\)sa/(.+)\(/\.\+\)\?")
 """The pattern that the compiler writes for a service account."""
 _ESCAPED: Final = re.compile(r"\\(.)")
 _MAX_SLASHES: Final = 4
@@ -32,14 +32,14 @@ def account_pattern(namespace: str, account: str) -> str:
 
 def accounts_of(matches: Iterable[StringMatch]) -> frozenset[bytes]:
     """The form ``ns/NAMESPACE/sa/ACCOUNT`` of each pattern; empty if one of them is not for a service account."""
-    found = set()
+    accounts = set()
     for match in matches:
-        form = _PATTERN.fullmatch(match.value) if match.kind is MatchKind.REGEX else None
-        if form is None:
+        parsed = _ACCOUNT_PATTERN.fullmatch(match.value) if match.kind is MatchKind.REGEX else None
+        if parsed is None:
             return frozenset()
-        namespace, account = (_ESCAPED.sub(r"\1", part) for part in form.groups())
-        found.add(f"ns/{namespace}/sa/{account}".encode())
-    return frozenset(found)
+        namespace, account = (_ESCAPED.sub(r"\1", part) for part in parsed.groups())
+        accounts.add(f"ns/{namespace}/sa/{account}".encode())
+    return frozenset(accounts)
 
 
 def account_of_principal(principal: bytes) -> bytes | None:
@@ -52,15 +52,15 @@ def compile_accounts(matches: tuple[StringMatch, ...], accounts: frozenset[bytes
     # The patterns are compiled at their first use.
     patterns: list[Callable[[bytes], object]] = []
 
-    def holds(principal: bytes) -> object:
-        found = account_of_principal(principal)
-        if found is not None:
-            return found in accounts
+    def is_member(principal: bytes) -> object:
+        caller_account = account_of_principal(principal)
+        if caller_account is not None:
+            return caller_account in accounts
         if not patterns:
             patterns.append(compile_any(matches))
         return patterns[0](principal)
 
-    return holds
+    return is_member
 
 
 # The attributes of a request or a TCP connection for authorization.

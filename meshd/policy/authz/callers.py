@@ -14,7 +14,7 @@ from meshd.request.exchange import ConnectionInfo, namespace_of
 
 @attrs.frozen
 class KnownCaller:
-    """``principal`` has no ``spiffe://``."""
+    """The identity and address of a caller. ``principal`` has no ``spiffe://``."""
 
     principal: str
     address: str = ""

@@ -35,17 +35,17 @@ class _DryRunRules:
         self._find = find_first([rule.entry for rule in rules])
         self._allowed, self._denied = counters
         prefix = f"istio_dry_run_{action.lower()}_shadow_"
-        self._result, self._policy = f"{prefix}engine_result", f"{prefix}effective_policy_id"
+        self._result_key, self._policy_key = f"{prefix}engine_result", f"{prefix}effective_policy_id"
 
     def evaluate(self, subject: Subject, *, already_counted: bool) -> dict[str, str | bool]:
         """The decision that these policies would make."""
         rule = self._find(subject)
         denied = (rule is not None) == (self.action == "DENY")
         (self._denied if denied else self._allowed).value += not already_counted
-        found: dict[str, str | bool] = {self._result: "denied" if denied else "allowed"}
+        metadata: dict[str, str | bool] = {self._result_key: "denied" if denied else "allowed"}
         if rule is not None:
-            found[self._policy] = rule.name
-        return found
+            metadata[self._policy_key] = rule.name
+        return metadata
 
 
 class DryRunAuthorization:
@@ -62,8 +62,8 @@ class DryRunAuthorization:
         self._name = HTTP_FILTER if http else NETWORK_FILTER
         rules: dict[str, tuple[Rule, ...]] = {}
         for each in watched:
-            more = compile_rules((each.policy,), http=http, denies=each.action != "ALLOW")
-            rules[each.action] = rules.get(each.action, ()) + more
+            compiled = compile_rules((each.policy,), http=http, denies=each.action != "ALLOW")
+            rules[each.action] = rules.get(each.action, ()) + compiled
         self._dry_runs = {
             action: _DryRunRules(
                 action,
@@ -73,10 +73,10 @@ class DryRunAuthorization:
             for action in ("DENY", "ALLOW")
             if action in rules
         }
-        self._audited = rules.get("AUDIT", ())
-        self._audit: Callable[[Subject], Rule | None] | None = None
+        self._audit_rules = rules.get("AUDIT", ())
+        self._find_audit_rule: Callable[[Subject], Rule | None] | None = None
         if "AUDIT" in rules:
-            self._audit = find_first([rule.entry for rule in self._audited])
+            self._find_audit_rule = find_first([rule.entry for rule in self._audit_rules])
             logged = registry.counter(
                 f"{decisions.name}_logged", "Requests and connections that match an AUDIT policy."
             )
@@ -100,10 +100,10 @@ class DryRunAuthorization:
         """
         results: dict[str, str | bool] = {}
         metadata: dict[str, Mapping[str, str | bool]] = {self._name: results}
-        if self._audit is not None:
-            hit = self._audit(subject) is not None
-            (self._logged if hit else self._not_logged).value += not already_counted
-            metadata[COMMON] = {HINT: hit}
+        if self._find_audit_rule is not None:
+            is_audited = self._find_audit_rule(subject) is not None
+            (self._logged if is_audited else self._not_logged).value += not already_counted
+            metadata[COMMON] = {HINT: is_audited}
         for action, dry_run in self._dry_runs.items():
             if not (denied and action == "ALLOW"):
                 results.update(dry_run.evaluate(subject, already_counted=already_counted))
@@ -112,13 +112,13 @@ class DryRunAuthorization:
     def explain(self, subject: Subject, record: Recorder) -> None:
         """Report every rule and its effect to a recorder."""
 
-        def record_rules(rules: Iterable[Rule], what: str) -> None:
+        def record_rules(rules: Iterable[Rule], label: str) -> None:
             for rule in rules:
-                failed = rule.explain_mismatch(subject)
-                reason = f"{what}: {failed or f'it matches {rule.explain_match()}'}"
+                mismatch = rule.explain_mismatch(subject)
+                reason = f"{label}: {mismatch or f'it matches {rule.explain_match()}'}"
                 record(Step("authorization", rule.index, matched=False, because=reason, resource=rule.policy))
 
-        record_rules(self._audited, "AUDIT (denies nothing)")
+        record_rules(self._audit_rules, "AUDIT (denies nothing)")
         for dry_run in self._dry_runs.values():
             record_rules(dry_run.rules, f"{dry_run.action} in dry run")
             matches = any(not rule.explain_mismatch(subject) for rule in dry_run.rules)

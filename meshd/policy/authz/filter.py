@@ -24,6 +24,7 @@ from meshd.protocol.snapshot.filters import Authorization
 from meshd.protocol.snapshot.matches import Recorder, Step
 from meshd.request.exchange import ConnectionInfo, Denial, Exchange, Reply
 from meshd.telemetry.metrics.prometheus import Registry
+from meshd.text import first_names
 
 if TYPE_CHECKING:
     from meshd.policy.authz.dry_run import DryRunAuthorization
@@ -48,11 +49,11 @@ class _Rules:
         "_deny",
         "_find_allow",
         "_find_deny",
+        "_has_allow_policies",
         "_invalid",
         "_reasons",
-        "_restricted",
         "_unmatchable",
-        "shadow",
+        "dry_run",
     )
 
     def __init__(self, specification: Authorization, registry: Registry | None, *, http: bool) -> None:
@@ -61,7 +62,7 @@ class _Rules:
         self._allow = compile_rules(allow, http=http, denies=False)
         self._find_deny = find_first([rule.entry for rule in self._deny]) if self._deny else None
         self._find_allow = find_first([rule.entry for rule in self._allow])
-        self._restricted = specification.allow is not None
+        self._has_allow_policies = specification.allow is not None
         usable = {rule.policy for rule in self._allow}
         self._unmatchable = tuple(policy.name for policy in allow if policy.name not in usable)
         self._invalid = tuple(policy.name for policy in (*specification.deny, *allow) if policy.stands_in)
@@ -73,12 +74,12 @@ class _Rules:
             LABELS,
         )
         self._allowed, self._denied = decisions.labels("allowed", "", ""), decisions.labels("denied", "", "")
-        self.shadow: DryRunAuthorization | None = None
+        self.dry_run: DryRunAuthorization | None = None
         if specification.watched:
             # Only few proxies have such policies.
             from meshd.policy.authz.dry_run import DryRunAuthorization
 
-            self.shadow = DryRunAuthorization(specification.watched, decisions, registry, http=http)
+            self.dry_run = DryRunAuthorization(specification.watched, decisions, registry, http=http)
 
     def decide(self, subject: Subject) -> Rule | str | None:
         """Decide about a request or a connection.
@@ -93,7 +94,7 @@ class _Rules:
                 self._denied.value += 1
                 return rule
         rule_name = ""
-        if self._restricted:
+        if self._has_allow_policies:
             found = self._find_allow(subject)
             if found is None:
                 self._denied.value += 1
@@ -117,42 +118,41 @@ class _Rules:
     def _describe(self, rule: Rule | None, subject: Subject) -> str:
         if rule is not None:
             overrides = b", ".join(method_override_values(subject.request)).decode("ascii", "replace")
-            also = f" (a header overrides the method with {overrides})" if overrides else ""
-            return f"denied by {rule.policy} rule {rule.index}: it matches {rule.explain_match()}{also}"
-        unusable = self._without_rules()
+            note = f" (a header overrides the method with {overrides})" if overrides else ""
+            return f"denied by {rule.policy} rule {rule.index}: it matches {rule.explain_match()}{note}"
+        without_rules = self._without_rules()
         if not self._allow:
-            return f"{unusable or 'no ALLOW policy has a rule that can match'}, so all requests are denied"
-        failures = [
+            return f"{without_rules or 'no ALLOW policy has a rule that can match'}, so all requests are denied"
+        mismatches = [
             f"{rule.policy} rule {rule.index}: {rule.explain_mismatch(subject)}"
             for rule in self._allow[:_MAX_RULES_SHOWN]
         ]
         more = len(self._allow) - _MAX_RULES_SHOWN
         if more > 0:
-            failures.append(f"and {more} more")
-        return f"no ALLOW rule matches: {'; '.join([*failures, unusable] if unusable else failures)}"
+            mismatches.append(f"and {more} more")
+        return f"no ALLOW rule matches: {'; '.join([*mismatches, without_rules] if without_rules else mismatches)}"
 
     def _without_rules(self) -> str:
         """The ALLOW policies that can never match; "" if there are none."""
         if not self._unmatchable:
             return ""
-        more = len(self._unmatchable) - _MAX_POLICIES_SHOWN
-        named = f"{', '.join(self._unmatchable[:_MAX_POLICIES_SHOWN])}{f' and {more} more' if more > 0 else ''}"
-        return f"{named} {'has' if len(self._unmatchable) == 1 else 'have'} no rule that can match"
+        names = first_names(self._unmatchable, _MAX_POLICIES_SHOWN)
+        return f"{names} {'has' if len(self._unmatchable) == 1 else 'have'} no rule that can match"
 
     def explain(self, subject: Subject, record: Recorder) -> None:
         """Report every evaluated rule to a recorder, first those of policies that deny nothing."""
-        if self.shadow is not None:
-            self.shadow.explain(subject, record)
+        if self.dry_run is not None:
+            self.dry_run.explain(subject, record)
         for index, rule in enumerate((*self._deny, *self._allow)):
             denies = index < len(self._deny)
-            failed = rule.explain_mismatch(subject)
+            mismatch = rule.explain_mismatch(subject)
             reason = (
-                failed or self._reasons.get(rule.policy) or f"{'DENY' if denies else 'ALLOW'}: {rule.explain_match()}"
+                mismatch or self._reasons.get(rule.policy) or f"{'DENY' if denies else 'ALLOW'}: {rule.explain_match()}"
             )
-            record(Step("authorization", rule.index, not failed, reason, rule.policy))
-            if not failed:
+            record(Step("authorization", rule.index, not mismatch, reason, rule.policy))
+            if not mismatch:
                 return
-        if self._restricted:
+        if self._has_allow_policies:
             for name in self._unmatchable:
                 record(
                     Step(
@@ -195,8 +195,8 @@ class RequestAuthorization:
     def request(self, exchange: Exchange) -> Reply | None:
         rules = self._rules
         decision = rules.decide(exchange)
-        if rules.shadow is not None:
-            exchange.note(rules.shadow.evaluate(exchange, denied=isinstance(decision, Rule)))
+        if rules.dry_run is not None:
+            exchange.note(rules.dry_run.evaluate(exchange, denied=isinstance(decision, Rule)))
         if type(decision) is str:
             exchange.allowed_by = decision
             return None
@@ -237,8 +237,8 @@ class ConnectionAuthorization:
     def accept(self, connection: ConnectionInfo) -> Denial | None:
         subject = ConnectionSubject(connection)
         decision = self._rules.decide(subject)
-        if self._rules.shadow is not None:
-            self._rules.shadow.evaluate(subject, denied=isinstance(decision, Rule))
+        if self._rules.dry_run is not None:
+            self._rules.dry_run.evaluate(subject, denied=isinstance(decision, Rule))
         if type(decision) is str:
             return None
         rule = decision if isinstance(decision, Rule) else None
@@ -246,9 +246,9 @@ class ConnectionAuthorization:
 
     def note(self, exchange: Exchange) -> None:
         """Add the results of policies in dry run to the log entry of the connection."""
-        if self._rules.shadow is not None:
+        if self._rules.dry_run is not None:
             exchange.note(
-                self._rules.shadow.evaluate(ConnectionSubject(exchange.connection), denied=False, already_counted=True)
+                self._rules.dry_run.evaluate(ConnectionSubject(exchange.connection), denied=False, already_counted=True)
             )
 
     def explain(self, connection: ConnectionInfo, record: Recorder) -> Denial | None:

@@ -36,23 +36,23 @@ def find_first(entries: Sequence[Entry[T]]) -> Callable[[Any], T | None]:
     """A function that returns the item of the first entry that matches a subject; None if none does."""
     if len(entries) <= MAX_LINEAR_SCAN:
         return _linear_search(entries)
-    tables, rest = _build_tables(entries)
+    tables, unindexed = _build_tables(entries)
     if not tables:
         return _linear_search(entries)
-    every = [(position, item, test) for position, (item, test, _) in enumerate(entries)]
+    all_entries = [(position, item, test) for position, (item, test, _) in enumerate(entries)]
 
     def search(subject: Any) -> T | None:
-        best, found = len(entries), None
+        first_position, found = len(entries), None
         for key, table in tables:
             value = key(subject)
-            for position, item, test in table.get(value, ()) if value is not None else every:
-                if position >= best:
+            for position, item, test in table.get(value, ()) if value is not None else all_entries:
+                if position >= first_position:
                     break
                 if test(subject):
-                    best, found = position, item
+                    first_position, found = position, item
                     break
-        for position, item, test in rest:
-            if position >= best:
+        for position, item, test in unindexed:
+            if position >= first_position:
                 break
             if test(subject):
                 return item
@@ -85,13 +85,13 @@ def _build_tables(entries: Sequence[Entry[T]]) -> tuple[tuple[tuple[Key, Table[T
         for key, expected in keys.items():
             values.setdefault(key, set()).update(expected)
     tables: dict[Key, dict[Hashable, list[IndexedEntry[T]]]] = {}
-    rest: list[IndexedEntry[T]] = []
+    unindexed: list[IndexedEntry[T]] = []
     for position, (item, test, keys) in enumerate(entries):
         if not keys:
-            rest.append((position, item, test))
+            unindexed.append((position, item, test))
             continue
         best = max(keys, key=lambda each: len(values[each]))
         table = tables.setdefault(best, {})
         for value in keys[best]:
             table.setdefault(value, []).append((position, item, test))
-    return tuple(tables.items()), rest
+    return tuple(tables.items()), unindexed

@@ -12,8 +12,9 @@ from meshd.net.http.headers import RequestHead, ResponseHead
 from meshd.policy.authz import attributes
 from meshd.policy.authz.filter import DENIED_BODY
 from meshd.policy.cidr import compile_blocks
+from meshd.policy.context import filter_step
 from meshd.policy.metadata import compile_metadata_match
-from meshd.protocol.snapshot.matches import HeaderMatch, Recorder, Step
+from meshd.protocol.snapshot.matches import HeaderMatch, Recorder
 from meshd.protocol.snapshot.matching import compile_header, compile_string, headers_for
 from meshd.protocol.snapshot.rbac import RBAC_NAME, ConnectionRbac, RbacAttribute, RbacCondition, RbacRules
 from meshd.request.exchange import ConnectionInfo, Denial, Exchange, Reply
@@ -42,12 +43,12 @@ _ADDRESSES: Final[dict[RbacAttribute, Callable[[Exchange], str]]] = {
 }
 
 
-def _header(match: HeaderMatch) -> Test:
+def _header_test(match: HeaderMatch) -> Test:
     read, holds = headers_for(match.name), compile_header(match)
     return lambda exchange: holds(read(exchange.request))
 
 
-def _attribute(attribute: RbacAttribute, condition: RbacCondition) -> Test:
+def _attribute_test(attribute: RbacAttribute, condition: RbacCondition) -> Test:
     if attribute in _ADDRESSES:
         address, inside = _ADDRESSES[attribute], compile_blocks((condition.block,))
         return lambda exchange: inside(address(exchange))
@@ -58,11 +59,11 @@ def _attribute(attribute: RbacAttribute, condition: RbacCondition) -> Test:
 
 
 def _compile(condition: RbacCondition, earlier: Sequence[Test]) -> Test:
-    tests = [*(earlier[each] for each in condition.parts), *map(_header, condition.headers)]
+    tests = [*(earlier[each] for each in condition.parts), *map(_header_test, condition.headers)]
     if condition.metadata is not None:
         tests.append(compile_metadata_match(condition.metadata))
     if condition.attribute is not None:
-        tests.append(_attribute(condition.attribute, condition))
+        tests.append(_attribute_test(condition.attribute, condition))
     combine, invert = any if condition.one_of else all, condition.invert
     if len(tests) == 1 and not invert:
         return tests[0]
@@ -96,8 +97,8 @@ class RbacFilter:
         rules, policy = self._rules, self._match(exchange)
         allowed = (policy is None) == rules.denies
         result_key, policy_key = rules.metadata_keys
-        named = {policy_key: policy} if policy else {}
-        exchange.note({RBAC_NAME: {result_key: "allowed" if allowed else "denied", **named}})
+        policy_entry = {policy_key: policy} if policy else {}
+        exchange.note({RBAC_NAME: {result_key: "allowed" if allowed else "denied", **policy_entry}})
         if allowed or rules.shadow:
             return None
         detail = f"rbac_access_denied_matched_policy[{'_'.join((policy or 'none').split())}]"
@@ -111,7 +112,7 @@ class RbacFilter:
         reason = self._describe(self._match(exchange))
         if any(each.metadata is not None for each in self._rules.conditions):
             reason += ", without the metadata of scripts and authorizers"
-        record(Step("filter", -1, matched=True, because=reason, resource=self._rules.resource, name="rbac"))
+        record(filter_step("rbac", reason, self._rules.resource))
         return self.request(exchange)
 
 

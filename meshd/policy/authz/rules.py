@@ -42,7 +42,7 @@ T = TypeVar("T")
 _MAX_VALUES_SHOWN: Final = 3
 """The maximum number of values in a message."""
 
-_HEADER_KEY: Final = re.compile(r"request\.headers\[([!#$%&'*+\-.^_`|~0-9A-Za-z]+)\]")
+HEADER_KEY: Final = re.compile(r"request\.headers\[([!#$%&'*+\-.^_`|~0-9A-Za-z]+)\]")
 CONDITION_KEYS: Final = (
     "request.headers[NAME]",
     "source.ip",
@@ -60,7 +60,7 @@ class Field:
     """One compiled field. ``test`` already includes a negation."""
 
     name: str
-    wanted: str
+    expected: str
     test: Test
     read: Reader
     keys: Keys = NO_KEYS
@@ -70,9 +70,9 @@ class Field:
         """The failed comparison."""
         value = self.read(subject)
         return (
-            f"{self.name}: {self.wanted} != {text(value)!r}"
+            f"{self.name}: {self.expected} != {text(value)!r}"
             if value
-            else f"{self.name}: {self.wanted}, but it is absent"
+            else f"{self.name}: {self.expected}, but it is absent"
         )
 
 
@@ -108,7 +108,7 @@ def condition_fields(condition: Condition, *, denies: bool) -> Iterable[Field]:
     """
     key, values, not_values = condition.key, condition.values, condition.not_values
     texts = [match.value for match in values], [match.value for match in not_values]
-    header = _HEADER_KEY.fullmatch(key)
+    header = HEADER_KEY.fullmatch(key)
     if header is not None:
         name = header[1].lower()
         if name in HEAD_ATTRIBUTES:
@@ -187,9 +187,9 @@ def _text_test(read: Reader, holds: Callable[[bytes], object]) -> Test:
 def _hosts(values: tuple[StringMatch, ...], not_values: tuple[StringMatch, ...], *, denies: bool) -> Iterable[Field]:
     """Compares the whole authority (Istio). A field that denies a host denies it with every port."""
 
-    def on(matches: tuple[StringMatch, ...], *, refuses: bool) -> Test:
+    def compile_test(matches: tuple[StringMatch, ...], *, all_forms: bool) -> Test:
         holds = compile_any(StringMatch(match.kind, match.value.lower()) for match in matches)
-        if not refuses:
+        if not all_forms:
             return lambda subject: (value := attributes.host(subject).lower()) and holds(value)
         return lambda subject: (value := attributes.host(subject).lower()) and (holds(value) or holds(host_of(value)))
 
@@ -200,37 +200,41 @@ def _hosts(values: tuple[StringMatch, ...], not_values: tuple[StringMatch, ...],
             if exact
             else {}
         )
-        yield Field("host", _format_values(values, describe), on(values, refuses=denies), attributes.host, keys)
+        yield Field(
+            "host", _format_values(values, describe), compile_test(values, all_forms=denies), attributes.host, keys
+        )
     if not_values:
-        test = _negate(on(not_values, refuses=not denies))
+        test = _negate(compile_test(not_values, all_forms=not denies))
         yield Field("host", f"not {_format_values(not_values, describe)}", test, attributes.host)
 
 
 def _methods(values: tuple[StringMatch, ...], not_values: tuple[StringMatch, ...], *, denies: bool) -> Iterable[Field]:
     """Compares the method, and the method in headers that override it."""
 
-    def on(matches: tuple[StringMatch, ...], *, refuses: bool) -> Test:
+    def compile_test(matches: tuple[StringMatch, ...], *, all_forms: bool) -> Test:
         holds = compile_any(matches)
 
-        def refused(subject: Subject) -> object:
+        def any_matches(subject: Subject) -> object:
             request = subject.request
             return holds(request.method) or (
                 request.headers.has_any(_OVERRIDE_NAMES) and any(map(holds, method_override_values(request)))
             )
 
-        def allowed(subject: Subject) -> object:
+        def all_match(subject: Subject) -> object:
             request = subject.request
             return holds(request.method) and (
                 not request.headers.has_any(_OVERRIDE_NAMES) or all(map(holds, method_override_values(request)))
             )
 
-        return refused if refuses else allowed
+        return any_matches if all_forms else all_match
 
     if values:
         keys = {} if denies else _exact_keys(attributes.method, values)
-        yield Field("method", _format_values(values, describe), on(values, refuses=denies), _all_methods, keys)
+        yield Field(
+            "method", _format_values(values, describe), compile_test(values, all_forms=denies), _all_methods, keys
+        )
     if not_values:
-        test = _negate(on(not_values, refuses=not denies))
+        test = _negate(compile_test(not_values, all_forms=not denies))
         yield Field("method", f"not {_format_values(not_values, describe)}", test, _all_methods)
 
 
@@ -256,29 +260,31 @@ def method_override_values(request: RequestHead) -> Iterable[bytes]:
 def _blocks(
     name: str, read: Callable[[Subject], str], blocks: Sequence[str], not_blocks: Sequence[str]
 ) -> Iterable[Field]:
-    def shown(subject: Subject) -> bytes:
+    def read_text(subject: Subject) -> bytes:
         return read(subject).encode()
 
     if blocks:
         inside = compile_blocks(blocks)
-        yield Field(name, f"in {_format_values(blocks)}", lambda subject: inside(read(subject)), shown)
+        yield Field(name, f"in {_format_values(blocks)}", lambda subject: inside(read(subject)), read_text)
     if not_blocks:
         excluded = compile_blocks(not_blocks)
-        yield Field(name, f"not in {_format_values(not_blocks)}", lambda subject: not excluded(read(subject)), shown)
+        yield Field(
+            name, f"not in {_format_values(not_blocks)}", lambda subject: not excluded(read(subject)), read_text
+        )
 
 
 def _ports(name: str, ports: Sequence[int], not_ports: Sequence[int]) -> Iterable[Field]:
-    def shown(subject: Subject) -> bytes:
+    def read_text(subject: Subject) -> bytes:
         return b"%d" % subject.connection.destination_port
 
     if ports:
         allowed = frozenset(ports)
         test: Test = lambda subject: subject.connection.destination_port in allowed  # noqa: E731
-        yield Field(name, _format_values(ports), test, shown, {attributes.destination_port: allowed})
+        yield Field(name, _format_values(ports), test, read_text, {attributes.destination_port: allowed})
     if not_ports:
         excluded = frozenset(not_ports)
-        wanted = f"not {_format_values(not_ports)}"
-        yield Field(name, wanted, lambda subject: subject.connection.destination_port not in excluded, shown)
+        expected = f"not {_format_values(not_ports)}"
+        yield Field(name, expected, lambda subject: subject.connection.destination_port not in excluded, read_text)
 
 
 def _headers(
@@ -294,28 +300,31 @@ def _headers(
     def read(subject: Subject) -> bytes:
         return b",".join(subject.request.headers.get_all(encoded))
 
-    def on(matches: tuple[StringMatch, ...], *, refuses: bool) -> Test:
-        one = compile_any(matches)
-        if not refuses:
-            holds = compile_values(one)
+    def compile_test(matches: tuple[StringMatch, ...], *, all_forms: bool) -> Test:
+        predicate = compile_any(matches)
+        if not all_forms:
+            holds = compile_values(predicate)
             return lambda subject: (found := subject.request.headers.get_all(encoded)) and holds(found)
-        member, hyphenated = _compile_list_values(one), encoded.replace(b"_", b"-")
+        member_matches, hyphenated = _compile_list_values(predicate), encoded.replace(b"_", b"-")
 
-        def refused(subject: Subject) -> object:
+        def any_form_matches(subject: Subject) -> object:
             headers = subject.request.headers
             found = headers.get_all(encoded)
             if hyphenated != encoded or headers.has_any(UNDERSCORED):
                 # CGI, WSGI and similar interfaces treat ``x_user`` as ``x-user``.
                 found = [value for other, value in headers.items() if other.replace(b"_", b"-") == hyphenated]
-            return found and member(found)
+            return found and member_matches(found)
 
-        return refused
+        return any_form_matches
 
     if values:
-        yield Field(title, _format_values(values, describe), on(values, refuses=denies), read)
+        yield Field(title, _format_values(values, describe), compile_test(values, all_forms=denies), read)
     if not_values:
         yield Field(
-            title, f"not {_format_values(not_values, describe)}", _negate(on(not_values, refuses=not denies)), read
+            title,
+            f"not {_format_values(not_values, describe)}",
+            _negate(compile_test(not_values, all_forms=not denies)),
+            read,
         )
 
 
@@ -355,17 +364,17 @@ def _claims(
 ) -> Iterable[Field]:
     """A field with several possible values, of which one must match."""
 
-    def shown(subject: Subject) -> bytes:
+    def read_text(subject: Subject) -> bytes:
         return b", ".join(read(subject)).replace(b"\0", b"/")
 
-    def on(matches: tuple[StringMatch, ...]) -> Test:
+    def compile_test(matches: tuple[StringMatch, ...]) -> Test:
         holds = compile_any(matches)
         return lambda subject: any(map(holds, read(subject)))
 
     if values:
-        yield Field(name, _format_values(values, describe), on(values), shown)
+        yield Field(name, _format_values(values, describe), compile_test(values), read_text)
     if not_values:
-        yield Field(name, f"not {_format_values(not_values, describe)}", _negate(on(not_values)), shown)
+        yield Field(name, f"not {_format_values(not_values, describe)}", _negate(compile_test(not_values)), read_text)
 
 
 def _port(value: str) -> int:
@@ -403,7 +412,7 @@ class Rule:
     test: Test
     alternatives: tuple[tuple[tuple[Field, ...], ...], ...]
     """For each part its alternatives; each alternative is a list of fields that must all match."""
-    never: bool = False
+    is_impossible: bool = False
     """The compiler has found that no request can match."""
 
     @property
@@ -416,7 +425,7 @@ class Rule:
 
     def explain_mismatch(self, subject: Subject) -> str:
         """The first field that failed, from the first part without a matching alternative; "" if the rule matches."""
-        if self.never:
+        if self.is_impossible:
             return NEVER_MATCHES
         for part in self.alternatives:
             failures = [_first_failure(fields, subject) for fields in part]
@@ -426,8 +435,10 @@ class Rule:
 
     def explain_match(self) -> str:
         """The conditions of the rule as text, for requests that it matched."""
-        named = [field.name + " " + field.wanted for part in self.alternatives for fields in part for field in fields]
-        return ", ".join(named[:4]) or "everything"
+        conditions = [
+            field.name + " " + field.expected for part in self.alternatives for fields in part for field in fields
+        ]
+        return ", ".join(conditions[:4]) or "everything"
 
 
 def _keys(fields: tuple[Field, ...]) -> Keys:
@@ -459,8 +470,8 @@ def compile_rule(rule: AuthorizationRule, policy: str, index: int, *, http: bool
         parts += [(tuple(claim_fields(condition)),) for condition in rule.claims]
         parts += [(tuple(pseudo_header_fields(condition, denies=denies)),) for condition in rule.pseudo_headers]
     tests = [_any_of(part) for part in parts]
-    never = rule.operations == _IMPOSSIBLE
-    return Rule(f"{policy}-rule[{index}]", policy, index, _all(tests), tuple(parts), never)
+    is_impossible = rule.operations == _IMPOSSIBLE
+    return Rule(f"{policy}-rule[{index}]", policy, index, _all(tests), tuple(parts), is_impossible)
 
 
 def compile_rules(policies: Iterable[AuthorizationPolicy], *, http: bool, denies: bool) -> tuple[Rule, ...]:

@@ -25,12 +25,12 @@ _GZIP: Final = b"gzip"
 class DecompressedBody:
     """The content of a body with gzip (``Body``). Its methods raise ``ConnectionLost`` if the data is invalid."""
 
-    __slots__ = ("_body", "_decompressor", "_more", "ended")
+    __slots__ = ("_body", "_decompressor", "_has_more", "ended")
 
     def __init__(self, body: Body) -> None:
         self._body = body
         self._decompressor = zlib.decompressobj(wbits=16 + zlib.MAX_WBITS)
-        self._more = False
+        self._has_more = False
         """Whether the received data may have more content."""
         self.ended = False
 
@@ -43,11 +43,11 @@ class DecompressedBody:
         while not part and not self.ended:
             # Other requests must not wait for a long body.
             await trio.lowlevel.checkpoint()
-            part = self._next_part(b"" if self._more or self._body.ended else await self._body.receive())
+            part = self._next_part(b"" if self._has_more or self._body.ended else await self._body.receive())
         return part
 
     def receive_nowait(self) -> bytes:
-        return self._next_part(b"" if self._more or self._body.ended else self._body.receive_nowait())
+        return self._next_part(b"" if self._has_more or self._body.ended else self._body.receive_nowait())
 
     def _next_part(self, data: bytes) -> bytes:
         decompressor = self._decompressor
@@ -56,8 +56,8 @@ class DecompressedBody:
             part = b"" if decompressor.eof else decompressor.decompress(decompressor.unconsumed_tail + data, CHUNK_SIZE)
         except zlib.error as error:
             raise ConnectionLost(f"the response is not valid gzip: {error}") from error
-        self._more = len(part) == CHUNK_SIZE and not decompressor.eof
-        self.ended = self._body.ended and not self._more
+        self._has_more = len(part) == CHUNK_SIZE and not decompressor.eof
+        self.ended = self._body.ended and not self._has_more
         if self.ended and not decompressor.eof:
             raise ConnectionLost("the response ends before the end of its gzip data")
         return part

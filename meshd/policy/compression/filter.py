@@ -45,7 +45,7 @@ CHUNK_SIZE: Final = 16 * 1024
 """Maximum number of bytes that are compressed at once. This takes less than a millisecond on most machines."""
 MAX_CONCURRENT_RESPONSES: Final[Mapping[str, int]] = {ZSTD: 100, BROTLI: 100, GZIP: 1000}
 """The maximum number of responses that a process compresses at the same time. Each needs 0.4 MB for zstd, about
-1 MB for Brotli, and 70 KB for gzip. Further responses use the other algorithm, or are not compressed."""
+1 MB for Brotli, and 70 KB for gzip. Further responses use another algorithm, or are not compressed."""
 NO_ZSTD: Final = (
     "this proxy cannot compress with zstd: run it with Python 3.14, or install the Python package zstandard; "
     "until then, it uses only gzip"
@@ -151,55 +151,55 @@ class CompressedBody:
 class Compressor:
     """The filter. It is the first one, so it compresses the response that all other filters have changed."""
 
-    __slots__ = ("_fixed", "_matches", "_open", "_start")
+    __slots__ = ("_active_bodies", "_algorithms", "_content_types", "_envoy_filter")
 
     def __init__(self, specification: HeaderPolicies | ResponseCompression, context: FilterContext) -> None:
-        self._fixed = None
+        self._envoy_filter = None
         if isinstance(specification, ResponseCompression):
-            self._fixed = specification
+            self._envoy_filter = specification
             rule = HeaderRule(specification.resource, 0, compression=specification.compression)
             specification = HeaderPolicies((rule,))
-        chosen = [(rule, rule.compression) for rule in specification.rules if rule.compression is not None]
-        self._matches = {each: compile_content_types(each.content_types) for _, each in chosen}
-        self._start: dict[str, Callable[[], Compress]] = {GZIP: start_gzip}
-        wanted = [rule for rule, each in chosen if not each.algorithms or ZSTD in each.algorithms]
+        rules = [(rule, rule.compression) for rule in specification.rules if rule.compression is not None]
+        self._content_types = {each: compile_content_types(each.content_types) for _, each in rules}
+        self._algorithms: dict[str, Callable[[], Compress]] = {GZIP: start_gzip}
+        zstd_rules = [rule for rule, each in rules if not each.algorithms or ZSTD in each.algorithms]
         # Without the library, the search takes half a millisecond, and a gateway has a filter chain for each TLS host.
-        zstd = context.kept.find(("compression-library", ZSTD), find_zstd) if wanted else None
+        zstd = context.kept.find(("compression-library", ZSTD), find_zstd) if zstd_rules else None
         if zstd is not None:
-            self._start = {ZSTD: zstd, GZIP: start_gzip}
+            self._algorithms = {ZSTD: zstd, GZIP: start_gzip}
         else:
-            for rule in wanted:
+            for rule in zstd_rules:
                 _report_missing_zstd(rule, context)
-        if any(BROTLI in each.algorithms for _, each in chosen):
-            self._start[BROTLI] = start_brotli
+        if any(BROTLI in each.algorithms for _, each in rules):
+            self._algorithms[BROTLI] = start_brotli
         # All listeners and configurations of the process share these sets.
-        self._open: dict[str, WeakSet[CompressedBody]] = {
-            coding: context.kept.find(("compressed-responses", coding), WeakSet) for coding in self._start
+        self._active_bodies: dict[str, WeakSet[CompressedBody]] = {
+            coding: context.kept.find(("compressed-responses", coding), WeakSet) for coding in self._algorithms
         }
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response:
         # A rule may remove this header, so that the application does not compress.
         accepted = exchange.request.headers.get(b"accept-encoding") or b""
-        unchanged = forbids_changes(exchange.request.headers)
+        no_transform = forbids_changes(exchange.request.headers)
         # This applies to all requests, because a rule may match only the GET that returned the tag.
-        stored = restore_tags(exchange.request, accepted)
-        fixed = self._fixed
-        if fixed is not None and fixed.hide_accept_encoding:
+        if_none_match = restore_tags(exchange.request, accepted)
+        envoy_filter = self._envoy_filter
+        if envoy_filter is not None and envoy_filter.hide_accept_encoding:
             exchange.request.headers.remove(b"accept-encoding")
         response = await next(exchange)
         head = response.head
-        if stored and head.status == 304:
-            mark_not_modified(head, stored, accepted)
+        if if_none_match and head.status == 304:
+            mark_not_modified(head, if_none_match, accepted)
         # The rules of the header policies have stored the settings.
-        settings = exchange.get_state(Compression) if fixed is None else fixed.compression
-        if settings is None or (fixed is not None and fixed.skip_tagged and b"etag" in head.headers):
+        settings = exchange.get_state(Compression) if envoy_filter is None else envoy_filter.compression
+        if settings is None or (envoy_filter is not None and envoy_filter.skip_tagged and b"etag" in head.headers):
             return response
-        if not depends_on_client(settings, self._matches[settings], head):
-            if is_part_of_compressible(self._matches[settings], head):
+        if not depends_on_client(settings, self._content_types[settings], head):
+            if is_part_of_compressible(self._content_types[settings], head):
                 add_vary(head.headers)
             return response
         add_vary(head.headers)
-        if unchanged or not can_be_compressed(exchange.request, head):
+        if no_transform or not can_be_compressed(exchange.request, head):
             return response
         coding = choose_coding(accepted, self._available(settings))
         if coding and exchange.request.method == b"HEAD":
@@ -207,29 +207,29 @@ class Compressor:
             mark_compressed(head, coding)
         elif coding and not response.body.ended:
             mark_compressed(head, coding)
-            response.body = CompressedBody(response.body, self._start[coding]())
-            self._open[coding].add(response.body)
+            response.body = CompressedBody(response.body, self._algorithms[coding]())
+            self._active_bodies[coding].add(response.body)
         return response
 
     def _available(self, settings: Compression) -> Iterable[str]:
         return (
             each
-            for each in settings.algorithms or self._start
-            if each in self._start and len(self._open[each]) < MAX_CONCURRENT_RESPONSES[each]
+            for each in settings.algorithms or self._algorithms
+            if each in self._algorithms and len(self._active_bodies[each]) < MAX_CONCURRENT_RESPONSES[each]
         )
 
 
 def _report_missing_zstd(rule: HeaderRule, context: FilterContext) -> None:
     """Log the missing algorithm once for each resource. While a resource names the algorithm, also report it."""
-    named = rule.compression is not None and ZSTD in rule.compression.algorithms
-    surroundings = context.surroundings if named else None
+    is_explicit = rule.compression is not None and ZSTD in rule.compression.algorithms
+    surroundings = context.surroundings if is_explicit else None
 
     def report(problem: str) -> None:
         if surroundings is not None:
             surroundings.on_problem(rule.resource, "compression", problem)
 
     def begin() -> None:
-        _log.log(logging.WARNING if named else logging.INFO, "%s: %s", rule.resource, NO_ZSTD)
+        _log.log(logging.WARNING if is_explicit else logging.INFO, "%s: %s", rule.resource, NO_ZSTD)
         report(NO_ZSTD)
 
-    context.kept.find(("no-zstd", rule.resource, named), begin, lambda _: report(""))
+    context.kept.find(("no-zstd", rule.resource, is_explicit), begin, lambda _: report(""))

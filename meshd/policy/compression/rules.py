@@ -53,12 +53,12 @@ _CONDITIONS: Final = (b"if-match", _IF_NONE_MATCH, b"if")
 """The headers with entity tags. The last one is WebDAV's."""
 
 
-def choose_coding(accepted: bytes, known: Iterable[str]) -> str:
+def choose_coding(accepted: bytes, codings: Iterable[str]) -> str:
     """The best coding for a client; "" if the body must not be compressed.
 
     Args:
         accepted: The value of ``Accept-Encoding``.
-        known: The possible codings. If the client accepts several equally, the first one is used.
+        codings: The possible codings. If the client accepts several equally, the first one is used.
     """
     weights: dict[bytes, float] = {}
     for part in accepted.lower().split(b","):
@@ -67,10 +67,10 @@ def choose_coding(accepted: bytes, known: Iterable[str]) -> str:
         weights[coding.strip(b" \t").removeprefix(b"x-")] = (
             float(found[1]) if found is not None else 0.0 if has_weight else 1.0
         )
-    rest = weights.get(b"*", 0.0)
+    default_weight = weights.get(b"*", 0.0)
     best, best_weight = "", 0.0
-    for each in known:
-        weight = weights.get(each.encode(), rest)
+    for each in codings:
+        weight = weights.get(each.encode(), default_weight)
         if weight > best_weight:
             best, best_weight = each, weight
     return best if best_weight >= weights.get(b"identity", 0.0) else ""
@@ -81,27 +81,31 @@ def compile_content_types(types: Iterable[str]) -> Callable[[bytes], bool]:
     chosen = tuple(types)
     exact = frozenset(each.encode() for each in chosen or DEFAULT_CONTENT_TYPES)
     groups = frozenset(each[:-1] for each in exact if each.endswith(b"/*"))
-    ends = () if chosen else _TEXT_SUFFIXES
+    suffixes = () if chosen else _TEXT_SUFFIXES
 
     def matches(value: bytes) -> bool:
-        kind = value.partition(b";")[0].strip(b" \t").lower()
-        if kind.startswith(b"application/grpc"):
+        content_type = value.partition(b";")[0].strip(b" \t").lower()
+        if content_type.startswith(b"application/grpc"):
             return False
-        return kind in exact or kind[: kind.find(b"/") + 1] in groups or kind.endswith(ends)
+        return (
+            content_type in exact
+            or content_type[: content_type.find(b"/") + 1] in groups
+            or content_type.endswith(suffixes)
+        )
 
     return matches
 
 
 def depends_on_client(settings: Compression, matches: Callable[[bytes], bool], head: ResponseHead) -> bool:
     """Whether the proxy compresses this response for clients that support it. Then it needs ``Vary``."""
-    kind = head.headers.get(b"content-type")
+    content_type = head.headers.get(b"content-type")
     if head.status == _NOT_MODIFIED:
         # Caches copy the headers of this response to the stored one. It often has no content type.
-        return (kind is None or matches(kind)) and _may_change(head.headers)
+        return (content_type is None or matches(content_type)) and _may_change(head.headers)
     return (
         head.status not in _NO_CONTENT
         and (head.length is None or head.length >= settings.min_length)
-        and matches(kind or b"")
+        and matches(content_type or b"")
         and _may_change(head.headers)
     )
 
@@ -133,9 +137,9 @@ def forbids_changes(headers: Headers) -> bool:
 
 def add_vary(headers: Headers) -> None:
     """Let caches store one response for each value of ``Accept-Encoding``."""
-    known = headers.get(b"vary") or b""
-    if not {b"*", _ENCODING}.intersection(list_members(known)):
-        headers.set(b"vary", b"%b, Accept-Encoding" % known if known else b"Accept-Encoding")
+    vary = headers.get(b"vary") or b""
+    if not {b"*", _ENCODING}.intersection(list_members(vary)):
+        headers.set(b"vary", b"%b, Accept-Encoding" % vary if vary else b"Accept-Encoding")
 
 
 def mark_compressed(head: ResponseHead, coding: str) -> None:
@@ -165,7 +169,7 @@ def restore_tags(request: RequestHead, accepted: bytes) -> bytes:
     headers = request.headers
     if not headers.has_any(_CONDITIONAL):
         return b""
-    stored = headers.get(_IF_NONE_MATCH) or b""
+    if_none_match = headers.get(_IF_NONE_MATCH) or b""
 
     def if_accepted(suffix: re.Match[bytes]) -> bytes:
         # A cache may have a compressed copy, which this client cannot read.
@@ -174,23 +178,25 @@ def restore_tags(request: RequestHead, accepted: bytes) -> bytes:
     for name in _CONDITIONS:
         value = headers.get(name)
         if value is not None and _SUFFIX.search(value):
-            reads = name == _IF_NONE_MATCH and request.method in (b"GET", b"HEAD")
-            headers.set(name, _SUFFIX.sub(if_accepted if reads else b'"', value))
-    return stored
+            is_cache_check = name == _IF_NONE_MATCH and request.method in (b"GET", b"HEAD")
+            headers.set(name, _SUFFIX.sub(if_accepted if is_cache_check else b'"', value))
+    return if_none_match
 
 
-def mark_not_modified(head: ResponseHead, stored: bytes, accepted: bytes) -> None:
+def mark_not_modified(head: ResponseHead, if_none_match: bytes, accepted: bytes) -> None:
     """Give a 304 the tag of the client's copy, if that is compressed. Otherwise a cache would not refresh the copy.
 
     Args:
         head: The head of the response.
-        stored: The client's ``If-None-Match``.
+        if_none_match: The client's ``If-None-Match``.
         accepted: The client's ``Accept-Encoding``.
     """
     tag = head.headers.get(b"etag") or b""
     if not tag.startswith(b'"'):
         return
-    coding = choose_coding(accepted, (each for each in ("zstd", "br", "gzip") if _with_suffix(tag, each) in stored))
+    coding = choose_coding(
+        accepted, (each for each in ("zstd", "br", "gzip") if _with_suffix(tag, each) in if_none_match)
+    )
     if coding:
         head.headers.set(b"etag", _with_suffix(tag, coding))
         # These describe the body without compression.

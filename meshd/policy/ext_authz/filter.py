@@ -20,7 +20,7 @@ from meshd.policy.authz.attributes import Subject
 from meshd.policy.authz.filter import DENIED_BODY, ConnectionSubject
 from meshd.policy.authz.index import find_first
 from meshd.policy.authz.rules import Rule, compile_rules
-from meshd.policy.context import FilterContext
+from meshd.policy.context import FilterContext, filter_step
 from meshd.policy.ext_authz.result import Verdict, edit_headers, edit_request
 from meshd.policy.metadata import compile_metadata_match
 from meshd.protocol.snapshot.filters import CustomMatch, ExternalAuthorization
@@ -57,7 +57,7 @@ class AuthorizerProtocol(Protocol):
         """
         ...
 
-    def verdict(self, exchange: Exchange, answer: SubrequestResult) -> Verdict:
+    def verdict(self, exchange: Exchange, result: SubrequestResult) -> Verdict:
         """Convert the response of the authorizer.
 
         Raises:
@@ -95,8 +95,12 @@ class ExternalAuthorizer:
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
         specification = self._specification
-        early = exchange.get_state(_EarlyMatches)
-        rule = early[specification] if early and specification in early else self._rules.match(exchange)
+        early_matches = exchange.get_state(_EarlyMatches)
+        rule = (
+            early_matches[specification]
+            if early_matches and specification in early_matches
+            else self._rules.match(exchange)
+        )
         selected = rule is not None or (specification.resource and (self._enabled is None or self._enabled(exchange)))
         if not selected or (exchange.route is None and not specification.unrouted):
             return await next(exchange)
@@ -114,19 +118,19 @@ class ExternalAuthorizer:
                 )
             if held:
                 body, partial = held[: specification.max_body_size], len(held) > specification.max_body_size
-        answer = await exchange.send_subrequest(self._protocol.make_request(exchange, body, partial=partial))
-        found = self._apply(exchange, answer, self._rules.reason_prefix(rule))
-        if isinstance(found, Reply):
-            return found
+        result = await exchange.send_subrequest(self._protocol.make_request(exchange, body, partial=partial))
+        outcome = self._apply(exchange, result, self._rules.reason_prefix(rule))
+        if isinstance(outcome, Reply):
+            return outcome
         response = await next(exchange)
-        edit_headers(response.head.headers, found.response)
+        edit_headers(response.head.headers, outcome.response)
         return response
 
-    def _apply(self, exchange: Exchange, answer: SubrequestResult, authorizer: str) -> Reply | Verdict:
+    def _apply(self, exchange: Exchange, result: SubrequestResult, authorizer: str) -> Reply | Verdict:
         """Apply a response: return the reply for a denied request, or the verdict after changing the allowed request."""
         specification = self._specification
         try:
-            verdict = self._protocol.verdict(exchange, answer)
+            verdict = self._protocol.verdict(exchange, result)
             if verdict.metadata:
                 exchange.note({ENVOY_NAME: verdict.metadata})
             if verdict.reply is None and not verdict.failure:
@@ -171,7 +175,7 @@ class ExternalAuthorizer:
         reason = _describe_call(specification)
         if specification.only_if is not None:
             reason = f"if the metadata {':'.join(specification.only_if.path)} matches: {reason}"
-        record(Step("filter", -1, True, reason, specification.resource, "external-authorization"))  # noqa: FBT003
+        record(filter_step("external-authorization", reason, specification.resource))
         return None
 
 
@@ -228,11 +232,17 @@ class CustomRules:
             record(Step("authorization", -1, matched=False, because=reason))
             return None
         for rule in self._rules:
-            failed = rule.explain_mismatch(subject)
+            mismatch = rule.explain_mismatch(subject)
             record(
-                Step("authorization", rule.index, not failed, failed or f"CUSTOM: {rule.explain_match()}", rule.policy)
+                Step(
+                    "authorization",
+                    rule.index,
+                    not mismatch,
+                    mismatch or f"CUSTOM: {rule.explain_match()}",
+                    rule.policy,
+                )
             )
-            if failed:
+            if mismatch:
                 continue
             if specification.problem:
                 return deny_without_provider(specification, rule)

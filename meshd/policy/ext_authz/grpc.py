@@ -169,11 +169,11 @@ class GrpcAuthorizer:
             subrequest.head.headers.add(name.encode(), value.encode())
         return subrequest
 
-    def verdict(self, exchange: Exchange | None, answer: SubrequestResult) -> Verdict:  # noqa: ARG002 - required by AuthorizerProtocol
-        if answer.head is None:
-            return Verdict(failure=answer.failure)
+    def verdict(self, exchange: Exchange | None, result: SubrequestResult) -> Verdict:  # noqa: ARG002 - required by AuthorizerProtocol
+        if result.head is None:
+            return Verdict(failure=result.failure)
         try:
-            message = decode(MESSAGES.CheckResponse, response_message(answer))
+            message = decode(MESSAGES.CheckResponse, response_message(result))
         except CallFailed as error:
             return Verdict(failure=str(error))
         verdict = _read_verdict(message)
@@ -184,22 +184,22 @@ class GrpcAuthorizer:
 
 def _read_verdict(message: Any) -> Verdict:
     if message.status.code == Code.OK:
-        return _read_permission(message)
+        return _read_ok_response(message)
     if message.HasField("error_response"):
         return Verdict(_reply(message.error_response, 0), failure=f"it reported an error: {_error_text(message)}")
     return Verdict(_reply(message.denied_response, 403))
 
 
-def _read_permission(message: Any) -> Verdict:
-    ok = message.ok_response
-    response = tuple(_edits(ok.response_headers_to_add, HeaderAppendMode.ADD, HeaderAppendMode.ADD))
+def _read_ok_response(message: Any) -> Verdict:
+    ok_response = message.ok_response
+    response = tuple(_edits(ok_response.response_headers_to_add, HeaderAppendMode.ADD, HeaderAppendMode.ADD))
     # Check the changes of the response now, while the proxy can still refuse the request.
     edit_headers(Headers(), response)
     return Verdict(
-        request=tuple(_edits(ok.headers, HeaderAppendMode.SET, HeaderAppendMode.JOIN)),
-        removed=tuple(name.lower().encode() for name in ok.headers_to_remove),
-        parameters=tuple((each.key.encode(), each.value.encode()) for each in ok.query_parameters_to_set),
-        dropped=tuple(name.encode() for name in ok.query_parameters_to_remove),
+        request=tuple(_edits(ok_response.headers, HeaderAppendMode.SET, HeaderAppendMode.JOIN)),
+        removed=tuple(name.lower().encode() for name in ok_response.headers_to_remove),
+        parameters=tuple((each.key.encode(), each.value.encode()) for each in ok_response.query_parameters_to_set),
+        dropped=tuple(name.encode() for name in ok_response.query_parameters_to_remove),
         response=response,
     )
 

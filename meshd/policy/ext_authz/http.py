@@ -34,27 +34,29 @@ class HttpAuthorizer:
     """
 
     __slots__ = (
-        "_add",
-        "_allowed",
-        "_appended",
-        "_denied",
-        "_hidden",
-        "_noted",
-        "_sent",
+        "_add_headers",
+        "_is_appended",
+        "_is_for_upstream",
+        "_is_hidden",
+        "_is_metadata",
+        "_is_returned_on_allow",
+        "_is_returned_on_deny",
+        "_is_sent",
         "_specification",
-        "_upstream",
     )
 
     def __init__(self, specification: ExternalAuthorization) -> None:
         self._specification = specification
-        self._sent = _names(specification.request_headers)
-        self._upstream = _names(specification.upstream_headers)
-        self._hidden = _names(specification.hidden_headers)
-        self._appended = _names(specification.appended_headers)
-        self._noted = _names(specification.metadata_headers)
-        self._allowed = _names(specification.allowed_headers)
-        self._denied = _names(specification.denied_headers) if specification.denied_headers else None
-        self._add = compile_request(HeaderOperations(set=specification.added_headers))
+        self._is_sent = _name_predicate(specification.request_headers)
+        self._is_for_upstream = _name_predicate(specification.upstream_headers)
+        self._is_hidden = _name_predicate(specification.hidden_headers)
+        self._is_appended = _name_predicate(specification.appended_headers)
+        self._is_metadata = _name_predicate(specification.metadata_headers)
+        self._is_returned_on_allow = _name_predicate(specification.allowed_headers)
+        self._is_returned_on_deny = (
+            _name_predicate(specification.denied_headers) if specification.denied_headers else None
+        )
+        self._add_headers = compile_request(HeaderOperations(set=specification.added_headers))
 
     def make_request(self, exchange: Exchange, body: bytes, *, partial: bool | None) -> Subrequest:
         request, specification = exchange.request, self._specification
@@ -62,9 +64,9 @@ class HttpAuthorizer:
         for name, value in request.headers.items():
             if name in sent:
                 sent[name] = b"%b,%b" % (sent[name], value)
-            elif (name in _ALWAYS_SENT or (self._sent(name) and name != PARTIAL_BODY_HEADER)) and not self._hidden(
-                name
-            ):
+            elif (
+                name in _ALWAYS_SENT or (self._is_sent(name) and name != PARTIAL_BODY_HEADER)
+            ) and not self._is_hidden(name):
                 sent[name] = value
         if partial is not None:
             sent[PARTIAL_BODY_HEADER] = b"true" if partial else b"false"
@@ -75,48 +77,52 @@ class HttpAuthorizer:
             Headers.of(sent.items()),
             length=len(body),
         )
-        if self._add is not None:
-            self._add(exchange, head)
+        if self._add_headers is not None:
+            self._add_headers(exchange, head)
         return Subrequest(specification.cluster, head, body, specification.timeout)
 
-    def verdict(self, exchange: Exchange, answer: SubrequestResult) -> Verdict:
-        head = answer.head
+    def verdict(self, exchange: Exchange, result: SubrequestResult) -> Verdict:
+        head = result.head
         if head is None:
-            return Verdict(failure=answer.failure)
+            return Verdict(failure=result.failure)
         if head.status >= 500:
             return Verdict(failure=f"it responded with status {head.status}")
         removed = head.headers.get(HEADERS_TO_REMOVE) or b""
         head.headers.remove(HEADERS_TO_REMOVE)
         items = tuple(head.headers.items())
-        metadata = {name.decode(): value.decode("utf-8", "replace") for name, value in items if self._noted(name)}
+        metadata = {name.decode(): value.decode("utf-8", "replace") for name, value in items if self._is_metadata(name)}
         if head.status != 200:
-            return Verdict(self._denial(head.status, items, answer.body, grpc=exchange.grpc), metadata=metadata)
+            return Verdict(self._denial(head.status, items, result.body, grpc=exchange.grpc), metadata=metadata)
         names = tuple(name.strip().lower() for name in removed.split(b",") if name.strip())
         return Verdict(
             request=(
-                *(AuthorizerHeaderEdit(name, value) for name, value in items if self._upstream(name)),
+                *(AuthorizerHeaderEdit(name, value) for name, value in items if self._is_for_upstream(name)),
                 *(
                     AuthorizerHeaderEdit(name, value, HeaderAppendMode.ADD)
                     for name, value in items
-                    if self._appended(name)
+                    if self._is_appended(name)
                 ),
             ),
             metadata=metadata,
             removed=names,
             response=tuple(
-                AuthorizerHeaderEdit(name, value, HeaderAppendMode.ADD) for name, value in items if self._allowed(name)
+                AuthorizerHeaderEdit(name, value, HeaderAppendMode.ADD)
+                for name, value in items
+                if self._is_returned_on_allow(name)
             ),
         )
 
     def _denial(self, status: int, items: tuple[tuple[bytes, bytes], ...], body: bytes, *, grpc: bool) -> Reply:
-        def shown(name: bytes) -> bool:
+        def is_returned(name: bytes) -> bool:
             # The proxy's own reason replaces that of the authorizer's proxy, because it has more details.
             if name == REASON_HEADER or (grpc and name == b"content-type"):
                 return False
-            return self._denied is None or name in _ALWAYS_RETURNED or bool(self._denied(name))
+            return (
+                self._is_returned_on_deny is None or name in _ALWAYS_RETURNED or bool(self._is_returned_on_deny(name))
+            )
 
-        return Reply(status, body, tuple(item for item in items if shown(item[0])))
+        return Reply(status, body, tuple(item for item in items if is_returned(item[0])))
 
 
-def _names(matches: tuple[StringMatch, ...]) -> Callable[[bytes], object]:
+def _name_predicate(matches: tuple[StringMatch, ...]) -> Callable[[bytes], object]:
     return compile_any(matches) if matches else lambda _name: False

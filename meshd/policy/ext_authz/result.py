@@ -44,7 +44,7 @@ class AuthorizerHeaderEdit:
 
 @attrs.frozen
 class Verdict:
-    """The decision: a denial (``reply``), an error (``failure``), or a permission with changes of the request."""
+    """The decision: a denial (``reply``), an error (``failure``), or else the changes of an allowed request."""
 
     reply: Reply | None = None
     failure: str = ""
@@ -66,7 +66,7 @@ class Verdict:
 
 
 def edit_request(head: RequestHead, verdict: Verdict) -> None:
-    """Apply the changes of a permission to the request.
+    """Apply the authorizer's changes to an allowed request.
 
     Raises:
         ValueError: a change is not valid in a request.
@@ -108,8 +108,8 @@ def _edit(headers: Headers, edit: AuthorizerHeaderEdit) -> None:
         headers.set(name, b",".join((*headers.get_all(name), value)))
 
 
-def _require_match(form: re.Pattern[bytes], value: bytes) -> bytes:
-    if not form.fullmatch(value):
+def _require_match(pattern: re.Pattern[bytes], value: bytes) -> bytes:
+    if not pattern.fullmatch(value):
         raise ValueError(f"{value[:64]!r} is not valid in a request")
     return value
 

@@ -182,15 +182,15 @@ class _Edits:
 
     def _apply_dynamic(self, exchange: Exchange, headers: Headers) -> None:
         rendered = [(overwrite, name, value(exchange)) for overwrite, name, value in self._dynamic]
-        conditional = [(present, name, value(exchange)) for present, name, value in self._conditional]
+        conditional = [(needs_header, name, value(exchange)) for needs_header, name, value in self._conditional]
         self._remove(headers)
         if self._static is not None:
             headers.extend(self._static)
         for overwrite, name, value in rendered:
             if value and overwrite:
                 headers.set(name, value)
-        for present, name, value in conditional:
-            if value and (name in headers) == present:
+        for needs_header, name, value in conditional:
+            if value and (name in headers) == needs_header:
                 headers.set(name, value)
         for overwrite, name, value in rendered:
             if value and not overwrite:
@@ -199,10 +199,10 @@ class _Edits:
 
 def _conditional_edits(operations: HeaderOperations) -> Iterator[tuple[bool, bytes, Callable[[Exchange], bytes]]]:
     """The changes with a condition, each with whether it needs the header to be present."""
-    for present, lines in ((True, operations.set_if_present), (False, operations.add_if_absent)):
+    for needs_header, lines in ((True, operations.set_if_present), (False, operations.add_if_absent)):
         for name, template in _compile_items(lines):
             if is_editable_header(name):
-                yield present, name.encode(), _constant(template) if isinstance(template, bytes) else template
+                yield needs_header, name.encode(), _constant(template) if isinstance(template, bytes) else template
 
 
 def _constant(value: bytes) -> Callable[[Exchange], bytes]:
@@ -210,14 +210,14 @@ def _constant(value: bytes) -> Callable[[Exchange], bytes]:
 
 
 def _compile_items(items: tuple[tuple[str, str], ...]) -> Iterator[tuple[str, bytes | Callable[[Exchange], bytes]]]:
-    for written, value in items:
-        name = written.strip().lower()
+    for configured_name, value in items:
+        name = configured_name.strip().lower()
         if name in FRAMING:
             raise ConfigError(
-                f"header {written!r} controls the message format or the connection and cannot be changed; remove this change"
+                f"header {configured_name!r} controls the message format or the connection and cannot be changed; remove this change"
             )
         if not _TOKEN.fullmatch(name.removeprefix(":")):
-            raise ConfigError(f"{written!r} is not a valid header name")
+            raise ConfigError(f"{configured_name!r} is not a valid header name")
         yield name, _template(name, value)
 
 

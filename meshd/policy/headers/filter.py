@@ -121,15 +121,25 @@ def _is_exact(match: StringMatch) -> bool:
 class Batch:
     """Rules that are evaluated together."""
 
-    __slots__ = ("_all", "_cache", "_exact_paths", "_headers", "_paths", "_read", "_rest", "_rule_of", "_rules")
+    __slots__ = (
+        "_all_bits",
+        "_cache",
+        "_exact_paths",
+        "_headers",
+        "_paths",
+        "_read",
+        "_rest",
+        "_rule_indexes",
+        "_rules",
+    )
 
     def __init__(self, rules: Iterable[HeaderRule]) -> None:
         self._rules = tuple(rules)
         alternatives = [
             (index, match) for index, rule in enumerate(self._rules) for match in rule.matches or (RouteMatch(),)
         ]
-        self._rule_of = tuple(index for index, _ in alternatives)
-        self._all = (1 << len(alternatives)) - 1
+        self._rule_indexes = tuple(index for index, _ in alternatives)
+        self._all_bits = (1 << len(alternatives)) - 1
         matches = [(1 << bit, match) for bit, (_, match) in enumerate(alternatives)]
         paths = [(bit, match.path) for bit, match in matches if match.path is not None]
         self._exact_paths = _ExactConditions.of(paths)
@@ -144,7 +154,7 @@ class Batch:
 
     def edits_for(self, head: RequestHead) -> Edits:
         """The changes of all rules that match a request."""
-        candidates = self._all
+        candidates = self._all_bits
         exact = self._exact_paths
         if exact.mask or self._paths:
             path = head.target.partition(b"?")[0]
@@ -168,7 +178,7 @@ class Batch:
     def _combine(self, matching: Bits) -> Edits:
         rules = [
             self._rules[index]
-            for index in dict.fromkeys(index for bit, index in enumerate(self._rule_of) if matching >> bit & 1)
+            for index in dict.fromkeys(index for bit, index in enumerate(self._rule_indexes) if matching >> bit & 1)
         ]
         request = reduce(merge_header_operations, (rule.request for rule in rules), HeaderOperations())
         response = reduce(merge_header_operations, (rule.response for rule in rules), HeaderOperations())
@@ -215,9 +225,9 @@ class _HeaderConditions:
     @classmethod
     def of(cls, name: str, matches: Matches) -> _HeaderConditions:
         matching = [(bit, each) for bit, match in matches for each in match.headers if each.name == name]
-        plain = [(bit, each.match) for bit, each in matching if _is_exact_header(each)]
+        exact = [(bit, each.match) for bit, each in matching if _is_exact_header(each)]
         others = tuple((bit, compile_header(each)) for bit, each in matching if not _is_exact_header(each))
-        return cls(name.encode(), sum({bit for bit, _ in matching}), _ExactConditions.of(plain), others)
+        return cls(name.encode(), sum({bit for bit, _ in matching}), _ExactConditions.of(exact), others)
 
     def satisfied(self, value: bytes | None, headers: Headers) -> Bits:
         """The bits of all conditions except those that the value (None if it is missing) does not satisfy."""
@@ -242,20 +252,20 @@ def _is_exact_header(match: HeaderMatch) -> bool:
 
 def merge_header_operations(first: HeaderOperations, second: HeaderOperations) -> HeaderOperations:
     """Two changes as one; the second comes after the first."""
-    gone = {name for name, _ in second.set}.union(second.remove)
+    replaced = {name for name, _ in second.set}.union(second.remove)
     return HeaderOperations(
         remove=tuple(dict.fromkeys((*first.remove, *second.remove))),
-        set=(*(each for each in first.set if each[0] not in gone), *second.set),
-        add=(*(each for each in first.add if each[0] not in gone), *second.add),
+        set=(*(each for each in first.set if each[0] not in replaced), *second.set),
+        add=(*(each for each in first.add if each[0] not in replaced), *second.add),
     )
 
 
-def is_independent_rule(rule: HeaderRule, before: Sequence[HeaderRule]) -> bool:
+def is_independent_rule(rule: HeaderRule, earlier_rules: Sequence[HeaderRule]) -> bool:
     """Tell whether a rule reads nothing that earlier rules change, and always replaces the values that it sets."""
-    written = {name for each in before for name in _written_headers(each.request)}
+    written = {name for each in earlier_rules for name in _written_headers(each.request)}
     if written and any("%" in value for _, value in (*rule.request.set, *rule.request.add)):
         return False
-    response_headers = {name for each in before for name in _written_headers(each.response)}
+    response_headers = {name for each in earlier_rules for name in _written_headers(each.response)}
     if not response_headers.isdisjoint(_conditional_headers(rule.response)) or not written.isdisjoint(
         _conditional_headers(rule.request)
     ):
@@ -356,11 +366,11 @@ def _compile_target(rule: HeaderRule, match: RouteMatch) -> Template | None:
         return lambda exchange: _with_query(replace(exchange.request.path), exchange.request)
     if not rule.path and not rule.prefix:
         return None
-    new = compile_path(rule.path or rule.prefix)
+    new_path = compile_path(rule.path or rule.prefix)
     rest = compile_prefix(match, "") if rule.prefix else None
 
     def render(exchange: Exchange) -> bytes | None:
-        path = new(exchange)
+        path = new_path(exchange)
         if path is None:
             return None
         request = exchange.request
@@ -508,9 +518,9 @@ class HeaderRules:
         for rule in self._rules:
             matched = rule.first_match(head)
             if matched is None:
-                failures = [mismatch_reason(each.match, head) for each in rule.matches]
-                more = f" (and {len(failures) - 1} other matches)" if failures[1:] else ""
-                _record_step(record, rule, f"{failures[0]}{more}", matched=False)
+                mismatches = [mismatch_reason(each.match, head) for each in rule.matches]
+                more = f" (and {len(mismatches) - 1} other matches)" if mismatches[1:] else ""
+                _record_step(record, rule, f"{mismatches[0]}{more}", matched=False)
                 continue
             number = rule.matches.index(matched) if rule.specification.matches else -1
             path, host = head.target, head.authority
@@ -520,7 +530,10 @@ class HeaderRules:
                     record, rule, "the request lacks a value for the new path or host", matched=False, match=number
                 )
                 continue
-            changes = [*_describe_edits(rule.specification), *_changes((path, head.target), (host, head.authority))]
+            changes = list(_describe_edits(rule.specification))
+            for before, after in ((path, head.target), (host, head.authority)):
+                if before != after:
+                    changes.append(f"{text(before)} becomes {text(after)}")
             reason = f"{describe_route_match(matched.match)}: {'; '.join(changes) or 'nothing changes'}"
             _record_step(record, rule, reason, matched=True, match=number)
             if isinstance(applied, Reply):
@@ -564,10 +577,6 @@ def _edited_names(operations: HeaderOperations) -> Iterable[tuple[str, list[str]
     yield "removes", [*operations.remove]
     yield "sets", [name for name, _ in operations.set]
     yield "adds", [name for name, _ in operations.add]
-
-
-def _changes(*pairs: tuple[bytes, bytes]) -> Iterable[str]:
-    return (f"{text(before)} becomes {text(after)}" for before, after in pairs if before != after)
 
 
 def _compile_rule(rule: HeaderRule, normalize: Callable[[bytes], bytes]) -> _Rule:

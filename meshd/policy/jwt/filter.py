@@ -31,7 +31,7 @@ from meshd.certs.jwt.tokens import (
     read_token,
 )
 from meshd.net.http.headers import NameGroups, RequestHead, ResponseHead
-from meshd.policy.context import FilterContext
+from meshd.policy.context import FilterContext, filter_step
 from meshd.policy.cors import ORIGIN, REQUESTED_METHOD
 from meshd.policy.jwt.jwks import KeySource, matching_keys
 from meshd.policy.jwt.tokens import TokenLocation, token_locations
@@ -42,7 +42,7 @@ from meshd.request.exchange import Exchange, HeadFilter, Next, Reply, Response
 from meshd.text import to_base64url
 
 MAX_CACHED_TOKENS: Final = 512
-"""The maximum number of cached tokens for one place, about 4 KiB each. Beyond it, the oldest one is removed."""
+"""The maximum number of cached tokens for one location, about 4 KiB each. Beyond it, the oldest one is removed."""
 MAX_REALM_SIZE: Final = 256
 """The maximum length in bytes of the path in a refusal (Envoy)."""
 
@@ -124,15 +124,15 @@ class VerifiedToken:
     claims: Mapping[str, Any]
     begins: float
     ends: float
-    lines: bytes
+    header_lines: bytes
     """Headers for the application."""
-    by: _Rule
+    verified_by: _Rule
     keys: tuple[Key, ...]
     """The keys that were valid at its verification."""
 
-    def holds(self, now: float) -> bool:
+    def is_valid(self, now: float) -> bool:
         """Tell whether the token is still valid."""
-        source = self.by.source
+        source = self.verified_by.source
         return self.begins <= now <= self.ends and (source is None or source.keys is self.keys)
 
 
@@ -169,8 +169,12 @@ class TokenCheck:
         self._required = tuple(compiled_rule for rule, compiled_rule in compiled if rule.required)
         self._reroute = specification.reroute
         self._check_preflights = check_preflights
-        named = ((rule.payload_header, *(header for header, _ in rule.claim_headers)) for rule in specification.rules)
-        self._own_headers = _header_pattern({name.lower().encode() for names in named for name in names if name})
+        header_names = (
+            (rule.payload_header, *(header for header, _ in rule.claim_headers)) for rule in specification.rules
+        )
+        self._reserved_headers = _header_pattern(
+            {name.lower().encode() for names in header_names for name in names if name}
+        )
         self._clock: Callable[[], float] = context.wall_clock
         self.refused = context.registry.counter(
             "meshd_refused_tokens_total", "Requests refused because of an invalid token (401, 403).", ()
@@ -201,7 +205,7 @@ class TokenCheck:
             if value is None:
                 continue
             cached = location.cache.get(value)
-            if cached is None or not cached.holds(now):
+            if cached is None or not cached.is_valid(now):
                 cached = _verify(location, value, now)
                 if cached is None:
                     continue
@@ -216,11 +220,11 @@ class TokenCheck:
     def _check_required(self, found: FoundTokens) -> None:
         """Raise ``BadToken`` if a required rule has no token in the request."""
         for rule in self._required:
-            if not any(token.by is rule for _, token in found):
+            if not any(token.verified_by is rule for _, token in found):
                 raise MissingToken(f"every request needs a token of {rule.rule.issuer or 'the configured issuer'}")
 
     def _apply(self, exchange: Exchange, verified: FoundTokens) -> None:
-        if self._own_headers is not None:
+        if self._reserved_headers is not None:
             self.remove_forged_headers(exchange.request)
         if verified:
             exchange.request.claims = verified[0][1].claims
@@ -228,17 +232,17 @@ class TokenCheck:
 
     def remove_forged_headers(self, head: RequestHead) -> None:
         """Remove the headers that only the proxy may set."""
-        if self._own_headers is not None:
-            head.headers.cut(self._own_headers)
+        if self._reserved_headers is not None:
+            head.headers.cut(self._reserved_headers)
 
     def forward(self, exchange: Exchange, verified: FoundTokens) -> None:
         """Give the application the configured data of valid tokens."""
         head = exchange.request
         for location, token in verified:
-            if not token.by.rule.keep:
+            if not token.verified_by.rule.keep:
                 location.remove(head)
-            if token.lines:
-                head.headers.append(token.lines)
+            if token.header_lines:
+                head.headers.append(token.header_lines)
         if self._reroute:
             exchange.reroute = True
 
@@ -263,16 +267,18 @@ class TokenCheck:
 
     def assume_valid(self, head: RequestHead, record: Recorder) -> FoundTokens:
         """The same as ``verify`` for explanations, without a check of signatures and times."""
-        accepted = [(location, _accept_unverified(location, token, record)) for location, token in self.found(head)]
+        accepted = [
+            (location, _accept_unverified(location, token, record)) for location, token in self.find_tokens(head)
+        ]
         if not self._is_exempt(head):
             self._check_required(accepted)
         return accepted
 
-    def found(self, head: RequestHead) -> Iterator[tuple[TokenLocation, bytes]]:
+    def find_tokens(self, head: RequestHead) -> Iterator[tuple[TokenLocation, bytes]]:
         """The tokens of a request before their verification.
 
         Raises:
-            BadToken: there are several tokens in one place.
+            BadToken: there are several tokens in one location.
         """
         if not self._is_exempt(head):
             for location in self.locations:
@@ -294,22 +300,22 @@ def is_preflight(head: RequestHead) -> bool:
 
 
 def _verify(location: TokenLocation, value: bytes, now: float) -> VerifiedToken | None:
-    """Verify the value of a place that is not cached; None if it is not a token."""
+    """Verify the value of a location that is not cached; None if it is not a token."""
     location.cache.pop(value, None)
-    found = location.token(value)
-    if found is None:
+    encoded = location.token(value)
+    if encoded is None:
         return None
-    token = read_token(found)
-    problem: BadToken = UnknownTokenIssuer(token)
+    token = read_token(encoded)
+    last_error: BadToken = UnknownTokenIssuer(token)
     for rule in rules_for(location, token):
         try:
             verified = rule.verify(token, now)
         except BadToken as error:
-            problem = error
+            last_error = error
             continue
         put_newest(location.cache, value, verified, MAX_CACHED_TOKENS)
         return verified
-    raise problem
+    raise last_error
 
 
 def _accept_unverified(location: TokenLocation, text: bytes, record: Recorder) -> VerifiedToken:
@@ -323,7 +329,7 @@ def _accept_unverified(location: TokenLocation, text: bytes, record: Recorder) -
 
 
 def _step(reason: str) -> Step:
-    return Step("filter", -1, matched=True, because=reason, name="tokens")
+    return filter_step("tokens", reason)
 
 
 def _compile(rule: TokenRule, context: FilterContext) -> _Rule:
@@ -348,7 +354,7 @@ def _compile(rule: TokenRule, context: FilterContext) -> _Rule:
 
 
 def rules_for(location: TokenLocation, token: Token) -> Iterator[_Rule]:
-    """The rules of a place for the issuer of a token."""
+    """The rules of a location for the issuer of a token."""
     return (rule for rule in location.rules if rule.rule.issuer in ("", token.issuer))
 
 
@@ -395,8 +401,8 @@ class AsyncTokenCheck:
         if all((value := location.read(head)) is None or value in location.cache for location in self._check.locations):
             return
         try:
-            for location, found in self._check.found(head):
-                token = read_token(found)
+            for location, encoded in self._check.find_tokens(head):
+                token = read_token(encoded)
                 for rule in rules_for(location, token):
                     if rule.source is not None:
                         await rule.source.wait_for(exchange, token.key, token.algorithm, rule.rule.timeout)
@@ -407,5 +413,5 @@ class AsyncTokenCheck:
 def make_tokens(specification: TokenRules, context: FilterContext) -> HeadFilter | AsyncTokenCheck:
     """Create the filter for the rules of a proxy. It waits only if keys must be loaded."""
     check = TokenCheck(specification, context)
-    fetched = AsyncTokenCheck(check)
-    return fetched if fetched.sources else check
+    async_check = AsyncTokenCheck(check)
+    return async_check if async_check.sources else check

@@ -91,12 +91,12 @@ class KeySource:
             self._confirmed_at -= slept
         return now >= self.next_fetch
 
-    def refresh(self, exchange: Exchange, seconds: float) -> trio.Event:
+    def refresh(self, exchange: Exchange, time_limit: float) -> trio.Event:
         """Load the keys in the background, unless this is already in progress.
 
         Args:
             exchange: The request that needs them.
-            seconds: The timeout in seconds.
+            time_limit: The timeout in seconds.
 
         Returns:
             An event for the end of the load.
@@ -107,7 +107,7 @@ class KeySource:
 
             async def fetch() -> None:
                 try:
-                    await self._fetch(exchange, seconds)
+                    await self._fetch(exchange, time_limit)
                 finally:
                     self._loaded = None
                     loaded.set()
@@ -116,49 +116,49 @@ class KeySource:
             return loaded
         return self._loaded
 
-    async def refresh_if_due(self, exchange: Exchange, seconds: float) -> None:
+    async def refresh_if_due(self, exchange: Exchange, time_limit: float) -> None:
         """Load the existing keys again when it is time."""
-        late = trio.current_time() - self.next_fetch
-        if self.keys and late >= 0:
-            loaded = self.refresh(exchange, seconds)
-            if late >= self._refresh:
+        overdue = trio.current_time() - self.next_fetch
+        if self.keys and overdue >= 0:
+            loaded = self.refresh(exchange, time_limit)
+            if overdue >= self._refresh:
                 # There was no request for a long time, and the issuer may have revoked the keys since.
                 await loaded.wait()
 
-    async def wait_for(self, exchange: Exchange, key: str, algorithm: str, seconds: float) -> None:
+    async def wait_for(self, exchange: Exchange, key: str, algorithm: str, time_limit: float) -> None:
         """Wait for the keys if there are none, or if this one is missing and a new load may help."""
         now = trio.current_time()
         if matching_keys(self.keys, key, algorithm):
             return
         # Without any keys, the pauses after failures define the time of the next attempt.
-        again = now >= self._last_fetch + MIN_FETCH_INTERVAL if self.keys else now >= self.next_fetch
-        if again or self._loaded is not None:
-            await self.refresh(exchange, seconds).wait()
+        may_fetch = now >= self._last_fetch + MIN_FETCH_INTERVAL if self.keys else now >= self.next_fetch
+        if may_fetch or self._loaded is not None:
+            await self.refresh(exchange, time_limit).wait()
 
-    async def _fetch(self, exchange: Exchange, seconds: float) -> None:
+    async def _fetch(self, exchange: Exchange, time_limit: float) -> None:
         self._last_fetch = trio.current_time()
         if self._outages is None:
-            await self._load(exchange, seconds)
+            await self._load(exchange, time_limit)
             return
         name = f"the keys of {self._issuer}"
         dependency, problem = self._outages.begin(name, self._last_fetch, optional=bool(self.keys)), ""
         try:
-            problem = await self._load(exchange, seconds)
+            problem = await self._load(exchange, time_limit)
         finally:
             dependency.end(trio.current_time(), problem)
 
-    async def _load(self, exchange: Exchange, seconds: float) -> str:
+    async def _load(self, exchange: Exchange, time_limit: float) -> str:
         """Return why the keys cannot be loaded, "" after a success."""
         try:
-            with trio.move_on_after(seconds) as limit:
-                url = self._url or await self._discover(seconds)
+            with trio.move_on_after(time_limit) as scope:
+                url = self._url or await self._discover(time_limit)
                 keys = read_keys(
-                    await (self._fetch_from_cluster(exchange) if self._cluster else self._get_json(url, seconds))
+                    await (self._fetch_from_cluster(exchange) if self._cluster else self._get_json(url, time_limit))
                 )
                 if not keys:
                     raise ConfigError("the response contains no usable public key", origin=url)
-            if limit.cancelled_caught:
-                raise ConfigError(f"no response within {seconds:g} s", origin=self._url or self._issuer)
+            if scope.cancelled_caught:
+                raise ConfigError(f"no response within {time_limit:g} s", origin=self._url or self._issuer)
         except MeshdError as error:
             self._failures += 1
             self._failed.inc()
@@ -174,14 +174,14 @@ class KeySource:
         self.keys, self._confirmed_at = keys, trio.current_time()
         return ""
 
-    async def _discover(self, seconds: float) -> str:
+    async def _discover(self, time_limit: float) -> str:
         """Return the URL of the keys from the issuer's document.
 
         The document must name the same issuer (OpenID Connect Discovery 1.0, section 4.3). Otherwise another issuer
         could sign tokens for this one. Documents without an issuer are accepted, although the name is required.
         """
-        found = await self._get_json(self._issuer.rstrip("/") + DISCOVERY_PATH, seconds)
-        url, issuer = (found.get("jwks_uri"), found.get("issuer")) if isinstance(found, dict) else (None, None)
+        document = await self._get_json(self._issuer.rstrip("/") + DISCOVERY_PATH, time_limit)
+        url, issuer = (document.get("jwks_uri"), document.get("issuer")) if isinstance(document, dict) else (None, None)
         if issuer is not None and issuer != self._issuer:
             raise ConfigError(
                 f"the document at {DISCOVERY_PATH} belongs to the issuer {str(issuer)!r:.200}: set this issuer, or set jwksUri",
@@ -191,8 +191,8 @@ class KeySource:
             raise ConfigError("the issuer does not publish the URL of its keys; set jwksUri", origin=self._issuer)
         return url
 
-    async def _get_json(self, url: str, seconds: float) -> Any:
-        limits = Limits(answer=seconds, total=seconds, body=MAX_JWKS_SIZE, connections=1)
+    async def _get_json(self, url: str, time_limit: float) -> Any:
+        limits = Limits(answer=time_limit, total=time_limit, body=MAX_JWKS_SIZE, connections=1)
         client = ServiceClient(
             Service(f"the issuer's server at {url.partition('?')[0]}", url, limits=limits), client_context(self._deps)
         )

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from meshd.certs.jwt.tokens import BadToken
-from meshd.policy.context import FilterContext
+from meshd.policy.context import FilterContext, filter_step
 from meshd.policy.jwt.filter import (
     AsyncTokenCheck,
     FoundTokens,
@@ -23,10 +23,11 @@ from meshd.policy.jwt.filter import (
 from meshd.policy.matchers import compile_conditions
 from meshd.policy.metadata import CLAIMS_KEY, TOKENS_NAME
 from meshd.protocol.snapshot.filters import TokenRequirements, TokenRules
-from meshd.protocol.snapshot.matches import Recorder, Step
+from meshd.protocol.snapshot.matches import Recorder
 from meshd.protocol.snapshot.matching import compile_string
 from meshd.request.exchange import Exchange, Next, Reply, Response
 
+NO_REQUIREMENT = -1
 Verify = Callable[[TokenCheck], FoundTokens]
 VerifiedTokens = list[tuple[int, FoundTokens]]
 """The valid tokens of a request, each with the index of its provider."""
@@ -67,17 +68,17 @@ class RequiredTokens:
         requirement = self._requirement_for(exchange)
         reply = self._decide(exchange, requirement, lambda check: check.assume_valid(exchange.request, record))
         reason = "the request has the tokens that it needs" if reply is None else reply.reason
-        record(Step("filter", -1, matched=True, because=reason, resource=self._specification.resource, name="tokens"))
+        record(filter_step("tokens", reason, self._specification.resource))
         return reply
 
     def _requirement_for(self, exchange: Exchange) -> int:
         request = exchange.request
         if self._specification.allow_preflights and is_preflight(request):
-            return -1
+            return NO_REQUIREMENT
         for path, rest, requirement in self._rules:
             if (path is None or path(request.path)) and (rest is None or rest(request)):
                 return requirement
-        return -1
+        return NO_REQUIREMENT
 
     def _providers_of(self, index: int) -> Iterator[int]:
         if index >= 0:
@@ -116,14 +117,14 @@ class RequiredTokens:
             return [(requirement.provider, verify(self._checks[requirement.provider]))]
         if not requirement.one_of:
             return [each for part in requirement.parts for each in self._check_requirement(part, verify)]
-        problem: BadToken = MissingToken()
+        best_error: BadToken = MissingToken()
         for part in requirement.parts:
             try:
                 return self._check_requirement(part, verify)
             except BadToken as error:
                 # The error of the token's own provider is the most useful one.
-                if isinstance(problem, MissingToken) or not isinstance(error, MissingToken | UnknownTokenIssuer):
-                    problem = error
-        if requirement.allow_failed or (requirement.allow_missing and isinstance(problem, MissingToken)):
+                if isinstance(best_error, MissingToken) or not isinstance(error, MissingToken | UnknownTokenIssuer):
+                    best_error = error
+        if requirement.allow_failed or (requirement.allow_missing and isinstance(best_error, MissingToken)):
             return []
-        raise problem
+        raise best_error

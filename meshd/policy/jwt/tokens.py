@@ -1,6 +1,6 @@
 """Finds JSON Web Tokens in the headers, query parameters and cookies of requests. Pure.
 
-Several rules may use the same place; a token there can belong to any of them. Two tokens in one place are refused,
+Several rules may use the same location; a token there can belong to any of them. Two tokens in one location are refused,
 because the application might use the other one.
 """
 
@@ -16,7 +16,7 @@ from meshd.protocol.snapshot.filters import TokenRule
 
 BEARER: Final = ("authorization", "Bearer ")
 PARAMETER: Final = "access_token"
-"""The default places (RFC 6750)."""
+"""The default locations (RFC 6750)."""
 
 ReadToken = Callable[[RequestHead], bytes | None]
 RemoveToken = Callable[[RequestHead], None]
@@ -34,17 +34,17 @@ class LocationKey(NamedTuple):
 
 
 class TokenLocation:
-    """One place, with the rules that use it."""
+    """One location, with the rules that use it."""
 
-    __slots__ = ("_name", "_prefix", "cache", "others", "read", "remove", "rules")
+    __slots__ = ("_name", "_prefix", "cache", "longer_prefixes", "read", "remove", "rules")
 
     def __init__(self, name: str, prefix: str, make: Callable[[bytes], tuple[ReadToken, RemoveToken]]) -> None:
         self._name = name
         self._prefix = prefix.lower().encode()
         self.read, self.remove = make(name.encode())
-        """Returns the values in this place, joined by commas (None if there are none), and a function to remove them."""
-        self.others: tuple[bytes, ...] = ()
-        """Longer prefixes of the same header, whose tokens belong to another place."""
+        """``read`` returns the values, joined by commas, or None. ``remove`` deletes them from a request."""
+        self.longer_prefixes: tuple[bytes, ...] = ()
+        """Longer prefixes of the same header, whose tokens belong to another location."""
         self.rules: list[Any] = []
         self.cache: dict[bytes, Any] = {}
         """For the filter: the verified tokens by their text."""
@@ -59,40 +59,40 @@ class TokenLocation:
         length = len(prefix)
         # Tokens contain no commas. The case of a scheme does not matter (RFC 9110, section 11.1).
         values = [each.strip(b" \t") for each in text.split(b",")]
-        found = [
+        tokens = [
             each[length:].strip(b" ")
             for each in values
-            if each[:length].lower() == prefix and not each.lower().startswith(self.others)
+            if each[:length].lower() == prefix and not each.lower().startswith(self.longer_prefixes)
         ]
-        if len(found) > 1:
-            raise BadToken("Found multiple Jwt tokens", f"{self._name} has {len(found)} tokens")
-        return found[0] if found else None
+        if len(tokens) > 1:
+            raise BadToken("Found multiple Jwt tokens", f"{self._name} has {len(tokens)} tokens")
+        return tokens[0] if tokens else None
 
 
 def token_locations(rules: Sequence[tuple[TokenRule, Any]]) -> tuple[TokenLocation, ...]:
-    """All places in the rules, in the order headers, parameters, cookies.
+    """All locations in the rules, in the order headers, parameters, cookies.
 
     Args:
-        rules: Each rule with the object that its places get in ``rules``.
+        rules: Each rule with the object that its locations get in ``rules``.
     """
-    found: dict[LocationKey, TokenLocation] = {}
+    locations: dict[LocationKey, TokenLocation] = {}
     for index, key in used_token_locations([rule for rule, _ in rules]):
         kind, name, prefix = key
-        location = found.get(key)
+        location = locations.get(key)
         if location is None:
-            location = found[key] = TokenLocation(name, prefix, _KINDS[kind])
+            location = locations[key] = TokenLocation(name, prefix, _KINDS[kind])
         location.rules.append(rules[index][1])
-    for (kind, name, prefix), location in found.items():
-        prefixes = (key.prefix for key in found if (key.kind, key.name) == (kind, name))
+    for (kind, name, prefix), location in locations.items():
+        prefixes = (key.prefix for key in locations if (key.kind, key.name) == (kind, name))
         longer = [each for each in prefixes if each != prefix and each.startswith(prefix)]
-        location.others = tuple(each.lower().encode() for each in longer)
-    return tuple(found[key] for key in sorted(found))
+        location.longer_prefixes = tuple(each.lower().encode() for each in longer)
+    return tuple(locations[key] for key in sorted(locations))
 
 
 def used_token_locations(rules: Sequence[TokenRule]) -> Iterator[tuple[int, LocationKey]]:
-    """The places of all rules, each with the index of its rule.
+    """The locations of all rules, each with the index of its rule.
 
-    The places of a required rule contain only its tokens, so an optional rule does not use them.
+    The locations of a required rule contain only its tokens, so an optional rule does not use them.
     """
     required = {key for rule in rules if rule.required for key in rule_token_locations(rule)}
     for index, rule in enumerate(rules):
@@ -102,7 +102,7 @@ def used_token_locations(rules: Sequence[TokenRule]) -> Iterator[tuple[int, Loca
 
 
 def rule_token_locations(rule: TokenRule) -> Iterable[LocationKey]:
-    """The places of a rule."""
+    """The locations of a rule."""
     headers, parameters = rule.headers, rule.parameters
     if not headers and not parameters and not rule.cookies:
         headers, parameters = (BEARER,), (PARAMETER,)

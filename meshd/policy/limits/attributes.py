@@ -41,9 +41,9 @@ def reader_of(attribute: str) -> Reader:
     Raises:
         ConfigError: the attribute is unknown.
     """
-    known = ATTRIBUTES.get(attribute)
-    if known is not None:
-        return known
+    reader = ATTRIBUTES.get(attribute)
+    if reader is not None:
+        return reader
     if header := _HEADER.fullmatch(attribute):
         return _header(header[1].lower(), attribute)
     claim = _CLAIM.fullmatch(attribute)
@@ -53,9 +53,9 @@ def reader_of(attribute: str) -> Reader:
 
 
 def _header(name: str, attribute: str) -> Reader:
-    elsewhere = HEAD_ATTRIBUTES.get(name)
-    if elsewhere is not None:
-        return lambda exchange: elsewhere(exchange.request)
+    read_pseudo_header = HEAD_ATTRIBUTES.get(name)
+    if read_pseudo_header is not None:
+        return lambda exchange: read_pseudo_header(exchange.request)
     if name.startswith(":"):
         raise ConfigError(f"limits cannot use {attribute}; the supported attributes are {', '.join(HEAD_ATTRIBUTES)}")
     encoded = name.encode()

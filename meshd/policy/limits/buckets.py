@@ -38,7 +38,7 @@ class Buckets:
         now = exchange.started
         bucket = self._levels.get(key)
         if bucket is None:
-            bucket = self._begin(key, now)
+            bucket = self._add_bucket(key, now)
         level, since = bucket
         if now > since:
             level -= self.rate * (now - since)
@@ -51,7 +51,7 @@ class Buckets:
         bucket[0] = level
         return self._burst - level + ROUNDING_TOLERANCE
 
-    def _begin(self, key: bytes, now: float) -> list[float]:
+    def _add_bucket(self, key: bytes, now: float) -> list[float]:
         levels = self._levels
         if len(levels) >= MAX_BUCKETS:
             oldest = sorted(levels, key=lambda each: levels[each][1])

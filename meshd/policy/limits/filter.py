@@ -70,14 +70,14 @@ class RateLimiter:
     def _refuse(self, compiled: CompiledLimit, left: float) -> Reply:
         resource = compiled.limit.resource
         self._refused.labels(policy_name(resource)).inc()
-        after = max(1, seconds_to_wait(compiled.counter, left))
+        retry_after = max(1, seconds_to_wait(compiled.counter, left))
         return Reply(
             429,
             b"local_rate_limited",
-            headers=((b"retry-after", b"%d" % after), NO_RETRY_HEADER),
+            headers=((b"retry-after", b"%d" % retry_after), NO_RETRY_HEADER),
             flags=(ResponseFlag.RATE_LIMITED,),
             detail="local_rate_limited",
-            reason=f"{resource} allows {compiled}; the next request is possible in {after} s",
+            reason=f"{resource} allows {compiled}; the next request is possible in {retry_after} s",
             grpc_status=RESOURCE_EXHAUSTED,
         )
 
@@ -96,14 +96,14 @@ class RateLimiter:
         return None
 
 
-def _record_lowest_remaining(exchange: Exchange, found: Iterable[tuple[CompiledLimit, float]]) -> None:
+def _record_lowest_remaining(exchange: Exchange, matching: Iterable[tuple[CompiledLimit, float]]) -> None:
     """Remember the limit with the smallest remaining number, among those with the headers ``x-ratelimit-*``.
 
     The values are the burst, the remaining number, and the seconds until the next request is possible (0 if it is
     possible now). Source: Envoy's ``source/extensions/filters/{http/local_ratelimit,common/local_ratelimit}`` with
     ``enable_x_ratelimit_headers: DRAFT_VERSION_03``.
     """
-    candidates = [(left, compiled) for compiled, left in found if compiled.limit.adds_headers]
+    candidates = [(left, compiled) for compiled, left in matching if compiled.limit.adds_headers]
     if candidates:
         left, compiled = min(candidates, key=lambda each: each[0])
         reset = seconds_to_wait(compiled.counter, left)
@@ -118,7 +118,7 @@ class DryRunLimits:
         by_policy: dict[str, list[CompiledLimit]] = {}
         for compiled in compiled_limits:
             by_policy.setdefault(policy_name(compiled.limit.resource), []).append(compiled)
-        self._by_policy = tuple((name, Limits(found)) for name, found in by_policy.items())
+        self._by_policy = tuple((name, Limits(limits)) for name, limits in by_policy.items())
         self._counted = dry_run_requests_counter(registry)
 
     def evaluate(self, exchange: Exchange) -> None:

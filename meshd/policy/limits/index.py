@@ -34,7 +34,7 @@ class _Table(Generic[T]):
     """The items that one reader of values can find. It changes only during its creation."""
 
     by_value: dict[Hashable, list[Candidate[T]]] = attrs.field(factory=dict)
-    every: list[Candidate[T]] = attrs.field(factory=list)
+    candidates: list[Candidate[T]] = attrs.field(factory=list)
 
 
 def compile_limit_selector(items: Iterable[tuple[T, AuthorizationRule, Rule]]) -> Callable[[Exchange], list[T]]:
@@ -52,26 +52,26 @@ def compile_limit_selector(items: Iterable[tuple[T, AuthorizationRule, Rule]]) -
         for key, expected in keys.items():
             values.setdefault(key, set()).update(expected)
     tables: dict[Key, _Table[T]] = {}
-    rest: list[Candidate[T]] = []
+    unindexed: list[Candidate[T]] = []
     for item, test, is_single, keys in keyed:
         if not keys:
-            rest.append((item, test))
+            unindexed.append((item, test))
             continue
         # Choose the reader that distinguishes most items.
         best = max(keys, key=lambda each: len(values[each]))
         table = tables.setdefault(best, _Table())
-        table.every.append((item, test))
+        table.candidates.append((item, test))
         for value in keys[best]:
             # If the only condition is for the value that was just read, no further test is necessary.
             found = (item, None if is_single and best in readers.values() else test)
             table.by_value.setdefault(value, []).append(found)
-    searched = tuple((key, table.by_value, table.every) for key, table in tables.items())
+    lookups = tuple((key, table.by_value, table.candidates) for key, table in tables.items())
 
     def choose(exchange: Exchange) -> list[T]:
-        chosen = [item for item, test in rest if test is None or test(exchange)]
-        for key, by_value, every in searched:
+        chosen = [item for item, test in unindexed if test is None or test(exchange)]
+        for key, by_value, candidates in lookups:
             value = key(exchange)
-            for item, test in by_value.get(value, ()) if value is not None else every:
+            for item, test in by_value.get(value, ()) if value is not None else candidates:
                 if test is None or test(exchange):
                     chosen.append(item)
         return chosen
@@ -123,12 +123,12 @@ def _header(name: bytes) -> Key:
     return read
 
 
-def _claim(original: str) -> Key:
+def _claim(brackets: str) -> Key:
     """A function that reads a claim. It returns None if the claim has several values."""
     # Only few proxies verify tokens.
     from meshd.protocol.snapshot.claims import claim_path, claims_of, texts
 
-    path = claim_path(original)
+    path = claim_path(brackets)
 
     def read(exchange: Exchange) -> bytes | None:
         found = texts(claims_of(exchange.request), path)

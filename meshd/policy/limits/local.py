@@ -14,7 +14,7 @@ import attrs
 
 from meshd.errors import ResponseFlag
 from meshd.net.http.headers import ResponseHead
-from meshd.policy.context import FilterContext
+from meshd.policy.context import FilterContext, filter_step
 from meshd.policy.faults import sampler
 from meshd.policy.headers.edits import compile_request, compile_response
 from meshd.policy.headers.mutations import compile_mutations, mutated_headers
@@ -28,7 +28,7 @@ from meshd.policy.limits.rules import (
     seconds_to_wait,
 )
 from meshd.protocol.snapshot.filters import LocalRateLimit, RateLimit, TokenBucket
-from meshd.protocol.snapshot.matches import Recorder, Step
+from meshd.protocol.snapshot.matches import Recorder
 from meshd.request.exchange import Exchange, Reply
 
 
@@ -45,8 +45,8 @@ class _Bucket:
 
     def __str__(self) -> str:
         settings = self.settings
-        which = f" for {describe_entries(list(settings.entries))}" if settings.entries else ""
-        return f"{settings.tokens_per_fill} requests per {settings.seconds:g} s, {settings.max_tokens} at once{which}"
+        suffix = f" for {describe_entries(list(settings.entries))}" if settings.entries else ""
+        return f"{settings.tokens_per_fill} requests per {settings.seconds:g} s, {settings.max_tokens} at once{suffix}"
 
 
 class _RateLimitHeaders(dict["LocalLimiter", tuple[int, int, int]]):
@@ -93,7 +93,7 @@ class LocalLimiter:
 
     def _buckets_for(self, exchange: Exchange) -> list[tuple[_Bucket, bytes]]:
         """The buckets of a request in their order, each with the key of its counter."""
-        found = []
+        buckets = []
         for descriptor in self._descriptors:
             entries = descriptor.read(exchange)
             bucket = self._exact.get(tuple(entries)) or next(
@@ -101,11 +101,11 @@ class LocalLimiter:
             )
             if bucket is not None:
                 # Clients can choose the values, so the key is a hash.
-                found.append((bucket, blake2b(describe_entries(entries).encode(), digest_size=16).digest()))
-        found.sort(key=lambda each: each[0].settings.tokens_per_fill / each[0].settings.seconds)
-        if self._default is not None and (self._specification.always_default or not found):
-            found.append((self._default, b""))
-        return found
+                buckets.append((bucket, blake2b(describe_entries(entries).encode(), digest_size=16).digest()))
+        buckets.sort(key=lambda each: each[0].settings.tokens_per_fill / each[0].settings.seconds)
+        if self._default is not None and (self._specification.always_default or not buckets):
+            buckets.append((self._default, b""))
+        return buckets
 
     def _remember(self, exchange: Exchange, bucket: _Bucket, left: float) -> None:
         if self._specification.adds_headers:
@@ -142,7 +142,7 @@ class LocalLimiter:
         specification = self._specification
         prefix = "" if specification.enforced.per_million else "without enforcement, "
         for bucket, _ in self._buckets_for(exchange):
-            record(Step("filter", -1, True, f"{prefix}at most {bucket}", specification.resource, "rate-limit"))  # noqa: FBT003
+            record(filter_step("rate-limit", f"{prefix}at most {bucket}", specification.resource))
         return None
 
 

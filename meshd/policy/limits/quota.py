@@ -12,7 +12,7 @@ from typing import Final
 import trio
 
 from meshd.errors import ResponseFlag
-from meshd.policy.context import FilterContext
+from meshd.policy.context import FilterContext, filter_step
 from meshd.policy.limits.attributes import reader_of
 from meshd.policy.limits.filter import NO_RETRY_HEADER, RESOURCE_EXHAUSTED
 from meshd.policy.limits.leases.client import LeaseClient, open_lease_client
@@ -20,7 +20,7 @@ from meshd.policy.limits.leases.ledger import HeldLease
 from meshd.policy.limits.rules import policy_name
 from meshd.protocol.messages.quota import SEPARATOR, consumer_name
 from meshd.protocol.snapshot.filters import Quota, Quotas
-from meshd.protocol.snapshot.matches import Recorder, Step
+from meshd.protocol.snapshot.matches import Recorder
 from meshd.request.exchange import Exchange, Next, Reply, Response
 
 RETRY_AFTER: Final = 5
@@ -78,17 +78,17 @@ class CompiledQuota:
 
     def _refuse(self, share: HeldLease, now: float) -> Reply:
         quota = self.quota
-        after = max(1, math.ceil(share.expires - now))
+        retry_after = max(1, math.ceil(share.expires - now))
         consumer = share.key.replace(SEPARATOR, ", ")
         consumer_text = f" for {consumer!r}" if quota.by else ""
         return Reply(
             429,
             b"quota_exceeded",
-            headers=((b"retry-after", b"%d" % after), NO_RETRY_HEADER, *self.headers(share, now)),
+            headers=((b"retry-after", b"%d" % retry_after), NO_RETRY_HEADER, *self.headers(share, now)),
             flags=(ResponseFlag.RATE_LIMITED,),
             detail="quota_exceeded",
             reason=f"{self.name} allows {quota.allowance.amount} per {quota.allowance.period}{consumer_text}, and all are used; "
-            f"the next are available in {after} s",
+            f"the next are available in {retry_after} s",
             grpc_status=RESOURCE_EXHAUSTED,
         )
 
@@ -112,9 +112,9 @@ class CompiledQuota:
 
     def __str__(self) -> str:
         allowance = self.quota.allowance
-        each = f" for each {' and '.join(self.quota.by)}" if self.quota.by else ""
+        suffix = f" for each {' and '.join(self.quota.by)}" if self.quota.by else ""
         zone = f" ({allowance.time_zone})" if allowance.time_zone else ""
-        return f"{allowance.amount} per {allowance.period}{zone}{each} for all proxies together"
+        return f"{allowance.amount} per {allowance.period}{zone}{suffix} for all proxies together"
 
 
 class QuotaFilter:
@@ -134,9 +134,9 @@ class QuotaFilter:
         )
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
-        found = [(compiled, await compiled.find(exchange)) for compiled in self._quotas]
+        shares = [(compiled, await compiled.find(exchange)) for compiled in self._quotas]
         now = trio.current_time()
-        for compiled, share in found:
+        for compiled, share in shares:
             reply = compiled.check(share, now)
             if reply is None:
                 continue
@@ -145,10 +145,10 @@ class QuotaFilter:
                 self._refused.labels(name).inc()
                 return reply
             self._dry_run_refused.labels(name).inc()
-        for compiled, share in found:
+        for compiled, share in shares:
             compiled.take(share, now, exchange)
         response = await next(exchange)
-        for compiled, share in found:
+        for compiled, share in shares:
             compiled.correct_cost(share, exchange, response)
             if compiled.quota.adds_headers:
                 for header, value in compiled.headers(share, trio.current_time()):
@@ -160,5 +160,5 @@ class QuotaFilter:
         for compiled in self._quotas:
             consumer = compiled.consumer(exchange).replace(SEPARATOR, ", ") if compiled.quota.by else ""
             reason = f"{'in dry run, ' if compiled.quota.dry_run else ''}{compiled}{f' (here {consumer!r})' if consumer else ''}"
-            record(Step("filter", -1, matched=True, because=reason, resource=compiled.name, name="quota"))
+            record(filter_step("quota", reason, compiled.name))
         return None

@@ -35,19 +35,19 @@ class GlobalLimiter:
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
         specification = self._specification
         descriptors = [entries for each in self._descriptors if (entries := each.read(exchange))]
-        found = await self._limiter.limit(exchange, descriptors, next)
-        if not isinstance(found, Reply):
-            return found
-        if ResponseFlag.RATE_LIMITED not in found.flags:
-            found.status = specification.error_status
-            return found
-        found.status = specification.status
+        result = await self._limiter.limit(exchange, descriptors, next)
+        if not isinstance(result, Reply):
+            return result
+        if ResponseFlag.RATE_LIMITED not in result.flags:
+            result.status = specification.error_status
+            return result
+        result.status = specification.status
         if not specification.resource_exhausted:
-            found.grpc_status = -1
+            result.grpc_status = -1
         if specification.marks_refusals:
-            found.headers = (*found.headers, NO_RETRY_HEADER)
-        found.headers = mutated_headers(exchange, found, self._mark_refusal)
-        return found
+            result.headers = (*result.headers, NO_RETRY_HEADER)
+        result.headers = mutated_headers(exchange, result, self._mark_refusal)
+        return result
 
     def explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
         """Report to a recorder which data the service would get, without a call."""

@@ -145,15 +145,15 @@ def _bounded_key_reader(readers: tuple[Reader, ...]) -> Reader:
         return lambda _exchange: b""
     first = readers[0]
 
-    def one(exchange: Exchange) -> bytes:
+    def read_one(exchange: Exchange) -> bytes:
         key = first(exchange)
         return key if len(key) <= MAX_KEY_SIZE else blake2b(key, digest_size=16).digest()
 
-    def several(exchange: Exchange) -> bytes:
+    def read_several(exchange: Exchange) -> bytes:
         key = b"\n".join([read(exchange) for read in readers])
         return key if len(key) <= MAX_KEY_SIZE else blake2b(key, digest_size=16).digest()
 
-    return one if len(readers) == 1 else several
+    return read_one if len(readers) == 1 else read_several
 
 
 class Limits:
@@ -216,11 +216,11 @@ def compile_limits(limits: Iterable[RateLimit], context: FilterContext) -> list[
     Raises:
         ConfigError: as ``CompiledLimit``.
     """
-    counted: dict[tuple[object, ...], int] = {}
+    counts: dict[tuple[object, ...], int] = {}
     compiled_limits: list[CompiledLimit] = []
     for limit in limits:
         # The index in the list is not part of the key. Otherwise, a new limit would get the counter of the next one.
         group = ("rate limit", limit.resource, limit.by)
-        counted[group] = counted.get(group, 0) + 1
-        compiled_limits.append(CompiledLimit(limit, counter_for(limit, (*group, counted[group]), context)))
+        counts[group] = counts.get(group, 0) + 1
+        compiled_limits.append(CompiledLimit(limit, counter_for(limit, (*group, counts[group]), context)))
     return compiled_limits

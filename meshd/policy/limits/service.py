@@ -19,9 +19,10 @@ from meshd.net.grpc.messages import declare, decode, to_json
 from meshd.net.grpc.wire import CallFailed
 from meshd.net.http.headers import Headers
 from meshd.policy.authz.rules import Rule, compile_rule
-from meshd.policy.context import FilterContext
+from meshd.policy.context import FilterContext, filter_step
 from meshd.policy.ext_authz.result import AuthorizerHeaderEdit, HeaderAppendMode, edit_headers
 from meshd.policy.grpc import grpc_request, response_message
+from meshd.policy.limits.actions import Entries
 from meshd.policy.limits.attributes import Reader, reader_of
 from meshd.policy.limits.filter import NO_RETRY_HEADER, RESOURCE_EXHAUSTED
 from meshd.policy.limits.rules import (
@@ -71,9 +72,6 @@ MESSAGES: Final = declare(
 
 # The requests to a rate limit service, and the meaning of its responses.
 
-Entries = list[tuple[str, str]]
-"""Keys with their values, in the order that the configuration of the service expects."""
-
 
 @attrs.frozen(eq=False)
 class Descriptor:
@@ -95,11 +93,11 @@ class Descriptor:
 
     def read(self, exchange: Exchange) -> Entries:
         """The entries for a request; empty if one of the values is missing."""
-        found = [
+        entries = [
             (key, value if read is None else read(exchange).decode("utf-8", "replace"))
             for key, value, read in self.keys
         ]
-        return found if all(value for _, value in found) else []
+        return entries if all(value for _, value in entries) else []
 
 
 @attrs.frozen
@@ -155,12 +153,12 @@ def _limit_headers(statuses: Iterable[Any]) -> Iterator[AuthorizerHeaderEdit]:
 
     The first one also has the quotas of all limits: ``10, 10;w=1, 1000;w=3600``.
     """
-    known = [each for each in statuses if each.HasField("current_limit")]
-    if not known:
+    with_limit = [each for each in statuses if each.HasField("current_limit")]
+    if not with_limit:
         return
-    tightest = min(known, key=lambda each: each.limit_remaining)
+    tightest = min(with_limit, key=lambda each: each.limit_remaining)
     quotas = [str(tightest.current_limit.requests_per_unit)]
-    for limit in (each.current_limit for each in known):
+    for limit in (each.current_limit for each in with_limit):
         name = f';name="{limit.name}"' if limit.name else ""
         if limit.unit in UNITS:
             quotas.append(f"{limit.requests_per_unit};w={UNITS[limit.unit]}{name}")
@@ -246,7 +244,7 @@ class ServiceLimiter:
         if exchange.connection.destination_port in self._specification.own_ports:
             return []
         matching = (each for each in self._descriptors if each.rule is None or each.rule.test(exchange))
-        return [found for each in matching if (found := each.read(exchange))]
+        return [entries for each in matching if (entries := each.read(exchange))]
 
     def _apply(self, exchange: Exchange, verdict: Verdict) -> Reply | None:
         """Count the decision, and refuse the request if necessary."""
@@ -291,21 +289,20 @@ class ServiceLimiter:
         """Report to a recorder which data the service would get, without a call."""
         is_own_port = exchange.connection.destination_port in self._specification.own_ports
         for each in self._descriptors:
-            found = each.read(exchange)
+            entries = each.read(exchange)
             if is_own_port:
                 mismatch = "this workload is the rate limit service itself, so its own requests are not checked"
             elif each.rule is not None and (failed := each.rule.explain_mismatch(exchange)):
                 mismatch = failed
             else:
-                mismatch = "" if found else "the request lacks one of its values"
-            reason = mismatch or self._describe_call(found)
+                mismatch = "" if entries else "the request lacks one of its values"
+            reason = mismatch or self._describe_call(entries)
             record(Step("filter", -1, not mismatch, reason, self._specification.resource, "rate-limit-service"))
         return None
 
     def explain_call(self, entries: Entries) -> Step:
         """The step of an explanation for one descriptor that the service gets."""
-        reason, resource = self._describe_call(entries), self._specification.resource
-        return Step("filter", -1, matched=True, because=reason, resource=resource, name="rate-limit-service")
+        return filter_step("rate-limit-service", self._describe_call(entries), self._specification.resource)
 
     def _describe_call(self, entries: Entries) -> str:
         specification = self._specification

@@ -18,13 +18,13 @@ from meshd.request.exchange import Exchange
 from meshd.request.filter_state import Notes
 
 MAX_CACHED_KEYS: Final = 10_000
-"""The number of cached numbers of values, because a lookup is faster than the computation."""
+"""The maximum number of keys whose hash is cached."""
 
 
 class WorkerBuckets:
     """Implements ``LimitCounter`` for several processes."""
 
-    __slots__ = ("_burst", "_name", "_next", "_notes", "_subjects", "rate")
+    __slots__ = ("_burst", "_name", "_notes", "_pending_note", "_subjects", "rate")
 
     def __init__(self, limit: RateLimit, owner: tuple[object, ...], notes: Notes) -> None:
         """``owner`` identifies the counters in every process and configuration."""
@@ -33,11 +33,11 @@ class WorkerBuckets:
         self._name = repr(owner).encode()
         self._notes = notes
         # The note for the current request is written only if the request is allowed.
-        self._next = (0, (0.0, 0.0, 0.0, 0.0))
+        self._pending_note = (0, (0.0, 0.0, 0.0, 0.0))
         self._subjects: dict[bytes, int] = {}
 
     def left(self, key: bytes, exchange: Exchange) -> float:
-        subject = self._subjects.get(key) or self._number(key)
+        subject = self._subjects.get(key) or self._hash(key)
         notes = self._notes.read(subject)
         now = exchange.started + self._notes.ahead
         total = level = counted = since = 0.0
@@ -55,13 +55,13 @@ class WorkerBuckets:
             level = 0.0
         elif level > self._burst:
             level = self._burst
-        self._next = (subject, (notes[0][0] + 1.0, level + 1.0, total + 1.0, now))
+        self._pending_note = (subject, (notes[0][0] + 1.0, level + 1.0, total + 1.0, now))
         return self._burst - level + ROUNDING_TOLERANCE
 
-    def _number(self, key: bytes) -> int:
+    def _hash(self, key: bytes) -> int:
         """The number of a value in the notes. It is a hash, so equal numbers for two values are very unlikely."""
         digest = blake2b(key, digest_size=6, key=blake2b(self._name, digest_size=32).digest()).digest()
         return put_or_reset(self._subjects, key, int.from_bytes(digest) + 1, MAX_CACHED_KEYS)
 
     def take(self, key: bytes, exchange: Exchange) -> None:  # noqa: ARG002 - required by LimitCounter
-        self._notes.write(*self._next)
+        self._notes.write(*self._pending_note)

@@ -9,7 +9,6 @@ contains them.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -21,6 +20,7 @@ from meshd.net.http.headers import UNDERSCORED, ResponseHead
 from meshd.policy.authz import attributes
 from meshd.policy.authz.attributes import Subject
 from meshd.policy.authz.filter import ConnectionSubject
+from meshd.policy.authz.rules import HEADER_KEY
 from meshd.policy.context import FilterContext
 from meshd.policy.lists.parser import EntryType, SearchableList, read_entries, read_list, run_all_steps
 from meshd.protocol.snapshot.filters import AccessList, AccessLists
@@ -33,7 +33,6 @@ if TYPE_CHECKING:
     from meshd.policy.lists.loader import Content
 
 DENIED_BODY: Final = b"access denied"
-HEADER: Final = re.compile(r"request\.headers\[([!#$%&'*+\-.^_`|~0-9A-Za-z]+)\]")
 ATTRIBUTES: Final = ("remote.ip", "source.ip", "source.principal")
 """The attributes that lists can use in addition to ``request.headers[name]``."""
 
@@ -54,7 +53,7 @@ def kind_of(by: str) -> EntryType:
         return EntryType.ADDRESSES
     if by == "source.principal":
         return EntryType.PRINCIPALS
-    header = HEADER.fullmatch(by)
+    header = HEADER_KEY.fullmatch(by)
     if header is not None and header[1].lower() not in HEAD_ATTRIBUTES:
         return EntryType.VALUES
     raise ConfigError(f"access lists cannot use the attribute {by!r:.80}")
@@ -72,22 +71,22 @@ def _lookup_functions(by: str, *, allows: bool) -> tuple[Find, DescribeCaller]:
             lambda members, subject: members.find(read(subject)),
             lambda subject: f"{by} {found}" if (found := read(subject)) else "",
         )
-    header = HEADER.fullmatch(by)
+    header = HEADER_KEY.fullmatch(by)
     assert header is not None
     name = header[1].lower().encode()
 
-    def allowed(members: SearchableList, subject: Subject) -> int:
+    def find_allowed(members: SearchableList, subject: Subject) -> int:
         """Every value of the header must be on the list, because the application may use any of them."""
         lines = [members.find(value) for value in subject.request.headers.get_all(name)]
         return min(lines, default=0)
 
-    def denied(members: SearchableList, subject: Subject) -> int:
+    def find_denied(members: SearchableList, subject: Subject) -> int:
         return next((line for value in _header_values(subject, name) if (line := members.find(value))), 0)
 
     def describe_caller(subject: Subject) -> str:
         return by if name in subject.request.headers else ""
 
-    return allowed if allows else denied, describe_caller
+    return find_allowed if allows else find_denied, describe_caller
 
 
 def _header_values(subject: Subject, name: bytes) -> Iterator[bytes]:
@@ -118,7 +117,7 @@ class CompiledList:
     find: Find
     describe_caller: DescribeCaller
 
-    def holds(self, subject: Subject) -> bool:
+    def contains(self, subject: Subject) -> bool:
         """Tell whether a caller is on the list, or counts as such because the list was never loaded."""
         if self.inline is not None and self.find(self.inline, subject):
             return True
@@ -141,7 +140,7 @@ class CompiledList:
                 return 0, f"line {line} of {content.name}"
         return 0, ""
 
-    def unloaded(self) -> str:
+    def load_problems(self) -> str:
         """The parts of the list that were never loaded, with the reasons; "" if there are none."""
         return "; ".join(
             f"{each.name} was never loaded: {each.problem}" for each in self.contents if each.members is None
@@ -176,12 +175,12 @@ class CompiledLists:
     def decide(self, subject: Subject) -> Denial | None:
         """The reason why a caller is refused; None if it is allowed."""
         for access_list in self._denying:
-            if access_list.holds(subject):
+            if access_list.contains(subject):
                 return self._refuse(access_list, _denied_reason(access_list, subject))
         if not self._allowing:
             return None
         for access_list in self._allowing:
-            if access_list.holds(subject):
+            if access_list.contains(subject):
                 return None
         return self._refuse(self._allowing[0], _not_allowed_reason(self._allowing, subject))
 
@@ -194,34 +193,34 @@ class CompiledLists:
         """Decide with the entries in the resources, and name the other sources that the proxy would use."""
         for access_list in (*self._denying, *self._allowing):
             specification = access_list.specification
-            entry, place = access_list.locate(subject)
+            entry, position = access_list.locate(subject)
             sources = (specification.file if not specification.content else "", specification.url.partition("?")[0])
-            elsewhere = " and ".join(filter(None, sources))
-            shown = access_list.describe_caller(subject)
-            result = f"on the list ({place})" if place else "not on the list"
-            reason = f"{shown} is {result}" if shown else f"the request has no {specification.by}"
-            if elsewhere and not place:
-                reason += f"; the proxy also uses {elsewhere}, which this explanation does not load"
-            record(Step("filter", entry - 1, bool(place), reason, specification.resource, specification.resource))
-            if place:
+            other_sources = " and ".join(filter(None, sources))
+            caller = access_list.describe_caller(subject)
+            result = f"on the list ({position})" if position else "not on the list"
+            reason = f"{caller} is {result}" if caller else f"the request has no {specification.by}"
+            if other_sources and not position:
+                reason += f"; the proxy also uses {other_sources}, which this explanation does not load"
+            record(Step("filter", entry - 1, bool(position), reason, specification.resource, specification.resource))
+            if position:
                 break
-            if elsewhere and specification.allows:
+            if other_sources and specification.allows:
                 return None
         return self.decide(subject)
 
 
 def _denied_reason(access_list: CompiledList, subject: Subject) -> str:
     specification = access_list.specification
-    _, place = access_list.locate(subject)
-    if not place:
-        return f"{specification.resource} refuses all callers: {access_list.unloaded()}"
-    return f"denied by {specification.resource}: {access_list.describe_caller(subject) or specification.by} is on the list ({place})"
+    _, position = access_list.locate(subject)
+    if not position:
+        return f"{specification.resource} refuses all callers: {access_list.load_problems()}"
+    return f"denied by {specification.resource}: {access_list.describe_caller(subject) or specification.by} is on the list ({position})"
 
 
 def _not_allowed_reason(lists: tuple[CompiledList, ...], subject: Subject) -> str:
     callers = ", ".join(dict.fromkeys(each.describe_caller(subject) or f"no {each.specification.by}" for each in lists))
     names = first_names(each.specification.resource for each in lists)
-    missing = "; ".join(filter(None, (each.unloaded() for each in lists)))
+    missing = "; ".join(filter(None, (each.load_problems() for each in lists)))
     return f"not on any list of allowed callers ({names}): {callers}{'; ' if missing else ''}{missing}"
 
 
@@ -242,13 +241,13 @@ def _compile_list(specification: AccessList, context: FilterContext) -> Compiled
         # Most lists are part of their resource.
         from meshd.policy.lists.loader import ListReader, keep_list
 
-        def reading(place: str) -> ListReader:
-            return ListReader(kind, partial(read_list, kind=kind, repeats=place == specification.file))
+        def reader_for(source: str) -> ListReader:
+            return ListReader(kind, partial(read_list, kind=kind, repeats=source == specification.file))
 
         contents = tuple(
-            keep_list(specification.resource, place, specification.refresh, reading(place), context)
-            for place in (specification.file, specification.url)
-            if place
+            keep_list(specification.resource, source, specification.refresh, reader_for(source), context)
+            for source in (specification.file, specification.url)
+            if source
         )
     return CompiledList(
         specification, inline, contents, *_lookup_functions(specification.by, allows=specification.allows)

@@ -88,8 +88,8 @@ class FileOrigin:
         if self._path is None:
             raise ConfigError("this proxy has no directory for lists; start it with --lists DIR", origin=self.name)
         try:
-            found = self._path.stat()
-            stamp = (found.st_mtime_ns, found.st_size, found.st_ino)
+            status = self._path.stat()
+            stamp = (status.st_mtime_ns, status.st_size, status.st_ino)
             before, self._last_stamp = self._last_stamp, stamp
             if stamp == self._loaded_stamp or (self._loaded_stamp and stamp != before):
                 return None
@@ -215,10 +215,10 @@ class ListRefresher:
         self.outcomes["failed"].inc()
         content = self.content
         if problem != content.problem:
-            kept = "; the previous list remains active" if content.members is not None else ""
+            suffix = "; the previous list remains active" if content.members is not None else ""
             fields = {"of": self.owner, "list": content.name, "error": problem}
-            _log.error("cannot load a list%s", kept, extra=fields)
-            self.on_problem(self.owner, content.name, f"cannot load a list{kept}: {problem}")
+            _log.error("cannot load a list%s", suffix, extra=fields)
+            self.on_problem(self.owner, content.name, f"cannot load a list{suffix}: {problem}")
         content.problem = problem
 
 

@@ -50,7 +50,7 @@ def _read_addresses(data: bytes, overrides: tuple[str, ...]) -> Steps[Searchable
 
 
 def _read_lines(data: bytes, entry_type: str, overrides: tuple[str, ...]) -> Steps[SearchableList]:
-    fold = entry_type == "CASE_INSENSITIVE_STRINGS"
+    ignores_case = entry_type == "CASE_INSENSITIVE_STRINGS"
     strings: dict[str, int] = {}
     expressions: list[tuple[Callable[[bytes], object], int]] = []
     for number, line in _entries(decode_list(data), overrides):
@@ -62,7 +62,7 @@ def _read_lines(data: bytes, entry_type: str, overrides: tuple[str, ...]) -> Ste
             except ConfigError as error:
                 raise ConfigError(f"line {number} is not a valid RE2 regular expression") from error
         else:
-            strings.setdefault(line.upper() if fold else line, number)
+            strings.setdefault(line.upper() if ignores_case else line, number)
         if number > MAX_ENTRIES:
             raise ConfigError(f"has more than {MAX_ENTRIES} lines")
 
@@ -73,7 +73,7 @@ def _read_lines(data: bytes, entry_type: str, overrides: tuple[str, ...]) -> Ste
 
     if entry_type == "REGEX":
         return SearchableList(find_expression, len(expressions))
-    return SearchableList(lambda text: strings.get(text.upper() if fold else text, 0), len(strings))
+    return SearchableList(lambda text: strings.get(text.upper() if ignores_case else text, 0), len(strings))
 
 
 def _entries(text: str, overrides: tuple[str, ...]) -> Iterator[tuple[int, str]]:

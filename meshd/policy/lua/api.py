@@ -19,6 +19,7 @@ from meshd.policy.lua.headers import HeaderObject
 from meshd.policy.lua.run import Run, as_text
 from meshd.policy.lua.sandbox import Api, Object, ScriptAborted, ScriptError
 from meshd.policy.lua.tls import SUBJECT_METHODS, TLS_METHODS
+from meshd.policy.metadata import CLAIMS_KEY, TOKENS_NAME
 from meshd.units import MIB
 
 MISSING_METHODS: Final = {
@@ -44,7 +45,6 @@ _LEVELS: Final = {
     "logErr": logging.ERROR,
     "logCritical": logging.CRITICAL,
 }
-_TOKENS: Final = "envoy.filters.http.jwt_authn"
 
 
 def _raise_unsupported(name: str, *_: object) -> None:
@@ -97,8 +97,7 @@ def _remote_address(run: Run, *_: object) -> str:
 def _dynamic_metadata(run: Run) -> Mapping[str, Mapping[str, Any]]:
     found: Mapping[str, Mapping[str, Any]] = getattr(run.exchange, "metadata", {})
     claims = getattr(run.exchange.request, "claims", None)
-    # Istio's filter for tokens uses this key.
-    return found if claims is None else {**found, _TOKENS: {"payload": claims, **found.get(_TOKENS, {})}}
+    return found if claims is None else {**found, TOKENS_NAME: {CLAIMS_KEY: claims, **found.get(TOKENS_NAME, {})}}
 
 
 def _set_metadata(run: Run, name: object = None, key: object = None, value: object = None, *_: object) -> None:

@@ -59,16 +59,16 @@ def body(run: Run, always: object = None, *_: object) -> object:
     if run.streams:
         raise ScriptError("cannot call body() after body streaming has started")
 
-    def found() -> Object | None:
+    def buffer() -> Object | None:
         if always is True and run.data is None and not run.head.upgrade:
             run.data = b""
         return None if run.data is None else BUFFER
 
     async def read() -> Object | None:
         await _buffer_body(run)
-        return found()
+        return buffer()
 
-    return found() if run.held or _is_empty(run) else Wait(read)
+    return buffer() if run.held or _is_empty(run) else Wait(read)
 
 
 def next_chunk(run: Run, begins: object = None, *_: object) -> object:

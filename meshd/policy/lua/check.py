@@ -56,8 +56,10 @@ def script_problem(code: str) -> str:
             name = "" if any(each[1:-1] in _MODULES for each in after) else word
         else:
             # `local io = io` does not make a library the script's own variable.
-            is_own = word in declared and words[index - 2 : index] != [word, "="]
-            name = next((each for each in (word, word + "".join(after)) if each in MISSING_GLOBALS and not is_own), "")
+            is_declared = word in declared and words[index - 2 : index] != [word, "="]
+            name = next(
+                (each for each in (word, word + "".join(after)) if each in MISSING_GLOBALS and not is_declared), ""
+            )
         if name:
             return f"uses {name} in its line {code.count(chr(10), 0, matches[index].start()) + 1}"
     return ""

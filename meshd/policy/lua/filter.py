@@ -41,8 +41,8 @@ class Script:
         assert context.surroundings is not None
         self.wall_clock = context.wall_clock
         self._code, self._resource, self._rng = specification.code, specification.resource, context.rng
-        self._lines = LogLimit(context.surroundings.timers, first=MAX_LOG_LINES)
-        self._errors = LogLimit(context.surroundings.timers)
+        self._script_log = LogLimit(context.surroundings.timers, first=MAX_LOG_LINES)
+        self._error_log = LogLimit(context.surroundings.timers)
         failures = context.registry.counter(
             "meshd_lua_failures_total",
             "Calls of Lua scripts that failed (the request continued) or were stopped (it was refused).",
@@ -61,7 +61,7 @@ class Script:
             log.error("cannot load a Lua script", extra={"resource": self._resource, "error": str(error)})  # noqa: TRY400 - no bug
             return None
 
-    def has(self, side: int) -> bool:
+    def needs_filter(self, side: int) -> bool:
         """Whether this side needs a filter. A script that cannot be loaded refuses all requests."""
         return not side if self._sandbox is None else bool(self._sandbox.sides[side])
 
@@ -82,7 +82,7 @@ class Script:
 
     def log(self, level: int, message: bytes) -> None:
         text = message[:MAX_LINE_LENGTH].decode("utf-8", "replace")
-        self._lines.log(log, level, "script log", kind={"resource": self._resource}, extra={"text": text})
+        self._script_log.log(log, level, "script log", kind={"resource": self._resource}, extra={"text": text})
 
     def send_in_background(self, exchange: Exchange, subrequest: Subrequest) -> None:
         size = len(subrequest.body)
@@ -101,7 +101,7 @@ class Script:
         self._background_bytes += size
         exchange.start_task(send)
 
-    def failed(self, error: ScriptError | ScriptAborted) -> Reply | None:
+    def handle_failure(self, error: ScriptError | ScriptAborted) -> Reply | None:
         """Record the early end of a call, and return the response if the request must be refused."""
         if isinstance(error, ScriptError):
             self._failed.inc()
@@ -113,7 +113,7 @@ class Script:
         return Reply(500, b"policy error", detail="lua_stopped", reason=reason)
 
     def _report(self, message: str, reason: str) -> None:
-        self._errors.log(log, logging.ERROR, message, kind={"resource": self._resource}, extra={"error": reason})
+        self._error_log.log(log, logging.ERROR, message, kind={"resource": self._resource}, extra={"error": reason})
 
 
 def _check_request(run: Run) -> None:
@@ -145,7 +145,7 @@ class HeadScript:
             raise Denied(reply.detail, status=reply.status)
 
     def _call(self, exchange: Exchange, response: ResponseHead | None) -> Reply | None:
-        script, run = self._script, None
+        script = self._script
         try:
             sandbox = script.sandbox(response is not None)
             if sandbox is None:
@@ -157,11 +157,11 @@ class HeadScript:
                     if run.reply is None:
                         raise ScriptAborted("it calls a method through a computed name; write handle:body()")
             except ScriptError as error:
-                script.failed(error)
+                script.handle_failure(error)
             if run.reply is None:
                 _check_request(run)
         except ScriptAborted as error:
-            return script.failed(error)
+            return script.handle_failure(error)
         return run.reply
 
 
@@ -205,7 +205,7 @@ class ScriptedBody:
         try:
             self._wait = await _advance(self._script, self._sandbox, self._run, result)
         except ScriptAborted as error:
-            self._script.failed(error)
+            self._script.handle_failure(error)
             # The head is already sent, so the receiver gets an incomplete body.
             if not self._run.side:
                 raise ProtocolError("policy error", status=500, detail="lua_stopped") from None
@@ -234,7 +234,7 @@ async def _advance(script: Script, sandbox: Sandbox, run: Run, result: object = 
             # A body that is too large ends the script.
             wait = None if run.reply else sandbox.resume(run, result)
     except ScriptError as error:
-        script.failed(error)
+        script.handle_failure(error)
         wait = None
     except BaseException:
         sandbox.forget(run)
@@ -275,7 +275,7 @@ class WaitingScript:
                 return None
             wait = await _advance(script, sandbox, run)
         except ScriptAborted as error:
-            return script.failed(error)
+            return script.handle_failure(error)
         if wait is not None and "setBytes" in self._specification.code:
             run.head.length = None
         if response is not None and (wait is not None or run.held or run.edited):
@@ -295,6 +295,6 @@ def make_script(specification: LuaScript, context: FilterContext, side: int) -> 
         return None if side else NotRunInExplanations("lua", specification.resource, reason)
     key = (LuaScript, specification.resource, specification.code)
     script = context.kept.find(key, lambda: Script(specification, context))
-    if not script.has(side):
+    if not script.needs_filter(side):
         return None
     return (WaitingScript if _WAITING_METHODS.search(specification.code) else HeadScript)(specification, script, side)

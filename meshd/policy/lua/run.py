@@ -92,12 +92,12 @@ class Run:
         """
         sizes = self.entry_sizes = self.entry_sizes or {}
         self.metadata_size -= sizes.pop((name, key), 0)
-        others = self.metadata_size
+        size_before = self.metadata_size
         try:
-            space, entry, converted = (self._as_json(each) for each in (name, key, value))
+            namespace, entry, converted = (self._as_json(each) for each in (name, key, value))
         finally:
-            sizes[name, key] = self.metadata_size - others
-        self.exchange.note({str(space): {str(entry): converted}})
+            sizes[name, key] = self.metadata_size - size_before
+        self.exchange.note({str(namespace): {str(entry): converted}})
 
     def _as_json(self, value: object, depth: int = 0) -> object:
         if depth > _MAX_DEPTH:

@@ -224,7 +224,7 @@ def _upstream_principal(attributes: RequestAttributes) -> str | None:
     return peer.principal if peer is not None and attributes.exchange.upstream_mtls else None
 
 
-def _own_ip(attributes: RequestAttributes) -> Any:
+def _workload_ip(attributes: RequestAttributes) -> Any:
     connection = attributes.exchange.connection
     # A captured connection comes from the application at its own address. Otherwise, the client called the proxy's
     # address.
@@ -233,7 +233,7 @@ def _own_ip(attributes: RequestAttributes) -> Any:
 
 OUTBOUND_FINDERS: Final[Mapping[str, Finder]] = {
     **FINDERS,
-    "source.ip": _own_ip,
+    "source.ip": _workload_ip,
     "source.labels": lambda attributes: dict(attributes.rules.labels),
     "source.namespace": lambda attributes: attributes.rules.namespace,
     "source.name": lambda attributes: attributes.rules.workload,
@@ -339,8 +339,8 @@ CONNECTION: Final[Mapping[str, Callable[[Any], Any]]] = {
 }
 """The attributes of a TCP connection."""
 _FINISHED_FINDERS: Final[Mapping[tuple[bool, bool], Mapping[str, Callable[[Any], Any]]]] = {
-    (inward, request): {**(FINDERS if inward else OUTBOUND_FINDERS), **(REQUEST if request else CONNECTION)}
-    for inward in (True, False)
+    (inbound, request): {**(FINDERS if inbound else OUTBOUND_FINDERS), **(REQUEST if request else CONNECTION)}
+    for inbound in (True, False)
     for request in (True, False)
 }
 """The attributes by the side of the proxy, and by whether there was a request."""

@@ -16,7 +16,7 @@ import attrs
 from meshd.errors import ConfigError
 from meshd.net.grpc.wire import Code
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
-from meshd.policy.context import FilterContext
+from meshd.policy.context import FilterContext, filter_step
 from meshd.policy.ext_authz.result import AuthorizerHeaderEdit, HeaderAppendMode, Verdict, edit_request
 from meshd.policy.mixer.abc import Adapter, AdapterContext, Instance, Refusal, describe_quota_usage
 from meshd.policy.mixer.adapters import ADAPTERS
@@ -30,7 +30,7 @@ from meshd.request.exchange import Exchange, Next, Reply, Response
 REQUEST_LINE_HEADERS = frozenset((b":path", b":authority", b":method", b"host"))
 
 
-def edit_line(head: RequestHead, name: bytes, value: bytes) -> bool:
+def edit_request_line(head: RequestHead, name: bytes, value: bytes) -> bool:
     """Set a part of the request line; an invalid value changes nothing. Return False if the name is a real header."""
     if name not in REQUEST_LINE_HEADERS:
         return name.startswith(b":")
@@ -46,7 +46,7 @@ HTTP_STATUS: Final = (200, 408, 500, 400, 504, 404, 409, 403, 429, 412, 409, 400
 Evaluate = Callable[[Mapping[str, Any]], Any]
 
 
-def _compile_condition(text: str, vocabulary: Mapping[str, ValueType] = VOCABULARY) -> Evaluate:
+def _compile_expression(text: str, vocabulary: Mapping[str, ValueType] = VOCABULARY) -> Evaluate:
     return compile_expression(text, vocabulary).evaluate if text else lambda _: True
 
 
@@ -112,35 +112,35 @@ class MixerFilter:
         self.waits = any(each.adapter.waits for rule in self._rules for each in rule.actions)
 
     def request(self, exchange: Exchange) -> Reply | None:
-        matched = self.open(exchange, None)
-        refused: list[tuple[CompiledAction, Refusal]] = []
+        matched = self.match_rules(exchange, None)
+        refusals: list[tuple[CompiledAction, Refusal]] = []
         try:
-            for each, instance in matched.calls(refused):
-                if (found := each.handle(instance)) is not None:
-                    refused.append((each, found))
+            for each, instance in matched.calls(refusals):
+                if (refusal := each.handle(instance)) is not None:
+                    refusals.append((each, refusal))
         except EvaluationError as error:
             return _evaluation_failure(error, matched)
-        return matched.close(refused)
+        return matched.apply(refusals)
 
     def explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
         """The same as ``request``, with a recorder. It uses nothing of any quota and calls no external adapter."""
-        matched = self.open(exchange, record)
+        matched = self.match_rules(exchange, record)
         try:
             checks = tuple(matched.instances(counts=False))
             for each, _ in checks:
                 if each.action.remote is not None:
                     reason = f"{each.action.handler} at {each.action.remote.host} decides; explanations do not call it"
-                    record(Step("filter", -1, matched=True, because=reason, name="mixer"))
+                    record(filter_step("mixer", reason))
             decided = ((each, each.handle(instance)) for each, instance in checks if not each.adapter.waits)
-            refused = [(each, found) for each, found in decided if found is not None]
-            for each, instance in matched.instances(counts=True) if not refused else ():
+            refusals = [(each, refusal) for each, refusal in decided if refusal is not None]
+            for each, instance in matched.instances(counts=True) if not refusals else ():
                 reason = describe_quota_usage(each.action, instance)
-                record(Step("filter", -1, matched=True, because=reason, name="mixer"))
-            return matched.close(refused)
+                record(filter_step("mixer", reason))
+            return matched.apply(refusals)
         except EvaluationError as error:
             return _evaluation_failure(error, matched)
 
-    def open(self, exchange: Exchange, record: Recorder | None) -> MatchedRules:
+    def match_rules(self, exchange: Exchange, record: Recorder | None) -> MatchedRules:
         """Find the rules that match a request."""
         attributes = RequestAttributes(exchange, self._specification, self._now)
         return MatchedRules(
@@ -148,9 +148,9 @@ class MixerFilter:
         )
 
     def response(self, exchange: Exchange, response: ResponseHead) -> None:
-        self.edit(exchange, response.headers)
+        self.edit_response(exchange, response.headers)
 
-    def edit(self, exchange: Exchange, headers: Headers) -> None:
+    def edit_response(self, exchange: Exchange, headers: Headers) -> None:
         """Apply the header changes of the rules to a response."""
         if not any(rule.response for rule in self._rules):
             return
@@ -170,26 +170,26 @@ class AsyncMixerFilter:
         self.explain = mixer.explain
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
-        reply = await self._decide(self._mixer.open(exchange, None))
+        reply = await self._decide(self._mixer.match_rules(exchange, None))
         if reply is None:
             response = await next(exchange)
-            self._mixer.edit(exchange, response.head.headers)
+            self._mixer.edit_response(exchange, response.head.headers)
             return response
         headers = Headers.of(reply.headers)
-        self._mixer.edit(exchange, headers)
+        self._mixer.edit_response(exchange, headers)
         reply.headers = tuple(headers.items())
         return reply
 
     async def _decide(self, matched: MatchedRules) -> Reply | None:
-        refused: list[tuple[CompiledAction, Refusal]] = []
+        refusals: list[tuple[CompiledAction, Refusal]] = []
         try:
-            for each, instance in matched.calls(refused):
-                found = await each.handle(instance) if each.adapter.waits else each.handle(instance)
-                if found is not None:
-                    refused.append((each, found))
+            for each, instance in matched.calls(refusals):
+                refusal = await each.handle(instance) if each.adapter.waits else each.handle(instance)
+                if refusal is not None:
+                    refusals.append((each, refusal))
         except EvaluationError as error:
             return _evaluation_failure(error, matched)
-        return matched.close(refused)
+        return matched.apply(refusals)
 
 
 @attrs.frozen(eq=False)
@@ -200,11 +200,11 @@ class MatchedRules:
     rules: tuple[Rule, ...]
     now: float
 
-    def calls(self, refused: Sequence[object]) -> Iterator[tuple[CompiledAction, Instance]]:
-        """All checks, and then the quotas until one refusal is in ``refused``, which the caller fills."""
+    def calls(self, refusals: Sequence[object]) -> Iterator[tuple[CompiledAction, Instance]]:
+        """All checks, and then the quotas until one refusal is in ``refusals``, which the caller fills."""
         yield from self.instances(counts=False)
         quotas = self.instances(counts=True)
-        while not refused and (quota := next(quotas, None)) is not None:
+        while not refusals and (quota := next(quotas, None)) is not None:
             yield quota
 
     def instances(self, *, counts: bool) -> Iterator[tuple[CompiledAction, Instance]]:
@@ -216,10 +216,10 @@ class MatchedRules:
                     if instance is not None:
                         yield each, instance
 
-    def close(self, refused: Sequence[tuple[CompiledAction, Refusal]]) -> Reply | None:
+    def apply(self, refusals: Sequence[tuple[CompiledAction, Refusal]]) -> Reply | None:
         """Refuse the request, or change its headers."""
-        if refused:
-            return _refusal(refused)
+        if refusals:
+            return _refusal(refusals)
         exchange = self.attributes.exchange
         for rule in self.rules:
             _edit(exchange.request.headers, rule.request, self.attributes)
@@ -250,15 +250,15 @@ def _matches(rule: Rule, attributes: RequestAttributes, record: Recorder | None)
     return matched
 
 
-def _refusal(refused: Sequence[tuple[CompiledAction, Refusal]]) -> Reply:
+def _refusal(refusals: Sequence[tuple[CompiledAction, Refusal]]) -> Reply:
     """The reply with the code of the first refusal and the messages of all."""
-    code = Code(refused[0][1].code)
+    code = Code(refusals[0][1].code)
     messages = ", ".join(
         refusal.message if each.adapter.counts else f"{each.action.handler}:{refusal.message}"
-        for each, refusal in refused
+        for each, refusal in refusals
     )
     text = f"{code.name}:{messages}"
-    reply = refused[0][1].reply
+    reply = refusals[0][1].reply
     if reply is not None:
         status = reply.status or HTTP_STATUS[code]
         return attrs.evolve(reply, status=status, detail="mixer_direct_response", reason=text, grpc_status=code)
@@ -281,21 +281,25 @@ def _edit(
                 continue
             if b"\r" in value or b"\n" in value or b"\0" in value:
                 continue
-            if headers is not attributes.exchange.request.headers or not edit_line(
+            if headers is not attributes.exchange.request.headers or not edit_request_line(
                 attributes.exchange.request, name, value
             ):
                 headers.add(name, value)
 
 
 def _compile_rule(rule: MixerRule, context: FilterContext) -> Rule:
-    known = vocabulary_of(rule)
+    vocabulary = vocabulary_of(rule)
     try:
         return Rule(
             rule,
-            _compile_condition(rule.match),
+            _compile_expression(rule.match),
             tuple(_compile_action(rule, action, context) for action in rule.actions),
-            tuple((each, tuple(_compile_condition(text, known) for text in each.values)) for each in rule.request),
-            tuple((each, tuple(_compile_condition(text, known) for text in each.values)) for each in rule.response),
+            tuple(
+                (each, tuple(_compile_expression(text, vocabulary) for text in each.values)) for each in rule.request
+            ),
+            tuple(
+                (each, tuple(_compile_expression(text, vocabulary) for text in each.values)) for each in rule.response
+            ),
         )
     except ConfigError as error:
         raise ConfigError(error.message, origin=rule.resource) from error
@@ -307,6 +311,6 @@ def _compile_action(rule: MixerRule, action: MixerAction, context: FilterContext
         action,
         adapter,
         adapter.make(action, AdapterContext(rule.resource, context)),
-        tuple((name, _compile_condition(text)) for name, text in action.values),
-        tuple((charge.amount, _compile_condition(charge.when)) for charge in action.charges),
+        tuple((name, _compile_expression(text)) for name, text in action.values),
+        tuple((charge.amount, _compile_expression(charge.when)) for charge in action.charges),
     )

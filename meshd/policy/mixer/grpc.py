@@ -75,7 +75,7 @@ class _CachedVerdict:
     uses: int
 
 
-class MeshDataflow:
+class VerdictCache:
     """The cached responses by their instance. They continue to exist when the configuration changes."""
 
     def __init__(self) -> None:
@@ -151,13 +151,13 @@ def make_adapter_request(remote: MixerRemote, message: bytes) -> Subrequest:
 
 def counters_of(registry: Registry, rule: str, handler: str) -> tuple[Counter, Counter]:
     """The counters for responses and for failures."""
-    counted = registry.counter(
+    calls = registry.counter(
         "meshd_mixer_adapter_calls_total",
         "Calls of external Mixer adapters by their outcome.",
         ("rule", "handler", "outcome"),
     )
     name = rule.removeprefix("rule ")
-    return counted.labels(name, handler, "answered"), counted.labels(name, handler, "failed")
+    return calls.labels(name, handler, "answered"), calls.labels(name, handler, "failed")
 
 
 def make_adapter_client(action: MixerAction, adapter_context: AdapterContext) -> AdapterClient:
@@ -165,12 +165,14 @@ def make_adapter_client(action: MixerAction, adapter_context: AdapterContext) ->
     remote, context = action.remote, adapter_context.context
     assert remote is not None
     timers = context.surroundings.timers if context.surroundings is not None else None
-    limit = context.kept.find("mixer adapters' log", lambda: LogLimit(timers)) if timers is not None else None
+    log_limit = context.kept.find("mixer adapters' log", lambda: LogLimit(timers)) if timers is not None else None
 
     def log_failure(reason: str) -> None:
-        if limit is not None:
+        if log_limit is not None:
             kind = {"rule": adapter_context.rule.removeprefix("rule "), "handler": action.handler}
-            limit.log(_log, logging.WARNING, ADAPTER_FAILED, kind=kind, extra={"address": remote.host, "error": reason})
+            log_limit.log(
+                _log, logging.WARNING, ADAPTER_FAILED, kind=kind, extra={"address": remote.host, "error": reason}
+            )
 
     counters = counters_of(context.registry, adapter_context.rule, action.handler)
     return AdapterClient(
@@ -185,7 +187,7 @@ def make_check(action: MixerAction, adapter_context: AdapterContext) -> Callable
     client = make_adapter_client(action, adapter_context)
     # With another configuration, the adapter may decide differently.
     cache = adapter_context.context.kept.find(
-        ("mixer answers", adapter_context.rule, action.handler, action.instance, remote), MeshDataflow
+        ("mixer answers", adapter_context.rule, action.handler, action.instance, remote), VerdictCache
     )
 
     async def call(instance: Instance) -> Refusal | None:

@@ -54,9 +54,9 @@ def _make(reports: MixerReports, context: ObserverContext) -> Observe:
     )
 
     def observe(exchange: Exchange, now: float) -> None:
-        ended = FinishedRequestAttributes(exchange, mixer_rules, context.wall_clock, now - exchange.started)
+        attributes = FinishedRequestAttributes(exchange, mixer_rules, context.wall_clock, now - exchange.started)
         for rule in rules:
-            rule.report(ended)
+            rule.report(attributes)
 
     return observe
 
@@ -69,17 +69,17 @@ class Rule:
     reporters: tuple[Report, ...]
     failures: Counter
 
-    def report(self, ended: FinishedRequestAttributes) -> None:
+    def report(self, attributes: FinishedRequestAttributes) -> None:
         """Create the reports if the rule matches the request."""
         try:
-            if self.match is not None and not self.match(ended):
+            if self.match is not None and not self.match(attributes):
                 return
         except EvaluationError:
             # As in Istio, a rule whose condition cannot be evaluated does not match.
             return
         for each in self.reporters:
             try:
-                each(ended)
+                each(attributes)
             except EvaluationError:
                 self.failures.inc()
 
@@ -116,16 +116,16 @@ class ReportedMetric:
         self._help = metric.help or metric.name
         self._shape = (KINDS[metric.kind], metric.name, tuple(name for name, _ in metric.labels), metric.buckets)
         self._family: Any = None
-        self._taken = False
+        self._name_is_used = False
 
     def find(self, labels: tuple[str, ...]) -> Counter | Gauge | Histogram | None:
         """The metric with these labels; None if its name is not available."""
-        if self._family is None and not self._taken:
+        if self._family is None and not self._name_is_used:
             kind, name, names, buckets = self._shape
             try:
                 self._family = self._registry.define(kind, name, self._help, names, buckets)
             except ValueError as error:
-                self._taken = True
+                self._name_is_used = True
                 _log.warning(
                     "a Mixer metric is not counted because its name is already used; give it another name",
                     extra={"error": str(error)},
@@ -142,11 +142,13 @@ def _metric(metric: MixerMetric, context: ObserverContext) -> Report:
     value = compile_expression(metric.value)
     labels = tuple(compile_expression(text) for _, text in metric.labels)
     key = ("mixer metric", attrs.evolve(metric, value="", labels=tuple((name, "") for name, _ in metric.labels)))
-    page = context.kept.find(key, partial(ReportedMetric, context.registry, metric), ReportedMetric.end, stays=True)
+    reported_metric = context.kept.find(
+        key, partial(ReportedMetric, context.registry, metric), ReportedMetric.end, stays=True
+    )
 
-    def report(ended: FinishedRequestAttributes) -> None:
-        amount = as_number(value.type, value.evaluate(ended))
-        child = page.find(tuple(as_text(each.type, each.evaluate(ended)) for each in labels))
+    def report(attributes: FinishedRequestAttributes) -> None:
+        amount = as_number(value.type, value.evaluate(attributes))
+        child = reported_metric.find(tuple(as_text(each.type, each.evaluate(attributes)) for each in labels))
         if isinstance(child, Histogram):
             child.observe(amount)
         elif isinstance(child, Gauge):
@@ -168,25 +170,25 @@ def _line(line: MixerLine, context: ObserverContext) -> Report:
     levels, min_level = dict(line.levels), LEVELS.index(line.min_level)
     now = compile_expression("context.time")
 
-    def report(ended: FinishedRequestAttributes) -> None:
-        level = line.level if severity is None else levels.get(severity.evaluate(ended), LEVELS[0])
+    def report(attributes: FinishedRequestAttributes) -> None:
+        level = line.level if severity is None else levels.get(severity.evaluate(attributes), LEVELS[0])
         if LEVELS.index(level) < min_level:
             return
-        moment = (timestamp or now).evaluate(ended)
-        found = {name: as_json(each.type, each.evaluate(ended)) for name, each in variables}
-        writer.append_later(write_line, line, level, moment, found)
+        moment = (timestamp or now).evaluate(attributes)
+        fields = {name: as_json(each.type, each.evaluate(attributes)) for name, each in variables}
+        writer.append_later(write_line, line, level, moment, fields)
 
     return report
 
 
-def write_line(line: MixerLine, level: str, moment: datetime.datetime, found: Mapping[str, Any]) -> bytes:
+def write_line(line: MixerLine, level: str, moment: datetime.datetime, fields: Mapping[str, Any]) -> bytes:
     """A log line with its line feed in Mixer's format: JSON, optionally after three columns."""
     time = f"{moment.astimezone(datetime.UTC):%Y-%m-%dT%H:%M:%S.%fZ}"
     if line.json:
-        return _json({"level": level, "time": time, "instance": line.instance, **found})
-    return f"{time}\t{level}\t{line.instance}\t".encode() + _json(found)
+        return _json({"level": level, "time": time, "instance": line.instance, **fields})
+    return f"{time}\t{level}\t{line.instance}\t".encode() + _json(fields)
 
 
-def _json(found: Mapping[str, Any]) -> bytes:
+def _json(fields: Mapping[str, Any]) -> bytes:
     # All characters outside ASCII are escaped, including invalid text in headers.
-    return json.dumps(found, separators=(",", ":")).encode() + b"\n"
+    return json.dumps(fields, separators=(",", ":")).encode() + b"\n"

@@ -78,11 +78,11 @@ class Batches:
             "Reports that were dropped because an external Mixer adapter did not accept them in time.",
             ("rule", "handler"),
         ).labels(rule.removeprefix("rule "), handler)
-        self._last: Exchange | None = None
+        self._last_exchange: Exchange | None = None
         self._waiting: list[bytes] = []
         self._bytes = 0
         self._sending = False
-        self._enough = trio.Event()
+        self._batch_full = trio.Event()
         self._next_log = 0.0
 
     def add(self, instance: bytes, exchange: Exchange) -> None:
@@ -91,11 +91,11 @@ class Batches:
             self._dropped.inc()
             return
         # The latest exchange knows the clusters of the latest configuration.
-        self._last = exchange
+        self._last_exchange = exchange
         self._waiting.append(instance)
         self._bytes += len(instance)
         if len(self._waiting) >= self._limits.batch_size:
-            self._enough.set()
+            self._batch_full.set()
         if not self._sending:
             self._sending = True
             exchange.start_task(self._send)
@@ -105,16 +105,16 @@ class Batches:
         try:
             while self._waiting:
                 with trio.move_on_after(self._limits.interval):
-                    await self._enough.wait()
-                waiting, self._waiting, self._bytes, self._enough = self._waiting, [], 0, trio.Event()
+                    await self._batch_full.wait()
+                waiting, self._waiting, self._bytes, self._batch_full = self._waiting, [], 0, trio.Event()
                 for first in range(0, len(waiting), batch_size):
                     await self._send_batch(waiting[first : first + batch_size])
         finally:
-            self._sending, self._last = False, None
+            self._sending, self._last_exchange = False, None
 
     async def _send_batch(self, instances: Sequence[bytes]) -> None:
-        assert self._last is not None
-        failure = await self._deliver(self._last, instances)
+        assert self._last_exchange is not None
+        failure = await self._deliver(self._last_exchange, instances)
         if not failure:
             self._answered.inc()
             return
@@ -128,10 +128,10 @@ class Batches:
             _log.warning(ADAPTER_FAILED, extra=fields)
 
 
-def is_report(ended: FinishedRequestAttributes) -> bool:
+def is_report(attributes: FinishedRequestAttributes) -> bool:
     """Tell whether this exchange was itself a report to an adapter on this workload. Such exchanges are not reported."""
-    connection = ended.exchange.connection
-    return connection.direction is Direction.INBOUND and connection.destination_port in ended.rules.adapter_ports
+    connection = attributes.exchange.connection
+    return connection.direction is Direction.INBOUND and connection.destination_port in attributes.rules.adapter_ports
 
 
 def make_batches(
@@ -156,10 +156,10 @@ def make_batches(
     batches = context.kept.find(("mixer reports", rule, specification), make)
     values = tuple((name, compile_expression(text)) for name, text in specification.values)
 
-    def report(ended: FinishedRequestAttributes) -> None:
-        if not is_report(ended):
-            found = {name: each.evaluate(ended) for name, each in values}
-            batches.add(write_message(remote.parts, found), ended.exchange)
+    def report(attributes: FinishedRequestAttributes) -> None:
+        if not is_report(attributes):
+            fields = {name: each.evaluate(attributes) for name, each in values}
+            batches.add(write_message(remote.parts, fields), attributes.exchange)
 
     return report
 
@@ -189,22 +189,22 @@ def make_records(
     )
     variables = tuple((name, compile_expression(text)) for name, text in record.variables)
 
-    def report(ended: FinishedRequestAttributes) -> None:
-        if is_report(ended):
+    def report(attributes: FinishedRequestAttributes) -> None:
+        if is_report(attributes):
             return
-        found = {name: _field_value(each, ended, record) for name, each in variables}
-        found["severity"] = severity.evaluate(ended)
-        tag = found.pop("tag", None)
+        fields = {name: _field_value(each, attributes, record) for name, each in variables}
+        fields["severity"] = severity.evaluate(attributes)
+        tag = fields.pop("tag", None)
         if tag is not None:
-            found["name"] = record.instance
-        seconds = int(moment.evaluate(ended).timestamp())
-        batches.add(pack([record.instance if tag is None else str(tag), seconds, found]), ended.exchange)
+            fields["name"] = record.instance
+        seconds = int(moment.evaluate(attributes).timestamp())
+        batches.add(pack([record.instance if tag is None else str(tag), seconds, fields]), attributes.exchange)
 
     return report
 
 
-def _field_value(expression: Expression, ended: FinishedRequestAttributes, record: MixerRecord) -> Any:
-    value = expression.evaluate(ended)
+def _field_value(expression: Expression, attributes: FinishedRequestAttributes, record: MixerRecord) -> Any:
+    value = expression.evaluate(attributes)
     if expression.type is ValueType.DURATION and record.milliseconds:
         return int(value * 1000)
     return as_json(expression.type, value)

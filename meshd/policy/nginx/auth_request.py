@@ -53,12 +53,12 @@ class AuthService:
         # Without auth-method, the controller passes the client's values of these two, which a service must not trust.
         protected = {"x-original-uri": "$request_uri", "x-scheme": "$pass_access_scheme"}
         configured_headers = dict(auth.request_headers)
-        listed = (
+        templates = (
             *headers.items(),
             *(each for each in protected.items() if each[0] not in configured_headers),
             *auth.request_headers,
         )
-        self._headers = tuple((name.encode(), compile_header(value, names)) for name, value in listed)
+        self._headers = tuple((name.encode(), compile_header(value, names)) for name, value in templates)
 
     def _make_request(self, request: NginxRequest) -> Subrequest:
         headers = request.exchange.request.headers.copy()
@@ -105,7 +105,7 @@ class AuthService:
             reply = Reply(401, b"Unauthorized", challenges)
         return self._refusal(reply, "ext_authz_denied", f"denied the request ({head.status})")
 
-    def _refusal(self, reply: Reply, detail: str, what: str) -> Reply:
+    def _refusal(self, reply: Reply, detail: str, problem: str) -> Reply:
         reply.flags, reply.detail = (ResponseFlag.UNAUTHORIZED_EXTERNAL,), detail
-        reply.reason = f"the auth-url of {self._resource} {what}"
+        reply.reason = f"the auth-url of {self._resource} {problem}"
         return reply

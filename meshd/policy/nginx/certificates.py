@@ -22,7 +22,7 @@ class CertificateCheck:
     def __init__(self, rules: ClientCertificate, resource: str, names: Names) -> None:
         self._rules = rules
         self._resource = resource
-        self._find = find_groups(rules.subject)
+        self._match_subject = find_groups(rules.subject)
         self._error_page = compile_url(rules.error_page, names)
 
     def __call__(self, request: NginxRequest) -> Reply | None:
@@ -36,7 +36,7 @@ class CertificateCheck:
                 request, Reply(400, b"The SSL certificate error", detail="client_certificate_denied", reason=reason)
             )
         subject, issuer = subject_and_issuer(tls.peer_certificate)
-        if self._find(subject) is None:
+        if self._match_subject(subject) is None:
             reason = f"the subject of the client certificate does not match auth-tls-match-cn of {self._resource}"
             return Reply(403, b"client certificate unauthorized", detail="client_certificate_denied", reason=reason)
         result = b"SUCCESS" if tls.trusted else b"FAILED:unable to verify the certificate"

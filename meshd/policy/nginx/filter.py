@@ -18,7 +18,7 @@ import attrs
 
 from meshd.net.http.headers import Headers, NameGroups
 from meshd.policy.cidr import compile_blocks
-from meshd.policy.context import FilterContext
+from meshd.policy.context import FilterContext, filter_step
 from meshd.policy.nginx.auth_request import AuthService
 from meshd.policy.nginx.limits import ClientLimits
 from meshd.policy.nginx.redirects import ErrorHandler, enter_location, error_handlers, redirect_to_path
@@ -27,7 +27,7 @@ from meshd.policy.nginx.responses import ErrorPages, ResponseHeaders
 from meshd.policy.nginx.script import Outcome, Script, compile_lookup
 from meshd.policy.nginx.substitutions import BodyEditor
 from meshd.policy.nginx.variables import compile_header, compile_text, compile_url
-from meshd.protocol.snapshot.matches import Recorder, Step
+from meshd.protocol.snapshot.matches import Recorder
 from meshd.protocol.snapshot.matching import decoded_path, host_of
 from meshd.protocol.snapshot.nginx import ALLOW, DENY, HASH_HEADER, Branch, NginxLocation, Statement
 from meshd.protocol.snapshot.pcre import find_groups
@@ -71,11 +71,11 @@ class LocationFilter:
         names = {*self._variables, *(each.name for each in location.lookups)}
         self._lookups = {each.name: compile_lookup(each, names) for each in location.lookups}
         self._wall_clock = context.wall_clock
-        self._trusted = compile_blocks(location.forwarding.trusted)
-        self._untrusted = _UNTRUSTED[
+        self._is_trusted = compile_blocks(location.forwarding.trusted)
+        self._untrusted_headers = _UNTRUSTED[
             location.keeps_underscores, location.keeps_invalid_names, location.client_certificate is not None
         ]
-        self._groups = find_groups(location.pattern) if location.pattern else None
+        self._find_groups = find_groups(location.pattern) if location.pattern else None
         self._server_script = Script(location.server_script, names, resource, relative=relative)
         self._script = Script((*location.script, *_annotation_branches(location)), names, resource, relative=relative)
         self._address_rules = tuple((action, compile_blocks(blocks)) for action, blocks in _address_rules(location))
@@ -141,8 +141,8 @@ class LocationFilter:
         return handlers.get(result.head.status) if result.local or self._location.intercepts_errors else None
 
     def _begin(self, exchange: Exchange) -> NginxRequest:
-        exchange.request.headers.cut(self._untrusted)
-        return NginxRequest(exchange, self._location, self._trusted, self._wall_clock)
+        exchange.request.headers.cut(self._untrusted_headers)
+        return NginxRequest(exchange, self._location, self._is_trusted, self._wall_clock)
 
     def _rewrite(self, request: NginxRequest, origin: bytes, certificate: Check | None) -> Outcome:
         """Run the phases that come before the limits."""
@@ -161,8 +161,8 @@ class LocationFilter:
         if head.method == b"OPTIONS" and self._responses.allows(origin):
             reason = f"{location.resource} answers OPTIONS (enable-cors)"
             return Outcome(Reply(204, detail="cors_response", reason=reason))
-        if self._groups is not None:
-            request.groups = self._groups(decoded_path(head.path)) or ()
+        if self._find_groups is not None:
+            request.groups = self._find_groups(decoded_path(head.path)) or ()
         outcome = self._script.run(request)
         if outcome.reply is None and location.https_only and request.scheme == b"http":
             target = request.request_uri if location.keep_slash else request.request_uri.removesuffix(b"/")
@@ -227,14 +227,14 @@ class LocationFilter:
         location, exchange = self._location, request.exchange
         head = exchange.request
         self._edit_request(request)
-        what = f"proxy-read-timeout of {location.resource}"
-        sending = location.send_timeout if head.length != 0 and not exchange.has_whole_body() else 0.0
-        exchange.limit_idle(max(sending, location.read_timeout), what)
+        setting = f"proxy-read-timeout of {location.resource}"
+        send_timeout = location.send_timeout if head.length != 0 and not exchange.has_whole_body() else 0.0
+        exchange.limit_idle(max(send_timeout, location.read_timeout), setting)
         if head.length is None and location.buffers_body and not (exchange.grpc or head.upgrade):
             await exchange.measure_body(self._spool_space)
         response = await next(exchange)
-        if sending > location.read_timeout:
-            exchange.limit_idle(location.read_timeout, what)
+        if send_timeout > location.read_timeout:
+            exchange.limit_idle(location.read_timeout, setting)
         if _ACCEL_REDIRECT not in response.head.headers:
             self._responses.edit_upstream(request, response)
         return response
@@ -317,7 +317,7 @@ class LocationFilter:
         if reply is not None and self._error_handler(reply, outcome):
             reply.reason += "; an error_page then replaces this response"
         for reason in [reply.reason] if reply else [text for text, check in checks.items() if check]:
-            record(Step("filter", -1, matched=True, because=reason, resource=location.resource, name="ingress-nginx"))
+            record(filter_step("ingress-nginx", reason, location.resource))
         if reply is None:
             self._edit_request(request)
         return reply

@@ -26,8 +26,10 @@ class _ActiveRequests:
     def admit(self, client: str, exchange: Exchange, max_requests: int) -> bool:
         self._until_sweep -= 1
         if self._until_sweep <= 0:
-            running = ((key, [each for each in known if each.is_running()]) for key, known in self._by_client.items())
-            self._by_client = {key: known for key, known in running if known}
+            running = (
+                (key, [each for each in exchanges if each.is_running()]) for key, exchanges in self._by_client.items()
+            )
+            self._by_client = {key: exchanges for key, exchanges in running if exchanges}
             self._until_sweep = max(_MIN_REQUESTS_PER_SWEEP, sum(map(len, self._by_client.values())))
         client_requests = self._by_client.setdefault(client, [])
         if len(client_requests) >= max_requests:

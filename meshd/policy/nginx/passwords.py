@@ -12,7 +12,7 @@ import hashlib
 import hmac
 import re
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 import bcrypt
 import passlib.hash
@@ -58,7 +58,12 @@ def verify(password: bytes, hashed: str) -> bool:
         return False
 
 
-def _credentials(exchange: Exchange) -> tuple[str, bytes] | None:
+class _Credentials(NamedTuple):
+    user: str
+    password: bytes
+
+
+def _credentials(exchange: Exchange) -> _Credentials | None:
     scheme, _, encoded = (exchange.request.headers.get(b"authorization") or b"").partition(b" ")
     if scheme.lower() != b"basic" or len(encoded) > MAX_CREDENTIALS_SIZE:
         return None
@@ -66,7 +71,7 @@ def _credentials(exchange: Exchange) -> tuple[str, bytes] | None:
         user, colon, password = base64.b64decode(encoded.strip(), validate=True).partition(b":")
     except binascii.Error:
         return None
-    return (user.decode(errors="replace"), password) if user and colon else None
+    return _Credentials(user.decode(errors="replace"), password) if user and colon else None
 
 
 class _Verifier:
@@ -107,9 +112,9 @@ class BasicAuthentication:
             lines = (line.strip().split(":") for line in reversed(text.splitlines()) if not line.startswith("#"))
             self._text, self._hashes = text, {each[0]: each[1] for each in lines if len(each) > 1}
         credentials = _credentials(exchange)
-        if credentials is None or credentials[0] not in self._hashes:
+        if credentials is None or credentials.user not in self._hashes:
             return self.challenge()
-        hashed, password, verifier = self._hashes[credentials[0]], credentials[1], self._verifier
+        hashed, password, verifier = self._hashes[credentials.user], credentials.password, self._verifier
         digest = hashlib.sha256(hashed.encode() + b":" + password).digest()
         if digest in verifier.correct:
             return None

@@ -173,7 +173,7 @@ def _may_restore(received: bytes, exchange: Exchange) -> bool:
     if leaves_root(received) or (same_text and received.count(b"/") == head.target.count(b"/")):
         return True
     # An application may read /admin/../a as a path below /admin, but a policy has checked /a.
-    of_route = () if exchange.route is None else exchange.route.filters
-    if exchange.has_policies() or any(isinstance(each, Authorization) for each in of_route):
+    route_filters = () if exchange.route is None else exchange.route.filters
+    if exchange.has_policies() or any(isinstance(each, Authorization) for each in route_filters):
         return False
     return decoded_path(received.partition(b"?")[0]) == decoded_path(head.path)

@@ -47,14 +47,14 @@ class ResponseHeaders:
     """
 
     def __init__(self, location: NginxLocation, names: Names) -> None:
-        def compiled(changes: Iterable[HeaderChange]) -> _Changes:
+        def compile_changes(changes: Iterable[HeaderChange]) -> _Changes:
             return tuple((each, compile_header(each.value, names)) for each in changes)
 
         self._location = location
         self._origins = full_match(location.cors_origins) if location.cors_origins not in ("", "*") else None
         self._hidden = tuple(name.encode() for name in location.hidden_headers)
-        self._changes = compiled(location.response_headers)
-        self._of_branches = tuple(compiled(each.response_headers) for each in location.script)
+        self._changes = compile_changes(location.response_headers)
+        self._branch_changes = tuple(compile_changes(each.response_headers) for each in location.script)
         self._replacements = tuple(
             (each.header.encode(), find_groups(each.pattern), compile_header(each.value, names))
             for each in location.replacements
@@ -69,7 +69,7 @@ class ResponseHeaders:
         head, headers = response.head, response.head.headers
         if response.local and head.status == 503 and not _BAD_GATEWAY.isdisjoint(request.exchange.flags):
             head.status = 502
-        if self._changes or self._of_branches or self._location.error_redirects:
+        if self._changes or self._branch_changes or self._location.error_redirects:
             request.variables["upstream_status"] = b"%d" % head.status
             request.upstream_headers = headers.copy()
         headers.cut(_HIDDEN)
@@ -95,7 +95,7 @@ class ResponseHeaders:
     def edit(self, request: NginxRequest, status: int, headers: Headers, origin: bytes, branch: int) -> None:
         """The changes for every response. ``branch`` is that of the script's ``Outcome``."""
         location = self._location
-        edits = self._of_branches[branch] if branch >= 0 else ()
+        edits = self._branch_changes[branch] if branch >= 0 else ()
         if location.hsts and request.exchange.connection.tls:
             headers.set(b"strict-transport-security", location.hsts.encode())
         _apply((*self._changes, *edits), "set", request, status, headers)
@@ -161,12 +161,12 @@ class ErrorPages:
         for name, template in self._headers:
             headers.set(name, template(request))
         head = RequestHead(b"GET", b"/", request.host, headers, length=0)
-        answer = await request.exchange.send_subrequest(Subrequest(self._cluster, head, timeout=ERROR_PAGE_TIMEOUT))
-        if answer.head is None:
+        result = await request.exchange.send_subrequest(Subrequest(self._cluster, head, timeout=ERROR_PAGE_TIMEOUT))
+        if result.head is None:
             return None
-        answer.head.headers.cut(_HIDDEN)
-        answer.head.headers.remove(b"server")
+        result.head.headers.cut(_HIDDEN)
+        result.head.headers.remove(b"server")
         reason = f"{self._resource} replaces the status {status} by a page of its default backend (custom-http-errors)"
         return Reply(
-            answer.head.status, answer.body, tuple(answer.head.headers.items()), detail="error_page", reason=reason
+            result.head.status, result.body, tuple(result.head.headers.items()), detail="error_page", reason=reason
         )

@@ -59,7 +59,7 @@ class Outcome:
     has_content: bool = False
     """The reply has the content that ``return`` names, and is no error or redirect of nginx itself."""
     of_server: bool = False
-    """The reply comes before the location."""
+    """The reply comes from the ``server`` block, before the location runs."""
 
 
 Action = Callable[[NginxRequest, Outcome], None]

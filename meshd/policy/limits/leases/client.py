@@ -56,7 +56,7 @@ class LeaseClient:
         ).labels(name)
         self.failure = ""
         """Why the pool counts as unavailable, so that no request waits for it; "" while it responds."""
-        self._answers = 0
+        self._responses = 0
         self._running = False
         self._start_task: StartInBackground | None = None
         self._wakeup = trio.Event()
@@ -77,9 +77,9 @@ class LeaseClient:
         self.shares.reopen(share)
         self.prefetch(share, now, start_task)
 
-    def correct(self, share: HeldLease, more: int, start_task: StartInBackground) -> None:
+    def correct(self, share: HeldLease, difference: int, start_task: StartInBackground) -> None:
         """Correct the cost of a counted request by a difference."""
-        share.spend(more)
+        share.spend(difference)
         self.shares.reopen(share)
         self.prefetch(share, trio.current_time(), start_task)
 
@@ -99,23 +99,23 @@ class LeaseClient:
             return
         self._waited.inc()
         share.waiting_amount += cost
-        report, answers = share.reports, self._answers
+        report, responses = share.reports, self._responses
         try:
             with trio.move_on_after(MAX_LEASE_WAIT) as scope:
-                while not self.is_unavailable() and not share.knows_since(report, trio.current_time(), cost):
+                while not self.is_unavailable() and not share.can_decide_after(report, trio.current_time(), cost):
                     responded = self._responded
                     self.prefetch(share, trio.current_time(), start_task)
                     await responded.wait()
         finally:
             share.waiting_amount -= cost
-        if scope.cancelled_caught and answers == self._answers:
+        if scope.cancelled_caught and responses == self._responses:
             self._mark_unavailable(f"no response within {MAX_LEASE_WAIT:g} s")
 
     async def _run(self) -> None:
         pause = 0.0
         try:
             while not self.shares.is_reported:
-                pause = await self._round(pause)
+                pause = await self._report_once(pause)
         finally:
             self._running = False
             with trio.move_on_after(LAST_REPORT_TIMEOUT, shield=True):
@@ -127,7 +127,7 @@ class LeaseClient:
             while reports := self.shares.release_shares():
                 await self.pool.request_leases(self.shares.allowance, reports)
 
-    async def _round(self, pause: float) -> float:
+    async def _report_once(self, pause: float) -> float:
         """Send one request, or wait for something to report. Return the pause after a failure."""
         self._wakeup = trio.Event()
         due = self.shares.due(trio.current_time())
@@ -167,7 +167,7 @@ class LeaseClient:
         if self.failure:
             log.info("the proxies count a shared limit together again", extra={"limit": self.shares.allowance.name})
         self.failure = ""
-        self._answers += 1
+        self._responses += 1
         self._wake_requests()
 
     def _mark_unavailable(self, reason: str) -> None:
@@ -234,8 +234,8 @@ class SharedCounter:
         share = self._share = lease_client.shares.touch(key.decode("latin-1"), now, 0)
         # If clients send more new values than the pool can answer in time, some shares have no response yet.
         offline = lease_client.is_unavailable() or not share.answered_report
-        if not offline and (holds := share.available(now)):
-            return float(max(holds, share.left(now)))
+        if not offline and (available := share.available(now)):
+            return float(max(available, share.left(now)))
         lease_client.prefetch(share, now, exchange.start_task)
         return (
             lease_client.shares.available_offline(share, now)

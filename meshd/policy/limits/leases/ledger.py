@@ -94,19 +94,19 @@ class HeldLease:
     """The amount that was used without a lease and is not part of the last response."""
     recent: int = 0
     """The amount that was used since the last report."""
-    moments: float = 0.0
+    time_sum: float = 0.0
     """The sum of the times at which it was used."""
     expires: float = 0.0
     """The time at which the whole share expires."""
     empty_until: float = 0.0
     """Until this time, the pool has nothing more."""
-    calls: int = 0
+    demand: int = 0
     """The amount that requests needed since ``reported_at``, including refused ones."""
     rate: float = 0.0
     """The same per second, as a recent average."""
     reported_at: float = -math.inf
     """The time of the last report."""
-    touched: float = 0.0
+    last_request: float = 0.0
     """The time of the last request."""
     waiting_amount: int = 0
     """The amount that waiting requests need."""
@@ -120,8 +120,8 @@ class HeldLease:
     """The last response."""
     offline_amount: float = 0.0
     """The available amount while the pool does not respond."""
-    since: float = -math.inf
-    """The time of this amount."""
+    offline_time: float = -math.inf
+    """When ``offline_amount`` was computed."""
 
     def available(self, now: float) -> int:
         """The number of requests that are possible now."""
@@ -133,7 +133,7 @@ class HeldLease:
         """Tell whether the decision about this cost is possible without a call."""
         return self.available(now) >= cost or now < self.empty_until
 
-    def knows_since(self, report: int, now: float, cost: int) -> bool:
+    def can_decide_after(self, report: int, now: float, cost: int) -> bool:
         """The same as ``can_decide``, for a request that arrived after this number of reports.
 
         The responses to these reports were for other requests.
@@ -144,7 +144,7 @@ class HeldLease:
         """Count a request, if necessary without a lease."""
         self.spend(cost)
         self.recent += cost
-        self.moments += now * cost
+        self.time_sum += now * cost
 
     def spend(self, cost: int) -> None:
         """Count a cost, or the difference by which the cost of a request is corrected."""
@@ -156,16 +156,16 @@ class HeldLease:
         """The remaining amount here and in the pool, as far as it is known."""
         return max(0, self.available(now) + self.lease.left - self.credit)
 
-    def need(self) -> int:
+    def wanted_reserve(self) -> int:
         """The amount that lasts until the next response and the one after it."""
         return math.ceil(2 * self.lease.pace * self.rate)
 
-    def lacks(self, now: float) -> bool:
+    def needs_more(self, now: float) -> bool:
         """Tell whether it is time to ask for more."""
         if self.is_reporting or now < self.empty_until:
             return False
-        holds, need = self.available(now), self.need()
-        return holds < self.waiting_amount or (holds < need and 2 * holds <= need)
+        holds, reserve = self.available(now), self.wanted_reserve()
+        return holds < self.waiting_amount or (holds < reserve and 2 * holds <= reserve)
 
     def seconds_left(self, now: float) -> float:
         """The seconds until more may be available."""
@@ -183,7 +183,7 @@ class HeldLeases:
         self._shares: dict[str, HeldLease] = {}
         self._open: dict[HeldLease, None] = {}
         self._to_report: dict[HeldLease, None] = {}
-        self._late: list[HeldLease] = []
+        self._overdue: list[HeldLease] = []
         self._next_check = 0.0
         self._holders = 1
         """The number of holders for the key of the last response."""
@@ -198,8 +198,8 @@ class HeldLeases:
             share = HeldLease(key)
         self._shares[key] = share
         self._open[share] = None
-        share.calls += cost
-        share.touched = now
+        share.demand += cost
+        share.last_request = now
         return share
 
     def reopen(self, share: HeldLease) -> None:
@@ -208,78 +208,78 @@ class HeldLeases:
 
     def request_more(self, share: HeldLease, now: float) -> bool:
         """Check that a share has enough reserve. Return True if the pool must be called for this."""
-        if not share.lacks(now):
+        if not share.needs_more(now):
             return False
         self._to_report[share] = None
         return True
 
     def due(self, now: float) -> list[HeldLease]:
         """The shares for the next report: those that need more come first, and their number fits into one request."""
-        found: list[HeldLease] = []
-        while self._to_report and len(found) < MAX_LEASE_KEYS:
+        shares: list[HeldLease] = []
+        while self._to_report and len(shares) < MAX_LEASE_KEYS:
             share = next(iter(self._to_report))
             del self._to_report[share]
-            if share.lacks(now):
+            if share.needs_more(now):
                 share.is_reporting = True
-                found.append(share)
-        if not self._late and now >= self._next_check:
+                shares.append(share)
+        if not self._overdue and now >= self._next_check:
             # The check of ten thousand shares takes some milliseconds.
             self._next_check = now + CHECK_INTERVAL
             for share in [each for each in self._open if self._is_done(each, now)]:
                 del self._open[share]
-            self._late = [share for share in self._open if self._must_report(share, now)]
-        while self._late and len(found) < MAX_LEASE_KEYS:
-            share = self._late.pop()
+            self._overdue = [share for share in self._open if self._must_report(share, now)]
+        while self._overdue and len(shares) < MAX_LEASE_KEYS:
+            share = self._overdue.pop()
             if self._must_report(share, now):
                 share.is_reporting = True
-                found.append(share)
-        return found
+                shares.append(share)
+        return shares
 
     @property
-    def idle(self) -> float:
+    def idle_timeout(self) -> float:
         """The seconds without a request after which a share returns to the pool."""
         return BUDGET_IDLE_TIMEOUT if self.allowance.period else BUCKET_IDLE_TIMEOUT
 
     def _is_done(self, share: HeldLease, now: float) -> bool:
         busy = share.is_reporting or share.waiting_amount or share.used != share.confirmed
-        return not busy and not share.available(now) and now - share.touched >= self.idle
+        return not busy and not share.available(now) and now - share.last_request >= self.idle_timeout
 
     def _must_report(self, share: HeldLease, now: float) -> bool:
         if share.is_reporting:
             return False
         if share.used > share.confirmed:
             return now - share.reported_at >= REPORT_INTERVAL
-        return share.available(now) > 0 and now - share.touched >= self.idle
+        return share.available(now) > 0 and now - share.last_request >= self.idle_timeout
 
     def next_report(self, share: HeldLease, now: float) -> LeaseReport:
         """The report for a share."""
         share.reports += 1
         pace = share.lease.pace
-        passed = now - share.reported_at
-        rate = share.calls / max(passed, pace)
+        elapsed = now - share.reported_at
+        rate = share.demand / max(elapsed, pace)
         # The rate increases at once and decreases slowly.
-        share.rate = max(rate, share.rate + (rate - share.rate) * min(1.0, passed))
-        ago = round(max(0.0, now - share.moments / share.recent), 3) if share.recent else 0.0
-        share.calls, share.reported_at, share.recent, share.moments = 0, now, 0, 0.0
-        if now - share.touched >= self.idle and not share.waiting_amount:
+        share.rate = max(rate, share.rate + (rate - share.rate) * min(1.0, elapsed))
+        ago = round(max(0.0, now - share.time_sum / share.recent), 3) if share.recent else 0.0
+        share.demand, share.reported_at, share.recent, share.time_sum = 0, now, 0, 0.0
+        if now - share.last_request >= self.idle_timeout and not share.waiting_amount:
             share.holds = 0
             return self._report(share, ago)
-        first = (
+        first_lease = (
             0 if share.confirmed or share.rate else min(MAX_FIRST_LEASE, self.allowance.amount // FIRST_LEASE_DIVISOR)
         )
         if now < share.empty_until:
             return self._report(share, ago)
         holds = share.available(now)
         needed = max(0, share.waiting_amount - holds)
-        return self._report(share, ago, max(needed + first, share.need() - holds), needed)
+        return self._report(share, ago, max(needed + first_lease, share.wanted_reserve() - holds), needed)
 
     def release_shares(self) -> list[LeaseReport]:
         """The last reports for some of the shares with something to report. These shares are closed."""
-        found = [share for share, _ in zip(self._open, range(MAX_LEASE_KEYS), strict=False)]
-        for share in found:
+        shares = [share for share, _ in zip(self._open, range(MAX_LEASE_KEYS), strict=False)]
+        for share in shares:
             del self._open[share]
             share.holds = 0
-        return [self._report(share, 0.0) for share in found]
+        return [self._report(share, 0.0) for share in shares]
 
     def _report(self, share: HeldLease, ago: float, wanted: int = 0, needed: int = 0) -> LeaseReport:
         return LeaseReport(share.key, self._holder, wanted, needed, share.holds, share.used, share.confirmed, ago)
@@ -287,7 +287,7 @@ class HeldLeases:
     def settle(self, share: HeldLease, report: LeaseReport, lease: Lease) -> None:
         """Apply the response of the pool."""
         share.is_reporting = False
-        share.answered_report, share.lease, share.since = share.reports, lease, -math.inf
+        share.answered_report, share.lease, share.offline_time = share.reports, lease, -math.inf
         self._holders = lease.holders
         share.confirmed = report.used
         share.holds += lease.granted
@@ -303,13 +303,13 @@ class HeldLeases:
         """
         part = share.lease.part if share.answered_report else 1 / self._holders
         limit = max(1.0, self.allowance.amount * part)
-        if share.since < 0:
+        if share.offline_time < 0:
             share.offline_amount = float(share.available(now)) if share.answered_report else limit
         else:
             share.offline_amount = min(
-                limit, share.offline_amount + self.allowance.per_second * part * (now - share.since)
+                limit, share.offline_amount + self.allowance.per_second * part * (now - share.offline_time)
             )
-        share.since = now
+        share.offline_time = now
         return share.offline_amount
 
     @property

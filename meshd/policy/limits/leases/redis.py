@@ -81,7 +81,7 @@ LEASE_SCRIPT: Final = Script("""
 -- ARGV: amount, the decrease of a bucket per ms (0 for a budget), start and end of the period in s;
 --   holder, wanted, needed, holds, used, confirmed, and the mean age of the unconfirmed part in ms.
 -- Times are in ms. With many holders, each sends fewer requests and has a larger reserve.
-local PACE, BUDGET_PACE, ASKS_IN_A_MS, SILENT, GONE, LATELY, ANEW = 100, 1000, 0.2, 3000, 3600000, 10000, 60000
+local PACE, BUDGET_PACE, REPORTS_PER_MS, BUCKET_TTL, BUDGET_TTL, RATE_WINDOW, MAX_WAIT = 100, 1000, 0.2, 3000, 3600000, 10000, 60000
 local account, heard, holder = KEYS[1], KEYS[2], ARGV[5]
 local amount, flow, begun, ends = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3]), tonumber(ARGV[4])
 local wanted, needed, holds = tonumber(ARGV[6]), tonumber(ARGV[7]), tonumber(ARGV[8])
@@ -108,28 +108,28 @@ else
 end
 
 -- Remove the holders without recent reports.
-local function word_of(name)
-  local word = redis.call('HGET', account, ':' .. name)
-  if not word then return 0, 0, nil end
-  local has, did, counted = string.match(word, '(%S+) (%S+) (%S+)')
-  return tonumber(has), tonumber(did), tonumber(counted)
+local function state_of(name)
+  local state = redis.call('HGET', account, ':' .. name)
+  if not state then return 0, 0, nil end
+  local lease, old_usage, counted = string.match(state, '(%S+) (%S+) (%S+)')
+  return tonumber(lease), tonumber(old_usage), tonumber(counted)
 end
-local function pace_of(holders) return math.max(budget and BUDGET_PACE or PACE, holders / ASKS_IN_A_MS) end
-local silent = budget and GONE or math.max(SILENT, 30 * pace_of(redis.call('ZCARD', heard)))
-for _, name in ipairs(redis.call('ZRANGEBYSCORE', heard, '-inf', now - silent)) do
-  local had, did = word_of(name)
-  lent, lately = lent - had, lately - did
-  if budget then spent = spent + had end
+local function pace_of(holders) return math.max(budget and BUDGET_PACE or PACE, holders / REPORTS_PER_MS) end
+local holder_ttl = budget and BUDGET_TTL or math.max(BUCKET_TTL, 30 * pace_of(redis.call('ZCARD', heard)))
+for _, name in ipairs(redis.call('ZRANGEBYSCORE', heard, '-inf', now - holder_ttl)) do
+  local old_lease, old_usage = state_of(name)
+  lent, lately = lent - old_lease, lately - old_usage
+  if budget then spent = spent + old_lease end
   redis.call('HDEL', account, ':' .. name)
   redis.call('ZREM', heard, name)
 end
 
 -- Apply the report of this holder.
-local had, did, counted = word_of(holder)
+local old_lease, old_usage, counted = state_of(holder)
 counted = counted or confirmed
 local fresh = math.max(0, used - counted)
-local does = did * math.exp(math.min(0, (redis.call('ZSCORE', heard, holder) or now) - now) / LATELY) + fresh
-lately = math.max(does, lately + does - did)
+local usage = old_usage * math.exp(math.min(0, (redis.call('ZSCORE', heard, holder) or now) - now) / RATE_WINDOW) + fresh
+lately = math.max(usage, lately + usage - old_usage)
 if budget then
   spent = spent + fresh
 else
@@ -139,33 +139,33 @@ else
   spent = math.min(spent + fresh - flowed, amount)
 end
 holds = math.min(holds, amount)
-lent = lent + holds - had
+lent = lent + holds - old_lease
 redis.call('ZADD', heard, now, holder)
 
 -- The new lease. If little is left, the reserve is small, because the other holders need the rest.
 local holders = redis.call('ZCARD', heard)
-local pace, part = pace_of(holders), does > 0 and does / lately or 1 / holders
+local pace, part = pace_of(holders), usage > 0 and usage / lately or 1 / holders
 local free = math.max(0, math.floor(amount - spent - lent + 0.000001))
-local stock = math.max(math.floor(free / (10 * holders)), math.floor(2 * pace * flow * part))
-local granted = math.min(free, math.max(needed, math.min(wanted, stock)))
+local reserve = math.max(math.floor(free / (10 * holders)), math.floor(2 * pace * flow * part))
+local granted = math.min(free, math.max(needed, math.min(wanted, reserve)))
 holds, lent, free = holds + granted, lent + granted, free - granted
 
 local left = math.max(1, ends * 1000 - now)
 local wait = 0
 if free == 0 and budget then
-  wait = math.min(left, lent > 0 and 5 * pace or ANEW)
+  wait = math.min(left, lent > 0 and 5 * pace or MAX_WAIT)
 elseif free == 0 then
   wait = math.max((1 + spent + lent - amount) / flow, math.min(pace, amount / flow / 4))
 end
 local function whole(value) return string.format('%.0f', value) end
 local function exact(value) return string.format('%.17g', value) end
-redis.call('HSET', account, ':' .. holder, whole(holds) .. ' ' .. exact(does) .. ' ' .. whole(math.max(used, counted)),
+redis.call('HSET', account, ':' .. holder, whole(holds) .. ' ' .. exact(usage) .. ' ' .. whole(math.max(used, counted)),
   'spent', exact(spent), 'lent', whole(lent), 'spare', exact(spare), 'lately', exact(lately),
   'seen', whole(now), 'begun', whole(period))
-local keep = math.ceil(budget and left + 60000 or silent + amount / flow)
+local keep = math.ceil(budget and left + 60000 or holder_ttl + amount / flow)
 redis.call('PEXPIRE', account, keep)
 redis.call('PEXPIRE', heard, keep)
-local lasts = budget and left or math.max(SILENT, 30 * pace) * 0.8
+local lasts = budget and left or math.max(BUCKET_TTL, 30 * pace) * 0.8
 return {granted, free, math.ceil(lasts), math.ceil(wait), math.floor(part * 1000000), holders, math.ceil(pace), now}
 """)
 
@@ -182,7 +182,7 @@ class RedisLeaseStore:
     """Seconds since the epoch."""
     # The difference between the clocks of Redis and this machine is None until it is known. The clock of Redis
     # decides when a period ends. Otherwise, one proxy with a wrong clock would end the period of all.
-    _ahead: float | None = attrs.field(default=None, init=False)
+    _clock_offset: float | None = attrs.field(default=None, init=False)
 
     async def request_leases(self, allowance: Allowance, reports: Sequence[LeaseReport]) -> Sequence[Lease]:
         self._client.keep(self._start)
@@ -196,18 +196,18 @@ class RedisLeaseStore:
         return [self._lease(response) for response in responses]
 
     async def _period(self, allowance: Allowance) -> tuple[int, int]:
-        if self._ahead is None:
+        if self._clock_offset is None:
             match await self._client.execute(("TIME",), within=TIMEOUT):
                 case ((bytes(seconds), bytes()),) if seconds.isdigit():
-                    self._ahead = int(seconds) - self._wall_clock()
+                    self._clock_offset = int(seconds) - self._wall_clock()
                 case _:
                     raise LeaseStoreError(f"{self._client.server} did not return its time")
-        return period_at(allowance.period, allowance.time_zone, self._wall_clock() + self._ahead)
+        return period_at(allowance.period, allowance.time_zone, self._wall_clock() + self._clock_offset)
 
     def _lease(self, response: RedisReply) -> Lease:
         match response:
             case (int(granted), int(left), int(lasts), int(wait), int(part), int(holders), int(pace), int(now)):
-                self._ahead = now / 1000 - self._wall_clock()
+                self._clock_offset = now / 1000 - self._wall_clock()
                 return Lease(granted, left, lasts / 1000, wait / 1000, part / SHARE_SCALE, holders, pace / 1000)
         raise LeaseStoreError(f"{self._client.server} sent an invalid lease")
 

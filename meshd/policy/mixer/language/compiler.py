@@ -27,7 +27,7 @@ _TEXTS = frozenset({_STRING, ValueType.DNS_NAME, ValueType.EMAIL_ADDRESS, ValueT
 _NUMBERS = frozenset({ValueType.INT64, ValueType.DOUBLE})
 _ORDERED_TYPES = _TEXTS | _NUMBERS | {ValueType.TIMESTAMP}
 _COMPARABLE_TYPES = _ORDERED_TYPES | {_BOOL, ValueType.IP_ADDRESS}
-_WRAP = 2**64
+_INT64_RANGE = 2**64
 
 
 @attrs.frozen
@@ -35,14 +35,14 @@ class Function:
     """A function or an operator.
 
     ``run``: the implementation; None if the compiler itself implements the function, because the function does not
-    evaluate all arguments. ``on``: the types that the function supports if its arguments may have any type.
+    evaluate all arguments. ``supported_types``: the types that the function supports if its arguments may have any type.
     """
 
     arguments: tuple[ValueType | None, ...]
     returns: ValueType | None
     run: Callable[..., Any] | None = None
     target: ValueType | None = None
-    on: frozenset[ValueType] = frozenset(ValueType)
+    supported_types: frozenset[ValueType] = frozenset(ValueType)
 
 
 def match(text: str, pattern: str) -> bool:
@@ -68,24 +68,26 @@ def _compile_pattern(pattern: str) -> Callable[[bytes], object]:
 def _plus(one: Any, other: Any) -> Any:
     found = one + other
     # Integers of 64 bits overflow as in Go.
-    return (found + _WRAP // 2) % _WRAP - _WRAP // 2 if type(found) is int else found
+    return (found + _INT64_RANGE // 2) % _INT64_RANGE - _INT64_RANGE // 2 if type(found) is int else found
 
 
 _ANY_TWO = (None, None)
 FUNCTIONS: Final[Mapping[str, Function]] = {
-    "==": Function(_ANY_TWO, _BOOL, operator.eq, on=_COMPARABLE_TYPES),
-    "!=": Function(_ANY_TWO, _BOOL, operator.ne, on=_COMPARABLE_TYPES),
-    "<": Function(_ANY_TWO, _BOOL, operator.lt, on=_ORDERED_TYPES),
-    "<=": Function(_ANY_TWO, _BOOL, operator.le, on=_ORDERED_TYPES),
-    ">": Function(_ANY_TWO, _BOOL, operator.gt, on=_ORDERED_TYPES),
-    ">=": Function(_ANY_TWO, _BOOL, operator.ge, on=_ORDERED_TYPES),
-    "+": Function(_ANY_TWO, None, _plus, on=_TEXTS | _NUMBERS),
+    "==": Function(_ANY_TWO, _BOOL, operator.eq, supported_types=_COMPARABLE_TYPES),
+    "!=": Function(_ANY_TWO, _BOOL, operator.ne, supported_types=_COMPARABLE_TYPES),
+    "<": Function(_ANY_TWO, _BOOL, operator.lt, supported_types=_ORDERED_TYPES),
+    "<=": Function(_ANY_TWO, _BOOL, operator.le, supported_types=_ORDERED_TYPES),
+    ">": Function(_ANY_TWO, _BOOL, operator.gt, supported_types=_ORDERED_TYPES),
+    ">=": Function(_ANY_TWO, _BOOL, operator.ge, supported_types=_ORDERED_TYPES),
+    "+": Function(_ANY_TWO, None, _plus, supported_types=_TEXTS | _NUMBERS),
     "|": Function(_ANY_TWO, None),
     "||": Function((_BOOL, _BOOL), _BOOL),
     "&&": Function((_BOOL, _BOOL), _BOOL),
     "[]": Function((ValueType.STRING_MAP, _STRING), _STRING),
     "conditional": Function((_BOOL, None, None), None),
-    "conditionalString": Function((_BOOL, _STRING, _STRING), _STRING, lambda which, yes, no: yes if which else no),
+    "conditionalString": Function(
+        (_BOOL, _STRING, _STRING), _STRING, lambda condition, yes, no: yes if condition else no
+    ),
     "size": Function((_STRING,), ValueType.INT64, lambda text: len(text.encode("utf-8", "surrogateescape"))),
     "ip": Function((_STRING,), ValueType.IP_ADDRESS, read_ip),
     "timestamp": Function((_STRING,), ValueType.TIMESTAMP, read_timestamp),
@@ -170,7 +172,7 @@ class _Compiler:
         for expected, argument in zip(function.arguments, node.arguments, strict=True):
             found = self._expect(argument, expected or common, f"{node.name} needs")
             common = common or (found if expected is None else None)
-        if common is not None and common not in function.on:
+        if common is not None and common not in function.supported_types:
             raise ExpressionError(f"{node.name} does not support values of type {common}", node.offset)
         returned = function.returns or common
         assert returned is not None
@@ -206,8 +208,8 @@ class _Compiler:
                 # Without ``|``, a missing member of a map has the value "".
                 return lambda attributes: members(attributes).get(key(attributes), "")
             case "conditional":
-                which, yes, no = map(self.compile_required, arguments)
-                return lambda attributes: yes(attributes) if which(attributes) else no(attributes)
+                condition, yes, no = map(self.compile_required, arguments)
+                return lambda attributes: yes(attributes) if condition(attributes) else no(attributes)
         return self._compile_call(node)
 
     def _compile_call(self, node: Call) -> Run:
@@ -216,14 +218,16 @@ class _Compiler:
         if same is not None:
             run = same if node.name == "==" else lambda one, other: not same(one, other)
         assert run is not None
-        given = [self.compile_required(each) for each in (*((node.target,) if node.target else ()), *node.arguments)]
-        if len(given) == 1:
-            (only,) = given
+        arguments = [
+            self.compile_required(each) for each in (*((node.target,) if node.target else ()), *node.arguments)
+        ]
+        if len(arguments) == 1:
+            (only,) = arguments
             return lambda attributes: run(only(attributes))
-        if len(given) == 2:
-            one, other = given
+        if len(arguments) == 2:
+            one, other = arguments
             return lambda attributes: run(one(attributes), other(attributes))
-        return lambda attributes: run(*[each(attributes) for each in given])
+        return lambda attributes: run(*[each(attributes) for each in arguments])
 
     def compile_optional(self, node: Node) -> Run:
         """A function that returns the value, or ``MISSING`` if there is none."""
@@ -247,8 +251,8 @@ def _function(node: Call) -> Function:
     if function is None:
         raise ExpressionError(f"there is no function {node.name}", node.offset)
     if (function.target is None) != (node.target is None):
-        way = f"{node.name}(value)" if function.target is None else f"value.{node.name}(...)"
-        raise ExpressionError(f"call {node.name} as {way}", node.offset)
+        usage = f"{node.name}(value)" if function.target is None else f"value.{node.name}(...)"
+        raise ExpressionError(f"call {node.name} as {usage}", node.offset)
     if len(node.arguments) != len(function.arguments):
         expected, got = len(function.arguments), len(node.arguments)
         raise ExpressionError(f"{node.name} takes {expected} argument{'s' * (expected != 1)}, not {got}", node.offset)

@@ -40,13 +40,13 @@ def _integer(value: int) -> bytes:
     return pack(str(value))
 
 
-def _head(length: int, short: int, below: int, marks: tuple[int, int, int]) -> bytes:
+def _head(length: int, fixed_type: int, fixed_limit: int, type_bytes: tuple[int, int, int]) -> bytes:
     """The prefix of a value with this length.
 
-    ``marks``: the type bytes for lengths of one, two and four bytes; 0 if there is no such type.
+    ``type_bytes``: the type bytes for lengths of one, two and four bytes; 0 if there is no such type.
     """
-    if length < below:
-        return bytes([short | length])
-    if marks[0] and length < 2**8:
-        return struct.pack(">BB", marks[0], length)
-    return struct.pack(">BH", marks[1], length) if length < 2**16 else struct.pack(">BI", marks[2], length)
+    if length < fixed_limit:
+        return bytes([fixed_type | length])
+    if type_bytes[0] and length < 2**8:
+        return struct.pack(">BB", type_bytes[0], length)
+    return struct.pack(">BH", type_bytes[1], length) if length < 2**16 else struct.pack(">BI", type_bytes[2], length)

@@ -109,8 +109,8 @@ def _tokens(text: str) -> list[Token]:
     while offset < len(text):
         match = _TOKEN.match(text, offset)
         if match is None:
-            what = "the string has no closing quote" if text[offset] in "\"'`" else f"unexpected {text[offset]!r}"
-            raise ExpressionError(what, offset)
+            problem = "the string has no closing quote" if text[offset] in "\"'`" else f"unexpected {text[offset]!r}"
+            raise ExpressionError(problem, offset)
         if match.lastgroup != "space":
             found.append(Token(str(match.lastgroup), match[0], offset))
         offset = match.end()
@@ -170,8 +170,8 @@ class _Reader:
             self._expect(")")
             return self._postfix(found, grouped=True)
         if token.text in {"!", "-"}:
-            other = "write == false instead" if token.text == "!" else "negative literals are not supported"
-            raise ExpressionError(f"{token.text!r} before a value is not supported; {other}", token.offset)
+            hint = "write == false instead" if token.text == "!" else "negative literals are not supported"
+            raise ExpressionError(f"{token.text!r} before a value is not supported; {hint}", token.offset)
         raise ExpressionError(f"expected a value, found {token.text!r}", token.offset)
 
     def _name(self, first: Token) -> Node:
@@ -243,9 +243,9 @@ def _unquote(token: Token) -> str:
     if token.text.startswith("`"):
         return token.text[1:-1].replace("\r", "")
     # Go has the same escape sequences as Python, except \N{...}. Python keeps unknown ones unchanged.
-    known = not _OTHER_ESCAPE.search(token.text.replace("\\\\", ""))
+    has_valid_escapes = not _OTHER_ESCAPE.search(token.text.replace("\\\\", ""))
     try:
-        found = ast.literal_eval(token.text) if known else None
+        found = ast.literal_eval(token.text) if has_valid_escapes else None
     except (ValueError, SyntaxError):
         found = None
     if not isinstance(found, str):

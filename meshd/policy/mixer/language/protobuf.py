@@ -113,14 +113,14 @@ def write(kind: str, number: int, value: Any) -> bytes:
     """Encode a field with this value; without a tag if ``number`` is 0."""
     if kind in _MESSAGES:
         return field(number, _MESSAGES[kind](value))
-    form, encode = _SCALARS[kind]
-    return (tag(number, form) if number else b"") + encode(value)
+    wire_type, encode = _SCALARS[kind]
+    return (tag(number, wire_type) if number else b"") + encode(value)
 
 
 def write_value(number: int, kind: ValueType, value: Any) -> bytes:
     """Encode a field of type ``istio.policy.v1beta1.Value``."""
-    place, name = VALUE[kind]
-    return field(number, write(name, place, value))
+    field_number, name = VALUE[kind]
+    return field(number, write(name, field_number, value))
 
 
 def write_message(parts: Iterable[MixerPart], values: Mapping[str, Any]) -> bytes:
@@ -142,9 +142,9 @@ def write_message(parts: Iterable[MixerPart], values: Mapping[str, Any]) -> byte
             enclosing.append((part.number, written))
             written = bytearray()
         elif part.kind == "close":
-            number, around = enclosing.pop()
-            around += field(number, bytes(written))
-            written = around
+            number, outer = enclosing.pop()
+            outer += field(number, bytes(written))
+            written = outer
         else:
             written += _write_part(part, values[part.text])
     return bytes(written)
@@ -185,10 +185,10 @@ def read_outputs(data: bytes, outputs: Iterable[MixerOutput]) -> dict[str, Any]:
     Raises:
         InvalidMessage: the data is not such a message.
     """
-    every: dict[int, list[int | bytes]] = {}
+    fields: dict[int, list[int | bytes]] = {}
     for number, _, value in read(data):
-        every.setdefault(number, []).append(value)
-    return {each.name: _read_output(each, every[each.number]) for each in outputs if each.number in every}
+        fields.setdefault(number, []).append(value)
+    return {each.name: _read_output(each, fields[each.number]) for each in outputs if each.number in fields}
 
 
 def _read_output(output: MixerOutput, values: list[int | bytes]) -> Any:
@@ -204,14 +204,14 @@ def _read_output(output: MixerOutput, values: list[int | bytes]) -> Any:
 
 
 def _read_message(kind: str, value: Any) -> Any:
-    held = bytes_field(fields_of(value), 1)
+    content = bytes_field(fields_of(value), 1)
     if kind == "IPAddress":
-        return ipaddress.ip_address(held)
+        return ipaddress.ip_address(content)
     if kind == "Duration":
-        return read_seconds(held)
+        return read_seconds(content)
     if kind == "TimeStamp":
-        return _read_timestamp(held)
-    return _read_text(held)
+        return _read_timestamp(content)
+    return _read_text(content)
 
 
 def _read_timestamp(data: bytes) -> datetime.datetime:
