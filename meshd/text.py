@@ -40,7 +40,7 @@ class NotText(ValueError):
 
     def __init__(self, position: tuple[int, int], message: str, hint: str) -> None:
         super().__init__(f"{message}; {hint}")
-        self.place = position
+        self.position = position
         self.message = message
         self.hint = hint
 
@@ -85,7 +85,7 @@ def json_object(data: bytes | str) -> dict[str, Any] | None:
 
 def similar_names(name: str, known: Iterable[str], *, limit: int = 1, cutoff: float = 0.6) -> list[str]:
     """The known names that a misspelt name may mean, the most similar one first. ``cutoff`` is between 0 and 1."""
-    from difflib import get_close_matches  # A process without such a mistake does not load it.
+    from difflib import get_close_matches  # A process without such a problem does not load it.
 
     return get_close_matches(name[:_MAX_COMPARED_LENGTH], known, n=limit, cutoff=cutoff)
 

@@ -52,7 +52,7 @@ def test_texts_that_were_put_together() -> None:
 def test_no_text(saved: bytes, place: tuple[int, int], said: str) -> None:
     with pytest.raises(NotText, match=said) as caught:
         read_text(saved)
-    assert caught.value.place == place
+    assert caught.value.position == place
 
 
 def test_nothing() -> None:

@@ -113,7 +113,7 @@ class CertificateAuthority:
         self._certificate, chain = load_certificate(material, spki(self._key))
         roots, intermediates = path_above(self._certificate, chain)
         self._path = [self._certificate, *intermediates, *roots[:1]]
-        self._earlier = load_certificates(earlier) if earlier else []
+        self._former_roots = load_certificates(earlier) if earlier else []
         self.bundle = TrustBundle.of(trust_domain, *[to_pem(root) for root in roots])
         """The root above this CA."""
         self.summary = summarize(self._certificate)
@@ -143,7 +143,7 @@ class CertificateAuthority:
             IdentityError: they cannot be used.
         """
         for block in list_blocks(pem):
-            name = _unknown_signer(block, [*self._path, *self._earlier])
+            name = _unknown_signer(block, [*self._path, *self._former_roots])
             if name:
                 raise IdentityError(f"the revocation list of {name!r} is signed neither by this CA nor by one above it")
         # The CA's own chain must not be revoked, because all new certificates depend on it.
@@ -177,14 +177,14 @@ class CertificateAuthority:
         end = min(now + lifetime, self.not_after)
         if end <= now:
             raise IdentityError("the CA's own certificate has expired: give the control plane a new one")
-        begins, ends = int(now - backdate(end - now)), int(end)
+        not_before, not_after = int(now - backdate(end - now)), int(end)
         leaf = (
             start_certificate(
                 x509.Name([]),
                 self._certificate.subject,
                 request.public,
-                begins,
-                ends,
+                not_before,
+                not_after,
                 serial_prefix=subject.serial_prefix,
             )
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
@@ -197,7 +197,13 @@ class CertificateAuthority:
         )
         serial = leaf.serial_number
         summary = CertificateSummary(
-            subject.spiffe_id, float(begins), float(ends), f"{serial:x}", request.pin, is_ca=False, self_signed=False
+            subject.spiffe_id,
+            float(not_before),
+            float(not_after),
+            f"{serial:x}",
+            request.pin,
+            is_ca=False,
+            self_signed=False,
         )
         return IssuedChain(to_pem(leaf) + self._chain_pem, summary)
 
@@ -205,16 +211,16 @@ class CertificateAuthority:
 def _unknown_signer(pem: str, signers: list[x509.Certificate]) -> str:
     """Return the name of a revocation list's issuer if none of these certificates has signed it; otherwise ""."""
     try:
-        found = x509.load_pem_x509_crl(pem.encode("ascii"))
-        signed = any(_has_signed(each, found) for each in signers)
+        crl = x509.load_pem_x509_crl(pem.encode("ascii"))
+        signed = any(_has_signed(each, crl) for each in signers)
     except (ValueError, TypeError, UnsupportedAlgorithm) as error:
         raise IdentityError(f"a revocation list cannot be read: {error}") from error
-    return "" if signed else found.issuer.rfc4514_string()
+    return "" if signed else crl.issuer.rfc4514_string()
 
 
-def _has_signed(signer: x509.Certificate, found: x509.CertificateRevocationList) -> bool:
+def _has_signed(signer: x509.Certificate, crl: x509.CertificateRevocationList) -> bool:
     key = signer.public_key()
-    return isinstance(key, ec.EllipticCurvePublicKey | rsa.RSAPublicKey) and found.is_signature_valid(key)
+    return isinstance(key, ec.EllipticCurvePublicKey | rsa.RSAPublicKey) and crl.is_signature_valid(key)
 
 
 def _names(subject: Subject) -> x509.SubjectAlternativeName:

@@ -17,9 +17,9 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from meshd.errors import DirectoryError
-from meshd.units import KIB
+from meshd.units import MIB
 
-READ_LIMIT = 4096 * KIB
+MAX_FILE_SIZE = 4 * MIB
 """The largest file that is read (the stored manifest of a large mesh is below 1 MiB)."""
 
 MAX_SEPARATE_WRITES = 8
@@ -42,17 +42,17 @@ def ensure_directory(path: Path) -> Path:
         for missing in reversed([parent for parent in path.parents if not parent.exists()]):
             missing.mkdir(mode=0o700, exist_ok=True)
         path.mkdir(mode=0o700, exist_ok=True)
-        found = path.stat()
-        if found.st_uid != os.geteuid():
+        status = path.stat()
+        if status.st_uid != os.geteuid():
             raise DirectoryError(
-                f"the directory belongs to the user {found.st_uid}, not to you: choose another directory",
+                f"the directory belongs to the user {status.st_uid}, not to you: choose another directory",
                 origin=str(path),
             )
-        if _is_opened_by_kubelet(found):
+        if _is_opened_by_kubelet(status):
             _make_private(path)
-        elif found.st_mode & 0o077:
+        elif status.st_mode & 0o077:
             if next(path.iterdir(), None) is not None:
-                mode = stat.S_IMODE(found.st_mode)
+                mode = stat.S_IMODE(status.st_mode)
                 raise DirectoryError(
                     f"other users can access the directory (mode {mode:o}), and it is not empty: choose another "
                     f"one, or run chmod 700 {path}",
@@ -71,40 +71,40 @@ def ensure_directory(path: Path) -> Path:
     return path
 
 
-def _is_opened_by_kubelet(found: os.stat_result) -> bool:
+def _is_opened_by_kubelet(status: os.stat_result) -> bool:
     """Whether a private directory has the mode that the kubelet gives a volume at each mount (``fsGroup``).
 
     Outside of a pod, a directory of another group than the user's own may be shared on purpose.
     """
-    is_own_group = found.st_gid == os.getegid() or "KUBERNETES_SERVICE_HOST" in os.environ
-    return stat.S_IMODE(found.st_mode) == 0o2770 and is_own_group
+    is_own_group = status.st_gid == os.getegid() or "KUBERNETES_SERVICE_HOST" in os.environ
+    return stat.S_IMODE(status.st_mode) == 0o2770 and is_own_group
 
 
 def _make_private(directory: Path) -> None:
     """Take all rights from the group. The directory itself is the last, so that the next start finishes this work."""
     for path in (*directory.rglob("*"), directory):
-        found = path.lstat()
-        if found.st_uid == os.geteuid() and not stat.S_ISLNK(found.st_mode):
-            path.chmod(found.st_mode & 0o700)
+        status = path.lstat()
+        if status.st_uid == os.geteuid() and not stat.S_ISLNK(status.st_mode):
+            path.chmod(status.st_mode & 0o700)
 
 
 def permission_problem(path: Path) -> str:
     """Return why this user has no access to a path, with the solution."""
-    # The system does not report anything below a closed directory. So the last known part of the path is closed.
+    # The system does not report anything below a closed directory. So the last visible part of the path is closed.
     absolute = path.absolute()
-    closed = next(each for each in (absolute, *absolute.parents) if _is_known(each))
-    found = closed.stat()
-    mode = f"{stat.S_IMODE(found.st_mode):o}"
-    if found.st_uid == os.geteuid():
+    closed = next(each for each in (absolute, *absolute.parents) if _is_visible(each))
+    status = closed.stat()
+    mode = f"{stat.S_IMODE(status.st_mode):o}"
+    if status.st_uid == os.geteuid():
         return f"permission denied: {closed} has the mode {mode}; run `chmod u+rwX {closed}`"
-    owner = user_name(found.st_uid)
+    owner = user_name(status.st_uid)
     return (
         f"permission denied for the user {user_name(os.geteuid())}: {closed} belongs to {owner} and has the mode {mode}; "
         f"run meshd as {owner}, or choose another directory"
     )
 
 
-def _is_known(path: Path) -> bool:
+def _is_visible(path: Path) -> bool:
     try:
         return path.exists()
     except PermissionError:
@@ -176,7 +176,7 @@ def create(path: Path, data: bytes) -> bool:
     return True
 
 
-def read(path: Path, *, limit: int = READ_LIMIT) -> bytes | None:
+def read(path: Path, *, limit: int = MAX_FILE_SIZE) -> bytes | None:
     """Return a file's content, None if it does not exist.
 
     Raises:

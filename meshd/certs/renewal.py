@@ -37,15 +37,14 @@ class Rotation:
     """The remaining fraction of the lifetime below which a missing renewal is an error."""
     min_retry_delay: float = 1 * SECONDS
     max_retry_delay: float = 1 * MINUTES
-    retry_expired: float = 5 * SECONDS
-    """The longest pause after the expiry. Until there is a new certificate, no request succeeds (as
-    ``Backoff.most``)."""
+    max_expired_delay: float = 5 * SECONDS
+    """The longest pause after the expiry. Until there is a new certificate, no request succeeds."""
     max_sleep: float = 5 * MINUTES
     """The longest time between two readings of the clock. A jump of the clock ends a sleep earlier."""
     min_interval: float = 1 * SECONDS
     """The shortest time between two successful renewals. Certificates become shorter and shorter when the CA's own one
     is about to expire."""
-    rest: float = 0.25
+    min_interval_fraction: float = 0.25
     """After a renewal, at least this fraction of the remaining lifetime passes before the next one, regardless of the
     clock. Otherwise a clock that is wrong by half a day would cause continuous renewals."""
 
@@ -57,24 +56,24 @@ class Rotation:
             not_after: When it expires.
             draw: Random in [-1, 1].
         """
-        life = max(0.0, not_after - not_before)
-        return not_before + life * (self.fraction + self.jitter * max(-1.0, min(1.0, draw)))
+        lifetime = max(0.0, not_after - not_before)
+        return not_before + lifetime * (self.fraction + self.jitter * max(-1.0, min(1.0, draw)))
 
     def next_after(self, not_before: float, not_after: float, now: float, draw: float) -> float:
         """Return the wall clock second of the renewal for a new certificate. See ``renew_at``."""
-        pause = max(self.min_interval, self.rest * (not_after - now))
+        pause = max(self.min_interval, self.min_interval_fraction * (not_after - now))
         return max(self.renew_at(not_before, not_after, draw), now + pause)
 
     def freshness(self, not_before: float, not_after: float, now: float) -> Freshness:
         """Return the present state of a certificate (without jitter)."""
-        life = max(0.0, not_after - not_before)
+        lifetime = max(0.0, not_after - not_before)
         if now >= not_after:
             return Freshness.EXPIRED
         if now < not_before:
             return Freshness.NOT_YET
-        if not_after - now < life * self.alarm:
+        if not_after - now < lifetime * self.alarm:
             return Freshness.ALARM
-        return Freshness.DUE if now >= not_before + life * self.fraction else Freshness.FRESH
+        return Freshness.DUE if now >= not_before + lifetime * self.fraction else Freshness.FRESH
 
     def sleep(self, deadline: float, now: float, not_before: float = 0.0) -> float:
         """Return the seconds to sleep before the next check of the clock; 0 if the time has come.
@@ -88,7 +87,7 @@ class Rotation:
 
         The pause doubles from ``min_retry_delay`` to ``max_retry_delay``, with a random factor between a half and one. It is
         never longer than an eighth of the remaining lifetime, so that a short-lived certificate gets several
-        attempts. After the expiry, the longest pause is ``retry_expired``.
+        attempts. After the expiry, the longest pause is ``max_expired_delay``.
 
         Args:
             failures: The number of consecutive failures, 1 or more.
@@ -96,5 +95,5 @@ class Rotation:
             draw: Random in [0, 1].
         """
         pause = min(self.max_retry_delay, self.min_retry_delay * 2.0 ** min(failures - 1, 30))
-        pause = min(pause, max(remaining / 8, self.min_retry_delay / 4) if remaining > 0 else self.retry_expired)
+        pause = min(pause, max(remaining / 8, self.min_retry_delay / 4) if remaining > 0 else self.max_expired_delay)
         return pause * (0.5 + 0.5 * draw)

@@ -41,9 +41,10 @@ MAX_IDENTITY_SIZE = 1 * MIB
 MAX_NAMES_SIZE = 64 * KIB
 MAX_MANIFEST_SIZE = 1 * MIB
 MAX_SECRETS_SIZE = 16 * MIB
-MAX_PART = 16 * MIB
+MAX_PART_SIZE = 16 * MIB
 """The same limit as for reading a snapshot (``protocol/snapshot/decoder.py``)."""
 
+_DIGEST_LENGTH = 64
 _DIGEST = re.compile(r"[0-9a-f]{64}")
 
 T = TypeVar("T")
@@ -103,7 +104,7 @@ class Keystore:
 
         The trusted roots may have changed since then.
         """
-        return self._load(JOINED_WITH, 64, bytes.decode) == _digest(trust_bundle)
+        return self._load(JOINED_WITH, _DIGEST_LENGTH, bytes.decode) == _digest(trust_bundle)
 
     def save_joined_with(self, trust_bundle: str) -> None:
         """Record the trust bundle with which the identity was issued."""
@@ -111,8 +112,8 @@ class Keystore:
             self._save(JOINED_WITH, _digest(trust_bundle).encode())
 
     def load_compared_names(self) -> bytes:
-        """Return what the control plane wants to know about calls; b"" for nothing."""
-        return self._load("compared-names.json", MAX_NAMES_SIZE, lambda data: data) or b""
+        """Return the encoded ``ComparedNames`` of the control plane; b"" if none are stored."""
+        return self._load("compared-names.json", MAX_NAMES_SIZE, bytes) or b""
 
     def save_compared_names(self, names: bytes) -> None:
         """Store these names, so that a restarted proxy records its calls before a control plane responds."""
@@ -120,7 +121,7 @@ class Keystore:
 
     def load_manifest(self) -> bytes | None:
         """Return the manifest of the last applied configuration."""
-        return self._load("manifest.json", MAX_MANIFEST_SIZE, lambda data: data)
+        return self._load("manifest.json", MAX_MANIFEST_SIZE, bytes)
 
     def save_manifest(self, manifest: bytes) -> None:
         """Store a manifest, after its parts."""
@@ -136,7 +137,7 @@ class Keystore:
         if not _DIGEST.fullmatch(digest):
             return None
         try:
-            return files.read(self._parts / digest, limit=MAX_PART)
+            return files.read(self._parts / digest, limit=MAX_PART_SIZE)
         except OSError:
             return None
 

@@ -28,7 +28,7 @@ SAVE_PAUSE_FACTOR = 20
 
 
 def load_json(
-    path: Path, kind: type[T], limit: int = files.READ_LIMIT, warning: str = "", *, lenient: bool = True
+    path: Path, kind: type[T], limit: int = files.MAX_FILE_SIZE, warning: str = "", *, lenient: bool = True
 ) -> T | None:
     """Read a saved value. Return None if the file is missing or unreadable. The second case logs the warning."""
     try:

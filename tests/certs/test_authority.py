@@ -13,7 +13,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from meshd.certs.authority import CertificateAuthority, Lifetimes, Subject
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.tls.contexts import mesh_context
-from meshd.certs.x509.ca_keys import MAX_CSR, MIN_BACKDATE, CaMaterial, make_root, request_pin
+from meshd.certs.x509.ca_keys import MAX_CSR_SIZE, MIN_BACKDATE, CaMaterial, make_root, request_pin
 from meshd.certs.x509.crypto import LocalKeyMaker, accept, describe, key_to_pem, load_certificates, make_key_and_request
 from meshd.errors import IdentityError
 from tests.support.builders.pki import DAY, REVIEWS, make_ca, to_pem
@@ -140,7 +140,7 @@ def test_a_request_is_bounded(ca: CertificateAuthority) -> None:
     for ask in (lambda text: ca.issue(text, Subject(REVIEWS)), request_pin):
         with pytest.raises(IdentityError, match="20971520 bytes; the limit is 16384"):
             ask("x" * 20 * 1024 * 1024)
-    assert MAX_CSR == 16384
+    assert MAX_CSR_SIZE == 16384
 
 
 def test_the_signature_is_checked(ca: CertificateAuthority) -> None:

@@ -62,7 +62,7 @@ def test_retries_are_bounded_and_leave_room_for_more(failures: int, remaining: f
     wait = ROTATION.retry_after(failures, remaining, draw)
     assert 0 < wait <= ROTATION.max_retry_delay
     if remaining <= 0:
-        assert wait <= ROTATION.retry_expired
+        assert wait <= ROTATION.max_expired_delay
     if remaining > 8:
         assert wait <= remaining / 8 or wait <= ROTATION.min_retry_delay
 

@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.verification import PolicyBuilder, Store
 
-from meshd.certs.acme.csr import PROOF, create_challenge_certificate, create_key, create_request
+from meshd.certs.acme.csr import ACME_IDENTIFIER, create_challenge_certificate, create_key, create_request
 from meshd.certs.authority import CertificateAuthority, Subject
 from meshd.certs.x509.ca_keys import CaMaterial, backdate_root, make_root
 from meshd.certs.x509.crypto import extension, load_certificates, make_key_and_request, start_certificate
@@ -136,7 +136,7 @@ def test_the_certificate_of_an_acme_challenge(tmp_path):
     check_profile(pem)
     (tmp_path / "root").write_text(pem)
     # RFC 8737 requires a critical extension that other clients do not know.
-    assert [each.oid for each in load_certificates(pem)[0].extensions if each.critical] == [PROOF]
+    assert [each.oid for each in load_certificates(pem)[0].extensions if each.critical] == [ACME_IDENTIFIER]
     openssl("verify", "-x509_strict", "-check_ss_sig", "-ignore_critical", "-trusted", tmp_path / "root", text=pem)
 
 

@@ -62,4 +62,4 @@ def test_an_application_gets_the_original_limit(tmp_path):
 def test_the_control_plane_and_the_agent_stay_below_the_limit(limit):
     api, agent = ServingLimits().within(limit), ServerLimits().within(limit)
     assert 0 < api.max_anonymous < api.max_connections < limit - 2 * api.max_anonymous
-    assert 0 < agent.max_of_user < agent.max_connections < limit / 2
+    assert 0 < agent.max_connections_per_user < agent.max_connections < limit / 2

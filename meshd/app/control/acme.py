@@ -43,13 +43,13 @@ DELIVERY_TIMEOUT: Final = 10 * SECONDS
 """The longest wait until the gateways run a configuration with a challenge. A gateway may have lost its connection."""
 LEASE_TTL: Final = 300 * SECONDS
 """The time for which a control plane has the right to order. After its end, another one continues."""
-TURN_FILE: Final = "turn.json"
+LEASE_FILE: Final = "turn.json"
 HOSTS_FILE_PREFIX: Final = "hosts-"
 """The beginning of the names of files with the hosts of one control plane."""
 
 
 @attrs.frozen
-class _SavedTurn:
+class _SavedLease:
     name: str
     until: float
 
@@ -61,7 +61,7 @@ class _SavedHosts:
 
 
 @attrs.define(eq=False)
-class StoredTurn:
+class StoredLease:
     """The right to order, in a file of the state that the control planes share (an ``OrderLease``)."""
 
     state: Path
@@ -69,7 +69,7 @@ class StoredTurn:
     """The name of this control plane. It is the same after a restart."""
     agreement: Agreement
     wall_clock: Callable[[], float]
-    spreading: float = 0.0
+    propagation_delay: float = 0.0
     interval: float = LEASE_TTL / 3
     _until: float = attrs.field(default=0.0, init=False)
 
@@ -85,12 +85,12 @@ class StoredTurn:
 
     def _take(self) -> float:
         """Write the file. Returns the end of the right, 0 if another control plane has it."""
-        now, path = self.wall_clock(), files.ensure_directory(self.state / ACME) / TURN_FILE
+        now, path = self.wall_clock(), files.ensure_directory(self.state / ACME) / LEASE_FILE
         with suppress(ConfigError):
-            turn = read_json(files.read(path) or b"", _SavedTurn)
-            if turn.name != self.name and now < turn.until <= now + LEASE_TTL:
+            lease = read_json(files.read(path) or b"", _SavedLease)
+            if lease.name != self.name and now < lease.until <= now + LEASE_TTL:
                 return 0.0
-        save_json(path, _SavedTurn, _SavedTurn(self.name, now + LEASE_TTL))
+        save_json(path, _SavedLease, _SavedLease(self.name, now + LEASE_TTL))
         return now + LEASE_TTL
 
 
@@ -158,7 +158,7 @@ class GatewayCertificates:
                 serving = {node.scope for node in self.components.nodes if node.scope.kind == GATEWAY}
                 self._hosts = {scope: hosts for scope, hosts in self._hosts.items() if scope in serving}
                 local_hosts = tuple(sorted({host for hosts in self._hosts.values() for host in hosts}))
-                self.certificates.want(self.shared.exchange(local_hosts))
+                self.certificates.set_hosts(self.shared.exchange(local_hosts))
                 await trio.sleep(POLL_INTERVAL)
 
     async def publish(self) -> None:
@@ -193,12 +193,12 @@ def open_gateway_certificates(
     name = settings.instance_name(deps.hostname)
     gateways = GatewayCertificates(certificates, components, SharedHosts(components.state, name, deps.wall_clock))
     certificates.publish = gateways.publish
-    certificates.turn = StoredTurn(
+    certificates.lease = StoredLease(
         components.state,
         name,
         components.authority.agreement,
         deps.wall_clock,
-        spreading=4 * SECONDS if settings.shares_state else 0.0,
+        propagation_delay=4 * SECONDS if settings.shares_state else 0.0,
     )
     ordered = components.api_context.ordered
     ordered.add, ordered.secret, ordered.rows = gateways.add, gateways.secret, certificates.rows

@@ -16,14 +16,14 @@ from meshd.certs.acme.schedule import Lifetime, renewal_time
 from meshd.certs.tls.contexts import Credential
 from meshd.certs.tls.pinning import leaf_of
 from meshd.certs.x509.crypto import extension, key_to_pem, load_certificates, spki, start_certificate, summarize
+from meshd.certs.x509.parser import OCTETS, encode_item
 from meshd.errors import IdentityError
 from meshd.text import to_base64url
 from meshd.units import DAYS
 
-PROOF: Final = ObjectIdentifier("1.3.6.1.5.5.7.1.31")
+ACME_IDENTIFIER: Final = ObjectIdentifier("1.3.6.1.5.5.7.1.31")
 """The extension acmeIdentifier (RFC 8737, section 3)."""
-_OCTETS, _HASH_SIZE = 0x04, 32
-VALIDITY: Final = 7 * DAYS
+CHALLENGE_VALIDITY: Final = 7 * DAYS
 """The validity of a challenge's certificate. Authorities do not check it."""
 
 
@@ -97,13 +97,13 @@ def _renewal_id(leaf: x509.Certificate) -> str:
 def create_challenge_certificate(host: str, key_authorization: str, now: float) -> Credential:
     """Create the self-signed certificate with the proof for TLS-ALPN-01 (RFC 8737, section 3)."""
     key = ec.generate_private_key(ec.SECP256R1())
-    proof = bytes((_OCTETS, _HASH_SIZE)) + hashlib.sha256(key_authorization.encode()).digest()
+    proof = encode_item(OCTETS, hashlib.sha256(key_authorization.encode()).digest())
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "ACME challenge")])
     certificate = (
-        start_certificate(name, name, key.public_key(), now - VALIDITY, now + VALIDITY)
+        start_certificate(name, name, key.public_key(), now - CHALLENGE_VALIDITY, now + CHALLENGE_VALIDITY)
         .add_extension(x509.SubjectAlternativeName([x509.DNSName(host)]), critical=False)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
-        .add_extension(x509.UnrecognizedExtension(PROOF, proof), critical=True)
+        .add_extension(x509.UnrecognizedExtension(ACME_IDENTIFIER, proof), critical=True)
         .sign(key, hashes.SHA256())
     )
     return Credential(certificate.public_bytes(serialization.Encoding.PEM).decode("ascii"), key_to_pem(key))

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.certs.acme.problems import INVALID, AcmeError, error_from_document
+from meshd.certs.acme.problems import INVALID, UNAUTHORIZED, AcmeError, error_from_document
 from meshd.text import json_object
 
 HTTP: Final = "http-01"
@@ -41,7 +41,7 @@ class Directory:
     new_account: str
     new_order: str
     renewal_info: str = ""
-    """"" if the authority does not recommend times for renewals."""
+    """"Empty if the authority does not recommend times for renewals."""
 
 
 @attrs.frozen
@@ -80,9 +80,7 @@ class Authorization:
     def error(self) -> AcmeError:
         """Why the proof failed."""
         found = next((each.error for each in self.challenges if each.error is not None), None)
-        return found or AcmeError(
-            "unauthorized", f"the authorization for {self.host} is {self.status}", validation=True
-        )
+        return found or AcmeError(UNAUTHORIZED, f"the authorization for {self.host} is {self.status}", validation=True)
 
 
 @attrs.frozen

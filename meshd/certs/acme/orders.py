@@ -33,12 +33,14 @@ from meshd.certs.acme.problems import (
     read_problem,
 )
 from meshd.certs.acme.records import PendingOrder, Proof
+from meshd.certs.tls.contexts import Credential
 from meshd.errors import ConfigError
 from meshd.net.address import Address
 from meshd.net.clients.http import ClientContext, ServiceClient
-from meshd.net.clients.service import Limits, Service, ServiceError, Trust, origin_of
+from meshd.net.clients.service import Limits, Service, ServiceError, Trust, UrlOrigin, origin_of
 from meshd.net.http.client import ClientResponse
 from meshd.net.http.retry_after import retry_after
+from meshd.text import json_object
 from meshd.units import MINUTES, SECONDS
 
 LIMITS: Final = Limits(answer=30 * SECONDS, total=60 * SECONDS, body=1024 * 1024, connections=4)
@@ -87,7 +89,7 @@ class Authority:
         self._context = context
         self._trust = trust
         self._agent = agent
-        self._clients: dict[tuple[str, str, int], ServiceClient] = {}
+        self._clients: dict[UrlOrigin, ServiceClient] = {}
         self._directory: Directory | None = None
         self._nonces: list[str] = []
 
@@ -106,7 +108,7 @@ class Authority:
             self._directory = messages.read_directory((await self._send("GET", self.url)).body)
         return self._directory
 
-    def forget(self) -> None:
+    def forget_directory(self) -> None:
         """Read the directory again before the next request, because its URLs may have changed."""
         self._directory = None
         self._nonces.clear()
@@ -179,19 +181,18 @@ class Authority:
                 raise read_problem(error.body, error.status, error.retry_after) from error
             raise AcmeError(UNREACHABLE, str(error)) from error
 
-    def _client(self, origin: tuple[str, str, int]) -> ServiceClient:
-        scheme, host, port = origin
+    def _client(self, origin: UrlOrigin) -> ServiceClient:
         # The requests for a certificate have their own pauses, so the client does not repeat refused requests.
         service = Service(
-            f"the authority {host}",
-            f"{scheme}://{Address(host, port)}",
+            f"the authority {origin.host}",
+            f"{origin.scheme}://{Address(origin.host, origin.port)}",
             trust=self._trust,
             limits=LIMITS,
             temporary=frozenset(),
         )
         return ServiceClient(service, self._context)
 
-    def pause(self, response: ClientResponse, polls: int) -> float:
+    def poll_delay(self, response: ClientResponse, polls: int) -> float:
         """Return the seconds until the next request for a state."""
         requested = retry_after(response.headers, self._context.wall_clock())
         return min(requested, MAX_RETRY_AFTER) or min(MIN_POLL_INTERVAL * 2.0**polls, MAX_POLL_INTERVAL)
@@ -248,7 +249,8 @@ async def fetch_account(authority: Authority, account: Account, external: Extern
             raise
         # step-ca responds with 500 for an unknown account. If the account exists, its key leads to it again.
         return await register(authority, account.key, account.contact, external)
-    return None if b'"deactivated"' in response.body or b'"revoked"' in response.body else account
+    status = (json_object(response.body) or {}).get("status")
+    return None if status in ("deactivated", "revoked") else account
 
 
 @attrs.frozen(eq=False)
@@ -258,7 +260,7 @@ class OrderRequests:
     Args:
         kinds: The types of challenges that the gateway can answer, the preferred one first.
         publish: Serves the response to a challenge.
-        keep: Stores the order, so that it continues after a restart.
+        save: Stores the order, so that it continues after a restart.
     """
 
     authority: Authority
@@ -266,20 +268,18 @@ class OrderRequests:
     host: str
     kinds: Sequence[str]
     publish: Publish
-    keep: Callable[[PendingOrder], None]
+    save: Callable[[PendingOrder], None]
 
-    async def obtain(self, pending: PendingOrder | None, replaces: str = "") -> tuple[str, str]:
+    async def obtain(self, pending: PendingOrder | None, replaces: str = "") -> Credential:
         """Get a certificate: create or continue an order, prove the control over the host, and send the request.
 
         Args:
             pending: An order from before a restart.
             replaces: The name of the certificate that is renewed (RFC 9773, section 5), or "".
-
-        Returns:
-            The certificate chain and its key, as PEM text.
         """
-        found = await self._continue(pending) if pending is not None else None
-        pending, order = (pending, found) if pending is not None and found is not None else await self._begin(replaces)
+        order = await self._continue(pending) if pending is not None else None
+        if pending is None or order is None:
+            pending, order = await self._begin(replaces)
         if order.status == PENDING:
             for url in order.authorizations:
                 await self._prove(url)
@@ -291,7 +291,7 @@ class OrderRequests:
         if order.status != VALID or not order.certificate:
             raise order.error or AcmeError(INVALID, f"the order of the authority is {order.status}")
         chain = (await self._post(order.certificate, None)).body.decode("ascii", "replace")
-        return chain, pending.key_pem
+        return Credential(chain, pending.key_pem)
 
     async def _post(self, url: str, payload: Mapping[str, Any] | None) -> ClientResponse:
         return await self.authority.post(self.account.key, url, payload, account=self.account.url)
@@ -319,7 +319,7 @@ class OrderRequests:
                     raise
             else:
                 if order.status == PROCESSING:
-                    await trio.sleep(self.authority.pause(response, 0))
+                    await trio.sleep(self.authority.poll_delay(response, 0))
                 return order
 
     async def _continue(self, pending: PendingOrder) -> Order | None:
@@ -348,7 +348,7 @@ class OrderRequests:
             response = await self._post(url, payload)
         order = messages.read_order(response.body)
         pending = PendingOrder(_location(response, url, "order"), create_key())
-        self.keep(pending)
+        self.save(pending)
         return pending, order
 
     async def _prove(self, url: str) -> None:
@@ -378,7 +378,7 @@ class OrderRequests:
                 if authorization.status != PENDING or (current is not None and current.failed):
                     raise error or authorization.error
                 polls += 1
-                pause = self.authority.pause(response, polls)
+                pause = self.authority.poll_delay(response, polls)
         detail = f"the authority did not finish the validation of {self.host}"
         # Without a response, the result of the validation is unknown.
         raise error or AcmeError(UNREACHABLE, detail, validation=polls > 0)
@@ -425,7 +425,7 @@ class OrderRequests:
                 order, status = messages.read_order(response.body), response.status
                 if order.status not in states:
                     return order
-                await trio.sleep(self.authority.pause(response, polls))
+                await trio.sleep(self.authority.poll_delay(response, polls))
                 polls += 1
         state = order.status if order is not None else PENDING
         detail = f"the order for {self.host} stayed {state} for {STEP_TIMEOUT / MINUTES:g} minutes"

@@ -112,15 +112,14 @@ def error_from_document(
     """Return the error of a problem document."""
     kind = _one_line(data.get("type")).removeprefix(PREFIX) or INVALID
     detail = _one_line(data.get("detail"))
-    inner = data.get("subproblems")
-    if isinstance(inner, list):
+    subproblems = data.get("subproblems")
+    if isinstance(subproblems, list):
         # An authority can report several reasons, each with its own type (RFC 8555, section 6.7.1).
-        found = [each for each in inner if isinstance(each, dict)]
+        found = [each for each in subproblems if isinstance(each, dict)]
         if kind == "compound" and found:
             kind = _one_line(found[0].get("type")).removeprefix(PREFIX) or kind
-        detail = "; ".join(filter(None, (detail, *(_one_line(each.get("detail")) for each in found))))[
-            :MAX_DETAIL_LENGTH
-        ]
+        details = (detail, *(_one_line(each.get("detail")) for each in found))
+        detail = "; ".join(filter(None, details))[:MAX_DETAIL_LENGTH]
     return AcmeError(kind, detail, retry_after=retry_after, validation=validation, status=status)
 
 

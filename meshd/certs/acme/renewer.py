@@ -1,6 +1,6 @@
 """Orders and renews the certificates of hosts, and keeps the current ones in memory.
 
-Theory of operation. ``want`` names the hosts. ``run`` looks at the record of each host and starts its next step when
+``set_hosts`` names the hosts. ``run`` looks at the record of each host and starts its next step when
 it is due: an order, or a request for the recommended time of the renewal. An order publishes the response to a
 challenge and waits until the authority has verified the host. The old certificate stays in use until the new one is
 complete. Each failure is stored with the time of the next attempt. A process that ends at any point continues from
@@ -73,7 +73,7 @@ class OrderLease(Protocol):
 
     interval: float
     """Seconds after which it must be taken again."""
-    spreading: float
+    propagation_delay: float
     """Seconds until the gateways of the other processes also answer a new challenge."""
 
     async def take(self) -> bool:
@@ -115,10 +115,10 @@ class AutomaticCertificates:
     """The types of challenges that are possible with the current configuration."""
     publish: Callable[[], Awaitable[None]] = attrs.field(default=trio.lowlevel.checkpoint, init=False)
     """Puts the current additions into force. The owner replaces it."""
-    turn: OrderLease | None = attrs.field(default=None, init=False)
+    lease: OrderLease | None = attrs.field(default=None, init=False)
     """Decides which one of several processes with the same state orders the certificates. None: there is one."""
     _records: dict[str, CertificateRecord] = attrs.field(factory=dict, init=False)
-    _impossible: dict[str, str] = attrs.field(factory=dict, init=False)
+    _host_problems: dict[str, str] = attrs.field(factory=dict, init=False)
     _credentials: dict[str, tuple[Proof, Credential]] = attrs.field(factory=dict, init=False)
     _busy: set[str] = attrs.field(factory=set, init=False)
     _unsaved: set[str] = attrs.field(factory=set, init=False)
@@ -131,7 +131,7 @@ class AutomaticCertificates:
     _limiter: trio.CapacityLimiter = attrs.field(
         factory=lambda: trio.CapacityLimiter(MAX_CONCURRENT_ORDERS), init=False
     )
-    _woken: trio.Event = attrs.field(factory=trio.Event, init=False)
+    _wakeup: trio.Event = attrs.field(factory=trio.Event, init=False)
 
     @cached_property
     def _metrics(self) -> CertificateMetrics:
@@ -139,20 +139,20 @@ class AutomaticCertificates:
 
     # The interface to the configuration.
 
-    def want(self, hosts: Iterable[str]) -> None:
+    def set_hosts(self, hosts: Iterable[str]) -> None:
         """Set the hosts that need certificates. Certificates of other hosts are not renewed any more."""
         hosts = tuple(hosts)
-        impossible = {host: problem for host in hosts if (problem := problem_of_host(host))}
-        for host in sorted(impossible.keys() - self._impossible.keys()):
-            logger.warning("no certificate can be ordered for %s: %s", host, impossible[host])
-        self._impossible = impossible
+        problems = {host: problem for host in hosts if (problem := problem_of_host(host))}
+        for host in sorted(problems.keys() - self._host_problems.keys()):
+            logger.warning("no certificate can be ordered for %s: %s", host, problems[host])
+        self._host_problems = problems
         known = self._records
-        self._records = {host: known.get(host) or self._read(host) for host in hosts if host not in impossible}
+        self._records = {host: known.get(host) or self._read(host) for host in hosts if host not in problems}
         if known.keys() != self._records.keys():
             self._metrics.clear_expiry()
             for record in self._records.values():
                 self._export_expiry(record)
-            self._woken.set()
+            self._wakeup.set()
 
     def _read(self, host: str) -> CertificateRecord:
         try:
@@ -165,7 +165,7 @@ class AutomaticCertificates:
         """Try failed orders again soon, because the operator may have corrected the cause."""
         self._records = {host: reset_backoff(record) for host, record in self._records.items()}
         self._refusal = None
-        self._woken.set()
+        self._wakeup.set()
 
     @property
     def additions(self) -> SnapshotAdditions:
@@ -217,7 +217,7 @@ class AutomaticCertificates:
 
     def rows(self) -> list[dict[str, str]]:
         """One row for each host, for operators."""
-        rows = [{"host": host, "error": problem} for host, problem in self._impossible.items()]
+        rows = [{"host": host, "error": problem} for host, problem in self._host_problems.items()]
         for host, record in self._records.items():
             certificate, failure = record.certificate, record.failure
             row = {"host": host}
@@ -241,15 +241,15 @@ class AutomaticCertificates:
             # The end of each step is recorded. Every other error is a bug and ends the process.
             async with trio.open_nursery() as step_nursery:
                 while True:
-                    self._woken = trio.Event()
-                    if self.turn is not None and not await self.turn.take():
+                    self._wakeup = trio.Event()
+                    if self.lease is not None and not await self.lease.take():
                         await self._follow()
                         continue
                     self._retry_save()
                     now = self._context.wall_clock()
                     wait = SAVE_RETRY_DELAY if self._unsaved else MAX_SLEEP
-                    if self.turn is not None:
-                        wait = min(wait, self.turn.interval)
+                    if self.lease is not None:
+                        wait = min(wait, self.lease.interval)
                     for host in self._records.keys() - self._busy:
                         self._records[host] = without_future_times(self._records[host], now)
                         due_at, task = next_task(self._records[host])
@@ -259,7 +259,7 @@ class AutomaticCertificates:
                         self._busy.add(host)
                         step_nursery.start_soon(self._step, host, task)
                     with clock_jumps.move_on_after(wait):
-                        await self._woken.wait()
+                        await self._wakeup.wait()
         finally:
             self._authority.close()
 
@@ -290,24 +290,24 @@ class AutomaticCertificates:
                 await (self._fetch_renewal_time(record) if task is Task.ASK else self._order(record))
         finally:
             self._busy.discard(host)
-            self._woken.set()
+            self._wakeup.set()
 
     async def _order(self, record: CertificateRecord) -> None:
         host, now = record.host, self._context.wall_clock
-        used: list[str] = []
+        tried_kinds: list[str] = []
 
         def current_record() -> CertificateRecord:
             # The host may be removed from the configuration during the order.
             return self._records.get(host, record)
 
         async def publish(proof: Proof) -> None:
-            used.append(proof.kind)
+            tried_kinds.append(proof.kind)
             self._update(attrs.evolve(current_record(), proof=proof))
             await self.publish()
-            if self.turn is not None:
-                await trio.sleep(self.turn.spreading)
+            if self.lease is not None:
+                await trio.sleep(self.lease.propagation_delay)
 
-        def keep(pending: PendingOrder) -> None:
+        def save_order(pending: PendingOrder) -> None:
             self._update(attrs.evolve(current_record(), order=pending))
 
         old = record.certificate
@@ -317,19 +317,19 @@ class AutomaticCertificates:
             account = await self._find_account(record)
             recommends = bool((await self._authority.directory()).renewal_info)
             logger.info("ordering a certificate", extra={"host": host, "authority": self._authority.url})
-            requests = OrderRequests(self._authority, account, host, self._preferred(record), publish, keep)
-            chain, key = await requests.obtain(record.order, old.renewal_id if old is not None else "")
-            certificate = check_issued(host, chain, key, now(), self._context.rng.random())
+            requests = OrderRequests(self._authority, account, host, self._ordered_kinds(record), publish, save_order)
+            issued = await requests.obtain(record.order, old.renewal_id if old is not None else "")
+            certificate = check_issued(host, issued.chain_pem, issued.key_pem, now(), self._context.rng.random())
             if certificate.renewal_id and recommends:
                 certificate = attrs.evolve(certificate, ask_at=now())
         except AcmeError as error:
-            self._fail(host, error, used[-1] if used and error.validation else "")
+            self._fail(host, error, tried_kinds[-1] if tried_kinds and error.validation else "")
         else:
             self._succeed(host, certificate)
         if host in self._records:
             await self.publish()
 
-    def _preferred(self, record: CertificateRecord) -> tuple[str, ...]:
+    def _ordered_kinds(self, record: CertificateRecord) -> tuple[str, ...]:
         """The possible challenges. One that failed comes last."""
         failed = record.failure.challenge if record.failure is not None else ""
         return tuple(sorted(self.kinds, key=lambda kind: kind == failed))
@@ -350,7 +350,7 @@ class AutomaticCertificates:
         if record is None:
             return
         # The directory may name other URLs after an error of the authority.
-        self._authority.forget()
+        self._authority.forget_directory()
         record = with_failure(record, error, self._context.wall_clock(), self._context.rng.random(), challenge)
         self._update(record)
         assert record.failure is not None
@@ -431,11 +431,11 @@ class AutomaticCertificates:
         """Ask for the recommended time of the renewal (RFC 9773)."""
         certificate = record.certificate
         assert certificate is not None
-        planned, after = certificate.renew_at, 0.0
+        planned, retry_after = certificate.renew_at, 0.0
         try:
             url = (await self._authority.directory()).renewal_info
             if url:
-                body, after = await self._authority.get(f"{url.rstrip('/')}/{certificate.renewal_id}")
+                body, retry_after = await self._authority.get(f"{url.rstrip('/')}/{certificate.renewal_id}")
                 window = read_renewal_window(body)
                 planned = recommended_time(window, certificate.lifetime, planned, self._context.rng.random())
                 if planned < certificate.renew_at:
@@ -445,9 +445,9 @@ class AutomaticCertificates:
                     )
         except AcmeError as error:
             logger.info("the recommended time of the renewal is unknown: %s", error, extra={"host": record.host})
-        again = self._context.wall_clock() + next_query_delay(after)
+        ask_at = self._context.wall_clock() + next_query_delay(retry_after)
         if record.host in self._records:
-            certificate = attrs.evolve(certificate, renew_at=planned, ask_at=again)
+            certificate = attrs.evolve(certificate, renew_at=planned, ask_at=ask_at)
             self._update(attrs.evolve(record, certificate=certificate))
 
     # Records.

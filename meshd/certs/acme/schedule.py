@@ -37,7 +37,7 @@ MIN_RETRY_DELAY: Final = 10 * SECONDS
 MIN_VALIDATION_DELAY: Final = 1 * MINUTES
 """The shortest pauses that the end of a certificate can cause. Failed validations count for a rate limit."""
 
-LAST_FRACTION: Final = 0.1
+RETRY_FRACTION: Final = 0.1
 """The last fraction of a lifetime is reserved for retries, even if the authority recommends a renewal in it."""
 MIN_RENEWAL_AGE: Final = 1 * DAYS
 MIN_RENEWAL_FRACTION: Final = 0.1
@@ -74,7 +74,7 @@ def recommended_time(window: RenewalWindow, lifetime: Lifetime, planned: float, 
         draw: A random number in [0, 1], which chooses another time in the window.
     """
     length = lifetime.not_after - lifetime.not_before
-    latest = lifetime.not_after - length * LAST_FRACTION
+    latest = lifetime.not_after - length * RETRY_FRACTION
     if window.start <= planned <= window.end:
         return min(planned, latest)
     chosen = window.start + (window.end - window.start) * draw

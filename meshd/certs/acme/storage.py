@@ -12,6 +12,8 @@ import json
 from pathlib import Path
 from typing import Final
 
+import attrs
+
 from meshd.certs import files
 from meshd.certs.acme import records
 from meshd.certs.acme.jws import AccountKey
@@ -19,10 +21,22 @@ from meshd.certs.acme.orders import Account
 from meshd.certs.acme.problems import STORAGE, AcmeError
 from meshd.certs.acme.records import CertificateRecord
 from meshd.errors import ConfigError, DirectoryError
+from meshd.protocol.snapshot.codec import read_json
 
 ACME: Final = "acme"
 _MAX_NAME_LENGTH: Final = 100
 """The longest name of a host in the name of a file. Longer ones are replaced by their hash."""
+
+
+@attrs.frozen
+class _SavedKey:
+    key: str = attrs.field(repr=False)
+
+
+@attrs.frozen
+class _SavedAccount(_SavedKey):
+    url: str
+    contact: str
 
 
 class StateFiles:
@@ -30,14 +44,14 @@ class StateFiles:
 
     Args:
         state: The state directory of the process.
-        directory: The URL of the authority's directory.
+        url: The URL of the authority's directory.
     """
 
-    def __init__(self, state: Path, directory: str) -> None:
-        self._place = state / ACME
-        self._prefix = hashlib.sha256(directory.encode()).hexdigest()[:12]
-        self._account = f"{self._prefix}.account.json"
-        self._key = f"{self._prefix}.registration.json"
+    def __init__(self, state: Path, url: str) -> None:
+        self._directory = state / ACME
+        self._prefix = hashlib.sha256(url.encode()).hexdigest()[:12]
+        self._account_file = f"{self._prefix}.account.json"
+        self._key_file = f"{self._prefix}.registration.json"
 
     def prepare(self) -> None:
         """Create the directory.
@@ -46,7 +60,7 @@ class StateFiles:
             AcmeError: it cannot be created or used, as for all functions that write.
         """
         try:
-            files.ensure_directory(self._place)
+            files.ensure_directory(self._directory)
         except DirectoryError as error:
             raise AcmeError(STORAGE, str(error)) from error
 
@@ -56,30 +70,32 @@ class StateFiles:
         Raises:
             ConfigError: it cannot be read.
         """
-        data = self._read(self._account)
+        data = self._read(self._account_file)
         if data is None:
             return None
         try:
-            plain = json.loads(data)
-            return Account(AccountKey.read(plain["key"]), str(plain["url"]), str(plain["contact"]))
-        except (ValueError, TypeError, KeyError, RecursionError) as error:
-            raise ConfigError("this is not a stored account", origin=str(self._place / self._account)) from error
+            saved = read_json(data, _SavedAccount)
+            return Account(AccountKey.read(saved.key), saved.url, saved.contact)
+        except ConfigError as error:
+            raise ConfigError(
+                "this is not a stored account", origin=str(self._directory / self._account_file)
+            ) from error
 
     def write_account(self, account: Account) -> None:
         """Store the account. Its key must not get lost, because authorities limit the number of new accounts."""
-        plain = {"key": account.key.pem, "url": account.url, "contact": account.contact}
-        self._write(self._account, json.dumps(plain).encode())
+        saved = _SavedAccount(account.key.pem, account.url, account.contact)
+        self._write(self._account_file, json.dumps(attrs.asdict(saved)).encode())
 
     def read_key(self) -> AccountKey | None:
         """Return the key of the last registration, None without a readable one."""
         try:
-            return AccountKey.read(json.loads(self._read(self._key) or b"")["key"])
-        except (ConfigError, ValueError, TypeError, KeyError, AttributeError, RecursionError):
+            return AccountKey.read(read_json(self._read(self._key_file) or b"", _SavedKey).key)
+        except ConfigError:
             return None
 
     def write_key(self, key: AccountKey) -> None:
         """Store the key of an account before the authority gets it."""
-        self._write(self._key, json.dumps({"key": key.pem}).encode())
+        self._write(self._key_file, json.dumps(attrs.asdict(_SavedKey(key.pem))).encode())
 
     def read(self, host: str) -> CertificateRecord | None:
         """Return the stored record of a host, None without one.
@@ -93,7 +109,7 @@ class StateFiles:
         try:
             return records.decode(data)
         except ConfigError as error:
-            raise ConfigError(error.message, origin=str(self._place / self._file_of(host))) from error
+            raise ConfigError(error.message, origin=str(self._directory / self._file_of(host))) from error
 
     def write(self, record: CertificateRecord) -> None:
         """Store the record of a host."""
@@ -101,15 +117,19 @@ class StateFiles:
 
     def _read(self, name: str) -> bytes | None:
         try:
-            return files.read(self._place / name)
+            return files.read(self._directory / name)
         except OSError as error:
-            raise ConfigError(f"cannot be read: {error.strerror or error}", origin=str(self._place / name)) from error
+            raise ConfigError(
+                f"cannot be read: {error.strerror or error}", origin=str(self._directory / name)
+            ) from error
 
     def _write(self, name: str, data: bytes) -> None:
         try:
-            files.write(self._place / name, data)
+            files.write(self._directory / name, data)
         except OSError as error:
-            raise AcmeError(STORAGE, f"{self._place / name} cannot be written: {error.strerror or error}") from error
+            raise AcmeError(
+                STORAGE, f"{self._directory / name} cannot be written: {error.strerror or error}"
+            ) from error
 
     def _file_of(self, host: str) -> str:
         short = host if len(host) <= _MAX_NAME_LENGTH else hashlib.sha256(host.encode()).hexdigest()

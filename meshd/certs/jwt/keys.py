@@ -68,21 +68,21 @@ def read_keys(data: Any) -> tuple[Key, ...]:
     listed = data.get("keys", [data]) if isinstance(data, dict) else None
     if not isinstance(listed, list):
         return ()
-    found = (_key(each) for each in listed[:MAX_KEYS] if isinstance(each, dict))
+    found = (_read_key(each) for each in listed[:MAX_KEYS] if isinstance(each, dict))
     return tuple(key for key in found if key is not None)
 
 
-def _key(data: dict[str, Any]) -> Key | None:
+def _read_key(data: dict[str, Any]) -> Key | None:
     operations = data.get("key_ops", ["verify"])
     if data.get("use", "sig") != "sig" or not isinstance(operations, list) or "verify" not in operations:
         return None
     try:
-        algorithms = _KINDS[data["kty"]](data)
+        algorithms = _READERS_BY_KEY_TYPE[data["kty"]](data)
     except (KeyError, TypeError, ValueError, UnsupportedAlgorithm):
         return None
-    only = data.get("alg")
-    if only is not None:
-        algorithms = {name: verify for name, verify in algorithms.items() if name == only}
+    key_algorithm = data.get("alg")
+    if key_algorithm is not None:
+        algorithms = {name: verify for name, verify in algorithms.items() if name == key_algorithm}
     name = data.get("kid", "")
     return Key(name, algorithms) if algorithms and isinstance(name, str) else None
 
@@ -97,15 +97,15 @@ def _rsa(data: dict[str, Any]) -> dict[str, Verify]:
         return {}
     key = rsa.RSAPublicNumbers(_number(data["e"]), modulus).public_key()
 
-    def plain(digest: hashes.HashAlgorithm) -> Verify:
+    def pkcs1(digest: hashes.HashAlgorithm) -> Verify:
         return lambda signature, signed: key.verify(signature, signed, padding.PKCS1v15(), digest)
 
-    def probabilistic(digest: hashes.HashAlgorithm) -> Verify:
+    def pss(digest: hashes.HashAlgorithm) -> Verify:
         salted = padding.PSS(padding.MGF1(digest), digest.digest_size)
         return lambda signature, signed: key.verify(signature, signed, salted, digest)
 
-    return {f"RS{size}": plain(digest) for size, digest in _HASHES.items()} | {
-        f"PS{size}": probabilistic(digest) for size, digest in _HASHES.items()
+    return {f"RS{size}": pkcs1(digest) for size, digest in _HASHES.items()} | {
+        f"PS{size}": pss(digest) for size, digest in _HASHES.items()
     }
 
 
@@ -131,7 +131,7 @@ def _edwards(data: dict[str, Any]) -> dict[str, Verify]:
     return {"EdDSA": Ed25519PublicKey.from_public_bytes(from_base64url(data["x"])).verify}
 
 
-_KINDS: Final[Mapping[str, Callable[[dict[str, Any]], dict[str, Verify]]]] = {
+_READERS_BY_KEY_TYPE: Final[Mapping[str, Callable[[dict[str, Any]], dict[str, Verify]]]] = {
     "RSA": _rsa,
     "EC": _curve,
     "OKP": _edwards,

@@ -15,11 +15,11 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 from meshd.certs.jwt.tokens import unique_members
-from meshd.certs.x509.crypto import is_ca, load_der
+from meshd.certs.x509.crypto import CURVE_NAMES, is_ca, load_der
 from meshd.certs.x509.roots import der, split_pem
 from meshd.errors import IdentityError
 from meshd.text import to_base64url
-from meshd.units import MINUTES, SECONDS
+from meshd.units import DAYS, MINUTES, SECONDS
 
 MAX_BUNDLE_SIZE: Final = 1024 * 1024
 """Bytes of a bundle."""
@@ -27,12 +27,11 @@ MAX_KEYS: Final = 256
 REFRESH_INTERVAL: Final = 5 * MINUTES
 """The time between two fetches if the bundle names none (section 6.1), and the value in our own bundle."""
 MIN_REFRESH_INTERVAL: Final = 10 * SECONDS
-MAX_REFRESH_INTERVAL: Final = 24 * 60 * MINUTES
+MAX_REFRESH_INTERVAL: Final = 1 * DAYS
 """The longest time for which a removed key stays trusted."""
 
-_CERTIFICATES: Final = "x509-svid"
-_TOKENS: Final = "jwt-svid"
-_CURVES: Final = {"secp256r1": "P-256", "secp384r1": "P-384", "secp521r1": "P-521"}
+_X509_USE: Final = "x509-svid"
+_JWT_USE: Final = "jwt-svid"
 
 
 @attrs.frozen
@@ -57,22 +56,22 @@ def read_bundle(source: bytes) -> SpiffeBundle:
     if len(source) > MAX_BUNDLE_SIZE:
         raise IdentityError(f"the SPIFFE bundle has {len(source)} bytes; the limit is {MAX_BUNDLE_SIZE}")
     try:
-        plain: Any = json.loads(source, object_pairs_hook=unique_members)
+        document: Any = json.loads(source, object_pairs_hook=unique_members)
     except (ValueError, RecursionError) as error:
         raise IdentityError(f"the data is not a SPIFFE bundle: {error}") from error
-    keys = plain.get("keys") if isinstance(plain, dict) else None
+    keys = document.get("keys") if isinstance(document, dict) else None
     if not isinstance(keys, list) or len(keys) > MAX_KEYS:
         raise IdentityError(f"the data is not a SPIFFE bundle: expected an object with up to {MAX_KEYS} keys")
-    roots = dict.fromkeys(_root(each) for each in keys if isinstance(each, dict) and each.get("use") == _CERTIFICATES)
-    hint = plain.get("spiffe_refresh_hint")
+    roots = dict.fromkeys(_root(each) for each in keys if isinstance(each, dict) and each.get("use") == _X509_USE)
+    hint = document.get("spiffe_refresh_hint")
     refresh = (
         float(min(max(hint, MIN_REFRESH_INTERVAL), MAX_REFRESH_INTERVAL))
         if type(hint) is int and hint > 0
         else REFRESH_INTERVAL
     )
-    sequence = plain.get("spiffe_sequence")
+    sequence = document.get("spiffe_sequence")
     tokens = [
-        _strip_use(each) for each in keys if isinstance(each, dict) and each.get("use") == _TOKENS and each.get("kid")
+        _strip_use(each) for each in keys if isinstance(each, dict) and each.get("use") == _JWT_USE and each.get("kid")
     ]
     return SpiffeBundle(
         tuple(filter(None, roots)),
@@ -115,22 +114,22 @@ def write_bundle(
         tokens: Keys that sign tokens, as JSON Web Keys with ``use`` ``jwt-svid``.
     """
     keys = [_key(der(root)) for root in roots]
-    plain = {"keys": [*keys, *tokens], "spiffe_refresh_hint": int(refresh), "spiffe_sequence": sequence}
-    return json.dumps(plain, indent=2, sort_keys=True).encode("ascii")
+    document = {"keys": [*keys, *tokens], "spiffe_refresh_hint": int(refresh), "spiffe_sequence": sequence}
+    return json.dumps(document, indent=2, sort_keys=True).encode("ascii")
 
 
 def _key(certificate: bytes) -> dict[str, Any]:
     public = x509.load_der_x509_certificate(certificate).public_key()
-    found: dict[str, Any] = {"use": _CERTIFICATES, "x5c": [base64.b64encode(certificate).decode("ascii")]}
+    fields: dict[str, Any] = {"use": _X509_USE, "x5c": [base64.b64encode(certificate).decode("ascii")]}
     if isinstance(public, rsa.RSAPublicKey):
         numbers = public.public_numbers()
-        return found | {"kty": "RSA", "n": _number(numbers.n), "e": _number(numbers.e)}
+        return fields | {"kty": "RSA", "n": _number(numbers.n), "e": _number(numbers.e)}
     if isinstance(public, ec.EllipticCurvePublicKey):
         point = public.public_numbers()
         size = (public.key_size + 7) // 8
-        return found | {
+        return fields | {
             "kty": "EC",
-            "crv": _CURVES.get(public.curve.name, public.curve.name),
+            "crv": CURVE_NAMES.get(public.curve.name, public.curve.name),
             "x": _number(point.x, size),
             "y": _number(point.y, size),
         }

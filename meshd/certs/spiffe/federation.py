@@ -102,37 +102,38 @@ def write_federated_roots(roots: Mapping[str, str]) -> str:
     return "".join(f"# {SCHEME}{domain}\n{roots[domain]}" for domain in sorted(roots) if roots[domain])
 
 
-def verify_federation(own_roots: str, foreign: str, banned: str, before: PeerCheck | None) -> PeerCheck:
+def verify_federation(own_roots: str, foreign: str, banned: str, first_check: PeerCheck | None) -> PeerCheck:
     """Return a check that includes the bans, and allows each root only for its own domain.
 
     Args:
         own_roots: The roots of this mesh, PEM: for its trust domain, and for all of its former names.
-        foreign: See the module.
-        banned: See the module.
-        before: The check to run first.
+        foreign: The text of ``write_federated_roots``.
+        banned: The text of ``write_banned``.
+        first_check: The check to run first.
 
     Raises:
         IdentityError: a text cannot be read.
     """
-    refused = read_banned(banned)
-    others = {domain: frozenset(map(der, split_pem(pem))) for domain, pem in read_federated_roots(foreign).items()}
-    local_roots = frozenset(map(der, split_pem(own_roots))) if others else frozenset()
+    ban_list = read_banned(banned)
+    foreign_roots = {
+        domain: frozenset(map(der, split_pem(pem))) for domain, pem in read_federated_roots(foreign).items()
+    }
+    local_roots = frozenset(map(der, split_pem(own_roots))) if foreign_roots else frozenset()
 
     def check(tls: ssl.SSLObject) -> None:
-        if before is not None:
-            before(tls)
+        if first_check is not None:
+            first_check(tls)
         certificate = tls.getpeercert(binary_form=True)
         if certificate is None:
             return
         identities = identities_of(tls)
-        refused.check(identities, certificate)
-        if others:
+        ban_list.check(identities, certificate)
+        if foreign_roots:
             domain = identities[0].removeprefix(SCHEME).partition("/")[0] if identities else ""
-            if others.get(domain, local_roots).isdisjoint(verified_chain(tls)):
+            if foreign_roots.get(domain, local_roots).isdisjoint(verified_chain(tls)):
                 raise IdentityError(
                     f"the peer's certificate is refused: it is for {domain or 'no trust domain'}, but the root of "
-                    "another "
-                    "trust domain has signed it"
+                    "another trust domain has signed it"
                 )
 
     return check

@@ -15,9 +15,9 @@ import attrs
 from meshd.errors import IdentityError
 
 SCHEME = "spiffe://"
-MAX_ID = 2048
+MAX_ID_SIZE = 2048
 """Bytes of a whole ID (SPIFFE-ID, section 2.3)."""
-MAX_TRUST_DOMAIN = 255
+MAX_TRUST_DOMAIN_SIZE = 255
 """Bytes of a trust domain (SPIFFE-ID, section 2.1)."""
 
 NODE_PATH = "/meshd/node/"
@@ -43,11 +43,11 @@ class SpiffeId:
         """Parse an ID.
 
         Raises:
-            IdentityError: it is invalid. The message names the broken rule.
+            IdentityError: it is invalid. The message names the violated rule.
         """
-        fault = _fault(text)
-        if fault:
-            raise IdentityError(f"{_printable_excerpt(text)} is not a valid SPIFFE ID: {fault}")
+        problem = _find_problem(text)
+        if problem:
+            raise IdentityError(f"{_printable_excerpt(text)} is not a valid SPIFFE ID: {problem}")
         trust_domain, slash, path = text[len(SCHEME) :].partition("/")
         return cls(trust_domain, slash + path)
 
@@ -108,17 +108,17 @@ def peer_spiffe_id(certificate: Mapping[str, Any] | None) -> SpiffeId:
     return identity
 
 
-def _fault(text: str) -> str:
-    """Return the broken rule, "" if the ID is valid."""
+def _find_problem(text: str) -> str:
+    """Return the violated rule, "" if the ID is valid."""
     if not text.startswith(SCHEME):
         return "it does not begin with spiffe:// in lower case"
-    if len(text.encode(errors="surrogatepass")) > MAX_ID:
-        return f"it is longer than {MAX_ID} bytes"
+    if len(text.encode(errors="surrogatepass")) > MAX_ID_SIZE:
+        return f"it is longer than {MAX_ID_SIZE} bytes"
     trust_domain, slash, path = text[len(SCHEME) :].partition("/")
     if not trust_domain:
         return "it has no trust domain"
-    if len(trust_domain) > MAX_TRUST_DOMAIN:
-        return f"its trust domain is longer than {MAX_TRUST_DOMAIN} bytes"
+    if len(trust_domain) > MAX_TRUST_DOMAIN_SIZE:
+        return f"its trust domain is longer than {MAX_TRUST_DOMAIN_SIZE} bytes"
     if not _TRUST_DOMAIN.fullmatch(trust_domain):
         return "its trust domain contains characters other than lower-case letters, digits, dot, dash and underscore"
     for segment in path.split("/") if slash else ():

@@ -20,10 +20,10 @@ from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 from cryptography.x509.oid import NameOID
 from cryptography.x509.verification import Criticality, ExtensionPolicy, PolicyBuilder, Store, VerificationError
 
-from meshd.certs.x509.crypto import MAX_CHAIN, is_ca, load_certificates, load_private_key
+from meshd.certs.x509.crypto import MAX_CHAIN_LENGTH, is_ca, load_certificates, load_private_key
 from meshd.errors import IdentityError
 
-PURPOSE: Final = b"meshd: the agent of this machine joins\0"
+SIGNED_PREFIX: Final = b"meshd: the agent of this machine joins\0"
 _HASH: Final = hashes.SHA256()
 MIN_RSA_BITS, MAX_RSA_BITS = 2048, 8192
 
@@ -44,9 +44,9 @@ def sign_challenge(key_pem: str, challenge: str) -> str:
     Raises:
         IdentityError: the key cannot be read, or its type is not supported.
     """
-    signed = PURPOSE + challenge.encode()
+    signed = SIGNED_PREFIX + challenge.encode()
     problem = "the machine's key cannot be read: expected PEM without a passphrase"
-    key = load_private_key(key_pem, encrypted=problem, unreadable=problem)
+    key = load_private_key(key_pem, unreadable=problem)
     if isinstance(key, ec.EllipticCurvePrivateKey):
         return base64.b64encode(key.sign(signed, ec.ECDSA(_HASH))).decode()
     if isinstance(key, rsa.RSAPrivateKey):
@@ -68,8 +68,8 @@ def verify(chain_pem: str, roots_pem: str, challenge: str, signature: str, now: 
         IdentityError: the proof is invalid.
     """
     leaf, *intermediates = load_certificates(chain_pem)
-    if len(intermediates) >= MAX_CHAIN:
-        raise IdentityError(f"the chain has {len(intermediates) + 1} certificates; the limit is {MAX_CHAIN}")
+    if len(intermediates) >= MAX_CHAIN_LENGTH:
+        raise IdentityError(f"the chain has {len(intermediates) + 1} certificates; the limit is {MAX_CHAIN_LENGTH}")
     # Machine certificates may be for servers, for clients or for neither. Only their authority must be valid.
     authority = ExtensionPolicy.permit_all().require_present(x509.BasicConstraints, Criticality.AGNOSTIC, None)
     verifier = (
@@ -89,7 +89,7 @@ def verify(chain_pem: str, roots_pem: str, challenge: str, signature: str, now: 
         raise IdentityError(
             "the machine's certificate must not be used for signatures: use a server's or client's certificate"
         )
-    _check_signature(leaf, signature, PURPOSE + challenge.encode())
+    _check_signature(leaf, signature, SIGNED_PREFIX + challenge.encode())
     return ProvenCertificateNames(
         _names(leaf), hashlib.sha256(leaf.public_bytes(serialization.Encoding.DER)).hexdigest()
     )
@@ -98,11 +98,11 @@ def verify(chain_pem: str, roots_pem: str, challenge: str, signature: str, now: 
 def _check_signature(leaf: x509.Certificate, signature: str, signed: bytes) -> None:
     key = leaf.public_key()
     try:
-        found = base64.b64decode(signature, validate=True)
+        decoded = base64.b64decode(signature, validate=True)
         if isinstance(key, ec.EllipticCurvePublicKey):
-            key.verify(found, signed, ec.ECDSA(_HASH))
+            key.verify(decoded, signed, ec.ECDSA(_HASH))
         elif isinstance(key, rsa.RSAPublicKey) and MIN_RSA_BITS <= key.key_size <= MAX_RSA_BITS:
-            key.verify(found, signed, _pss(), _HASH)
+            key.verify(decoded, signed, _pss(), _HASH)
         else:
             raise IdentityError("the key type of the machine's certificate is not supported: use ECDSA or RSA")
     except (InvalidSignature, ValueError) as error:
@@ -123,8 +123,8 @@ def _may_sign(leaf: x509.Certificate) -> bool:
 def _names(leaf: x509.Certificate) -> tuple[str, ...]:
     try:
         names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-        found = names.get_values_for_type(x509.DNSName)
+        hosts = names.get_values_for_type(x509.DNSName)
     except x509.ExtensionNotFound:
-        found = []
+        hosts = []
     common = [str(each.value) for each in leaf.subject.get_attributes_for_oid(NameOID.COMMON_NAME)]
-    return tuple(found or common)
+    return tuple(hosts or common)

@@ -11,7 +11,7 @@ from functools import lru_cache
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from meshd.certs.x509.crypto import MAX_CHAIN, is_ca, issued_by, load_certificates, load_der
+from meshd.certs.x509.crypto import MAX_CHAIN_LENGTH, is_ca, issued_by, load_certificates, load_der
 from meshd.errors import IdentityError
 
 
@@ -26,7 +26,7 @@ def rebuild_chain(leaf: bytes, roots_pem: str, intermediates_pem: str) -> tuple[
     issuers = [*roots, *filter(is_ca, _load(intermediates_pem))]
     while chain[-1] not in roots:
         issuer = next((each for each in issuers if each not in chain and issued_by(chain[-1], each)), None)
-        if issuer is None or len(chain) > MAX_CHAIN:
+        if issuer is None or len(chain) > MAX_CHAIN_LENGTH:
             raise IdentityError(
                 f"the peer's certificate is refused: the authority {chain[-1].issuer.rfc4514_string()!r} cannot be "
                 "checked, because the internal tls_chain is off (see `meshd version`): turn it on, or use Python 3.13"

@@ -96,8 +96,8 @@ class TlsContexts:
         self._source = source
         self.wall_clock = wall_clock
         self._built_for: Identity | None = None
-        self._mesh: dict[tuple[object, ...], ssl.SSLContext] = {}
-        self._others: dict[tuple[object, ...], ssl.SSLContext] = {}
+        self._mesh_contexts: dict[tuple[object, ...], ssl.SSLContext] = {}
+        self._other_contexts: dict[tuple[object, ...], ssl.SSLContext] = {}
 
     def identity(self) -> Identity:
         """The present identity.
@@ -148,14 +148,14 @@ class TlsContexts:
         """
         settings = TlsSettings(alpn, minimum_version, maximum_version, cipher_suites)
         mode = ssl.CERT_REQUIRED if require_client_certificate else ssl.CERT_OPTIONAL
-        return self._of_identity(settings, server=True, mode=mode)
+        return self._cached_mesh_context(settings, server=True, mode=mode)
 
     def mesh_client(self, *, alpn: tuple[str, ...] = (), minimum_version: str = "TLSv1_2") -> ssl.SSLContext:
         """Return a client context with the workload's own certificate, for servers of the mesh.
 
         Raises as ``mesh_server``.
         """
-        return self._of_identity(TlsSettings(alpn, minimum_version), server=False, mode=ssl.CERT_REQUIRED)
+        return self._cached_mesh_context(TlsSettings(alpn, minimum_version), server=False, mode=ssl.CERT_REQUIRED)
 
     def web_client(
         self,
@@ -200,22 +200,22 @@ class TlsContexts:
                 load_credential(context, credential)
             return context
 
-        return self.kept(key, build)
+        return self.cached(key, build)
 
-    def _of_identity(self, settings: TlsSettings, *, server: bool, mode: ssl.VerifyMode) -> ssl.SSLContext:
+    def _cached_mesh_context(self, settings: TlsSettings, *, server: bool, mode: ssl.VerifyMode) -> ssl.SSLContext:
         identity = self.identity()
         if identity is not self._built_for:
-            self._mesh, self._built_for = {}, identity
+            self._mesh_contexts, self._built_for = {}, identity
         key = (settings, server, mode)
-        context = self._mesh.get(key)
+        context = self._mesh_contexts.get(key)
         if context is None:
             context = mesh_context(identity, settings, server=server, mode=mode, wall_clock=self.wall_clock)
-            self._mesh[key] = context
+            self._mesh_contexts[key] = context
         return context
 
-    def kept(self, key: tuple[object, ...], build: Callable[[], ssl.SSLContext]) -> ssl.SSLContext:
+    def cached(self, key: tuple[object, ...], build: Callable[[], ssl.SSLContext]) -> ssl.SSLContext:
         """Return the cached context for this key, or create it with ``build``."""
-        return self._others.get(key) or put_newest(self._others, key, build(), MAX_CACHED_CONTEXTS)
+        return self._other_contexts.get(key) or put_newest(self._other_contexts, key, build(), MAX_CACHED_CONTEXTS)
 
 
 def mesh_context(

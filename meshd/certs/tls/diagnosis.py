@@ -21,7 +21,7 @@ from meshd.certs.spiffe.id import SCHEME, SpiffeId
 from meshd.certs.spiffe.svid import utc_text
 from meshd.certs.x509.crl import CertificateRefused, Revocations, read_lists
 from meshd.certs.x509.crypto import (
-    MAX_CHAIN,
+    MAX_CHAIN_LENGTH,
     alt_names,
     extension,
     is_ca,
@@ -118,7 +118,7 @@ def path_of(
     while True:
         root = next((each for each in roots if each == path[-1] or issued_by(path[-1], each)), None)
         issuer = next((each for each in chain[1:] if each not in path and issued_by(path[-1], each)), None)
-        if root is not None or issuer is None or len(path) >= MAX_CHAIN:
+        if root is not None or issuer is None or len(path) >= MAX_CHAIN_LENGTH:
             return path, root
         path.append(issuer)
 
@@ -144,9 +144,9 @@ def _strength_faults(path: Sequence[x509.Certificate]) -> Iterator[Fault]:
     for depth, each in enumerate(path):
         subject = "its" if depth == 0 else f"the authority {_quoted_name(each)}'s"
         try:
-            key, signed = each.public_key(), each.signature_hash_algorithm
+            key, digest = each.public_key(), each.signature_hash_algorithm
         except (ValueError, UnsupportedAlgorithm):
-            key, signed = None, None
+            key, digest = None, None
         strong = isinstance(key, ec.EllipticCurvePublicKey) and key.key_size >= 256
         strong = strong or (isinstance(key, rsa.RSAPublicKey) and key.key_size >= MIN_RSA_BITS)
         if not strong and key_text(each) not in ("Ed25519", "Ed448"):
@@ -155,10 +155,10 @@ def _strength_faults(path: Sequence[x509.Certificate]) -> Iterator[Fault]:
                 f"{subject} key is too weak: {key_text(each)}",
                 "create a new one with P-256, or RSA with 2048 bits",
             )
-        if isinstance(signed, hashes.SHA1 | hashes.MD5) and each.issuer != each.subject:
+        if isinstance(digest, hashes.SHA1 | hashes.MD5) and each.issuer != each.subject:
             yield Fault(
                 "weak-signature",
-                f"{subject} signature uses {signed.name.upper()}, which can be forged",
+                f"{subject} signature uses {digest.name.upper()}, which can be forged",
                 "let the authority sign a new one with SHA-256",
             )
 
@@ -176,8 +176,10 @@ def _signer_fault(top: x509.Certificate, expected: ExpectedCertificate) -> Fault
             "the authority has a new key: give the new root to all clients that trust the old one",
         )
     if top.issuer == top.subject and issued_by(top, top):
-        what = "it is self-signed" if not is_ca(top) else f"it was signed below the root {issuer!r}"
-        return Fault("other-root", f"{what}, which is not trusted here (the trusted roots are {trusted})", BUNDLE_HINT)
+        message = "it is self-signed" if not is_ca(top) else f"it was signed below the root {issuer!r}"
+        return Fault(
+            "other-root", f"{message}, which is not trusted here (the trusted roots are {trusted})", BUNDLE_HINT
+        )
     known = next((each for each in expected.known if issued_by(top, each.certificate)), None)
     if known is not None and path_of([known.certificate], expected.roots)[1] is not None:
         return Fault(
@@ -196,8 +198,7 @@ def _signer_fault(top: x509.Certificate, expected: ExpectedCertificate) -> Fault
         f"it was signed by {issuer!r}, which is neither trusted here (the trusted roots are {trusted}) nor part "
         "of the chain",
         "if that is an intermediate authority, add its certificate after the first one in the certificate file "
-        "of the server; "
-        f"otherwise {BUNDLE_HINT}",
+        f"of the server; otherwise {BUNDLE_HINT}",
     )
 
 
@@ -245,8 +246,7 @@ def _identity_faults(leaf: x509.Certificate, expected: ExpectedCertificate) -> I
             "other-trust-domain",
             f"it is for {identity}, expected a workload of {' or '.join(expected.trust_domains)}",
             "trust the other domain with its bundle (MeshConfig caCertificates with trustDomains), or, if it is "
-            "the former name of this mesh, "
-            "add it to trustDomainAliases",
+            "the former name of this mesh, add it to trustDomainAliases",
         )
 
 
@@ -255,8 +255,8 @@ def _host_faults(leaf: x509.Certificate, host: str) -> Iterator[Fault]:
     presented = [each.lower() for each in names.get_values_for_type(x509.DNSName)]
     presented += [str(each) for each in names.get_values_for_type(x509.IPAddress)]
     expected = host.lower().removesuffix(".")
-    wild = "" if is_ip_literal(expected) else f"*.{expected.partition('.')[2]}"
-    if expected not in presented and wild not in presented:
+    wildcard = "" if is_ip_literal(expected) else f"*.{expected.partition('.')[2]}"
+    if expected not in presented and wildcard not in presented:
         listed = ", ".join(presented) or "no host"
         yield Fault(
             "other-name",
@@ -363,7 +363,9 @@ _ALERTS: Final[Mapping[int, tuple[str, str, str]]] = {
     116: ("no-certificate", "requires a client certificate, and we sent none", "show one"),
     120: ("alpn", "supports none of the protocols that we offered", "offer another protocol with --alpn"),
 }
-"""The meaning of the alert with which a server ends TLS (RFC 8446, section 6)."""
+"""The code, message and hint for each alert with which a server ends TLS (RFC 8446, section 6)."""
+_NO_CERTIFICATE_ALERTS: Final = (40, 116)
+"""``handshake_failure`` in TLS 1.2, and ``certificate_required`` in TLS 1.3."""
 
 _GREETINGS: Final = (
     (b"HTTP/", "plain HTTP"),
@@ -473,11 +475,13 @@ def _steps(
 def _handshake_fault(attempt: Attempt) -> Fault:
     """Return why the server sent no certificate."""
     if attempt.plain:
-        what = next(
+        protocol = next(
             (name for start, name in _GREETINGS if attempt.plain.startswith(start)), "a protocol other than TLS"
         )
         return Fault(
-            "plain-text", f"the server uses {what} at this port", "connect without TLS, or use the port of its proxy"
+            "plain-text",
+            f"the server uses {protocol} at this port",
+            "connect without TLS, or use the port of its proxy",
         )
     if attempt.alert is not None:
         return _alert_fault(attempt.alert)
@@ -502,10 +506,10 @@ def _handshake_fault(attempt: Attempt) -> Fault:
 
 
 def _alert_fault(alert: int) -> Fault:
-    code, what, hint = _ALERTS.get(
+    code, message, hint = _ALERTS.get(
         alert, ("refused", f"ended TLS with the alert {alert}", "find the reason in the server's log")
     )
-    return Fault(code, f"the server {what}", hint)
+    return Fault(code, f"the server {message}", hint)
 
 
 def _client_fault(
@@ -517,7 +521,7 @@ def _client_fault(
     """Return why the server rejects us."""
     if attempt.finished and not attempt.closed and attempt.alert is None:
         return None
-    if not client_chain and (attempt.certificate_requested or attempt.alert in (40, 116)):
+    if not client_chain and (attempt.certificate_requested or attempt.alert in _NO_CERTIFICATE_ALERTS):
         return Fault(
             "no-certificate",
             "the server requires a client certificate (its mutual TLS is STRICT), and we sent none",

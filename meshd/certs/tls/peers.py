@@ -85,11 +85,11 @@ def verify_host_pattern(pattern: str) -> Verify:
 
     It proves no identity.
     """
-    end = pattern.lower().rstrip(".").removeprefix("*")
+    suffix = pattern.lower().rstrip(".").removeprefix("*")
 
     def verify(tls: ssl.SSLObject) -> str:
         alt_names: tuple[tuple[str, str], ...] = (tls.getpeercert() or {}).get("subjectAltName", ())  # type: ignore[assignment]
-        if not any(kind == "DNS" and name.lower().endswith(end) for kind, name in alt_names):
+        if not any(kind == "DNS" and name.lower().endswith(suffix) for kind, name in alt_names):
             raise IdentityError(f"the peer's certificate has no name that matches {pattern}")
         return ""
 

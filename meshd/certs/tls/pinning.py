@@ -10,7 +10,7 @@ from functools import lru_cache
 import attrs
 
 from meshd.certs.tls.contexts import Credential
-from meshd.certs.x509.parser import PEM_CERTIFICATE, SEQUENCE, encode_item, expect, items, leaf_first
+from meshd.certs.x509.parser import PEM_CERTIFICATE, SEQUENCE, encode_item, expect, items, leaf_first, signed_items
 from meshd.errors import IdentityError
 
 _VERSION, _EXTENSIONS, _DNS_NAME = 0xA0, 0xA3, 0x82
@@ -41,7 +41,7 @@ def read_leaf(der: bytes) -> Leaf:
         IdentityError: the bytes are not a certificate.
     """
     try:
-        fields = items(expect(items(expect(items(der)[0], SEQUENCE))[0], SEQUENCE))
+        fields = signed_items(der)
         # serial number, signature, issuer, validity, subject, public key, ...
         key = fields[5 + (fields[0][0] == _VERSION)]
         algorithm = items(expect(items(expect(key, SEQUENCE))[0], SEQUENCE))[0][1]

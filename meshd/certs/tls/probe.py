@@ -21,7 +21,7 @@ from meshd.internals.tls_messages import HANDSHAKE, TlsMessage, watch_messages
 from meshd.net.abc import Connection
 from meshd.units import SECONDS
 
-TIMEOUT = 10 * SECONDS
+HANDSHAKE_TIMEOUT = 10 * SECONDS
 REJECTION_TIMEOUT = 1 * SECONDS
 """After a TLS 1.3 handshake the server may still reject our certificate. If it sends nothing within this time, it has
 accepted it."""
@@ -53,8 +53,8 @@ class _Recorder:
 
     def on_error(self, error: ssl.SSLError) -> None:
         """Without the messages, only OpenSSL's text names the alert: "tlsv1 alert unknown ca"."""
-        if self.alert is None and (found := re.search(r"(?:alert|tlsv1) (?!alert)([a-z ]+[a-z])", str(error))):
-            self.alert = _ALERT_NUMBERS.get(found[1].upper().replace(" ", "_"))
+        if self.alert is None and (match := re.search(r"(?:alert|tlsv1) (?!alert)([a-z ]+[a-z])", str(error))):
+            self.alert = _ALERT_NUMBERS.get(match[1].upper().replace(" ", "_"))
 
 
 async def probe_handshake(
@@ -73,16 +73,16 @@ async def probe_handshake(
     recorder = _Recorder()
     try:
         tls, incoming, outgoing = _client(recorder, server_name, alpn, credential)
-        found = Attempt()
-        with trio.move_on_after(TIMEOUT):
-            found = await _handshake(connection, tls, incoming, outgoing, recorder)
+        attempt = Attempt()
+        with trio.move_on_after(HANDSHAKE_TIMEOUT):
+            attempt = await _handshake(connection, tls, incoming, outgoing, recorder)
         # After a rejection, Python no longer reports the server's own certificate.
         chain = _peer_chain(tls)
-        if found.finished:
+        if attempt.finished:
             with trio.move_on_after(max_wait):
-                found = attrs.evolve(found, closed=await _is_refused(connection, tls, incoming, recorder))
+                attempt = attrs.evolve(attempt, closed=await _is_refused(connection, tls, incoming, recorder))
         return attrs.evolve(
-            found, certificate_requested=recorder.certificate_requested, alert=recorder.alert, chain=chain
+            attempt, certificate_requested=recorder.certificate_requested, alert=recorder.alert, chain=chain
         )
     finally:
         connection.close()

@@ -67,7 +67,7 @@ class CertificateProblem:
 
     fault: CertificateFault
     message: str
-    fix: str
+    hint: str
 
     def about(self, certificate: str) -> str:
         """Return the message with a name for the certificate, for example "its certificate has expired"."""
@@ -161,18 +161,18 @@ def _chain(pem: str) -> list[x509.Certificate]:
 
 @attrs.frozen
 class _Lifetime:
-    """When one certificate of a chain is valid. ``soon``: the remaining seconds below which it expires soon."""
+    """When one certificate of a chain is valid."""
 
     subject: str
     begin: float
     end: float
-    soon: float = EXPIRY_WARNING_PERIOD
+    warning_period: float
 
     @classmethod
     def of(cls, certificate: x509.Certificate, subject: str, *, renewed: bool = False) -> _Lifetime:
         begin, end = certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()
-        soon = (end - begin) * MISSED_RENEWAL_FRACTION if renewed else EXPIRY_WARNING_PERIOD
-        return cls(subject, begin, end, min(soon, EXPIRY_WARNING_PERIOD))
+        period = (end - begin) * MISSED_RENEWAL_FRACTION if renewed else EXPIRY_WARNING_PERIOD
+        return cls(subject, begin, end, min(period, EXPIRY_WARNING_PERIOD))
 
     def problems(self, now: float) -> Iterator[CertificateProblem]:
         if now > self.end:
@@ -185,7 +185,7 @@ class _Lifetime:
                 f"{self.subject} is not valid yet (only from {utc_text(self.begin)})",
                 "correct the clock of this machine or of the CA, or use the previous certificate until then",
             )
-        elif self.end - now < self.soon:
+        elif self.end - now < self.warning_period:
             yield CertificateProblem(
                 CertificateFault.EXPIRES_SOON,
                 f"{self.subject} expires soon (at {utc_text(self.end)})",
@@ -215,7 +215,7 @@ def _examine(served: ServedCertificate) -> tuple[tuple[_Lifetime, ...], tuple[Ce
 def _key_problems(leaf: x509.Certificate, pem: str) -> Iterator[CertificateProblem]:
     if not pem:
         return
-    fix = "use the key with which the certificate was requested, or request a new certificate"
+    hint = "use the key with which the certificate was requested, or request a new certificate"
     try:
         key = load_private_key(
             pem,
@@ -223,10 +223,10 @@ def _key_problems(leaf: x509.Certificate, pem: str) -> Iterator[CertificateProbl
             unreadable="its private key cannot be read",
         )
     except IdentityError as error:
-        yield CertificateProblem(CertificateFault.OTHER_KEY, str(error), fix)
+        yield CertificateProblem(CertificateFault.OTHER_KEY, str(error), hint)
         return
     if spki(key) != spki(leaf):
-        yield CertificateProblem(CertificateFault.OTHER_KEY, "its private key belongs to another certificate", fix)
+        yield CertificateProblem(CertificateFault.OTHER_KEY, "its private key belongs to another certificate", hint)
 
 
 def _names(leaf: x509.Certificate) -> tuple[str, ...]:
@@ -243,9 +243,9 @@ def _names(leaf: x509.Certificate) -> tuple[str, ...]:
 
 
 def _host_problems(names: Sequence[str], served: ServedCertificate) -> Iterator[CertificateProblem]:
-    every = [*names, *(name for chain in served.others for name in _names_of_other(chain))]
+    all_names = [*names, *(name for chain in served.others for name in _names_of_other(chain))]
     hosts = dict.fromkeys(host.rpartition("/")[2].lower().removesuffix(".") for host in served.hosts)
-    missing = [host for host in hosts if not covers(every, host)]
+    missing = [host for host in hosts if not covers(all_names, host)]
     if not missing:
         return
     valid = f"is valid for {first_names(names, MAX_NAMES_SHOWN)}, but" if names else "has no host name: it is"
@@ -284,7 +284,7 @@ def _chain_problems(chain: Sequence[x509.Certificate], known: Iterable[str]) -> 
     top = chain[-1]
     if top.issuer == top.subject:
         return
-    issuers = [each for text in known for each in _load_or_none(text) if each.subject == top.issuer and is_ca(each)]
+    issuers = [each for text in known for each in _load_or_empty(text) if each.subject == top.issuer and is_ca(each)]
     if any(each.subject == each.issuer for each in issuers):
         return
     if issuers or _names_another_issuer(top) or (len(chain) == 1 and _is_below_intermediate(top)):
@@ -296,7 +296,7 @@ def _chain_problems(chain: Sequence[x509.Certificate], known: Iterable[str]) -> 
 
 
 @lru_cache(maxsize=256)
-def _load_or_none(pem: str) -> tuple[x509.Certificate, ...]:
+def _load_or_empty(pem: str) -> tuple[x509.Certificate, ...]:
     try:
         return tuple(_load(pem))
     except IdentityError:

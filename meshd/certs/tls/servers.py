@@ -64,7 +64,7 @@ def gateway_server(
     if anyone:
         return build()
     key = ("server", credentials, client_roots_pem, require_client_certificate, revocations_pem, settings)
-    return contexts.kept(key, build)
+    return contexts.cached(key, build)
 
 
 def mesh_server(
@@ -77,7 +77,7 @@ def mesh_server(
 ) -> ssl.SSLContext:
     """Return the context of ``TlsContexts.mesh_server`` with the additional settings of ``gateway_server``.
 
-    Raises as both.
+    It raises the errors of both.
     """
     identity = contexts.identity()
     mode = ssl.CERT_REQUIRED if require_client_certificate else ssl.CERT_OPTIONAL
@@ -86,17 +86,17 @@ def mesh_server(
         context = mesh_context(identity, settings, server=True, mode=mode, wall_clock=contexts.wall_clock)
         return _with_checks(context, contexts, revocations_pem, anyone=anyone)
 
-    return build() if anyone else contexts.kept(("mesh server", identity, mode, revocations_pem, settings), build)
+    return build() if anyone else contexts.cached(("mesh server", identity, mode, revocations_pem, settings), build)
 
 
 def _with_checks(
     context: VerifyingSslContext, contexts: TlsContexts, revocations_pem: str, *, anyone: bool
 ) -> VerifyingSslContext:
-    before = context.check_peer
+    first_check = context.check_peer
     if anyone:
         from meshd.certs.tls.untrusted import trust_anyone
 
-        context.check_peer, context.identify_peer = None, before
+        context.check_peer, context.identify_peer = None, first_check
         trust_anyone(context)
     elif revocations_pem:
         from meshd.certs.x509.crl import Revocations, read_lists
@@ -105,13 +105,13 @@ def _with_checks(
             lists = Revocations(read_lists(revocations_pem))
         except IdentityError as error:
             raise ConfigError(f"the revocation lists for clients cannot be used: {error}") from error
-        listed = verify_times(contexts.wall_clock, lists)
+        check_revocations = verify_times(contexts.wall_clock, lists)
 
         def check(tls: ssl.SSLObject) -> None:
             # The mesh's own checks also apply.
-            if before is not None:
-                before(tls)
-            listed(tls)
+            if first_check is not None:
+                first_check(tls)
+            check_revocations(tls)
 
         context.check_peer = check
     return context

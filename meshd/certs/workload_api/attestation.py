@@ -42,11 +42,11 @@ from meshd.units import MIB, SECONDS
 log = logging.getLogger(__name__)
 
 PROC = Path("/proc")
-MAX_TEXT = 64 * 1024
+MAX_PROC_FILE_SIZE = 64 * 1024
 """The number of bytes that are read from a file of /proc. A process may have 65,536 groups, which need more: such a
 caller is rejected."""
 
-UNITS = (".service", ".scope", ".socket", ".slice")
+UNIT_SUFFIXES = (".service", ".scope", ".socket", ".slice")
 """The types of units that have processes."""
 
 _CREDENTIALS = struct.Struct("iii")
@@ -154,10 +154,10 @@ class Peer:
     def _read(self, name: str) -> str | None:
         try:
             with (self._folder / name).open("rb") as file:
-                data = file.read(MAX_TEXT + 1)
+                data = file.read(MAX_PROC_FILE_SIZE + 1)
         except OSError:
             return None
-        return data.decode("utf-8", "surrogateescape") if len(data) <= MAX_TEXT else None
+        return data.decode("utf-8", "surrogateescape") if len(data) <= MAX_PROC_FILE_SIZE else None
 
 
 def units_of(cgroups: str) -> frozenset[str] | None:
@@ -179,7 +179,7 @@ def units_of(cgroups: str) -> frozenset[str] | None:
     found = set()
     for each in path.split("/")[1:]:
         name = each.removeprefix("_")
-        if name.endswith(UNITS):
+        if name.endswith(UNIT_SUFFIXES):
             found.add(name)
         if not name.endswith(".slice"):
             break
@@ -221,7 +221,7 @@ def _close(descriptor: int) -> None:
         os.close(descriptor)
 
 
-MAX_PROGRAM = 512 * MIB
+MAX_PROGRAM_SIZE = 512 * MIB
 """The largest file that is read (SPIRE's ``workload_size_limit`` has no bound by default)."""
 MAX_CACHED_HASHES = 256
 MIN_FILE_AGE = 2 * SECONDS
@@ -237,7 +237,7 @@ class _FileVersion(NamedTuple):
 
 
 @attrs.define(eq=False)
-class Programs:
+class ProgramHashes:
     """Hashes of programs, cached while the files do not change. Several threads may use it.
 
     ``wall_clock`` returns seconds since the epoch.
@@ -253,12 +253,12 @@ class Programs:
             with program.open("rb", buffering=0) as file:
                 version = _version(file.fileno())
                 known = self._known.get(version)
-                if known is not None or version.size > MAX_PROGRAM:
+                if known is not None or version.size > MAX_PROGRAM_SIZE:
                     return known
                 digest = hashlib.sha256()
                 while data := file.read(MIB):
                     digest.update(data)
-                    if file.tell() > MAX_PROGRAM:
+                    if file.tell() > MAX_PROGRAM_SIZE:
                         return None
                 if _version(file.fileno()) != version:
                     return None
@@ -287,7 +287,7 @@ class Attestation:
 class Attestor:
     """Reads the properties of a caller that the entries need. Several threads may use it."""
 
-    programs: Programs
+    programs: ProgramHashes
 
     def attest(self, peer: Peer, entries: Sequence[Entry], before: Caller | None = None) -> Attestation:
         """Return the entries of a process.

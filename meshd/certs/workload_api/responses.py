@@ -46,21 +46,21 @@ def drop_duplicate_hints(entries: Iterable[Entry]) -> list[Entry]:
 
     A hint must identify one identity (section 5.2.1).
     """
-    found: list[Entry] = []
+    unique: list[Entry] = []
     hints: set[str] = set()
     for entry in entries:
         if entry.hint not in hints:
-            found.append(entry)
+            unique.append(entry)
         if entry.hint:
             hints.add(entry.hint)
-    return found
+    return unique
 
 
-def x509_svids(snapshot: KeyringSnapshot, found: Sequence[IssuedIdentity]) -> bytes:
+def x509_svids(snapshot: KeyringSnapshot, identities: Sequence[IssuedIdentity]) -> bytes:
     """Return an ``X509SVIDResponse``."""
     local_bundle = snapshot.bundles.get(snapshot.trust_domain)
     response = WORKLOAD.X509SVIDResponse(crl=_revocation_lists(snapshot))
-    for each in found:
+    for each in identities:
         identity = each.identity
         response.svids.add(
             spiffe_id=identity.spiffe_id,
@@ -147,13 +147,15 @@ def parse_discovery_request(request: Any) -> SecretRequest:
     return SecretRequest(tuple(sorted({name for name in request.resource_names if name})), plain)
 
 
-def secrets_for(requested: SecretRequest, snapshot: KeyringSnapshot, found: Sequence[IssuedIdentity]) -> SecretsByName:
+def secrets_for(
+    requested: SecretRequest, snapshot: KeyringSnapshot, identities: Sequence[IssuedIdentity]
+) -> SecretsByName:
     """Return the requested secrets that the caller may have. Some of the requested names may be missing."""
-    certificates = {each.identity.spiffe_id: each for each in reversed(found)}
+    certificates = {each.identity.spiffe_id: each for each in reversed(identities)}
     roots: dict[str, Sequence[str]] = {SCHEME + name: (name,) for name in snapshot.bundles}
     names = requested.names or (*certificates, *roots)
-    if found:
-        certificates.setdefault(DEFAULT, found[0])
+    if identities:
+        certificates.setdefault(DEFAULT, identities[0])
     roots[ROOTS] = (snapshot.trust_domain,)
     if not requested.plain_roots:
         # Without the validator, any authority could issue certificates for any trust domain.
@@ -167,19 +169,19 @@ def secrets_for(requested: SecretRequest, snapshot: KeyringSnapshot, found: Sequ
     return secrets
 
 
-def refused_names(requested: SecretRequest, found: SecretsByName, entries: Iterable[Entry]) -> list[str]:
+def refused_names(requested: SecretRequest, secrets: SecretsByName, entries: Iterable[Entry]) -> list[str]:
     """Return the requested names that the caller will never get.
 
     They do not include certificates that will arrive later.
     """
     expected = {DEFAULT, ROOTS, *(entry.spiffe_id for entry in entries)}
-    return [name for name in requested.names if name not in found and name not in expected]
+    return [name for name in requested.names if name not in secrets and name not in expected]
 
 
-def discovery_response(found: SecretsByName, *, version: str = "", nonce: str = "") -> bytes:
+def discovery_response(secrets: SecretsByName, *, version: str = "", nonce: str = "") -> bytes:
     """Return a ``DiscoveryResponse``."""
     response = SECRETS.DiscoveryResponse(version_info=version, type_url=SECRET, nonce=nonce)
-    for secret in found.values():
+    for secret in secrets.values():
         response.resources.add(type_url=SECRET, value=secret)
     return bytes(response.SerializeToString())
 

@@ -20,7 +20,7 @@ from meshd.certs.workload_api.attestation import (
     Attestor,
     Peer,
     Process,
-    Programs,
+    ProgramHashes,
     UnknownCaller,
     make_thread_runner,
 )
@@ -53,11 +53,11 @@ class ServerLimits:
 
     max_connections: int = 4_000
     """Each connection needs two descriptors. Further connections are closed immediately."""
-    max_of_user: int = 1_000
+    max_connections_per_user: int = 1_000
     """Connections of one user, so that no user can block the others."""
-    max_calls_of_user: int = 4_000
+    max_calls_per_user: int = 4_000
     """Open streams of one user. A library has about three, an Envoy one for each secret."""
-    max_message: int = 64 * KIB
+    max_message_size: int = 64 * KIB
     """Bytes of a request. A token to verify has at most 16 KiB."""
     http: HttpLimits = attrs.field(
         factory=lambda: HttpLimits(
@@ -73,12 +73,16 @@ class ServerLimits:
     def within(self, max_open_files: int) -> ServerLimits:
         """Lower the limits to what a limit of open files allows."""
         connections = min(self.max_connections, max_sockets(max_open_files) // 2)
-        return attrs.evolve(self, max_connections=connections, max_of_user=min(self.max_of_user, connections // 2))
+        return attrs.evolve(
+            self,
+            max_connections=connections,
+            max_connections_per_user=min(self.max_connections_per_user, connections // 2),
+        )
 
 
 @attrs.frozen(eq=False)
 class AcceptedConnection:
-    """An accepted connection. ``peer`` None: the process cannot be identified, and ``reason`` contains the reason."""
+    """A connection with its process. If the process cannot be identified, ``peer`` is None and ``reason`` says why."""
 
     connection: Connection
     peer: Peer | None
@@ -86,7 +90,7 @@ class AcceptedConnection:
     reason: str = ""
 
     def close(self) -> None:
-        """Close both."""
+        """Close the connection, and the descriptor of the process."""
         self.connection.close()
         if self.peer is not None:
             self.peer.close()
@@ -138,17 +142,17 @@ class WorkloadApiServer:
         """
         self._timers = timers
         self._limits = limits or ServerLimits()
-        self._attestor = Attestor(Programs(wall_clock))
+        self._attestor = Attestor(ProgramHashes(wall_clock))
         self._work = work or make_thread_runner()
         self._log_limit = LogLimit(timers)
         self._services = (WorkloadApi(keyring, wall_clock), SecretDiscovery(keyring, self._log_limit))
-        self._open: Counter[int] = Counter()
-        self._calls: Counter[int] = Counter()
+        self._connections_by_user: Counter[int] = Counter()
+        self._calls_by_user: Counter[int] = Counter()
 
     @property
     def connections(self) -> int:
         """The number of open connections."""
-        return self._open.total()
+        return self._connections_by_user.total()
 
     async def serve(self, listener: SocketListener[AcceptedConnection]) -> NoReturn:
         """Accept connections until cancelled. An error in one connection does not affect others.
@@ -162,7 +166,10 @@ class WorkloadApiServer:
             async with trio.open_nursery() as connections:
                 while True:
                     accepted = await listener.accept()
-                    if self.connections >= limits.max_connections or self._open[accepted.uid] >= limits.max_of_user:
+                    if (
+                        self.connections >= limits.max_connections
+                        or self._connections_by_user[accepted.uid] >= limits.max_connections_per_user
+                    ):
                         accepted.close()
                         self._log_limit.log(
                             log,
@@ -172,7 +179,7 @@ class WorkloadApiServer:
                         )
                         continue
                     # Count here, because several connections may be accepted before the first task runs.
-                    self._open[accepted.uid] += 1
+                    self._connections_by_user[accepted.uid] += 1
                     connections.start_soon(self._serve_one, accepted)
         finally:
             listener.close()
@@ -187,23 +194,23 @@ class WorkloadApiServer:
             )
             await self.serve_caller(accepted.connection, caller, accepted.uid)
         finally:
-            self._open[accepted.uid] -= 1
+            self._connections_by_user[accepted.uid] -= 1
             accepted.close()
 
     async def serve_caller(self, connection: Connection, caller: AttestedCaller, uid: int = -1) -> None:
         """Serve one connection to its end."""
         methods = {path: method for service in self._services for path, method in service.methods(caller).items()}
-        server = GrpcServer(methods, max_size=self._limits.max_message, on_bug=self._on_bug)
+        server = GrpcServer(methods, max_size=self._limits.max_message_size, on_bug=self._on_bug)
 
         async def handle(stream: ServerStream) -> None:
-            if self._calls[uid] >= self._limits.max_calls_of_user:
+            if self._calls_by_user[uid] >= self._limits.max_calls_per_user:
                 await ServerCall(stream, 0).end(Code.RESOURCE_EXHAUSTED, f"the user {uid} has too many open calls")
                 return
-            self._calls[uid] += 1
+            self._calls_by_user[uid] += 1
             try:
                 await server.handle(stream)
             finally:
-                self._calls[uid] -= 1
+                self._calls_by_user[uid] -= 1
 
         await serve_connection(connection, handle, timers=self._timers, limits=self._limits.http, on_bug=self._on_bug)
 

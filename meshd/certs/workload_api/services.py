@@ -54,7 +54,7 @@ MakeResponse = Callable[[KeyringSnapshot, Sequence[IssuedIdentity]], bytes]
 
 @attrs.frozen(eq=False)
 class WorkloadApi:
-    """The service. ``wall_clock`` returns seconds since the epoch."""
+    """The SPIFFE Workload API. ``wall_clock`` returns seconds since the epoch."""
 
     keyring: Keyring
     wall_clock: Callable[[], float]
@@ -66,12 +66,12 @@ class WorkloadApi:
             "FetchX509Bundles": responses.x509_bundles,
             "FetchJWTBundles": responses.jwt_bundles,
         }
-        found: dict[str, Method] = {name: partial(self._stream, caller, make) for name, make in streams.items()}
-        found["FetchJWTSVID"] = partial(self._fetch_jwt, caller)
+        methods: dict[str, Method] = {name: partial(self._stream, caller, make) for name, make in streams.items()}
+        methods["FetchJWTSVID"] = partial(self._fetch_jwt, caller)
         # Every caller may use this method, because the keys are public.
-        found["ValidateJWTSVID"] = self._validate_jwt
+        methods["ValidateJWTSVID"] = self._validate_jwt
         return {
-            f"/SpiffeWorkloadAPI/{name}": partial(_require_security_header, method) for name, method in found.items()
+            f"/SpiffeWorkloadAPI/{name}": partial(_require_security_header, method) for name, method in methods.items()
         }
 
     async def _stream(self, caller: AttestedCaller, make: MakeResponse, call: ServerCall) -> None:
@@ -79,8 +79,8 @@ class WorkloadApi:
         snapshot, last = self.keyring.snapshot, b""
         attestation = await caller.attest(snapshot)
         while True:
-            found = issued_identities(snapshot, attestation.entries)
-            if found and (message := make(snapshot, found)) != last:
+            identities = issued_identities(snapshot, attestation.entries)
+            if identities and (message := make(snapshot, identities)) != last:
                 await call.send(message)
                 last = message
             # Do not report an expired certificate as removed: the caller sees its expiry itself.
@@ -203,7 +203,7 @@ class SdsStream:
 
 @attrs.frozen(eq=False)
 class SecretDiscovery:
-    """The service."""
+    """Envoy's secret discovery service."""
 
     keyring: Keyring
     log_limit: LogLimit
@@ -220,11 +220,11 @@ class SecretDiscovery:
             await read_message(call, SECRETS.DiscoveryRequest) or SECRETS.DiscoveryRequest()
         )
         snapshot = self.keyring.snapshot
-        found = _find_secrets(requested, snapshot, (await caller.attest(snapshot)).entries)
-        if not found:
+        secrets = _find_secrets(requested, snapshot, (await caller.attest(snapshot)).entries)
+        if not secrets:
             # Envoy rejects a response without the secret.
             raise CallFailed(Code.UNAVAILABLE, "the requested certificates and roots are not available yet")
-        await call.send(discovery_response(found))
+        await call.send(discovery_response(secrets))
 
     async def _stream(self, caller: AttestedCaller, call: ServerCall) -> None:
         stream = SdsStream(self.keyring.snapshot)
@@ -251,12 +251,12 @@ class SecretDiscovery:
                 attestation = await caller.attest(snapshot, attestation)
             before = snapshot
             if stream.requested is not None:
-                found = _find_secrets(stream.requested, snapshot, attestation.entries)
-                if found and found != stream.last:
+                secrets = _find_secrets(stream.requested, snapshot, attestation.entries)
+                if secrets and secrets != stream.last:
                     stream.sent += 1
-                    stream.last = found
+                    stream.last = secrets
                     number = str(stream.sent)
-                    await call.send(discovery_response(found, version=number, nonce=number))
+                    await call.send(discovery_response(secrets, version=number, nonce=number))
             await stream.changed.wait()
 
     async def _watch(self, stream: SdsStream) -> None:
@@ -280,7 +280,7 @@ class SecretDiscovery:
 
 
 def _find_secrets(requested: SecretRequest, snapshot: KeyringSnapshot, entries: Sequence[Entry]) -> SecretsByName:
-    found = secrets_for(requested, snapshot, issued_identities(snapshot, entries))
-    if names := refused_names(requested, found, entries):
+    secrets = secrets_for(requested, snapshot, issued_identities(snapshot, entries))
+    if names := refused_names(requested, secrets, entries):
         raise CallFailed(Code.INVALID_ARGUMENT, f"workload is not authorized for the requested identities {names}")
-    return found
+    return secrets

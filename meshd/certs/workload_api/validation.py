@@ -17,7 +17,7 @@ from meshd.certs.jwt.tokens import BadToken, check_time, read_token
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.errors import IdentityError
 
-_KINDS = ("RS", "PS", "ES")
+_ALGORITHM_PREFIXES = ("RS", "PS", "ES")
 _SPIFFE_CLAIMS = frozenset({"sub", "aud", "exp"})
 _USES = ("jwt-svid", "sig", None)
 
@@ -48,7 +48,7 @@ def check_svid(
     try:
         parsed = read_token(token.encode("ascii", "replace"))
         claims = dict(parsed.claims)
-        if parsed.algorithm[:2] not in _KINDS:
+        if parsed.algorithm[:2] not in _ALGORITHM_PREFIXES:
             raise IdentityError(f"the signature algorithm {parsed.algorithm} is not allowed for a JWT-SVID")
         if "exp" not in claims:
             raise IdentityError("token missing exp claim")

@@ -33,9 +33,9 @@ from meshd.certs.x509.crypto import (
 from meshd.errors import IdentityError
 from meshd.units import DAYS, KIB, MINUTES
 
-MAX_CSR = 16 * KIB
+MAX_CSR_SIZE = 16 * KIB
 """A P-256 request has 0.5 KiB, an RSA-8192 one 3 KiB."""
-_UNREADABLE = "the certificate request cannot be read: expected a PEM-encoded PKCS#10 request"
+_KEY_ID_SIZE = 20
 
 
 @attrs.frozen
@@ -54,7 +54,7 @@ class CheckedRequest:
 
         Any digest of the key is allowed (RFC 5280, section 4.2.1.2), and this one already exists.
         """
-        return bytes.fromhex(self.pin[7:47])
+        return bytes.fromhex(self.pin.removeprefix("sha256:"))[:_KEY_ID_SIZE]
 
 
 def check_request(csr_pem: str, spiffe_id: str) -> CheckedRequest:
@@ -100,8 +100,8 @@ def check_key(public: object) -> ec.EllipticCurvePublicKey | rsa.RSAPublicKey:
 
 @lru_cache(maxsize=16)
 def _read(csr_pem: str) -> CheckedRequest:
-    if len(csr_pem) > MAX_CSR:
-        raise IdentityError(f"the certificate request has {len(csr_pem)} bytes; the limit is {MAX_CSR}")
+    if len(csr_pem) > MAX_CSR_SIZE:
+        raise IdentityError(f"the certificate request has {len(csr_pem)} bytes; the limit is {MAX_CSR_SIZE}")
     try:
         request = x509.load_pem_x509_csr(csr_pem.encode("ascii"))
         public = request.public_key()
@@ -109,7 +109,7 @@ def _read(csr_pem: str) -> CheckedRequest:
         weak = isinstance(request.signature_hash_algorithm, hashes.SHA1 | hashes.MD5)
         ca, uris = _requested_extensions(request)
     except (ValueError, UnsupportedAlgorithm, x509.DuplicateExtension) as error:
-        raise IdentityError(_UNREADABLE) from error
+        raise IdentityError("the certificate request cannot be read: expected a PEM-encoded PKCS#10 request") from error
     key = check_key(public)
     if not valid or weak:
         raise IdentityError("the signature of the certificate request does not match its key")
@@ -132,7 +132,7 @@ def _requested_extensions(request: x509.CertificateSigningRequest) -> tuple[bool
 MIN_BACKDATE = 2 * MINUTES
 """Source: Istio's NotBefore - 2 min."""
 MAX_BACKDATE = 120 * MINUTES
-BACKDATE_SHARE = 1 / 20
+BACKDATE_FRACTION = 1 / 20
 """A fraction of a certificate's lifetime. A certificate for one day is also accepted by machines whose clocks are an
 hour late, for example because of a wrong time zone. Source: Let's Encrypt sets the start of certificates back by an
 hour."""
@@ -152,25 +152,25 @@ class CaMaterial:
 
 def backdate(lifetime: float) -> float:
     """Return how many seconds before now a certificate becomes valid."""
-    return min(MAX_BACKDATE, max(MIN_BACKDATE, lifetime * BACKDATE_SHARE))
+    return min(MAX_BACKDATE, max(MIN_BACKDATE, lifetime * BACKDATE_FRACTION))
 
 
 def make_root(trust_domain: str, now: float, *, lifetime: float = ROOT_LIFETIME) -> CaMaterial:
     """Create a new self-signed P-256 root."""
     key = ec.generate_private_key(ec.SECP256R1())
-    public = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
+    identifier = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
     # The roots of one mesh need different names, because the issuer is found by its name.
     name = x509.Name(
         [
             x509.NameAttribute(NameOID.ORGANIZATION_NAME, trust_domain[:64]),
-            x509.NameAttribute(NameOID.COMMON_NAME, f"meshd root {public.digest.hex()[:12]}"),
+            x509.NameAttribute(NameOID.COMMON_NAME, f"meshd root {identifier.digest.hex()[:12]}"),
         ]
     )
     certificate = (
         start_certificate(name, name, key.public_key(), now - backdate(lifetime), now + lifetime)
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
         .add_extension(usage(signs=True), critical=True)
-        .add_extension(public, critical=False)
+        .add_extension(identifier, critical=False)
         .sign(key, hashes.SHA256())
     )
     return CaMaterial(to_pem(certificate), key_to_pem(key))

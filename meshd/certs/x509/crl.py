@@ -27,10 +27,11 @@ from meshd.certs.x509.parser import (
     items,
     read_certificate,
     read_time,
+    signed_items,
 )
 from meshd.errors import IdentityError, TlsFault
 
-MAX_PEM = 4 * 1024 * 1024
+MAX_PEM_SIZE = 4 * 1024 * 1024
 """Characters of all lists together: about 80,000 certificates."""
 
 _BEGIN = "-----BEGIN X509 CRL-----"
@@ -81,12 +82,12 @@ class Revocations:
         # A list cannot revoke the trusted root itself. A single certificate is checked with its issuer's list.
         for depth, each in enumerate(fields[:-1] or fields):
             signer = fields[depth + 1].subject if depth + 1 < len(fields) else each.issuer
-            known = [one for one in self.lists if one.issuer in (each.issuer, signer)]
-            if any(each.serial in one.serials for one in known):
+            lists = [crl for crl in self.lists if crl.issuer in (each.issuer, signer)]
+            if any(each.serial in crl.serials for crl in lists):
                 which = "certificate" if depth == 0 else "the certificate of an authority above it"
                 raise CertificateRefused(f"{which} has been revoked").with_tls_fault(TlsFault.REVOKED)
             if self.strict:
-                _require_current(known, now)
+                _require_current(lists, now)
 
 
 def _require_current(lists: Sequence[RevocationList], now: float) -> None:
@@ -95,7 +96,7 @@ def _require_current(lists: Sequence[RevocationList], now: float) -> None:
             "there is no revocation list of the authority that signed it. "
             "Add the lists of all authorities up to the root"
         )
-    newest = max(one.next_update for one in lists)
+    newest = max(crl.next_update for crl in lists)
     if now > newest:
         raise CertificateRefused(f"the revocation list is outdated since {utc_text(newest)}")
 
@@ -112,8 +113,8 @@ def read_lists(pem: str) -> tuple[RevocationList, ...]:
     Raises:
         IdentityError: there is none, one cannot be read, or the text is too long.
     """
-    if len(pem) > MAX_PEM:
-        raise IdentityError(f"the revocation lists have {len(pem)} characters; the limit is {MAX_PEM}")
+    if len(pem) > MAX_PEM_SIZE:
+        raise IdentityError(f"the revocation lists have {len(pem)} characters; the limit is {MAX_PEM_SIZE}")
     blocks = _BLOCK.findall(pem)
     if not blocks or len(blocks) != pem.count(_BEGIN):
         raise IdentityError("there is no revocation list in PEM format: expected BEGIN X509 CRL and END X509 CRL lines")
@@ -124,7 +125,7 @@ def read_lists(pem: str) -> tuple[RevocationList, ...]:
 
 
 def _read(der: bytes) -> RevocationList:
-    fields = items(expect(items(expect(items(der)[0], SEQUENCE))[0], SEQUENCE))
+    fields = signed_items(der)
     # version (optional), signature, issuer, this update, next update (optional), certificates (optional), ...
     index = 1 if fields[0][0] == INTEGER else 0
     issuer = expect(fields[index + 1], SEQUENCE)

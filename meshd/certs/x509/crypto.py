@@ -39,10 +39,11 @@ if TYPE_CHECKING:
 
 T = TypeVar("T", bound=x509.ExtensionType)
 
-MAX_CHAIN = 8
+MAX_CHAIN_LENGTH = 8
 """Maximum number of certificates in a chain, including the leaf (x509pop of SPIRE: 4 intermediates; plug-in CAs add
 some)."""
-MAX_REQUEST = 1024 * 1024
+MAX_REQUEST_SIZE = 1024 * 1024
+CURVE_NAMES = {"secp256r1": "P-256", "secp384r1": "P-384", "secp521r1": "P-521"}
 
 
 def make_key_and_request() -> KeyAndRequest:
@@ -101,18 +102,18 @@ def load_der(data: bytes) -> x509.Certificate:
         # Old authorities may have serial numbers that are not allowed any more. Users need no warning about that.
         warnings.simplefilter("ignore")
         try:
-            found = x509.load_der_x509_certificate(data)
+            certificate = x509.load_der_x509_certificate(data)
         except (ValueError, TypeError, UnsupportedAlgorithm, x509.InvalidVersion) as error:
             raise IdentityError(
                 "a certificate cannot be read: it is incomplete, or the data is something else"
             ) from error
         try:
             # The library parses these parts only on access. An error must occur here, not later.
-            summarize(found)
-            _ = found.subject.rfc4514_string(), found.issuer.rfc4514_string(), found.extensions
+            summarize(certificate)
+            _ = certificate.subject.rfc4514_string(), certificate.issuer.rfc4514_string(), certificate.extensions
         except (ValueError, TypeError, UnsupportedAlgorithm, x509.DuplicateExtension) as error:
             raise IdentityError(f"a certificate has a part that cannot be read: {error}") from error
-    return found
+    return certificate
 
 
 def pin_of(public_der: bytes) -> str:
@@ -206,8 +207,8 @@ def accept(key_pem: str, chain_pem: str, bundle_pem: str) -> CertificateSummary:
         IdentityError: the key is different, or no trusted root has signed the chain.
     """
     chain = load_certificates(chain_pem)
-    if len(chain) > MAX_CHAIN:
-        raise IdentityError(f"the chain has {len(chain)} certificates; the limit is {MAX_CHAIN}")
+    if len(chain) > MAX_CHAIN_LENGTH:
+        raise IdentityError(f"the chain has {len(chain)} certificates; the limit is {MAX_CHAIN_LENGTH}")
     key = load_private_key(key_pem)
     leaf = chain[0]
     if spki(leaf) != spki(key):
@@ -274,7 +275,7 @@ def handle_request(request: dict[str, Any]) -> dict[str, Any]:
             case {"do": "make"}:
                 return attrs.asdict(make_key_and_request())
             case {"do": "describe", "pem": str(pem)}:
-                return {"facts": [attrs.asdict(fact) for fact in describe(pem)]}
+                return {"facts": [attrs.asdict(summary) for summary in describe(pem)]}
             case {"do": "accept", "key": str(key), "chain": str(chain), "bundle": str(bundle)}:
                 return {"facts": [attrs.asdict(accept(key, chain, bundle))]}
     except IdentityError as error:
@@ -284,9 +285,9 @@ def handle_request(request: dict[str, Any]) -> dict[str, Any]:
 
 def main() -> int:
     """Respond to requests until the input ends."""
-    # Some tools send it to all processes of a service, so that they open their log files again. This one has none.
+    # Some tools send this signal to all processes of a service, so that they open their log files again. This one has none.
     signal.signal(signal.SIGUSR1, lambda _number, _frame: None)
-    while line := sys.stdin.buffer.readline(MAX_REQUEST):
+    while line := sys.stdin.buffer.readline(MAX_REQUEST_SIZE):
         reply = handle_request(json_object(line) or {})
         sys.stdout.write(json.dumps(reply) + "\n")
         sys.stdout.flush()

@@ -23,7 +23,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import pkcs7
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from meshd.certs.x509.crypto import alt_names, extension, load_der, load_private_key, spki, summarize
+from meshd.certs.x509.crypto import CURVE_NAMES, alt_names, extension, load_der, load_private_key, spki, summarize
 from meshd.certs.x509.parser import INTEGER, SEQUENCE, items
 from meshd.durations import truncated_duration
 from meshd.errors import IdentityError
@@ -108,7 +108,7 @@ def key_text(certificate: x509.Certificate) -> str:
     if isinstance(key, rsa.RSAPublicKey):
         return f"RSA {key.key_size}"
     if isinstance(key, ec.EllipticCurvePublicKey):
-        return {"secp256r1": "P-256", "secp384r1": "P-384", "secp521r1": "P-521"}.get(key.curve.name, key.curve.name)
+        return CURVE_NAMES.get(key.curve.name, key.curve.name)
     return type(key).__name__.removesuffix("PublicKey")
 
 
@@ -139,12 +139,12 @@ def lines(description: Description, now: float) -> Iterator[tuple[str, str]]:
     yield "key's hash", description.pin
 
 
-def _validity_text(found: Description, now: float) -> str:
-    if now > found.not_after:
-        return f"expired {truncated_duration(now - found.not_after)} ago"
-    if now < found.not_before:
-        return f"not valid for another {truncated_duration(found.not_before - now)}"
-    return f"{truncated_duration(found.not_after - now)} left"
+def _validity_text(description: Description, now: float) -> str:
+    if now > description.not_after:
+        return f"expired {truncated_duration(now - description.not_after)} ago"
+    if now < description.not_before:
+        return f"not valid for another {truncated_duration(description.not_before - now)}"
+    return f"{truncated_duration(description.not_after - now)} left"
 
 
 def _time(seconds: float) -> str:
@@ -285,10 +285,10 @@ def _parse_bare_base64(text: str) -> CertificateFileContents:
 def _parse_json(text: str) -> CertificateFileContents:
     """Read a SPIFFE bundle (``keys`` with ``x5c``), or the identity file from a proxy's state directory."""
     try:
-        plain: Any = json.loads(text)
-        if isinstance(plain.get("chain_pem"), str):
-            return _parse_text(plain["chain_pem"])
-        chains = [each["x5c"][0] for each in plain["keys"] if "x5c" in each]
+        document: Any = json.loads(text)
+        if isinstance(document.get("chain_pem"), str):
+            return _parse_text(document["chain_pem"])
+        chains = [each["x5c"][0] for each in document["keys"] if "x5c" in each]
         return CertificateFileContents(tuple(_parse_der(base64.b64decode(each)).certificates[0] for each in chains))
     except (ValueError, KeyError, IndexError, TypeError, AttributeError, RecursionError) as error:
         raise IdentityError("it is JSON, but neither a SPIFFE bundle nor the identity.json of a proxy") from error

@@ -76,7 +76,7 @@ class ChildKeyMaker:
     """A ``KeyMaker`` that uses a child process."""
 
     def __init__(self, command: tuple[str, ...] = ()) -> None:
-        """``command``: the command to run instead of meshd's own module."""
+        """``command`` replaces meshd's own module."""
         self._command = command or (sys.executable, "-m", "meshd.certs.x509.crypto")
 
     @contextlib.asynccontextmanager
@@ -108,10 +108,10 @@ class KeyChild:
 
     async def accept(self, key_pem: str, chain_pem: str, bundle_pem: str) -> CertificateSummary:
         request = {"do": "accept", "key": key_pem, "chain": chain_pem, "bundle": bundle_pem}
-        summary = _summaries(await self._request(request))
-        if len(summary) != 1:
+        summaries = _summaries(await self._request(request))
+        if len(summaries) != 1:
             raise IdentityError("the child process for keys returned no valid response")
-        return summary[0]
+        return summaries[0]
 
     async def aclose(self) -> None:
         """End the child, and kill it if it does not end.
@@ -137,7 +137,7 @@ class KeyChild:
     async def _request(self, request: dict[str, str]) -> dict[str, Any]:
         try:
             with trio.fail_after(CHILD_DEADLINE):
-                process = await self._started()
+                process = await self._ensure_started()
                 assert process.stdin is not None
                 await process.stdin.send_all(json.dumps(request).encode() + b"\n")
                 line = await self._read_line(process)
@@ -151,7 +151,7 @@ class KeyChild:
             raise IdentityError(f"the child process for keys has ended: {await self._last_error_line()}")
         return _reply(line)
 
-    async def _started(self) -> trio.Process:
+    async def _ensure_started(self) -> trio.Process:
         if self._process is None:
             self._process = await trio.lowlevel.open_process(
                 self._command,

@@ -66,9 +66,13 @@ def read_certificate(der: bytes) -> CertificateFields:
         raise IdentityError("a certificate cannot be read") from error
 
 
+def signed_items(der: bytes) -> list[tuple[int, bytes]]:
+    """Return the ``items`` in the signed part of a certificate or a revocation list (RFC 5280, sections 4.1 and 5.1)."""
+    return items(expect(items(expect(items(der)[0], SEQUENCE))[0], SEQUENCE))
+
+
 def _read(der: bytes) -> CertificateFields:
-    """RFC 5280, section 4.1."""
-    fields = items(expect(items(expect(items(der)[0], SEQUENCE))[0], SEQUENCE))
+    fields = signed_items(der)
     index = 1 if fields[0][0] == _VERSION else 0
     # serial number, signature, issuer, validity, subject, public key, ...
     not_before, not_after = (read_time(*item) for item in items(expect(fields[index + 3], SEQUENCE)))

@@ -20,7 +20,7 @@ from meshd.errors import IdentityError
 
 MAX_ROOTS = 32
 """Maximum number of roots in a bundle. A rotation needs two, and a federation some more."""
-MAX_PEM = 256 * 1024
+MAX_PEM_SIZE = 256 * 1024
 """Maximum number of bytes in a PEM text."""
 
 _BLOCK = re.compile(r"-----BEGIN CERTIFICATE-----([A-Za-z0-9+/=\s]+)-----END CERTIFICATE-----")
@@ -33,8 +33,8 @@ def split_pem(text: str) -> tuple[str, ...]:
     Raises:
         IdentityError: there is no certificate, one is invalid, or the text is too large.
     """
-    if len(text) > MAX_PEM:
-        raise IdentityError(f"the PEM text has {len(text)} bytes; the limit is {MAX_PEM}")
+    if len(text) > MAX_PEM_SIZE:
+        raise IdentityError(f"the PEM text has {len(text)} bytes; the limit is {MAX_PEM_SIZE}")
     blocks = _BLOCK.findall(text)
     if not blocks or len(blocks) != text.count("-----BEGIN CERTIFICATE-----"):
         raise IdentityError("no certificate found: expected PEM text with BEGIN CERTIFICATE and END CERTIFICATE lines")
@@ -85,7 +85,7 @@ class TrustBundle:
         return TrustBundle.of(self.trust_domain, self.pem, other.pem)
 
     @property
-    def alone(self) -> TrustBundle:
+    def roots_only(self) -> TrustBundle:
         """The roots without all later additions, for proxies of the first release."""
         return TrustBundle(self.trust_domain, self.roots)
 

@@ -75,4 +75,4 @@ def _decode_text(text: bytes, name: str) -> str:
     try:
         return read_text(text)
     except NotText as error:
-        raise ConfigError(str(error), origin=f"{name}:{error.place[0]}:{error.place[1]}") from error
+        raise ConfigError(str(error), origin=f"{name}:{error.position[0]}:{error.position[1]}") from error

@@ -25,7 +25,7 @@ def apply_settings(loader: Loader, entries: list[Entry], findings: list[Finding]
         findings.append(Finding(CANNOT_BE_READ, Level.ERROR, reason, origin=Origin(file)))
         return
     except NotText as error:
-        findings.append(Finding(SYNTAX_ERROR, Level.ERROR, str(error), origin=Origin(file, *error.place)))
+        findings.append(Finding(SYNTAX_ERROR, Level.ERROR, str(error), origin=Origin(file, *error.position)))
         return
     loaded = _settings(loader, text, file, name)
     findings += load_findings(loaded)

@@ -269,7 +269,7 @@ def parse(source: bytes | str, limits: Limits = DEFAULT_LIMITS, lines_before: in
     try:
         text = read_text(source)
     except NotText as error:
-        return _error_result(SyntaxProblem(*error.place, error.message, error.hint))
+        return _error_result(SyntaxProblem(*error.position, error.message, error.hint))
     trees: list[Tree] = []
     problems: list[SyntaxProblem] = []
     has_template = False

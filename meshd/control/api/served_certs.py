@@ -161,7 +161,7 @@ def status_of_certificate(served: NamedCertificate, proxies: tuple[str, ...], no
         return CertificateStatus(served.name, "ok", proxies, hosts, _expiry(served))
     worst = problems[0]
     state = "error" if worst.fatal else "warning"
-    return CertificateStatus(served.name, state, proxies, hosts, _expiry(served), worst.message, worst.fix)
+    return CertificateStatus(served.name, state, proxies, hosts, _expiry(served), worst.message, worst.hint)
 
 
 def _expiry(served: NamedCertificate) -> float:

@@ -328,7 +328,7 @@ class Authority:
     def _renew_trust(self) -> None:
         self.bundle, self._cross_signed = self._collect_roots()
         # The versions of the roots alone, and of the whole bundle, are kept, because every waiting poll compares them.
-        self._versions = self.bundle.alone.version, self.bundle.version
+        self._versions = self.bundle.roots_only.version, self.bundle.version
 
     def _collect_roots(self) -> tuple[TrustBundle, str]:
         """Collect the trusted roots, and the certificates that connect older roots to the signing root."""

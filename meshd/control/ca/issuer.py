@@ -244,7 +244,7 @@ class ControlIdentity:
     _dns: tuple[str, ...] = ("localhost",)
     _ips: tuple[str, ...] = ("127.0.0.1", "::1")
     # Only an operator can replace an expired CA, so more frequent attempts would not help.
-    _rotation: Rotation = Rotation(retry_expired=Rotation().max_retry_delay)
+    _rotation: Rotation = Rotation(max_expired_delay=Rotation().max_retry_delay)
     _ttl: float = 0.0
     current: Identity | None = attrs.field(default=None, init=False)
 

@@ -346,7 +346,7 @@ def decode_list(data: bytes) -> str:
     try:
         return read_text(data)
     except NotText as error:
-        raise ConfigError(f"line {error.place[0]}: {error}") from error
+        raise ConfigError(f"line {error.position[0]}: {error}") from error
 
 
 def read_list(data: bytes, kind: EntryType, *, repeats: bool = True) -> Steps[SearchableList]:

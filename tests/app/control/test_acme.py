@@ -9,7 +9,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from meshd.app.control.acme import LEASE_TTL, SharedHosts, StoredTurn, open_gateway_certificates
+from meshd.app.control.acme import LEASE_TTL, SharedHosts, StoredLease, open_gateway_certificates
 from meshd.app.control.settings import ControlSettings
 from meshd.app.settings import AcmeSettings
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
@@ -20,12 +20,12 @@ from tests.support.fakes.process import memory_dependencies
 __all__ = ["setup"]
 
 
-def turn(state: Path, name: str) -> StoredTurn:
-    return StoredTurn(state, name, SingleControlPlane(), lambda: 1_800_000_000 + trio.current_time())
+def lease(state: Path, name: str) -> StoredLease:
+    return StoredLease(state, name, SingleControlPlane(), lambda: 1_800_000_000 + trio.current_time())
 
 
 async def test_one_orders_until_it_ends(tmp_path: Path, autojump_clock: MockClock) -> None:
-    one, other = turn(tmp_path, "one"), turn(tmp_path, "other")
+    one, other = lease(tmp_path, "one"), lease(tmp_path, "other")
     for _ in range(20):
         assert (await one.take(), await other.take()) == (True, False)
         await trio.sleep(one.interval)
@@ -35,8 +35,8 @@ async def test_one_orders_until_it_ends(tmp_path: Path, autojump_clock: MockCloc
 
 
 async def test_a_restart_continues_at_once(tmp_path: Path, autojump_clock: MockClock) -> None:
-    assert await turn(tmp_path, "one").take()
-    assert await turn(tmp_path, "one").take()
+    assert await lease(tmp_path, "one").take()
+    assert await lease(tmp_path, "one").take()
 
 
 async def test_the_hosts_of_all_gateways(tmp_path: Path, autojump_clock: MockClock) -> None:
@@ -55,10 +55,10 @@ async def test_the_hosts_of_all_gateways(tmp_path: Path, autojump_clock: MockClo
 
 
 async def test_a_damaged_file(tmp_path: Path, autojump_clock: MockClock) -> None:
-    await turn(tmp_path, "one").take()
+    await lease(tmp_path, "one").take()
     for text in ("", "[]", "{", '{"until": "x"}', '{"name": "two", "until": 1e300}'):
         (tmp_path / "acme" / "turn.json").write_text(text)
-        assert await turn(tmp_path, "one").take(), text
+        assert await lease(tmp_path, "one").take(), text
 
 
 @pytest.mark.parametrize("shared", [{}, {"state_key": Path("key")}, {"state_secret": ServiceAddress()}])
@@ -67,7 +67,7 @@ async def test_a_challenge_gets_time_to_reach_other_control_planes(tmp_path, sha
     authority, context = SimpleNamespace(agreement=SingleControlPlane()), SimpleNamespace(ordered=SimpleNamespace())
     components = SimpleNamespace(state=tmp_path, authority=authority, api_context=context)
     gateways = open_gateway_certificates(settings, components, memory_dependencies())
-    assert bool(gateways.certificates.turn.spreading) == bool(shared)
+    assert bool(gateways.certificates.lease.propagation_delay) == bool(shared)
 
 
 @pytest.mark.slow
@@ -85,8 +85,8 @@ async def test_the_others_answer_too_and_continue(
         seen.append(other.additions)
 
     other.publish = publish
-    one.turn, other.turn = turn(setup.state, "one"), turn(setup.state, "other")
-    one.turn.spreading = 4.0
+    one.lease, other.lease = lease(setup.state, "one"), lease(setup.state, "other")
+    one.lease.propagation_delay = 4.0
     setup.authority.lifetime = 900
     with trio.move_on_after(60):
         async with trio.open_nursery() as first:

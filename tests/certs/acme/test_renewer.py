@@ -197,7 +197,7 @@ async def test_many_hosts_without_an_account(setup: AcmeSetup, autojump_clock: M
     """Authorities limit the number of attempts to create accounts."""
     setup.authority.external = {"kid-1": b"secret" * 6}
     made = setup.start()
-    made.want([f"{number}.example.com" for number in range(30)])
+    made.set_hosts([f"{number}.example.com" for number in range(30)])
     await until(lambda: all(each.get("error") for each in made.rows()))
     assert setup.authority.seen["account"] <= 2
     await trio.sleep(HOUR)
@@ -366,8 +366,8 @@ async def test_hosts_without_a_possible_certificate(
     setup: AcmeSetup, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     made = setup.certificates()
-    made.want(["*.example.com", "10.0.0.1"])
-    made.want(["*.example.com", "10.0.0.1"])
+    made.set_hosts(["*.example.com", "10.0.0.1"])
+    made.set_hosts(["*.example.com", "10.0.0.1"])
     assert [each["host"] for each in made.rows()] == ["*.example.com", "10.0.0.1"]
     assert "write each host name under hosts" in caplog.messages[0]
     assert len(caplog.messages) == 2

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshd.certs.spiffe.id import MAX_ID, SpiffeId, peer_spiffe_id
+from meshd.certs.spiffe.id import MAX_ID_SIZE, SpiffeId, peer_spiffe_id
 from meshd.errors import IdentityError
 from tests.support.builders.pki import REVIEWS
 
@@ -66,7 +66,7 @@ def test_other_paths_are_no_service_accounts(text):
         ("spiffe://cluster.local/a\x00b", "characters other than"),
         ("spiffe://cluster.local/é", "characters other than"),
         ("spiffe://cluster.local/x\n", "characters other than"),
-        ("spiffe://cluster.local/" + "x" * MAX_ID, "longer than 2048"),
+        ("spiffe://cluster.local/" + "x" * MAX_ID_SIZE, "longer than 2048"),
     ],
 )
 def test_whatever_bends_a_rule_is_refused(text, fault):
@@ -79,7 +79,7 @@ def test_whatever_bends_a_rule_is_refused(text, fault):
 
 def test_an_id_may_be_as_long_as_the_standard_says():
     text = "spiffe://cluster.local/"
-    assert SpiffeId.parse(text + "x" * (MAX_ID - len(text)))
+    assert SpiffeId.parse(text + "x" * (MAX_ID_SIZE - len(text)))
 
 
 @given(st.text(max_size=60), st.booleans())

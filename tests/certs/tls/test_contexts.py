@@ -408,7 +408,7 @@ def test_kept_contexts_are_bounded(ca, monkeypatch, contexts):
     monkeypatch.setattr(contexts_module, "MAX_CACHED_CONTEXTS", 3)
     for number in range(10):
         contexts.web_client(roots_pem=ca.root_pem, alpn=(str(number),))
-    assert len(contexts._others) == 3
+    assert len(contexts._other_contexts) == 3
 
 
 def test_keys_leave_no_file_behind(ca, clock, monkeypatch, tmp_path):

@@ -18,7 +18,7 @@ from meshd.certs.workload_api.attestation import (
     Attestor,
     Peer,
     Process,
-    Programs,
+    ProgramHashes,
     UnknownCaller,
     make_thread_runner,
     units_of,
@@ -93,7 +93,7 @@ def test_another_process_is_not_taken_for_the_caller(proc: Proc, uid: int, start
 
 
 def test_a_stream_does_not_outlast_its_process(proc: Proc) -> None:
-    peer, attestor = proc.peer(), Attestor(Programs(time.time))
+    peer, attestor = proc.peer(), Attestor(ProgramHashes(time.time))
     before = attestor.attest(peer, ()).caller
     proc.become(uid=1000, start=501)
     with pytest.raises(IdentityError, match="the calling process has ended"):
@@ -186,7 +186,7 @@ def gone(folder: Path) -> AttestedCaller:
     peer = Peer(70, os.geteuid(), 0, proc=folder)
     (place / "stat").write_text("70 (sh) S " + "0 " * 18 + "501 0")
     (place / "status").write_text(f"Uid:\t0\t{os.geteuid()}\t0\t0\n")
-    return Process(peer, Attestor(Programs(time.time)), make_thread_runner(), LogLimit(Timers()))
+    return Process(peer, Attestor(ProgramHashes(time.time)), make_thread_runner(), LogLimit(Timers()))
 
 
 async def test_who_cannot_be_known_gets_nothing_and_may_ask_again(connect: ConnectCaller, tmp_path: Path) -> None:
@@ -221,7 +221,7 @@ async def test_an_agent_that_knows_nothing_yet_refuses_nobody(
 def test_a_hash_is_remembered_until_the_file_changes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     now = [time.time() + 60]
     read = []
-    known, file = Programs(lambda: now[0]), tmp_path / "web"
+    known, file = ProgramHashes(lambda: now[0]), tmp_path / "web"
 
     def sha256() -> object:
         read.append(1)
@@ -239,15 +239,15 @@ def test_a_hash_is_remembered_until_the_file_changes(tmp_path: Path, monkeypatch
 
 
 def test_what_has_changed_just_now_is_read_again(tmp_path: Path) -> None:
-    known, file = Programs(time.time), tmp_path / "web"
+    known, file = ProgramHashes(time.time), tmp_path / "web"
     file.write_bytes(b"one")
     assert known.hash_of(file)
     assert not known._known
 
 
 def test_what_cannot_be_read_has_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    known, file = Programs(time.time), tmp_path / "web"
+    known, file = ProgramHashes(time.time), tmp_path / "web"
     assert known.hash_of(file) is None
     file.write_bytes(b"large")
-    monkeypatch.setattr(attestation, "MAX_PROGRAM", 4)
+    monkeypatch.setattr(attestation, "MAX_PROGRAM_SIZE", 4)
     assert known.hash_of(file) is None

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.certs.workload_api.attestation import Attestor, Peer, Programs
+from meshd.certs.workload_api.attestation import Attestor, Peer, ProgramHashes
 from meshd.certs.workload_api.selectors import Caller, matches_selectors
 from meshd.protocol.messages.node import Entry, Selectors
 
@@ -63,7 +63,7 @@ def test_what_is_not_known_fulfils_nothing() -> None:
 
 
 def test_a_program_is_read_only_for_who_may_be_meant() -> None:
-    programs = Programs(time.time)
+    programs = ProgramHashes(time.time)
     peer = Peer(os.getpid(), os.geteuid(), os.getegid())
     here = programs.hash_of(Path("/proc/self/exe"))
     assert here is not None
@@ -87,7 +87,7 @@ def test_a_program_that_was_replaced_while_it_runs_stays_what_it_was(tmp_path: P
     (place / "exe").symlink_to(program)
     (place / "stat").write_text("70 (web) S " + "0 " * 18 + "500 0")
     (place / "status").write_text("Uid:\t7\t7\t7\t7\nGroups:\t\n")
-    peer, attestor = Peer(70, 7, 7, proc=tmp_path), Attestor(Programs(time.time))
+    peer, attestor = Peer(70, 7, 7, proc=tmp_path), Attestor(ProgramHashes(time.time))
     by_path, by_hash = (
         Entry("a", "spiffe://a/b", each)
         for each in (Selectors(paths=(str(program),)), Selectors(sha256=(hashlib.sha256(b"one").hexdigest(),)))

@@ -41,7 +41,9 @@ class AgentSocket:
 @pytest.fixture
 async def agent(ring: FakeKeyring, tmp_path: Path, nursery: trio.Nursery, timers: Timers) -> AsyncIterator[AgentSocket]:
     path = tmp_path / "agent.sock"
-    server = WorkloadApiServer(ring, timers, time.time, limits=ServerLimits(max_of_user=2, max_calls_of_user=2))
+    server = WorkloadApiServer(
+        ring, timers, time.time, limits=ServerLimits(max_connections_per_user=2, max_calls_per_user=2)
+    )
     async with open_socket_network() as network:
         nursery.start_soon(server.serve, open_socket(network, path))
         yield AgentSocket(path, server, network, timers, nursery)

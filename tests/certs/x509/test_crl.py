@@ -10,7 +10,7 @@ import pytest
 
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.tls.contexts import mesh_context
-from meshd.certs.x509.crl import MAX_PEM, Revocations, read_lists
+from meshd.certs.x509.crl import MAX_PEM_SIZE, Revocations, read_lists
 from meshd.errors import IdentityError
 from tests.support.builders.pki import DAY, RATINGS, REVIEWS, make_ca, make_crl
 from tests.support.builders.tls import handshake_error
@@ -68,7 +68,7 @@ async def test_the_mesh_s_lists_count_on_both_sides(revoked: Identity) -> None:
         (ROOT.pem, "there is no revocation list"),
         (make_crl(ROOT).replace("-----END X509 CRL-----", ""), "there is no revocation list"),
         (make_crl(ROOT)[:120] + "\n-----END X509 CRL-----\n", "cannot be read"),
-        ("x" * (MAX_PEM + 1), "the limit is"),
+        ("x" * (MAX_PEM_SIZE + 1), "the limit is"),
     ],
 )
 def test_what_is_no_list_is_told(text: str, why: str) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.certs.x509.crypto import describe
-from meshd.certs.x509.roots import MAX_PEM, MAX_ROOTS, TrustBundle, check_pin_format, der, pinned_roots, split_pem
+from meshd.certs.x509.roots import MAX_PEM_SIZE, MAX_ROOTS, TrustBundle, check_pin_format, der, pinned_roots, split_pem
 from meshd.errors import IdentityError
 from tests.support.builders.pki import make_ca
 
@@ -40,7 +40,7 @@ def test_version_is_of_the_set() -> None:
         "-----BEGIN CERTIFICATE-----\nQQ=Q\n-----END CERTIFICATE-----",
         "-----BEGIN PRIVATE KEY-----\nQQ==\n-----END PRIVATE KEY-----",
         ONE.pem + "-----BEGIN CERTIFICATE-----\nAAAA",
-        "x" * (MAX_PEM + 1),
+        "x" * (MAX_PEM_SIZE + 1),
     ],
 )
 def test_what_is_no_pem(text: str) -> None:

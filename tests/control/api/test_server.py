@@ -15,7 +15,7 @@ from trio.testing import MockClock
 from meshd.certs.authority import Subject
 from meshd.certs.spiffe.bundle import SpiffeBundle, read_bundle
 from meshd.certs.spiffe.federation import FederatedTrust
-from meshd.certs.x509.ca_keys import MAX_CSR
+from meshd.certs.x509.ca_keys import MAX_CSR_SIZE
 from meshd.certs.x509.crypto import describe
 from meshd.control.api.context import ApiLimits
 from meshd.control.api.listener import ServingLimits
@@ -643,7 +643,7 @@ def test_the_documentation_has_the_limits_in_force() -> None:
         "refused attempts": f"{issue.failures.per_second:.0f} a second, {issue.failures.burst:.0f} at once",
         "waiting polls": f"{api.polls.max_waiting:,}; {api.polls.max_waiting_per_node}",
         "nodes; of one": f"{nodes.max_nodes:,}; {nodes.max_per_identity:,}",
-        "body of a request": f"{api.max_body // 1024} KiB, {MAX_UPLOAD_SIZE // 1024**2} MiB, {MAX_CSR // 1024} KiB",
+        "body of a request": f"{api.max_body // 1024} KiB, {MAX_UPLOAD_SIZE // 1024**2} MiB, {MAX_CSR_SIZE // 1024} KiB",
         "batch of parts": f"{MAX_BATCH}",
     }
     for start, limit in rows.items():

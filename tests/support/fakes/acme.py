@@ -361,7 +361,7 @@ class AcmeSetup:
 
         made.publish = publish
         self.authority.check = lambda wanted: _look(made, wanted)
-        made.want([HOST])
+        made.set_hosts([HOST])
         return made
 
     def start(self, **settings: Any) -> AutomaticCertificates:

@@ -210,7 +210,7 @@ class CertificateLookup:
 
 def _certificate_problem(path: Path, name: str, problem: CertificateProblem) -> Problem:
     code = FAULT_CODES.get(problem.fault.value, UNUSABLE)
-    message = f"{problem.about(f'the certificate of {name}')}; {problem.fix}"
+    message = f"{problem.about(f'the certificate of {name}')}; {problem.hint}"
     return code.problem(path, message if name in message else f"{name}: {message}", at_value=True)
 
 

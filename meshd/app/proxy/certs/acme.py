@@ -119,7 +119,7 @@ class SnapshotCertificates:
         Raises:
             ConfigError: it cannot run; the old one continues.
         """
-        self.certificates.want(hosts_without_certificate(snapshot))
+        self.certificates.set_hosts(hosts_without_certificate(snapshot))
         self._run(snapshot)
         self._compiled = snapshot
 
