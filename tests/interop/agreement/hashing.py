@@ -2,26 +2,31 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
-from tests.interop.agreement.scenario import Ask, Host, Scenario, host
+from tests.interop.agreement.scenario import (
+    FIVE,
+    NEVER,
+    Ask,
+    Host,
+    Json,
+    Scenario,
+    detection,
+    host,
+    retry_on,
+)
 from tests.support.fakes.backends import answer
 
-KEYS = (Ask(24, keys="x-user"),)
-FIVE = {name: host() for name in "abcde"}
+keys = partial(Ask, keys="x-user")
+TWO_ZONES, THREE_ZONES = {"r/z/*": 70, "r/y/*": 30}, {"r/x/*": 50, "r/z/*": 30, "r/y/*": 20}
+KEYS = (keys(24),)
 WEIGHED = {name: host(weight=weight) for name, weight in zip("abcde", (1, 3, 2, 7, 1), strict=True)}
 ILL = {**FIVE, "b": host(500), "c": host(500)}
 GONE = {**FIVE, "b": host(refuses=True), "c": host(refuses=True)}
-EJECTING = {
-    "outlierDetection": {
-        "consecutive5xxErrors": 1,
-        "interval": "0.1s",
-        "baseEjectionTime": "60s",
-        "maxEjectionPercent": 100,
-    }
-}
+EJECTING = detection()
 MAGLEV = {"maglev": {"tableSize": 101}}
-AGAIN = {"retries": {"attempts": 2, "retryOn": "5xx", "backoff": "0.001s"}}
+AGAIN = retry_on("5xx")
 ELSEWHERE = {"retries": AGAIN["retries"] | {"retryIgnorePreviousHosts": True}}
 
 
@@ -39,6 +44,19 @@ def near(hosts: dict[str, Host], **places: str) -> dict[str, Host]:
     """The hosts in these localities."""
     return {name: Host(each.script, each.weight, places[name]) for name, each in hosts.items()}
 
+
+def distributed(shares: dict[str, int], **more: Any) -> dict[str, Any]:
+    """``by``, with a share for each zone."""
+    setting = {"distribute": [{"from": "r/z/*", "to": shares}]}
+    return {"loadBalancer": by(**more)["loadBalancer"] | {"localityLbSetting": setting}}
+
+
+def after_ejections(name: str, hosts: dict[str, Host], policy: Json, asks=KEYS * 2, **more: Any) -> Scenario:
+    """The first calls eject the hosts that fail."""
+    return Scenario(name, hosts, asks, policy, NEVER, **more)
+
+
+after_local_ejections = partial(after_ejections, asks=(keys(40, prelude=True), keys(40)), here="r/z")
 
 HASHING = (
     Scenario("a ring", FIVE, KEYS, by()),
@@ -61,53 +79,30 @@ HASHING = (
     Scenario("a key's host fails, and another is asked", ILL, KEYS, by(), ELSEWHERE),
     Scenario("Maglev: a key's host fails, and another is asked", ILL, KEYS, by(**MAGLEV), ELSEWHERE),
     Scenario("a key's host has gone", GONE, KEYS, by()),
-    Scenario(
-        "keys of ejected hosts",
-        ILL,
-        (Ask(24, keys="x-user"), Ask(24, keys="x-user")),
-        by() | EJECTING,
-        {"retries": {"attempts": 0}},
-    ),
-    Scenario(
-        "Maglev: keys of ejected hosts",
-        ILL,
-        (Ask(24, keys="x-user"), Ask(24, keys="x-user")),
-        by(**MAGLEV) | EJECTING,
-        {"retries": {"attempts": 0}},
-    ),
+    after_ejections("keys of ejected hosts", ILL, by() | EJECTING),
+    after_ejections("Maglev: keys of ejected hosts", ILL, by(**MAGLEV) | EJECTING),
     Scenario(
         "keys stay near", near(FIVE, a="r/z", b="r/z", c="r/y", d="q/z", e="r/z"), KEYS, by() | EJECTING, here="r/z"
     ),
-    Scenario(
+    after_ejections(
         "a key's host comes back",
         {**FIVE, "b": host(500, 200)},
-        (Ask(24, keys="x-user"), Ask(12, keys="x-user"), Ask(24, keys="x-user", at=3.0)),
-        by() | {"outlierDetection": {**EJECTING["outlierDetection"], "baseEjectionTime": "1.8s"}},
-        {"retries": {"attempts": 0}},
+        by() | detection(baseEjectionTime="1.8s"),
+        (keys(24), keys(12), keys(24, at=3.0)),
     ),
     Scenario("keys by the host that is called", FIVE, (Ask(3),), by(":authority")),
     Scenario(
         "keys in two places",
         near(FIVE, a="r/z", b="r/y", c="r/y", d="r/z", e="r/x"),
         KEYS,
-        {
-            "loadBalancer": {
-                **by()["loadBalancer"],
-                "localityLbSetting": {"distribute": [{"from": "r/z/*", "to": {"r/z/*": 70, "r/y/*": 30}}]},
-            }
-        },
+        distributed(TWO_ZONES),
         here="r/z",
     ),
     Scenario(
         "Maglev: keys in two places",
         near(WEIGHED, a="r/z", b="r/y", c="r/y", d="r/z", e="r/x"),
         KEYS,
-        {
-            "loadBalancer": {
-                **by(**MAGLEV)["loadBalancer"],
-                "localityLbSetting": {"distribute": [{"from": "r/z/*", "to": {"r/z/*": 70, "r/y/*": 30}}]},
-            }
-        },
+        distributed(TWO_ZONES, **MAGLEV),
         here="r/z",
     ),
     Scenario("Maglev: a key's host has gone", GONE, KEYS, by(**MAGLEV), ELSEWHERE),
@@ -117,77 +112,43 @@ HASHING = (
         (Ask(4, together=True, headers={"x-user": "1"}),),
         by() | {"connectionPool": {"http": {"http2MaxRequests": 1}}},
     ),
-    Scenario("keys by HTTP/2", FIVE, (Ask(24, keys="x-user", protocol="h2"),), by(), protocol="HTTP2"),
-    Scenario(
+    Scenario("keys by HTTP/2", FIVE, (keys(24, protocol="h2"),), by(), protocol="HTTP2"),
+    after_ejections(
         "keys when few are well",
         {**FIVE, "b": host(500), "c": host(500), "d": host(500)},
-        (Ask(40, keys="x-user"), Ask(24, keys="x-user")),
-        by() | {"outlierDetection": {**EJECTING["outlierDetection"], "minHealthPercent": 50}},
-        {"retries": {"attempts": 0}},
+        by() | detection(minHealthPercent=50),
+        (keys(40), keys(24)),
     ),
-    Scenario(
+    after_ejections(
         "Maglev: keys when few are well",
         {**FIVE, "b": host(500), "c": host(500), "d": host(500)},
-        (Ask(40, keys="x-user"), Ask(24, keys="x-user")),
-        by(**MAGLEV) | {"outlierDetection": {**EJECTING["outlierDetection"], "minHealthPercent": 50}},
-        {"retries": {"attempts": 0}},
+        by(**MAGLEV) | detection(minHealthPercent=50),
+        (keys(40), keys(24)),
     ),
-    Scenario(
+    after_local_ejections(
         "keys in two places, of which one is half ill",
         near({**WEIGHED, "d": host(500, weight=7)}, a="r/z", b="r/y", c="r/y", d="r/z", e="r/z"),
-        (Ask(40, keys="x-user", prelude=True), Ask(40, keys="x-user")),
-        {
-            "loadBalancer": {
-                **by()["loadBalancer"],
-                "localityLbSetting": {"distribute": [{"from": "r/z/*", "to": {"r/z/*": 70, "r/y/*": 30}}]},
-            }
-        }
-        | EJECTING,
-        {"retries": {"attempts": 0}},
-        here="r/z",
+        distributed(TWO_ZONES) | EJECTING,
     ),
-    Scenario(
+    after_local_ejections(
         "keys when half of the near hosts are ill",
         near({**FIVE, "b": host(500)}, a="r/z", b="r/z", c="r/y", d="r/y", e="q/z"),
-        (Ask(40, keys="x-user", prelude=True), Ask(40, keys="x-user")),
         by() | EJECTING,
-        {"retries": {"attempts": 0}},
-        here="r/z",
     ),
-    Scenario(
+    after_local_ejections(
         "Maglev: keys when half of the near hosts are ill",
         near({**FIVE, "b": host(500)}, a="r/z", b="r/z", c="r/y", d="r/y", e="q/z"),
-        (Ask(40, keys="x-user", prelude=True), Ask(40, keys="x-user")),
         by(**MAGLEV) | EJECTING,
-        {"retries": {"attempts": 0}},
-        here="r/z",
     ),
-    Scenario(
+    after_local_ejections(
         "keys when all of a place are ill",
         near({**WEIGHED, "a": host(500)}, a="r/x", b="r/z", c="r/z", d="r/y", e="r/y"),
-        (Ask(40, keys="x-user", prelude=True), Ask(40, keys="x-user")),
-        {
-            "loadBalancer": {
-                **by()["loadBalancer"],
-                "localityLbSetting": {"distribute": [{"from": "r/z/*", "to": {"r/x/*": 50, "r/z/*": 30, "r/y/*": 20}}]},
-            }
-        }
-        | EJECTING,
-        {"retries": {"attempts": 0}},
-        here="r/z",
+        distributed(THREE_ZONES) | EJECTING,
     ),
-    Scenario(
+    after_local_ejections(
         "keys in places, when few are well",
         near({**WEIGHED, "a": host(500), "b": host(500), "c": host(500)}, a="r/x", b="r/z", c="r/z", d="r/y", e="r/y"),
-        (Ask(60, keys="x-user", prelude=True), Ask(40, keys="x-user")),
-        {
-            "loadBalancer": {
-                **by()["loadBalancer"],
-                "localityLbSetting": {"distribute": [{"from": "r/z/*", "to": {"r/x/*": 50, "r/z/*": 30, "r/y/*": 20}}]},
-            },
-            "outlierDetection": {**EJECTING["outlierDetection"], "minHealthPercent": 70},
-        },
-        {"retries": {"attempts": 0}},
-        here="r/z",
+        distributed(THREE_ZONES) | detection(minHealthPercent=70),
+        asks=(keys(60, prelude=True), keys(40)),
     ),
 )

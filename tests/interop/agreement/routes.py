@@ -2,15 +2,27 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
-from tests.interop.agreement.scenario import Ask, Scenario, grpc, host
+from tests.interop.agreement.scenario import (
+    FIVE,
+    NEVER,
+    NOTHING,
+    ROUND_ROBIN,
+    Ask,
+    Scenario,
+    detection,
+    grpc,
+    host,
+    retry_on,
+)
 from tests.support.fakes.backends import answer, reset
 
 COPY = {"copy": {"copy": host()}}
 TO_COPY = {"mirrors": [{"destination": {"host": "copy"}}]}
 COPIED = ("host", "x-envoy-internal", "x-envoy-expected-rq-timeout-ms")
-AGAIN = {"retries": {"attempts": 1, "retryOn": "5xx", "backoff": "0.001s"}}
+AGAIN = retry_on("5xx", 1)
 ALL = {"percentage": {"value": 100}}
 
 
@@ -26,62 +38,47 @@ def fault(**what: Any) -> dict[str, Any]:
     return {"fault": {kind: {**how, **ALL} for kind, how in what.items()}}
 
 
-FIVE = {name: host() for name in "abcde"}
-EJECTING = {
-    "outlierDetection": {
-        "consecutive5xxErrors": 2,
-        "interval": "0.1s",
-        "baseEjectionTime": "60s",
-        "maxEjectionPercent": 100,
-    }
-}
+EJECTING = detection(2)
 NEW = {"new": {"new": host()}}
 
+
+def mirrored(name: str, *fields: Any, server=host(), copy=host(), http=NOTHING, **more: Any) -> Scenario:
+    """A route with a mirror, whose host is ``copy``."""
+    return Scenario(name, {"a": server}, *fields, http=TO_COPY | http, others={"copy": {"copy": copy}}, **more)
+
+
+sticky = partial(Scenario, session="stay", answered=("set-cookie",))
+
 ROUTES = (
-    Scenario("a copy", {"a": host()}, (Ask(3),), http=TO_COPY, others=COPY, received=COPIED),
-    Scenario(
-        "a copy of a body",
-        {"a": host()},
-        (Ask(2, method="POST", body=b"order"),),
-        http=TO_COPY,
-        others=COPY,
-        received=("content-length",),
-    ),
-    Scenario("a copy, and a timeout", {"a": host()}, http=TO_COPY | {"timeout": "3s"}, others=COPY, received=COPIED),
-    Scenario(
+    mirrored("a copy", (Ask(3),), received=COPIED),
+    mirrored("a copy of a body", (Ask(2, method="POST", body=b"order"),), received=("content-length",)),
+    mirrored("a copy, and a timeout", http={"timeout": "3s"}, received=COPIED),
+    mirrored(
         "a copy of no call",
-        {"a": host()},
         (Ask(5),),
         http={"mirrors": [{"destination": {"host": "copy"}, "percentage": {"value": 0}}]},
-        others=COPY,
     ),
-    Scenario(
+    mirrored(
         "a copy of half the calls",
-        {"a": host()},
         (Ask(400),),
         http={"mirrors": [{"destination": {"host": "copy"}, "percentage": {"value": 50}}]},
-        others=COPY,
         anonymous=True,
         shares=True,
     ),
-    Scenario("a copy that fails", {"a": host()}, (Ask(3),), http=TO_COPY, others={"copy": {"copy": host(503)}}),
-    Scenario("a copy that is reset", {"a": host()}, (Ask(3),), http=TO_COPY, others={"copy": {"copy": host(reset())}}),
-    Scenario(
-        "a copy for nobody", {"a": host()}, (Ask(3),), http=TO_COPY, others={"copy": {"copy": host(refuses=True)}}
-    ),
-    Scenario("a copy of a call that is tried again", {"a": host(503, 200)}, http=TO_COPY | AGAIN, others=COPY),
+    mirrored("a copy that fails", (Ask(3),), copy=host(503)),
+    mirrored("a copy that is reset", (Ask(3),), copy=host(reset())),
+    mirrored("a copy for nobody", (Ask(3),), copy=host(refuses=True)),
+    mirrored("a copy of a call that is tried again", http=AGAIN, server=host(503, 200)),
     Scenario(
         "two copies",
         {"a": host()},
         http={"mirrors": [{"destination": {"host": "copy"}}, {"destination": {"host": "new"}}]},
         others=COPY | NEW,
     ),
-    Scenario(
+    mirrored(
         "a copy of a rewritten call",
-        {"a": host()},
         (Ask(target="/old/x"),),
-        http=TO_COPY | {"rewrite": {"uri": "/new", "authority": "shop"}},
-        others=COPY,
+        http={"rewrite": {"uri": "/new", "authority": "shop"}},
         received=("host", "x-envoy-original-path"),
     ),
     Scenario("nine to one", {"a": host()}, (Ask(400),), http=share(90, 10), others=NEW, shares=True),
@@ -111,40 +108,19 @@ ROUTES = (
     Scenario(
         "a delay before an abort", {"a": host()}, http=fault(delay={"fixedDelay": "0.1s"}, abort={"httpStatus": 500})
     ),
-    Scenario("an abort is not copied", {"a": host()}, http=fault(abort={"httpStatus": 503}) | TO_COPY, others=COPY),
-    Scenario(
-        "a copy by HTTP/2",
-        {"a": host()},
-        (Ask(2, protocol="h2", method="POST", body=b"x"),),
-        http=TO_COPY,
-        others=COPY,
-        received=COPIED,
-        protocol="HTTP2",
-    ),
-    Scenario(
+    mirrored("an abort is not copied", http=fault(abort={"httpStatus": 503})),
+    mirrored("a copy by HTTP/2", (Ask(2, protocol="h2", method="POST", body=b"x"),), received=COPIED, protocol="HTTP2"),
+    mirrored(
         "a copy of a gRPC call",
-        {"a": host(grpc(0))},
         (Ask(2, protocol="grpc"),),
-        http=TO_COPY,
-        others={"copy": {"copy": host(grpc(14))}},
         received=COPIED,
         protocol="GRPC",
+        server=host(grpc(0)),
+        copy=host(grpc(14)),
     ),
-    Scenario(
-        "a slow copy",
-        {"a": host()},
-        (Ask(3),),
-        http=TO_COPY | {"timeout": "1s"},
-        others={"copy": {"copy": host(answer(delay=0.5))}},
-    ),
-    Scenario("nobody stays by a cookie yet", {"a": host()}, session="stay", answered=("set-cookie",)),
-    Scenario(
-        "staying by a cookie",
-        FIVE,
-        tuple(Ask(4, session=name) for name in "abcde"),
-        session="stay",
-        answered=("set-cookie",),
-    ),
+    mirrored("a slow copy", (Ask(3),), http={"timeout": "1s"}, copy=host(answer(delay=0.5))),
+    sticky("nobody stays by a cookie yet", {"a": host()}),
+    sticky("staying by a cookie", FIVE, tuple(Ask(4, session=name) for name in "abcde")),
     Scenario(
         "staying by a header",
         FIVE,
@@ -152,30 +128,16 @@ ROUTES = (
         session="header x-stay",
         answered=("x-stay",),
     ),
-    Scenario(
-        "staying with a host that has gone",
-        {"a": host(refuses=True), "b": host()},
-        (Ask(2, session="a"),),
-        policy={"loadBalancer": {"simple": "ROUND_ROBIN"}},
-        session="stay",
-        answered=("set-cookie",),
+    sticky(
+        "staying with a host that has gone", {"a": host(refuses=True), "b": host()}, (Ask(2, session="a"),), ROUND_ROBIN
     ),
-    Scenario(
-        "staying with a host that fails",
-        {"a": host(503), "b": host()},
-        (Ask(2, session="a"),),
-        http=AGAIN,
-        session="stay",
-        answered=("set-cookie",),
-    ),
-    Scenario(
+    sticky("staying with a host that fails", {"a": host(503), "b": host()}, (Ask(2, session="a"),), http=AGAIN),
+    sticky(
         "staying with a host that is ejected",
         {"a": host(503), "b": host()},
         (Ask(2, session="a"), Ask(3, session="a")),
         EJECTING,
-        {"retries": {"attempts": 0}},
-        session="stay",
-        answered=("set-cookie",),
+        NEVER,
     ),
     Scenario(
         "staying goes before hashing",
@@ -191,39 +153,27 @@ ROUTES = (
         instead={0: "1 x 200 server=shop [-] via_upstream tries=1 a#1"},
         because="a server's name is its own to say",
     ),
-    Scenario("a copy is not sent again", {"a": host()}, http=TO_COPY | AGAIN, others={"copy": {"copy": host(503)}}),
-    Scenario("a copy of a call to nobody", {"a": host(refuses=True)}, http=TO_COPY, others=COPY),
-    Scenario(
+    mirrored("a copy is not sent again", http=AGAIN, copy=host(503)),
+    mirrored("a copy of a call to nobody", server=host(refuses=True)),
+    mirrored(
         "a copy of a call that has no room",
-        {"a": host(answer(delay=0.3))},
         (Ask(2, together=True),),
         {"connectionPool": {"http": {"http2MaxRequests": 1}}},
-        TO_COPY,
-        others=COPY,
+        server=host(answer(delay=0.3)),
     ),
-    Scenario(
+    mirrored(
         "a copy of a call for which all are ejected",
-        {"a": host(500)},
         (Ask(2), Ask()),
         EJECTING,
-        TO_COPY | {"retries": {"attempts": 0}},
-        others=COPY,
+        http=NEVER,
         instead={1: "1 x 503 'no healthy upstream' [UH] no_healthy_upstream tries=1 copy#1"},
         because="a copy is for its own destination, which is there",
+        server=host(500),
     ),
-    Scenario(
+    sticky(
         "staying, and a host that nobody knows",
         {"a": host()},
         (Ask(headers={"cookie": 'stay="CgsxMC4wLjAuMTo4MA=="'}), Ask(headers={"cookie": "stay=x"})),
-        session="stay",
-        answered=("set-cookie",),
     ),
-    Scenario(
-        "staying by HTTP/2",
-        FIVE,
-        tuple(Ask(2, session=name, protocol="h2") for name in "abc"),
-        session="stay",
-        protocol="HTTP2",
-        answered=("set-cookie",),
-    ),
+    sticky("staying by HTTP/2", FIVE, tuple(Ask(2, session=name, protocol="h2") for name in "abc"), protocol="HTTP2"),
 )

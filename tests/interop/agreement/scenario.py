@@ -15,6 +15,20 @@ NOTHING: Json = MappingProxyType({})
 AUTHORIZER = "auth"
 """The service that is asked."""
 NEVER = {"retries": {"attempts": 0}}
+ROUND_ROBIN = {"loadBalancer": {"simple": "ROUND_ROBIN"}}
+
+
+def retry_on(conditions: str, attempts: int = 2, **more: object) -> dict[str, Any]:
+    """The retries of a route."""
+    return {"retries": {"attempts": attempts, "retryOn": conditions, "backoff": "0.001s", **more}}
+
+
+def detection(errors: int | None = 1, **more: Any) -> dict[str, Any]:
+    """A policy that ejects a host after this number of errors, and checks often."""
+    settings = {"interval": "0.1s", "baseEjectionTime": "60s", "maxEjectionPercent": 100}
+    if errors is not None:
+        settings["consecutive5xxErrors"] = errors
+    return {"outlierDetection": settings | more}
 
 
 def grpc(status: int, *, last: bool = False) -> Behaviour:
@@ -39,6 +53,9 @@ class Host:
 def host(*script: Behaviour | int, **more: Any) -> Host:
     """A host that answers so."""
     return Host(script or (200,), **more)
+
+
+FIVE = {name: host() for name in "abcde"}
 
 
 @attrs.frozen

@@ -7,6 +7,7 @@ routes add their headers, and gRPC has its own status. If Envoy intentionally di
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from functools import partial
 from types import MappingProxyType
 
 import attrs
@@ -115,6 +116,19 @@ def _raw(text: str) -> Request:
     return Request(raw=f"{text}\n\n")
 
 
+def _invalid(name: str, head: str, answer: Answered = BAD, ways=EVERYWHERE, **more) -> Case:
+    """A request that is refused before it gets a route."""
+    return Case(name, _raw(head), answer, ways, routed=False, **more)
+
+
+def _failed(name: str, path: str, answer: Answered, to: str = "app", **more) -> Case:
+    """A destination that fails. gRPC clients get UNAVAILABLE."""
+    return Case(name, _post(path), answer, to=to, grpc=14, **more)
+
+
+_by_policy = partial(Case, ways=POLICIES, to="app")
+
+
 def cases(tokens: Mapping[str, str]) -> tuple[Case, ...]:
     """All cases. ``tokens``: invalid tokens, by what is wrong."""
 
@@ -123,7 +137,7 @@ def cases(tokens: Mapping[str, str]) -> tuple[Case, ...]:
 
     return (
         # Policies.
-        Case("AuthorizationPolicy", Request("/deny"), DENIED, POLICIES, "app", grpc=7),
+        _by_policy("AuthorizationPolicy", Request("/deny"), DENIED, grpc=7),
         Case(
             "AuthorizationPolicy before a redirect",
             Request("/redirect/deny"),
@@ -132,31 +146,22 @@ def cases(tokens: Mapping[str, str]) -> tuple[Case, ...]:
             routed=False,
             grpc=7,
         ),
-        Case("no token", Request("/token"), attrs.evolve(DENIED, detail=NO_TOKEN), POLICIES, "app", grpc=7),
-        Case(
-            "expired token",
-            with_token(tokens["expired"]),
-            Answered(401, "Jwt is expired", INVALID_TOKEN, detail="jwt_authn_access_denied{Jwt_is_expired}"),
-            POLICIES,
-            "app",
-            grpc=16,
-        ),
+        _by_policy("no token", Request("/token"), attrs.evolve(DENIED, detail=NO_TOKEN), grpc=7),
         *(
-            Case(
+            _by_policy(
                 f"token: {text}",
                 with_token(token),
                 Answered(401, text, INVALID_TOKEN, detail=f"jwt_authn_access_denied{{{text.replace(' ', '_')}}}"),
-                POLICIES,
-                "app",
                 grpc=16,
             )
             for text, token in {
+                "Jwt is expired": tokens["expired"],
                 "Jwt issuer is not configured": tokens["issuer"],
                 "Jwt verification fails": tokens["signature"],
                 "Jwks remote fetch is failed": tokens["keys"],
             }.items()
         ),
-        Case(
+        _by_policy(
             "token for another audience",
             with_token(tokens["audience"]),
             Answered(
@@ -165,8 +170,6 @@ def cases(tokens: Mapping[str, str]) -> tuple[Case, ...]:
                 INVALID_TOKEN,
                 detail="jwt_authn_access_denied{Audiences_in_Jwt_are_not_allowed}",
             ),
-            POLICIES,
-            "app",
             grpc=7,
         ),
         Case(
@@ -194,7 +197,7 @@ def cases(tokens: Mapping[str, str]) -> tuple[Case, ...]:
             "app",
             grpc=7,
         ),
-        Case(
+        _by_policy(
             "rate limit",
             Request("/limited"),
             Answered(
@@ -204,8 +207,6 @@ def cases(tokens: Mapping[str, str]) -> tuple[Case, ...]:
                 flags="RL",
                 detail="local_rate_limited",
             ),
-            POLICIES,
-            "app",
             grpc=8,
             envoy={"headers": LIMITS},
             because="clients know when they can try again",
@@ -267,68 +268,55 @@ def cases(tokens: Mapping[str, str]) -> tuple[Case, ...]:
             because="caches must keep the responses for different origins apart",
         ),
         # Destinations.
-        Case(
+        _failed(
             "unknown service",
-            _post("/nowhere"),
+            "/nowhere",
             Answered(503, flags="NC", detail="cluster_not_found"),
-            to="nowhere",
-            grpc=14,
+            "nowhere",
             envoy={"cluster": ""},
             because="the log names the missing service",
         ),
-        Case(
+        _failed(
             "no endpoint",
-            _post("/none"),
+            "/none",
             Answered(503, "no healthy upstream", flags="UH", detail="no_healthy_upstream"),
-            to="none",
-            grpc=14,
+            "none",
         ),
-        Case(
+        _failed(
             "circuit breaker",
-            _post(FULL),
+            FULL,
             attrs.evolve(_reset(503, "overflow", "UO"), headers=("x-envoy-overloaded: true",)),
-            to="full",
-            grpc=14,
+            "full",
         ),
-        Case(
+        _failed(
             "refused connection",
-            _post("/closed"),
+            "/closed",
             REFUSED,
-            to="closed",
-            grpc=14,
+            "closed",
             envoy={"detail": IN_ENVOY_REFUSED},
             because="the text of the operating system is enough",
         ),
-        Case(
+        _failed(
             "refused connection after a retry",
-            _post("/again"),
+            "/again",
             attrs.evolve(
                 REFUSED,
                 body=REFUSED.body.replace("reset reason", "retried and the latest reset reason"),
                 flags="URX,UF",
             ),
-            to="closed",
-            grpc=14,
+            "closed",
             envoy={"detail": IN_ENVOY_REFUSED},
             because="the text of the operating system is enough",
         ),
-        Case(
-            "timeout",
-            _post("/silent"),
-            Answered(504, "upstream request timeout", flags="UT", detail="response_timeout"),
-            to="app",
-            grpc=14,
-        ),
-        Case(
+        _failed("timeout", "/silent", Answered(504, "upstream request timeout", flags="UT", detail="response_timeout")),
+        _failed(
             "timeout of each attempt",
-            _post("/try"),
+            "/try",
             Answered(504, "upstream request timeout", flags="UT", detail="upstream_per_try_timeout"),
-            to="app",
-            grpc=14,
         ),
-        Case("no response", _post("/closes"), _reset(503, "connection termination", "UC"), to="app", grpc=14),
+        _failed("no response", "/closes", _reset(503, "connection termination", "UC")),
         *(
-            Case(name, _post(path), _reset(502, "protocol error", "UPE"), to="app", grpc=14)
+            _failed(name, path, _reset(502, "protocol error", "UPE"))
             for name, path in {
                 "response that is not HTTP": "/garbage",
                 "half of a response head": "/half",
@@ -356,69 +344,46 @@ def cases(tokens: Mapping[str, str]) -> tuple[Case, ...]:
             http1=False,
         ),
         # Requests that the proxy refuses because of their form.
-        Case(
+        _invalid(
             "unknown version of HTTP",
-            _raw("GET / HTTP/3.0\nhost: shop.test"),
+            "GET / HTTP/3.0\nhost: shop.test",
             Answered(505, "HTTP Version Not Supported", closes=True),
             POLICIES,
-            routed=False,
             envoy={"status": 426, "body": "Upgrade Required"},
             because="426 is for clients that can use a newer version",
         ),
-        Case("method in lower case", _raw("get / HTTP/1.1\nhost: shop.test"), BAD, EVERYWHERE, routed=False),
-        Case(
+        _invalid("method in lower case", "get / HTTP/1.1\nhost: shop.test"),
+        _invalid(
             "CONNECT",
-            _raw("CONNECT shop.test:80 HTTP/1.1\nhost: shop.test:80\nx-call: CALL"),
+            "CONNECT shop.test:80 HTTP/1.1\nhost: shop.test:80\nx-call: CALL",
             Answered(403, detail="upgrade_failed", closes=True),
             POLICIES,
-            routed=False,
             envoy={"status": 404, "flags": "NR", "detail": "route_not_found"},
             because="the URL is not the problem",
         ),
-        Case(
-            "HTTP/1.0",
-            _raw("GET / HTTP/1.0\nhost: shop.test"),
-            Answered(426, "Upgrade Required", closes=True),
-            EVERYWHERE,
-            routed=False,
-        ),
-        Case(
+        _invalid("HTTP/1.0", "GET / HTTP/1.0\nhost: shop.test", Answered(426, "Upgrade Required", closes=True)),
+        _invalid(
             "unsupported transfer encoding",
-            _raw("POST / HTTP/1.1\nhost: shop.test\ntransfer-encoding: gzip"),
+            "POST / HTTP/1.1\nhost: shop.test\ntransfer-encoding: gzip",
             Answered(501, "Not Implemented", closes=True),
-            EVERYWHERE,
-            routed=False,
         ),
-        Case(
-            "two lengths",
-            _raw("POST / HTTP/1.1\nhost: shop.test\ncontent-length: 1\ncontent-length: 2"),
-            BAD,
-            EVERYWHERE,
-            routed=False,
-        ),
-        Case("header without a name", _raw("GET / HTTP/1.1\nhost: shop.test\n: x"), BAD, EVERYWHERE, routed=False),
-        Case(
+        _invalid("two lengths", "POST / HTTP/1.1\nhost: shop.test\ncontent-length: 1\ncontent-length: 2"),
+        _invalid("header without a name", "GET / HTTP/1.1\nhost: shop.test\n: x"),
+        _invalid(
             "headers that are too large",
-            _raw("GET / HTTP/1.1\nhost: shop.test\nx: " + "x" * 70_000),
+            "GET / HTTP/1.1\nhost: shop.test\nx: " + "x" * 70_000,
             Answered(431, "Request Header Fields Too Large", closes=True),
-            EVERYWHERE,
-            routed=False,
         ),
-        Case(
+        _invalid(
             "request without a host",
-            _raw("GET / HTTP/1.1\nx: 1"),
-            BAD,
-            EVERYWHERE,
-            routed=False,
+            "GET / HTTP/1.1\nx: 1",
             envoy={"body": ""},
             because="all invalid requests get the same response",
         ),
-        Case(
+        _invalid(
             "path with a NUL",
-            _raw("GET /%00 HTTP/1.1\nhost: shop.test\nx-call: CALL"),
+            "GET /%00 HTTP/1.1\nhost: shop.test\nx-call: CALL",
             Answered(400, "Bad Request", flags="DPE", detail="path_normalization_failed"),
-            EVERYWHERE,
-            routed=False,
             envoy={"body": "", "flags": "-", "closes": True},
             because="all invalid requests get the same response",
         ),
@@ -430,26 +395,20 @@ def cases(tokens: Mapping[str, str]) -> tuple[Case, ...]:
             "app",
         ),
         # The connection after a refusal.
-        Case(
+        _by_policy(
             "refused request with a body",
             Request("/deny", method="POST", body=b"hello"),
             DENIED,
-            POLICIES,
-            "app",
             envoy={"closes": True},
             because=REUSED,
         ),
-        Case(
+        _by_policy(
             "refused request whose client waits with the body",
             _raw("POST /deny HTTP/1.1\nhost: shop.test\nx-call: CALL\ncontent-length: 5\nexpect: 100-continue"),
             attrs.evolve(DENIED, closes=True),
-            POLICIES,
-            "app",
         ),
-        Case(
-            "refused WebSocket", Request("/deny", headers=WEBSOCKET), attrs.evolve(DENIED, closes=True), POLICIES, "app"
-        ),
-        Case(
+        _by_policy("refused WebSocket", Request("/deny", headers=WEBSOCKET), attrs.evolve(DENIED, closes=True)),
+        _by_policy(
             "refused gRPC call over HTTP/1.1",
             Request("/deny", method="POST", headers=GRPC[:1]),
             Answered(
@@ -458,7 +417,5 @@ def cases(tokens: Mapping[str, str]) -> tuple[Case, ...]:
                 ("content-type: application/grpc", f"grpc-message: {DENIED.body}", "grpc-status: 7"),
                 detail=DENIED.detail,
             ),
-            POLICIES,
-            "app",
         ),
     )
