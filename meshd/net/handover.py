@@ -81,15 +81,15 @@ class Channel:
 
         Cancellation: the message may be sent partly; the channel must then be closed.
         """
-        whole = memoryview(_HEADER.pack(len(data), len(descriptors)) + data)
+        unsent = memoryview(_HEADER.pack(len(data), len(descriptors)) + data)
         try:
             # Descriptors need at least one byte of data. The message follows after the last of them.
             for start in range(0, len(descriptors), MAX_FDS_PER_SEND):
-                some = array.array("i", descriptors[start : start + MAX_FDS_PER_SEND])
-                await self._sock.sendmsg([whole[:1]], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, some)])
-                whole = whole[1:]
-            while whole:
-                whole = whole[await self._sock.send(whole) :]
+                batch = array.array("i", descriptors[start : start + MAX_FDS_PER_SEND])
+                await self._sock.sendmsg([unsent[:1]], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, batch)])
+                unsent = unsent[1:]
+            while unsent:
+                unsent = unsent[await self._sock.send(unsent) :]
         except OSError as error:
             raise ConnectionLost(describe_os_error(error)) from error
 
@@ -99,13 +99,13 @@ class Channel:
         Raises:
             ConnectionLost: the connection ended inside a message, or the message is too long.
         """
-        header = await self._exactly(_HEADER.size)
+        header = await self._receive_exactly(_HEADER.size)
         if not header:
             return None
         size, count = _HEADER.unpack(header)
         if size > self._max_size:
             raise ConnectionLost(f"the message of {size} bytes is longer than the limit of {self._max_size}")
-        data = await self._exactly(size)
+        data = await self._receive_exactly(size)
         if len(data) < size:
             raise ConnectionLost("the connection ended inside a message")
         if len(self._descriptors) < count:
@@ -115,7 +115,7 @@ class Channel:
         descriptors, self._descriptors = self._descriptors[:count], self._descriptors[count:]
         return Message(data, tuple(descriptors))
 
-    async def _exactly(self, size: int) -> bytes:
+    async def _receive_exactly(self, size: int) -> bytes:
         """Read exactly this number of bytes; b"" at the end of the stream."""
         data = b""
         room = socket.CMSG_SPACE(MAX_FDS_PER_SEND * array.array("i").itemsize)
@@ -126,7 +126,7 @@ class Channel:
                 raise ConnectionLost(describe_os_error(error)) from error
             for level, kind, content in extra:
                 if (level, kind) == (socket.SOL_SOCKET, socket.SCM_RIGHTS):
-                    self._keep(content)
+                    self._keep_descriptors(content)
             if not piece:
                 if data:
                     raise ConnectionLost("the connection ended inside a message")
@@ -134,11 +134,11 @@ class Channel:
             data += piece
         return data
 
-    def _keep(self, content: bytes) -> None:
+    def _keep_descriptors(self, content: bytes) -> None:
         received = array.array("i")
         received.frombytes(content[: len(content) - len(content) % received.itemsize])
         for descriptor in received:
-            os.set_inheritable(descriptor, False)  # noqa: FBT003 - that is its form
+            os.set_inheritable(descriptor, False)  # noqa: FBT003 - it accepts no keywords
             self._descriptors.append(descriptor)
 
     def close(self) -> None:
@@ -240,13 +240,13 @@ class TransferableResources:
         return bound.sock
 
     def _find(self, address: Address, kind: socket.SocketKind) -> BoundSocket | None:
-        given = [each for each in self._received if each.address.port == address.port and each.sock.type == kind]
+        candidates = [each for each in self._received if each.address.port == address.port and each.sock.type == kind]
         hosts = (address.host, *WILDCARD_HOSTS) if is_wildcard_host(address.host) else (address.host,)
         for host in hosts:
-            for bound in given:
+            for bound in candidates:
                 if bound.address.host == host:
                     return bound
-        lasting = [each for each in given if each.lasting]
+        lasting = [each for each in candidates if each.lasting]
         if is_loopback(address.host):
             # The listener closes the connections from other machines (``net/network.py``).
             return next((each for each in lasting if is_wildcard_host(each.address.host)), None)

@@ -18,7 +18,7 @@ from contextlib import suppress
 from typing import Final
 
 from meshd.net.address import Address
-from meshd.net.linux import BY_FAMILY, HEADER, SOCK_DIAG
+from meshd.net.linux import BY_FAMILY, NETLINK_HEADER, SOCK_DIAG
 
 _NLM_F_REQUEST: Final = 1
 _KEEPALIVE_TIMER: Final = 2
@@ -40,10 +40,10 @@ def time_until_probe(source: Address, destination: Address) -> float | None:
         request = struct.pack(
             "!BB2xiHH16s16s4xq", family, socket.IPPROTO_TCP, -1, source.port, destination.port, *hosts, -1
         )
-        kernel.send(HEADER.pack(HEADER.size + len(request), BY_FAMILY, _NLM_F_REQUEST, 1, 0) + request)
+        kernel.send(NETLINK_HEADER.pack(NETLINK_HEADER.size + len(request), BY_FAMILY, _NLM_F_REQUEST, 1, 0) + request)
         response = kernel.recv(4096)
-        timer, expires_ms = _DIAG_TIMER.unpack_from(response, HEADER.size)
-        if HEADER.unpack_from(response)[1] == BY_FAMILY and timer == _KEEPALIVE_TIMER:
+        timer, expires_ms = _DIAG_TIMER.unpack_from(response, NETLINK_HEADER.size)
+        if NETLINK_HEADER.unpack_from(response)[1] == BY_FAMILY and timer == _KEEPALIVE_TIMER:
             return float(expires_ms / 1000)
     return None
 

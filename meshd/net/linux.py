@@ -119,7 +119,7 @@ END = (2, 3)
 ONLY_IPV6 = 11
 """The attribute ``INET_DIAG_SKV6ONLY``, which every listening IPv6 socket has."""
 
-HEADER = struct.Struct("=IHHII")
+NETLINK_HEADER = struct.Struct("=IHHII")
 SOCKET = struct.Struct("=8x16s48x")
 """``struct inet_diag_msg``. Only its address is needed."""
 ATTRIBUTE = struct.Struct("=HH")
@@ -169,7 +169,7 @@ def _diag_request(family: int, port: int) -> bytes:
     """``struct inet_diag_req_v2`` for all addresses of this port."""
     request = struct.pack("=BBBBI", family, socket.IPPROTO_TCP, 0, 0, LISTENING)
     request += struct.pack("!HH", port, 0) + bytes(36) + b"\xff" * 8
-    return HEADER.pack(HEADER.size + len(request), BY_FAMILY, DUMP, 1, 0) + request
+    return NETLINK_HEADER.pack(NETLINK_HEADER.size + len(request), BY_FAMILY, DUMP, 1, 0) + request
 
 
 def _bound_addresses(kernel: socket.socket) -> Iterator[tuple[bytes, bool]]:
@@ -178,13 +178,13 @@ def _bound_addresses(kernel: socket.socket) -> Iterator[tuple[bytes, bool]]:
         data = kernel.recv(64 * 1024)
         offset = 0
         while offset < len(data):
-            length, kind, *_ = HEADER.unpack_from(data, offset)
-            if kind in END and (error := -struct.unpack_from("=i", data, offset + HEADER.size)[0]) > 0:
+            length, kind, *_ = NETLINK_HEADER.unpack_from(data, offset)
+            if kind in END and (error := -struct.unpack_from("=i", data, offset + NETLINK_HEADER.size)[0]) > 0:
                 raise OSError(error, "the kernel does not list its sockets")
-            if kind in END or length < HEADER.size:
+            if kind in END or length < NETLINK_HEADER.size:
                 return
-            (bound,) = SOCKET.unpack_from(data, offset + HEADER.size)
-            attributes = netlink_attributes(data[offset + HEADER.size + SOCKET.size : offset + length])
+            (bound,) = SOCKET.unpack_from(data, offset + NETLINK_HEADER.size)
+            attributes = netlink_attributes(data[offset + NETLINK_HEADER.size + SOCKET.size : offset + length])
             yield bound, any(attributes.get(ONLY_IPV6, b""))
             offset += _aligned_length(length)
 

@@ -98,9 +98,9 @@ class Wire:
         self.window = window
         self.captured_from: Address | None = None
         self._stalled = False
-        forth, back = _Pipe(), _Pipe()
-        self.client = MemoryConnection(self, addresses, back, forth)
-        self.server = MemoryConnection(self, addresses[::-1], forth, back)
+        to_server, to_client = _Pipe(), _Pipe()
+        self.client = MemoryConnection(self, addresses, to_client, to_server)
+        self.server = MemoryConnection(self, addresses[::-1], to_server, to_client)
 
     def cut(self) -> None:
         """Reset both ends, as when a machine between them fails."""
@@ -135,7 +135,7 @@ class MemoryConnection:
         "_error",
         "_incoming",
         "_outgoing",
-        "_pushed",
+        "_put_back",
         "_receiving",
         "_sending",
         "closed",
@@ -154,7 +154,7 @@ class MemoryConnection:
         self.closed = False
         self._incoming = incoming
         self._outgoing = outgoing
-        self._pushed = b""
+        self._put_back = b""
         self._error: Exception | None = None
         self._receiving = False
         self._sending = False
@@ -185,8 +185,8 @@ class MemoryConnection:
     def receive_nowait(self) -> bytes | None:
         if self._error is not None:
             raise self._error
-        if self._pushed:
-            data, self._pushed = self._pushed, b""
+        if self._put_back:
+            data, self._put_back = self._put_back, b""
             return data
         if self.wire.stalled and not self._incoming.error:
             return None
@@ -238,7 +238,7 @@ class MemoryConnection:
         self._end_stream()
 
     def unread(self, data: bytes) -> None:
-        self._pushed = data + self._pushed
+        self._put_back = data + self._put_back
 
     def unresponsive(self) -> bool:
         """See ``AcknowledgedConnection``: True while the wire is stalled."""
@@ -251,11 +251,11 @@ class MemoryConnection:
 
     def abort(self, error: Exception) -> None:
         """See ``Connection.abort``. The peer sees a reset."""
-        self._shut(error, reset=True)
+        self._close_with(error, reset=True)
 
     def close(self) -> None:
         """See ``Connection.close``. The peer sees the end of the stream, or a reset when data was left unread."""
-        self._shut(trio.ClosedResourceError("this connection was closed"), reset=self._incoming.size > 0)
+        self._close_with(trio.ClosedResourceError("this connection was closed"), reset=self._incoming.size > 0)
 
     async def aclose(self) -> None:
         """See ``Connection.aclose``. Received data is discarded immediately."""
@@ -273,7 +273,7 @@ class MemoryConnection:
         pipe.reader.unpark_all()
         self._other_end()._hang_up_soon()
 
-    def _shut(self, error: Exception, *, reset: bool) -> None:
+    def _close_with(self, error: Exception, *, reset: bool) -> None:
         if self._error is not None:
             return
         self._error = error

@@ -162,16 +162,16 @@ def open_overlapping_listener(address: Address, backlog: int, others: Iterable[s
     Raises:
         OSError: as ``bind`` does.
     """
-    given = list(others)
-    before = [sock.getsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT) for sock in given]
+    sockets = list(others)
+    before = [sock.getsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT) for sock in sockets]
     try:
-        for sock in given:
+        for sock in sockets:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         listener = open_listener(address, backlog, reuse_port=True)
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 0)
         return listener
     finally:
-        for sock, value in zip(given, before, strict=True):
+        for sock, value in zip(sockets, before, strict=True):
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, value)
 
 
@@ -278,9 +278,9 @@ class SocketNetwork:
                 sock.connect(target)
             except BlockingIOError:
                 await trio.lowlevel.wait_writable(sock)
-                failed = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
-                if failed:
-                    raise OSError(failed, os.strerror(failed)) from None
+                error_code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+                if error_code:
+                    raise OSError(error_code, os.strerror(error_code)) from None
         except BaseException:
             sock.close()
             raise
@@ -383,7 +383,7 @@ def _bind_source(sock: socket.socket, source: str) -> None:
     The kernel chooses the port later, when the destination is known, so that each port can be used for several
     destinations.
     """
-    if _INHERITS_OPTIONS:
+    if sys.platform == "linux":
         with contextlib.suppress(OSError):  # Linux before 4.2
             sock.setsockopt(socket.IPPROTO_IP, _BIND_ADDRESS_NO_PORT, 1)
     if isinstance(source, ForeignSource):

@@ -53,9 +53,9 @@ class DelayedSends:
         """Call ``release`` at the end of the round. It sends the data, and must neither wait nor raise."""
         self._waiting.append(release)
         if len(self._waiting) >= MAX_DELAYED_SENDS:
-            self.empty()
+            self.flush()
 
-    def empty(self) -> None:
+    def flush(self) -> None:
         """Send all waiting data."""
         while self._waiting:
             waiting, self._waiting = self._waiting, []
@@ -145,16 +145,16 @@ class EdgePoller:
         self._epoll = select.epoll()
         self._poll = self._epoll.poll
         self._now: Callable[[], float] = trio.current_time
-        self._wakes: dict[int, EventCallback] = {}
+        self._callbacks: dict[int, EventCallback] = {}
 
     def register(self, sock: socket.socket, wake: EventCallback) -> None:
         fd = sock.fileno()
         self._epoll.register(fd, ALL_EVENTS)
-        self._wakes[fd] = wake
+        self._callbacks[fd] = wake
 
     def unregister(self, sock: socket.socket) -> None:
         fd = sock.fileno()
-        if self._wakes.pop(fd, None) is not None and not self._epoll.closed:
+        if self._callbacks.pop(fd, None) is not None and not self._epoll.closed:
             # Closing the socket is not enough: a child process between fork and exec may still have the file, and it
             # would stay registered.
             self._epoll.unregister(fd)
@@ -174,7 +174,7 @@ class EdgePoller:
                 await self._run_in_task()
         finally:
             self._delayed_sends.open = False
-            self._delayed_sends.empty()
+            self._delayed_sends.flush()
             trio.lowlevel.remove_instrument(instrument)
             self._epoll.close()
 
@@ -198,7 +198,7 @@ class EdgePoller:
     def wait(self, deadline: float) -> None:
         """Report events until Trio has work, at most until the deadline. No task may be ready to run."""
         self._has_waited = True
-        self._delayed_sends.empty()
+        self._delayed_sends.flush()
         left = deadline - self._now()
         while self._dispatch(min(max(left, 0.0), MAX_SLEEP)) and (left := deadline - self._now()) > 0:
             pass
@@ -207,17 +207,17 @@ class EdgePoller:
         if self._has_waited:
             self._has_waited = False
             return
-        self._delayed_sends.empty()
+        self._delayed_sends.flush()
         # Trio has already decided how long it sleeps. It would not notice a task that is woken now.
         if not timeout:
             self._dispatch(0.0)
 
     def _dispatch(self, timeout: float) -> bool:
         """Report the next events. Returns True if Trio certainly has no new work."""
-        wakes, is_handled = self._wakes, True
+        callbacks, is_handled = self._callbacks, True
         events: list[tuple[int, int]] = self._poll(timeout, EVENTS_PER_POLL)
-        for ready, flags in events:
-            wake = wakes.get(ready)
+        for fd, flags in events:
+            wake = callbacks.get(fd)
             try:
                 if wake is None or not wake(flags):
                     is_handled = False
@@ -225,7 +225,7 @@ class EdgePoller:
                 # Trio would end the process, and the other events would be lost.
                 logger.exception("internal error in the event of a connection")
                 is_handled = False
-        self._delayed_sends.empty()
+        self._delayed_sends.flush()
         return is_handled
 
 
@@ -244,17 +244,17 @@ class LevelPoller:
     def __init__(self) -> None:
         self.timers = Timers()
         # A socket has at most one running wait of each kind.
-        self._wakes: dict[socket.socket, EventCallback] = {}
+        self._callbacks: dict[socket.socket, EventCallback] = {}
         self._watched: set[tuple[socket.socket, int]] = set()
         self._nursery: trio.Nursery | None = None
         self._pending: list[tuple[socket.socket, int]] = []
 
     def register(self, sock: socket.socket, wake: EventCallback) -> None:
-        self._wakes[sock] = wake
+        self._callbacks[sock] = wake
         self.rearm(sock, READABLE)
 
     def unregister(self, sock: socket.socket) -> None:
-        if self._wakes.pop(sock, None) is not None:
+        if self._callbacks.pop(sock, None) is not None:
             trio.lowlevel.notify_closing(sock)
 
     def rearm(self, sock: socket.socket, flags: int) -> None:
@@ -281,19 +281,19 @@ class LevelPoller:
         try:
             if flags == READABLE:
                 flags = await self._wait_readable(sock)
-            elif sock in self._wakes:
+            elif sock in self._callbacks:
                 await trio.lowlevel.wait_writable(sock)
         except trio.ClosedResourceError:
             return
-        except OSError as failed:
-            flags, error = flags | HUNG_UP, failed
+        except OSError as failure:
+            flags, error = flags | HUNG_UP, failure
         finally:
             self._watched.discard((sock, flags & (READABLE | WRITABLE)))
         self._dispatch(sock, flags, error)
 
     async def _wait_readable(self, sock: socket.socket) -> int:
         """The state of a readable socket. Checks for data or the end without reading."""
-        while sock in self._wakes:
+        while sock in self._callbacks:
             await trio.lowlevel.wait_readable(sock)
             try:
                 ended = sock.recv(1, socket.MSG_PEEK) == b""
@@ -303,7 +303,7 @@ class LevelPoller:
         return READABLE
 
     def _dispatch(self, sock: socket.socket, flags: int, error: OSError | None = None) -> None:
-        wake = self._wakes.get(sock)
+        wake = self._callbacks.get(sock)
         if wake is not None:
             wake(flags, error)
 

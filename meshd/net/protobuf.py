@@ -38,9 +38,9 @@ def varint(number: int) -> bytes:
     return bytes(found)
 
 
-def tag(number: int, form: int) -> bytes:
+def tag(number: int, wire_type: int) -> bytes:
     """The tag before a field's value."""
-    return varint(number << 3 | form)
+    return varint(number << 3 | wire_type)
 
 
 def field(number: int, data: bytes) -> bytes:
@@ -89,21 +89,21 @@ def read(data: bytes) -> Iterator[Field]:
     offset = 0
     while offset < len(data):
         key, offset = _read_varint(data, offset)
-        form = key & 7
+        wire_type = key & 7
         value: int | bytes
-        if form == VARINT:
+        if wire_type == VARINT:
             value, offset = _read_varint(data, offset)
         else:
-            size = {FIXED64: 8, FIXED32: 4}.get(form, 0)
-            if form == BYTES:
+            size = {FIXED64: 8, FIXED32: 4}.get(wire_type, 0)
+            if wire_type == BYTES:
                 size, offset = _read_varint(data, offset)
             elif not size:
-                raise InvalidMessage(f"field {key >> 3} has the unknown wire type {form}")
+                raise InvalidMessage(f"field {key >> 3} has the unknown wire type {wire_type}")
             value = data[offset : offset + size]
             offset += size
         if offset > len(data):
             raise InvalidMessage(f"it ends in the middle of field {key >> 3}")
-        yield key >> 3, form, value
+        yield key >> 3, wire_type, value
 
 
 def _read_varint(data: bytes, offset: int) -> tuple[int, int]:

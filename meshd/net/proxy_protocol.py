@@ -24,10 +24,10 @@ MAX_V1_SIZE = 107
 V2_PREFIX_SIZE = 16
 MAX_HEADER = 4096
 """Maximum bytes of a header in version 2 with its TLVs. The addresses need 52, and clouds add a few dozen."""
-_LINE = re.compile(
+_V1_LINE = re.compile(
     rb"PROXY (TCP4|TCP6) ([0-9a-fA-F:.]{2,39}) ([0-9a-fA-F:.]{2,39}) (0|[1-9]\d{0,4}) (0|[1-9]\d{0,4})\r\n"
 )
-_UNKNOWN = re.compile(rb"PROXY UNKNOWN[^\r\n]*\r\n")
+_V1_UNKNOWN = re.compile(rb"PROXY UNKNOWN[^\r\n]*\r\n")
 _LOCAL, _PROXY = 0, 1
 _ADDRESS_SIZES = {0x11: 4, 0x21: 16}
 """Bytes of an address for TCP over IPv4 and IPv6."""
@@ -73,9 +73,9 @@ def _parse_v1(data: bytes) -> ProxyProtocolHeader | None:
             raise _protocol_error("the line is too long")
         return None
     line = data[: end + 2]
-    if _UNKNOWN.fullmatch(line):
+    if _V1_UNKNOWN.fullmatch(line):
         return ProxyProtocolHeader(len(line))
-    match = _LINE.fullmatch(line)
+    match = _V1_LINE.fullmatch(line)
     if match is None:
         raise _protocol_error("the line is invalid")
     version = 4 if match[1] == b"TCP4" else 6
@@ -170,5 +170,5 @@ def render(version: str, source: Address, destination: Address) -> bytes:
     return SIGNATURE + b"\x21" + kind + len(body).to_bytes(2, "big") + body
 
 
-def _protocol_error(what: str) -> ProtocolError:
-    return ProtocolError(f"PROXY protocol: {what}", detail="proxy_protocol")
+def _protocol_error(problem: str) -> ProtocolError:
+    return ProtocolError(f"PROXY protocol: {problem}", detail="proxy_protocol")

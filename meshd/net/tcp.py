@@ -7,7 +7,7 @@ Theory of operation. A connection is a non-blocking socket that is registered on
   directly after sending a request would find no data yet.
 - The poller sets this flag whether or not a task waits, so an early event is not lost. A read that empties the socket
   clears it: one that fails with EAGAIN, or returns less than requested. The second case is no proof after the peer
-  has ended its stream or sent urgent data (there will be no further event). From then on (``_eager``), only EAGAIN
+  has ended its stream or sent urgent data (there will be no further event). From then on (``_reads_until_eagain``), only EAGAIN
   counts.
 - A *waiting* task is in ``_reader``. Only the code that removes it from there (the poller or a cancellation)
   reschedules it, so this never happens twice.
@@ -111,16 +111,16 @@ class SocketConnection:
 
     __slots__ = (
         "_consumer",
-        "_eager",
         "_error",
         "_full_reads",
         "_has_hung_up",
         "_lost",
         "_outgoing",
         "_poller",
-        "_pushed",
+        "_put_back",
         "_readable",
         "_reader",
+        "_reads_until_eagain",
         "_rearm",
         "_recv",
         "_sock",
@@ -143,9 +143,9 @@ class SocketConnection:
         self._poller = poller
         self._rearm = None if poller.edge_triggered else poller.rearm
         self._outgoing = SendBuffer(sock, poller, self)
-        self._pushed = b""
+        self._put_back = b""
         self._readable = False
-        self._eager = False
+        self._reads_until_eagain = False
         self._has_hung_up = False
         self._full_reads = 0
         self._reader: Task | None = None
@@ -160,7 +160,7 @@ class SocketConnection:
 
     async def receive(self) -> bytes:
         while True:
-            if self._readable or self._pushed:
+            if self._readable or self._put_back:
                 if self._full_reads >= READS_PER_TURN:
                     self._full_reads = 0
                     await trio.lowlevel.checkpoint()
@@ -190,8 +190,8 @@ class SocketConnection:
                 self._consumer = None
 
     def receive_nowait(self) -> bytes | None:
-        if self._pushed:
-            pushed, self._pushed = self._pushed, b""
+        if self._put_back:
+            pushed, self._put_back = self._put_back, b""
             return pushed
         if not self._readable:
             return None
@@ -202,7 +202,7 @@ class SocketConnection:
             data = None
         except OSError as error:
             raise self.explain(error) from error
-        if data is None or (len(data) < CHUNK and not self._eager):
+        if data is None or (len(data) < CHUNK and not self._reads_until_eagain):
             self._readable = False
             if self._rearm is not None:
                 self._rearm(self._sock, READABLE)
@@ -219,7 +219,7 @@ class SocketConnection:
 
         A short read proves nothing here, because a pipe may be full before it has its nominal size. Linux only.
         """
-        assert not self._pushed, "data that was put back must be received first"
+        assert not self._put_back, "data that was put back must be received first"
         if not self._readable:
             return None
         try:
@@ -252,7 +252,7 @@ class SocketConnection:
         return self._outgoing.send_eof()
 
     def unread(self, data: bytes) -> None:
-        self._pushed = data + self._pushed
+        self._put_back = data + self._put_back
 
     @property
     def is_closed(self) -> bool:
@@ -275,16 +275,16 @@ class SocketConnection:
         """
         if self._error is not None:
             return
-        for name, value, max_size in (
+        for name, value, max_value in (
             ("TCP_KEEPIDLE", after, _MAX_KEEPALIVE_TIME),
             ("TCP_KEEPINTVL", interval, _MAX_KEEPALIVE_TIME),
             ("TCP_KEEPCNT", probes, _MAX_KEEPALIVE_PROBES),
         ):
             if value and hasattr(socket, name):
-                self._sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), min(value, max_size))
+                self._sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), min(value, max_value))
 
     def copy_keepalive(self, client: SocketConnection, age: float) -> None:
-        """Probe the peer as often as the program of this machine wants that has opened ``client`` ``age`` seconds ago."""
+        """Use the keep-alive time of the local program that opened ``client`` ``age`` seconds ago."""
         with contextlib.suppress(OSError):
             # ``local`` may be the address of a service by now.
             name = client._sock.getsockname()
@@ -328,7 +328,7 @@ class SocketConnection:
             # The last data before a failure often has the reason.
             self._outgoing.flush()
             self._reset()
-            self._shut(error)
+            self._close_with(error)
 
     def _reset(self) -> None:
         """Send a reset to the peer when this connection is closed."""
@@ -342,7 +342,7 @@ class SocketConnection:
         if not self._outgoing.flush():
             # An incomplete stream must not look complete.
             self._reset()
-        self._shut(trio.ClosedResourceError("this connection was closed"))
+        self._close_with(trio.ClosedResourceError("this connection was closed"))
 
     async def aclose(self) -> None:
         """See ``Connection.aclose``. Limited by ``DRAIN_BYTES`` and ``DRAIN_TIMEOUT``, once the sent data has arrived.
@@ -350,7 +350,7 @@ class SocketConnection:
         Cancellation: closed immediately.
         """
         # A cancel scope would need a tenth of the processor time of a short connection.
-        limit = self._poller.timers.after(DRAIN_TIMEOUT, self._close_when_delivered)
+        timer = self._poller.timers.after(DRAIN_TIMEOUT, self._close_when_delivered)
         try:
             if self._error is None and self._reader is None and not self._outgoing.busy:
                 await self.send_eof()
@@ -365,7 +365,7 @@ class SocketConnection:
             if error is not self._error:
                 raise
         finally:
-            limit.cancel()
+            timer.cancel()
             self.close()
         await trio.lowlevel.checkpoint()
 
@@ -377,11 +377,11 @@ class SocketConnection:
         while left > 0 and (data := await self.receive()):
             left -= len(data)
 
-    def _shut(self, error: Exception) -> None:
+    def _close_with(self, error: Exception) -> None:
         self._error = error
         self._poller.unregister(self._sock)
         self._sock.close()
-        self._pushed = b""
+        self._put_back = b""
         # Without this reference, the connection needs no garbage collection.
         self._lost = None
         self._readable = True
@@ -400,7 +400,7 @@ class SocketConnection:
             self._readable = True
             unusual = flags & _UNUSUAL
             if unusual:
-                self._eager = True
+                self._reads_until_eagain = True
                 if error is not None and self._lost is None:
                     self._lost = ConnectionLost(describe_os_error(error))
                 if unusual & (HUNG_UP | FAILED):
@@ -441,7 +441,7 @@ class SocketConnection:
             return self._error
         if self._lost is None:
             self._lost = ConnectionLost(describe_os_error(error))
-        self._readable = self._eager = True
+        self._readable = self._reads_until_eagain = True
         return self._lost
 
     def __repr__(self) -> str:
@@ -577,14 +577,16 @@ class Sink(Protocol):
     async def splice_from(self, pipe: int, max_size: int) -> int: ...
 
 
-async def relay_until_end(source: Connection, sink: Connection, pipes: Pipes, moved: Callable[[int], None]) -> None:
+async def relay_until_end(
+    source: Connection, sink: Connection, pipes: Pipes, count_bytes: Callable[[int], None]
+) -> None:
     """Forward data from ``source`` until its end. The caller must end ``sink``.
 
     Args:
         source: No other code may read it.
         sink: No other code may write to it.
         pipes: The pipes for the transfer.
-        moved: Called with the number of received bytes before they are sent; then with 0 each time a slow ``sink`` has
+        count_bytes: Called with the number of received bytes before they are sent; then with 0 each time a slow ``sink`` has
             accepted more.
 
     Raises:
@@ -595,18 +597,18 @@ async def relay_until_end(source: Connection, sink: Connection, pipes: Pipes, mo
         if not piece or not sink.holds(len(piece)):
             source.unread(piece)
             return False
-        moved(len(piece))
+        count_bytes(len(piece))
         sink.send_nowait(piece)
         return True
 
     while data := await source.receive():
-        moved(len(data))
+        count_bytes(len(data))
         await sink.send(data)
         if (
             len(data) >= CHUNK
             and isinstance(source, SocketConnection)
             and isinstance(sink, SocketConnection)
-            and await transfer_available_data(source, sink, pipes, moved) == 0
+            and await transfer_available_data(source, sink, pipes, count_bytes) == 0
         ):
             return
         if sink.holds(len(data)):
@@ -614,7 +616,9 @@ async def relay_until_end(source: Connection, sink: Connection, pipes: Pipes, mo
             await receive_while(source, forward, wakes_tasks=socket_of(sink) is None)
 
 
-async def transfer_available_data(source: Source, sink: Sink, pipes: Pipes, moved: Callable[[int], None]) -> int | None:
+async def transfer_available_data(
+    source: Source, sink: Sink, pipes: Pipes, count_bytes: Callable[[int], None]
+) -> int | None:
     """Transfer the available data, as long as there is more.
 
     Returns:
@@ -623,15 +627,15 @@ async def transfer_available_data(source: Source, sink: Sink, pipes: Pipes, move
     pipe = pipes.take()
     if pipe is None:
         return None
-    turn = BYTES_PER_TURN
+    left_in_turn = BYTES_PER_TURN
     try:
         while size := source.splice_into(pipe.into, PIPE_SIZE):
-            moved(size)
-            turn -= size
+            count_bytes(size)
+            left_in_turn -= size
             while size := size - await sink.splice_from(pipe.out, size):
-                moved(0)
-            if turn <= 0:
-                turn = BYTES_PER_TURN
+                count_bytes(0)
+            if left_in_turn <= 0:
+                left_in_turn = BYTES_PER_TURN
                 await trio.lowlevel.checkpoint()
     except BaseException:
         pipes.drop(pipe)

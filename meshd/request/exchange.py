@@ -508,7 +508,7 @@ class NamedFilter:
     for_replies: HeadFilter | Filter | None = None
     """The part of the filter that also changes the responses of earlier filters, as some filters of Envoy do."""
     later: tuple[NamedFilter, ...] = ()
-    """These parts of the following filters. ``compile_chain`` sets them."""
+    """The ``for_replies`` of the following filters. ``compile_chain`` sets them."""
 
 
 def is_async_filter(candidate: Any) -> bool:

@@ -128,7 +128,6 @@ class FilterStateClaim:
 Note = tuple[float, float, float, float]
 """Values that a process shares about one subject. The last number is the time; new notes replace the oldest ones."""
 EMPTY_NOTE: Final[Note] = (0.0, 0.0, 0.0, 0.0)
-"""An empty note."""
 
 
 class Notes(Protocol):

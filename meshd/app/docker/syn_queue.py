@@ -21,7 +21,7 @@ import trio
 from meshd.app.docker.kernel import NETLINK_NETFILTER
 from meshd.app.docker.messages import PROXY_PORTS, PROXY_USER
 from meshd.net.address import Address
-from meshd.net.linux import HEADER, netlink_attributes
+from meshd.net.linux import NETLINK_HEADER, netlink_attributes
 from meshd.proxy.capture.iptables import Rule, Rules
 
 QUEUE_NUMBER: Final = 15001
@@ -115,9 +115,9 @@ def open_queue() -> socket.socket:
     try:
         queue.send(_message(_CONFIG, _SETTINGS, _NLM_F_ACK))
         # A packet may precede the acknowledgement.
-        while HEADER.unpack_from(response := queue.recv(4096))[1] == _PACKET:
+        while NETLINK_HEADER.unpack_from(response := queue.recv(4096))[1] == _PACKET:
             queue.send(_answer(response, lambda _destination: Verdict.ACCEPT))
-        if error := -struct.unpack_from("=i", response, HEADER.size)[0]:
+        if error := -struct.unpack_from("=i", response, NETLINK_HEADER.size)[0]:
             raise OSError(error, os.strerror(error))  # noqa: TRY301
         for each in _ONE_OF_EACH_SET:
             queue.send(_set_message(_FLUSH_SET, each, {}))
@@ -134,12 +134,12 @@ async def serve_queue(queue: socket.socket, decide: Callable[[Address], Verdict]
         # The kernel reports lost messages as an error.
         with suppress(OSError):
             message = queue.recv(4096)
-            if HEADER.unpack_from(message)[1] == _PACKET:
+            if NETLINK_HEADER.unpack_from(message)[1] == _PACKET:
                 queue.send(_answer(message, decide))
 
 
 def _answer(message: bytes, decide: Callable[[Address], Verdict]) -> bytes:
-    attributes = netlink_attributes(message[HEADER.size + 4 :])
+    attributes = netlink_attributes(message[NETLINK_HEADER.size + 4 :])
     destination, number = destination_of(attributes.get(_NFQA_PAYLOAD, b"")), attributes[_NFQA_PACKET_HDR][:4]
     verdict = Verdict.ACCEPT if destination is None else decide(destination)
     header = (_NF_DROP if verdict is Verdict.WAIT else _NF_ACCEPT).to_bytes(4) + number
@@ -164,4 +164,4 @@ def _encode(attributes: dict[int, bytes]) -> bytes:
 
 def _message(kind: int, attributes: dict[int, bytes], flags: int = 0) -> bytes:
     body = struct.pack("!2xH", QUEUE_NUMBER) + _encode(attributes)
-    return HEADER.pack(HEADER.size + len(body), kind, _NLM_F_REQUEST | flags, 0, 0) + body
+    return NETLINK_HEADER.pack(NETLINK_HEADER.size + len(body), kind, _NLM_F_REQUEST | flags, 0, 0) + body

@@ -38,7 +38,7 @@ EMBEDDING_IPV4: tuple[tuple[str, int], ...] = (
 """IPv6 networks whose addresses contain an IPv4 address, and the number of bits after it."""
 
 _PARSED_NETWORKS = tuple((ipaddress.ip_network(network), reason) for network, reason in BLOCKED_NETWORKS)
-_EMBEDDING_IPV4 = tuple((ipaddress.IPv6Network(network), shift) for network, shift in EMBEDDING_IPV4)
+_PARSED_EMBEDDING_NETWORKS = tuple((ipaddress.IPv6Network(network), shift) for network, shift in EMBEDDING_IPV4)
 
 
 def blocked_address_reason(literal: str) -> str:
@@ -62,6 +62,6 @@ def _address_forms(address: Ip) -> Iterator[Ip]:
     """The address itself, and the IPv4 address that it contains."""
     yield address
     if isinstance(address, ipaddress.IPv6Address):
-        for network, shift in _EMBEDDING_IPV4:
+        for network, shift in _PARSED_EMBEDDING_NETWORKS:
             if address in network:
                 yield ipaddress.IPv4Address(int(address) >> shift & 0xFFFFFFFF)

@@ -53,29 +53,29 @@ class Dialer:
             ProtocolError: the server does not support TLS.
             TlsAlert: the server refuses the TLS handshake.
         """
-        problem: MeshdError = NotConnected(f"{host} has no address")
-        rejection: MeshdError | None = None
+        failure: MeshdError = NotConnected(f"{host} has no address")
+        refusal: MeshdError | None = None
         for literal in await self._resolve(host):
             if reason := blocked_address_reason(literal):
-                problem = AddressBlocked(f"{host} has the address {literal}, to which meshd never connects ({reason})")
+                failure = AddressBlocked(f"{host} has the address {literal}, to which meshd never connects ({reason})")
                 continue
             address = Address(literal, port)
             try:
                 with trio.fail_after(self.timeout):
                     return await self._open(address, host, tls)
             except trio.TooSlowError:
-                problem = NotConnected(f"{address} did not answer within {self.timeout:g} s")
+                failure = NotConnected(f"{address} did not answer within {self.timeout:g} s")
             except (IdentityError, ProtocolError, TlsAlert) as error:
-                rejection = error
+                refusal = error
             except ConnectionLost as error:
-                problem = NotConnected(f"{address}: {error}")
+                failure = NotConnected(f"{address}: {error}")
             except trio.Cancelled:
                 # The deadline of the caller may end first. Its next attempt must not begin with the same address.
                 self.resolver.report_failure(host, literal)
                 raise
             self.resolver.report_failure(host, literal)
         # The error of a server that responds explains more than that of an unreachable address.
-        raise rejection or problem
+        raise refusal or failure
 
     async def _resolve(self, host: str) -> tuple[str, ...]:
         try:

@@ -108,7 +108,7 @@ class WatchBatch:
     revision: int
 
 
-class _Changed(Exception):
+class _EndOfWatch(Exception):
     """Ends a response that would continue. Only this module raises and catches it."""
 
     def __init__(self, batch: WatchBatch) -> None:
@@ -122,33 +122,33 @@ class _WatchProbe:
 
     key_range: Mapping[str, str]
     revision: int
-    _checked: int = attrs.field(default=0, init=False)
+    _checked_revision: int = attrs.field(default=0, init=False)
     """The revision of the store at the last check."""
 
     async def check(self, client: StreamingServiceClient, headers: RequestHeaders) -> None:
-        """Raise ``_Changed`` if the watch has missed a change, and ``ServiceError`` if the server fails."""
+        """Raise ``_EndOfWatch`` if the watch has missed a change, and ``ServiceError`` if the server fails."""
 
         async def read(**options: object) -> dict[str, Any]:
             return await _send("kv/range", {**self.key_range, **options}, client, (*headers, *HAS_LEADER))
 
-        now = await read(count_only=True)
-        current = int(now["header"]["revision"])
-        if current == (self._checked or self.revision):
+        latest = await read(count_only=True)
+        current = int(latest["header"]["revision"])
+        if current == (self._checked_revision or self.revision):
             return
-        missed = _Changed(WatchBatch(None, self.revision))
+        missed = _EndOfWatch(WatchBatch(None, self.revision))
         if current < self.revision:
             # etcd was restored from a backup.
             raise missed
         try:
-            before = await read(count_only=True, revision=str(self._checked or self.revision))
+            before = await read(count_only=True, revision=str(self._checked_revision or self.revision))
         except ServiceError as error:
             if _has_error_text(error, "compacted"):
                 raise missed from error
             raise
         newer = await read(keys_only=True, limit="1", min_mod_revision=str(self.revision + 1))
-        if newer.get("kvs") or before.get("count") != now.get("count"):
+        if newer.get("kvs") or before.get("count") != latest.get("count"):
             raise missed
-        self._checked = current
+        self._checked_revision = current
 
 
 class EtcdClient:
@@ -316,7 +316,7 @@ class EtcdClient:
         async def follow(client: StreamingServiceClient, headers: RequestHeaders) -> WatchBatch:
             def take(line: bytes) -> None:
                 if (batch := _watch_batch(_parse_response(client, line), revision)) is not None:
-                    raise _Changed(batch)
+                    raise _EndOfWatch(batch)
 
             with trio.move_on_after(WATCH_TIMEOUT):
                 await client.follow("watch", take, lasts=2 * WATCH_TIMEOUT, body=body, headers=(*headers, *HAS_LEADER))
@@ -325,7 +325,7 @@ class EtcdClient:
 
         try:
             return await self._with_failover(follow, _WatchProbe(key_range, revision).check)
-        except _Changed as changed:
+        except _EndOfWatch as changed:
             return changed.batch
 
     async def _post(self, path: str, request: object) -> dict[str, Any]:
@@ -350,9 +350,9 @@ class EtcdClient:
                 if self._login is not None and not (self._token or self._auth_disabled):
                     logins += 1
                     login = partial(self._authenticate, client, self._login)
-                    self._token = await _wait_for(client, login, partial(_check_health, client, ()))
+                    self._token = await _wait_or_fail(client, login, partial(_check_health, client, ()))
                 headers = self._headers
-                return await _wait_for(client, partial(send, client, headers), partial(probe, client, headers))
+                return await _wait_or_fail(client, partial(send, client, headers), partial(probe, client, headers))
             except ServiceError as error:
                 if trio.current_time() - started > MAX_SILENCE:
                     # The server has passed probes, so earlier failures and logins of this watch are over.
@@ -361,7 +361,7 @@ class EtcdClient:
                     self._token, self._auth_disabled = "", False
                     continue
                 failed.add(index)
-                if not (_is_server_fault(error) and await self._change_server(failed)):
+                if not (_is_server_failure(error) and await self._change_server(failed)):
                     raise _add_hint(client, error) from error
 
     async def _change_server(self, failed: set[int]) -> bool:
@@ -415,11 +415,11 @@ async def _check_health(client: StreamingServiceClient, headers: RequestHeaders)
         await _send("kv/range", {"key": _encode_key(HEALTH_KEY), "count_only": True}, client, (*headers, *HAS_LEADER))
     except ServiceError as error:
         # A server checks the rights only after its leader has confirmed the read.
-        if _is_server_fault(error) or not _has_error_text(error, "permission denied", *TOKEN_ERRORS):
+        if _is_server_failure(error) or not _has_error_text(error, "permission denied", *TOKEN_ERRORS):
             raise
 
 
-async def _wait_for(
+async def _wait_or_fail(
     client: StreamingServiceClient, wait: Callable[[], Awaitable[T]], probe: Callable[[], Awaitable[None]]
 ) -> T:
     started = trio.current_time()
@@ -429,7 +429,7 @@ async def _wait_for(
         raise client.report_silence(timeout, started) from timeout
 
 
-def _is_server_fault(error: ServiceError) -> bool:
+def _is_server_failure(error: ServiceError) -> bool:
     """Whether another server may accept the request."""
     return error.temporary or error.status >= 500 or _has_error_text(error, *LOCAL_ERRORS)
 
@@ -458,26 +458,23 @@ def _watch_batch(message: Mapping[str, Any], revision: int) -> WatchBatch | None
 
 def _parse_response(client: StreamingServiceClient, body: bytes) -> dict[str, Any]:
     found = json_object(body) or {}
-    if refused := _error_in_body(found):
-        text, code = refused
-        status = GRPC_STATUS.get(code, 500)
-        raise ServiceError(
-            client.name, f"returned an error: {text:.300}", status=status, body=body, temporary=status >= 500
-        )
+    error, result = found.get("error"), found.get("result")
+    if isinstance(error, dict):
+        code = int(error.get("grpc_code") or error.get("code") or 0)
+        raise _error_in_body(client, body, str(error.get("message")), GRPC_STATUS.get(code, 500))
+    reason = str(result.get("cancel_reason") or "") if isinstance(result, dict) and result.get("canceled") else ""
+    # Without a reason, the watch has ended because of a compaction.
+    if reason and "compacted" not in reason:
+        raise _error_in_body(client, body, reason, 403)
     if not found.keys() & {"header", "result"}:
         raise ServiceError(client.name, "did not respond like an etcd server", hint="check the address")
     return found
 
 
-def _error_in_body(found: Mapping[str, Any]) -> tuple[str, int] | None:
-    """Return the error and its gRPC code in a response that began successfully; None if there is none."""
-    error, result = found.get("error"), found.get("result")
-    if isinstance(error, dict):
-        return str(error.get("message")), int(error.get("grpc_code") or error.get("code") or 0)
-    # Without a reason, the watch has ended because of a compaction.
-    if isinstance(result, dict) and result.get("canceled") and (reason := str(result.get("cancel_reason") or "")):
-        return None if "compacted" in reason else (reason, 7)
-    return None
+def _error_in_body(client: StreamingServiceClient, body: bytes, text: str, status: int) -> ServiceError:
+    """The error for a response that began successfully."""
+    problem = f"returned an error: {text:.300}"
+    return ServiceError(client.name, problem, status=status, body=body, temporary=status >= 500)
 
 
 def _parse_item(found: Mapping[str, Any]) -> Item:

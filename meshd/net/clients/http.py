@@ -170,38 +170,43 @@ class ServiceClient:
             return await self._retry(_ServiceRequest(method, path, body, all_headers, may_repeat), scope.deadline)
         raise self.report_silence(f"timeout after {service.limits.total:g} s", started)
 
-    async def _retry(self, call: _ServiceRequest, deadline: float) -> ClientResponse:
+    async def _retry(self, request: _ServiceRequest, deadline: float) -> ClientResponse:
         limits = self._service.limits
-        tries = 0
+        attempts = 0
         while True:
-            tries += 1
+            attempts += 1
             try:
                 async with self._limiter:
-                    return await self._follow_redirects(call)
+                    return await self._follow_redirects(request)
             except ServiceError as error:
-                retry = error.temporary and (call.repeatable or error.unsent)
-                retry = retry and (tries < limits.tries or error.retry_after > 0)
-                pause = limits.pauses.after(tries, self._context.rng.random(), at_least=error.retry_after)
+                retry = error.temporary and (request.repeatable or error.unsent)
+                retry = retry and (attempts < limits.tries or error.retry_after > 0)
+                pause = limits.pauses.after(attempts, self._context.rng.random(), at_least=error.retry_after)
                 # If the next attempt would be too late, the caller gets the error now.
                 if not retry or trio.current_time() + pause >= deadline:
                     raise
             await trio.sleep(pause)
 
-    async def _follow_redirects(self, call: _ServiceRequest) -> ClientResponse:
+    async def _follow_redirects(self, request: _ServiceRequest) -> ClientResponse:
         service = self._service
-        url = f"{service.url.rstrip('/')}/{call.path.lstrip('/')}" if call.path else service.url
+        url = f"{service.url.rstrip('/')}/{request.path.lstrip('/')}" if request.path else service.url
         for _ in range(MAX_REDIRECTS + 1):
-            response = await self._send_once(call, url)
+            response = await self._send_once(request, url)
             if response.status not in REDIRECTS:
                 return check_response(service, response, self._context.wall_clock())
-            url = next_url(service, call.method, url, response)
+            url = next_url(service, request.method, url, response)
         raise ServiceError(service.name, f"sent more than {MAX_REDIRECTS} redirects", status=response.status)
 
-    async def _send_once(self, call: _ServiceRequest, url: str) -> ClientResponse:
+    async def _send_once(self, request: _ServiceRequest, url: str) -> ClientResponse:
         limits, started = self._service.limits, trio.current_time()
         try:
             return await self._http.request(
-                call.method, url, timeout=limits.answer, headers=call.headers, body=call.body, max_body=limits.body
+                request.method,
+                url,
+                timeout=limits.answer,
+                headers=request.headers,
+                body=request.body,
+                max_body=limits.body,
             )
         except DeadlineExceeded as error:
             raise self.report_silence(f"timeout after {limits.answer:g} s", started) from error
@@ -209,8 +214,7 @@ class ServiceClient:
             raise to_service_error(self._service, error) from error
 
     async def _connect(self, origin: Origin) -> Connection:
-        scheme, host, port = origin
-        return await self._dial(host, port, self._tls() if scheme == "https" else None)
+        return await self._dial(origin.host, origin.port, self._tls() if origin.scheme == "https" else None)
 
     async def _dial(self, host: str, port: int, tls: ClientTls | None) -> Connection:
         connection = await self._dialer.connect(host, port, tls)

@@ -91,8 +91,8 @@ def _number_hook(value: Any, _: Any) -> float:
 
 
 def _wrong_type(expected: str, value: Any) -> _WrongType:
-    found = {type(None): "null", bool: "true or false", str: "a string", list: "a list", dict: "an object"}
-    return _WrongType(f"expected {expected}, found {found.get(type(value), 'a number')}")
+    names = {type(None): "null", bool: "true or false", str: "a string", list: "a list", dict: "an object"}
+    return _WrongType(f"expected {expected}, found {names.get(type(value), 'a number')}")
 
 
 def _checked_factory(kind: type, name: str, make: Callable[[Any, Converter], Any]) -> Callable[[Any, Converter], Any]:

@@ -54,7 +54,7 @@ class MultiplexedClient(StreamingServiceClient):
                 yield response
             return
         # Ordinary requests may have connected to another address in the meantime.
-        self._last_peer = origin[1], shared.connection.peer.host
+        self._last_peer = origin.host, shared.connection.peer.host
         stream = shared.open()
         try:
             with trio.move_on_after(lasts):
@@ -66,15 +66,14 @@ class MultiplexedClient(StreamingServiceClient):
         raise DeadlineExceeded(f"{method} {url}: {lasts:g} seconds")
 
     async def _shared_connection(self, origin: Origin) -> H2ClientConnection | None:
-        scheme, host, port = origin
-        if scheme != "https":
+        if origin.scheme != "https":
             return None
         async with self._connecting:
             if self._shared is not None and not self._shared.is_available():
                 # After a GOAWAY, no probe can check the remaining responses.
                 self.close()
             if self._shared is None and self._offers_h2:
-                self._shared = await self._connect_h2(host, port)
+                self._shared = await self._connect_h2(origin.host, origin.port)
                 self._offers_h2 = self._shared is not None
             return self._shared
 

@@ -116,7 +116,7 @@ class RedisConnection:
         self.last_reply_at = trio.current_time()
         self.has_replied = False
         """Whether Redis has sent any result."""
-        self.demoted = ""
+        self.not_primary_problem = ""
         """The error of a server that is not the primary one any more."""
         self.ended = False
 
@@ -176,12 +176,12 @@ class RedisConnection:
         pipeline = self._sent[0]
         pipeline.replies.append(reply)
         if isinstance(reply, RedisErrorReply) and NOT_PRIMARY_ERROR.search(reply.text):
-            self.demoted = f"returned an error: {describe_error_reply(reply)}"
+            self.not_primary_problem = f"returned an error: {describe_error_reply(reply)}"
         if len(pipeline.replies) == len(pipeline.commands):
             self._sent.popleft()
             pipeline.done.set()
-            if self.demoted:
-                raise RedisFault(self.demoted)
+            if self.not_primary_problem:
+                raise RedisFault(self.not_primary_problem)
 
     async def _send_rest(self) -> None:
         """Send the bytes that the socket did not accept at once."""
@@ -242,7 +242,7 @@ class RedisClient:
     ) -> None:
         """``logins``: a file with the passwords of this machine (``with_credentials``). It is read again for every connection."""
         self.server = server
-        self._logins = logins
+        self._logins_file = logins
         self._limits = limits or RedisLimits()
         self._rng = context.rng
         self._dialer = Dialer(context.network, context.resolver, self._limits.connect)
@@ -251,14 +251,14 @@ class RedisClient:
         """The current problem with Redis; "" if none is known."""
         self._connection: RedisConnection | None = None
         self._queued: dict[RedisPipeline, None] = {}
-        self._wanted = trio.Event()
+        self._needs_connection = trio.Event()
         self._running = False
         self._closed = trio.Event()
 
     def close(self) -> None:
         """Send no more commands. Idempotent."""
         self._closed.set()
-        self._wanted.set()
+        self._needs_connection.set()
         if self._connection is not None:
             self._connection.abort(RedisFault(CLOSED_MESSAGE))
 
@@ -299,13 +299,13 @@ class RedisClient:
             raise self._error(pipeline.failure)
         return tuple(pipeline.replies)
 
-    async def evaluate(self, script: Script, keys: Command, *words: Argument, within: float) -> RedisReply:
+    async def evaluate(self, script: Script, keys: Command, *arguments: Argument, within: float) -> RedisReply:
         """Run a script; ``within`` as for ``execute``.
 
         Raises:
             ServiceError: as for ``execute``, or the script failed.
         """
-        (reply,) = await self.evaluate_all(script, [(keys, words)], within=within)
+        (reply,) = await self.evaluate_all(script, [(keys, arguments)], within=within)
         return reply
 
     async def evaluate_all(
@@ -313,19 +313,19 @@ class RedisClient:
     ) -> tuple[RedisReply, ...]:
         """Run a script several times, each time with other keys and arguments. Raises as ``evaluate``."""
         deadline = trio.current_time() + within
-        commands = [("EVALSHA", script.digest, len(keys), *keys, *words) for keys, words in calls]
+        commands = [("EVALSHA", script.digest, len(keys), *keys, *arguments) for keys, arguments in calls]
         replies = list(await self.execute(*commands, within=within))
-        again = [
+        unknown_script = [
             index
             for index, reply in enumerate(replies)
             if isinstance(reply, RedisErrorReply) and reply.code == "NOSCRIPT"
         ]
-        if again:
+        if unknown_script:
             # This Redis does not know the script yet, or was restarted.
             left = max(0.0, deadline - trio.current_time())
             load = ("SCRIPT", "LOAD", script.text)
-            _, *late = await self.execute(load, *(commands[index] for index in again), within=left)
-            for index, reply in zip(again, late, strict=True):
+            _, *retried = await self.execute(load, *(commands[index] for index in unknown_script), within=left)
+            for index, reply in zip(unknown_script, retried, strict=True):
                 replies[index] = reply
         for reply in replies:
             if isinstance(reply, RedisErrorReply):
@@ -343,7 +343,7 @@ class RedisClient:
             connection.execute(pipeline)
         else:
             self._queued[pipeline] = None
-            self._wanted.set()
+            self._needs_connection.set()
         return pipeline
 
     def _give_up(self, reason: str, since: float) -> None:
@@ -358,7 +358,7 @@ class RedisClient:
             self.problem = reason
             connection.abort(RedisFault(reason))
 
-    def _refuse(self, reason: str) -> None:
+    def _fail_queued(self, reason: str) -> None:
         """End the wait of all tasks that wait for a connection."""
         queued, self._queued = self._queued, {}
         for pipeline in queued:
@@ -376,7 +376,7 @@ class RedisClient:
         try:
             while True:
                 if not self.problem:
-                    await self._wanted.wait()
+                    await self._needs_connection.wait()
                 if self._closed.is_set():
                     return
                 failures = 0 if await self._serve() else failures + 1
@@ -385,7 +385,7 @@ class RedisClient:
                         await self._closed.wait()
         finally:
             self._running = False
-            self._refuse(CLOSED_MESSAGE)
+            self._fail_queued(CLOSED_MESSAGE)
 
     async def _serve(self) -> bool:
         """Connect, and serve commands until the connection ends. Return whether Redis responded to any."""
@@ -393,10 +393,10 @@ class RedisClient:
             connection = await self._connect()
         except MeshdError as error:
             self.problem = describe_redis_failure(error)
-            self._refuse(self.problem)
+            self._fail_queued(self.problem)
             return False
         self.problem = ""
-        self._wanted = trio.Event()
+        self._needs_connection = trio.Event()
         self._connection = connection
         if self._closed.is_set():
             connection.abort(RedisFault(CLOSED_MESSAGE))
@@ -407,26 +407,28 @@ class RedisClient:
             reason = await connection.run()
         finally:
             self._connection = None
-        if connection.demoted:
+        if connection.not_primary_problem:
             self._dialer.resolver.report_failure(self.server.host, connection.address)
-        if connection.demoted or (reason and not connection.has_replied):
-            self.problem = self.problem or connection.demoted or reason
+        if connection.not_primary_problem or (reason and not connection.has_replied):
+            self.problem = self.problem or connection.not_primary_problem or reason
             return False
         return True
 
-    def _log_in(self) -> RedisServer:
-        if not self._logins:
+    def _server_with_credentials(self) -> RedisServer:
+        if not self._logins_file:
             return self.server
         try:
-            with Path(self._logins).open("rb") as file:
+            with Path(self._logins_file).open("rb") as file:
                 return with_credentials(
-                    self.server, file.read(MAX_PASSWORD_FILE_SIZE).decode("utf-8", "replace"), self._logins
+                    self.server, file.read(MAX_PASSWORD_FILE_SIZE).decode("utf-8", "replace"), self._logins_file
                 )
         except OSError as error:
-            raise ConfigError(f"cannot read the passwords of Redis: {error.strerror}", origin=self._logins) from error
+            raise ConfigError(
+                f"cannot read the passwords of Redis: {error.strerror}", origin=self._logins_file
+            ) from error
 
     async def _connect(self) -> RedisConnection:
-        server, limits = self._log_in(), self._limits
+        server, limits = self._server_with_credentials(), self._limits
         tls = self._tls() if server.tls else None
         try:
             with trio.fail_after(limits.connect):

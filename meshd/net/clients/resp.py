@@ -80,16 +80,16 @@ def with_credentials(server: RedisServer, logins: str, origin: str = "") -> Redi
 
 
 def _parse_url(url: str) -> RedisServer:
-    invalid = f"{url.rpartition('@')[2]!r} is not a Redis address; expected HOST:PORT or redis://HOST:PORT/DATABASE"
+    problem = f"{url.rpartition('@')[2]!r} is not a Redis address; expected HOST:PORT or redis://HOST:PORT/DATABASE"
     try:
         parts = urlsplit(url if "://" in url else f"redis://{url}")
         host, port = parts.hostname, parts.port
         database = int(parts.path.strip("/") or 0)
     except ValueError as error:
-        raise ConfigError(invalid) from error
+        raise ConfigError(problem) from error
     usable = parts.scheme in {"redis", "rediss"} and host and port != 0 and url.isascii() and url.isprintable()
     if not usable or parts.query or parts.fragment or not 0 <= database < MAX_DATABASES or " " in url:
-        raise ConfigError(invalid)
+        raise ConfigError(problem)
     return RedisServer(
         host or "",
         port or PORT,
@@ -162,7 +162,7 @@ class ReplyReader:
         """
         self._unread += data
         found: list[RedisReply] = []
-        while (length := self._length()) >= 0:
+        while (length := self._next_length()) >= 0:
             piece = bytes(self._unread[:length])
             del self._unread[: length + 2]
             self._size += length + 2
@@ -170,16 +170,16 @@ class ReplyReader:
                 self._string_length = -1
                 self._add(piece, found)
             else:
-                self._line(piece, found)
+                self._read_line(piece, found)
         if self._size + len(self._unread) > self._max_size + 2:
             raise RedisFault(f"sent a result of more than {self._max_size} bytes")
         return found
 
-    def _length(self) -> int:
+    def _next_length(self) -> int:
         """The length of the line or string at the beginning; -1 if it is incomplete."""
         if self._string_length < 0:
             if self._unread and self._unread[0] not in b"+-:$*":
-                raise _not_redis(self._unread[0])
+                raise _not_redis_error(self._unread[0])
             return self._unread.find(b"\r\n")
         if len(self._unread) < self._string_length + 2:
             return -1
@@ -187,7 +187,7 @@ class ReplyReader:
             raise _protocol_error("a string without a line end")
         return self._string_length
 
-    def _line(self, line: bytes, found: list[RedisReply]) -> None:
+    def _read_line(self, line: bytes, found: list[RedisReply]) -> None:
         kind, rest = line[:1], line[1:]
         if kind == b"+":
             self._add(rest, found)
@@ -223,12 +223,12 @@ class ReplyReader:
 
 def _parse_integer(digits: bytes) -> int:
     # Integers of Redis have 64 bits.
-    if len(digits) > 20 or not digits.lstrip(b"-").isdigit():
+    if len(digits) > 20 or not digits.removeprefix(b"-").isdigit():
         raise _protocol_error("another value instead of a number")
     return int(digits)
 
 
-def _not_redis(first: int) -> RedisFault:
+def _not_redis_error(first: int) -> RedisFault:
     if first in b"H<":
         return RedisFault("responded like a web server, not like Redis")
     if first == TLS_ALERT:

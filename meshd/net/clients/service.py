@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Protocol
 from urllib.parse import urljoin, urlsplit
 
 import attrs
@@ -15,7 +15,7 @@ import attrs
 from meshd.errors import ConfigError, DeadlineExceeded, IdentityError, MeshdError, ProtocolError, TlsAlert
 from meshd.net.backoff import Backoff
 from meshd.net.clients.dialer import AddressBlocked, NotConnected
-from meshd.net.http.client import ClientResponse
+from meshd.net.http.client import ClientResponse, Origin
 from meshd.net.http.retry_after import retry_after
 from meshd.text import mask_unprintable
 from meshd.units import MIB, SECONDS
@@ -23,7 +23,7 @@ from meshd.units import MIB, SECONDS
 TEMPORARY_STATUSES = frozenset({408, 425, 429, 502, 503, 504})
 """Status codes of temporary errors."""
 
-_VALUE = re.compile(r"[\t\x20-\x7e]*")
+_HEADER_VALUE = re.compile(r"[\t\x20-\x7e]*")
 
 
 class ClientCertificate(Protocol):
@@ -71,20 +71,12 @@ class Limits:
 
 def _check_headers(_: object, __: object, headers: tuple[tuple[str, str], ...]) -> None:
     for name, value in headers:
-        if not _VALUE.fullmatch(value):
+        if not _HEADER_VALUE.fullmatch(value):
             # The value is left out, because it may be a secret.
             raise ConfigError(f"cannot send the header {name}: its value has a line break or is not ASCII")
 
 
-class UrlOrigin(NamedTuple):
-    """The server of a URL (RFC 6454)."""
-
-    scheme: str
-    host: str
-    port: int
-
-
-def origin_of(url: str) -> UrlOrigin:
+def origin_of(url: str) -> Origin:
     """The origin of a URL.
 
     Raises:
@@ -100,7 +92,7 @@ def origin_of(url: str) -> UrlOrigin:
         raise ConfigError(f"{shown} is not a URL of a service; expected https://HOST[:PORT]/PATH")
     if parts.username is not None:
         raise ConfigError(f"the URL of {shown} contains a user; send the credentials in a header instead")
-    return UrlOrigin(parts.scheme, parts.hostname, port)
+    return Origin(parts.scheme, parts.hostname, port)
 
 
 def _check_url(_: object, __: object, url: str) -> None:

@@ -70,7 +70,7 @@ def parse_resolv_conf(text: str, hostname: str = "") -> ResolvConf:
     servers: list[str] = []
     host_domain = hostname.partition(".")[2].strip(".").lower()
     search: tuple[str, ...] = (host_domain,) if host_domain else ()
-    numbers: dict[str, int] = {}
+    options: dict[str, int] = {}
     rotate = False
     for line in text.splitlines():
         words = line.partition("#")[0].partition(";")[0].split()
@@ -84,15 +84,15 @@ def parse_resolv_conf(text: str, hostname: str = "") -> ResolvConf:
             for word in words[1:]:
                 name, _, value = word.partition(":")
                 if name in _MAX_OPTION_VALUES and value.isdigit():
-                    numbers[name] = min(int(value), _MAX_OPTION_VALUES[name])
+                    options[name] = min(int(value), _MAX_OPTION_VALUES[name])
                 rotate = rotate or word == "rotate"
     return ResolvConf(
         tuple(dict.fromkeys(servers))[:MAX_SERVERS] or (DEFAULT_SERVER,),
         search[:MAX_SEARCH_DOMAINS],
-        numbers.get("ndots", 1),
+        options.get("ndots", 1),
         # The timeout and the number of attempts are at least 1.
-        max(1, numbers.get("timeout", 5)),
-        max(1, numbers.get("attempts", 2)),
+        max(1, options.get("timeout", 5)),
+        max(1, options.get("attempts", 2)),
         rotate=rotate,
     )
 
@@ -117,7 +117,7 @@ def server_order(resolv: ResolvConf, turn: int) -> tuple[str, ...]:
     return servers * resolv.attempts
 
 
-async def query_servers(sent: bytes, servers: tuple[str, ...], send_query: SendQuery, server_timeout: float) -> bytes:
+async def query_servers(query: bytes, servers: tuple[str, ...], send_query: SendQuery, server_timeout: float) -> bytes:
     """The first valid response. If all servers decline, the first refusal; b"" when no server responded.
 
     The caller sets the deadline.
@@ -127,7 +127,7 @@ async def query_servers(sent: bytes, servers: tuple[str, ...], send_query: SendQ
     async with trio.open_nursery() as server_nursery:
 
         async def query_server(server: str, done: trio.Event) -> None:
-            message = await send_query(server, sent)
+            message = await send_query(server, query)
             if message and not is_server_failure(message):
                 answers.append(message)
                 server_nursery.cancel_scope.cancel()
@@ -144,8 +144,8 @@ async def query_servers(sent: bytes, servers: tuple[str, ...], send_query: SendQ
     return next(filter(None, (*answers, *declined.values())), b"")
 
 
-async def query_udp(server: str, sent: bytes, *, port: int = PORT) -> bytes:
-    """An ``SendQuery`` over UDP; b"" after a failure.
+async def query_udp(server: str, query: bytes, *, port: int = PORT) -> bytes:
+    """A ``SendQuery`` over UDP; b"" after a failure.
 
     Each query has its own socket, whose port nobody can predict.
     """
@@ -153,11 +153,11 @@ async def query_udp(server: str, sent: bytes, *, port: int = PORT) -> bytes:
     try:
         with trio.socket.socket(family, socket.SOCK_DGRAM) as sock:
             await sock.connect((server, port))
-            await sock.send(sent)
+            await sock.send(query)
             while True:
                 message = await sock.recv(MAX_MESSAGE_SIZE)
                 # Any machine may send data to this socket, so other messages are ignored.
-                if is_response_to(message, sent):
+                if is_response_to(message, query):
                     return message
     except OSError:
         return b""
@@ -177,8 +177,8 @@ async def query_ttl(name: str, kinds: Iterable[Kind], resolv: ResolvConf, *, por
             ttls = []
             for kind in kinds:
                 try:
-                    sent = make_query(full, kind, int.from_bytes(os.urandom(2), "big"))
-                    found = await query_servers(sent, resolv.servers, send_query, resolv.timeout)
+                    query = make_query(full, kind, int.from_bytes(os.urandom(2), "big"))
+                    found = await query_servers(query, resolv.servers, send_query, resolv.timeout)
                     ttls.append(min_ttl(found) if found else None)
                 except ValueError:
                     # With a search domain, the name is too long; or the response is invalid.

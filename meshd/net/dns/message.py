@@ -36,7 +36,7 @@ OPT = 41
 
 
 class Kind(IntEnum):
-    """The record types with own responses."""
+    """The record types that meshd reads and writes itself."""
 
     A = 1
     CNAME = 5
@@ -122,7 +122,7 @@ def _read_name(message: bytes, offset: int) -> tuple[str, int]:
 
 
 def _udp_size(message: bytes, offset: int) -> int:
-    """The values in the OPT record, if it is the first additional record (as all clients send it)."""
+    """The size in the OPT record, if it is the first additional record (as all clients send it)."""
     if len(message) < offset + 1 + _RECORD.size or message[offset] != 0:
         return DEFAULT_UDP_SIZE
     kind, size, _, _ = _RECORD.unpack_from(message, offset + 1)
@@ -150,7 +150,7 @@ def answer(question: Question, addresses: tuple[str, ...], *, ttl: int, alias: s
         alias: The name to which the requested name is an alias.
         limit: Maximum bytes. Further addresses are left out, and the response says so. 0: no limit.
     """
-    owner = b"\xc0\x0c"
+    owner = b"\xc0\x0c"  # A pointer to the name in the question (RFC 1035, section 4.1.4).
     records: list[bytes] = []
     if alias:
         target = encode_name(alias)
@@ -200,10 +200,10 @@ def is_server_failure(message: bytes) -> bool:
     The response that a name does not exist is valid. A referral to other servers is not, if the server is neither
     authoritative nor recursive.
     """
-    flags, _, found = struct.unpack_from("!HHH", message, 2)
+    flags, _, answer_count = struct.unpack_from("!HHH", message, 2)
     code = flags & 0xF
     if code == Code.NO_ERROR:
-        return not (found or flags & (AUTHORITATIVE | RECURSION_AVAILABLE | TRUNCATED))
+        return not (answer_count or flags & (AUTHORITATIVE | RECURSION_AVAILABLE | TRUNCATED))
     return code in {Code.SERVER_FAILURE, Code.NOT_IMPLEMENTED, Code.REFUSED}
 
 
@@ -212,12 +212,12 @@ def denies_name(message: bytes) -> bool:
     return message[3] & 0xF in {Code.NAME_ERROR, Code.REFUSED}
 
 
-def is_response_to(message: bytes, sent: bytes) -> bool:
+def is_response_to(message: bytes, query: bytes) -> bool:
     """Whether this is the response to a query: the same id and the same question, ignoring upper and lower case."""
-    if len(message) < HEADER.size or message[:2] != sent[:2] or not message[2] & 0x80:
+    if len(message) < HEADER.size or message[:2] != query[:2] or not message[2] & 0x80:
         return False
-    end = _read_name(sent, HEADER.size)[1] + 4
-    return message[HEADER.size : end].lower() == sent[HEADER.size : end].lower()
+    end = _read_name(query, HEADER.size)[1] + 4
+    return message[HEADER.size : end].lower() == query[HEADER.size : end].lower()
 
 
 def min_ttl(message: bytes) -> int | None:
@@ -226,23 +226,23 @@ def min_ttl(message: bytes) -> int | None:
     Raises:
         ValueError: the response is invalid.
     """
-    *_, questions, found, _, _ = HEADER.unpack_from(message)
+    *_, questions, answer_count, _, _ = HEADER.unpack_from(message)
     offset = HEADER.size
     for _ in range(questions):
         offset = _skip_name(message, offset) + 4
     ttls: list[int] = []
-    addresses = False
-    for _ in range(found):
+    has_addresses = False
+    for _ in range(answer_count):
         offset = _skip_name(message, offset)
         if offset + _RECORD.size > len(message):
             raise ValueError("the DNS response is incomplete")
         kind, _, ttl, size = _RECORD.unpack_from(message, offset)
         offset += _RECORD.size + size
         if kind in (Kind.A, Kind.AAAA, Kind.CNAME):
-            addresses = addresses or kind != Kind.CNAME
+            has_addresses = has_addresses or kind != Kind.CNAME
             # Negative values count as 0 (RFC 2181, section 8).
             ttls.append(ttl if ttl < 0x80000000 else 0)
-    return min(ttls) if addresses else None
+    return min(ttls) if has_addresses else None
 
 
 def _skip_name(message: bytes, offset: int) -> int:

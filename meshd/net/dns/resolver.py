@@ -116,10 +116,10 @@ def _with_zone(name: tuple[object, ...]) -> str:
 
 @attrs.define
 class _Entry:
-    """The cached result for one name. ``running`` is set when the current query has ended."""
+    """The cached result for one name. ``query_done`` is set when the current query has ended."""
 
     addresses: tuple[str, ...] = ()
-    fault: str = ""
+    problem: str = ""
     missing: bool = False
     """Whether the failure means that the name does not exist or has no address."""
     resolved_at: float = -math.inf
@@ -129,7 +129,7 @@ class _Entry:
     expires: float = -1.0
     wanted_at: float = math.inf
     """When the first client began to wait for the next result."""
-    running: trio.Event | None = None
+    query_done: trio.Event | None = None
     ttl_ends_at: float = 0.0
     """When the TTL from the DNS server ends; 0.0 when it is unknown."""
     ttl_queried_at: float = -math.inf
@@ -183,7 +183,7 @@ class SystemResolver:
             entry.wanted_at = min(entry.wanted_at, now)
             with trio.move_on_at(entry.wanted_at + STALE_WAIT if entry.addresses else math.inf):
                 await self._wait_result(name, entry)
-        return self._answer(name, entry)
+        return self._sorted_addresses(name, entry)
 
     def report_failure(self, host: str, address: str) -> None:
         entry = self._entries.get(host.lower().rstrip("."))
@@ -200,8 +200,8 @@ class SystemResolver:
             await self._wait_result(name, entry)
         if entry.missing:
             return ()
-        if entry.fault:
-            raise ConnectionLost(entry.fault)
+        if entry.problem:
+            raise ConnectionLost(entry.problem)
         return entry.addresses
 
     async def lifetime(self, host: str) -> float:
@@ -219,9 +219,9 @@ class SystemResolver:
     def _entry(self, name: str) -> _Entry:
         return self._entries.get(name) or put_newest(self._entries, name, _Entry(), self._max_entries)
 
-    def _answer(self, name: str, entry: _Entry) -> tuple[str, ...]:
+    def _sorted_addresses(self, name: str, entry: _Entry) -> tuple[str, ...]:
         if not entry.addresses:
-            raise ConnectionLost(f"cannot resolve {name!r}: {entry.fault}")
+            raise ConnectionLost(f"cannot resolve {name!r}: {entry.problem}")
         return entry.failed.sort(entry.addresses, trio.current_time())
 
     async def _wait_result(self, name: str, entry: _Entry) -> None:
@@ -230,36 +230,36 @@ class SystemResolver:
         Cancellation: a query that has begun continues. Otherwise a client with a short deadline would never get a
         result from a slow server.
         """
-        if entry.running is None:
-            before = entry.running, entry.resolved_at
+        if entry.query_done is None:
+            before = entry.query_done, entry.resolved_at
             try:
                 self._slots.acquire_nowait()
             except trio.WouldBlock:
                 await self._slots.acquire()
-            if (entry.running, entry.resolved_at) == before:
-                entry.running = trio.Event()
-                trio.lowlevel.spawn_system_task(self._refresh, name, entry, entry.running)
+            if (entry.query_done, entry.resolved_at) == before:
+                entry.query_done = trio.Event()
+                trio.lowlevel.spawn_system_task(self._refresh, name, entry, entry.query_done)
             else:
                 self._slots.release()
-        if entry.running is not None:
-            await entry.running.wait()
+        if entry.query_done is not None:
+            await entry.query_done.wait()
 
     async def _refresh(self, name: str, entry: _Entry, done: trio.Event) -> None:
         try:
             entry.addresses = await self._query(name)
-            entry.fault, entry.missing = "", False
+            entry.problem, entry.missing = "", False
             entry.resolved_at = entry.found_at = trio.current_time()
             entry.expires = entry.resolved_at + self._ttl
         except (OSError, ValueError) as error:
             # ValueError: IDNA does not allow a label of the name.
-            entry.fault = (error.strerror if isinstance(error, OSError) else "") or str(error)
+            entry.problem = (error.strerror if isinstance(error, OSError) else "") or str(error)
             entry.missing = isinstance(error, _NoAddress) or getattr(error, "errno", None) in _NO_ADDRESS
             entry.resolved_at = trio.current_time()
             entry.expires = entry.resolved_at + min(self._ttl, FAILURE_TTL)
             if entry.missing and entry.resolved_at - entry.found_at > MISSING_TTL:
                 entry.addresses = ()
         finally:
-            entry.running, entry.wanted_at = None, math.inf
+            entry.query_done, entry.wanted_at = None, math.inf
             self._slots.release()
             done.set()
 

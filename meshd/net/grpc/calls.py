@@ -33,11 +33,11 @@ T = TypeVar("T")
 class MessageReader:
     """Reads a body by messages. It reads only as much of the body as necessary."""
 
-    __slots__ = ("_body", "_unframer")
+    __slots__ = ("_body", "_decoder")
 
     def __init__(self, body: Body, max_size: int = MAX_MESSAGE_SIZE) -> None:
         self._body = body
-        self._unframer = FrameDecoder(max_size)
+        self._decoder = FrameDecoder(max_size)
 
     async def receive(self) -> bytes | None:
         """The next message; None after the last one.
@@ -46,11 +46,11 @@ class MessageReader:
             CallFailed: the data is invalid, or a message is too large.
             MeshdError: as ``Body.receive``.
         """
-        while (message := self._unframer.next()) is None:
+        while (message := self._decoder.next()) is None:
             if self._body.ended or not (piece := await self._body.receive()):
-                self._unframer.end()
+                self._decoder.end()
                 return None
-            self._unframer.feed(piece)
+            self._decoder.feed(piece)
         return message
 
 
@@ -175,12 +175,12 @@ async def run_h2_client(
 class ServerCall:
     """One call for the code of its method."""
 
-    __slots__ = ("_begun", "_messages", "_stream", "connection", "request")
+    __slots__ = ("_has_responded", "_messages", "_stream", "connection", "request")
 
     def __init__(self, stream: ServerStream, max_size: int) -> None:
         self._stream = stream
         self._messages = MessageReader(stream.body, max_size)
-        self._begun = False
+        self._has_responded = False
         self.connection: Connection = stream.connection
         self.request: RequestHead = stream.request
         """The request head. Its headers are the metadata of the call."""
@@ -195,17 +195,17 @@ class ServerCall:
 
     async def send(self, message: bytes) -> None:
         """Send a message. Waits while the client does not read."""
-        if self._begun:
+        if self._has_responded:
             await self._stream.send(frame(message))
         else:
-            self._begun = True
+            self._has_responded = True
             head = ResponseHead(200, Headers.of(((b"content-type", CONTENT_TYPE),)), length=None)
             await self._stream.respond(head, frame(message), end=False)
 
     async def end(self, code: Code, message: str = "") -> None:
         """End the call. ``GrpcServer`` does this when the method has ended."""
         fields = write_status(code, message)
-        if self._begun:
+        if self._has_responded:
             await self._stream.send_trailers(Headers.of(fields))
         else:
             headers = Headers.of(((b"content-type", CONTENT_TYPE), *fields))

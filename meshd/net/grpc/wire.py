@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import IntEnum
 
 from meshd.errors import MeshdError
-from meshd.net.http.headers import Headers, read_grpc_message, write_grpc_message
+from meshd.net.http.headers import Headers, read_grpc_message, read_grpc_status, write_grpc_message
 from meshd.units import MIB
 
 STATUS = b"grpc-status"
@@ -67,21 +67,21 @@ _CODE_BY_HTTP_STATUS = {
 """The gRPC status for an HTTP response without one. Source: gRPC's ``http-grpc-status-mapping.md``."""
 
 
-def raise_for_grpc_status(status: int, *ends: Headers | None) -> None:
+def raise_for_grpc_status(status: int, *candidates: Headers | None) -> None:
     """Check whether a call has succeeded.
 
     Args:
         status: The HTTP status.
-        ends: The headers that may contain the gRPC status: the trailers, or the head of a response without a body.
+        candidates: The headers that may contain the gRPC status: the trailers, or the head of a response without a body.
 
     Raises:
         CallFailed: the call has failed.
     """
-    for fields in ends:
+    for fields in candidates:
         value = fields.get(STATUS) if fields is not None else None
         if value is None or fields is None:
             continue
-        code = Code(int(value)) if value.isdigit() and int(value) in _KNOWN_CODES else Code.UNKNOWN
+        code = Code(int(value)) if read_grpc_status(fields) in _KNOWN_CODES else Code.UNKNOWN
         if code is not Code.OK:
             raise CallFailed(code, read_grpc_message(fields.get(MESSAGE) or b""))
         return
@@ -160,9 +160,9 @@ def only_message(body: bytes) -> bytes:
     Raises:
         CallFailed: there is no message, or it is invalid.
     """
-    unframer = FrameDecoder()
-    unframer.feed(body)
-    message = unframer.next()
+    decoder = FrameDecoder()
+    decoder.feed(body)
+    message = decoder.next()
     if message is None:
         raise CallFailed(Code.INTERNAL, "the response has no message")
     return message

@@ -10,6 +10,7 @@ from __future__ import annotations
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 import attrs
@@ -37,8 +38,12 @@ _SAFE_TO_REPEAT = frozenset((b"GET", b"HEAD", b"OPTIONS", b"PUT", b"DELETE"))
 """Idempotent methods (RFC 9110 section 9.2.2). They are repeated when an idle connection turns out to be closed."""
 
 
-Origin = tuple[str, str, int]
-"""Scheme, host and port."""
+class Origin(NamedTuple):
+    """The server of a URL (RFC 6454)."""
+
+    scheme: str
+    host: str
+    port: int
 
 
 @attrs.frozen
@@ -172,7 +177,7 @@ class HttpClient:
 
         The caller sets the deadline. Raises as ``request``.
         """
-        async with self._response((head.scheme.decode(), address.host, address.port), head, b"") as response:
+        async with self._response(Origin(head.scheme.decode(), address.host, address.port), head, b"") as response:
             return await response.read(max_body)
 
     @asynccontextmanager
@@ -182,7 +187,7 @@ class HttpClient:
             yield StreamingResponse(response_head, stream)
         finally:
             stream.finish()
-            self._keep(origin, client)
+            self._keep_idle(origin, client)
 
     def close(self) -> None:
         """Close idle connections, for example after a change of certificates. Running requests continue."""
@@ -196,7 +201,7 @@ class HttpClient:
         self, origin: Origin, head: RequestHead, body: bytes
     ) -> tuple[H1ClientConnection, H1ClientStream, ResponseHead]:
         while True:
-            client = self._take(origin)
+            client = self._take_idle(origin)
             reused = client is not None
             if client is None:
                 client = H1ClientConnection(await self._connect(origin))
@@ -214,7 +219,7 @@ class HttpClient:
                 stream.finish()
                 raise
 
-    def _take(self, origin: Origin) -> H1ClientConnection | None:
+    def _take_idle(self, origin: Origin) -> H1ClientConnection | None:
         idle = self._idle.get(origin, [])
         while idle:
             client = idle.pop()
@@ -223,14 +228,14 @@ class HttpClient:
                 return client
         return None
 
-    def _keep(self, origin: Origin, client: H1ClientConnection) -> None:
+    def _keep_idle(self, origin: Origin, client: H1ClientConnection) -> None:
         if not client.is_available():
             return
         idle = self._idle.setdefault(origin, [])
         idle.append(client)
-        client.connection.on_hangup = lambda: self._drop(origin, client)
+        client.connection.on_hangup = lambda: self._close_idle(origin, client)
         if len(idle) > self._max_idle:
-            self._drop(origin, idle[0])
+            self._close_idle(origin, idle[0])
 
     def _expire_later(self, origin: Origin, client: H1ClientConnection, seconds: float) -> None:
         """Close a connection that was idle for too long. There is one timer for each connection."""
@@ -241,11 +246,11 @@ class HttpClient:
         if not client.is_idle():
             self._expire_later(origin, client, IDLE_TIMEOUT)
         elif idle_for >= IDLE_TIMEOUT - MIN_TIMER_DELAY:
-            self._drop(origin, client)
+            self._close_idle(origin, client)
         elif not client.is_closed():
             self._expire_later(origin, client, IDLE_TIMEOUT - idle_for)
 
-    def _drop(self, origin: Origin, client: H1ClientConnection) -> None:
+    def _close_idle(self, origin: Origin, client: H1ClientConnection) -> None:
         idle = self._idle.get(origin, [])
         if client in idle:
             idle.remove(client)
@@ -273,4 +278,4 @@ def build_request(method: str, url: str, headers: Iterable[tuple[str, str]], len
         length=length,
         scheme=parts.scheme.encode(),
     )
-    return (parts.scheme, parts.hostname, port), head
+    return Origin(parts.scheme, parts.hostname, port), head

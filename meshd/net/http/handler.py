@@ -188,6 +188,6 @@ class Service:
 def _cause(error: Exception) -> Exception:
     """The one error that explains the failure, from the exception group of a handler's nursery."""
     while isinstance(error, ExceptionGroup):
-        _, foreign = error.split(MeshdError)
-        error = min((foreign or error).exceptions, key=lambda each: not isinstance(each, ProtocolError))
+        _, bugs = error.split(MeshdError)
+        error = min((bugs or error).exceptions, key=lambda each: not isinstance(each, ProtocolError))
     return error

@@ -399,7 +399,15 @@ class ResponseHead:
 
 GRPC_TIMEOUT: Final = b"grpc-timeout"
 _MAX_TIMEOUT_DIGITS: Final = 8
-_SECONDS: Final = {ord("H"): 3600.0, ord("M"): 60.0, ord("S"): 1.0, ord("m"): 1e-3, ord("u"): 1e-6, ord("n"): 1e-9}
+_MAX_STATUS_DIGITS: Final = 8
+_SECONDS_BY_UNIT: Final = {
+    ord("H"): 3600.0,
+    ord("M"): 60.0,
+    ord("S"): 1.0,
+    ord("m"): 1e-3,
+    ord("u"): 1e-6,
+    ord("n"): 1e-9,
+}
 _MAX_TIMEOUT_VALUE: Final = 99_999_999
 _ZERO: Final = 48
 
@@ -415,7 +423,7 @@ def read_grpc_timeout(headers: Headers) -> float | None:
         if not 0 <= digit <= 9:
             return None
         number = 10 * number + digit
-    unit = _SECONDS.get(value[-1])
+    unit = _SECONDS_BY_UNIT.get(value[-1])
     return None if unit is None else number * unit
 
 
@@ -433,7 +441,7 @@ def read_grpc_status(headers: Headers | None) -> int | None:
     value = None if headers is None else headers.get(b"grpc-status")
     if value is None:
         return None
-    return 0 if value == b"0" else int(value) if value.isdigit() and len(value) <= _MAX_TIMEOUT_DIGITS else None
+    return 0 if value == b"0" else int(value) if value.isdigit() and len(value) <= _MAX_STATUS_DIGITS else None
 
 
 def write_grpc_message(text: bytes) -> bytes:

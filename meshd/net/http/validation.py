@@ -301,12 +301,12 @@ def _request_line(line: bytes, *, accept_http_10: bool) -> tuple[bytes, bytes, b
     if match is None:
         # curl and other clients send the URL without encoding it.
         plain = line.isascii() and line.count(b" ") <= 2
-        what = (
+        problem = (
             "the request line is invalid"
             if plain
             else "the URL has a space or a letter that must be percent-encoded, such as %20"
         )
-        raise ProtocolError(what, detail="http1.codec_error")
+        raise ProtocolError(problem, detail="http1.codec_error")
     method, target, version = match.groups()
     if version == b"1.0" and not accept_http_10:
         raise ProtocolError("HTTP/1.0 is not allowed (ISTIO_META_HTTP10 allows it)", status=426, detail="low_version")

@@ -70,10 +70,10 @@ class TlsConnection:
         "_error",
         "_incoming",
         "_outgoing",
-        "_pushed",
+        "_put_back",
         "_server_side",
         "_truncated",
-        "_unread",
+        "_undecrypted",
         "local",
         "on_closed",
         "peer",
@@ -97,8 +97,8 @@ class TlsConnection:
         self.ssl_object = context.wrap_bio(self._incoming, self._outgoing, server_side, server_hostname)
         self._decrypt: Callable[[int], bytes] = self.ssl_object.read
         self._encrypt: Callable[[bytes | memoryview], int] = self.ssl_object.write
-        self._pushed = b""
-        self._unread = 0
+        self._put_back = b""
+        self._undecrypted = 0
         """Bytes in the incoming BIO after the handshake. Its own attribute is slower."""
         self._ended = False
         self._truncated = False
@@ -145,7 +145,7 @@ class TlsConnection:
     def _feed(self, data: bytes) -> None:
         if data:
             self._incoming.write(data)
-            self._unread += len(data)
+            self._undecrypted += len(data)
         else:
             self._ended = self._truncated = True
 
@@ -153,21 +153,21 @@ class TlsConnection:
         """Decrypted bytes; b"" at the end, None when more data of the transport is needed."""
         if self._error is not None:
             raise self._error
-        if self._pushed:
-            pushed, self._pushed = self._pushed, b""
+        if self._put_back:
+            pushed, self._put_back = self._put_back, b""
             return pushed
         if self._ended:
             return b""
-        if not self._unread:
+        if not self._undecrypted:
             return None
         data = self._read_record()
-        return self._read_more(data) if data and self._unread >= MAX_RECORD_SIZE else data
+        return self._read_more(data) if data and self._undecrypted >= MAX_RECORD_SIZE else data
 
     def _read_record(self) -> bytes | None:
         try:
             data = self._decrypt(MAX_RECORD_SIZE)
         except ssl.SSLWantReadError:
-            self._unread = self._incoming.pending
+            self._undecrypted = self._incoming.pending
             if self._outgoing.pending > MAX_UNSENT_OUTPUT:
                 raise self._fail(ProtocolError("the peer sent too many TLS key updates", detail="tls_flood")) from None
             return None
@@ -175,7 +175,7 @@ class TlsConnection:
             data = b""
         except ssl.SSLError as error:
             raise self._fail(_convert_ssl_error(error, "a TLS record")) from error
-        self._unread = self._incoming.pending
+        self._undecrypted = self._incoming.pending
         if not data:
             self._ended = True
         return data
@@ -193,7 +193,7 @@ class TlsConnection:
 
         An error is stored for the next call, so that earlier data is not lost.
         """
-        if self._ended or self._error is not None or not self._unread:
+        if self._ended or self._error is not None or not self._undecrypted:
             return None
         try:
             return self._read_record()
@@ -257,7 +257,7 @@ class TlsConnection:
         kept: list[bytes] = []
         while data := self._read_record_or_none():
             kept.append(data)
-        self._pushed += b"".join(kept)
+        self._put_back += b"".join(kept)
         self._eof_sent = True
         # OpenSSL waits for the peer's close_notify, which ``receive`` will read; or TLS has already failed, and nothing
         # can be sent.
@@ -265,10 +265,10 @@ class TlsConnection:
             self.ssl_object.unwrap()
         except ssl.SSLError:
             pass
-        self._unread = self._incoming.pending
+        self._undecrypted = self._incoming.pending
 
     def unread(self, data: bytes) -> None:
-        self._pushed = data + self._pushed
+        self._put_back = data + self._put_back
 
     def unresponsive(self) -> bool:
         return isinstance(self.transport, AcknowledgedConnection) and self.transport.unresponsive()
@@ -351,14 +351,17 @@ class TlsConnection:
             received += len(data)
             self._incoming.write(data)
             done = self._continue_handshake()
-        self._unread = self._incoming.pending
+        self._undecrypted = self._incoming.pending
         unsent: int = self._outgoing.pending
         # With TLS 1.3, the last output of a server contains only tickets. A client that has sent nothing more gets them
         # at once: with Nagle's algorithm, it would wait for the delayed acknowledgement of its last packet.
-        holds = (
-            server_side and self._unread and unsent <= MAX_HELD_TICKETS_SIZE and self.ssl_object.version() == "TLSv1.3"
+        holds_tickets = (
+            server_side
+            and self._undecrypted
+            and unsent <= MAX_HELD_TICKETS_SIZE
+            and self.ssl_object.version() == "TLSv1.3"
         )
-        if unsent and not holds:
+        if unsent and not holds_tickets:
             await self._send_output()
 
     def _continue_handshake(self) -> bool:
@@ -378,17 +381,21 @@ class TlsConnection:
         """Set ``tls`` after a finished handshake."""
         ssl_object = self.ssl_object
         cipher = ssl_object.cipher()
-        agreed = (ssl_object.version() or "", cipher[0] if cipher else "", ssl_object.selected_alpn_protocol() or "")
+        negotiated = (
+            ssl_object.version() or "",
+            cipher[0] if cipher else "",
+            ssl_object.selected_alpn_protocol() or "",
+        )
         der: bytes = ssl_object.getpeercert(binary_form=True) or b""
         if not der or ssl_object.context.verify_mode == ssl.CERT_NONE:
-            self.tls = _anonymous_tls_info(agreed, server_name, identity, local_uri)
+            self.tls = _anonymous_tls_info(negotiated, server_name, identity, local_uri)
             return
         certificate: dict[str, Any] = ssl_object.getpeercert() or {}
         names = certificate.get("subjectAltName", ())
         # If Python reports no chain, the handshake has accepted only issuers that this process has itself.
         chain = verified_certificates(self.ssl_object) if self.ssl_object.server_side and not identity else None
         self.tls = TlsInfo(
-            *agreed,
+            *negotiated,
             server_name=server_name,
             peer_uri=identity,
             peer_certificate=der,
@@ -420,14 +427,14 @@ def _convert_ssl_error(error: ssl.SSLError, during: str, detail: str = "tls_reco
     side) and ``WRONG_VERSION_NUMBER``.
     """
     if isinstance(error, ssl.SSLCertVerificationError):
-        refused = f"the peer's certificate is refused: {error.verify_message}"
+        problem = f"the peer's certificate is refused: {error.verify_message}"
         if error.verify_code in _NOT_TRUSTED:
-            return UnknownIssuer(f"{refused}, because no trusted certificate authority signed it")
-        return IdentityError(refused).with_tls_fault(_FAULTS_BY_CODE.get(error.verify_code))
+            return UnknownIssuer(f"{problem}, because no trusted certificate authority signed it")
+        return IdentityError(problem).with_tls_fault(_FAULTS_BY_CODE.get(error.verify_code))
     # ``reason`` is None for some alerts, although its type is ``str``, which compiled code would check. Then only the
     # message has the text: "[SSL] tlsv1 alert no application protocol (_ssl.c:1006)".
-    known: Any = error
-    text = known.reason or str(error).partition("] ")[2].rpartition(" (")[0] or "protocol error"
+    untyped: Any = error
+    text = untyped.reason or str(error).partition("] ")[2].rpartition(" (")[0] or "protocol error"
     reason = str(text).replace("_", " ").lower()
     _, alert, name = reason.partition(" alert ")
     if alert:
@@ -542,6 +549,6 @@ async def _run_handshake(tls: TlsConnection, context: ssl.SSLContext, verify: Ve
 
 
 @lru_cache(maxsize=64)
-def _anonymous_tls_info(agreed: tuple[str, str, str], server_name: str, identity: str, local_uri: str) -> TlsInfo:
+def _anonymous_tls_info(negotiated: tuple[str, str, str], server_name: str, identity: str, local_uri: str) -> TlsInfo:
     """Most clients of a gateway have one of a few results, so they share it."""
-    return TlsInfo(*agreed, server_name, identity, local_uri=local_uri)
+    return TlsInfo(*negotiated, server_name, identity, local_uri=local_uri)

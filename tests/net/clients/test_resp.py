@@ -44,6 +44,7 @@ def test_answers_in_pieces(step: int) -> None:
         (b"HTTP/1.1 400 Bad Request\r\n", "responded like a web server"),
         (b"\x15\x03\x01", "responded with TLS; write its URL with rediss://"),
         (b"SSH-2.0\r\n", "another protocol than that of Redis"),
+        (b":--1\r\n", "another value instead of a number"),
         (b":12a\r\n", "another value instead of a number"),
         (b":" + b"1" * 30 + b"\r\n", "another value instead of a number"),
         (b"$1\r\nabc\r\n", "a string without a line end"),

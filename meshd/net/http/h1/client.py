@@ -137,27 +137,27 @@ class ResponseHeadReader:
         # Ordinary heads have their own limit, which may be too high.
         self._counts_lines = limits.max_headers < parser.MAX_HEADERS
 
-    def read_ordinary(self, data: bytes, request: RequestHead) -> tuple[ResponseHead, int, bool] | None:
+    def read_ordinary(self, data: bytes, request: RequestHead) -> parser.ParsedResponse | None:
         """The response head at the beginning of ``data``, if it is complete and ordinary.
 
-        Otherwise ``read`` must parse it.
+        Otherwise ``parsed`` must parse it.
         """
         end = data.find(b"\r\n\r\n", 0, self._max_head) + 4
         raw = data[:end]
         if end < 4 or (self._counts_lines and raw.count(b"\n") > self._limits.max_headers + 2):
             return None
-        read = parser.parse_ordinary_response(raw, request)
-        if read is not None:
+        parsed = parser.parse_ordinary_response(raw, request)
+        if parsed is not None:
             self._transport.buffer = data[end:]
-        return read
+        return parsed
 
-    async def read(self, data: bytes, request: RequestHead) -> tuple[ResponseHead, int, bool]:
+    async def read(self, data: bytes, request: RequestHead) -> parser.ParsedResponse:
         """The response head at the beginning of ``data``, whatever its form is."""
         limits = self._limits
         try:
             raw = await self._transport.receive_head(data, limit=limits.max_response_head)
-        except ProtocolError as refused:
-            refused.status = 502
+        except ProtocolError as invalid:
+            invalid.status = 502
             raise
         except IncompleteHead as error:
             raise upstream_protocol_error(str(error)) from error
@@ -287,17 +287,17 @@ class H1ClientStream:
             data = b""
             try:
                 data = transport.buffer or await transport.connection.receive()
-                read = (heads.read_ordinary(data, request) or await heads.read(data, request)) if data else None
+                parsed = (heads.read_ordinary(data, request) or await heads.read(data, request)) if data else None
             except ConnectionLost as error:
                 raise with_cause(self._ended_error(str(error), responded=bool(data) or responded), error) from error
-            if read is None:
+            if parsed is None:
                 raise self._ended_error("the server closed the connection without a response", responded=responded)
-            head = read[0]
+            head, framing, keep_alive = parsed
             status = head.status
             if status == 101 or (request.method == b"CONNECT" and 200 <= status < 300):
                 return self._begin_tunnel(request, head)
             if status >= 200:
-                return self._begin(head, read[1], keep_alive=read[2])
+                return self._begin(head, framing, keep_alive=keep_alive)
             informational = informational or InformationalLimit(self._limits, "http1.codec_error")
             informational.count(trio.current_time())
             if informed is not None:

@@ -43,7 +43,7 @@ class ConnectionDeadlines:
         expired: Called once when a deadline has passed.
     """
 
-    __slots__ = ("_expired", "_shortest", "_timer", "_timers", "now", "read_deadline", "write_deadline")
+    __slots__ = ("_on_expiry", "_shortest_wait", "_timer", "_timers", "now", "read_deadline", "write_deadline")
 
     def __init__(self, timers: Timers, shortest: float, expired: Callable[[], None]) -> None:
         # Both deadlines are times of trio's clock, and infinite without a wait.
@@ -52,19 +52,19 @@ class ConnectionDeadlines:
         self.read_deadline = math.inf
         self.write_deadline = math.inf
         self._timers = timers
-        self._shortest = shortest
-        self._expired: Callable[[], None] | None = expired
+        self._shortest_wait = shortest
+        self._on_expiry: Callable[[], None] | None = expired
         self._timer: Timer | None = timers.after(shortest, self._check)
 
     def _check(self) -> None:
         now = self.now()
         deadline = min(self.read_deadline, self.write_deadline)
         if deadline <= now:
-            assert self._expired is not None
+            assert self._on_expiry is not None
             self._timer = None
-            self._expired()
+            self._on_expiry()
             return
-        self._timer = self._timers.at(min(deadline, now + self._shortest), self._check)
+        self._timer = self._timers.at(min(deadline, now + self._shortest_wait), self._check)
 
     def after(self, seconds: float, callback: Callable[[], None]) -> None:
         """Call ``callback`` after this number of seconds, even when the connection has ended by then."""
@@ -73,7 +73,7 @@ class ConnectionDeadlines:
     def end(self) -> None:
         """Stop the timer. Idempotent."""
         # Without this reference, the connection needs no garbage collection.
-        self._expired = None
+        self._on_expiry = None
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -176,7 +176,7 @@ class H1Transport:
                 deadlines.write_deadline = deadlines.now() + self._send_timeout
                 await self.connection.send(wire[offset : offset + SEND_SLICE_SIZE])
         finally:
-            self._sent(deadlines)
+            self._end_send(deadlines)
 
     def send_piece(self, encoder: Encoder | None, data: bytes) -> bool:
         """See ``PieceSink``."""
@@ -184,7 +184,7 @@ class H1Transport:
             return False
         self.connection.send_nowait(encoder.encode(data, end=False))
         if self.deadlines is not None:
-            self._sent(self.deadlines)
+            self._end_send(self.deadlines)
         return True
 
     async def splice(self, pipe: int, size: int) -> None:
@@ -197,9 +197,9 @@ class H1Transport:
             while size:
                 size -= await connection.splice_from(pipe, size)
         finally:
-            self._sent(deadlines)
+            self._end_send(deadlines)
 
-    def _sent(self, deadlines: ConnectionDeadlines) -> None:
+    def _end_send(self, deadlines: ConnectionDeadlines) -> None:
         deadlines.write_deadline = math.inf
         if deadlines.read_deadline < math.inf:
             # A body or tunnel is idle only if neither side sends data.
@@ -219,14 +219,14 @@ PIECES_PER_TURN: Final = 64
 class H1Body:
     """An arriving body (``Body``). A decoder removes its framing. Created by the codecs for each message."""
 
-    __slots__ = ("_before", "_decoder", "_pieces", "_transport", "ended", "received", "trailers")
+    __slots__ = ("_before_first_wait", "_decoder", "_pieces", "_transport", "ended", "received", "trailers")
 
     def __init__(
         self, transport: H1Transport, decoder: Decoder, before: Callable[[], Awaitable[None]] | None = None
     ) -> None:
         self._transport = transport
         self._decoder = decoder
-        self._before = before
+        self._before_first_wait = before
         self._pieces = 0
         self.ended = decoder.ended
         self.received = 0
@@ -236,8 +236,8 @@ class H1Body:
     async def receive(self) -> bytes:
         transport = self._transport
         while not self.ended:
-            if self._before is not None:
-                before, self._before = self._before, None
+            if self._before_first_wait is not None:
+                before, self._before_first_wait = self._before_first_wait, None
                 if not transport.buffer:
                     await before()
             self._pieces += 1
@@ -291,14 +291,14 @@ class LengthBody:
         before: Called once before the first wait for data.
     """
 
-    __slots__ = ("_before", "_pieces", "_transport", "ended", "received", "remaining")
+    __slots__ = ("_before_first_wait", "_pieces", "_transport", "ended", "received", "remaining")
     trailers: Headers | None = None
 
     def __init__(
         self, transport: H1Transport, length: int, before: Callable[[], Awaitable[None]] | None = None
     ) -> None:
         self._transport = transport
-        self._before = before
+        self._before_first_wait = before
         self._pieces = 0
         self.ended = False
         self.received = 0
@@ -313,8 +313,8 @@ class LengthBody:
         if self.ended:
             return b""
         transport = self._transport
-        if self._before is not None:
-            before, self._before = self._before, None
+        if self._before_first_wait is not None:
+            before, self._before_first_wait = self._before_first_wait, None
             if not transport.buffer:
                 await before()
         self._pieces += 1

@@ -40,7 +40,7 @@ class PartiallySentConnection:
 
     def __init__(self, inner: Connection) -> None:
         self.inner = inner
-        self.ahead = 0
+        self.sent_ahead = 0
         """Number of bytes of the next message that were already sent."""
         self.local: Address = inner.local
         self.peer: Address = inner.peer
@@ -65,15 +65,15 @@ class PartiallySentConnection:
         return self.inner.receive_nowait()
 
     async def send(self, data: bytes) -> None:
-        ahead, self.ahead = self.ahead, 0
-        await self.inner.send(data[ahead:])
+        sent_ahead, self.sent_ahead = self.sent_ahead, 0
+        await self.inner.send(data[sent_ahead:])
 
     def send_nowait(self, data: bytes) -> int:
         """See ``Connection``. Uses ``send`` when some bytes were already sent."""
-        return 0 if self.ahead else self.inner.send_nowait(data)
+        return 0 if self.sent_ahead else self.inner.send_nowait(data)
 
     def holds(self, size: int) -> bool:
-        return not self.ahead and self.inner.holds(size)
+        return not self.sent_ahead and self.inner.holds(size)
 
     async def send_eof(self) -> None:
         await self.inner.send_eof()
@@ -91,7 +91,7 @@ class PartiallySentConnection:
         await self.inner.aclose()
 
 
-class Exchange(ServerStream, Protocol):
+class _H1Stream(ServerStream, Protocol):
     """The part of ``H1ServerStream`` that this module needs."""
 
     @property
@@ -111,7 +111,7 @@ class HalfClosedProbe:
         on_disconnect: Called once, when the client has disconnected.
     """
 
-    def __init__(self, stream: Exchange, transport: H1Transport, on_disconnect: Callable[[], None]) -> None:
+    def __init__(self, stream: _H1Stream, transport: H1Transport, on_disconnect: Callable[[], None]) -> None:
         self._stream = stream
         self._transport = transport
         self._on_disconnect = on_disconnect
@@ -161,11 +161,11 @@ class HalfClosedProbe:
                 transport.connection.send_nowait(b"0")
         elif stream.body.ended:
             # Otherwise the code that reads the request will notice the end, and may still use the original connection.
-            partial = (
+            connection = (
                 transport.connection
                 if isinstance(transport.connection, PartiallySentConnection)
                 else PartiallySentConnection(transport.connection)
             )
-            if partial.inner.send_nowait(RESPONSE_PREFIX[partial.ahead : partial.ahead + 1]):
-                partial.ahead += 1
-                transport.connection = stream.connection = partial
+            if connection.inner.send_nowait(RESPONSE_PREFIX[connection.sent_ahead : connection.sent_ahead + 1]):
+                connection.sent_ahead += 1
+                transport.connection = stream.connection = connection

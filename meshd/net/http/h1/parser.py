@@ -45,6 +45,11 @@ if TYPE_CHECKING:
     import h11
 
 Cached = TypeVar("Cached")
+# Compiled code passes plain tuples without creating an object.
+ParsedRequest = tuple[RequestHead, bool]
+"""The head, and whether the client wants to keep the connection open. The body is chunked when ``length`` is None."""
+ParsedResponse = tuple[ResponseHead, int, bool]
+"""The head, its framing (``NO_BODY``, ``LENGTH``, ``CHUNKED``, ``UNTIL_CLOSE``), and whether the connection may stay open."""
 
 MAX_HEADERS: Final = 100
 """Maximum number of header lines in an ordinary head."""
@@ -110,10 +115,10 @@ class _Name:
 class _Status:
     """The meaning of a status line."""
 
-    __slots__ = ("code", "is_old", "reason")
+    __slots__ = ("code", "is_http10", "reason")
 
     def __init__(self, match: re.Match[bytes]) -> None:
-        self.is_old = match[1] == b"0"
+        self.is_http10 = match[1] == b"0"
         self.code = int(match[2])
         self.reason: bytes = match[3] or b""
 
@@ -181,26 +186,26 @@ class _Fields:
         "authority",
         "chunked",
         "closes",
-        "expects",
-        "first",
+        "expects_continue",
         "has_settings",
         "headers",
-        "keeps",
+        "keeps_alive",
         "length",
-        "offers",
+        "offers_h2c",
         "request_only",
+        "start_line",
     )
 
     def __init__(self) -> None:
-        self.first = b""
+        self.start_line = b""
         self.headers = Headers()
         self.authority = b""
         self.length = -1
         self.chunked = False
         self.closes = False
-        self.keeps = False
-        self.expects = False
-        self.offers = False
+        self.keeps_alive = False
+        self.expects_continue = False
+        self.offers_h2c = False
         """Whether Connection offers to continue with HTTP/2, as Java's client does in every request."""
         self.has_settings = False
         self.request_only = False
@@ -218,7 +223,7 @@ class _Fields:
             size += len(line) + 2
         if size != len(raw) or lines[count]:
             return False
-        self.first, headers = lines[0], self.headers
+        self.start_line, headers = lines[0], self.headers
         for index in range(1, count):
             line = lines[index]
             name = _name_of(line)
@@ -227,7 +232,7 @@ class _Fields:
             elif not self._read_special(name.kind, value_of(line, name.lower)):
                 return False
         # The settings are dropped, because Connection names them.
-        return self.offers or not self.has_settings
+        return self.offers_h2c or not self.has_settings
 
     def _read_special(self, kind: int, value: bytes) -> bool:
         if kind == _HOST and not self.authority:
@@ -242,7 +247,7 @@ class _Fields:
         if kind == _CODING and self.length < 0 and not self.chunked and word == b"chunked":
             self.chunked = True
         elif kind == _CONNECTION and word == b"keep-alive":
-            self.keeps = True
+            self.keeps_alive = True
         elif kind == _CONNECTION and word == b"close":
             self.closes = True
         else:
@@ -252,11 +257,11 @@ class _Fields:
 
     def _read_request_only(self, kind: int, word: bytes) -> bool:
         if kind == _CONNECTION and word in (b"upgrade, http2-settings", b"upgrade,http2-settings"):
-            self.offers = True
+            self.offers_h2c = True
         elif kind == _SETTINGS:
             self.has_settings = True
         elif kind == _EXPECT and word == b"100-continue":
-            self.expects = True
+            self.expects_continue = True
         elif kind == _TE and word == b"trailers":
             self.headers.put(b"te", b"te: trailers")
         else:
@@ -264,20 +269,12 @@ class _Fields:
         return True
 
 
-def parse_ordinary_request(raw: bytes, *, secure: bool = False) -> tuple[RequestHead, bool] | None:
-    """Parse an ordinary request head.
-
-    Args:
-        raw: The head, including the blank line at its end.
-        secure: Whether the connection has TLS.
-
-    Returns:
-        As ``parse_request_with_h11``; None when the head is not ordinary.
-    """
+def parse_ordinary_request(raw: bytes, *, secure: bool = False) -> ParsedRequest | None:
+    """Like ``parse_request_with_h11``; None when the head is not ordinary."""
     fields = _Fields()
     if not fields.read(raw):
         return None
-    words, authority = fields.first.split(b" "), fields.authority
+    words, authority = fields.start_line.split(b" "), fields.authority
     if len(words) != 3 or words[2] != b"HTTP/1.1" or not authority:
         return None
     method, target = words[0], words[1]
@@ -296,39 +293,31 @@ def parse_ordinary_request(raw: bytes, *, secure: bool = False) -> tuple[Request
         length=None if fields.chunked else max(0, fields.length),
         has_length=fields.length >= 0,
         scheme=b"https" if secure else b"http",
-        expect_continue=fields.expects and (fields.chunked or fields.length > 0),
+        expect_continue=fields.expects_continue and (fields.chunked or fields.length > 0),
     )
     return head, not fields.closes
 
 
-def parse_ordinary_response(raw: bytes, request: RequestHead) -> tuple[ResponseHead, int, bool] | None:
-    """Parse an ordinary response head.
-
-    Args:
-        raw: The head, including the blank line at its end.
-        request: The head of the request.
-
-    Returns:
-        As ``parse_response_with_h11``; None when the head is not ordinary.
-    """
+def parse_ordinary_response(raw: bytes, request: RequestHead) -> ParsedResponse | None:
+    """Like ``parse_response_with_h11``; None when the head is not ordinary."""
     if raw == _PROCESSING:
         return ResponseHead(102, Headers(), length=0, has_length=False, reason=b"Processing"), NO_BODY, True
     fields = _Fields()
     if request.method == b"CONNECT" or not fields.read(raw) or fields.request_only:
         return None
-    status = _status_of(fields.first)
-    if status is None or (status.is_old and fields.chunked):
+    status = _status_of(fields.start_line)
+    if status is None or (status.is_http10 and fields.chunked):
         return None
-    version = "HTTP/1.0" if status.is_old else "HTTP/1.1"
+    version = "HTTP/1.0" if status.is_http10 else "HTTP/1.1"
     head = ResponseHead(status.code, fields.headers, reason=status.reason, version=version)
-    keep_alive = not fields.closes and (fields.keeps or not status.is_old)
+    keep_alive = not fields.closes and (fields.keeps_alive or not status.is_http10)
     declared = None if fields.length < 0 else fields.length
     return _with_framing(head, request, declared, chunked=fields.chunked, keep_alive=keep_alive)
 
 
 def _with_framing(
     head: ResponseHead, request: RequestHead, declared: int | None, *, chunked: bool, keep_alive: bool
-) -> tuple[ResponseHead, int, bool] | None:
+) -> ParsedResponse | None:
     """The head with the framing of its body (RFC 9112 section 6.3)."""
     status = head.status
     head.length = declared
@@ -360,7 +349,7 @@ def parse_request_with_h11(
     accept_http_10: bool = False,
     underscores: bool = True,
     any_upgrade: bool = False,
-) -> tuple[RequestHead, bool]:
+) -> ParsedRequest:
     """Parse a request head.
 
     Args:
@@ -369,10 +358,6 @@ def parse_request_with_h11(
         accept_http_10: Whether HTTP/1.0 clients are accepted.
         underscores: Whether header names may contain underscores.
         any_upgrade: Whether a client can change to other protocols than WebSocket.
-
-    Returns:
-        The head, and whether the client wants to keep the connection open. The body is chunked when ``length`` is
-        None.
 
     Raises:
         ProtocolError: with the status for the response.
@@ -395,7 +380,7 @@ def parse_request_with_h11(
     if authority is None:
         authority = fields.get(b"host", [b""])[0]
     length = None if b"transfer-encoding" in fields else int(fields.get(b"content-length", [b"0"])[0])
-    old = event.http_version == b"1.0"
+    is_http10 = event.http_version == b"1.0"
     head = RequestHead(
         event.method,
         target,
@@ -404,24 +389,20 @@ def parse_request_with_h11(
         length=length,
         has_length=b"content-length" in fields and event.method != b"CONNECT",
         scheme=b"https" if secure else b"http",
-        version="HTTP/1.0" if old else "HTTP/1.1",
-        upgrade=_requested_upgrade(fields, options, any_upgrade=any_upgrade) if length == 0 and not old else b"",
-        expect_continue=b"expect" in fields and length != 0 and not old,
+        version="HTTP/1.0" if is_http10 else "HTTP/1.1",
+        upgrade=_requested_upgrade(fields, options, any_upgrade=any_upgrade) if length == 0 and not is_http10 else b"",
+        expect_continue=b"expect" in fields and length != 0 and not is_http10,
     )
-    keep_alive = b"close" not in options and (not old or b"keep-alive" in options)
+    keep_alive = b"close" not in options and (not is_http10 or b"keep-alive" in options)
     return head, keep_alive
 
 
-def parse_response_with_h11(raw: bytes, request: RequestHead) -> tuple[ResponseHead, int, bool]:
+def parse_response_with_h11(raw: bytes, request: RequestHead) -> ParsedResponse:
     """Parse a response head.
 
     Args:
         raw: The head, including the blank line at its end.
         request: The head of the request. HEAD, CONNECT and upgrades change the meaning of a response.
-
-    Returns:
-        The head, the framing of its body (``NO_BODY``, ``LENGTH``, ``CHUNKED``, ``UNTIL_CLOSE``), and whether the
-        connection may stay open.
 
     Raises:
         ProtocolError: with status 502.
@@ -441,7 +422,7 @@ def parse_response_with_h11(raw: bytes, request: RequestHead) -> tuple[ResponseH
         raise ProtocolError("the response is incomplete", status=502, detail="http1.codec_error")
     fields = _fields(event.headers.raw_items())
     options = _connection_options(fields)
-    old = event.http_version == b"1.0"
+    is_http10 = event.http_version == b"1.0"
     declared = int(fields[b"content-length"][0]) if b"content-length" in fields else None
     framing = frame_response(
         event.status_code, request.method, declared=declared, chunked=b"transfer-encoding" in fields
@@ -453,10 +434,10 @@ def parse_response_with_h11(raw: bytes, request: RequestHead) -> tuple[ResponseH
         length=0 if no_content else declared,
         has_length=declared is not None and not no_content and request.method != b"CONNECT",
         reason=event.reason,
-        version="HTTP/1.0" if old else "HTTP/1.1",
+        version="HTTP/1.0" if is_http10 else "HTTP/1.1",
         upgrade=b",".join(_upgrade_protocols(fields, options)) if event.status_code == 101 else b"",
     )
-    keep_alive = b"close" not in options and (not old or b"keep-alive" in options) and framing != UNTIL_CLOSE
+    keep_alive = b"close" not in options and (not is_http10 or b"keep-alive" in options) and framing != UNTIL_CLOSE
     return head, framing, keep_alive
 
 
@@ -523,7 +504,7 @@ def _forwarded_headers(items: list[tuple[bytes, bytes]], removed: set[bytes]) ->
     for name, value in items:
         lower = name.lower()
         if lower == b"te":
-            if b"trailers" in [part.strip() for part in value.lower().split(b",")]:
+            if b"trailers" in list_members(value):
                 kept.append(b"te: trailers\r\n")
         elif lower not in _NEVER_FORWARDED and lower not in removed:
             kept.append(b"%b: %b\r\n" % (name, value))

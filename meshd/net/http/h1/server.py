@@ -42,9 +42,9 @@ _CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 _CHUNKED: Final = b"transfer-encoding: chunked\r\n"
 
 
-def status_line(head: ResponseHead, *, old: bool = False) -> bytes:
-    """The status line of a response without its end; ``old`` for HTTP/1.0 clients."""
-    return b"HTTP/1.%d %d %b" % (0 if old else 1, head.status, head.reason or _PHRASES.get(head.status, b""))
+def status_line(head: ResponseHead, *, is_http10: bool = False) -> bytes:
+    """The status line of a response without its end; ``is_http10`` for HTTP/1.0 clients."""
+    return b"HTTP/1.%d %d %b" % (0 if is_http10 else 1, head.status, head.reason or _PHRASES.get(head.status, b""))
 
 
 def _announces_trailers(head: ResponseHead) -> bool:
@@ -171,29 +171,29 @@ class H1ServerStream:
         if head.status == 101 or (request.method == b"CONNECT" and 200 <= head.status < 300):
             await self._begin_tunnel(head)
             return
-        old = request.version == "HTTP/1.0"
+        is_http10 = request.version == "HTTP/1.0"
         keep_alive = self._begin_response()
         framing, length = b"", head.length
         if request.method == b"HEAD" or head.status in (204, 304):
             encoder: Encoder = NoBodyEncoder()
             if head.status != 204 and length is not None and (length or head.has_length or head.status != 304):
                 framing = b"content-length: %d\r\n" % length
-            elif length is None and head.status not in (204, 304) and not old:
+            elif length is None and head.status not in (204, 304) and not is_http10:
                 framing = _CHUNKED
-        elif length is not None and (end or old or not _announces_trailers(head)):
+        elif length is not None and (end or is_http10 or not _announces_trailers(head)):
             encoder, framing = LengthEncoder(length), b"content-length: %d\r\n" % length
-        elif old:
+        elif is_http10:
             encoder, keep_alive = PlainEncoder(), False
             transport.state = transport.state.closing
         else:
             encoder, framing = ChunkedEncoder(), _CHUNKED
         if not keep_alive:
             framing += b"connection: close\r\n"
-        elif old:
+        elif is_http10:
             framing += b"connection: keep-alive\r\n"
         self._encoder = encoder
         body = encoder.encode(data, end=end)
-        wire = head.headers.message(status_line(head, old=old), framing, body)
+        wire = head.headers.message(status_line(head, is_http10=is_http10), framing, body)
         # Nearly always the connection accepts all data immediately, and no deadline is needed.
         sent = self.connection.send_nowait(wire) if len(wire) <= SEND_SLICE_SIZE else 0
         if sent < len(wire):
@@ -271,6 +271,7 @@ class H1ServerStream:
 
 
 _CR: Final = 0x0D
+_MAX_METHOD_AND_VERSION: Final = 64
 DISCARD_IDLE_TIMEOUT: Final = 5.0
 DISCARD_TIMEOUT: float = 30.0
 """Seconds in which a client may still send an unneeded body: without any data, and in total (nginx ``lingering_timeout``
@@ -292,10 +293,10 @@ class H1ServerConnection:
 
     __slots__ = (
         "_deadlines",
-        "_detect",
+        "_detects_h2",
+        "_has_stricter_limits",
         "_idle_timeout",
         "_is_h2",
-        "_is_strict",
         "_limits",
         "_max_head",
         "_max_requests",
@@ -312,8 +313,8 @@ class H1ServerConnection:
         self._secure = connection.tls is not None
         self._service = service
         self._limits = limits
-        # The strict grammar has its own limits; larger ones need the general parser.
-        self._is_strict = limits.max_headers < parser.MAX_HEADERS or not limits.underscores
+        # The parser of ordinary heads does not check these two limits.
+        self._has_stricter_limits = limits.max_headers < parser.MAX_HEADERS or not limits.underscores
         self._idle_timeout = limits.idle_timeout or math.inf
         stream_idle = limits.stream_idle_timeout or math.inf
         send_timeout = limits.send_timeout or stream_idle
@@ -321,7 +322,7 @@ class H1ServerConnection:
         self._deadlines = ConnectionDeadlines(service.timers, shortest, self._expired)
         self._transport = H1Transport(connection, self._deadlines, stream_idle=stream_idle, send_timeout=send_timeout)
         self._max_head, self._max_uri, self._max_requests = limits.max_head, limits.max_uri, limits.max_requests
-        self._detect = detect
+        self._detects_h2 = detect
         self._is_h2 = False
         self._requests = 0
         self._stream: H1ServerStream | None = None
@@ -352,10 +353,10 @@ class H1ServerConnection:
                     if not data:
                         return False
                 try:
-                    stream = self._read_ordinary(data) or await self._read_slowly(data)
-                except ProtocolError as refused:
-                    refused.begun = data
-                    await self._refuse(refused)
+                    stream = self._read_ordinary(data) or await self._read_any(data)
+                except ProtocolError as invalid:
+                    invalid.begun = data
+                    await self._refuse(invalid)
                     return False
                 if stream is None:
                     return self._is_h2
@@ -394,17 +395,17 @@ class H1ServerConnection:
     def _read_ordinary(self, data: bytes) -> H1ServerStream | None:
         """The request at the beginning of ``data``, if its head is complete and ordinary.
 
-        Otherwise ``_read_slowly`` must parse it.
+        Otherwise ``_read_any`` must parse it.
         """
         size = data.find(b"\r\n\r\n", 0, self._max_head) + 4
         raw = data[:size]
-        if size < 4 or (self._is_strict and not self._may_be_ordinary(raw)):
+        if size < 4 or (self._has_stricter_limits and not self._may_be_ordinary(raw)):
             return None
-        read = parser.parse_ordinary_request(raw, secure=self._secure)
-        if read is None or len(read[0].target) > self._max_uri:
+        parsed = parser.parse_ordinary_request(raw, secure=self._secure)
+        if parsed is None or len(parsed[0].target) > self._max_uri:
             return None
         self._transport.buffer = data[size:]
-        return self._begin(read[0], keep_alive=read[1])
+        return self._begin(parsed[0], keep_alive=parsed[1])
 
     def _begin(self, request: RequestHead, *, keep_alive: bool) -> H1ServerStream:
         self._requests += 1
@@ -425,19 +426,19 @@ class H1ServerConnection:
             transport.state = transport.state.closing
         return stream
 
-    async def _read_slowly(self, data: bytes) -> H1ServerStream | None:
+    async def _read_any(self, data: bytes) -> H1ServerStream | None:
         """The request at the beginning of ``data``, whatever its form is; None for an HTTP/2 client."""
         limits, transport = self._limits, self._transport
         transport.state = transport.state.begin
         raw = await self._receive_head(data)
-        read = parser.parse_ordinary_request(raw, secure=self._secure) if self._may_be_ordinary(raw) else None
-        if read is None or len(read[0].target) > limits.max_uri:
-            if raw == H2_PREFACE and self._detect and not self._requests:
+        parsed = parser.parse_ordinary_request(raw, secure=self._secure) if self._may_be_ordinary(raw) else None
+        if parsed is None or len(parsed[0].target) > limits.max_uri:
+            if raw == H2_PREFACE and self._detects_h2 and not self._requests:
                 transport.connection.unread(raw + transport.buffer)
                 self._is_h2 = True
                 return None
-            read = self._read_unusual(raw)
-        request, keep_alive = read
+            parsed = self._read_unusual(raw)
+        request, keep_alive = parsed
         return self._begin(request, keep_alive=keep_alive)
 
     async def _receive_head(self, data: bytes) -> bytes:
@@ -457,17 +458,20 @@ class H1ServerConnection:
 
     def _check_line(self, data: bytes) -> None:
         """Refuse a target that is too long before the rest of its head has arrived."""
-        if len(data) > self._limits.max_uri and data.find(b"\r\n", 0, self._limits.max_uri + 64) < 0:
+        if (
+            len(data) > self._limits.max_uri
+            and data.find(b"\r\n", 0, self._limits.max_uri + _MAX_METHOD_AND_VERSION) < 0
+        ):
             raise _uri_too_long()
 
     def _may_be_ordinary(self, raw: bytes) -> bool:
-        """Whether a head is within the limits that the strict grammar does not check."""
+        """Whether a head is within the limits that the parser of ordinary heads does not check."""
         limits = self._limits
         return raw.count(b"\n") <= limits.max_headers + 2 and (limits.underscores or b"_" not in raw)
 
-    def _read_unusual(self, raw: bytes) -> tuple[RequestHead, bool]:
+    def _read_unusual(self, raw: bytes) -> parser.ParsedRequest:
         limits = self._limits
-        if len(raw.partition(b"\r\n")[0]) > limits.max_uri + 64:
+        if len(raw.partition(b"\r\n")[0]) > limits.max_uri + _MAX_METHOD_AND_VERSION:
             raise _uri_too_long()
         if raw.count(b"\n") > limits.max_headers + 2:
             raise head_too_large()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 
 import trio
 
@@ -11,7 +11,7 @@ from meshd.errors import ConnectionLost, MeshdError, ProtocolError, upstream_pro
 from meshd.net.abc import Connection
 from meshd.net.http.abc import InformationalReceiver
 from meshd.net.http.body import EMPTY_BODY, LengthEncoder, NoBody, PlainEncoder
-from meshd.net.http.h2.connection import H2Engine, Side, Waiter
+from meshd.net.http.h2.connection import H2Engine, KeepAlive, Side, Waiter
 from meshd.net.http.h2.frames import (
     CANCEL,
     NO_ERROR,
@@ -36,9 +36,6 @@ from meshd.net.http.h2.streams import H2Body, H2StreamBase
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.limits import HttpLimits, InformationalLimit
 from meshd.net.timers import Timers
-
-if TYPE_CHECKING:
-    from meshd.net.http.h2.connection import KeepAlive
 
 
 class H2ClientStream(H2StreamBase):
@@ -135,8 +132,8 @@ class H2ClientStream(H2StreamBase):
         if self._finished:
             return
         self._finished = True
-        whole = self.send_ended and self._head is not None and self.body.ended
-        if self.stream_id and not whole:
+        is_complete = self.send_ended and self._head is not None and self.body.ended
+        if self.stream_id and not is_complete:
             self.engine.reset(self.stream_id, CANCEL)
         if isinstance(self.body, H2Body):
             self.body.discard()

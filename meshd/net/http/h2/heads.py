@@ -176,20 +176,20 @@ class _HeadParts:
         self.secrets: tuple[bytes, ...] = ()
         lines: list[bytes] = []
         names: list[bytes] = []
-        begun = has_secrets = False
+        has_normal_header = has_secrets = False
         cookies = cookie_at = 0
         for field in fields:
             kind = field.kind
             if kind > STATUS:
-                begun = True
-            elif begun:
+                has_normal_header = True
+            elif has_normal_header:
                 raise ProtocolError("a pseudo-header follows a normal header", detail="http2.invalid_header")
             if kind < PLAIN:
                 if is_response and kind in (HOST, EXPECT):
                     lines.append(b"%b: %b" % (field.name, field.value))
                     names.append(field.name)
                 else:
-                    self._set_apart(field)
+                    self._store_separately(field)
                 continue
             if kind == INVALID:
                 raise invalid_field_reason(field)
@@ -212,7 +212,7 @@ class _HeadParts:
             self.secrets = tuple({field.name: None for field in fields if field.secret and field.name in names})
         self.headers = Headers(lines=lines, names=names)
 
-    def _set_apart(self, field: Field) -> None:
+    def _store_separately(self, field: Field) -> None:
         if self.separate[field.kind] is not None:
             raise ProtocolError("a header that is allowed only once occurs twice", detail="http2.duplicate_header")
         self.separate[field.kind] = field
@@ -420,26 +420,26 @@ def write_request(head: RequestHead) -> Headers:
         headers.remove(KEY)
     if not valid:
         raise ProtocolError("the target or the host of the request cannot be sent", detail="http2.invalid_url")
-    listed = _header_list(lines, _REQUEST_NAMES[: len(lines)], headers, head.secrets)
+    header_list = _header_list(lines, _REQUEST_NAMES[: len(lines)], headers, head.secrets)
     length, has_length = head.length, head.has_length
     if has_length is None:
         has_length = method in (b"POST", b"PUT", b"PATCH")
     if length or (length == 0 and has_length and not head.upgrade and not _is_grpc(headers)):
-        listed.put(b"content-length", b"content-length: %d" % length)
-    return listed
+        header_list.put(b"content-length", b"content-length: %d" % length)
+    return header_list
 
 
 def write_response(head: ResponseHead, *, bodiless: bool = False) -> Headers:
     """Convert a response head to a header list; ``bodiless`` for HEAD, 204 and 304."""
     status, length = head.status, head.length
-    listed = _header_list(
+    header_list = _header_list(
         [_STATUS_LINES[200 if status == 101 else status]], _RESPONSE_NAMES, head.headers, head.secrets
     )
     if status == 101:
-        listed.remove(ACCEPT)
+        header_list.remove(ACCEPT)
     elif length is not None and status >= 200 and (length or _declares_empty_body(head, bodiless=bodiless)):
-        listed.put(b"content-length", b"content-length: %d" % length)
-    return listed
+        header_list.put(b"content-length", b"content-length: %d" % length)
+    return header_list
 
 
 def _declares_empty_body(head: ResponseHead, *, bodiless: bool) -> bool:

@@ -101,7 +101,7 @@ class HpackDecoder:
             (SETTINGS_MAX_HEADER_LIST_SIZE).
     """
 
-    __slots__ = ("_at", "_fields", "_max_size", "_oldest", "_size", "max_list")
+    __slots__ = ("_fields", "_max_size", "_offset", "_oldest", "_size", "max_list")
 
     def __init__(self, max_list: int) -> None:
         self.max_list = max_list
@@ -110,7 +110,7 @@ class HpackDecoder:
         self._oldest = 0
         self._size = 0
         self._max_size = TABLE_SIZE
-        self._at = 0
+        self._offset = 0
 
     def decode(self, block: bytes) -> list[Field] | None:
         """Decode a whole block.
@@ -132,9 +132,9 @@ class HpackDecoder:
                 if 0x80 < first < 0xFF:
                     field = self._entry(first - 0x80)
                 else:
-                    self._at = offset
+                    self._offset = offset
                     if first == 0xFF:
-                        field = self._entry(self._more(block, 0x7F))
+                        field = self._entry(self._read_integer(block, 0x7F))
                     elif 0x40 <= first < 0x80 or first < 0x20:
                         field = self._literal(block, first)
                     elif first == 0x80 or fields:
@@ -142,10 +142,10 @@ class HpackDecoder:
                             "a header block has an invalid field, or changes the table size after its beginning"
                         )
                     else:
-                        self._resize(self._more(block, 0x1F) if first == 0x3F else first & 0x1F)
-                        offset = self._at
+                        self._resize(self._read_integer(block, 0x1F) if first == 0x3F else first & 0x1F)
+                        offset = self._offset
                         continue
-                    offset = self._at
+                    offset = self._offset
                 left -= field.size
                 if left >= 0:
                     fields.append(field)
@@ -166,7 +166,7 @@ class HpackDecoder:
         prefix_mask = 0x3F if first & 0x40 else 0x0F
         number = first & prefix_mask
         if number == prefix_mask:
-            number = self._more(block, number)
+            number = self._read_integer(block, number)
         name = self._entry(number).name if number else self._string(block)
         field = Field(name, self._string(block), secret=first & 0xF0 == NEVER_INDEXED)
         if first & 0x40:
@@ -177,13 +177,13 @@ class HpackDecoder:
 
     def _string(self, block: bytes) -> bytes:
         """Read a string (RFC 7541 section 5.2)."""
-        first = block[self._at]
-        self._at += 1
+        first = block[self._offset]
+        self._offset += 1
         length = first & 0x7F
         if length == 0x7F:
-            length = self._more(block, length)
-        start = self._at
-        self._at = end = start + length
+            length = self._read_integer(block, length)
+        start = self._offset
+        self._offset = end = start + length
         if end > len(block):
             raise _compression_error("a header block ends inside a string")
         if first < 0x80:
@@ -193,11 +193,11 @@ class HpackDecoder:
         except ValueError:
             raise _compression_error("a string has an invalid Huffman code") from None
 
-    def _more(self, block: bytes, number: int) -> int:
+    def _read_integer(self, block: bytes, number: int) -> int:
         """Read the rest of a number that did not fit into its first byte (RFC 7541 section 5.1)."""
         for shift in range(0, 7 * _MAX_INTEGER_BYTES, 7):
-            digit = block[self._at]
-            self._at += 1
+            digit = block[self._offset]
+            self._offset += 1
             number += (digit & 0x7F) << shift
             if digit < 0x80:
                 return number
@@ -221,8 +221,8 @@ class HpackDecoder:
         self._evict()
 
 
-def _compression_error(what: str) -> H2Error:
-    return H2Error(f"header compression: {what}", code=COMPRESSION_ERROR)
+def _compression_error(problem: str) -> H2Error:
+    return H2Error(f"header compression: {problem}", code=COMPRESSION_ERROR)
 
 
 MAX_SEEN_LINES: Final = 64
@@ -244,7 +244,7 @@ _STATIC_LINES: Final = {b"%b: %b" % field: -number for number, field in enumerat
 class HpackEncoder:
     """The table for sent headers, of which the peer has a copy."""
 
-    __slots__ = ("_added", "_lines", "_max_size", "_names", "_places", "_resized", "_seen", "_size")
+    __slots__ = ("_added", "_lines", "_max_size", "_names", "_positions", "_resized", "_seen", "_size")
 
     def __init__(self) -> None:
         # The newest line of the table is last.
@@ -252,7 +252,7 @@ class HpackEncoder:
         self._size = 0
         self._max_size = TABLE_SIZE
         self._added = 0
-        self._places = dict(_STATIC_LINES)
+        self._positions = dict(_STATIC_LINES)
         self._resized: list[int] = []
         self._seen: set[bytes] = set()
         self._names: dict[bytes, bytes] = {}
@@ -272,14 +272,14 @@ class HpackEncoder:
         if self._resized:
             pieces = [encode_integer(size, _RESIZE, 0x1F) for size in self._resized]
             self._resized.clear()
-        places = self._places
+        positions = self._positions
         for index, line in enumerate(headers.lines):
-            place = places.get(line)
-            if place is None:
+            position = positions.get(line)
+            if position is None:
                 pieces.append(self._literal(headers.names[index], line))
             else:
                 # The newest line has the lowest number.
-                pieces.append(_INDEXED_FIELDS[-place if place < 0 else FIRST_DYNAMIC + self._added - place])
+                pieces.append(_INDEXED_FIELDS[-position if position < 0 else FIRST_DYNAMIC + self._added - position])
         return b"".join(pieces)
 
     def _literal(self, name: bytes, line: bytes) -> bytes:
@@ -309,7 +309,7 @@ class HpackEncoder:
 
     def _add(self, line: bytes, size: int) -> None:
         self._added += 1
-        self._places[line] = self._added
+        self._positions[line] = self._added
         self._lines.append((line, size))
         self._size += size
         self._evict()
@@ -317,7 +317,7 @@ class HpackEncoder:
     def _evict(self) -> None:
         while self._size > self._max_size:
             line, size = self._lines.pop(0)
-            del self._places[line]
+            del self._positions[line]
             self._size -= size
 
 

@@ -1,8 +1,8 @@
 """Answers the PING of a gRPC client only after the servers of its running calls have shown that they are alive.
 
 A gRPC server ends a connection with too many PINGs, and many clients share the connection of a proxy. So a server gets an
-empty SETTINGS frame, which it must acknowledge, too (RFC 9113, section 6.5.3). Another meshd gets a PING, and passes the
-question on.
+empty SETTINGS frame, which it must acknowledge, too (RFC 9113, section 6.5.3). Another meshd gets a PING, and checks its
+servers in the same way.
 """
 
 from __future__ import annotations

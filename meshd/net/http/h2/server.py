@@ -260,7 +260,7 @@ class DiscardedBodies:
             self._timers.at(quiet_at, partial(self._check, stream_id, end))
             return
         del self._last_data[stream_id]
-        # The client has ended the stream itself, so nothing is sent.
+        # If the client has ended the stream itself, this sends nothing.
         self._engine.reset(stream_id, NO_ERROR)
 
 
@@ -296,22 +296,21 @@ class H2ServerConnection(Side):
         self._secure = connection.tls is not None
         self._discarded = DiscardedBodies(self.engine, service.timers)
         self._pool: TaskPool[H2ServerStream] | None = None
-        self._live = 0
-        self._held = 0
+        self._running_streams = 0
+        self._head_bytes = 0
         """Bytes of the heads of running streams. Because of the compression, a thousand large heads may arrive in a few
         packets."""
-        self._max_held = service.limits.h2_connection_window * 7 // 8
+        self._max_head_bytes = service.limits.h2_connection_window * 7 // 8
         self._is_limited = False
         """Whether the client was told to open no more streams, because their heads would be refused."""
         self._served = 0
         self._premature = 0.0
         """Premature resets minus streams with a response, at the time ``_premature_at``."""
         self._premature_at = 0.0
-        self._closing = 0
+        self._goaway_stage = 0
         self._bytes_sent = 0
         self._idle_since = 0.0
-        self._pings = 0
-        """The number of PINGs that the client has not answered."""
+        self._unanswered_pings = 0
         self._ping_relay: PingRelay | None = None
         self._is_lingering = False
         """Whether the connection only waits for the answer to its last PING."""
@@ -367,18 +366,18 @@ class H2ServerConnection(Side):
         return {each for each in servers if each is not None and not each.closed}
 
     def _ping_acknowledged(self) -> None:
-        self._pings -= 1
+        self._unanswered_pings -= 1
         if self._is_lingering:
-            if self._pings <= 0:
+            if self._unanswered_pings <= 0:
                 self.engine.finish()
-        elif self._closing == _GRACEFUL:
-            if self._live:
+        elif self._goaway_stage == _GRACEFUL:
+            if self._running_streams:
                 self._final_go_away()
             else:
                 self._close_idle()
 
     def release_idle(self) -> None:
-        if self._pool is not None and not self._live:
+        if self._pool is not None and not self._running_streams:
             self._pool.release_idle()
 
     def failed(self, error: Exception) -> None:
@@ -388,10 +387,13 @@ class H2ServerConnection(Side):
 
     def _head(self, event: HeadReceived) -> None:
         engine, limits = self.engine, self.engine.limits
-        full = self._live + len(self._discarded) >= limits.h2_max_streams or self._held >= limits.h2_connection_window
-        if self._closing == _FINAL or full:
+        full = (
+            self._running_streams + len(self._discarded) >= limits.h2_max_streams
+            or self._head_bytes >= limits.h2_connection_window
+        )
+        if self._goaway_stage == _FINAL or full:
             engine.reset(event.stream_id, REFUSED_STREAM)
-            if self._closing != _FINAL:
+            if self._goaway_stage != _FINAL:
                 self._count_premature(REFUSED_STREAM_WEIGHT)
             return
         try:
@@ -410,12 +412,12 @@ class H2ServerConnection(Side):
         stream = H2ServerStream(self.engine, event.stream_id, request, self.go_away, ended=event.ended)
         engine.streams[event.stream_id] = stream
         engine.deadline = math.inf
-        self._live += 1
-        self._held += stream.head_size
-        if self._held > self._max_held and not self._is_limited:
+        self._running_streams += 1
+        self._head_bytes += stream.head_size
+        if self._head_bytes > self._max_head_bytes and not self._is_limited:
             # A proxy that shares this connection among its clients then opens another one.
             self._is_limited = True
-            engine.codec.limit_streams(self._live)
+            engine.codec.limit_streams(self._running_streams)
         self._served += 1
         assert self._pool is not None
         self._pool.begin(stream)
@@ -443,7 +445,7 @@ class H2ServerConnection(Side):
     async def _serve(self, stream: H2ServerStream) -> None:
         service = self._service
         try:
-            # The client reset the request in the same packet, so it is not started.
+            # A request that the client has reset in the same packet is not started.
             if not stream.has_failed:
                 await service.handler(stream)
                 if not stream.ended:
@@ -464,16 +466,16 @@ class H2ServerConnection(Side):
                 self._discarded.add(stream.stream_id)
         if isinstance(stream.body, H2Body):
             stream.body.discard()
-        self._live -= 1
+        self._running_streams -= 1
         self._bytes_sent += stream.bytes_sent
-        self._held -= stream.head_size
-        if self._is_limited and self._held < self._max_held * 3 // 4:
+        self._head_bytes -= stream.head_size
+        if self._is_limited and self._head_bytes < self._max_head_bytes * 3 // 4:
             self._is_limited = False
             engine.codec.limit_streams(engine.limits.h2_max_streams)
             engine.flush()
-        if not self._live:
+        if not self._running_streams:
             self._set_idle()
-            if self._closing == _FINAL:
+            if self._goaway_stage == _FINAL:
                 self._close_idle()
 
     def _data(self, event: DataReceived) -> None:
@@ -536,12 +538,12 @@ class H2ServerConnection(Side):
 
     def _set_idle(self) -> None:
         # A client quickly acknowledges that the connection ends, see ``go_away``.
-        timeout = GOAWAY_TIMEOUT if self._closing else self.engine.limits.idle_timeout or math.inf
+        timeout = GOAWAY_TIMEOUT if self._goaway_stage else self.engine.limits.idle_timeout or math.inf
         self._idle_since = trio.current_time()
         self.engine.deadline = self._idle_since + timeout
 
     def _drain(self) -> None:
-        if self._service.drain.ending and not self._live:
+        if self._service.drain.ending and not self._running_streams:
             self.end_idle()
         elif self._served or self._service.drain.ending:
             # A client that has not sent any request yet may send one.
@@ -556,18 +558,18 @@ class H2ServerConnection(Side):
         return found
 
     def idle_until(self) -> float | None:
-        return None if self._live or self._is_lingering else self.engine.deadline
+        return None if self._running_streams or self._is_lingering else self.engine.deadline
 
     def end_idle(self) -> None:
-        if not self._live:
+        if not self._running_streams:
             self._close_idle()
 
     def go_away(self) -> None:
         """Finish running requests, accept no new ones, and end. Idempotent."""
-        if self._closing:
+        if self._goaway_stage:
             return
-        self._closing = _GRACEFUL
-        if not self._live:
+        self._goaway_stage = _GRACEFUL
+        if not self._running_streams:
             self._set_idle()
         # Requests on their way are still accepted. The final limit is sent when the client has read this GOAWAY (RFC
         # 9113 section 6.8).
@@ -575,18 +577,18 @@ class H2ServerConnection(Side):
         self._ping()
 
     def _ping(self) -> None:
-        self._pings += 1
+        self._unanswered_pings += 1
         self.engine.codec.ping()
         self.engine.flush()
 
     def _final_go_away(self) -> None:
-        self._closing = _FINAL
+        self._goaway_stage = _FINAL
         self.engine.codec.go_away(self.engine.codec.highest_peer_stream)
         self.engine.flush()
 
     def _close_idle(self) -> None:
         engine = self.engine
-        if self._closing != _FINAL:
+        if self._goaway_stage != _FINAL:
             self._final_go_away()
         deadline = max(self._idle_since, engine.received_at) + LINGER_TIMEOUT
         if self._bytes_sent < LINGER_SIZE or deadline <= trio.current_time():
