@@ -14,7 +14,7 @@ import re
 import signal
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from io import BytesIO
 from pathlib import Path
 from typing import Any
@@ -30,6 +30,7 @@ from hypothesis.internal import charmap
 from hypothesis.internal.conjecture import providers
 from hypothesis.internal.intervalsets import IntervalSet
 
+from meshd.app.process.runtime import ProcessDependencies, open_dependencies
 from meshd.net.timers import Timers
 from tests.support.builders.pki import TestCa, make_ca
 from tests.support.fakes.console import Console
@@ -236,6 +237,13 @@ def timers(nursery: trio.Nursery) -> Timers:
     timers = Timers()
     nursery.start_soon(timers.run)
     return timers
+
+
+@pytest.fixture
+async def deps() -> AsyncIterator[ProcessDependencies]:
+    """The surroundings of a real process, with its sockets."""
+    async with open_dependencies() as deps:
+        yield deps
 
 
 @pytest.fixture(scope="session")

@@ -2,23 +2,15 @@
 
 from __future__ import annotations
 
-import random
-
 import pytest
 
-from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.proxy.sidecar import SidecarRole
 from meshd.app.settings import ListenAddress, SidecarSettings
 from meshd.net.address import Address, is_loopback
-from meshd.net.memory import MemoryNetwork
-from meshd.net.timers import Timers
 from meshd.proxy.admin.server import AllowedHosts, allowed_hosts
+from tests.support.fakes.process import memory_dependencies
 
 WARNED = "can be reached from other machines"
-
-
-def deps() -> ProcessDependencies:
-    return ProcessDependencies(MemoryNetwork(), Timers(), random.Random(1), lambda: 0.0)
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "127.8.9.1", "::1", "localhost"])
@@ -32,14 +24,16 @@ def test_elsewhere(host: str) -> None:
 
 
 async def test_an_outbound_side_that_others_reach_is_warned_about(caplog: pytest.LogCaptureFixture) -> None:
-    SidecarRole(SidecarSettings()).reserve(deps())
+    SidecarRole(SidecarSettings()).reserve(memory_dependencies())
     assert WARNED not in caplog.text
-    SidecarRole(SidecarSettings(outbound=ListenAddress(Address("", 15001), explicit=True))).reserve(deps())
+    SidecarRole(SidecarSettings(outbound=ListenAddress(Address("", 15001), explicit=True))).reserve(
+        memory_dependencies()
+    )
     assert f"--outbound :15001 {WARNED}" in caplog.text
 
 
 async def test_an_inbound_side_is_for_others(caplog: pytest.LogCaptureFixture) -> None:
-    SidecarRole(SidecarSettings(upstream=Address("127.0.0.1", 80))).reserve(deps())
+    SidecarRole(SidecarSettings(upstream=Address("127.0.0.1", 80))).reserve(memory_dependencies())
     assert WARNED not in caplog.text
 
 

@@ -14,7 +14,9 @@ BROKEN = "apiVersion: networking.istio.io/v1\nkind: VirtualService\nmetadata: {n
 
 
 @pytest.fixture
-def found(tmp_path):
+def found(tmp_path, caplog):
+    caplog.set_level(logging.INFO, "meshd.app.findings")
+
     def find(text: str) -> tuple[Finding, ...]:
         (tmp_path / "a.yaml").write_text(text)
         return tuple(load_paths([str(tmp_path)])[1])
@@ -23,7 +25,6 @@ def found(tmp_path):
 
 
 def test_each_once_for_as_long_as_it_holds(found, caplog):
-    caplog.set_level(logging.INFO, "meshd.app.findings")
     log = FindingLog()
     one = found(BROKEN % 1)
     log.update(one)
@@ -35,7 +36,6 @@ def test_each_once_for_as_long_as_it_holds(found, caplog):
 
 
 def test_all_mended_is_said_once(found, caplog):
-    caplog.set_level(logging.INFO, "meshd.app.findings")
     log = FindingLog()
     log.update(())
     assert not caplog.records
@@ -47,7 +47,6 @@ def test_all_mended_is_said_once(found, caplog):
 
 
 def test_a_directory_of_nonsense_does_not_fill_the_log(found, caplog):
-    caplog.set_level(logging.INFO, "meshd.app.findings")
     many = found("".join(BROKEN % number for number in range(2 * MAX_LINES_PER_CHANGE)))
     FindingLog().update(many)
     assert len(caplog.records) == MAX_LINES_PER_CHANGE + 1
@@ -55,7 +54,6 @@ def test_a_directory_of_nonsense_does_not_fill_the_log(found, caplog):
 
 
 def test_what_configures_no_proxy_has_one_line(found, caplog):
-    caplog.set_level(logging.INFO, "meshd.app.findings")
     log = FindingLog()
     jobs = "".join(f"apiVersion: batch/v1\nkind: Job\nmetadata: {{name: a{number}}}\n---\n" for number in range(9))
     log.update(found(jobs + "replicas: 3\n"))

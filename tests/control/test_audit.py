@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from meshd.control.audit import MAX_FIELD_LENGTH, AuditLog, AuditWriteError
+from tests.support.mesh.control_client import audit_lines
 
 
 def test_a_line_for_each_event(tmp_path: Path) -> None:
@@ -19,7 +20,7 @@ def test_a_line_for_each_event(tmp_path: Path) -> None:
     log.close()
     again = AuditLog(tmp_path / "s" / "audit.log", lambda: 1_800_000_001.0)
     again.write("x")
-    lines = [json.loads(line) for line in (tmp_path / "s" / "audit.log").read_text().splitlines()]
+    lines = audit_lines(tmp_path / "s")
     assert [line["event"] for line in lines] == ["certificate_issued", "certificate_refused", "x"]
     assert lines[0]["time"] == "2027-01-15T08:00:00.500+00:00"
     assert stat.S_IMODE((tmp_path / "s" / "audit.log").stat().st_mode) == 0o600

@@ -28,6 +28,7 @@ from tests.journeys.bookinfo import (
     seen_certificate,
 )
 from tests.support.builders.pki import load_ca, make_ca, make_crl
+from tests.support.mesh.control_client import audit_lines
 
 pytestmark = pytest.mark.slow
 
@@ -45,11 +46,6 @@ def serials(mesh: Mesh) -> dict[str, str]:
     return found
 
 
-def audit(mesh: Mesh) -> list[dict[str, str]]:
-    """The audit log."""
-    return [json.loads(line) for line in (mesh.control.state / "audit.log").read_text().splitlines()]
-
-
 # The first one.
 
 
@@ -61,7 +57,7 @@ async def test_identity_is_what_the_token_says(mesh: Mesh) -> None:
     # Valid for a day, and dated back for machines whose clocks are an hour behind.
     assert identity.not_after == pytest.approx(mesh.wall_clock() + DAY, abs=5)
     assert identity.not_before == pytest.approx(mesh.wall_clock() - DAY / 20, abs=5)
-    issued = [row for row in audit(mesh) if row["event"] == "certificate_issued"]
+    issued = [row for row in audit_lines(mesh.control.state) if row["event"] == "certificate_issued"]
     assert {row["identity"] for row in issued} >= {identity.spiffe_id}
     assert identity.serial in {row["serial"] for row in issued}
 
@@ -84,7 +80,7 @@ async def test_a_token_expires(mesh: Mesh) -> None:
     with_token(mesh, old)
     with pytest.raises(StartError, match="expired"):
         await mesh.service("late")
-    refused = [row for row in audit(mesh) if row["event"] == "certificate_refused"]
+    refused = [row for row in audit_lines(mesh.control.state) if row["event"] == "certificate_refused"]
     assert refused
     assert old not in json.dumps(refused)
 
@@ -168,7 +164,7 @@ async def test_no_request_fails_while_certificates_are_short_lived(autojump_cloc
         assert len(shown) >= 5
         issued = [
             row
-            for row in audit(mesh)
+            for row in audit_lines(mesh.control.state)
             if row["event"] == "certificate_issued" and row["identity"].endswith("/productpage")
         ]
         assert len(issued) >= 5

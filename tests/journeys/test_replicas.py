@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import json
 import socket
 import threading
 import time
@@ -13,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.mesh.control_client import audit_lines
 from tests.support.servers.etcd import Etcd, needs_etcd
 from tests.support.system.http import Load, application
 from tests.support.system.machines import STATE, ReplicaMachine
@@ -150,7 +150,7 @@ def test_one_without_the_etcd_loses_nobody_his_certificate(
 
 
 def told_by_owner(site: ReplicaMachine) -> list[str]:
-    events = [json.loads(line) for line in (site.home / STATE / "audit.log").read_text().splitlines()]
+    events = audit_lines(site.home / STATE)
     return [each["event"] for each in events if each.get("by") == "owner"]
 
 

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import json
-
 import pytest
 
 from meshd.testing import Mesh
 from tests.support.builders.resources import app_service
+from tests.support.mesh.control_client import audit_lines
 
 pytestmark = pytest.mark.slow
 
@@ -40,7 +39,7 @@ async def test_a_sidecar_that_may_not_serve_gets_no_calls_and_says_why(
     assert f"this proxy gets no requests from callers: {told}" in caplog.text
     (unwell,) = mesh.control.components.api.operator_handlers.nodes_response().unhealthy
     assert (unwell.service_account, unwell.problem.startswith(told)) == ("frontend", True)
-    lines = [json.loads(line) for line in (mesh.control.state / "audit.log").read_text().splitlines()]
+    lines = audit_lines(mesh.control.state)
     (line,) = [line for line in lines if line["event"] == "endpoint_refused"]
     assert line["identity"] == "spiffe://cluster.local/ns/default/sa/frontend"
     mesh.apply(GROUP.replace("Account: payments", "Account: frontend").replace("name: payments", "name: also"))

@@ -133,17 +133,14 @@ def test_whether_a_machine_has_ipv6(tmp_path: Path) -> None:
 def test_the_kernel_takes_the_rules_and_gives_them_back(namespace: Namespace) -> None:
     """For real: what others put there stays, twice is once, and afterwards it is as it was."""
     namespace.run("iptables", "-t", "nat", "-A", "OUTPUT", "-o", "other0", "-j", "RETURN")
+    install = ("capture", "install", "--ipv6", "--exclude-interfaces", "own0", "--dns", "--dns-servers", "10.0.0.2")
     before = rules(namespace)
 
-    namespace.meshd(
-        "capture", "install", "--ipv6", "--exclude-interfaces", "own0", "--dns", "--dns-servers", "10.0.0.2"
-    )
+    namespace.meshd(*install)
     first = rules(namespace)
     assert any("-j REDIRECT --to-ports 15006" in line for line in first)
     assert any("-i own0 -j RETURN" in line for line in first)
-    again = namespace.meshd(
-        "capture", "install", "--ipv6", "--exclude-interfaces", "own0", "--dns", "--dns-servers", "10.0.0.2"
-    )
+    again = namespace.meshd(*install)
     assert "earlier rules are replaced" in again
     assert rules(namespace) == first
 

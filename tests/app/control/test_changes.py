@@ -66,11 +66,16 @@ async def slow(function):
     return function()
 
 
-async def test_moves_are_analyzed_at_once(nursery, autojump_clock, monkeypatch):
+def start_analysis(nursery, monkeypatch, work, seconds_per_document):
     monkeypatch.setattr(version, "FEW_DOCUMENTS", 0)
-    monkeypatch.setattr(version, "SECONDS_PER_DOCUMENT", 10)
+    monkeypatch.setattr(version, "SECONDS_PER_DOCUMENT", seconds_per_document)
     analysis = BackgroundAnalysis(lambda: 0.0, lambda: None)
-    nursery.start_soon(analysis.run, inline, lambda _: True, lambda: 0.0)
+    nursery.start_soon(analysis.run, work, lambda _: True, lambda: 0.0)
+    return analysis
+
+
+async def test_moves_are_analyzed_at_once(nursery, autojump_clock, monkeypatch):
+    analysis = start_analysis(nursery, monkeypatch, inline, 10)
     for number, each in enumerate((ONE, TWO, ONE, TWO)):
         analysis.update(MergeResult((SERVICE, each)), moved=number > 0)
         await trio.sleep(0.001)
@@ -80,10 +85,7 @@ async def test_moves_are_analyzed_at_once(nursery, autojump_clock, monkeypatch):
 async def test_after_a_slow_analysis_moves_wait_and_other_changes_do_not(
     nursery: trio.Nursery, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(version, "FEW_DOCUMENTS", 0)
-    monkeypatch.setattr(version, "SECONDS_PER_DOCUMENT", 10)
-    analysis = BackgroundAnalysis(lambda: 0.0, lambda: None)
-    nursery.start_soon(analysis.run, slow, lambda _: True, lambda: 0.0)
+    analysis = start_analysis(nursery, monkeypatch, slow, 10)
 
     async def is_analyzed(*documents: Document, moved: bool) -> bool:
         analysis.update(MergeResult(documents), moved=moved)
@@ -103,10 +105,7 @@ async def test_after_a_slow_analysis_moves_wait_and_other_changes_do_not(
 
 
 async def test_old_findings_say_so_until_somebody_waits_for_new_ones(nursery, autojump_clock, monkeypatch):
-    monkeypatch.setattr(version, "FEW_DOCUMENTS", 0)
-    monkeypatch.setattr(version, "SECONDS_PER_DOCUMENT", 100)
-    analysis = BackgroundAnalysis(lambda: 0.0, lambda: None)
-    nursery.start_soon(analysis.run, slow, lambda _: True, lambda: 0.0)
+    analysis = start_analysis(nursery, monkeypatch, slow, 100)
     for each in (TWO, ONE):
         analysis.update(MergeResult((SERVICE, each)), moved=each is ONE)
         await trio.sleep(100)

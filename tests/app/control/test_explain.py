@@ -18,9 +18,9 @@ from meshd.cli.explain import remote
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
 from meshd.control.api.requests import Refusal
+from meshd.control.sources.files import inline
 from meshd.errors import ConfigError, StartError
 from tests.support.builders.documents import documents
-from tests.support.mesh.control_client import run_now
 from tests.support.system.http import fetch
 from tests.support.system.programs import environment, finished, running, until
 
@@ -41,7 +41,7 @@ CALL = {"url": "http://reviews.example/", "from": "default/web"}
 
 
 def explainer(present: list[tuple[Document, ...]]) -> Explainer:
-    return Explainer(lambda: present[-1], run_now)
+    return Explainer(lambda: present[-1], inline)
 
 
 async def ask(explainer: Explainer, said: object) -> Any:
@@ -106,7 +106,7 @@ async def test_it_knows_the_clients_and_gateways_that_run() -> None:
     labels = (("istio", "ingressgateway"),)
     edge = ProxyAttributes("gateway", "edges", "edge", "edge-1", labels)
     running = [client, edge]
-    asked = Explainer(lambda: present, run_now, lambda: tuple(running))
+    asked = Explainer(lambda: present, inline, lambda: tuple(running))
     present = documents(f"{MESH}\n---\n{EDGE}")
     calls = [CALL, {"url": "http://a.example/", "through": "ingressgateway"}]
     text = {"verbose": False, "colour": False}

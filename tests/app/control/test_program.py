@@ -14,11 +14,10 @@ from meshd.analysis.analyzers.incremental import IncrementalAnalysis
 from meshd.config.documents.source import SourceSet
 from meshd.control.api.requests import Refusal
 from meshd.errors import ConnectionLost
-from meshd.net.http.h1.client import H1ClientConnection
-from meshd.net.http.headers import RequestHead
 from meshd.testing import Mesh
 from meshd.testing.processes import CONSOLE
-from tests.support.builders.resources import virtual_service
+from tests.support.builders.resources import app_service, virtual_service
+from tests.support.fakes.backends import FakeClient
 
 ROUTE = virtual_service("  - route: [{destination: {host: reviews}}]")
 
@@ -38,26 +37,23 @@ def analyses(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 
 
 async def ask_console(mesh: Mesh, path: str, status: int = 200) -> bytes:
-    client = H1ClientConnection(await mesh.network.connect(CONSOLE))
-    stream = client.open()
-    await stream.send_head(RequestHead(b"GET", path.encode(), b"localhost:15014"), b"", end=True)
-    head = await stream.receive_head()
-    assert head.status == status
-    answer = b""
-    while piece := await stream.body.receive():
-        answer += piece
-    client.close()
-    return answer
+    answer = await FakeClient(mesh.network).get(CONSOLE, path, host="localhost:15014")
+    assert answer.status == status
+    return answer.body
+
+
+async def put_route(mesh: Mesh, text: str = ROUTE) -> None:
+    mesh.put(text, "route.yaml")
+    await mesh.settled()
+    # The proxies get a change before it is analysed.
+    await mesh.sleep(1)
 
 
 @pytest.mark.slow
 async def test_an_event_that_changes_nothing_costs_nothing(mesh: Mesh, analyses: list[int]) -> None:
     await mesh.service("reviews")
     await mesh.apply(ROUTE)
-    mesh.put(ROUTE, "route.yaml")
-    await mesh.settled()
-    # Proxies are told before anything is analysed.
-    await mesh.sleep(1)
+    await put_route(mesh)
     publisher = mesh.control.components.publisher
     before = (publisher.mesh, publisher.statistics(), len(analyses), mesh.control.program.pipeline.documents)
     for text in (ROUTE, ROUTE.replace("spec:", "spec:  # a comment")):
@@ -69,16 +65,12 @@ async def test_an_event_that_changes_nothing_costs_nothing(mesh: Mesh, analyses:
 
 
 async def test_a_line_that_moves_changes_what_is_said_and_not_what_is_done(mesh: Mesh, analyses: list[int]) -> None:
-    mesh.put(ROUTE, "route.yaml")
-    await mesh.settled()
-    await mesh.sleep(1)
+    await put_route(mesh)
     publisher = mesh.control.components.publisher
     before = publisher.generation
     (finding,) = [each for each in mesh.control.findings if each.code == "IST0101"]
     count = len(analyses)
-    mesh.put("# a line more\n" + ROUTE, "route.yaml")
-    await mesh.settled()
-    await mesh.sleep(1)
+    await put_route(mesh, "# a line more\n" + ROUTE)
     (moved,) = [each for each in mesh.control.findings if each.code == "IST0101"]
     assert moved.origin.line == finding.origin.line + 1
     assert (publisher.generation, len(analyses)) == (before, count + 1)
@@ -86,25 +78,18 @@ async def test_a_line_that_moves_changes_what_is_said_and_not_what_is_done(mesh:
 
 async def test_an_object_says_what_nobody_is_to_hear_of_it(mesh: Mesh) -> None:
     """As when its file is analysed: else `meshd check` would insist on it for ever."""
-    mesh.put(ROUTE, "route.yaml")
-    await mesh.settled()
-    await mesh.sleep(1)
+    await put_route(mesh)
     codes = {each.code for each in mesh.control.findings}
     assert "IST0101" in codes
     quiet = "metadata:\n  annotations: {galley.istio.io/analyze-suppress: IST0101}\n"
-    mesh.put(ROUTE.replace("metadata:\n", quiet), "route.yaml")
-    await mesh.settled()
-    await mesh.sleep(1)
+    await put_route(mesh, ROUTE.replace("metadata:\n", quiet))
     assert {each.code for each in mesh.control.findings} == codes - {"IST0101"}
 
 
 @pytest.mark.slow
 async def test_a_proxy_that_comes_is_one_change(mesh: Mesh) -> None:
     """Also when a document declares its service: nothing is published only to be taken back."""
-    await mesh.apply(
-        "apiVersion: v1\nkind: Service\nmetadata: {name: reviews}\n"
-        "spec: {selector: {app: reviews}, ports: [{name: http, port: 9080}]}"
-    )
+    await mesh.apply(app_service("reviews", "{name: http, port: 9080}"))
     before = mesh.control.components.publisher.generation
     await mesh.service("reviews")
     await mesh.sleep(5)

@@ -1,7 +1,6 @@
 from __future__ import annotations
 
 import json
-from typing import TypeVar
 
 import pytest
 
@@ -9,16 +8,14 @@ from meshd.analysis.analyzers.registry import CODES
 from meshd.app.control.explain import Explainer
 from meshd.app.control.program import console_handlers
 from meshd.control.api.requests import Refusal
+from meshd.control.sources.files import inline
 from tests.support.builders.analysis import DESCRIBED_MESH, HOST
 from tests.support.builders.documents import documents
-from tests.support.mesh.control_client import run_now
-
-T = TypeVar("T")
 
 
 async def test_a_service() -> None:
     found = documents(DESCRIBED_MESH)
-    ask = console_handlers(lambda: Explainer(lambda: found, run_now))["/debug/service"]
+    ask = console_handlers(lambda: Explainer(lambda: found, inline))["/debug/service"]
     said = json.loads(await ask({"host": HOST, "namespace": "default"}))
     assert said["ports"] == [{"number": 9080, "name": "http", "protocol": "HTTP", "target": "9080"}]
     assert said["routes"][0]["to"] == [{"cluster": f"outbound|9080|v2|{HOST}", "percent": 100.0}]

@@ -2,30 +2,21 @@
 
 from __future__ import annotations
 
-import time
+from functools import partial
 from pathlib import Path
-from random import Random
 
 import pytest
 
-from meshd.app.control.registries import (
-    RegistryAgent,
-    create_sources,
-    parse,
-    parse_consul,
-    parse_nomad,
-    read_service,
-)
+from meshd.app.control.registries import RegistryAgent, create_sources, parse, parse_consul, parse_nomad, read_service
 from meshd.app.control.registries import parse as parse_registry
 from meshd.app.control.settings import ControlSettings, RegistryUrl
-from meshd.app.process.runtime import ProcessDependencies
 from meshd.errors import ConfigError, StartError
-from meshd.net.memory import MemoryNetwork
-from meshd.net.timers import Timers
 from tests.support.builders.configurations import KUBECONFIG
 from tests.support.builders.pki import make_ca
+from tests.support.fakes.process import memory_dependencies
 
-DEPS = ProcessDependencies(MemoryNetwork(), Timers(), Random(1), time.time)
+DEPS = memory_dependencies()
+consul = partial(RegistryAgent, "Consul")
 
 
 def cluster(directory: Path, name: str) -> str:
@@ -63,23 +54,15 @@ def test_one_that_cannot_be_asked_is_named(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("place", "environ", "expected"),
     [
-        ("", {}, RegistryAgent("Consul", "http://127.0.0.1:8500")),
-        ("", {"CONSUL_HTTP_ADDR": "10.0.0.1:80"}, RegistryAgent("Consul", "http://10.0.0.1:80")),
-        ("", {"CONSUL_HTTP_ADDR": "https://consul"}, RegistryAgent("Consul", "https://consul:8501")),
-        ("consul", {"CONSUL_HTTP_ADDR": "10.0.0.1:80"}, RegistryAgent("Consul", "http://consul:8500")),
-        ("[::1]/", {}, RegistryAgent("Consul", "http://[::1]:8500")),
-        (
-            "consul?dc=east",
-            {"CONSUL_HTTP_SSL": "true"},
-            RegistryAgent("Consul", "https://consul:8501", datacenter="east"),
-        ),
-        ("consul?tls=1&ca-file=a", {"CONSUL_CACERT": "b"}, RegistryAgent("Consul", "https://consul:8501", ca_file="a")),
-        ("consul", {"CONSUL_HTTP_TOKEN": "t"}, RegistryAgent("Consul", "http://consul:8500", token="t")),
-        (
-            "consul?token-file=a",
-            {"CONSUL_HTTP_TOKEN": "t"},
-            RegistryAgent("Consul", "http://consul:8500", token_file="a"),
-        ),
+        ("", {}, consul("http://127.0.0.1:8500")),
+        ("", {"CONSUL_HTTP_ADDR": "10.0.0.1:80"}, consul("http://10.0.0.1:80")),
+        ("", {"CONSUL_HTTP_ADDR": "https://consul"}, consul("https://consul:8501")),
+        ("consul", {"CONSUL_HTTP_ADDR": "10.0.0.1:80"}, consul("http://consul:8500")),
+        ("[::1]/", {}, consul("http://[::1]:8500")),
+        ("consul?dc=east", {"CONSUL_HTTP_SSL": "true"}, consul("https://consul:8501", datacenter="east")),
+        ("consul?tls=1&ca-file=a", {"CONSUL_CACERT": "b"}, consul("https://consul:8501", ca_file="a")),
+        ("consul", {"CONSUL_HTTP_TOKEN": "t"}, consul("http://consul:8500", token="t")),
+        ("consul?token-file=a", {"CONSUL_HTTP_TOKEN": "t"}, consul("http://consul:8500", token_file="a")),
     ],
 )
 def test_where_it_is(place: str, environ: dict[str, str], expected: RegistryAgent) -> None:
@@ -110,7 +93,7 @@ def test_what_is_refused(place: str, message: str) -> None:
 def test_files_are_read_again(tmp_path: Path) -> None:
     token = tmp_path / "token"
     token.write_text("one\n")
-    agent = RegistryAgent("Consul", "http://consul:8500", token_file=str(token))
+    agent = consul("http://consul:8500", token_file=str(token))
     assert read_service(agent).headers == (("x-consul-token", "one"),)
     token.write_text("two\n")
     assert read_service(agent).headers == (("x-consul-token", "two"),)
@@ -124,12 +107,10 @@ def test_a_certificate_has_two_files(tmp_path: Path) -> None:
     issued = make_ca().issue(dns=("meshd",))
     (tmp_path / "cert").write_text(issued.chain_pem)
     (tmp_path / "key").write_text(issued.key_pem)
-    agent = RegistryAgent(
-        "Consul", "https://consul:8501", cert_file=str(tmp_path / "cert"), key_file=str(tmp_path / "key")
-    )
+    agent = consul("https://consul:8501", cert_file=str(tmp_path / "cert"), key_file=str(tmp_path / "key"))
     assert read_service(agent).trust.credential is not None
     with pytest.raises(ConfigError, match="needs both"):
-        read_service(RegistryAgent("Consul", "https://consul:8501", cert_file="cert"))
+        read_service(consul("https://consul:8501", cert_file="cert"))
 
 
 def test_a_registry_that_cannot_be_asked_is_named(tmp_path: Path) -> None:

@@ -70,17 +70,15 @@ async def test_an_answer_that_is_too_long() -> None:
         nursery.cancel_scope.cancel()
 
 
-async def test_nobody_there() -> None:
-    async with open_dependencies() as deps:
-        with pytest.raises(MeshdError):
-            await demo_client(deps).send(NOBODY, head("/"), max_body=10)
+async def test_nobody_there(deps: ProcessDependencies) -> None:
+    with pytest.raises(MeshdError):
+        await demo_client(deps).send(NOBODY, head("/"), max_body=10)
 
 
-async def test_two_demos_choose_different_ports() -> None:
-    async with open_dependencies() as deps:
-        with closing(PortReservations()) as one, closing(PortReservations()) as other:
-            first = one.take(400, deps.rng)
-            second = other.take(400, deps.rng)
-            assert not set(first) & set(second)
-            gateway_address = one.gateway_address(ListenAddress(Address("127.0.0.1", first[0])))
-            assert gateway_address.port != first[0], "it is taken, and was not asked for"
+async def test_two_demos_choose_different_ports(deps: ProcessDependencies) -> None:
+    with closing(PortReservations()) as one, closing(PortReservations()) as other:
+        first = one.take(400, deps.rng)
+        second = other.take(400, deps.rng)
+        assert not set(first) & set(second)
+        gateway_address = one.gateway_address(ListenAddress(Address("127.0.0.1", first[0])))
+        assert gateway_address.port != first[0], "it is taken, and was not asked for"

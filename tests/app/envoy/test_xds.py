@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import pairwise
 from typing import cast
@@ -48,20 +48,16 @@ def saying(text: str) -> Resource:
 
 
 @pytest.fixture
-async def asker() -> AsyncIterator[Asker]:
-    timers, network, xds = Timers(), MemoryNetwork(), XdsServer()
+async def asker(nursery: trio.Nursery, timers: Timers) -> Asker:
+    network, xds = MemoryNetwork(), XdsServer()
     listener = network.listen(HERE)
-    client = HttpClient(partial(connect_plain, network), timers)
 
-    async def accept(nursery: trio.Nursery) -> None:
+    async def accept() -> None:
         while True:
             nursery.start_soon(partial(serve_connection, await listener.accept(), xds.handle, timers=timers))
 
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(timers.run)
-        nursery.start_soon(accept, nursery)
-        yield Asker(xds, client)
-        nursery.cancel_scope.cancel()
+    nursery.start_soon(accept)
+    return Asker(xds, HttpClient(partial(connect_plain, network), timers))
 
 
 async def test_news_come_when_there_are_any(asker: Asker, autojump_clock: MockClock) -> None:

@@ -13,7 +13,7 @@ from meshd.app.process import logs
 from meshd.app.settings import Logging
 
 
-@pytest.fixture
+@pytest.fixture(autouse=True)
 def restored() -> Iterator[None]:
     root, ours = logging.getLogger(), logging.getLogger("meshd")
     handlers, level, our_level = root.handlers[:], root.level, ours.level
@@ -30,20 +30,17 @@ def logged(format: str, message: str, level: str = "info", **extra: object) -> s
     return stream.getvalue()
 
 
-@pytest.mark.usefixtures("restored")
 def test_text() -> None:
     line = logged("text", "listening", address="127.0.0.1:1", why="two words", none="")
     assert line.endswith(' INFO listening address=127.0.0.1:1 why="two words" none=""\n')
 
 
-@pytest.mark.usefixtures("restored")
 def test_text_stays_on_its_line() -> None:
     line = logged("text", "name\nfake line \x1b[2J", host="a\r\nb")
     assert line.count("\n") == 1
     assert "\x1b" not in line
 
 
-@pytest.mark.usefixtures("restored")
 def test_json() -> None:
     entry = json.loads(logged("json", "listening", address="x", message_id=7, time="not ours"))
     assert entry["message"] == "listening"
@@ -53,12 +50,10 @@ def test_json() -> None:
     assert entry["time"] != "not ours"
 
 
-@pytest.mark.usefixtures("restored")
 def test_level() -> None:
     assert logged("text", "hidden", level="warning") == ""
 
 
-@pytest.mark.usefixtures("restored")
 def test_every_line_has_the_version_of_the_configuration() -> None:
     stream = io.StringIO()
     logs.set_up(Logging(format="json"), stream, always={"worker": 1})

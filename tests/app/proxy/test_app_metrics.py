@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import random
-
 import pytest
 import trio
 
-from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.proxy.app_metrics import METRICS_PATH, pages, parse
 from meshd.errors import ConfigError
 from meshd.net.address import Address
@@ -15,15 +12,15 @@ from meshd.net.memory import MemoryNetwork
 from meshd.net.timers import Timers
 from meshd.proxy.admin.server import Page
 from tests.support.fakes.backends import FakeUpstream, answer
+from tests.support.fakes.process import memory_dependencies
 
 
-async def test_whoever_scrapes_a_pod_gets_both(nursery: trio.Nursery) -> None:
-    timers, sidecar, application = Timers(), FakeUpstream(), FakeUpstream()
-    nursery.start_soon(timers.run)
+async def test_whoever_scrapes_a_pod_gets_both(nursery: trio.Nursery, timers: Timers) -> None:
+    sidecar, application = FakeUpstream(), FakeUpstream()
     machine = MemoryNetwork().machine("10.0.0.1")
     await nursery.start(sidecar.run, machine, Address("127.0.0.1", 15090))
     await nursery.start(application.run, machine, Address("127.0.0.1", 8080))
-    deps = ProcessDependencies(machine, timers, random.Random(1), lambda: 0.0)
+    deps = memory_dependencies(machine, timers)
     (served,) = pages(parse("8080/own?all=1"), Address("", 15090), deps).values()
 
     async def ask() -> bytes:

@@ -55,10 +55,6 @@ def test_the_agent_is_where_the_environment_says_or_at_its_usual_place(tmp_path:
     assert discovery.find_agent(environ) in ("", str(SYSTEM_AGENT_SOCKET))
     with listen_unix(tmp_path / AGENT_SOCKET, mode=0o600):
         assert discovery.find_agent(environ) == str(tmp_path / AGENT_SOCKET)
-        assert (
-            discovery.find_agent({**environ, "SPIFFE_ENDPOINT_SOCKET": "unix:///run/spire/api.sock"})
-            == "/run/spire/api.sock"
-        )
         for message, path in (
             ("unix:///run/spire/api.sock", "/run/spire/api.sock"),
             ("unix:/run/spire/api.sock", "/run/spire/api.sock"),

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import random
 
 import attrs
 import pytest
@@ -14,10 +13,11 @@ from trio.testing import MockClock
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.proxy.health import CONNECT_INTERVAL, Application
 from meshd.net.address import Address
-from meshd.net.memory import MemoryMachine, MemoryNetwork, StaticResolver
+from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
 from meshd.protocol.snapshot.root import Probe, Snapshot
 from tests.support.fakes.backends import FakeUpstream, answer
+from tests.support.fakes.process import memory_dependencies
 
 APP = Address("127.0.0.1", 9080)
 ABSENT = "no application listens at 127.0.0.1:9080"
@@ -30,7 +30,7 @@ class ProbedApp:
     """An application that may be there or not, and what is told of it, with the second it was told in."""
 
     nursery: trio.Nursery
-    world: ProcessDependencies
+    deps: ProcessDependencies
     subject: Application
     told: list[tuple[int, bool, str]] = attrs.field(factory=list)
     snapshot: Snapshot | None = None
@@ -38,14 +38,14 @@ class ProbedApp:
 
     def begin(self) -> None:
         self.subject.subscribe(self.note)
-        self.nursery.start_soon(self.subject.run, self.world, lambda: self.snapshot)
+        self.nursery.start_soon(self.subject.run, self.deps, lambda: self.snapshot)
 
     def note(self, healthy: bool, trouble: str) -> None:
         self.told.append((round(trio.current_time()), healthy, trouble))
 
     async def start_app(self) -> None:
         self.app = FakeUpstream()
-        await self.nursery.start(self.app.run, self.world.network, APP)
+        await self.nursery.start(self.app.run, self.deps.network, APP)
 
     def apply(self, probe: Probe | None) -> None:
         self.subject.config_changed()
@@ -53,78 +53,72 @@ class ProbedApp:
 
 
 @pytest.fixture
-async def harness(nursery: trio.Nursery) -> ProbedApp:
-    timers = Timers()
-    nursery.start_soon(timers.run)
-    deps = ProcessDependencies(MemoryNetwork().machine("10.0.0.1"), timers, random.Random(1), lambda: 0.0)
-    return ProbedApp(nursery, deps, Application(APP))
+async def probed(nursery: trio.Nursery, timers: Timers) -> ProbedApp:
+    return ProbedApp(nursery, memory_dependencies(MemoryNetwork().machine("10.0.0.1"), timers), Application(APP))
 
 
-async def test_an_application_that_comes_goes_and_comes_back(harness: ProbedApp, autojump_clock: MockClock) -> None:
-    assert isinstance(harness.world.network, MemoryMachine)
-    harness.world = attrs.evolve(harness.world, listens=harness.world.network.listens)
-    harness.begin()
+async def test_an_application_that_comes_goes_and_comes_back(probed: ProbedApp, autojump_clock: MockClock) -> None:
+    probed.deps = attrs.evolve(probed.deps, listens=probed.deps.network.listens)
+    probed.begin()
     await trio.sleep(3.7)
-    await harness.start_app()
+    await probed.start_app()
     await trio.sleep(60)
-    assert harness.app.connections == 0, "the kernel is asked, the application is not"
-    harness.app.stop()
+    assert probed.app.connections == 0, "the kernel is asked, the application is not"
+    probed.app.stop()
     await trio.sleep(5)
-    assert harness.told == [(0, True, ""), (0, True, ABSENT), (4, True, ""), (64, True, ABSENT)]
+    assert probed.told == [(0, True, ""), (0, True, ABSENT), (4, True, ""), (64, True, ABSENT)]
 
 
 @pytest.mark.parametrize(("host", "connections"), [("localhost", 0), ("app", 1)])
 async def test_an_application_by_its_name(
-    harness: ProbedApp, autojump_clock: MockClock, host: str, connections: int
+    probed: ProbedApp, autojump_clock: MockClock, host: str, connections: int
 ) -> None:
     """In a container it is `app`, and on a laptop `localhost`; neither is an address."""
-    assert isinstance(harness.world.network, MemoryMachine)
     names = StaticResolver({"app": ("10.0.0.9", APP.host), "localhost": (APP.host,)})
-    harness.world = attrs.evolve(harness.world, listens=harness.world.network.listens, resolver=names)
-    harness.subject = Application(Address(host, APP.port))
-    await harness.start_app()
-    harness.begin()
+    probed.deps = attrs.evolve(probed.deps, listens=probed.deps.network.listens, resolver=names)
+    probed.subject = Application(Address(host, APP.port))
+    await probed.start_app()
+    probed.begin()
     await trio.sleep(CONNECT_INTERVAL / 2)
-    assert (harness.told, harness.app.connections) == ([(0, True, "")], connections)
-    harness.app.stop()
+    assert (probed.told, probed.app.connections) == ([(0, True, "")], connections)
+    probed.app.stop()
     await trio.sleep(CONNECT_INTERVAL)
-    assert harness.told[-1][2] == f"no application listens at {host}:9080"
+    assert probed.told[-1][2] == f"no application listens at {host}:9080"
 
 
 async def test_an_application_at_the_other_loopback_address(
-    harness: ProbedApp, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+    probed: ProbedApp, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    assert isinstance(harness.world.network, MemoryMachine)
-    harness.world = attrs.evolve(harness.world, listens=harness.world.network.listens)
-    harness.subject = Application(Address("::1", APP.port))
-    await harness.start_app()
-    harness.begin()
+    probed.deps = attrs.evolve(probed.deps, listens=probed.deps.network.listens)
+    probed.subject = Application(Address("::1", APP.port))
+    await probed.start_app()
+    probed.begin()
     await trio.sleep(1)
     assert "but a program listens at 127.0.0.1:9080" in str([vars(record) for record in caplog.records])
 
 
-async def test_where_nobody_can_tell_it_is_asked_now_and_then(harness: ProbedApp, autojump_clock: MockClock) -> None:
-    await harness.start_app()
-    harness.begin()
+async def test_where_nobody_can_tell_it_is_asked_now_and_then(probed: ProbedApp, autojump_clock: MockClock) -> None:
+    await probed.start_app()
+    probed.begin()
     await trio.sleep(10 * CONNECT_INTERVAL - 1)
-    assert harness.app.connections == 10
-    assert harness.told == [(0, True, "")]
+    assert probed.app.connections == 10
+    assert probed.told == [(0, True, "")]
 
 
 async def test_a_probe_must_succeed_first_and_decides_from_then_on(
-    harness: ProbedApp, autojump_clock: MockClock
+    probed: ProbedApp, autojump_clock: MockClock
 ) -> None:
-    await harness.start_app()
-    harness.subject.expect_probe()
-    harness.begin()
+    await probed.start_app()
+    probed.subject.expect_probe()
+    probed.begin()
     await trio.sleep(1.5)
-    harness.apply(PROBE)
+    probed.apply(PROBE)
     await trio.sleep(3)
-    harness.app.script(*[answer(500)] * 3)
+    probed.app.script(*[answer(500)] * 3)
     await trio.sleep(27)
     why = "http://127.0.0.1:9080/: status 500"
-    assert harness.told == [(0, False, NOT_PROBED), (2, True, ""), (12, False, why), (22, True, "")]
-    assert json.loads(harness.subject.page({}).body) == {
+    assert probed.told == [(0, False, NOT_PROBED), (2, True, ""), (12, False, why), (22, True, "")]
+    assert json.loads(probed.subject.page({}).body) == {
         "upstream": "127.0.0.1:9080",
         "healthy": True,
         "trouble": "",
@@ -133,33 +127,32 @@ async def test_a_probe_must_succeed_first_and_decides_from_then_on(
 
 
 async def test_a_group_without_a_probe_and_one_that_is_added_later(
-    harness: ProbedApp, autojump_clock: MockClock
+    probed: ProbedApp, autojump_clock: MockClock
 ) -> None:
-    await harness.start_app()
+    await probed.start_app()
     # A plain proxy until there is a control plane, which knows the group.
-    harness.apply(None)
-    harness.begin()
+    probed.apply(None)
+    probed.begin()
     await trio.lowlevel.checkpoint()
-    harness.subject.expect_probe()
-    harness.subject.subscribe(harness.note)
-    harness.apply(None)
+    probed.subject.expect_probe()
+    probed.subject.subscribe(probed.note)
+    probed.apply(None)
     await trio.sleep(10)
-    harness.app.script(answer(500))
-    harness.apply(PROBE)
+    probed.app.script(answer(500))
+    probed.apply(PROBE)
     await trio.sleep(10)
-    assert harness.told == [(0, True, ""), (0, False, NOT_PROBED), (0, True, "")], (
+    assert probed.told == [(0, True, ""), (0, False, NOT_PROBED), (0, True, "")], (
         "who is called goes on until the probe has decided"
     )
 
 
 async def test_a_command_is_run_only_if_the_user_has_said_so(
-    harness: ProbedApp, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+    probed: ProbedApp, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    await harness.start_app()
-    harness.begin()
+    await probed.start_app()
+    probed.begin()
     for _ in range(2):
-        harness.apply(Probe("exec", command=("/nowhere/check",), failures=1))
+        probed.apply(Probe("exec", command=("/nowhere/check",), failures=1))
         await trio.sleep(1)
-    assert harness.told == [(0, True, "")]
-    assert [record.message for record in caplog.records if "--exec-probes" in record.message] != []
+    assert probed.told == [(0, True, "")]
     assert len([record for record in caplog.records if "--exec-probes" in record.message]) == 1

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import random
 import socket
-from collections.abc import AsyncIterator
 from pathlib import Path
 
 import attrs
 import pytest
 
-from meshd.app.process.runtime import ProcessDependencies, open_dependencies
+from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.proxy.inbound import InboundPort, reserve_inbound_port
 from meshd.app.proxy.program import Proxy
 from meshd.app.proxy.sidecar import SidecarRole
@@ -22,23 +20,12 @@ from meshd.certs import files
 from meshd.errors import StartError
 from meshd.net.address import Address
 from meshd.net.handover import BoundSocket
-from meshd.net.memory import MemoryNetwork
-from meshd.net.timers import Timers
 from meshd.proxy.addresses import OwnConnections, ReservedNetwork
+from tests.support.fakes.process import memory_dependencies
 
 EVERYWHERE = Address("", 15006)
 LOCAL = Address("127.0.0.1", 15006)
 DEFAULT = SidecarSettings(upstream=Address("127.0.0.1", 8080))
-
-
-def memory_world() -> ProcessDependencies:
-    return ProcessDependencies(MemoryNetwork(), Timers(), random.Random(1), lambda: 0.0)
-
-
-@pytest.fixture
-async def deps() -> AsyncIterator[ProcessDependencies]:
-    async with open_dependencies() as deps:
-        yield deps
 
 
 def bound(port: InboundPort) -> list[Address]:
@@ -46,7 +33,7 @@ def bound(port: InboundPort) -> list[Address]:
 
 
 async def test_by_default_the_port_is_open_only_on_loopback() -> None:
-    deps = memory_world()
+    deps = memory_dependencies()
     port = reserve_inbound_port(DEFAULT, deps)
     assert (port.address, bound(port)) == (EVERYWHERE, [LOCAL])
     assert deps.resources.named["inbound"] == EVERYWHERE
@@ -62,19 +49,19 @@ async def test_by_default_the_port_is_open_only_on_loopback() -> None:
     ids=["--plain", "--config", "--inbound"],
 )
 async def test_flags_open_it(change: dict[str, object]) -> None:
-    port = reserve_inbound_port(attrs.evolve(DEFAULT, **change), memory_world())
+    port = reserve_inbound_port(attrs.evolve(DEFAULT, **change), memory_dependencies())
     assert (port.address, bound(port)) == (EVERYWHERE, [EVERYWHERE])
 
 
 async def test_a_taken_port_gives_way() -> None:
-    deps = memory_world()
+    deps = memory_dependencies()
     deps.network.listen(LOCAL)
     port = reserve_inbound_port(DEFAULT, deps)
     assert (port.address, bound(port)) == (Address("", 15007), [Address("127.0.0.1", 15007)])
 
 
 async def test_a_port_offset_does_not_open_the_port() -> None:
-    deps, settings = memory_world(), attrs.evolve(DEFAULT, inbound=DEFAULT.inbound.with_offset(1000))
+    deps, settings = memory_dependencies(), attrs.evolve(DEFAULT, inbound=DEFAULT.inbound.with_offset(1000))
     # A previous process had no offset.
     deps.resources.addresses = {"inbound": EVERYWHERE}
     port = reserve_inbound_port(settings, deps)
@@ -82,7 +69,7 @@ async def test_a_port_offset_does_not_open_the_port() -> None:
 
 
 async def test_a_port_with_an_offset_does_not_give_way() -> None:
-    deps = memory_world()
+    deps = memory_dependencies()
     deps.network.listen(Address("127.0.0.1", 16006))
     with pytest.raises(StartError, match=r"--inbound 127.0.0.1:16006: .* needs its own --port-offset") as caught:
         reserve_inbound_port(attrs.evolve(DEFAULT, inbound=DEFAULT.inbound.with_offset(1000)), deps)
@@ -90,7 +77,7 @@ async def test_a_port_with_an_offset_does_not_give_way() -> None:
 
 
 async def test_in_a_mesh_the_port_opens_on_all_addresses() -> None:
-    deps = memory_world()
+    deps = memory_dependencies()
     port = reserve_inbound_port(DEFAULT, deps)
     network = ReservedNetwork(deps.network, {each.address: each for each in port.reserved}, OwnConnections())
     network.open(EVERYWHERE)
@@ -103,7 +90,7 @@ async def test_in_a_mesh_the_port_opens_on_all_addresses() -> None:
 
 
 async def test_an_envoy_opens_the_port_itself() -> None:
-    port = reserve_inbound_port(attrs.evolve(DEFAULT, envoy="envoy"), memory_world())
+    port = reserve_inbound_port(attrs.evolve(DEFAULT, envoy="envoy"), memory_dependencies())
     assert (port.address, bound(port)) == (EVERYWHERE, [EVERYWHERE, LOCAL])
 
 
@@ -155,14 +142,14 @@ def joining_feed(settings: SidecarSettings, deps: ProcessDependencies) -> Joinin
 async def test_a_new_sidecar_waits_on_a_machine_that_has_joined_a_mesh(
     state_home: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    plain = joining_feed(DEFAULT, memory_world()).plain
+    plain = joining_feed(DEFAULT, memory_dependencies()).plain
     assert plain is not None
     assert [each.host for each in plain.snapshot.listeners if each.name == "127.0.0.1_15006"] == ["127.0.0.1"]
     other = files.ensure_directory(state_home / "gateway" / "default.other.host.80")
     remember_control(other, ControlAccess("https://127.0.0.1:15012"))
-    assert joining_feed(DEFAULT, memory_world()).plain is None
+    assert joining_feed(DEFAULT, memory_dependencies()).plain is None
     assert "this machine has joined a mesh before" in caplog.text
-    assert joining_feed(attrs.evolve(DEFAULT, plain=True), memory_world()).plain is not None
+    assert joining_feed(attrs.evolve(DEFAULT, plain=True), memory_dependencies()).plain is not None
 
 
 async def test_a_takeover_does_not_close_an_open_port_without_notice(

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import random
-
 import pytest
 import trio
 
-from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.proxy.probes import parse
 from meshd.app.proxy.sidecar import pages
 from meshd.net.address import Address
@@ -17,6 +14,7 @@ from meshd.protocol.snapshot.root import Probe
 from meshd.proxy.admin.server import Page, health_server
 from meshd.proxy.health.probes import Prober
 from tests.support.fakes.backends import FakeUpstream, answer
+from tests.support.fakes.process import memory_dependencies
 
 PROBES = """{
   "/app-health/web/readyz": {"httpGet": {"port": 8080, "path": "/ready"}},
@@ -24,11 +22,10 @@ PROBES = """{
 }"""
 
 
-async def test_the_applications_answer_is_the_kubelets(nursery: trio.Nursery) -> None:
-    timers, application = Timers(), FakeUpstream()
-    nursery.start_soon(timers.run)
+async def test_the_applications_answer_is_the_kubelets(nursery: trio.Nursery, timers: Timers) -> None:
+    application = FakeUpstream()
     machine = MemoryNetwork().machine("10.0.0.1")
-    deps = ProcessDependencies(machine, timers, random.Random(1), lambda: 0.0)
+    deps = memory_dependencies(machine, timers)
     await nursery.start(application.run, machine, Address("127.0.0.1", 8080))
     served = pages(parse(PROBES), deps)
 
@@ -39,18 +36,16 @@ async def test_the_applications_answer_is_the_kubelets(nursery: trio.Nursery) ->
 
     application.script(answer(204, b""), answer(503, b"no"))
     assert (await ask("readyz")).status == 200
-    unwell = await ask("readyz")
-    assert (unwell.status, unwell.body) == (500, b"http://127.0.0.1:8080/ready: status 503\n")
+    unhealthy = await ask("readyz")
+    assert (unhealthy.status, unhealthy.body) == (500, b"http://127.0.0.1:8080/ready: status 503\n")
     assert application.requests[0].target == b"/ready"
     assert (await ask("livez")).status == 500
 
 
-async def pod(nursery, probes, application):
+async def pod(nursery, timers, probes, application):
     """A function that sends the kubelet's request to a sidecar whose application listens at the pod's address."""
-    timers = Timers()
-    nursery.start_soon(timers.run)
     machine = MemoryNetwork().machine("10.0.0.1")
-    deps = ProcessDependencies(machine, timers, random.Random(1), lambda: 0.0)
+    deps = memory_dependencies(machine, timers)
     await nursery.start(application.run, machine, Address("10.0.0.1", 8080))
     server = health_server(lambda: "", timers, more=pages(parse(probes), deps, "10.0.0.1"))
     await nursery.start(server.serve, machine.listen(Address("10.0.0.1", 15021)))
@@ -58,10 +53,10 @@ async def pod(nursery, probes, application):
     return lambda path: kubelet.run_probe(Probe("http", path=path, timeout=1000))
 
 
-async def test_a_hook_has_no_time_limit(nursery, autojump_clock):
+async def test_a_hook_has_no_time_limit(nursery, timers, autojump_clock):
     application = FakeUpstream()
     application.script(answer(delay=600))
-    ask = await pod(nursery, '{"/app-health/web/prestopz": {"httpGet": {"port": 8080}}}', application)
+    ask = await pod(nursery, timers, '{"/app-health/web/prestopz": {"httpGet": {"port": 8080}}}', application)
     assert await ask("/app-health/web/prestopz") == ""
     assert trio.current_time() >= 600
     assert application.requests[0].headers.get(b"user-agent").startswith(b"kube-probe/")
@@ -70,10 +65,10 @@ async def test_a_hook_has_no_time_limit(nursery, autojump_clock):
 @pytest.mark.parametrize(
     ("location", "problem"), [("/ready/", "status 500"), ("http://10.0.0.1:8080/a", "status 500"), ("//other/", "")]
 )
-async def test_a_probe_follows_only_redirects_to_the_same_server(nursery, autojump_clock, location, problem):
+async def test_a_probe_follows_only_redirects_to_the_same_server(nursery, timers, autojump_clock, location, problem):
     application = FakeUpstream()
     application.script(answer(302, headers=[(b"location", location.encode())]), answer(503))
-    ask = await pod(nursery, PROBES, application)
+    ask = await pod(nursery, timers, PROBES, application)
     assert (await ask("/app-health/web/readyz")).partition(": ")[2] == problem
     assert len(application.requests) == (2 if problem else 1)
 
@@ -82,9 +77,10 @@ async def test_a_probe_follows_only_redirects_to_the_same_server(nursery, autoju
     ("path", "ready_at", "answered_at", "is_ready"),
     [("", 0.5, 0, False), ("?wait=true", 0.5, 0.5, True), ("?wait=true", 60, 2, False)],
 )
-async def test_a_startup_probe_waits_for_the_proxy(nursery, autojump_clock, path, ready_at, answered_at, is_ready):
-    timers, machine = Timers(), MemoryNetwork().machine("10.0.0.1")
-    nursery.start_soon(timers.run)
+async def test_a_startup_probe_waits_for_the_proxy(
+    nursery, timers, autojump_clock, path, ready_at, answered_at, is_ready
+):
+    machine = MemoryNetwork().machine("10.0.0.1")
     server = health_server(lambda: "no certificate" if trio.current_time() < ready_at else "", timers)
     await nursery.start(server.serve, machine.listen(Address("10.0.0.1", 15021)))
     kubelet = Prober(Address("10.0.0.1", 15021), machine, StaticResolver(), timers)

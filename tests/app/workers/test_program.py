@@ -35,8 +35,7 @@ from meshd.telemetry.metrics.merge import Totals
 from meshd.telemetry.metrics.prometheus import Registry
 from tests.support.builders.snapshots import cluster, forward, gateway, route
 from tests.support.system.ports import free_port
-
-PATIENCE = 120.0
+from tests.support.system.programs import PATIENCE
 
 
 @attrs.define(eq=False)
@@ -123,120 +122,124 @@ async def working(*, held: bool = False) -> AsyncIterator[FakeSupervisor]:
 
 
 @pytest.fixture
-async def boss() -> AsyncIterator[FakeSupervisor]:
-    async with working() as boss:
-        yield boss
+async def supervisor() -> AsyncIterator[FakeSupervisor]:
+    async with working() as supervisor:
+        yield supervisor
 
 
 def answering(text: str, version: str = "1") -> Snapshot:
     return gateway(route(DirectResponse(200, text)), version=version)
 
 
-async def test_it_serves_what_it_is_told_to(boss: FakeSupervisor) -> None:
-    assert (await boss.confirm(1)).waiting == "no configuration yet"
-    await boss.give_socket()
-    parts = await boss.configure(answering("one"))
-    assert await boss.confirm(2) == messages.Done(2)
-    assert await boss.get() == "HTTP/1.1 200 OK one"
-    await boss.configure(answering("two", "2"), but=parts)
-    await boss.configure(answering("three", "3"), but=parts)
-    assert await boss.confirm(3) == messages.Done(3)
-    assert await boss.get() == "HTTP/1.1 200 OK three"
+async def test_it_serves_what_it_is_told_to(supervisor: FakeSupervisor) -> None:
+    assert (await supervisor.confirm(1)).waiting == "no configuration yet"
+    await supervisor.give_socket()
+    parts = await supervisor.configure(answering("one"))
+    assert await supervisor.confirm(2) == messages.Done(2)
+    assert await supervisor.get() == "HTTP/1.1 200 OK one"
+    await supervisor.configure(answering("two", "2"), but=parts)
+    await supervisor.configure(answering("three", "3"), but=parts)
+    assert await supervisor.confirm(3) == messages.Done(3)
+    assert await supervisor.get() == "HTTP/1.1 200 OK three"
 
 
-async def test_it_refuses_what_it_cannot_run_and_goes_on(boss: FakeSupervisor) -> None:
-    await boss.configure(answering("one"))
-    assert "cannot listen" in (await boss.confirm(1)).refused, "it opens no socket of its own"
-    await boss.give_socket()
-    await boss.configure(answering("one"))
-    assert (await boss.confirm(2)).refused == ""
-    await boss.say(messages.Configuration("broken"), b"{}")
-    assert "manifest" in (await boss.confirm(3)).refused
-    assert await boss.get() == "HTTP/1.1 200 OK one"
+async def test_it_refuses_what_it_cannot_run_and_goes_on(supervisor: FakeSupervisor) -> None:
+    await supervisor.configure(answering("one"))
+    assert "cannot listen" in (await supervisor.confirm(1)).refused, "it opens no socket of its own"
+    await supervisor.give_socket()
+    await supervisor.configure(answering("one"))
+    assert (await supervisor.confirm(2)).refused == ""
+    await supervisor.say(messages.Configuration("broken"), b"{}")
+    assert "manifest" in (await supervisor.confirm(3)).refused
+    assert await supervisor.get() == "HTTP/1.1 200 OK one"
 
 
-async def test_it_reports_counts_lines_and_pages(boss: FakeSupervisor) -> None:
-    await boss.give_socket()
+async def test_it_reports_counts_lines_and_pages(supervisor: FakeSupervisor) -> None:
+    await supervisor.give_socket()
     limited = cluster("backend", max_connections=5)
-    await boss.configure(gateway(route(forward("backend")), clusters=[limited], endpoints={"backend": ["10.0.0.1:80"]}))
-    await boss.confirm(1)
-    await boss.say(messages.AdminRequest(1, "/clusters"))
-    report, page = await boss.hear()
+    await supervisor.configure(
+        gateway(route(forward("backend")), clusters=[limited], endpoints={"backend": ["10.0.0.1:80"]})
+    )
+    await supervisor.confirm(1)
+    await supervisor.say(messages.AdminRequest(1, "/clusters"))
+    report, page = await supervisor.hear()
     assert report == messages.Page(1)
     assert b"backend::10.0.0.1:80::rq_total::0\n" in page
-    await boss.say(messages.AdminRequest(2, "/listeners", json=True))
-    _, page = await boss.hear()
-    assert json.loads(page)["listeners"][0]["address"] == str(boss.address)
-    await boss.configure(answering("one", "2"))
-    await boss.confirm(2)
-    await boss.get()
-    await boss.say(messages.AdminRequest(3, "/stats"))
-    assert (await boss.hear())[0] == messages.Page(3)
-    assert boss.counted == 1
-    await boss.get()
-    await boss.say(messages.DrainNow())
-    assert (await boss.hear())[0] == messages.Drained()
-    assert boss.counted == 2, "who leaves tells of its last requests, too"
-    assert [json.loads(line)["response_code"] for line in boss.lines.splitlines()] == [200, 200], "so does its log"
-    boss.sock.close()
+    await supervisor.say(messages.AdminRequest(2, "/listeners", json=True))
+    _, page = await supervisor.hear()
+    assert json.loads(page)["listeners"][0]["address"] == str(supervisor.address)
+    await supervisor.configure(answering("one", "2"))
+    await supervisor.confirm(2)
+    await supervisor.get()
+    await supervisor.say(messages.AdminRequest(3, "/stats"))
+    assert (await supervisor.hear())[0] == messages.Page(3)
+    assert supervisor.counted == 1
+    await supervisor.get()
+    await supervisor.say(messages.DrainNow())
+    assert (await supervisor.hear())[0] == messages.Drained()
+    assert supervisor.counted == 2, "who leaves tells of its last requests, too"
+    assert [json.loads(line)["response_code"] for line in supervisor.lines.splitlines()] == [200, 200], (
+        "so does its log"
+    )
+    supervisor.sock.close()
     with pytest.raises(OSError, match=r"refused|failed"):
-        await boss.get()
+        await supervisor.get()
 
 
-async def test_hosts_that_fail_are_left_alone_by_all_workers(boss: FakeSupervisor) -> None:
-    await boss.give_socket()
+async def test_hosts_that_fail_are_left_alone_by_all_workers(supervisor: FakeSupervisor) -> None:
+    await supervisor.give_socket()
     nobody = f"127.0.0.1:{free_port()}"
     detection = OutlierDetection(consecutive_5xx=1, max_ejection_percent=100)
     clusters = [cluster(name, outlier_detection=detection) for name in ("a", "b")]
     endpoints = {"a": [nobody], "b": ["10.0.0.1:80"]}
-    await boss.configure(gateway(route(forward("a")), clusters=clusters, endpoints=endpoints))
-    await boss.confirm(1)
-    assert (await boss.get()).startswith("HTTP/1.1 503")
-    report, _ = await boss.hear()
+    await supervisor.configure(gateway(route(forward("a")), clusters=clusters, endpoints=endpoints))
+    await supervisor.confirm(1)
+    assert (await supervisor.get()).startswith("HTTP/1.1 503")
+    report, _ = await supervisor.hear()
     assert isinstance(report, messages.Ejected)
     assert (report.cluster, report.host, report.row, report.length) == ("a", nobody, ConsecutiveErrors.SERVER, 1)
     assert 20 < report.seconds <= 40
     # The other way round; nobody is told of what others have found.
-    await boss.say(messages.Eject("b", "10.0.0.1:80", ConsecutiveErrors.GATEWAY))
-    await boss.say(messages.Eject("gone", "10.0.0.1:80", ConsecutiveErrors.GATEWAY))
-    await boss.say(messages.AdminRequest(1, "/clusters"))
-    report, page = await boss.hear()
+    await supervisor.say(messages.Eject("b", "10.0.0.1:80", ConsecutiveErrors.GATEWAY))
+    await supervisor.say(messages.Eject("gone", "10.0.0.1:80", ConsecutiveErrors.GATEWAY))
+    await supervisor.say(messages.AdminRequest(1, "/clusters"))
+    report, page = await supervisor.hear()
     assert report == messages.Page(1)
     assert b"b::10.0.0.1:80::health_flags::/failed_outlier_check\n" in page
-    await boss.configure(answering("none of them any more", "2"))
-    assert {(await boss.hear())[0] for _ in "ab"} == {
+    await supervisor.configure(answering("none of them any more", "2"))
+    assert {(await supervisor.hear())[0] for _ in "ab"} == {
         messages.EjectionEnded("a", nobody),
         messages.EjectionEnded("b", "10.0.0.1:80"),
     }
 
 
 async def test_it_accepts_nothing_while_another_process_serves() -> None:
-    async with working(held=True) as boss:
-        await boss.give_socket()
-        await boss.configure(answering("one"))
-        assert await boss.confirm(1) == messages.Done(1), "ready is what lets the other one go"
+    async with working(held=True) as supervisor:
+        await supervisor.give_socket()
+        await supervisor.configure(answering("one"))
+        assert await supervisor.confirm(1) == messages.Done(1), "ready is what lets the other one go"
         async with trio.open_nursery() as nursery:
             answers: list[str] = []
 
             async def get() -> None:
-                answers.append(await boss.get())
+                answers.append(await supervisor.get())
 
             nursery.start_soon(get)
             await trio.testing.wait_all_tasks_blocked(0.05)
             assert answers == []
-            await boss.say(messages.Open())
+            await supervisor.say(messages.Open())
         assert answers == ["HTTP/1.1 200 OK one"]
 
 
-async def test_its_end_is_told_by_the_line(boss: FakeSupervisor) -> None:
+async def test_its_end_is_told_by_the_line(supervisor: FakeSupervisor) -> None:
     """With a request that never ends under way, only a proxy that is ending anyway ends at once."""
-    await boss.give_socket()
-    await boss.configure(answering("one"))
-    await boss.confirm(1)
-    stream = await trio.open_tcp_stream(boss.address.host, boss.address.port)
+    await supervisor.give_socket()
+    await supervisor.configure(answering("one"))
+    await supervisor.confirm(1)
+    stream = await trio.open_tcp_stream(supervisor.address.host, supervisor.address.port)
     await stream.send_all(b"POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 5\r\n\r\n")
-    await boss.say(messages.Ending())
-    boss.channel.close()
+    await supervisor.say(messages.Ending())
+    supervisor.channel.close()
     with trio.fail_after(PATIENCE):
         while True:
             try:
@@ -247,10 +250,10 @@ async def test_its_end_is_told_by_the_line(boss: FakeSupervisor) -> None:
     await stream.aclose()
 
 
-async def test_nobody_is_there(boss: FakeSupervisor) -> None:
-    boss.channel.close()
+async def test_nobody_is_there(supervisor: FakeSupervisor) -> None:
+    supervisor.channel.close()
     with pytest.raises((ConnectionLost, trio.ClosedResourceError)):
-        await boss.say(messages.Ending())
+        await supervisor.say(messages.Ending())
 
 
 @pytest.mark.slow
@@ -263,17 +266,16 @@ def test_it_loads_no_more_than_it_needs() -> None:
     assert rooms.isdisjoint({"agent", "api", "control", "cli", "explain"})
 
 
-async def test_a_worker_tells_what_it_remembers() -> None:
-    async with working() as boss:
-        await boss.give_socket()
-        await boss.configure(answering("one", "v1"))
-        await boss.confirm(1)
-        await boss.get()
-        await boss.say(messages.AdminRequest(1, "/requests?status=200"))
-        report, reported = await boss.hear()
-        assert report == messages.Page(1)
-        (record,) = json.loads(reported)["requests"]
-        assert (record["status"], record["version"]) == (200, "v1")
-        await boss.say(messages.AdminRequest(2, "/requests?status=503"))
-        _, reported = await boss.hear()
-        assert json.loads(reported) == {"recorded": 1, "requests": []}
+async def test_a_worker_tells_what_it_remembers(supervisor: FakeSupervisor) -> None:
+    await supervisor.give_socket()
+    await supervisor.configure(answering("one", "v1"))
+    await supervisor.confirm(1)
+    await supervisor.get()
+    await supervisor.say(messages.AdminRequest(1, "/requests?status=200"))
+    report, reported = await supervisor.hear()
+    assert report == messages.Page(1)
+    (record,) = json.loads(reported)["requests"]
+    assert (record["status"], record["version"]) == (200, "v1")
+    await supervisor.say(messages.AdminRequest(2, "/requests?status=503"))
+    _, reported = await supervisor.hear()
+    assert json.loads(reported) == {"recorded": 1, "requests": []}

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from meshd.app.process.runtime import open_dependencies
+from meshd.app.process.runtime import ProcessDependencies, open_dependencies
 from meshd.app.workers.sockets import SharedListener, SharedNetwork
 from meshd.net.address import Address
 from tests.support.system.programs import needs_linux
@@ -19,12 +19,11 @@ ANY = Address("127.0.0.1", 0)
 
 
 @pytest.fixture
-async def network() -> AsyncIterator[SharedNetwork]:
-    async with open_dependencies() as deps:
-        shared = SharedNetwork(deps.resources, 3)
-        yield shared
-        for listener in shared.listeners:
-            listener.close()
+async def network(deps: ProcessDependencies) -> AsyncIterator[SharedNetwork]:
+    shared = SharedNetwork(deps.resources, 3)
+    yield shared
+    for listener in shared.listeners:
+        listener.close()
 
 
 def waiting(listener: SharedListener, worker: int) -> int:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import AsyncIterator
 from types import SimpleNamespace
 from typing import Any
 
@@ -36,13 +35,7 @@ QUICK = (sys.executable, "-I", "-S", "-c")
 SAYS = "import socket, sys, time; s = socket.socket(fileno=int(sys.argv[1])); s.sendall({!r}); time.sleep(60)"
 
 
-@pytest.fixture
-async def deps() -> AsyncIterator[ProcessDependencies]:
-    async with open_dependencies() as deps:
-        yield deps
-
-
-def crew_of(deps: ProcessDependencies, *, count: int = 2, **fields: Any) -> WorkerSupervisor:
+def supervisor_of(deps: ProcessDependencies, *, count: int = 2, **fields: Any) -> WorkerSupervisor:
     network = SharedNetwork(deps.resources, count or 1)
     feed: Any = SimpleNamespace(identity=NoIdentity(), secrets={})
     engine = make_engine(
@@ -77,7 +70,7 @@ async def test_how_a_process_ends(
 ) -> None:
     monkeypatch.setattr(handle, "COMMAND", (*QUICK, code))
     monkeypatch.setattr(handle, "SILENCE_TIMEOUT", 1 if "silent" in how else 60)
-    member = WorkerHandle(WorkerPosition(0, 2), crew_of(deps))
+    member = WorkerHandle(WorkerPosition(0, 2), supervisor_of(deps))
     with trio.fail_after(60):
         assert how in await member.run_once()
     assert member.waiting == "worker 1 has ended"
@@ -90,7 +83,7 @@ async def test_workers_that_never_start_end_the_proxy(
     deps: ProcessDependencies, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(handle, "COMMAND", (*QUICK, "raise SystemExit(3)"))
-    supervisor = crew_of(deps)
+    supervisor = supervisor_of(deps)
     with trio.fail_after(60), pytest.raises(BaseExceptionGroup) as caught:
         await supervisor.run()
     error = expected_error(caught.value)
@@ -99,7 +92,7 @@ async def test_workers_that_never_start_end_the_proxy(
 
 
 async def test_the_first_configuration_may_say_how_many_there_are(deps: ProcessDependencies) -> None:
-    supervisor = crew_of(deps, count=AUTO)
+    supervisor = supervisor_of(deps, count=AUTO)
     assert supervisor.ready.reason == "no configuration yet"
     listener = supervisor._network.listen(Address("127.0.0.1", 0))
     for concurrency in (3, 2):
@@ -111,7 +104,7 @@ async def test_the_first_configuration_may_say_how_many_there_are(deps: ProcessD
 
 
 async def test_what_a_worker_is_told_first(deps: ProcessDependencies) -> None:
-    start = crew_of(deps).start(WorkerPosition(1, 2))
+    start = supervisor_of(deps).start(WorkerPosition(1, 2))
     assert isinstance(start, Start)
     assert start.proxy_limits.connections_per_source == GATEWAY.proxy.connections_per_source // 2
     assert start.http_limits == GATEWAY.http
@@ -120,7 +113,7 @@ async def test_what_a_worker_is_told_first(deps: ProcessDependencies) -> None:
 
 async def test_what_one_worker_finds_of_a_host_the_others_are_told(deps: ProcessDependencies) -> None:
     heard: list[tuple[str, str, str]] = []
-    supervisor = crew_of(
+    supervisor = supervisor_of(
         deps, on_ejection=lambda *message: heard.append((*message[:2], message[2].reason if message[2] else ""))
     )
     supervisor.handle(
@@ -134,8 +127,8 @@ async def test_what_one_worker_finds_of_a_host_the_others_are_told(deps: Process
     assert heard == [("a", "10.0.0.1:80", "5 errors in a row"), ("a", "10.0.0.1:80", "")], "and who tells of it"
 
 
-async def test_a_crew_is_ready_when_all_serve(deps: ProcessDependencies) -> None:
-    supervisor = crew_of(deps)
+async def test_a_supervisor_is_ready_when_all_serve(deps: ProcessDependencies) -> None:
+    supervisor = supervisor_of(deps)
     assert supervisor.ready.reason == "no configuration yet"
     with pytest.raises(ConfigError, match="unexpected message Drained"):
         supervisor.handle(WorkerPosition(0, 2), messages.Drained(), b"")
@@ -152,10 +145,10 @@ async def test_a_worker_that_does_not_serve_is_reported(
     monkeypatch.setattr(handle, "COMMAND", (*QUICK, code))
     problems: list[str] = []
     async with open_dependencies() as deps, trio.open_nursery() as nursery:
-        crew = crew_of(deps, count=1, on_problem=lambda _, __, text: problems.append(text))
-        (worker,) = crew._workers
+        supervisor = supervisor_of(deps, count=1, on_problem=lambda _, __, text: problems.append(text))
+        (worker,) = supervisor._workers
         worker.served = True
-        await nursery.start(crew.run)
+        await nursery.start(supervisor.run)
         while problem not in problems:
             await trio.to_thread.run_sync(time.sleep, 0.001)
             # A process that ends by itself must not seem to run for long.
@@ -167,7 +160,7 @@ async def test_a_worker_that_does_not_serve_is_reported(
 
 async def test_a_problem_stays_while_one_worker_has_it(deps: ProcessDependencies) -> None:
     problems: list[str] = []
-    crew = crew_of(deps, on_problem=lambda _, __, text: problems.append(text))
+    supervisor = supervisor_of(deps, on_problem=lambda _, __, text: problems.append(text))
     for index, text in ((0, "refused"), (1, "refused"), (0, ""), (1, "")):
-        crew.handle(WorkerPosition(index, 2), messages.ResourceProblem("a service", "redis", text), b"")
+        supervisor.handle(WorkerPosition(index, 2), messages.ResourceProblem("a service", "redis", text), b"")
     assert problems == ["refused", "refused", "refused", ""]

@@ -10,15 +10,8 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from meshd.control.api.listener import ServingLimits
 from meshd.errors import ConnectionLost
-from meshd.net.address import Address
 from tests.support.mesh.control import CONTROL, RunningControl
 from tests.support.mesh.control_client import Client, identity_of
-
-
-async def restart(control: RunningControl, nursery: trio.Nursery, limits: ServingLimits) -> None:
-    await control.stop()
-    control.options["serving"] = limits
-    await control.start(nursery)
 
 
 @pytest.mark.parametrize("data", [b"", b"GET / HTTP/1.1\r\n\r\n", b"\x16\x03\x01\xff\xff", b"\x00" * 1000, b"\x16"])
@@ -52,7 +45,7 @@ async def test_random_bytes_harm_nobody(control: RunningControl, autojump_clock:
 async def test_strangers_cannot_crowd_out_the_mesh(
     control: RunningControl, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
-    await restart(control, nursery, ServingLimits(max_anonymous=5))
+    await control.restart(nursery, serving=ServingLimits(max_anonymous=5))
     proxy = Client(control, identity_of(control))
     assert (await proxy.ask("GET", "/v1/bundle")).status == 200
     strangers = [await control.network.connect(CONTROL) for _ in range(8)]
@@ -69,7 +62,7 @@ async def test_strangers_cannot_crowd_out_the_mesh(
 async def test_a_limit_on_connections(
     control: RunningControl, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
-    await restart(control, nursery, ServingLimits(max_connections=2))
+    await control.restart(nursery, serving=ServingLimits(max_connections=2))
     clients = [Client(control, identity_of(control, f"a{index}")) for index in range(2)]
     for client in clients:
         assert (await client.ask("GET", "/v1/bundle")).status == 200
@@ -95,7 +88,3 @@ async def test_drain(control: RunningControl, autojump_clock: MockClock) -> None
     with trio.fail_after(0.01):
         await control.listener.wait_closed()
     assert control.listener.statistics()["connections"] == 0
-
-
-def test_the_rig_listens_where_clients_ask() -> None:
-    assert Address("127.0.0.1", 15012) == CONTROL

@@ -45,6 +45,7 @@ from tests.support.mesh.control_client import (
     REGISTRATION,
     Client,
     ask_operators,
+    audit_lines,
     identity_of,
     registered_client,
     request,
@@ -52,10 +53,6 @@ from tests.support.mesh.control_client import (
 )
 
 DOCUMENTATION = Path(__file__).parents[3] / "docs" / "reference" / "control-api.md"
-
-
-def audit_of(control: RunningControl) -> list[dict[str, object]]:
-    return [json.loads(line) for line in (control.state / "audit.log").read_text().splitlines()]
 
 
 @pytest.fixture
@@ -102,7 +99,7 @@ async def test_a_certificate_for_a_token_is_audited(stranger: Client, control: R
     assert answer.status == 200
     facts = describe(answer.json["chain"])[0]
     assert facts.spiffe_id == answer.json["spiffe_id"] == "spiffe://cluster.local/ns/default/sa/reviews"
-    (line,) = audit_of(control)
+    (line,) = audit_lines(control.state)
     assert line["event"] == "certificate_issued"
     assert line["identity"] == facts.spiffe_id
     assert line["serial"] == facts.serial
@@ -115,7 +112,7 @@ async def test_a_refusal_is_audited_without_the_token(stranger: Client, control:
     bearer = f"meshd1.{'0' * 16}.{'B' * 43}"
     answer = await stranger.ask("POST", "/v1/certificates", request(), authorization=f"Bearer {bearer}")
     assert (answer.status, answer.code) == (403, "identity_refused")
-    (line,) = audit_of(control)
+    (line,) = audit_lines(control.state)
     assert line["event"] == "certificate_refused"
     assert "B" * 43 not in json.dumps(line)
 
@@ -165,7 +162,7 @@ async def test_the_local_credential_from_this_machine(control: RunningControl) -
         body = request(namespace="shop", service_account=account)
         answer = await local.ask("POST", "/v1/certificates", body, authorization=bearer)
         assert answer.json["spiffe_id"] == f"spiffe://cluster.local/ns/shop/sa/{account}"
-    assert [line["by"] for line in audit_of(control)] == ["local"] * 3
+    assert [line["by"] for line in audit_lines(control.state)] == ["local"] * 3
 
 
 async def test_the_local_credential_from_elsewhere_is_worth_nothing(control: RunningControl) -> None:
@@ -239,10 +236,7 @@ async def test_a_registration_is_read_strictly(proxy: Client, control: RunningCo
 
 
 async def test_who_a_node_is_comes_from_its_certificate(control: RunningControl) -> None:
-    reviews, ratings = Client(control, identity_of(control)), Client(control, identity_of(control, "ratings"))
-    for proxy in (reviews, ratings):
-        answer = await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="same-name")
-        assert answer.status == 200
+    reviews, ratings = [await registered_client(control, each, "same-name") for each in ("reviews", "ratings")]
     assert len(control.nodes) == 2
     one = await reviews.ask("GET", "/v1/config", meshd_node="same-name")
     two = await ratings.ask("GET", "/v1/config", meshd_node="same-name")
@@ -252,9 +246,8 @@ async def test_who_a_node_is_comes_from_its_certificate(control: RunningControl)
 
 
 async def test_parts_of_others_do_not_exist(control: RunningControl) -> None:
-    reviews, ratings = Client(control, identity_of(control)), Client(control, identity_of(control, "ratings"))
+    reviews, ratings = [await registered_client(control, each, "n1") for each in ("reviews", "ratings")]
     for proxy in (reviews, ratings):
-        await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="n1")
         await proxy.ask("GET", "/v1/config", meshd_node="n1")
     mine, theirs = [control.publisher.current(node.scope) for node in control.nodes]
     assert mine is not None
@@ -276,13 +269,9 @@ async def test_secrets_are_for_those_whose_configuration_names_them(
     control: RunningControl, nursery: trio.Nursery
 ) -> None:
     name = "kubernetes://web"
-    await control.stop()
-    control.options["secrets"] = lambda _scope, asked: SecretResponse(asked, "v1", "CERT", "KEY")
-    await control.start(nursery)
+    await control.restart(nursery, secrets=lambda _scope, asked: SecretResponse(asked, "v1", "CERT", "KEY"))
     control.publish(gateway=snapshot("g", secrets=(SecretRef(name, "v1"),)), reviews=snapshot("one"))
-    gateway, reviews = Client(control, identity_of(control, "gateway")), Client(control, identity_of(control))
-    for proxy in (gateway, reviews):
-        await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="n1")
+    gateway, reviews = [await registered_client(control, each, "n1") for each in ("gateway", "reviews")]
     path = "/v1/secrets/kubernetes%3A%2F%2Fweb"
     assert (await gateway.ask("GET", path, meshd_node="n1")).json["key"] == "KEY"
     for proxy, where in ((reviews, path), (gateway, path + "x"), (gateway, "/v1/secrets/%2e%2e")):
@@ -308,10 +297,9 @@ async def test_conditional_and_waiting_polls(control: RunningControl, autojump_c
 
 
 async def test_before_the_store_is_read_a_poll_is_held_a_little(
-    tmp_path: Path, nursery: trio.Nursery, control: RunningControl, autojump_clock: MockClock
+    nursery: trio.Nursery, control: RunningControl, autojump_clock: MockClock
 ) -> None:
-    await control.stop()
-    await control.start(nursery)
+    await control.restart(nursery)
     proxy = await registered_client(control, node="n1")
     answer = await proxy.ask("GET", "/v1/config", meshd_node="n1")
     assert (answer.status, answer.code) == (503, "not_ready")
@@ -412,12 +400,8 @@ async def test_a_connection_without_tls_has_no_identity(control: RunningControl,
     assert (await near.receive()).startswith(b"HTTP/1.1 401 ")
 
 
-async def test_rates_by_caller(
-    tmp_path: Path, nursery: trio.Nursery, control: RunningControl, autojump_clock: MockClock
-) -> None:
-    await control.stop()
-    control.options["limits"] = ApiLimits(per_caller=Rate(1.0, 3.0))
-    await control.start(nursery)
+async def test_rates_by_caller(nursery: trio.Nursery, control: RunningControl, autojump_clock: MockClock) -> None:
+    await control.restart(nursery, limits=ApiLimits(per_caller=Rate(1.0, 3.0)))
     stranger, proxy = Client(control), Client(control, identity_of(control))
     statuses = [(await stranger.ask("GET", "/v1/bundle")).status for _ in range(4)]
     assert statuses == [200, 200, 200, 429]
@@ -434,14 +418,8 @@ async def test_rates_by_caller(
 
 
 async def test_guessing_tokens_is_slow(stranger: Client, autojump_clock: MockClock) -> None:
-    tries = [
-        (
-            await stranger.ask(
-                "POST", "/v1/certificates", request(), authorization=f"Bearer meshd1.{'0' * 16}.{'A' * 43}"
-            )
-        ).status
-        for _ in range(25)
-    ]
+    guess = f"Bearer meshd1.{'0' * 16}.{'A' * 43}"
+    tries = [(await stranger.ask("POST", "/v1/certificates", request(), authorization=guess)).status for _ in range(25)]
     assert tries == [403] * 20 + [429] * 5
 
 
@@ -456,9 +434,7 @@ async def test_nodes_are_for_administrators(control: RunningControl, nursery: tr
     assert row["name"] == "n1"
     assert row["status"] == "NEVER"
     assert row["published"]
-    await control.stop()
-    control.options["admins"] = frozenset({"spiffe://cluster.local/ns/ops/sa/admin"})
-    await control.start(nursery)
+    await control.restart(nursery, admins=frozenset({"spiffe://cluster.local/ns/ops/sa/admin"}))
     admin = Client(control, identity_of(control, "admin", namespace="ops"))
     assert (await admin.ask("GET", "/v1/nodes")).status == 200
 
@@ -534,12 +510,8 @@ async def explain_backwards(body: bytes) -> bytes:
     return body[::-1]
 
 
-async def explaining(directory: Path, nursery: trio.Nursery) -> RunningControl:
-    return await start_control(directory, nursery, explain=explain_backwards)
-
-
 async def test_explanations_are_for_administrators(tmp_path: Path, nursery: trio.Nursery) -> None:
-    control = await explaining(tmp_path, nursery)
+    control = await start_control(tmp_path, nursery, explain=explain_backwards)
     local = f"Bearer {LOCAL_SECRET}"
     stranger = Client(control)
     answer = await stranger.ask("POST", "/v1/explain", b"abc", authorization=local)
@@ -552,7 +524,7 @@ async def test_explanations_are_for_administrators(tmp_path: Path, nursery: trio
 
 
 async def test_explanations_at_the_operators_port(tmp_path: Path, nursery: trio.Nursery) -> None:
-    control = await explaining(tmp_path, nursery)
+    control = await start_control(tmp_path, nursery, explain=explain_backwards)
     assert await ask_operators(control, "/debug/explain", method=b"POST", body=b"abc") == (200, b"cba")
     assert (await ask_operators(control, "/debug/explain", method=b"POST"))[0] == 400
     assert (await ask_operators(control, "/debug/explain"))[0] == 404
@@ -575,7 +547,7 @@ async def test_recorded_calls_at_the_operators_port(tmp_path: Path, nursery: tri
 
 
 async def test_pages_of_others_ask_nothing_at_the_operators_port(tmp_path: Path, nursery: trio.Nursery) -> None:
-    control = await explaining(tmp_path, nursery)
+    control = await start_control(tmp_path, nursery, explain=explain_backwards)
     for origin, status in ((b"http://localhost:15014", 200), (b"http://evil.example", 403), (b"null", 403)):
         asked = await ask_operators(control, "/debug/explain", method=b"POST", body=b"abc", origin=origin)
         assert asked[0] == status
@@ -607,7 +579,7 @@ async def test_what_else_viewers_may_ask(tmp_path: Path, nursery: trio.Nursery) 
 
 
 async def test_an_operators_page_may_have_another_name(tmp_path: Path, nursery: trio.Nursery) -> None:
-    control = await explaining(tmp_path, nursery)
+    control = await start_control(tmp_path, nursery, explain=explain_backwards)
     _, credential = control.operators.add("alice", Role.VIEWER)
 
     async def ask(origin: bytes, credential: str) -> int:

@@ -16,7 +16,7 @@ from meshd.protocol.snapshot.merkle import canonical
 from meshd.protocol.snapshot.root import Snapshot
 from tests.support.builders.pki import load_ca, make_crl
 from tests.support.mesh.control import LOCAL_SECRET, RunningControl, snapshot
-from tests.support.mesh.control_client import REGISTRATION, Answer, Client, identity_of, start_control
+from tests.support.mesh.control_client import Answer, Client, registered_client, start_control
 
 NEW = (
     Feature("subsets", FORMAT, "Cluster.subset", protects=False),
@@ -37,15 +37,9 @@ def with_quota(mark: str) -> Snapshot:
 
 @pytest.fixture
 async def control(tmp_path: Path, nursery: trio.Nursery) -> RunningControl:
-    harness = await start_control(tmp_path, nursery, features=NEW)
-    harness.publish(reviews=with_subset("one"))
-    return harness
-
-
-async def registered(control: RunningControl, node: str) -> Client:
-    client = Client(control, identity_of(control))
-    assert (await client.ask("PUT", "/v1/registration", REGISTRATION, meshd_node=node)).status == 200
-    return client
+    control = await start_control(tmp_path, nursery, features=NEW)
+    control.publish(reviews=with_subset("one"))
+    return control
 
 
 async def configured(client: Client, poll: Answer, node: str) -> Snapshot:
@@ -77,7 +71,7 @@ async def behind(control: RunningControl) -> tuple[list[dict[str, Any]], list[di
 
 @pytest.mark.slow
 async def test_a_proxy_of_the_first_release_does_without_what_it_lacks(control: RunningControl) -> None:
-    old, new = await registered(control, "old"), await registered(control, "new")
+    old, new = await registered_client(control, node="old"), await registered_client(control, node="new")
     of_old = await old.ask("GET", "/v1/config", meshd_node="old")
     of_new = await new.ask("GET", "/v1/config", meshd_node="new", meshd_format=str(FORMAT))
     assert {cluster.subset for cluster in (await configured(old, of_old, "old")).clusters} == {""}
@@ -91,7 +85,7 @@ async def test_a_proxy_of_the_first_release_does_without_what_it_lacks(control: 
 
 
 async def test_what_protects_holds_an_older_proxy_back(control: RunningControl) -> None:
-    old, new = await registered(control, "old"), await registered(control, "new")
+    old, new = await registered_client(control, node="old"), await registered_client(control, node="new")
     before = await old.ask("GET", "/v1/config", meshd_node="old")
     control.publish(reviews=with_quota("two"))
     applied = before.headers.get(b"etag").decode()
@@ -114,7 +108,7 @@ async def test_what_protects_holds_an_older_proxy_back(control: RunningControl) 
 
 async def test_a_proxy_of_the_first_release_knows_no_revocation_lists(control: RunningControl) -> None:
     control.publish(reviews=snapshot("plain"))
-    old, new = await registered(control, "old"), await registered(control, "new")
+    old, new = await registered_client(control, node="old"), await registered_client(control, node="new")
 
     async def bundles() -> list[str]:
         polls = [(old, {"meshd_node": "old"}), (new, {"meshd_node": "new", "meshd_format": str(FORMAT)})]
@@ -134,18 +128,18 @@ async def test_a_proxy_of_the_first_release_knows_no_revocation_lists(control: R
 
 
 async def test_a_proxy_that_was_renewed_gets_everything(control: RunningControl) -> None:
-    proxy = await registered(control, "reviews-1")
+    proxy = await registered_client(control, node="reviews-1")
     before = await proxy.ask("GET", "/v1/config", meshd_node="reviews-1")
     after = await proxy.ask("GET", "/v1/config", meshd_node="reviews-1", meshd_format=str(FORMAT))
     assert before.headers.get(b"etag") != after.headers.get(b"etag")
-    await registered(control, "reviews-1")
+    await registered_client(control, node="reviews-1")
     again = await proxy.ask("GET", "/v1/config", meshd_node="reviews-1", meshd_format=str(FORMAT))
     assert again.headers.get(b"etag") == after.headers.get(b"etag")
     assert await behind(control) == ([], [])
 
 
 async def test_while_a_proxy_is_renewed_each_process_gets_its_own(control: RunningControl) -> None:
-    older, newer = await registered(control, "a"), await registered(control, "a")
+    older, newer = await registered_client(control, node="a"), await registered_client(control, node="a")
     applied = (await older.ask("GET", "/v1/config", meshd_node="a")).headers.get(b"etag").decode()
     answers: list[Answer] = []
 
@@ -165,13 +159,13 @@ async def test_while_a_proxy_is_renewed_each_process_gets_its_own(control: Runni
 @pytest.mark.parametrize("content", ["99", "99999999999999999999", "x", "-1", "0", ""])
 @pytest.mark.slow
 async def test_a_format_of_the_future_or_none_at_all(control: RunningControl, content: str) -> None:
-    proxy = await registered(control, "reviews-1")
+    proxy = await registered_client(control, node="reviews-1")
     answer = await proxy.ask("GET", "/v1/config", meshd_node="reviews-1", meshd_format=content)
     clusters = (await configured(proxy, answer, "reviews-1")).clusters
     assert {cluster.subset for cluster in clusters} == {"v1" if content == "99" else ""}
 
 
 async def test_findings_are_for_administrators(control: RunningControl) -> None:
-    proxy = await registered(control, "reviews-1")
+    proxy = await registered_client(control, node="reviews-1")
     answer = await proxy.ask("GET", "/v1/findings", meshd_node="reviews-1")
     assert (answer.status, answer.code) == (403, "not_admin")

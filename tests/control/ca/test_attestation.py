@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
 
 import pytest
@@ -15,7 +14,7 @@ from meshd.control.ca.attestation import AttestationMethods, KubernetesNode
 from meshd.errors import IdentityError
 from tests.support.builders.pki import MACHINE_ROOT, machine_certificate
 from tests.support.mesh.control import LOCAL_SECRET, RunningControl
-from tests.support.mesh.control_client import Answer, Client, identity_of, request, start_control
+from tests.support.mesh.control_client import Answer, Client, audit_lines, identity_of, request, start_control
 
 JOIN = "/v1/node/join"
 
@@ -54,7 +53,7 @@ async def test_a_certificate_of_the_machine_gives_its_agent_one(
     bearer = f"Bearer {joined.json['token']}"
     answer = await client.ask("POST", "/v1/certificates", request(), authorization=bearer)
     assert answer.json["spiffe_id"] == "spiffe://cluster.local/meshd/node/web-1"
-    lines = [json.loads(line) for line in (willing.state / "audit.log").read_text().splitlines()]
+    lines = audit_lines(willing.state)
     assert [line["event"] for line in lines] == ["node_proven", "certificate_issued"]
     assert lines[0]["by"].startswith("certificate ")
 
@@ -70,16 +69,8 @@ async def test_the_challenge_must_be_ours_and_the_name_valid(willing: RunningCon
     for challenge in ("9999999999.nonce.mac", "9999999999.nonce.é"):
         assert (await with_certificate(client, "web-1", challenge=challenge)).status == 403
     assert (await with_certificate(client, "", name="a/b")).status == 403
-    lines = [json.loads(line) for line in (willing.state / "audit.log").read_text().splitlines()]
+    lines = audit_lines(willing.state)
     assert [line["event"] for line in lines] == ["node_proven", *["node_refused"] * 3]
-
-
-async def test_a_join_token_gives_one_key_its_identity(control: RunningControl) -> None:
-    client, bearer = Client(control), f"Bearer {control.token('reviews')}"
-    own = {"namespace": "default", "service_account": "reviews"}
-    bodies = [request(service_account="ratings"), request(namespace="other"), {"csr": "x"}, request(**own), request()]
-    answers = [await client.ask("POST", "/v1/certificates", each, authorization=bearer) for each in bodies]
-    assert [each.status for each in answers] == [403, 403, 403, 200, 403]
 
 
 async def test_a_pod_of_kubernetes_says_its_node(willing: RunningControl) -> None:

@@ -23,6 +23,7 @@ from meshd.errors import ConfigError
 from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT
 from tests.support.builders.pki import REVIEWS, make_ca, make_crl
 from tests.support.fakes.authorities import StaticSource
+from tests.support.mesh.control import WallClock
 
 ME = Subject("spiffe://cluster.local/ns/default/sa/me")
 
@@ -164,11 +165,7 @@ def test_a_plug_in_ca_that_cannot_work_names_the_flags(tmp_path: Path) -> None:
 
 
 async def test_the_control_planes_own_certificate_is_renewed(tmp_path: Path, autojump_clock: MockClock) -> None:
-    base = time.time() - trio.current_time()
-
-    def wall() -> float:
-        return base + trio.current_time()
-
+    wall = WallClock()
     authority = open_authority(tmp_path / "s", "cluster.local", wall, lifetimes=Lifetimes(default=3600))
     identity = ControlIdentity(authority, wall, Random(1))
     async with trio.open_nursery() as nursery:
@@ -189,11 +186,7 @@ async def test_the_control_planes_own_certificate_is_renewed(tmp_path: Path, aut
 async def test_a_ca_that_ends_while_it_runs_is_an_alarm_not_a_crash(
     tmp_path: Path, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    base = time.time() - trio.current_time()
-
-    def wall() -> float:
-        return base + trio.current_time()
-
+    wall = WallClock()
     root = make_root("cluster.local", wall(), lifetime=1000)
     authority = open_authority(tmp_path / "s", "cluster.local", wall, plugin=StaticSource(root))
     identity = ControlIdentity(authority, wall, Random(1))

@@ -16,7 +16,7 @@ from meshd.control.ca.bans import IDENTITY, NODE, SERIAL, Ban, Bans, active_bans
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT
 from tests.support.mesh.control import LOCAL_SECRET, RunningControl
-from tests.support.mesh.control_client import REGISTRATION, Client, identity_of, request
+from tests.support.mesh.control_client import REGISTRATION, Client, audit_lines, identity_of, request
 
 REVIEWS = "spiffe://cluster.local/ns/default/sa/reviews"
 
@@ -155,7 +155,7 @@ async def test_an_admin_bans_from_elsewhere(control: RunningControl) -> None:
     for status in (200, 400):
         assert (await Client(control).ask("POST", "/v1/bans/lift", {"what": REVIEWS}, **admin)).status == status
     assert (await Client(control).ask("POST", "/v1/bans", {"what": "x"}, **admin)).status == 400
-    events = [json.loads(line) for line in (control.state / "audit.log").read_text().splitlines()]
+    events = audit_lines(control.state)
     assert [each["name"] for each in events if each["event"] == "banned"] == [REVIEWS, "vm7"]
 
 

@@ -48,8 +48,11 @@ class RunningFederation:
         return dict(read_federated_roots(self.told[-1].foreign)) if self.told else {}
 
 
+Start = Callable[..., RunningFederation]
+
+
 @pytest.fixture
-def make(tmp_path: Path, nursery: trio.Nursery) -> Callable[..., RunningFederation]:
+def make(tmp_path: Path, nursery: trio.Nursery) -> Start:
     def make(**ids: str) -> RunningFederation:
         publisher, reported = Publisher(), list[FederatedTrust]()
         endpoint_ids = {name.replace("_", "."): spiffe_id for name, spiffe_id in ids.items()}
@@ -62,42 +65,40 @@ def make(tmp_path: Path, nursery: trio.Nursery) -> Callable[..., RunningFederati
     return make
 
 
-async def test_roots_that_are_given_count_at_once(
-    autojump_clock: object, make: Callable[..., RunningFederation]
-) -> None:
-    harness = make()
-    harness.domains.adopt(
+async def test_roots_that_are_given_count_at_once(autojump_clock: object, make: Start) -> None:
+    federation = make()
+    federation.domains.adopt(
         (GIVEN, CertificateData(pem=SECOND.pem, trustDomains=("other.example",)), CertificateData(OWN.pem))
     )
-    assert harness.roots == {"other.example": FIRST.pem + SECOND.pem}
-    assert harness.told[-1].roots == (OWN.pem,), "who names no domain means the mesh's own"
-    harness.domains.adopt((CertificateData(pem=FIRST.issue(REVIEWS).chain_pem, trustDomains=("other.example",)),))
-    assert harness.roots == {}, "a workload vouches for nobody"
+    assert federation.roots == {"other.example": FIRST.pem + SECOND.pem}
+    assert federation.told[-1].roots == (OWN.pem,), "who names no domain means the mesh's own"
+    federation.domains.adopt((CertificateData(pem=FIRST.issue(REVIEWS).chain_pem, trustDomains=("other.example",)),))
+    assert federation.roots == {}, "a workload vouches for nobody"
 
 
 async def test_a_published_bundle_is_kept_fresh(
-    autojump_clock: object, make: Callable[..., RunningFederation], caplog: pytest.LogCaptureFixture
+    autojump_clock: object, make: Start, caplog: pytest.LogCaptureFixture
 ) -> None:
-    harness = make()
-    harness.domains.adopt((PUBLISHED,))
+    federation = make()
+    federation.domains.adopt((PUBLISHED,))
     await trio.sleep(2.5 * FIRST_RETRY_INTERVAL)
-    assert len(harness.publisher.asked) == 3
+    assert len(federation.publisher.asked) == 3
     assert [vars(each)["error"] for each in caplog.records] == ["nobody is there"], "once, not for each try"
-    assert [each.message for each in harness.domains.findings] == [
+    assert [each.message for each in federation.domains.findings] == [
         "the roots of other.example cannot be fetched: nobody is there"
     ]
-    harness.publisher.answer = write_bundle([FIRST.pem], 1, refresh=60)
+    federation.publisher.answer = write_bundle([FIRST.pem], 1, refresh=60)
     await trio.sleep(FIRST_RETRY_INTERVAL)
-    assert harness.roots == {"other.example": FIRST.pem}
-    assert harness.domains.findings == ()
+    assert federation.roots == {"other.example": FIRST.pem}
+    assert federation.domains.findings == ()
     key = {"kty": "EC", "kid": "1", "use": "jwt-svid"}
-    harness.publisher.answer = write_bundle([SECOND.pem], 2, refresh=60, tokens=[key])
+    federation.publisher.answer = write_bundle([SECOND.pem], 2, refresh=60, tokens=[key])
     await trio.sleep(60)
-    assert harness.roots == {"other.example": SECOND.pem}
-    assert harness.told[-1].tokens == (("other.example", '{"keys":[{"kid":"1","kty":"EC"}]}'),)
-    harness.publisher.answer = None
+    assert federation.roots == {"other.example": SECOND.pem}
+    assert federation.told[-1].tokens == (("other.example", '{"keys":[{"kid":"1","kty":"EC"}]}'),)
+    federation.publisher.answer = None
     await trio.sleep(3600)
-    assert harness.roots == {"other.example": SECOND.pem}, "the last one stays in force"
+    assert federation.roots == {"other.example": SECOND.pem}, "the last one stays in force"
 
     again = make()
     again.domains.adopt((PUBLISHED,))
@@ -111,36 +112,32 @@ async def test_a_published_bundle_is_kept_fresh(
     assert len(again.publisher.asked) == asked
 
 
-async def test_an_endpoint_proves_itself_by_the_roots_that_it_published(
-    autojump_clock: object, make: Callable[..., RunningFederation]
-) -> None:
+async def test_an_endpoint_proves_itself_by_the_roots_that_it_published(autojump_clock: object, make: Start) -> None:
     """SPIFFE Federation, section 5.2.2.4."""
     server = "spiffe://other.example/bundles"
-    harness = make(other_example=server)
-    harness.publisher.answer = write_bundle([SECOND.pem], 1, refresh=60)
-    harness.domains.adopt((PUBLISHED, GIVEN))
+    federation = make(other_example=server)
+    federation.publisher.answer = write_bundle([SECOND.pem], 1, refresh=60)
+    federation.domains.adopt((PUBLISHED, GIVEN))
     await trio.sleep(70)
-    assert [each.roots for _, each in harness.publisher.asked] == [FIRST.pem, SECOND.pem]
-    assert {each.spiffe_id for _, each in harness.publisher.asked} == {server}
-    assert harness.roots == {"other.example": SECOND.pem}, "the first roots have done their work"
+    assert [each.roots for _, each in federation.publisher.asked] == [FIRST.pem, SECOND.pem]
+    assert {each.spiffe_id for _, each in federation.publisher.asked} == {server}
+    assert federation.roots == {"other.example": SECOND.pem}, "the first roots have done their work"
 
 
-async def test_an_endpoint_that_nobody_can_judge_is_not_asked(
-    autojump_clock: object, make: Callable[..., RunningFederation], caplog
-) -> None:
-    harness = make(other_example="spiffe://other.example/bundles")
-    harness.domains.adopt((PUBLISHED,))
+async def test_an_endpoint_that_nobody_can_judge_is_not_asked(autojump_clock: object, make: Start, caplog) -> None:
+    federation = make(other_example="spiffe://other.example/bundles")
+    federation.domains.adopt((PUBLISHED,))
     await trio.sleep(1)
-    assert harness.publisher.asked == []
+    assert federation.publisher.asked == []
     (reported,) = caplog.records
     assert "add the first roots of other.example to caCertificates as pem" in vars(reported)["error"]
 
 
 async def test_the_roots_are_fetched_again_after_a_sleep_of_the_machine(autojump_clock, nursery, make):
     nursery.start_soon(clock_jumps.watch, lambda: trio.current_time() + 86400 * (trio.current_time() > 5))
-    harness = make()
-    harness.domains.adopt((PUBLISHED,))
+    federation = make()
+    federation.domains.adopt((PUBLISHED,))
     for number, root in enumerate((FIRST, SECOND)):
-        harness.publisher.answer = write_bundle([root.pem], number, refresh=3600)
+        federation.publisher.answer = write_bundle([root.pem], number, refresh=3600)
         await trio.sleep(5)
-    assert (harness.roots, len(harness.publisher.asked)) == ({"other.example": SECOND.pem}, 2)
+    assert (federation.roots, len(federation.publisher.asked)) == ({"other.example": SECOND.pem}, 2)

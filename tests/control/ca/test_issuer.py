@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import time
 from pathlib import Path
 from random import Random
@@ -17,7 +16,6 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from trio.testing import MockClock
 
 from meshd.certs.spiffe.id import SpiffeId
-from meshd.certs.x509.crypto import make_key_and_request
 from meshd.control.api.requests import Caller, Refusal, ServiceAccount
 from meshd.control.audit import AuditLog
 from meshd.control.ca.authority import open_authority
@@ -28,7 +26,8 @@ from meshd.errors import IdentityError
 from meshd.net.address import Address
 from meshd.net.token_bucket import Rate
 from meshd.protocol.messages.proxy import CertificateRequest
-from tests.support.mesh.control_client import Client, request, start_control
+from tests.support.mesh.control import RunningControl
+from tests.support.mesh.control_client import Client, audit_lines, request, start_control
 
 TOKEN = "eyJhbGciOi.eyJpc3MiOi.c2lnbmF0dXJl"
 
@@ -53,7 +52,7 @@ async def test_a_pod_is_who_its_cluster_says(tmp_path: Path, nursery: trio.Nurse
 
     good = {"namespace": "", "service_account": ""}
     assert await ask(TOKEN, **good) == (200, "spiffe://cluster.local/ns/shop/sa/web")
-    (line,) = [json.loads(each) for each in (control.state / "audit.log").read_text().splitlines()]
+    (line,) = audit_lines(control.state)
     assert line["by"] == "pod shop/web-1"
     status, message = await ask(TOKEN, namespace="bank", service_account="")
     assert (status, "is for shop/web, but --namespace is 'bank'" in message) == (403, True)
@@ -95,8 +94,7 @@ class Ca:
             return refusal.status
 
     def logged(self, *names: str) -> list[tuple[str, ...]]:
-        lines = map(json.loads, (self.state / "audit.log").read_text().splitlines())
-        return [tuple(line.get(name, "") for name in names) for line in lines]
+        return [tuple(line.get(name, "") for name in names) for line in audit_lines(self.state)]
 
 
 @pytest.fixture
@@ -173,14 +171,6 @@ def test_requests_and_failures_have_rate_limits(ca: Ca) -> None:
     assert ca.issue(valid, 1.0) == WEB
 
 
-async def test_a_token_gives_one_key_only_its_identity(control) -> None:
-    headers, statuses = {"authorization": f"Bearer {control.token()}"}, []
-    for account in ("other", "reviews", "reviews"):
-        body = {"csr": make_key_and_request().csr_pem, "namespace": "default", "service_account": account}
-        statuses.append((await Client(control).ask("POST", "/v1/certificates", body, **headers)).status)
-    assert statuses == [403, 200, 403]
-
-
 async def test_the_control_plane_renews_a_certificate_from_the_future(tmp_path, autojump_clock, nursery) -> None:
     now = [time.time()]
     identity = ControlIdentity(open_authority(tmp_path, "cluster.local", lambda: now[0]), lambda: now[0], Random(1))
@@ -189,3 +179,11 @@ async def test_the_control_plane_renews_a_certificate_from_the_future(tmp_path, 
         now[0] += jump
         await trio.sleep(400)
         assert identity.current.not_before <= now[0]
+
+
+async def test_a_join_token_gives_one_key_its_identity(control: RunningControl) -> None:
+    client, bearer = Client(control), f"Bearer {control.token('reviews')}"
+    own = {"namespace": "default", "service_account": "reviews"}
+    bodies = [request(service_account="ratings"), request(namespace="other"), {"csr": "x"}, request(**own), request()]
+    answers = [await client.ask("POST", "/v1/certificates", each, authorization=bearer) for each in bodies]
+    assert [each.status for each in answers] == [403, 403, 403, 200, 403]

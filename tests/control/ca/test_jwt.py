@@ -13,19 +13,14 @@ from meshd.certs.jwt.tokens import read_token
 from meshd.control.ca.jwt import JwtAuthority
 from meshd.errors import IdentityError
 from meshd.units import DAYS
+from tests.support.fakes.process import ManualClock
 
 SUBJECT = "spiffe://example.org/ns/shop/sa/payments"
-
-
-class Wall:
-    now = 20_000 * DAYS + 100.5
-
-    def __call__(self) -> float:
-        return self.now
+NOW = 20_000 * DAYS + 100.5
 
 
 def test_a_token_says_who_and_for_whom(tmp_path: Path) -> None:
-    wall = Wall()
+    wall = ManualClock(NOW)
     authority = JwtAuthority(tmp_path / "jwt", "example.org", wall)
     made = authority.sign(SUBJECT, ("db", "cache"))
     token = read_token(made.token.encode())
@@ -45,7 +40,7 @@ def test_a_token_says_who_and_for_whom(tmp_path: Path) -> None:
 
 
 def test_every_key_is_known_before_it_signs_and_after(tmp_path: Path) -> None:
-    wall = Wall()
+    wall = ManualClock(NOW)
     authority = JwtAuthority(tmp_path, "example.org", wall)
     known: set[str] = set()
     used = []
@@ -63,7 +58,7 @@ def test_every_key_is_known_before_it_signs_and_after(tmp_path: Path) -> None:
 
 
 def test_a_broken_key_signs_nothing(tmp_path: Path) -> None:
-    wall = Wall()
+    wall = ManualClock(NOW)
     (tmp_path / f"{int(wall.now // DAYS)}.pem").write_text("nonsense")
     tmp_path.chmod(0o700)
     authority = JwtAuthority(tmp_path, "example.org", wall)

@@ -9,29 +9,29 @@ from pathlib import Path
 
 import pytest
 
+from meshd.certs import files
 from meshd.control.audit import AuditWriteError
 from meshd.control.ca.tokens import DEFAULT_TTL, USED_TOKEN_RETENTION, TokenStore
 from meshd.errors import ConfigError, IdentityError
+from tests.support.fakes.disk import disk_full
+from tests.support.fakes.process import ManualClock
 
 PIN, OTHER = "sha256:" + "a" * 64, "sha256:" + "b" * 64
 
 
-class Wall:
-    def __init__(self) -> None:
-        self.now = 1_800_000_000.0
-
-    def __call__(self) -> float:
-        return self.now
+@pytest.fixture
+def wall() -> ManualClock:
+    return ManualClock()
 
 
 @pytest.fixture
-def wall() -> Wall:
-    return Wall()
-
-
-@pytest.fixture
-def store(tmp_path: Path, wall: Wall) -> TokenStore:
+def store(tmp_path: Path, wall: ManualClock) -> TokenStore:
     return TokenStore(tmp_path / "tokens", wall)
+
+
+@pytest.fixture
+def text(store: TokenStore) -> str:
+    return store.create("default", "reviews")[1]
 
 
 def test_a_token_gives_its_identity(store: TokenStore) -> None:
@@ -58,16 +58,14 @@ def test_the_secret_is_stored_nowhere(store: TokenStore, tmp_path: Path) -> None
         assert stat.S_IMODE(path.stat().st_mode) == 0o600
 
 
-def test_once_for_a_key_and_never_for_another(store: TokenStore) -> None:
-    _, text = store.create("default", "reviews")
+def test_once_for_a_key_and_never_for_another(store: TokenStore, text: str) -> None:
     store.redeem(text, PIN)
     store.redeem(text, PIN)
     with pytest.raises(IdentityError, match="has been used already: create a new one"):
         store.redeem(text, OTHER)
 
 
-def test_expiry(store: TokenStore, wall: Wall) -> None:
-    _, text = store.create("default", "reviews")
+def test_expiry(store: TokenStore, wall: ManualClock, text: str) -> None:
     wall.now += DEFAULT_TTL - 1
     store.check(text)
     wall.now += 1
@@ -75,8 +73,7 @@ def test_expiry(store: TokenStore, wall: Wall) -> None:
         store.redeem(text, PIN)
 
 
-def test_a_used_token_does_not_live_on_for_its_key(store: TokenStore, wall: Wall) -> None:
-    _, text = store.create("default", "reviews")
+def test_a_used_token_does_not_live_on_for_its_key(store: TokenStore, wall: ManualClock, text: str) -> None:
     store.redeem(text, PIN)
     wall.now += DEFAULT_TTL
     with pytest.raises(IdentityError, match="has been used already"):
@@ -100,8 +97,7 @@ def test_what_is_no_token(store: TokenStore, text: str) -> None:
         store.redeem(text, PIN)
 
 
-def test_an_unknown_one_and_a_wrong_secret_look_alike(store: TokenStore) -> None:
-    _, text = store.create("default", "reviews")
+def test_an_unknown_one_and_a_wrong_secret_look_alike(store: TokenStore, text: str) -> None:
     head, _, _secret = text.rpartition(".")
     for wrong in (f"{head}.{'A' * 43}", f"meshd1.{'0' * 16}.{'A' * 43}"):
         with pytest.raises(IdentityError, match="does not know this join token: create one with `meshd token create`"):
@@ -113,6 +109,8 @@ def test_bound_to_a_node(store: TokenStore) -> None:
     _, text = store.create("default", "reviews", node="vm-1")
     with pytest.raises(IdentityError, match="only for the node 'vm-1'"):
         store.redeem(text, PIN, node="vm-2")
+    with pytest.raises(IdentityError, match="only for the node"):
+        store.check(text)
     store.redeem(text, PIN, node="vm-1")
 
 
@@ -142,8 +140,9 @@ def test_what_cannot_be_made(store: TokenStore, names: tuple[str, str], options:
         store.create(*names, **options)  # type: ignore[arg-type]
 
 
-def test_old_ones_are_forgotten_when_a_new_one_is_made(store: TokenStore, wall: Wall, tmp_path: Path) -> None:
-    _, text = store.create("default", "reviews")
+def test_old_ones_are_forgotten_when_a_new_one_is_made(
+    store: TokenStore, wall: ManualClock, tmp_path: Path, text: str
+) -> None:
     store.redeem(text, PIN)
     wall.now += DEFAULT_TTL + USED_TOKEN_RETENTION - 1
     store.create("default", "a")
@@ -155,8 +154,7 @@ def test_old_ones_are_forgotten_when_a_new_one_is_made(store: TokenStore, wall: 
 
 
 @pytest.mark.parametrize("garbage", [b"", b"{", b"[]", b"{}", b'{"id": 7}', b"\xff"])
-def test_garbage_in_the_directory_is_no_token(store: TokenStore, tmp_path: Path, garbage: bytes) -> None:
-    _, text = store.create("default", "reviews")
+def test_garbage_in_the_directory_is_no_token(store: TokenStore, tmp_path: Path, garbage: bytes, text: str) -> None:
     (tmp_path / "tokens" / ("0" * 16 + ".json")).write_bytes(garbage)
     assert len(store.list()) == 1
     with pytest.raises(IdentityError, match="does not know this join token"):
@@ -179,15 +177,11 @@ def test_fields_of_another_kind_are_no_token(store: TokenStore, tmp_path: Path) 
         store.redeem(text, PIN)
 
 
-def test_a_directory_that_cannot_be_written_refuses(store: TokenStore, monkeypatch: pytest.MonkeyPatch) -> None:
-    from meshd.certs import files
+def test_a_directory_that_cannot_be_written_refuses(
+    store: TokenStore, monkeypatch: pytest.MonkeyPatch, text: str
+) -> None:
 
-    _, text = store.create("default", "reviews")
-
-    def full(_path: Path, _data: bytes) -> bool:
-        raise OSError(28, "No space left on device")
-
-    monkeypatch.setattr(files, "create", full)
+    monkeypatch.setattr(files, "create", disk_full)
     with pytest.raises(AuditWriteError, match="cannot be marked as used: No space left"):
         store.redeem(text, PIN)
     with pytest.raises(ConfigError, match="the token cannot be stored: No space left"):
@@ -196,15 +190,14 @@ def test_a_directory_that_cannot_be_written_refuses(store: TokenStore, monkeypat
 
 def _redeem(directory: Path, text: str, pin: str, results: object) -> None:
     try:
-        TokenStore(directory, Wall()).redeem(text, pin)
+        TokenStore(directory, ManualClock()).redeem(text, pin)
         results.put(pin)  # type: ignore[attr-defined]
     except IdentityError:
         results.put("")  # type: ignore[attr-defined]
 
 
 @pytest.mark.slow
-def test_of_several_processes_one_wins(store: TokenStore, tmp_path: Path) -> None:
-    _, text = store.create("default", "reviews")
+def test_of_several_processes_one_wins(store: TokenStore, tmp_path: Path, text: str) -> None:
     context = multiprocessing.get_context("fork")
     results = context.Queue()
     racers = [
@@ -224,12 +217,6 @@ def test_the_states_of_a_token(store: TokenStore, tmp_path: Path) -> None:
     assert [made.state(each) for each in (made.created, made.expires)] == ["valid", "expired"]
     (tmp_path / "tokens" / f"{made.id}.used").write_text("")
     assert store.list()[0].state(made.created) == "used"
-
-
-def test_a_proxy_cannot_omit_the_node_of_its_token(store: TokenStore) -> None:
-    _, text = store.create("default", "reviews", node="web-1")
-    with pytest.raises(IdentityError, match="only for the node"):
-        store.check(text)
 
 
 def test_a_revocation_removes_no_other_file(store: TokenStore, tmp_path: Path) -> None:

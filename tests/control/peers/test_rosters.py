@@ -9,7 +9,6 @@ import attrs
 import pytest
 
 from meshd.app.control.kubernetes.store import server_for_url
-from meshd.app.process.runtime import open_dependencies
 from meshd.certs.tls.clients import client_context
 from meshd.control.peers.directory import DirectoryRoster
 from meshd.control.peers.etcd import EtcdRoster
@@ -55,33 +54,33 @@ async def test_a_directory(tmp_path) -> None:
 
 @pytest.mark.slow
 @needs_etcd
-async def test_etcd(tmp_path) -> None:
-    with Etcd(tmp_path) as server:
-        async with open_dependencies() as deps:
-            with closing(EtcdClient([Service("etcd", f"{server.url}/v3/")], None, client_context(deps))) as client:
-                await check_roster(EtcdRoster(client, "peers/"), second := EtcdRoster(client, "peers/"))
-                assert await client.list_members() == (server.url,)
-                server.ask("lease/revoke", {"ID": second._lease})
-                assert (await heartbeats(second))[SECOND] == ""
+async def test_etcd(deps, tmp_path) -> None:
+    with (
+        Etcd(tmp_path) as server,
+        closing(EtcdClient([Service("etcd", f"{server.url}/v3/")], None, client_context(deps))) as client,
+    ):
+        await check_roster(EtcdRoster(client, "peers/"), second := EtcdRoster(client, "peers/"))
+        assert await client.list_members() == (server.url,)
+        server.ask("lease/revoke", {"ID": second._lease})
+        assert (await heartbeats(second))[SECOND] == ""
 
 
 @pytest.mark.slow
 @needs_kubernetes
-async def test_kubernetes(tmp_path) -> None:
+async def test_kubernetes(deps, tmp_path) -> None:
     with kubernetes(tmp_path) as cluster:
         owner = {"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "control-1", "uid": "1"}
         for name, template in (("a", "1"), ("pending", "1"), ("next-release", "2")):
             metadata = {"name": name, "labels": {"pod-template-hash": template}, "ownerReferences": [owner]}
             spec = {"containers": [{"name": "control", "image": "meshd"}], "nodeName": "dead"}
             cluster.ask("POST", PODS, {"metadata": metadata, "spec": spec})
-        async with open_dependencies() as deps:
-            with closing(server_for_url(str(cluster.kubeconfig()), deps)) as server:
-                await check_roster(*(LeaseRoster(server, "default", "", 15012, time.time) for _ in range(2)))
-                roster = LeaseRoster(server, "default", "a", 15012, lambda: time.time() + POD_START_PERIOD + 1)
-                await roster.read()
-                await roster.renew(FIRST)
-                leases = cluster.ask("GET", f"/{GROUP}/namespaces/default/leases")["items"]
-                assert [ref["name"] for each in leases for ref in each["metadata"].get("ownerReferences", ())] == ["a"]
-                assert set(await heartbeats(roster)) == {FIRST, SECOND, Peer("pending:15012")}
-                cluster.ask("DELETE", f"{PODS}/pending")
-                assert set(await heartbeats(roster)) == {FIRST, SECOND}, "its ReplicaSet replaces a terminating pod"
+        with closing(server_for_url(str(cluster.kubeconfig()), deps)) as server:
+            await check_roster(*(LeaseRoster(server, "default", "", 15012, time.time) for _ in range(2)))
+            roster = LeaseRoster(server, "default", "a", 15012, lambda: time.time() + POD_START_PERIOD + 1)
+            await roster.read()
+            await roster.renew(FIRST)
+            leases = cluster.ask("GET", f"/{GROUP}/namespaces/default/leases")["items"]
+            assert [ref["name"] for each in leases for ref in each["metadata"].get("ownerReferences", ())] == ["a"]
+            assert set(await heartbeats(roster)) == {FIRST, SECOND, Peer("pending:15012")}
+            cluster.ask("DELETE", f"{PODS}/pending")
+            assert set(await heartbeats(roster)) == {FIRST, SECOND}, "its ReplicaSet replaces a terminating pod"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
+from typing import Any
 
 import attrs
 import pytest
@@ -33,9 +34,9 @@ SECRET = "sk_live_4eC39HqLyjWDarjtT1zdp7dc"
 
 @pytest.fixture
 async def control(tmp_path: Path, nursery: trio.Nursery) -> RunningControl:
-    harness = await start_control(tmp_path, nursery, quotas=(PLANS,))
-    harness.publish(reviews=counting(PLANS), ratings=counting())
-    return harness
+    control = await start_control(tmp_path, nursery, quotas=(PLANS,))
+    control.publish(reviews=counting(PLANS), ratings=counting())
+    return control
 
 
 async def test_two_proxies_share_one_quota(control: RunningControl) -> None:
@@ -101,20 +102,21 @@ async def reported(
     return await Client(control).ask(method, path, body, authorization=f"Bearer {credential}")
 
 
+async def plans_row(control: RunningControl, **fields: object) -> dict[str, Any]:
+    (row,) = (await reported(control, "POST", "/v1/quotas", {"name": "default/plans", **fields})).json["quotas"]
+    return row
+
+
 async def test_operators_see_who_has_used_how_much(control: RunningControl, autojump_clock: MockClock) -> None:
     client = await registered_client(control)
     name = "sk_l~" + "0" * 20
     for key, used in (("alice", 7), ("bob", 9), (name, 8)):
-        await client.ask(
-            "POST", "/v1/leases", lease_request({"key": key, "holder": "1", "used": used}), meshd_node="one"
-        )
+        await lease(client, key=key, used=used)
     (row,) = (await reported(control, "GET", "/v1/quotas")).json["quotas"]
     assert (row["name"], row["amount"], row["per"], row["consumers"]) == ("default/plans", 100, "day", 3)
     assert row["begun"] <= control.clock() < row["ends"]
     assert [(each["consumer"], each["used"]) for each in row["used"]] == [("bob", 9), (name, 8), ("alice", 7)]
-    (row,) = (await reported(control, "POST", "/v1/quotas", {"name": "default/plans", "consumer": ["alice"]})).json[
-        "quotas"
-    ]
+    row = await plans_row(control, consumer=["alice"])
     assert row["used"] == [{"consumer": "alice", "used": 7}]
     assert (await Client(control, identity_of(control)).ask("GET", "/v1/quotas")).code == "not_admin"
 
@@ -125,7 +127,7 @@ async def test_all_consumers_are_listed_on_request(control: RunningControl, more
     for first in range(0, 130, 10):
         asks = ({"key": f"customer-{n}", "holder": "1", "used": 1 + n // 2} for n in range(first, first + 10))
         await client.ask("POST", "/v1/leases", lease_request(*asks), meshd_node="one")
-    (row,) = (await reported(control, "POST", "/v1/quotas", {"name": "default/plans", **more})).json["quotas"]
+    row = await plans_row(control, **more)
     assert (row["consumers"], len({each["consumer"] for each in row["used"]})) == (130, shown)
     assert row["used"][0]["used"] == 65
 
@@ -133,10 +135,8 @@ async def test_all_consumers_are_listed_on_request(control: RunningControl, more
 async def test_a_consumer_is_found_by_the_whole_secret(control: RunningControl) -> None:
     client = await registered_client(control)
     key = consumer_name(BY, [SECRET.encode()])
-    await client.ask("POST", "/v1/leases", lease_request({"key": key, "holder": "1", "used": 3}), meshd_node="one")
-    (row,) = (await reported(control, "POST", "/v1/quotas", {"name": "default/plans", "consumer": [SECRET]})).json[
-        "quotas"
-    ]
+    await lease(client, key=key, used=3)
+    row = await plans_row(control, consumer=[SECRET])
     assert row["used"] == [{"consumer": key, "used": 3}]
     assert SECRET not in json.dumps(row)
 

@@ -22,7 +22,7 @@ from meshd.control.registry.status import Node, NodeKey
 from meshd.control.sources.kubernetes.conversion import trim_object
 from meshd.control.sources.sidecars.workloads import Workload, documents
 from meshd.protocol.messages.proxy import WORKLOAD_NAME, Registration
-from tests.support.fakes.kubernetes import make_source, serve
+from tests.support.fakes.kubernetes import make_source
 
 ADDRESS = "10.0.0.5"
 LONG = "x" * 62 + "-abcde"
@@ -217,10 +217,9 @@ async def test_a_silent_proxy_stays_as_long_as_its_pod(nursery: trio.Nursery, au
 
 @pytest.mark.parametrize("forbidden", [False, True])
 async def test_forbidden_pods_are_not_listed(nursery: trio.Nursery, autojump_clock: MockClock, forbidden: bool) -> None:
-    server, context = await serve(nursery)
+    source = await make_source(nursery)
     if forbidden:
-        server.refuse["pods"] = 403
-    rig = make_source(server, context, nursery)
-    await rig.start()
+        source.server.refuse["pods"] = 403
+    await source.start()
     await trio.sleep(60)
-    assert (rig.sets[-1].cluster, rig.sets[-1].listed) == ("", not forbidden)
+    assert (source.sets[-1].cluster, source.sets[-1].listed) == ("", not forbidden)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -77,15 +76,18 @@ class ReplicaNode:
             return str(error)
         return "issued"
 
+    async def create_token(self, **options: object) -> str:
+        return (await self.replica.settle(lambda: self.tokens.create("default", "web", **options)))[1]
+
     async def ban(self, identity: str) -> None:
         await self.replica.settle(lambda: self.bans.add(Ban(IDENTITY, identity, self.clock())))
 
-    def refuses(self, identity: str) -> Callable[[], None]:
+    async def assert_banned(self, identity: str) -> None:
         def act() -> None:
             with pytest.raises(IdentityError, match="is banned"):
                 self.bans.check(identity)
 
-        return act
+        await self.replica.settle(act)
 
 
 async def until_agreed(control_node: ReplicaNode) -> None:

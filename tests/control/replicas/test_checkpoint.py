@@ -12,8 +12,8 @@ import trio
 from meshd.control.ca.signing import upstream
 from meshd.control.quotas.counters import QUOTAS_FILE
 from meshd.control.replicas.checkpoint import SAVE_INTERVAL, Checkpoint
+from meshd.control.sources.files import inline
 from tests.support.fakes.etcd import FakeClient, FakeEtcd
-from tests.support.mesh.control_client import run_now
 
 
 def checkpoint_of(etcd, state, files=None):
@@ -21,7 +21,7 @@ def checkpoint_of(etcd, state, files=None):
     for name, data in (files or {}).items():
         (state / name).parent.mkdir(parents=True, exist_ok=True)
         (state / name).write_bytes(data)
-    return Checkpoint(state, FakeClient(etcd), run_now)
+    return Checkpoint(state, FakeClient(etcd), inline)
 
 
 async def restored(etcd, state, files=None):

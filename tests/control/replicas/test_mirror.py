@@ -67,10 +67,10 @@ async def test_changes_go_in_both_directions(autojump_clock, volume, nursery):
     audit = AuditLog(volume / "audit.log", WallClock())
     issue(audit, "old")
     audit.close()
-    text = (await pod.replica.settle(lambda: pod.tokens.create("default", "web")))[1]
+    text = await pod.create_token()
     await pod.replica.settle(lambda: (issue(pod.audit, "new"), rotate(pod.state)))
     await synchronize(mirror)
-    await pod.replica.settle(pod.refuses(WEB))
+    await pod.assert_banned(WEB)
     await trio.sleep(1)
     await synchronize(mirror)
     assert TokenStore(volume / "tokens", WallClock()).check(text)
@@ -90,7 +90,7 @@ async def test_a_second_upgrade_takes_the_changes_since_the_rollback(autojump_cl
     Bans(volume / "bans", WallClock()).add(Ban(IDENTITY, SHOP, WallClock()()))
     key = key_of(volume)
     await synchronize(mirror_of(volume, etcd))
-    await pod.replica.settle(pod.refuses(SHOP))
+    await pod.assert_banned(SHOP)
     pod.bans.check(WEB)
     assert pod.key == key
 
@@ -115,7 +115,7 @@ async def test_a_damaged_volume_takes_nothing_from_the_mesh(autojump_clock, volu
     for name in lost:
         shutil.rmtree(volume / name)
     await synchronize(mirror)
-    await pod.replica.settle(pod.refuses(WEB))
+    await pod.assert_banned(WEB)
     assert key_of(volume) == pod.key == key
     with pytest.raises(IdentityError):
         Bans(volume / "bans", WallClock()).check(WEB)

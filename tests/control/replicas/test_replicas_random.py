@@ -8,6 +8,7 @@ from random import Random
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from meshd.control.replicas.agreement import SharedStateUnavailable
 from tests.control.replicas.nodes import WEB, ReplicaNode
@@ -45,13 +46,10 @@ class RandomReplicas:
 
     async def step(self, nursery: trio.Nursery) -> None:
         rng, etcd = self.rng, self.etcd
-        control_node = rng.choice(self.planes)
+        node = rng.choice(self.planes)
         match rng.choice(EVENTS):
             case "token":
-                make = control_node.replica.settle(
-                    lambda: control_node.tokens.create("default", "web", ttl=86400, prune=False)[1]
-                )
-                self.tokens.append(await make)
+                self.tokens.append(await node.create_token(ttl=86400, prune=False))
             case "race" if self.tokens:
                 token = rng.choice(self.tokens)
                 async with trio.open_nursery() as race:
@@ -59,25 +57,23 @@ class RandomReplicas:
                         race.start_soon(self.redeem, each, token, f"key {rng.random()}")
             case "ban":
                 name = f"{WEB}{rng.randrange(5)}"
-                await control_node.ban(name)
+                await node.ban(name)
                 self.banned.add(name)
             case "unban":
                 name = f"{WEB}{rng.randrange(5)}"
                 self.banned.discard(name)
-                await control_node.replica.settle(lambda: control_node.bans.remove("identity", name))
+                await node.replica.settle(lambda: node.bans.remove("identity", name))
             case "cut":
-                control_node.client.cut = True
+                node.client.cut = True
                 etcd.tell()
             case "heal":
                 self.heal()
             case "lose":
-                control_node.client.loses_answer = True
+                node.client.loses_answer = True
             case "restart":
-                control_node.scope.cancel()
+                node.scope.cancel()
                 await trio.sleep(0.01)
-                self.planes[self.planes.index(control_node)] = await ReplicaNode(etcd, control_node.state).start(
-                    nursery
-                )
+                self.planes[self.planes.index(node)] = await ReplicaNode(etcd, node.state).start(nursery)
             case "pause":
                 await trio.sleep(8 * rng.random())
             case "moment":
@@ -88,22 +84,20 @@ class RandomReplicas:
                 etcd.set_back(self.backup)
 
     def heal(self) -> None:
-        for control_node in self.planes:
-            control_node.client.cut = False
+        for node in self.planes:
+            node.client.cut = False
 
-    async def redeem(self, control_node: ReplicaNode, token: str, key: str) -> None:
+    async def redeem(self, node: ReplicaNode, token: str, key: str) -> None:
         await trio.sleep(self.rng.random() / 100)
         try:
-            if await control_node.redeem(token, key) == "issued":
+            if await node.redeem(token, key) == "issued":
                 self.given[token].add(key)
         except SharedStateUnavailable:
             pass
 
 
 @pytest.mark.parametrize("seed", range(4))
-async def test_whatever_happens(
-    tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, seed: int
-) -> None:
+async def test_whatever_happens(tmp_path: Path, autojump_clock: MockClock, nursery: trio.Nursery, seed: int) -> None:
     context = RandomReplicas(tmp_path, seed)
     for number in range(3):
         context.planes.append(await ReplicaNode(context.etcd, tmp_path / str(number)).start(nursery))
@@ -116,10 +110,8 @@ async def test_whatever_happens(
     await trio.sleep(30)
     assert all(len(keys) == 1 for keys in context.given.values())
     states = []
-    for control_node in context.planes:
-        assert context.banned <= {ban.name for ban in control_node.bans.all}
-        files = (
-            path for path in control_node.state.glob("*/*") if path.parent.name in {"ca", "roots", "bans", "tokens"}
-        )
-        states.append({path.relative_to(control_node.state): path.read_bytes() for path in files})
+    for node in context.planes:
+        assert context.banned <= {ban.name for ban in node.bans.all}
+        files = (path for path in node.state.glob("*/*") if path.parent.name in {"ca", "roots", "bans", "tokens"})
+        states.append({path.relative_to(node.state): path.read_bytes() for path in files})
     assert states[0] == states[1] == states[2]

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from meshd.app.control.ca import rotation_steps
 from meshd.control.api.operator.roles import Role
@@ -40,25 +41,21 @@ async def two(etcd: FakeEtcd, tmp_path: Path, nursery: trio.Nursery) -> Pair:
     return one, other
 
 
-async def test_two_that_begin_together_have_one_authority(
-    two: Pair, autojump_clock: trio.testing.MockClock, etcd: FakeEtcd
-) -> None:
+async def test_two_that_begin_together_have_one_authority(two: Pair, autojump_clock: MockClock, etcd: FakeEtcd) -> None:
     one, other = two
     assert one.key == other.key
     assert not any(b"PRIVATE KEY" in item.value for item in etcd.items.values()), "who reads the etcd has no key"
     assert len({key.split("/")[2] for key in etcd.items if key.startswith("state/files/")}) == 1
 
 
-async def test_a_token_is_taken_once_whatever_two_do_at_the_same_moment(
-    two: Pair, autojump_clock: trio.testing.MockClock
-) -> None:
+async def test_a_token_is_taken_once_whatever_two_do_at_the_same_moment(two: Pair, autojump_clock: MockClock) -> None:
     one, other = two
     for _ in range(2):
-        text = (await one.replica.settle(lambda: one.tokens.create("default", "web")))[1]
+        text = await one.create_token()
         found: list[str] = []
 
-        async def redeem(control_node: ReplicaNode, text: str = text, found: list[str] = found) -> None:
-            found.append(await control_node.redeem(text, f"key of {control_node.state.name}"))
+        async def redeem(node: ReplicaNode, text: str = text, found: list[str] = found) -> None:
+            found.append(await node.redeem(text, f"key of {node.state.name}"))
 
         async with trio.open_nursery() as both:
             both.start_soon(redeem, one)
@@ -72,22 +69,18 @@ async def test_a_token_is_taken_once_whatever_two_do_at_the_same_moment(
     assert [token.state(0) for token in other.tokens.list()] == 2 * ["used"]
 
 
-async def test_a_ban_holds_everywhere_before_the_next_certificate(
-    two: Pair, autojump_clock: trio.testing.MockClock
-) -> None:
+async def test_a_ban_holds_everywhere_before_the_next_certificate(two: Pair, autojump_clock: MockClock) -> None:
     one, other = two
     taken: list[frozenset[str]] = []
     other.replica.copy.on_change = taken.append
     await one.ban(WEB)
-    await other.replica.settle(other.refuses(WEB))
+    await other.assert_banned(WEB)
     assert [[name.partition("/")[0] for name in names] for names in taken] == [["bans"]]
     assert await other.replica.settle(lambda: other.bans.remove(IDENTITY, WEB))
     await one.replica.settle(lambda: one.bans.check(WEB))
 
 
-async def test_what_many_do_at_once_is_done_together(
-    two: Pair, autojump_clock: trio.testing.MockClock, etcd: FakeEtcd
-) -> None:
+async def test_what_many_do_at_once_is_done_together(two: Pair, autojump_clock: MockClock, etcd: FakeEtcd) -> None:
     one, other = two
     texts = await one.replica.settle(lambda: [one.tokens.create("default", "web", prune=False)[1] for _ in range(16)])
     await trio.sleep(1)
@@ -101,10 +94,10 @@ async def test_what_many_do_at_once_is_done_together(
 
 
 async def test_without_an_etcd_nothing_is_decided(
-    two: Pair, autojump_clock: trio.testing.MockClock, caplog: pytest.LogCaptureFixture
+    two: Pair, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     one, other = two
-    text = (await one.replica.settle(lambda: one.tokens.create("default", "web")))[1]
+    text = await one.create_token()
     other.client.cut = True
     with pytest.raises(SharedStateUnavailable, match="cannot be read or written: etcd does not answer"):
         await other.redeem(text, "key")
@@ -116,16 +109,16 @@ async def test_without_an_etcd_nothing_is_decided(
     assert not other.replica.problem
 
 
-async def test_a_lost_answer_does_nothing_twice(two: Pair, autojump_clock: trio.testing.MockClock) -> None:
+async def test_a_lost_answer_does_nothing_twice(two: Pair, autojump_clock: MockClock) -> None:
     one, _ = two
     one.client.loses_answer = True
-    text = (await one.replica.settle(lambda: one.tokens.create("default", "web")))[1]
+    text = await one.create_token()
     assert len(one.tokens.list()) == 1
     one.client.loses_answer = True
     assert await one.redeem(text, "key") == "issued"
 
 
-async def test_commands_tell_everybody(two: Pair, autojump_clock: trio.testing.MockClock) -> None:
+async def test_commands_tell_everybody(two: Pair, autojump_clock: MockClock) -> None:
     one, other = two
     one.operators.add("anna", Role.ADMIN)
     one.bans.add(Ban(IDENTITY, WEB, 1.0))
@@ -142,7 +135,7 @@ async def test_commands_tell_everybody(two: Pair, autojump_clock: trio.testing.M
 
 
 async def test_who_removes_a_directory_lets_nobody_in(
-    two: Pair, autojump_clock: trio.testing.MockClock, caplog: pytest.LogCaptureFixture
+    two: Pair, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     one, other = two
     await one.ban(WEB)
@@ -150,17 +143,17 @@ async def test_who_removes_a_directory_lets_nobody_in(
         shutil.rmtree(path) if path.is_dir() else path.unlink()
     await trio.sleep(6)
     assert "the control plane restores the shared files" in caplog.text
-    for control_node in (one, other):
-        await control_node.replica.settle(control_node.refuses(WEB))
+    for node in (one, other):
+        await node.assert_banned(WEB)
     assert one.key == other.key
 
 
 @pytest.mark.slow
 async def test_an_older_backup_lets_nobody_in_again(
-    two: Pair, autojump_clock: trio.testing.MockClock, etcd: FakeEtcd, caplog: pytest.LogCaptureFixture
+    two: Pair, autojump_clock: MockClock, etcd: FakeEtcd, caplog: pytest.LogCaptureFixture
 ) -> None:
     one, other = two
-    text = (await one.replica.settle(lambda: one.tokens.create("default", "web", ttl=3600)))[1]
+    text = await one.create_token(ttl=3600)
     await one.replica.settle(lambda: one.operators.add("mallory", Role.ADMIN))
     backup = etcd.backup()
     assert await one.redeem(text, "key") == "issued"
@@ -169,9 +162,9 @@ async def test_an_older_backup_lets_nobody_in_again(
     await trio.sleep(1)
     etcd.set_back(backup)
     await trio.sleep(10)
-    for control_node in (one, other):
-        await control_node.replica.settle(control_node.refuses(WEB))
-        assert "used already" in await control_node.redeem(text, "another")
+    for node in (one, other):
+        await node.assert_banned(WEB)
+        assert "used already" in await node.redeem(text, "another")
     (content,) = {record.banned_again for record in caplog.records if hasattr(record, "banned_again")} - {"nobody"}
     assert content == WEB
     assert {record.valid_again for record in caplog.records if hasattr(record, "valid_again")} >= {
@@ -180,17 +173,17 @@ async def test_an_older_backup_lets_nobody_in_again(
     # A new etcd under the old address has nothing at all.
     etcd.set_back((1, {}))
     await trio.sleep(10)
-    for control_node in (one, other):
-        await control_node.replica.settle(control_node.refuses(WEB))
+    for node in (one, other):
+        await node.assert_banned(WEB)
     assert "the control plane writes it back from the state directory" in caplog.text
 
 
 async def test_a_single_control_plane_writes_everything_to_an_empty_etcd(
-    tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+    tmp_path: Path, autojump_clock: MockClock, nursery: trio.Nursery, etcd: FakeEtcd
 ) -> None:
     one = await ReplicaNode(etcd, tmp_path / "one").start(nursery)
     key = one.key
-    text = (await one.replica.settle(lambda: one.tokens.create("default", "web", ttl=3600)))[1]
+    text = await one.create_token(ttl=3600)
     await one.replica.settle(lambda: one.operators.add("anna", Role.ADMIN))
     await trio.sleep(10)
     etcd.set_back((1, {}))
@@ -203,10 +196,10 @@ async def test_a_single_control_plane_writes_everything_to_an_empty_etcd(
 
 
 async def test_who_starts_on_an_older_backup_knows_which_tokens_were_used(
-    two: Pair, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+    two: Pair, autojump_clock: MockClock, nursery: trio.Nursery, etcd: FakeEtcd
 ) -> None:
     one, _ = two
-    text = (await one.replica.settle(lambda: one.tokens.create("default", "web")))[1]
+    text = await one.create_token()
     backup = etcd.backup()
     assert await one.redeem(text, "key") == "issued"
     one.scope.cancel()
@@ -218,7 +211,7 @@ async def test_who_starts_on_an_older_backup_knows_which_tokens_were_used(
 
 @pytest.mark.slow
 async def test_a_directory_moves_into_an_etcd_with_all_that_it_has(
-    tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+    tmp_path: Path, autojump_clock: MockClock, nursery: trio.Nursery, etcd: FakeEtcd
 ) -> None:
     one, other = ReplicaNode(etcd, tmp_path / "one"), ReplicaNode(etcd, tmp_path / "other")
     open_authority(one.state, "cluster.local", one.clock)
@@ -245,7 +238,7 @@ async def test_a_directory_moves_into_an_etcd_with_all_that_it_has(
 
 @pytest.mark.slow
 async def test_a_copy_begins_without_an_etcd_and_a_first_one_waits(
-    two: Pair, tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+    two: Pair, tmp_path: Path, autojump_clock: MockClock, nursery: trio.Nursery, etcd: FakeEtcd
 ) -> None:
     one, other = two
     other.scope.cancel()
@@ -261,16 +254,16 @@ async def test_a_copy_begins_without_an_etcd_and_a_first_one_waits(
     etcd.away = False
     await trio.sleep(10)
     assert third.key == one.key
-    await again.replica.settle(again.refuses(WEB))
-    await one.replica.settle(one.refuses(f"{WEB}2"))
+    await again.assert_banned(WEB)
+    await one.assert_banned(f"{WEB}2")
 
 
 @pytest.mark.slow
 async def test_who_meddles_with_the_etcd_lets_nobody_in(
-    two: Pair, tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+    two: Pair, tmp_path: Path, autojump_clock: MockClock, nursery: trio.Nursery, etcd: FakeEtcd
 ) -> None:
     one, other = two
-    text = (await one.replica.settle(lambda: one.tokens.create("default", "web", ttl=3600)))[1]
+    text = await one.create_token(ttl=3600)
     assert await one.redeem(text, "key") == "issued"
     await one.ban(WEB)
     await trio.sleep(1)
@@ -279,9 +272,9 @@ async def test_who_meddles_with_the_etcd_lets_nobody_in(
         etcd.put(key, None)
     etcd.tell()
     await trio.sleep(1)
-    for control_node in (one, other):
-        await control_node.replica.settle(control_node.refuses(WEB))
-        assert "used already" in await control_node.redeem(text, "another")
+    for node in (one, other):
+        await node.assert_banned(WEB)
+        assert "used already" in await node.redeem(text, "another")
     # Whoever looks at everything puts it back: after each connection that was lost, and now and then.
     one.client.cut = True
     etcd.tell()
@@ -289,17 +282,17 @@ async def test_who_meddles_with_the_etcd_lets_nobody_in(
     one.client.cut = False
     await trio.sleep(6)
     third = await ReplicaNode(etcd, tmp_path / "third").start(nursery)
-    await third.replica.settle(third.refuses(WEB))
+    await third.assert_banned(WEB)
     assert "used already" in await third.redeem(text, "another")
 
 
 async def test_a_new_key_seals_all_that_is_there(
-    two: Pair, tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+    two: Pair, tmp_path: Path, autojump_clock: MockClock, nursery: trio.Nursery, etcd: FakeEtcd
 ) -> None:
     one, other = two
     await one.ban(WEB)
-    for control_node in (one, other):
-        control_node.scope.cancel()
+    for node in (one, other):
+        node.scope.cancel()
     again = ReplicaNode(etcd, one.state)
     again.replica.copy.store.encryption = Encryption((b"n" * 32, *SEAL.keys))
     await again.start(nursery)
@@ -307,11 +300,11 @@ async def test_a_new_key_seals_all_that_is_there(
     third = ReplicaNode(etcd, tmp_path / "third")
     third.replica.copy.store.encryption = Encryption((b"n" * 32,))
     await third.start(nursery)
-    await third.replica.settle(third.refuses(WEB))
+    await third.assert_banned(WEB)
 
 
 async def test_a_control_plane_that_dies_is_not_waited_for(
-    two: Pair, tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
+    two: Pair, tmp_path: Path, autojump_clock: MockClock, nursery: trio.Nursery, etcd: FakeEtcd
 ) -> None:
     one, other = two
     await trio.sleep(1)
@@ -329,27 +322,27 @@ async def test_a_control_plane_that_dies_is_not_waited_for(
 
 @pytest.mark.slow
 async def test_all_follow_to_another_root_that_one_has_made(
-    two: Pair, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery
+    two: Pair, autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
     planes = two
     before, authorities = planes[0].key, []
-    for control_node in planes:
-        authority = open_authority(control_node.state, "cluster.local", control_node.clock)
-        authority.agreement = control_node.replica
-        steps = rotation_steps(control_node.state, "cluster.local", control_node.clock, control_node.state.name)
+    for node in planes:
+        authority = open_authority(node.state, "cluster.local", node.clock)
+        authority.agreement = node.replica
+        steps = rotation_steps(node.state, "cluster.local", node.clock, node.state.name)
         rotation = RootRotation(authority, steps, (), leaf_life=3600, on_change=lambda: None)
-        control_node.replica.copy.on_change = lambda _, rotation=rotation: rotation.refresh(steps=False)  # type: ignore[misc]
+        node.replica.copy.on_change = lambda _, rotation=rotation: rotation.refresh(steps=False)  # type: ignore[misc]
         nursery.start_soon(rotation.run)
         authorities.append(authority)
     await trio.sleep(6)
-    for control_node in planes:
-        control_node.clock.skew = 9 * 365 * 86400.0
+    for node in planes:
+        node.clock.skew = 9 * 365 * 86400.0
     # Both find at the same moment that it is time for another root.
     await trio.sleep(15)
     assert len(set(map(tuple, (sorted(authority.bundle.roots) for authority in authorities)))) == 1
     assert [len(authority.bundle.roots) for authority in authorities] == [2, 2]
-    for control_node in planes:
-        control_node.clock.skew += 1800
+    for node in planes:
+        node.clock.skew += 1800
     await trio.sleep(15)
     assert planes[0].key == planes[1].key != before
     assert authorities[0].root == authorities[1].root

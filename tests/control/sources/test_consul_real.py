@@ -5,30 +5,21 @@ from __future__ import annotations
 import json
 import shutil
 import subprocess
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from random import Random
 from typing import Any
 
-import attrs
 import pytest
 import trio
 
 from meshd.app.control.registries import create_sources, parse
 from meshd.app.control.settings import ControlSettings
 from meshd.app.process.runtime import ProcessDependencies
-from meshd.config.documents.merge import MergeResult
-from meshd.config.documents.version import Change
-from meshd.control.sources.merger import SourceMerger
-from meshd.control.sources.supervisor import State, Supervisor
+from meshd.control.sources.supervisor import State
 from meshd.net.memory import MemoryNetwork
-from meshd.net.network import SocketNetwork
-from meshd.net.poller import make_poller
-from meshd.net.timers import Timers
 from tests.support.builders.pki import make_ca
 from tests.support.fakes.backends import FakeClient
-from tests.support.fakes.registries import ADDRESS, Consul
+from tests.support.fakes.registries import ADDRESS, Consul, SupervisedSource
 from tests.support.servers.consul import PROGRAM, ConsulAgent, needs_consul
 from tests.support.system.ports import free_port
 
@@ -37,23 +28,14 @@ pytestmark = [pytest.mark.slow, needs_consul]
 MASTER = "11111111-2222-3333-4444-555555555555"
 
 
-@attrs.define(eq=False)
-class Following:
-    """A control plane's source, and what is in force of it."""
-
-    supervisor: Supervisor
-    merged: list[MergeResult]
-
-    @property
-    def called(self) -> set[str]:
-        entries = (each for each in self.merged[-1].documents if each.kind == "WorkloadEntry") if self.merged else ()
-        return {each.name.partition(".")[0] for each in entries if not each.status}
+class Following(SupervisedSource):
+    """A source on real time."""
 
     async def wait(self, *expected: str, most: float = 10.0) -> float:
         """Seconds until exactly these are called."""
         began = trio.current_time()
         while self.called != set(expected):
-            assert trio.current_time() - began < most, (self.called, self.supervisor.status)
+            assert trio.current_time() - began < most, (self.called, self.status)
             await trio.sleep(0.02)
         return trio.current_time() - began
 
@@ -65,33 +47,16 @@ class Following:
             await trio.sleep(0.02)
         return self.state[1]
 
-    @property
-    def state(self) -> tuple[State, str]:
-        (status,) = self.supervisor.status.values()
-        return status.state, status.problem
-
 
 Follow = Callable[[str], Following]
 
 
 @pytest.fixture
-def follow(nursery: trio.Nursery) -> Follow:
+def follow(nursery: trio.Nursery, deps: ProcessDependencies) -> Follow:
     def begin(url: str) -> Following:
-        timers, poller = Timers(), make_poller()
-        nursery.start_soon(timers.run)
-        nursery.start_soon(poller.run)
-        context = ProcessDependencies(SocketNetwork(poller), timers, Random(1), time.time)
-        sources = create_sources(ControlSettings(store=Path(), registries=(parse(url),)), context)
-        merged: list[MergeResult] = []
-
-        def take(now: MergeResult, _: Change) -> None:
-            merged.append(now)
-
-        ingest = SourceMerger(take)
-        supervisor = Supervisor(sources, ingest.accept, wall_clock=time.time, rng=Random(2))
-        nursery.start_soon(ingest.run)
-        nursery.start_soon(supervisor.run)
-        return Following(supervisor, merged)
+        following = Following(*create_sources(ControlSettings(store=Path(), registries=(parse(url),)), deps), nursery)
+        nursery.start_soon(following.start)
+        return following
 
     return begin
 

@@ -158,8 +158,7 @@ async def test_which_of_two_objects_counts_does_not_depend_on_who_came_first(ord
 
 
 async def test_an_idle_ingest_does_nothing(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
-    listener = Listener()
-    nursery.start_soon(SourceMerger(listener).run)
+    _, listener = start_merger(nursery)
     await trio.sleep(100)
     assert listener.calls == []
 

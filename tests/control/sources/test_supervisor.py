@@ -65,15 +65,15 @@ async def test_one_fails_and_the_others_do_not_notice(
     caplog.set_level(logging.INFO)
     lost = ConnectionLost("consul at 127.0.0.1:8500 hung up")
     bad, good = Registry("consul", lost, OSError("no route"), lost, silent=True), Registry("files")
-    harness = RunningSupervisor(nursery, bad, good)
-    assert harness.status("consul") == SourceStatus("consul", State.WAITING, START)
+    running = RunningSupervisor(nursery, bad, good)
+    assert running.status("consul") == SourceStatus("consul", State.WAITING, START)
     await trio.sleep(1.01)
-    assert harness.status("consul") == SourceStatus("consul", State.FAILING, START + 1, problem=str(lost), failures=1)
-    assert harness.status("files") == SourceStatus("files", State.WORKING, START, objects=1, has_worked=True)
+    assert running.status("consul") == SourceStatus("consul", State.FAILING, START + 1, problem=str(lost), failures=1)
+    assert running.status("files") == SourceStatus("files", State.WORKING, START, objects=1, has_worked=True)
     await trio.sleep(100)
     assert len(good.runs) == 1
-    assert harness.status("consul").state is State.WORKING
-    assert (harness.status("consul").problem, harness.status("consul").failures) == ("", 3)
+    assert running.status("consul").state is State.WORKING
+    assert (running.status("consul").problem, running.status("consul").failures) == ("", 3)
     assert [(each.levelname, each.__dict__["source"]) for each in caplog.records] == [
         ("ERROR", "consul"),
         ("INFO", "consul"),
@@ -82,11 +82,11 @@ async def test_one_fails_and_the_others_do_not_notice(
 
 
 async def test_it_keeps_what_it_had(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
-    harness = RunningSupervisor(nursery, Registry("consul", ConnectionLost("gone")))
+    running = RunningSupervisor(nursery, Registry("consul", ConnectionLost("gone")))
     await trio.sleep(1.01)
-    assert harness.status("consul").state is State.FAILING
-    assert harness.status("consul").objects == 2
-    assert len(harness.published) == 1, "nothing tells that its objects are gone"
+    assert running.status("consul").state is State.FAILING
+    assert running.status("consul").objects == 2
+    assert len(running.published) == 1, "nothing tells that its objects are gone"
 
 
 @pytest.mark.parametrize("end", [KeyError("x"), None, ExceptionGroup("", [ConnectionLost("x"), KeyError("y")])])
@@ -94,22 +94,22 @@ async def test_a_bug_is_told_as_one_and_tried_again(
     end: Exception | None, autojump_clock: MockClock, nursery: trio.Nursery, caplog: pytest.LogCaptureFixture
 ) -> None:
     bad, good = Registry("consul", end), Registry("files")
-    harness = RunningSupervisor(nursery, bad, good)
+    running = RunningSupervisor(nursery, bad, good)
     await trio.sleep(1.01)
-    assert harness.status("consul").state is State.FAILING
-    assert BUG in harness.status("consul").problem
+    assert running.status("consul").state is State.FAILING
+    assert BUG in running.status("consul").problem
     (record,) = caplog.records
     assert (record.exc_info is not None) == (end is not None)
     await trio.sleep(10)
-    assert harness.status("consul").state is State.WORKING
+    assert running.status("consul").state is State.WORKING
 
 
 async def test_a_group_of_expected_errors_is_expected(
     autojump_clock: MockClock, nursery: trio.Nursery, caplog: pytest.LogCaptureFixture
 ) -> None:
-    harness = RunningSupervisor(nursery, Registry("consul", ExceptionGroup("", [ConnectionLost("x")])))
+    running = RunningSupervisor(nursery, Registry("consul", ExceptionGroup("", [ConnectionLost("x")])))
     await trio.sleep(1.01)
-    assert harness.status("consul").problem == "x"
+    assert running.status("consul").problem == "x"
     assert caplog.records[0].exc_info is None
 
 
@@ -143,9 +143,9 @@ async def test_what_it_could_not_read_is_its_problem(autojump_clock: MockClock, 
             publish(SourceSet(self.name, findings=(Finding(CANNOT_BE_READ, Level.ERROR, "cannot be read: gone"),)))
             await trio.sleep_forever()
 
-    harness = RunningSupervisor(nursery, Half("files"))
+    running = RunningSupervisor(nursery, Half("files"))
     await trio.sleep(1)
-    assert harness.status("files") == SourceStatus(
+    assert running.status("files") == SourceStatus(
         "files", State.WORKING, START, problem="error MD0007: cannot be read: gone", has_worked=True
     )
 

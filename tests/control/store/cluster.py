@@ -20,15 +20,14 @@ from meshd.control.sources.kubernetes.kinds import Resource
 from meshd.control.sources.kubernetes.source import KubernetesSource
 from meshd.control.store.kubernetes.writer import ClusterStore
 from meshd.control.store.plan import RecordingMemory
-from meshd.net.address import Address
 from meshd.net.clients.http import ClientContext
 from meshd.net.clients.service import Service, ServiceError
 from meshd.net.http.abc import ServerStream
 from tests.support.fakes.backends import FakeUpstream, Received, answer
+from tests.support.fakes.kubernetes import ADDRESS, SERVICE
 from tests.support.fakes.services import serve_at
 
 RECORDED = Path(__file__).with_name("recorded.json")
-ADDRESS = Address("10.0.0.1", 6443)
 RESOURCES = (
     Resource("networking.istio.io", "v1", "virtualservices", "VirtualService"),
     Resource("gateway.networking.k8s.io", "v1", "httproutes", "HTTPRoute"),
@@ -111,7 +110,7 @@ async def play(nursery: trio.Nursery) -> tuple[Cluster, ClusterStore]:
 
     context = await serve_at(nursery, FakeUpstream(behaviour=behave), ADDRESS)
     cluster = Cluster(lambda *_: None)
-    return cluster, cluster.open(lambda: Service("the API server", f"http://{ADDRESS}"), context)
+    return cluster, cluster.open(lambda: SERVICE, context)
 
 
 def keep(cluster: Cluster) -> None:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import attrs
 import pytest
@@ -13,6 +13,7 @@ from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Key
 from meshd.control.api.operator.roles import Operator, Role
+from meshd.control.sources.files import inline
 from meshd.control.store.apply import (
     ApplyOptions,
     ChangeDependencies,
@@ -25,14 +26,9 @@ from meshd.control.store.changes import Change, ConfigurationHistory
 from meshd.control.store.history import History, VersionHistory
 from meshd.control.store.plan import NotWritable, Plan, StoreContent, StoreView
 from meshd.protocol.messages.operator import SentText
+from tests.support.builders.resources import resource
 
-ROUTE = """\
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: reviews}
-spec: {hosts: [reviews], http: [{directResponse: {status: 200}}]}
-"""
-T = TypeVar("T")
+ROUTE = resource("VirtualService", "reviews", "{hosts: [reviews], http: [{directResponse: {status: 200}}]}")
 
 
 @attrs.define
@@ -62,10 +58,6 @@ class FakeKeeper:
         return DryRunResult(plan, write, self.refused, self.found)
 
 
-async def work(function: Callable[[], T], /) -> T:
-    return function()
-
-
 async def apply(store: FakeKeeper, directory: Path, **options: Any) -> list[str]:
     """Apply the route; returns what the audit log has of it."""
     audit: list[str] = []
@@ -79,10 +71,10 @@ async def apply(store: FakeKeeper, directory: Path, **options: Any) -> list[str]
         refresh=lambda: None,
         settled=lambda: True,
         record=lambda event, **_: audit.append(event),
-        work=work,
+        work=inline,
         validating=store,
     )
-    history = VersionHistory(History(directory), work, lambda: 0.0)
+    history = VersionHistory(History(directory), inline, lambda: 0.0)
     history.past = ConfigurationHistory(changes=(Change("1", 0.0),))
     who = ChangeOptions(Operator("anna", Role.EDITOR), "apply", **options)
     try:

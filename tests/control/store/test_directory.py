@@ -6,7 +6,6 @@ import errno
 import json
 import os
 import subprocess
-from collections.abc import Callable
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -15,14 +14,11 @@ import pytest
 from meshd.certs import files as certs_files
 from meshd.config.kinds.registry import GATEWAY_API, NETWORKING
 from meshd.config.yaml.document import Key
+from meshd.control.sources.files import inline
 from meshd.control.store import directory as module
 from meshd.control.store.directory import WritableDirectory
 from meshd.control.store.plan import ABSENT_DIGEST, ConcurrentChange, NotWritable, digest_of, place_of
 from tests.support.fakes.disk import record_flushes
-
-
-async def inline(function: Callable[[], None]) -> None:
-    function()
 
 
 @pytest.fixture

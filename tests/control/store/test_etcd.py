@@ -86,8 +86,8 @@ async def planes(
             return FakeClient(servers[0]) if is_fake else EtcdClient(services_of(at), at.login, outside)
 
         found = [StoreReader(EtcdStore(connect, at.prefix, context.wall_clock, mark=mark)) for _ in range(count)]
-        for control_node in found:
-            nursery.start_soon(control_node.run)
+        for reader in found:
+            nursery.start_soon(reader.run)
         yield found
         nursery.cancel_scope.cancel()
 
@@ -131,25 +131,25 @@ async def test_what_one_changes_all_have(clock, server):
 
 async def test_of_two_at_once_one_wins_and_the_other_is_told(clock, server):
     async with planes(server) as both:
-        await eventually(lambda: all(control_node.names == [] for control_node in both))
+        await eventually(lambda: all(reader.names == [] for reader in both))
         reported = []
 
-        async def change(control_node: StoreReader, name: str) -> None:
+        async def change(reader: StoreReader, name: str) -> None:
             text = SERVICE.replace(b"web", name.encode())
             try:
-                await control_node.store.replace({name: text}, {name: ABSENT_DIGEST})
+                await reader.store.replace({name: text}, {name: ABSENT_DIGEST})
             except ConcurrentChange:
                 reported.append(name)
 
         for turn in range(5):
             async with trio.open_nursery() as nursery:
-                for index, control_node in enumerate(both):
-                    nursery.start_soon(change, control_node, f"s{turn}{index}")
+                for index, reader in enumerate(both):
+                    nursery.start_soon(change, reader, f"s{turn}{index}")
             await eventually(lambda: both[0].store.shared == both[1].store.shared)
         assert len(both[0].store.held.digests) == 10 - len(reported)
         assert reported
-        for control_node in both:
-            await eventually(lambda control_node=control_node: len(control_node.names) == 10 - len(reported))  # type: ignore[misc]
+        for reader in both:
+            await eventually(lambda reader=reader: len(reader.names) == 10 - len(reported))  # type: ignore[misc]
 
 
 @needs_etcd
@@ -198,13 +198,8 @@ async def test_a_large_change_is_one(clock, server):
 @pytest.mark.slow
 async def test_a_password_is_shown_and_tokens_are_renewed(tmp_path: Path) -> None:
     with Etcd(tmp_path, "--auth-token-ttl", "1") as server:
-        for path, asked in (
-            ("user/add", {"name": "root", "password": "pass"}),
-            ("role/add", {"name": "root"}),
-            ("user/grant", {"user": "root", "role": "root"}),
-            ("enable", {}),
-        ):
-            server.ask(f"auth/{path}", asked)
+        server.add_user("root", "pass")
+        server.ask("auth/enable", {})
         async with planes(server, count=1, login=("root", "pass")) as (one,):
             await eventually(lambda: one.names == [])
             # The token is worth nothing by then.

@@ -21,6 +21,7 @@ from meshd.control.store.changes import (
 )
 from meshd.control.store.history import History
 from meshd.control.store.plan import digest_of
+from tests.support.fakes.disk import disk_full
 
 ROUTE, SERVICE = "networking.istio.io/VirtualService/default/reviews", "/Service/default/reviews"
 
@@ -149,11 +150,9 @@ def test_a_broken_index_begins_anew(life: Life, caplog: pytest.LogCaptureFixture
 def test_a_disk_that_takes_nothing_costs_only_the_history(
     life: Life, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    def full(*_: object) -> None:
-        raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr(module.files, "write", full)
-    monkeypatch.setattr(module.files, "write_all", full)
+    monkeypatch.setattr(module.files, "write", disk_full)
+    monkeypatch.setattr(module.files, "write_all", disk_full)
     life.put({SERVICE: "1"}, a=b"a")
     assert life.put({SERVICE: "2"}, a=b"b").version == version_of({SERVICE: "2"})
     assert caplog.text.count("the history of the configuration cannot be written") == 1

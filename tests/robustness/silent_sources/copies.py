@@ -50,7 +50,8 @@ from tests.support.builders.tokens import Signer
 from tests.support.fakes.authorities import FakeVault
 from tests.support.fakes.backends import answer, read_body
 from tests.support.fakes.etcd import EtcdCluster, FakeClient
-from tests.support.fakes.kubernetes import ApiServer, FakeSecrets
+from tests.support.fakes.kubernetes import ApiServer
+from tests.support.fakes.objects import FakeCluster
 from tests.support.fakes.redis import fake_redis
 from tests.support.fakes.registries import Consul, Nomad
 from tests.support.mesh.control import RunningControl, make_agent, mark_of, snapshot, workload_identity
@@ -359,7 +360,7 @@ class StateInSecrets(SharedState):
     row = "shared state in Secrets"
 
     async def connect(self):
-        secrets = FakeSecrets()
+        secrets = FakeCluster()
         await self.sources.serve(secrets.behave, alpn=("http/1.1",))
         trust = Trust(self.sources.roots)
         service = Service("the API server", f"https://source:{PORT}", trust=trust, limits=SECRET_LIMITS)

@@ -1,7 +1,8 @@
-"""Shows what would survive a power failure."""
+"""A full disk, and what would survive a power failure."""
 
 from __future__ import annotations
 
+import errno
 import os
 from pathlib import Path
 
@@ -17,3 +18,7 @@ def record_flushes(monkeypatch):
     monkeypatch.setattr(os, "fsync", fsync)
     monkeypatch.setattr(os, "sync", lambda: flushed.append("all"))
     return flushed
+
+
+def disk_full(*_, **__):
+    raise OSError(errno.ENOSPC, "No space left on device")

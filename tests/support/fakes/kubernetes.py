@@ -3,27 +3,24 @@
 from __future__ import annotations
 
 import json
-import time
-from random import Random
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
-import attrs
 import trio
 
-from meshd.config.documents.source import SourceSet
 from meshd.control.sources.kubernetes.source import KubernetesSource
-from meshd.control.sources.supervisor import State, Supervisor
 from meshd.net.address import Address
 from meshd.net.clients.http import ClientContext
-from meshd.net.clients.service import Service, ServiceError
+from meshd.net.clients.service import Service
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.headers import ResponseHead
 from meshd.net.memory import MemoryNetwork
-from tests.support.fakes.backends import FakeUpstream, Received, answer, read_body
+from tests.support.fakes.backends import FakeUpstream, Received, answer
+from tests.support.fakes.registries import SupervisedSource
 from tests.support.fakes.services import client_context
 
 ADDRESS = Address("10.0.0.1", 6443)
+SERVICE = Service("the API server", f"http://{ADDRESS}")
 PATHS = {
     "VirtualService": "apis/networking.istio.io/v1/virtualservices",
     "AuthorizationPolicy": "apis/security.istio.io/v1/authorizationpolicies",
@@ -77,7 +74,6 @@ class ApiServer:
         self.ending: str | None = None
         self._network = network
         self._nursery = nursery
-        self.upstream = FakeUpstream(behaviour=self.behave)
 
     async def start(self) -> None:
         self.upstream = FakeUpstream(behaviour=self.behave)
@@ -181,29 +177,19 @@ class ApiServer:
                 return
 
 
-@attrs.define(eq=False)
-class RunningSource:
-    """A source, who runs it, and what it has published."""
+class RunningSource(SupervisedSource):
+    """A source with its own API server. ``options`` are those of ``KubernetesSource``."""
 
-    supervisor: Supervisor
-    server: ApiServer
-    nursery: trio.Nursery
-    sets: list[SourceSet]
-    source: KubernetesSource
-
-    async def start(self) -> None:
-        self.nursery.start_soon(self.supervisor.run)
-        await trio.sleep(1)
+    def __init__(
+        self, server: ApiServer, context: ClientContext, nursery: trio.Nursery, read=lambda: SERVICE, **options: Any
+    ) -> None:
+        self.server = server
+        super().__init__(KubernetesSource(read, context, **options), nursery)
 
     @property
     def names(self) -> set[str]:
         """Where the usable objects are."""
         return {entry.file for entry in self.sets[-1].entries if entry.document is not None}
-
-    @property
-    def state(self) -> tuple[State, str]:
-        status = self.supervisor.status["kubernetes"]
-        return status.state, status.problem
 
 
 async def serve(nursery: trio.Nursery) -> tuple[ApiServer, ClientContext]:
@@ -214,54 +200,9 @@ async def serve(nursery: trio.Nursery) -> tuple[ApiServer, ClientContext]:
     return server, client_context(nursery, network)
 
 
-def make_source(server: ApiServer, context: ClientContext, nursery: trio.Nursery) -> RunningSource:
-    """A source of the server, and who runs it."""
-    made = KubernetesSource(lambda: Service("the API server", f"http://{ADDRESS}"), context)
-    sets: list[SourceSet] = []
-    supervisor = Supervisor([made], sets.append, wall_clock=time.time, rng=Random(2))
-    return RunningSource(supervisor, server, nursery, sets, made)
+async def make_source(nursery: trio.Nursery, **options: Any) -> RunningSource:
+    return RunningSource(*await serve(nursery), nursery, **options)
 
 
 def routes(*names: str) -> set[str]:
     return {f"kubernetes://default/VirtualService/{name}" for name in names}
-
-
-class FakeSecrets:
-    """Lists and watches have only the Secret ``state``. ``exchange`` serves a client that needs no network."""
-
-    def __init__(self) -> None:
-        self._secrets, self._version, self._changed = {}, 0, trio.Event()
-
-    async def exchange(self, method: str, path: str, value=None):
-        name = value["metadata"]["name"] if value else path.rpartition("/")[2]
-        before = self._secrets.get(name)
-        if method in {"GET", "DELETE"}:
-            if before is None:
-                raise ServiceError("the API server", "has no such Secret", status=404)
-            return before if method == "GET" else self._secrets.pop(name)
-        if before and before["metadata"]["resourceVersion"] != value["metadata"].get("resourceVersion"):
-            raise ServiceError("the API server", "has another version", status=409)
-        self._version += 1
-        self._secrets[name] = value | {
-            "metadata": value["metadata"] | {"uid": name, "resourceVersion": str(self._version)}
-        }
-        self._changed.set()
-        self._changed = trio.Event()
-        return self._secrets[name]
-
-    async def behave(self, stream, received) -> None:
-        await read_body(stream, received)
-        path, _, query = received.target.decode().partition("?")
-        if "watch=" in query:
-            await stream.respond(ResponseHead(200, length=None), end=False)
-            while True:
-                changed = self._changed
-                await stream.send(json.dumps({"type": "MODIFIED", "object": self._secrets["state"]}).encode() + b"\n")
-                await changed.wait()
-        status, body = 200, {"metadata": {"resourceVersion": str(self._version)}, "items": [self._secrets.get("state")]}
-        if not query:
-            try:
-                body = await self.exchange(received.method.decode(), path, json.loads(received.body or "null"))
-            except ServiceError as error:
-                status, body = error.status, {}
-        await answer(status, json.dumps(body).encode())(stream, received)

@@ -1,22 +1,61 @@
-"""Agents of Consul and Nomad in memory. They respond as the real ones do."""
+"""Agents of Consul and Nomad in memory that respond as the real ones do, and a runner for sources."""
 
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Callable, Iterable
-from typing import Any
+from random import Random
+from typing import Any, Self
 from urllib.parse import parse_qs, parse_qsl, urlsplit
 
 import trio
 
-from meshd.config.documents.source import SourceSet
-from meshd.control.sources.supervisor import SourceStatus, Supervisor
+from meshd.config.documents.merge import MergeResult
+from meshd.config.documents.source import Source, SourceSet
+from meshd.control.sources.merger import SourceMerger
+from meshd.control.sources.supervisor import SourceStatus, State, Supervisor
 from meshd.net.address import Address
 from meshd.net.http.abc import ServerStream
 from meshd.net.memory import MemoryNetwork
 from tests.support.fakes.backends import FakeUpstream, Received, answer
 
 ADDRESS = Address("10.0.0.1", 8500)
+
+
+class SupervisedSource:
+    """Runs a source as a control plane does. ``sets`` has its publications, and ``merged`` what was in force."""
+
+    def __init__(self, source: Source, nursery: trio.Nursery) -> None:
+        self.source, self._nursery = source, nursery
+        self.sets: list[SourceSet] = []
+        self.merged: list[MergeResult] = []
+        self._merger = SourceMerger(lambda merged, _: self.merged.append(merged))
+        self._supervisor = Supervisor([source], self._accept, wall_clock=time.time, rng=Random(2))
+
+    def _accept(self, found: SourceSet) -> None:
+        self.sets.append(found)
+        self._merger.accept(found)
+
+    async def start(self, seconds: float = 1) -> Self:
+        self._nursery.start_soon(self._merger.run)
+        self._nursery.start_soon(self._supervisor.run)
+        await trio.sleep(seconds)
+        return self
+
+    @property
+    def status(self) -> SourceStatus:
+        return self._supervisor.status[self.source.name]
+
+    @property
+    def state(self) -> tuple[State, str]:
+        return self.status.state, self.status.problem
+
+    @property
+    def called(self) -> set[str]:
+        """The healthy instances that are in force."""
+        documents = self.merged[-1].documents if self.merged else ()
+        return {each.name.partition(".")[0] for each in documents if each.kind == "WorkloadEntry" and not each.status}
 
 
 def entry(service: str, number: int, status: str = "passing") -> dict[str, Any]:

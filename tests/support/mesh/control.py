@@ -218,6 +218,11 @@ class RunningControl:
         await trio.testing.wait_all_tasks_blocked()
         self.audit.close()
 
+    async def restart(self, nursery: trio.Nursery, **options: object) -> None:
+        await self.stop()
+        self.options |= options
+        await self.start(nursery)
+
     def publish(self, **snapshots: Snapshot) -> None:
         self.publisher.publish(snapshots)
 

@@ -143,8 +143,12 @@ async def lease(client: Client, node: str = "one", **content: object) -> Any:
     return found
 
 
-async def run_now(function):
-    return function()
+def audit_lines(state: Path) -> list[dict[str, Any]]:
+    return [json.loads(line) for line in (state / "audit.log").read_text().splitlines()]
+
+
+def machine_client(control: RunningControl, name: str) -> Client:
+    return Client(control, control.authority.make_identity(Subject(f"spiffe://cluster.local/meshd/node/{name}")))
 
 
 def root_rotation(mesh: Mesh) -> RotationSteps:

@@ -39,6 +39,12 @@ class Etcd(ServerProcess):
     def ask(self, path: str, body: object, token: str = "") -> Any:
         return json.loads(get(f"{self.url}/v3/{path}", "POST", body, authorization=token))
 
+    def add_user(self, name: str, password: str) -> None:
+        """A user with a role of the same name."""
+        self.ask("auth/user/add", {"name": name, "password": password})
+        self.ask("auth/role/add", {"name": name})
+        self.ask("auth/user/grant", {"user": name, "role": name})
+
 
 @contextmanager
 def cluster(directory: Path, size: int = 3) -> Iterator[list[Etcd]]:

@@ -24,9 +24,9 @@ from meshd.app.kubeconfig import KubeAccess
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.documents.merge import MergeResult
 from meshd.config.documents.source import REGISTRY_RANK, Source
-from meshd.config.documents.version import Change
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
+from meshd.control.sources.files import inline
 from meshd.control.sources.gateway_dns import GatewayNames
 from meshd.control.sources.kubernetes.kinds import REMOTE_CLUSTER_KINDS
 from meshd.control.sources.kubernetes.source import ClusterObjectCache, KubernetesSource
@@ -108,13 +108,8 @@ class EastControl:
         return [(each.host, each.port) for each in endpoints(snapshot, WEB)]
 
 
-async def inline(work: Callable[[], Any]) -> Any:
-    await trio.lowlevel.checkpoint()
-    return work()
-
-
 @pytest.fixture
-async def harness(nursery: trio.Nursery, tmp_path: Path) -> EastControl:
+async def control(nursery: trio.Nursery, tmp_path: Path) -> EastControl:
     return await start(nursery, tmp_path)
 
 
@@ -142,11 +137,7 @@ async def start(nursery: trio.Nursery, state: Path, *running: str) -> EastContro
 
     store = KubernetesSource(lambda: Service("the API server", f"http://{SERVERS['east']}"), deps)
     merged: list[MergeResult] = []
-
-    def take(found: MergeResult, _: Change) -> None:
-        merged.append(found)
-
-    ingest = SourceMerger(take, required=(store.name,))
+    ingest = SourceMerger(lambda found, _: merged.append(found), required=(store.name,))
     names = {"east.example": ("10.77.1.9",), "west.example": ("10.77.2.9",)}
     clusters = RemoteClusters("east", make, GatewayNames(StaticResolver(names)))
     supervisor = Supervisor([store], clusters.accept, wall_clock=time.time, rng=Random(2))
@@ -157,24 +148,24 @@ async def start(nursery: trio.Nursery, state: Path, *running: str) -> EastContro
 
 
 async def test_a_start_waits_for_all_clusters_and_makes_one_mesh_of_them(
-    harness: EastControl, autojump_clock: MockClock
+    control: EastControl, autojump_clock: MockClock
 ) -> None:
     await trio.sleep(1)
-    assert len(harness.merged) == 1, "proxies would lose the west's endpoints whenever the control plane starts"
+    assert len(control.merged) == 1, "proxies would lose the west's endpoints whenever the control plane starts"
     own = ("10.0.0.7", 9080)
-    assert harness.seen() == harness.seen("east") == [own, GATEWAY]
-    assert harness.seen("west") == [own, ("10.77.1.9", 15443)]
+    assert control.seen() == control.seen("east") == [own, GATEWAY]
+    assert control.seen("west") == [own, ("10.77.1.9", 15443)]
 
 
-async def test_a_cluster_leaves_with_its_secret_and_comes_back(harness: EastControl, autojump_clock: MockClock) -> None:
+async def test_a_cluster_leaves_with_its_secret_and_comes_back(control: EastControl, autojump_clock: MockClock) -> None:
     await trio.sleep(1)
-    harness.servers["east"].tell("DELETED", secret())
+    control.servers["east"].tell("DELETED", secret())
     await trio.sleep(1)
-    assert harness.seen() == [("10.0.0.7", 9080)]
-    assert list(harness.supervisor.status) == ["kubernetes"]
-    harness.servers["east"].tell("ADDED", secret())
+    assert control.seen() == [("10.0.0.7", 9080)]
+    assert list(control.supervisor.status) == ["kubernetes"]
+    control.servers["east"].tell("ADDED", secret())
     await trio.sleep(1)
-    assert harness.seen() == [("10.0.0.7", 9080), GATEWAY]
+    assert control.seen() == [("10.0.0.7", 9080), GATEWAY]
 
 
 @pytest.mark.parametrize(
@@ -186,44 +177,44 @@ async def test_a_cluster_leaves_with_its_secret_and_comes_back(harness: EastCont
     ],
 )
 async def test_an_access_that_cannot_be_used_is_told_and_takes_nothing_away(
-    harness: EastControl, autojump_clock: MockClock, user: dict[str, Any], why: str
+    control: EastControl, autojump_clock: MockClock, user: dict[str, Any], why: str
 ) -> None:
     await trio.sleep(1)
-    harness.servers["east"].tell("MODIFIED", secret(**user))
+    control.servers["east"].tell("MODIFIED", secret(**user))
     await trio.sleep(1)
-    status = harness.supervisor.status[WEST]
+    status = control.supervisor.status[WEST]
     assert status.state is State.FAILING
     assert f"Secret istio-system/istio-remote-secret-west, kubeconfig of west: {why}" in status.problem
-    assert harness.seen() == [("10.0.0.7", 9080), GATEWAY]
-    harness.servers["east"].tell("MODIFIED", secret(token="another"))
+    assert control.seen() == [("10.0.0.7", 9080), GATEWAY]
+    control.servers["east"].tell("MODIFIED", secret(token="another"))
     await trio.sleep(1)
-    assert harness.supervisor.status[WEST].state is State.WORKING
+    assert control.supervisor.status[WEST].state is State.WORKING
 
 
 @pytest.mark.slow
 async def test_a_silent_cluster_keeps_what_it_had_and_holds_nobody_up(
-    harness: EastControl, autojump_clock: MockClock
+    control: EastControl, autojump_clock: MockClock
 ) -> None:
     await trio.sleep(1)
-    harness.servers["west"].upstream.stop()
+    control.servers["west"].upstream.stop()
     await trio.sleep(30)
-    assert harness.supervisor.status[WEST].state is State.FAILING
-    (finding,) = harness.supervisor.findings
+    assert control.supervisor.status[WEST].state is State.FAILING
+    (finding,) = control.supervisor.findings
     assert "did not respond" in finding.message
     assert finding.message.endswith("its last 7 resources stay in force")
-    assert harness.seen() == [("10.0.0.7", 9080), GATEWAY]
+    assert control.seen() == [("10.0.0.7", 9080), GATEWAY]
 
 
-async def test_some_clouds_give_gateways_nothing_but_names(harness: EastControl, autojump_clock: MockClock) -> None:
-    for name, server in harness.servers.items():
+async def test_some_clouds_give_gateways_nothing_but_names(control: EastControl, autojump_clock: MockClock) -> None:
+    for name, server in control.servers.items():
         text = server.answers["/api/v1/services"].decode()
         address = {"east": "10.77.1.9", "west": "10.77.2.9"}[name]
         server.answers["/api/v1/services"] = text.replace(
             f'"ip": "{address}"', f'"hostname": "{name}.example"'
         ).encode()
     await trio.sleep(1)
-    assert len(harness.merged) == 1, "without the addresses the west would be called directly"
-    assert harness.seen() == [("10.0.0.7", 9080), GATEWAY]
+    assert len(control.merged) == 1, "without the addresses the west would be called directly"
+    assert control.seen() == [("10.0.0.7", 9080), GATEWAY]
 
 
 @pytest.mark.slow
@@ -232,24 +223,24 @@ async def test_a_start_without_a_cluster_goes_on_with_what_that_had(
 ) -> None:
     await start(nursery, tmp_path)
     await trio.sleep(10)
-    harness = await start(nursery, tmp_path, "east")
+    control = await start(nursery, tmp_path, "east")
     await trio.sleep(20)
-    assert harness.seen() == [("10.0.0.7", 9080), GATEWAY]
-    assert len(harness.merged) == 1, "nobody was told to forget the west"
-    status = harness.supervisor.status[WEST]
+    assert control.seen() == [("10.0.0.7", 9080), GATEWAY]
+    assert len(control.merged) == 1, "nobody was told to forget the west"
+    status = control.supervisor.status[WEST]
     assert (status.state, status.objects) == (State.FAILING, 7)
-    west = harness.servers["west"]
+    west = control.servers["west"]
     west.answers["/apis/discovery.k8s.io/v1/endpointslices"] = b'{"metadata": {"resourceVersion": "9"}, "items": []}'
-    await nursery.start(west.upstream.run, harness.network, SERVERS["west"])
+    await nursery.start(west.upstream.run, control.network, SERVERS["west"])
     await trio.sleep(6)
-    assert harness.seen() == [("10.0.0.7", 9080)]
+    assert control.seen() == [("10.0.0.7", 9080)]
 
 
 async def test_machines_of_another_cluster_serve_its_services(
     nursery: trio.Nursery, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
-    harness = await start(nursery, tmp_path, "east")
-    answers = harness.servers["west"].answers
+    control = await start(nursery, tmp_path, "east")
+    answers = control.servers["west"].answers
     groups = json.loads(answers["/apis"])
     groups["groups"].append({"name": "networking.istio.io", "versions": [{"version": "v1"}]})
     machine = {"metadata": {"name": "vm", "namespace": "default", "uid": "vm", "resourceVersion": "7"}}
@@ -259,10 +250,10 @@ async def test_machines_of_another_cluster_serve_its_services(
     answers["/apis/networking.istio.io/v1"] = json.dumps({"resources": [verbs]}).encode()
     listed = {"metadata": {"resourceVersion": "7"}, "items": [machine]}
     answers["/apis/networking.istio.io/v1/workloadentries"] = json.dumps(listed).encode()
-    await nursery.start(harness.servers["west"].upstream.run, harness.network, SERVERS["west"])
+    await nursery.start(control.servers["west"].upstream.run, control.network, SERVERS["west"])
     await trio.sleep(12)
-    assert harness.seen("west") == [("10.0.0.7", 9080), ("10.0.0.8", 9080), ("10.77.1.9", 15443)]
-    assert harness.seen() == [("10.0.0.7", 9080), GATEWAY]
+    assert control.seen("west") == [("10.0.0.7", 9080), ("10.0.0.8", 9080), ("10.77.1.9", 15443)]
+    assert control.seen() == [("10.0.0.7", 9080), GATEWAY]
 
 
 def test_the_own_cluster_may_be_named_in_networks() -> None:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import AsyncIterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -37,47 +37,38 @@ class WatchedFolder:
 
 
 @pytest.fixture
-async def harness(tmp_path: Path) -> AsyncIterator[WatchedFolder]:
+async def folder(tmp_path: Path, nursery: trio.Nursery) -> WatchedFolder:
     made = WatchedFolder(tmp_path)
     made.feed.begin()
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(made.feed.run)
-        yield made
-        nursery.cancel_scope.cancel()
+    nursery.start_soon(made.feed.run)
+    return made
 
 
-async def test_only_what_changes_is_compiled(harness: WatchedFolder, monkeypatch: pytest.MonkeyPatch) -> None:
-    compiled: list[object] = []
-    real = files.compile_snapshot
-
-    def counting(*arguments: object) -> Snapshot:
-        compiled.append(arguments)
-        return real(*arguments)  # type: ignore[arg-type]
-
-    monkeypatch.setattr(files, "compile_snapshot", counting)
+async def test_only_what_changes_is_compiled(folder: WatchedFolder, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(files, "compile_snapshot", compiled := Mock(wraps=files.compile_snapshot))
     reads: list[object] = []
     accept = files.SourceMerger.flush
     monkeypatch.setattr(files.SourceMerger, "flush", lambda ingest: (accept(ingest), reads.append(ingest)))
     await eventually(lambda: len(reads) == 1)
-    text = harness.file.read_text()
-    harness.file.write_text(text.replace("kind: VirtualService", "kind: VirtualService # a comment"))
+    text = folder.file.read_text()
+    folder.file.write_text(text.replace("kind: VirtualService", "kind: VirtualService # a comment"))
     await eventually(lambda: len(reads) == 2)
-    assert (len(harness.applied), compiled) == (1, [])
+    assert (len(folder.applied), compiled.call_count) == (1, 0)
     assert "80" in text
-    harness.file.write_text(text.replace("number: 80", "number: 8081"))
-    await eventually(lambda: len(harness.applied) == 2)
-    assert len(compiled) == 1
+    folder.file.write_text(text.replace("number: 80", "number: 8081"))
+    await eventually(lambda: len(folder.applied) == 2)
+    assert compiled.call_count == 1
 
 
-async def test_what_could_not_be_run_is_tried_again_when_asked(harness: WatchedFolder) -> None:
-    mesh = harness.feed.secrets.mesh
-    harness.refuse = True
-    harness.file.write_text(harness.file.read_text().replace("number: 80", "number: 8081"))
-    await eventually(lambda: harness.refusals == 1)
-    assert harness.feed.secrets.mesh is mesh
-    harness.refuse = False
-    harness.feed.reload()
-    await eventually(lambda: len(harness.applied) == 2)
+async def test_what_could_not_be_run_is_tried_again_when_asked(folder: WatchedFolder) -> None:
+    mesh = folder.feed.secrets.mesh
+    folder.refuse = True
+    folder.file.write_text(folder.file.read_text().replace("number: 80", "number: 8081"))
+    await eventually(lambda: folder.refusals == 1)
+    assert folder.feed.secrets.mesh is mesh
+    folder.refuse = False
+    folder.feed.reload()
+    await eventually(lambda: len(folder.applied) == 2)
 
 
 @pytest.mark.parametrize("text", ["", "kind: VirtualService\nspec: [", None])

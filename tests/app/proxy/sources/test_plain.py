@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import attrs
+import pytest
 
 from meshd.app.proxy.binds import listener_name, with_binds
 from meshd.app.proxy.sources.files import without_identity
@@ -78,18 +79,13 @@ def test_a_bind_pins_the_virtual_host() -> None:
     assert (manager.route_table, manager.virtual_host) == ("9080", "reviews.default.svc.cluster.local:9080")
 
 
-def test_a_bind_to_a_service_of_bytes() -> None:
-    snapshot = with_binds(mesh_snapshot(), [ServiceBind("db.default", 5432, LOCAL)])
-    proxy = snapshot.listeners[0].chains[0].tcp
-    assert proxy is not None
-    assert proxy.clusters == (("outbound|5432||db.default.svc.cluster.local", 1),)
-
-
-def test_a_bind_to_nobody_goes_nowhere() -> None:
-    snapshot = with_binds(mesh_snapshot(), [ServiceBind("other", 9080, LOCAL)])
-    proxy = snapshot.listeners[0].chains[0].tcp
-    assert proxy is not None
-    assert proxy.clusters == (("BlackHoleCluster", 1),)
+@pytest.mark.parametrize(
+    ("name", "port", "cluster"),
+    [("db.default", 5432, "outbound|5432||db.default.svc.cluster.local"), ("other", 9080, "BlackHoleCluster")],
+)
+def test_a_bind_to_a_tcp_service_or_an_unknown_one(name: str, port: int, cluster: str) -> None:
+    snapshot = with_binds(mesh_snapshot(), [ServiceBind(name, port, LOCAL)])
+    assert snapshot.listeners[0].chains[0].tcp.clusters == ((cluster, 1),)
 
 
 def test_names_of_listeners_and_bindings_agree() -> None:

@@ -20,7 +20,7 @@ from tests.support.builders.pki import RATINGS, REVIEWS
 PEER = Address("10.0.0.5", 4000)
 
 
-@pytest.mark.parametrize("change", [{"name": "bob"}, {"role": "root"}, {"expires": "never"}, None])
+@pytest.mark.parametrize("change", [{"name": "bob"}, {"role": "root"}, {"expires": "never"}, {"more": "1"}, None])
 def test_a_damaged_or_missing_record_is_no_operator(tmp_path: Path, change: dict[str, str] | None) -> None:
     store, path = OperatorStore(tmp_path / "operators", lambda: 0.0), tmp_path / "operators/ann.json"
     _, credential = store.add("ann", Role.VIEWER)
@@ -30,6 +30,7 @@ def test_a_damaged_or_missing_record_is_no_operator(tmp_path: Path, change: dict
         path.write_text(json.dumps(json.loads(path.read_text()) | change))
     with pytest.raises(IdentityError, match="does not know"):
         store.check(credential)
+    assert store.list() == ()
 
 
 def test_only_the_listed_workloads_are_admins(tmp_path: Path) -> None:

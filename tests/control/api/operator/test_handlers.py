@@ -9,7 +9,7 @@ import pytest
 from meshd.protocol.snapshot.codec import Codecs
 from meshd.protocol.snapshot.root import Snapshot
 from tests.support.mesh.control import LOCAL_SECRET, RunningControl, snapshot
-from tests.support.mesh.control_client import REGISTRATION, Answer, Client, identity_of
+from tests.support.mesh.control_client import REGISTRATION, Answer, Client, identity_of, registered_client
 
 
 async def ask(control: RunningControl, proxy: str) -> Answer:
@@ -22,8 +22,7 @@ async def ask(control: RunningControl, proxy: str) -> Answer:
 async def shown(control: RunningControl) -> RunningControl:
     control.publish(reviews=snapshot("one"))
     for name in ("reviews-1", "reviews-2", "late-1"):
-        proxy = Client(control, identity_of(control))
-        assert (await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node=name)).status == 200
+        await registered_client(control, node=name)
     return control
 
 

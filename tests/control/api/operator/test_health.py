@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import shutil
 from collections.abc import Callable
 from types import SimpleNamespace
@@ -16,6 +15,7 @@ from meshd.protocol.messages.health import Line
 from meshd.testing import Mesh, open_mesh
 from tests.support.builders.pki import load_ca, make_crl
 from tests.support.builders.resources import resource
+from tests.support.fakes.disk import disk_full
 from tests.support.mesh.control_client import remove_by_force, root_rotation
 
 pytestmark = pytest.mark.slow
@@ -42,10 +42,6 @@ async def calls(mesh: Mesh, count: int, url: str = "http://reviews:9080/") -> No
         await mesh.call("page", "GET", url)
         await mesh.sleep(0.5)
     await mesh.sleep(6)
-
-
-def full(*_: object, **__: object) -> None:
-    raise OSError(errno.ENOSPC, "No space left on device")
 
 
 @pytest.mark.parametrize(
@@ -140,7 +136,7 @@ async def test_revocation_lists(mesh: Mesh) -> None:
 @pytest.mark.parametrize(
     ("name", "fake", "state", "cause"),
     [
-        ("tempfile.TemporaryFile", full, "error", "cannot be written"),
+        ("tempfile.TemporaryFile", disk_full, "error", "cannot be written"),
         ("shutil.disk_usage", lambda _: SimpleNamespace(free=1), "warning", "almost full"),
     ],
 )
@@ -183,17 +179,18 @@ async def test_a_proxy_that_cannot_store_its_configuration(mesh: Mesh) -> None:
     await expect(mesh, "error", "cannot write their state directories", "free space")
 
 
+async def keep_roots(*_: object) -> None:
+    await trio.sleep(1)
+
+
 async def test_a_proxy_that_keeps_a_removed_root(mesh: Mesh, monkeypatch: pytest.MonkeyPatch) -> None:
     """Release 0.1.0 does this."""
-
-    async def keep(*_: object) -> None:
-        await trio.sleep(1)
 
     await mesh.service("page")
     await remove_by_force(mesh)
     await mesh.sleep(130)
     assert await problems(mesh) == []
-    monkeypatch.setattr("meshd.proxy.agent.enrolment.Enrolment.refresh_bundle", keep)
+    monkeypatch.setattr("meshd.proxy.agent.enrolment.Enrolment.refresh_bundle", keep_roots)
     root_rotation(mesh).prepare()
     await mesh.sleep(70)
     await expect(mesh, "error", "still use old root certificates", "update these proxies")
@@ -202,13 +199,11 @@ async def test_a_proxy_that_keeps_a_removed_root(mesh: Mesh, monkeypatch: pytest
 async def test_the_control_plane_ends_the_connections_of_a_removed_root(
     mesh: Mesh, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def keep(*_: object) -> None:
-        await trio.sleep(1)
 
     page = (await mesh.service("page")).workload
     root_rotation(mesh).prepare()
     await mesh.sleep(10)
-    monkeypatch.setattr("meshd.proxy.agent.enrolment.Enrolment.refresh_bundle", keep)
+    monkeypatch.setattr("meshd.proxy.agent.enrolment.Enrolment.refresh_bundle", keep_roots)
     root_rotation(mesh).activate()
     await mesh.sleep(6)
     root_rotation(mesh).forget(force=True)
@@ -218,16 +213,10 @@ async def test_the_control_plane_ends_the_connections_of_a_removed_root(
 
 
 async def test_a_tcp_service_without_a_ready_workload_has_a_warning(mesh: Mesh) -> None:
-    mesh.apply("""
-apiVersion: v1
-kind: Service
-metadata: {name: db}
-spec: {clusterIP: 10.96.0.9, selector: {app: db}, ports: [{port: 5432, name: tcp}]}
----
-apiVersion: networking.istio.io/v1
-kind: WorkloadEntry
-metadata: {name: db-0, annotations: {proxy.istio.io/health-checks-enabled: "true"}}
-spec: {address: 10.0.1.1, labels: {app: db}}
-""")
+    checked = {"proxy.istio.io/health-checks-enabled": "true"}
+    mesh.apply(
+        resource("Service", "db", "{clusterIP: 10.96.0.9, selector: {app: db}, ports: [{port: 5432, name: tcp}]}"),
+        resource("WorkloadEntry", "db-0", "{address: 10.0.1.1, labels: {app: db}}", annotations=checked),
+    )
     await mesh.sleep(60)
     await expect(mesh, "warning", "`connect` still succeeds", "one Service")

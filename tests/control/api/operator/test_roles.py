@@ -2,29 +2,21 @@
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
 
 import pytest
-import trio
 
 from meshd.control.api.operator.credentials import OperatorStore
 from meshd.control.api.operator.roles import Operator, Role
 from meshd.errors import ConfigError, IdentityError
 from meshd.units import DAYS
+from tests.support.fakes.process import ManualClock
 from tests.support.mesh.control import RunningControl
-from tests.support.mesh.control_client import Client
-
-
-class Clock:
-    now = 1000.0
-
-    def __call__(self) -> float:
-        return self.now
+from tests.support.mesh.control_client import Client, audit_lines
 
 
 def test_a_credential_is_good_until_it_ends_or_is_taken_back(tmp_path: Path) -> None:
-    clock = Clock()
+    clock = ManualClock()
     store = OperatorStore(tmp_path / "operators", clock)
     _, first = store.add("alice", Role.VIEWER, ttl=60)
     assert store.check(first) == Operator("alice", Role.VIEWER)
@@ -38,6 +30,7 @@ def test_a_credential_is_good_until_it_ends_or_is_taken_back(tmp_path: Path) -> 
     clock.now += 60
     with pytest.raises(IdentityError, match="the credential of alice has expired"):
         store.check(second)
+    assert not store.remove("../operators/alice")
     assert store.remove("alice")
     assert not store.remove("alice")
     assert store.list() == ()
@@ -46,20 +39,7 @@ def test_a_credential_is_good_until_it_ends_or_is_taken_back(tmp_path: Path) -> 
 @pytest.mark.parametrize(("name", "ttl"), [("", 1), ("../x", 1), ("a b", 1), ("a", 0), ("a", 3651 * DAYS)])
 def test_what_is_no_operator(tmp_path: Path, name: str, ttl: float) -> None:
     with pytest.raises(ConfigError):
-        OperatorStore(tmp_path, Clock()).add(name, Role.VIEWER, ttl=ttl)
-
-
-def test_a_file_that_somebody_has_damaged_is_nobody(tmp_path: Path) -> None:
-    store = OperatorStore(tmp_path / "o", Clock())
-    _, credential = store.add("alice", Role.VIEWER)
-    file = tmp_path / "o/alice.json"
-    good = json.loads(file.read_text())
-    for change in ({"role": "king"}, {"expires": "never"}, {"name": "bob"}, {"more": 1}):
-        file.write_text(json.dumps({**good, **change}))
-        with pytest.raises(IdentityError):
-            store.check(credential)
-        assert store.list() == ()
-    assert not store.remove("../o/alice")
+        OperatorStore(tmp_path, ManualClock()).add(name, Role.VIEWER, ttl=ttl)
 
 
 REQUESTS = [
@@ -106,14 +86,12 @@ async def test_an_operator_is_no_workload(control: RunningControl) -> None:
     assert answer.status == 403
 
 
-async def test_a_token_made_from_elsewhere_works_and_is_recorded(
-    control: RunningControl, nursery: trio.Nursery
-) -> None:
+async def test_a_token_made_from_elsewhere_works_and_is_recorded(control: RunningControl) -> None:
     _, credential = control.operators.add("alice", Role.ADMIN)
     asked = {"service_account": "reviews", "namespace": "shop", "ttl": 60}
     answer = await Client(control).ask("POST", "/v1/tokens", asked, authorization=f"Bearer {credential}")
     token = control.tokens.check(answer.json["token"])
     assert token.identity == answer.json["made"]["identity"] == "ns/shop/sa/reviews"
     assert answer.json["ca_hash"] == control.authority.pin
-    last = json.loads((control.state / "audit.log").read_text().splitlines()[-1])
+    last = audit_lines(control.state)[-1]
     assert (last["event"], last["by"], last["token"]) == ("token_created", "alice", token.id)

@@ -16,6 +16,7 @@ from meshd.control.peers.client import PeerClient
 from meshd.control.peers.directory import DirectoryRoster
 from meshd.control.peers.exchange import GRACE_PERIOD, PeerExchange
 from meshd.control.peers.table import LOSS_TIMEOUT, RENEW_INTERVAL, Peer
+from meshd.control.sources.files import inline
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
 from meshd.protocol.messages.proxy import CONTROL_PATH
@@ -28,7 +29,6 @@ from tests.support.mesh.control_client import (
     identity_of,
     lease,
     registered_client,
-    run_now,
 )
 
 PLANS_NAME = "default/plans"
@@ -60,7 +60,7 @@ class Replica:
             control.nodes,
             context.graph,
             lambda _: None,
-            run_now,
+            inline,
         )
         control.api.include_peers(WholeMesh(context, self.exchange))
 

@@ -30,23 +30,18 @@ from meshd.errors import ConfigError
 from meshd.net import clock_jumps
 from tests.support.builders.pki import REVIEWS, key_to_pem, load_ca, make_ca, make_crl
 from tests.support.fakes.authorities import StaticSource
+from tests.support.fakes.disk import disk_full
+from tests.support.fakes.process import ManualClock
 
 DAY = 86400.0
 
 
-class Clock:
-    now = time.time()
-
-    def __call__(self) -> float:
-        return self.now
-
-
 @pytest.fixture
-def clock() -> Clock:
-    return Clock()
+def clock() -> ManualClock:
+    return ManualClock(time.time())
 
 
-def open_at(state: Path, clock: Clock, plugin: CaMaterial | None = None) -> Authority:
+def open_at(state: Path, clock: ManualClock, plugin: CaMaterial | None = None) -> Authority:
     return open_authority(
         state,
         "cluster.local",
@@ -56,11 +51,11 @@ def open_at(state: Path, clock: Clock, plugin: CaMaterial | None = None) -> Auth
     )
 
 
-def steps_at(state: Path, clock: Clock, name: str = "") -> RotationSteps:
+def steps_at(state: Path, clock: ManualClock, name: str = "") -> RotationSteps:
     return RotationSteps(OwnCa(state, "cluster.local", clock), Roots(state, clock), Reports(state, clock, name))
 
 
-def test_two_control_planes_follow(tmp_path: Path, clock: Clock) -> None:
+def test_two_control_planes_follow(tmp_path: Path, clock: ManualClock) -> None:
     one, two = open_at(tmp_path, clock), open_at(tmp_path, clock)
     steps = steps_at(tmp_path, clock)
     before = one.make_identity(Subject(REVIEWS))
@@ -95,7 +90,7 @@ def test_two_control_planes_follow(tmp_path: Path, clock: Clock) -> None:
         steps.forget()
 
 
-def test_proxies_that_do_not_trust_it_yet_are_named(tmp_path: Path, clock: Clock) -> None:
+def test_proxies_that_do_not_trust_it_yet_are_named(tmp_path: Path, clock: ManualClock) -> None:
     open_at(tmp_path, clock)
     steps = steps_at(tmp_path, clock)
     files.write(tmp_path / "nodes.json", json.dumps([{"name": "reviews-1"}]).encode())
@@ -120,7 +115,7 @@ def test_proxies_that_do_not_trust_it_yet_are_named(tmp_path: Path, clock: Clock
 
 @pytest.mark.parametrize("after", [1, 2, 3])
 def test_whoever_is_ended_while_the_key_is_replaced_leaves_something_that_signs(
-    tmp_path: Path, clock: Clock, after: int, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, clock: ManualClock, after: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     running = open_at(tmp_path, clock)
     pin = running.pin
@@ -149,7 +144,7 @@ def test_whoever_is_ended_while_the_key_is_replaced_leaves_something_that_signs(
         steps.prepare()
 
 
-def test_revocation_lists_of_an_old_root_count_as_long_as_it_is_trusted(tmp_path: Path, clock: Clock) -> None:
+def test_revocation_lists_of_an_old_root_count_as_long_as_it_is_trusted(tmp_path: Path, clock: ManualClock) -> None:
     authority = open_at(tmp_path, clock)
     somebody = authority.make_identity(Subject(REVIEWS))
     crl = tmp_path / "ca" / "ca-crl.pem"
@@ -163,7 +158,7 @@ def test_revocation_lists_of_an_old_root_count_as_long_as_it_is_trusted(tmp_path
     assert not open_at(tmp_path, clock).bundle.revocations
 
 
-def test_another_authority_of_the_users_waits_until_its_root_is_trusted(tmp_path: Path, clock: Clock) -> None:
+def test_another_authority_of_the_users_waits_until_its_root_is_trusted(tmp_path: Path, clock: ManualClock) -> None:
     """And a root of the mesh's own, which has signed before, vouches for the first."""
     own = open_at(tmp_path, clock)
     first, second = make_ca("first"), make_ca("second")
@@ -181,7 +176,7 @@ def test_another_authority_of_the_users_waits_until_its_root_is_trusted(tmp_path
     assert verify_path(chain, load_certificates(own.bundle.pem))
 
 
-def test_a_root_that_has_ended_is_followed_by_hand(tmp_path: Path, clock: Clock) -> None:
+def test_a_root_that_has_ended_is_followed_by_hand(tmp_path: Path, clock: ManualClock) -> None:
     """No control plane has run in the last two of its ten years."""
     old = open_at(tmp_path, clock).pin
     clock.now += 3651 * DAY
@@ -193,17 +188,16 @@ def test_a_root_that_has_ended_is_followed_by_hand(tmp_path: Path, clock: Clock)
     assert open_at(tmp_path, clock).pin != old
 
 
-def test_a_full_disk_delays_a_change_of_roots(tmp_path: Path, clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_disk_delays_a_change_of_roots(
+    tmp_path: Path, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
     authority = open_at(tmp_path, clock)
     old, steps = authority.pin, steps_at(tmp_path, clock)
     steps.prepare()
     steps.activate(force=True)
 
-    def full(path: Path, data: bytes) -> None:
-        raise OSError(28, "No space left on device")
-
     with monkeypatch.context() as patched:
-        patched.setattr(files, "write", full)
+        patched.setattr(files, "write", disk_full)
         authority.reload()
         assert authority.pin == old
         assert "No space left" in authority.problem
@@ -212,7 +206,7 @@ def test_a_full_disk_delays_a_change_of_roots(tmp_path: Path, clock: Clock, monk
     assert (authority.pin == old, authority.problem) == (False, "")
 
 
-def test_a_root_that_signs_in_a_moment_is_not_taken_for_an_old_one(tmp_path: Path, clock: Clock) -> None:
+def test_a_root_that_signs_in_a_moment_is_not_taken_for_an_old_one(tmp_path: Path, clock: ManualClock) -> None:
     """A control plane that runs has not looked yet."""
     running = open_at(tmp_path, clock)
     steps = steps_at(tmp_path, clock)

@@ -20,6 +20,7 @@ import attrs
 import pytest
 import trio
 
+from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs.authority import Subject
 from meshd.certs.x509.crypto import make_key_and_request
 from meshd.control.ca.authority import open_authority
@@ -28,8 +29,6 @@ from meshd.control.ca.signing.vault import Login, VaultSettings
 from meshd.errors import ConfigError
 from meshd.net.clients.http import ClientContext
 from meshd.net.http.headers import Headers
-from meshd.net.network import SocketNetwork
-from meshd.net.poller import make_poller
 from tests.support.builders.pki import DAY, REVIEWS
 from tests.support.fakes.authorities import FakeVault
 from tests.support.fakes.services import client_context
@@ -100,10 +99,8 @@ def login(server: Server, tmp_path_factory: pytest.TempPathFactory) -> Login:
 
 
 @pytest.fixture
-def context(nursery: trio.Nursery) -> ClientContext:
-    poller = make_poller()
-    nursery.start_soon(poller.run)
-    return client_context(nursery, SocketNetwork(poller))
+def context(nursery: trio.Nursery, deps: ProcessDependencies) -> ClientContext:
+    return client_context(nursery, deps.network)
 
 
 async def test_it_signs_the_authority_of_the_mesh(

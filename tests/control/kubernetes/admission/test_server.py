@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Callable
 
 import pytest
 import trio
@@ -12,24 +11,18 @@ import trio
 from meshd.control.api.listener import ApiListener
 from meshd.control.kubernetes.admission.ownership import Controllers
 from meshd.control.kubernetes.admission.server import Webhooks
+from meshd.control.kubernetes.injection.users import USER_RANGE
+from meshd.control.sources.files import inline
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
 from meshd.net.timers import Timers
 from tests.control.kubernetes.pods import POD, REVIEW_SIDECAR, answer
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import resource
 from tests.support.fakes.backends import FakeClient
 
 ADDRESS = Address("10.0.0.1", 443)
-NAMESPACE = f"""
-apiVersion: v1
-kind: Namespace
-metadata: {{name: {POD["request"]["namespace"]}, annotations: {{openshift.io/sa.scc.uid-range: 5000/10}}}}
-"""
-
-
-async def inline(work: Callable[[], bytes]) -> bytes:
-    await trio.lowlevel.checkpoint()
-    return work()
+NAMESPACE = resource("Namespace", POD["request"]["namespace"], {}, annotations={USER_RANGE: "5000/10"})
 
 
 @pytest.mark.parametrize(
@@ -49,10 +42,9 @@ async def inline(work: Callable[[], bytes]) -> bytes:
     ],
 )
 async def test_clusters_say_who_they_are(
-    nursery: trio.Nursery, path: str, status: int, labels: set[str] | None
+    nursery: trio.Nursery, timers: Timers, path: str, status: int, labels: set[str] | None
 ) -> None:
-    network, timers = MemoryNetwork(), Timers()
-    nursery.start_soon(timers.run)
+    network = MemoryNetwork()
     webhooks = Webhooks(lambda: REVIEW_SIDECAR, inline, lambda: Controllers.of(tuple(documents(NAMESPACE)), "default"))
     nursery.start_soon(ApiListener(webhooks.handle, timers).serve, network.listen(ADDRESS))
     got = await FakeClient(network).post(ADDRESS, path, json.dumps(POD).encode())

@@ -11,27 +11,19 @@ from meshd.control.kubernetes.admission.reviews import AdmissionRequest
 from meshd.control.kubernetes.admission.validation import UNUSABLE, validate
 from tests.control.kubernetes.pods import answer
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import kubernetes_gateway, manifest, resource
 
 API = "gateway.networking.k8s.io/v1"
 LISTENERS = "listeners: [{name: http, port: 80, protocol: HTTP}]"
-CLUSTER = f"""
-{{apiVersion: {API}, kind: GatewayClass, metadata: {{name: other}}, spec: {{controllerName: example.com/other}}}}
----
-{{apiVersion: {API}, kind: Gateway, metadata: {{name: other}}, spec: {{gatewayClassName: other, {LISTENERS}}}}}
----
-{{apiVersion: {API}, kind: Gateway, metadata: {{name: ours}}, spec: {{gatewayClassName: meshd, {LISTENERS}}}}}
----
-{{apiVersion: {API}, kind: Gateway, metadata: {{name: istio}}, spec: {{gatewayClassName: istio, {LISTENERS}}}}}
----
-apiVersion: {API}
-kind: Gateway
-metadata: {{name: next, labels: {{istio.io/rev: next}}}}
-spec: {{gatewayClassName: meshd, {LISTENERS}}}
----
-{{apiVersion: {API}, kind: ListenerSet, metadata: {{name: other}}, spec: {{parentRef: {{name: other}}, {LISTENERS}}}}}
----
-{{apiVersion: v1, kind: Namespace, metadata: {{name: shop, labels: {{istio-injection: enabled}}}}}}
-"""
+CLUSTER = (
+    resource("GatewayClass", "other", "{controllerName: example.com/other}")
+    + kubernetes_gateway("other", class_name="other")
+    + kubernetes_gateway("ours", class_name="meshd")
+    + kubernetes_gateway("istio", class_name="istio")
+    + kubernetes_gateway("next", class_name="meshd", labels="{istio.io/rev: next}")
+    + resource("ListenerSet", "other", f"{{parentRef: {{name: other}}, {LISTENERS}}}")
+    + resource("Namespace", "shop", {}, labels="{istio-injection: enabled}")
+)
 ISTIOD = "---\n{apiVersion: v1, kind: Pod, metadata: {name: istiod-1, labels: {app: istiod}}}"
 BAD_RULES = [{"matches": [{"path": {"type": "RegularExpression", "value": "/(?!admin).*"}}]}]
 BAD_LISTENERS = [{"name": "http", "port": 0, "protocol": "HTTP"}]
@@ -39,17 +31,16 @@ SERVICE = {"group": "", "kind": "Service", "name": "web"}
 RULE = {"hosts": ["web"], "http": [{"route": [{"destination": {"host": "web"}}]}]}
 
 
-def resource(kind: str, spec: Any, api_version: str = API, **metadata: Any) -> dict[str, Any]:
-    metadata = {"name": "web", "namespace": "default", **metadata}
-    return {"apiVersion": api_version, "kind": kind, "metadata": metadata, "spec": spec}
+def reviewed(kind: str, spec: Any, api_version: str = API, **metadata: Any) -> dict[str, Any]:
+    return manifest(kind, "web", spec, api=api_version, **{"namespace": "default", **metadata})
 
 
 def route(*parents: Any, **metadata: Any) -> dict[str, Any]:
-    return resource("HTTPRoute", {"parentRefs": list(parents), "rules": BAD_RULES}, **metadata)
+    return reviewed("HTTPRoute", {"parentRefs": list(parents), "rules": BAD_RULES}, **metadata)
 
 
 def rule(spec: Any, version: str = "v1", **metadata: Any) -> dict[str, Any]:
-    return resource("VirtualService", spec, f"networking.istio.io/{version}", **metadata)
+    return reviewed("VirtualService", spec, f"networking.istio.io/{version}", **metadata)
 
 
 def verdict(value: dict[str, Any], cluster: str = CLUSTER, old: dict[str, Any] | None = None) -> str:
@@ -75,15 +66,15 @@ def verdict(value: dict[str, Any], cluster: str = CLUSTER, old: dict[str, Any] |
         (route(5), "warned"),
         (route(SERVICE, namespace="shop"), "refused"),
         (route(SERVICE), "warned"),
-        (resource("Gateway", {"gatewayClassName": "meshd", "listeners": BAD_LISTENERS}), "refused"),
-        (resource("Gateway", {"gatewayClassName": "other", "listeners": BAD_LISTENERS}), "allowed"),
-        (resource("Gateway", {"gatewayClassName": "istio-waypoint", "listeners": BAD_LISTENERS}), "allowed"),
-        (resource("Gateway", {"gatewayClassName": "unknown", "listeners": BAD_LISTENERS}), "warned"),
-        (resource("ListenerSet", {"parentRef": {"name": "ours"}, "listeners": BAD_LISTENERS}), "refused"),
-        (resource("ListenerSet", {"parentRef": {"name": "other"}, "listeners": BAD_LISTENERS}), "allowed"),
-        (resource("GatewayClass", {"controllerName": "example.com/other", "description": 5}), "allowed"),
-        (resource("BackendTLSPolicy", {"targetRefs": [SERVICE]}), "warned"),
-        (resource("Future", {}, "networking.istio.io/v1"), "warned"),
+        (reviewed("Gateway", {"gatewayClassName": "meshd", "listeners": BAD_LISTENERS}), "refused"),
+        (reviewed("Gateway", {"gatewayClassName": "other", "listeners": BAD_LISTENERS}), "allowed"),
+        (reviewed("Gateway", {"gatewayClassName": "istio-waypoint", "listeners": BAD_LISTENERS}), "allowed"),
+        (reviewed("Gateway", {"gatewayClassName": "unknown", "listeners": BAD_LISTENERS}), "warned"),
+        (reviewed("ListenerSet", {"parentRef": {"name": "ours"}, "listeners": BAD_LISTENERS}), "refused"),
+        (reviewed("ListenerSet", {"parentRef": {"name": "other"}, "listeners": BAD_LISTENERS}), "allowed"),
+        (reviewed("GatewayClass", {"controllerName": "example.com/other", "description": 5}), "allowed"),
+        (reviewed("BackendTLSPolicy", {"targetRefs": [SERVICE]}), "warned"),
+        (reviewed("Future", {}, "networking.istio.io/v1"), "warned"),
         (rule(RULE, "v2"), "warned"),
         (rule(RULE | {"quantum": True}), "warned"),
         (rule(RULE | {"gatewys": []}), "refused"),
@@ -91,7 +82,7 @@ def verdict(value: dict[str, Any], cluster: str = CLUSTER, old: dict[str, Any] |
         (rule({"hosts": ["web"]}) | {"http": RULE["http"]}, "refused"),
         (rule({"hosts": ["a b"]}, labels={"istio.io/rev": "next"}), "warned"),
         (rule({"hosts": ["a b"]}, labels={"istio.io/rev": "default"}), "refused"),
-        (resource("AccessList", {"quantum": True}, "meshd.dev/v1"), "refused"),
+        (reviewed("AccessList", {"quantum": True}, "meshd.dev/v1"), "refused"),
     ],
 )
 def test_whose_resource_it_is(value: dict[str, Any], expected: str) -> None:

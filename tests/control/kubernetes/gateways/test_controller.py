@@ -4,24 +4,18 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Mapping
 from random import Random
-from types import SimpleNamespace
-from typing import Any, cast
-from urllib.parse import parse_qsl
 
 import attrs
 import pytest
 import trio
 from trio.testing import MockClock
 
-from meshd.control.kubernetes.election import Election
 from meshd.control.kubernetes.gateways.controller import GatewayClassCreator, GatewayDeployer
 from meshd.control.kubernetes.gateways.plan import DeploymentPlan, deployment_plan
-from meshd.control.sources.kubernetes.client import ApiServer
-from meshd.net.clients.service import ServiceError
 from tests.support.builders.documents import documents
 from tests.support.builders.gateway_api import CLASS, PROXY_TEMPLATE, deployed_gateway
+from tests.support.fakes.objects import FakeCluster
 
 SERVICE = "api/v1/namespaces/default/services/web-meshd"
 DEPLOYMENT = "apis/apps/v1/namespaces/default/deployments/web-meshd"
@@ -30,67 +24,27 @@ GATEWAY = "apis/gateway.networking.k8s.io/v1/namespaces/default/gateways/web"
 
 
 @attrs.define
-class Cluster:
-    """Objects by path; lists with selectors, server-side apply and deletion, as an API server does them."""
-
-    objects: dict[str, dict[str, Any]] = attrs.field(factory=dict)
-    refuse: dict[str, tuple[int, str]] = attrs.field(factory=dict)
-    reads: list[str] = attrs.field(factory=list)
-    writes: list[str] = attrs.field(factory=list)
-
-    async def exchange(self, method: str, path: str, value: Any = None, kind: str = "") -> dict[str, Any]:
-        await trio.lowlevel.checkpoint()
-        for part, (status, message) in self.refuse.items():
-            if part in f"{method} {path}":
-                body = message if message.startswith("{") else json.dumps({"message": message})
-                raise ServiceError("the API server", "refuses", status=status, body=body.encode())
-        path, _, query = path.partition("?")
-        if method == "GET":
-            self.reads.append(path)
-            return {"items": [each for each in self._listed(path) if _is_selected(each, dict(parse_qsl(query)))]}
-        self.writes.append(f"{method} {path}")
-        if method == "DELETE":
-            return self.objects.pop(path)
-        if method == "PATCH":
-            # A server changes the format of some values.
-            value = json.loads(json.dumps(value).replace('"100m"', '"0.1"'))
-        there = self.objects.get(path, {})
-        metadata = {"uid": f"uid-{len(self.writes)}"} | there.get("metadata", {}) | value["metadata"]
-        self.objects[path] = {**there, **value, "metadata": metadata}
-        return self.objects[path]
-
-    def _listed(self, path: str) -> list[dict[str, Any]]:
-        head, _, plural = path.rpartition("/")
-        found = [each for at, each in self.objects.items() if at.startswith(head) and at.split("/")[-2] == plural]
-        return [{name: field for name, field in each.items() if name not in {"apiVersion", "kind"}} for each in found]
-
-
-def _is_selected(value: Mapping[str, Any], query: Mapping[str, str]) -> bool:
-    label, _, wanted = query.get("labelSelector", "").partition("=")
-    field = query.get("fieldSelector", "").removeprefix("metadata.name=")
-    metadata = value["metadata"]
-    return (not label or metadata.get("labels", {}).get(label) == wanted) and field in {"", metadata["name"]}
-
-
-@attrs.define
-class RunningController:
-    """A controller whose resources a test changes."""
+class ControlPlane:
+    """A control plane with only the controller, whose resources a test changes."""
 
     nursery: trio.Nursery
     text: str = deployed_gateway()
-    cluster: Cluster = attrs.field(factory=Cluster)
+    cluster: FakeCluster = attrs.field(factory=FakeCluster)
     elected: bool = True
     controller: GatewayDeployer = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self.add_gateway("web")
-        election = cast("Election", self)
-        server = cast("ApiServer", self.cluster)
-        self.controller = GatewayDeployer(server, election, self.plan, trio.sleep_forever, Random(1))
+        # A server changes the format of some values.
+        self.cluster.admit = lambda value: json.loads(json.dumps(value).replace('"100m"', '"0.1"'))
+        self.controller = GatewayDeployer(self.cluster, self, self.plan, trio.sleep_forever, Random(1))
 
     def add_gateway(self, name: str) -> None:
-        metadata = {"name": name, "namespace": "default", "uid": f"{name}-uid", "generation": 2}
-        self.cluster.objects[GATEWAY.replace("web", name)] = {"metadata": metadata}
+        self.cluster.put(GATEWAY.replace("web", name), uid=f"{name}-uid", generation=2)
+
+    @property
+    def writes(self) -> list[str]:
+        return [each for each in self.cluster.served if not each.startswith("GET")]
 
     async def run_for(self, seconds: float) -> None:
         """Start the controller, and let time pass."""
@@ -102,103 +56,94 @@ class RunningController:
 
 
 @pytest.fixture
-def harness(nursery: trio.Nursery) -> RunningController:
-    return RunningController(nursery)
+def control(nursery: trio.Nursery) -> ControlPlane:
+    return ControlPlane(nursery)
 
 
-async def test_the_objects_are_written_once(harness: RunningController, autojump_clock: MockClock) -> None:
-    await harness.run_for(200)
-    assert harness.cluster.writes == [f"PATCH {each}" for each in (ACCOUNT, SERVICE, DEPLOYMENT)]
-    (owner,) = harness.cluster.objects[SERVICE]["metadata"]["ownerReferences"]
+async def test_the_objects_are_written_once(control: ControlPlane, autojump_clock: MockClock) -> None:
+    await control.run_for(200)
+    assert control.writes == [f"PATCH {each}" for each in (ACCOUNT, SERVICE, DEPLOYMENT)]
+    (owner,) = control.cluster.objects[SERVICE]["metadata"]["ownerReferences"]
     assert (owner["kind"], owner["name"], owner["uid"]) == ("Gateway", "web", "web-uid")
 
 
-async def test_only_the_elected_control_plane_writes(harness: RunningController, autojump_clock: MockClock) -> None:
-    harness.elected = False
-    await harness.run_for(100)
-    assert not harness.cluster.writes
-    harness.elected = True
+async def test_only_the_elected_control_plane_writes(control: ControlPlane, autojump_clock: MockClock) -> None:
+    control.elected = False
+    await control.run_for(100)
+    assert not control.writes
+    control.elected = True
     await trio.sleep(2)
-    assert len(harness.cluster.writes) == 3
+    assert len(control.writes) == 3
 
 
 async def test_a_control_plane_that_is_not_elected_any_more_stops_writing(
-    harness: RunningController, autojump_clock: MockClock
+    control: ControlPlane, autojump_clock: MockClock
 ) -> None:
-    harness.text = deployed_gateway() + deployed_gateway().replace("name: web", "name: other")
-    harness.add_gateway("other")
-    exchange = harness.cluster.exchange
-
-    async def lose(method: str, *others: Any) -> dict[str, Any]:
-        harness.elected = harness.elected and method != "PATCH"
-        return await exchange(method, *others)
-
-    harness.controller.server = cast("ApiServer", SimpleNamespace(exchange=lose))
-    await harness.run_for(100)
-    assert harness.cluster.writes == [f"PATCH {each}" for each in (ACCOUNT, SERVICE, DEPLOYMENT)]
-    harness.controller.server = cast("ApiServer", harness.cluster)
-    harness.elected = True
+    control.text = deployed_gateway() + deployed_gateway().replace("name: web", "name: other")
+    control.add_gateway("other")
+    control.cluster.on_request = lambda method, *_: method == "PATCH" and setattr(control, "elected", False)
+    await control.run_for(100)
+    assert control.writes == [f"PATCH {each}" for each in (ACCOUNT, SERVICE, DEPLOYMENT)]
+    control.cluster.on_request = lambda *_: None
+    control.elected = True
     await trio.sleep(2)
-    assert DEPLOYMENT.replace("web", "other") in harness.cluster.objects
+    assert DEPLOYMENT.replace("web", "other") in control.cluster.objects
 
 
-async def test_a_cluster_without_gateways_gets_no_requests(
-    harness: RunningController, autojump_clock: MockClock
-) -> None:
-    harness.text = ""
-    await harness.run_for(100)
-    assert not harness.cluster.reads
+async def test_a_cluster_without_gateways_gets_no_requests(control: ControlPlane, autojump_clock: MockClock) -> None:
+    control.text = ""
+    await control.run_for(100)
+    assert not control.cluster.served
 
 
 async def test_a_gateway_that_is_being_deleted_gets_no_objects(
-    harness: RunningController, autojump_clock: MockClock
+    control: ControlPlane, autojump_clock: MockClock
 ) -> None:
     """A finalizer can delay the deletion for a long time."""
-    harness.cluster.objects[GATEWAY]["metadata"]["deletionTimestamp"] = "2026-01-02T03:04:05Z"
-    await harness.run_for(100)
-    assert not harness.cluster.writes
-    assert len(harness.cluster.reads) <= 30, "six lists in 30 seconds"
+    control.cluster.objects[GATEWAY]["metadata"]["deletionTimestamp"] = "2026-01-02T03:04:05Z"
+    await control.run_for(100)
+    assert not control.writes
+    assert len(control.cluster.served) <= 30, "six lists in 30 seconds"
 
 
 async def test_a_namespace_that_is_being_deleted_is_no_fault(
-    harness: RunningController, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+    control: ControlPlane, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     cause = {"reason": "NamespaceTerminating", "field": "metadata.namespace"}
-    harness.cluster.refuse["PATCH"] = (403, json.dumps({"message": "forbidden", "details": {"causes": [cause]}}))
-    await harness.run_for(100)
-    assert not harness.controller.faults
+    control.cluster.refuse["PATCH"] = (403, {"message": "forbidden", "details": {"causes": [cause]}})
+    await control.run_for(100)
+    assert not control.controller.faults
     assert not caplog.records
 
 
-async def test_changed_and_deleted_objects_are_restored(harness: RunningController, autojump_clock: MockClock) -> None:
-    await harness.run_for(2)
-    del harness.cluster.objects[DEPLOYMENT]
-    harness.cluster.objects[SERVICE]["spec"]["type"] = "ClusterIP"
-    harness.cluster.objects[ACCOUNT]["secrets"] = [{"name": "of somebody else"}]
+async def test_changed_and_deleted_objects_are_restored(control: ControlPlane, autojump_clock: MockClock) -> None:
+    await control.run_for(2)
+    del control.cluster.objects[DEPLOYMENT]
+    control.cluster.objects[SERVICE]["spec"]["type"] = "ClusterIP"
+    control.cluster.objects[ACCOUNT]["secrets"] = [{"name": "of somebody else"}]
     await trio.sleep(40)
-    assert harness.cluster.writes[3:] == [f"PATCH {SERVICE}", f"PATCH {DEPLOYMENT}"]
+    assert control.writes[3:] == [f"PATCH {SERVICE}", f"PATCH {DEPLOYMENT}"]
 
 
-async def test_objects_of_others_do_not_change(harness: RunningController, autojump_clock: MockClock) -> None:
+async def test_objects_of_others_do_not_change(control: ControlPlane, autojump_clock: MockClock) -> None:
     own = {"metadata": {"name": "web-meshd", "namespace": "default"}}
-    harness.cluster.objects |= {ACCOUNT: own, DEPLOYMENT: own}
-    await harness.run_for(100)
-    assert harness.cluster.writes == [f"PATCH {SERVICE}"], "an account of the operator is used as it is"
-    (fault,) = harness.controller.faults.values()
+    control.cluster.objects |= {ACCOUNT: own, DEPLOYMENT: own}
+    await control.run_for(100)
+    assert control.writes == [f"PATCH {SERVICE}"], "an account of the operator is used as it is"
+    (fault,) = control.controller.faults.values()
     assert fault.message.startswith("the Deployment default/web-meshd exists, but does not belong to this Gateway")
 
 
-async def test_gateways_do_not_compete_for_one_name(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
+async def test_gateways_do_not_compete_for_one_name(control: ControlPlane, autojump_clock: MockClock) -> None:
     shared = deployed_gateway().replace("labels: {}", "annotations: {gateway.istio.io/service-account: both}")
     override = deployed_gateway().replace("labels: {}", "annotations: {gateway.istio.io/name-override: web-meshd}")
-    harness = RunningController(nursery)
-    harness.text = shared + shared.replace("name: web", "name: other") + override.replace("name: web,", "name: third,")
+    control.text = shared + shared.replace("name: web", "name: other") + override.replace("name: web,", "name: third,")
     for name in ("other", "third"):
-        harness.add_gateway(name)
-    await harness.run_for(200)
-    assert len(harness.cluster.writes) == len(set(harness.cluster.writes)), "each object is written once"
-    assert set(harness.controller.faults) == {("default", "third")}
-    assert harness.cluster.objects[SERVICE]["metadata"]["ownerReferences"][0]["name"] == "web"
+        control.add_gateway(name)
+    await control.run_for(200)
+    assert len(control.writes) == len(set(control.writes)), "each object is written once"
+    assert set(control.controller.faults) == {("default", "third")}
+    assert control.cluster.objects[SERVICE]["metadata"]["ownerReferences"][0]["name"] == "web"
 
 
 @pytest.mark.parametrize(
@@ -220,7 +165,7 @@ async def test_gateways_do_not_compete_for_one_name(nursery: trio.Nursery, autoj
     ],
 )
 async def test_a_rejected_object_has_a_reason(
-    harness: RunningController,
+    control: ControlPlane,
     autojump_clock: MockClock,
     caplog: pytest.LogCaptureFixture,
     status: int,
@@ -228,82 +173,76 @@ async def test_a_rejected_object_has_a_reason(
     reason: str,
     words: str,
 ) -> None:
-    harness.text = deployed_gateway() + deployed_gateway().replace("name: web", "name: other")
-    harness.add_gateway("other")
-    harness.cluster.refuse[f"PATCH {DEPLOYMENT}"] = (status, message)
-    await harness.run_for(100)
-    fault = harness.controller.faults["default", "web"]
+    control.text = deployed_gateway() + deployed_gateway().replace("name: web", "name: other")
+    control.add_gateway("other")
+    control.cluster.refuse[f"PATCH {DEPLOYMENT}"] = (status, {"message": message})
+    await control.run_for(100)
+    fault = control.controller.faults["default", "web"]
     assert (fault.reason, words in fault.message) == (reason, True), fault
-    assert DEPLOYMENT.replace("web", "other") in harness.cluster.objects, "other Gateways are not affected"
+    assert DEPLOYMENT.replace("web", "other") in control.cluster.objects, "other Gateways are not affected"
     warnings = [each for each in caplog.records if each.levelno == logging.WARNING]
     assert len(warnings) == 1, "one message for one problem"
-    harness.cluster.refuse.clear()
+    control.cluster.refuse.clear()
     await trio.sleep(40)
-    assert not harness.controller.faults
-    assert DEPLOYMENT in harness.cluster.objects
+    assert not control.controller.faults
+    assert DEPLOYMENT in control.cluster.objects
 
 
 async def test_a_missing_right_for_unused_kinds_does_not_matter(
-    harness: RunningController, autojump_clock: MockClock
+    control: ControlPlane, autojump_clock: MockClock
 ) -> None:
-    harness.cluster.refuse["GET apis/autoscaling"] = (403, "forbidden")
-    await harness.run_for(5)
-    assert DEPLOYMENT in harness.cluster.objects
-    assert not harness.controller.faults
+    control.cluster.refuse["GET apis/autoscaling"] = (403, {"message": "forbidden"})
+    await control.run_for(5)
+    assert DEPLOYMENT in control.cluster.objects
+    assert not control.controller.faults
 
 
-async def test_a_busy_server_gets_few_requests(harness: RunningController, autojump_clock: MockClock) -> None:
-    harness.cluster.refuse["PATCH"] = (429, "too many requests")
+async def test_a_busy_server_gets_few_requests(control: ControlPlane, autojump_clock: MockClock) -> None:
+    control.cluster.refuse["PATCH"] = (429, {"message": "too many requests"})
     asked = []
-    exchange = harness.cluster.exchange
-
-    async def counted(method: str, *others: Any) -> dict[str, Any]:
-        asked.append(method)
-        return await exchange(method, *others)
-
-    harness.controller.server = cast("ApiServer", SimpleNamespace(exchange=counted))
-    await harness.run_for(150)
+    control.cluster.on_request = lambda method, *_: asked.append(method)
+    await control.run_for(150)
     assert 5 <= asked.count("PATCH") <= 15
-    harness.cluster.refuse.clear()
+    control.cluster.refuse.clear()
     await trio.sleep(31)
-    assert DEPLOYMENT in harness.cluster.objects
+    assert DEPLOYMENT in control.cluster.objects
 
 
-async def test_a_conflict_delays_only_one_object(harness: RunningController, autojump_clock: MockClock) -> None:
-    harness.cluster.refuse[f"PATCH {SERVICE}"] = (409, "the object has been modified")
-    await harness.run_for(1)
-    assert DEPLOYMENT in harness.cluster.objects
-    harness.cluster.refuse.clear()
+async def test_a_conflict_delays_only_one_object(control: ControlPlane, autojump_clock: MockClock) -> None:
+    control.cluster.refuse[f"PATCH {SERVICE}"] = (409, {"message": "the object has been modified"})
+    await control.run_for(1)
+    assert DEPLOYMENT in control.cluster.objects
+    control.cluster.refuse.clear()
     await trio.sleep(3)
-    assert SERVICE in harness.cluster.objects
+    assert SERVICE in control.cluster.objects
 
 
-async def test_objects_of_the_earlier_class_are_deleted(harness: RunningController, autojump_clock: MockClock) -> None:
-    await harness.run_for(2)
-    harness.text = CLASS.replace("name: meshd", "name: other") + deployed_gateway(kind="other")
+async def test_objects_of_the_earlier_class_are_deleted(control: ControlPlane, autojump_clock: MockClock) -> None:
+    await control.run_for(2)
+    control.text = CLASS.replace("name: meshd", "name: other") + deployed_gateway(kind="other")
     await trio.sleep(60)
-    assert {each.rpartition("/")[2] for each in harness.cluster.objects} == {"web", "web-other"}
+    assert {each.rpartition("/")[2] for each in control.cluster.objects} == {"web", "web-other"}
 
 
-async def test_a_refused_removal_is_tried_again(harness: RunningController, autojump_clock: MockClock) -> None:
+async def test_a_refused_removal_is_tried_again(control: ControlPlane, autojump_clock: MockClock) -> None:
     """The cluster has all wanted fields and one more, so only the controller knows that something is left to do."""
-    harness.text = deployed_gateway(more="infrastructure: {labels: {team: shop}}")
-    await harness.run_for(2)
-    harness.cluster.refuse["PATCH"] = (403, "exceeded quota")
-    harness.text = deployed_gateway()
+    control.text = deployed_gateway(more="infrastructure: {labels: {team: shop}}")
+    await control.run_for(2)
+    control.cluster.refuse["PATCH"] = (403, {"message": "exceeded quota"})
+    control.text = deployed_gateway()
     await trio.sleep(40)
-    harness.cluster.refuse.clear()
-    harness.cluster.writes.clear()
+    control.cluster.refuse.clear()
+    control.cluster.served.clear()
     await trio.sleep(40)
-    assert f"PATCH {SERVICE}" in harness.cluster.writes
+    assert f"PATCH {SERVICE}" in control.writes
 
 
 async def test_a_missing_right_to_delete_is_reported_once(
-    harness: RunningController, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+    control: ControlPlane, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    await harness.run_for(2)
-    harness.cluster.refuse["DELETE"] = (403, "not permitted")
-    harness.text = CLASS.replace("name: meshd", "name: other") + deployed_gateway(kind="other")
+    await control.run_for(2)
+    control.cluster.refuse["DELETE"] = (403, {"message": "not permitted"})
+    control.text = CLASS.replace("name: meshd", "name: other") + deployed_gateway(kind="other")
     await trio.sleep(100)
     (content,) = [each for each in caplog.records if each.levelno == logging.WARNING]
     assert "not permitted" in content.__dict__["error"]
@@ -312,8 +251,9 @@ async def test_a_missing_right_to_delete_is_reported_once(
 async def test_the_class_is_created_if_it_does_not_exist(
     nursery: trio.Nursery, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    cluster = Cluster(refuse={"gatewayclasses": (404, "the Gateway API is not installed")})
-    creator = GatewayClassCreator(cast("ApiServer", cluster), lambda: bool(cluster.objects))
+    cluster = FakeCluster()
+    cluster.refuse["gatewayclasses"] = (404, {"message": "the Gateway API is not installed"})
+    creator = GatewayClassCreator(cluster, lambda: bool(cluster.objects))
     nursery.start_soon(creator.run)
     await trio.sleep(100)
     assert not caplog.records
@@ -324,19 +264,18 @@ async def test_the_class_is_created_if_it_does_not_exist(
     assert made["spec"] == {"controllerName": "meshd.dev/gateway-controller"}
 
 
-async def test_the_replicas_of_a_patch_do_not_undo_scaling(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
+async def test_the_replicas_of_a_patch_do_not_undo_scaling(control: ControlPlane, autojump_clock: MockClock) -> None:
     patch = '{apiVersion: v1, kind: ConfigMap, metadata: {name: web}, data: {deployment: "spec: {replicas: 2}"}}'
-    harness = RunningController(nursery)
-    harness.text = (
+    control.text = (
         deployed_gateway(more='infrastructure: {parametersRef: {group: "", kind: ConfigMap, name: web}}') + patch
     )
-    await harness.run_for(100)
-    assert harness.cluster.writes.count(f"PATCH {DEPLOYMENT}") == 1
-    spec = harness.cluster.objects[DEPLOYMENT]["spec"]
+    await control.run_for(100)
+    assert control.writes.count(f"PATCH {DEPLOYMENT}") == 1
+    spec = control.cluster.objects[DEPLOYMENT]["spec"]
     assert spec["replicas"] == 2
     spec["replicas"] = 5
     await trio.sleep(100)
-    assert "replicas" not in harness.cluster.objects[DEPLOYMENT]["spec"], (
+    assert "replicas" not in control.cluster.objects[DEPLOYMENT]["spec"], (
         "the applied object leaves the field to others"
     )
-    assert harness.cluster.writes.count(f"PATCH {DEPLOYMENT}") == 2
+    assert control.writes.count(f"PATCH {DEPLOYMENT}") == 2

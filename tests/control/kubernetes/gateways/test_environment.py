@@ -7,25 +7,17 @@ import pytest
 
 from meshd.control.kubernetes.gateways.environment import GatewayEnvironments, gateway_variables
 from meshd.control.kubernetes.injection.pod import Sidecar
-from meshd.net.clients.service import ServiceError
+from tests.support.fakes.objects import FakeCluster
 
 SIDECAR = Sidecar("meshd:1", "https://control:15012", "sha256:first")
+CONFIG_MAP = "api/v1/namespaces/mesh/configmaps/meshd-gateway"
 
 
-class Cluster:
-    """An API server with one ConfigMap. It refuses the methods in ``errors``."""
-
-    def __init__(self, **errors):
-        self.config_map = {"metadata": {"name": "meshd-gateway", "labels": {"app": "meshd-gateway"}}}
-        self.errors, self.writes = errors, 0
-
-    async def exchange(self, method, path, value=None):
-        if method in self.errors:
-            raise ServiceError("the API server", "refused", status=self.errors[method])
-        if method == "PUT":
-            assert path == "api/v1/namespaces/mesh/configmaps/meshd-gateway"
-            self.config_map, self.writes = value, self.writes + 1
-        return {"items": [self.config_map]}
+@pytest.fixture
+def cluster():
+    cluster = FakeCluster()
+    cluster.put(CONFIG_MAP, labels={"app": "meshd-gateway", "meshd.dev/proxy": "gateway"})
+    return cluster
 
 
 def test_the_settings_of_the_mesh_become_variables():
@@ -36,21 +28,22 @@ def test_the_settings_of_the_mesh_become_variables():
     assert "MESHD_GATEWAY_WORKERS" not in gateway_variables(sidecar, "mesh", {"app": "other"})
 
 
-async def test_a_config_map_is_written_only_after_a_change():
-    cluster, rotated = Cluster(), attrs.evolve(SIDECAR, ca_hash="sha256:second")
+async def test_a_config_map_is_written_only_after_a_change(cluster):
+    rotated = attrs.evolve(SIDECAR, ca_hash="sha256:second")
     environments = GatewayEnvironments(cluster, "mesh", iter([None, SIDECAR, SIDECAR, rotated]).__next__)
     for writes in (0, 1, 1, 2):
         await environments.refresh()
-        assert cluster.writes == writes
-    assert cluster.config_map["data"]["MESHD_GATEWAY_CA_HASH"] == "sha256:second"
+        assert cluster.served.count(f"PUT {CONFIG_MAP}") == writes
+    assert cluster.objects[CONFIG_MAP]["data"]["MESHD_GATEWAY_CA_HASH"] == "sha256:second"
 
 
 @pytest.mark.parametrize(
     ("errors", "is_required", "warnings"),
     [({"PUT": 409}, True, 0), ({"PUT": 403}, False, 1), ({"GET": 403}, True, 1), ({"GET": 403}, False, 0)],
 )
-async def test_a_lasting_error_is_reported_once(errors, is_required, warnings, caplog):
-    environments = GatewayEnvironments(Cluster(**errors), "mesh", lambda: SIDECAR, is_required)
+async def test_a_lasting_error_is_reported_once(cluster, errors, is_required, warnings, caplog):
+    cluster.on_request = lambda method, *_: errors.get(method)
+    environments = GatewayEnvironments(cluster, "mesh", lambda: SIDECAR, is_required)
     await environments.refresh()
     await environments.refresh()
     assert len(caplog.records) == warnings

@@ -14,7 +14,8 @@ import yaml
 
 from meshd.control.kubernetes.gateways.plan import deployment_plan
 from tests.support.builders.documents import documents
-from tests.support.builders.gateway_api import CLASS, PROXY_TEMPLATE
+from tests.support.builders.gateway_api import CLASS, PROXY_TEMPLATE, deployed_gateway
+from tests.support.builders.resources import resource
 
 FOLDER = Path(__file__).parents[3] / "golden" / "gateway_deployment"
 RULE = re.compile(r"^-{10,}$\n?", re.MULTILINE)
@@ -41,23 +42,8 @@ def test_golden(path: Path) -> None:
 
 
 def gateway(parameters: str) -> str:
-    data = yaml.safe_dump({"data": {"unused": "x"} | yaml.safe_load(parameters)})
-    data = data.replace("  unused: x\n", "")
-    return f"""{CLASS}
-apiVersion: v1
-kind: ConfigMap
-metadata: {{name: own}}
-{data}
----
-apiVersion: gateway.networking.k8s.io/v1
-kind: Gateway
-metadata: {{name: web}}
-spec:
-  gatewayClassName: meshd
-  infrastructure: {{parametersRef: {{group: "", kind: ConfigMap, name: own}}}}
-  listeners: [{{name: http, port: 80, protocol: HTTP}}]
-status: {{conditions: [{{type: meshd.dev/OwnProxies, status: "True"}}]}}
-"""
+    reference = 'infrastructure: {parametersRef: {group: "", kind: ConfigMap, name: own}}'
+    return CLASS + deployed_gateway(more=reference) + resource("ConfigMap", "own", yaml.safe_load(parameters))
 
 
 @pytest.mark.parametrize(

@@ -174,15 +174,8 @@ def test_probes_ask_the_sidecar_which_asks_the_application() -> None:
 
 
 def test_the_author_of_a_pod_may_say_more_of_its_sidecar() -> None:
-    own = {
-        "name": PROXY,
-        "image": "auto",
-        "env": [{"name": "HOME", "value": "/x"}],
-        "resources": {"limits": {"cpu": 1}},
-    }
-    content = pod()
-    content["spec"]["containers"].append(own)
-    made = inject(content, SIDECAR)
+    own = {"env": [{"name": "HOME", "value": "/x"}], "resources": {"limits": {"cpu": 1}}}
+    made = inject(with_proxy(own), SIDECAR)
     assert names(made, "containers") == ["web"]
     proxy = proxy_of(made)
     assert (proxy["image"], proxy["resources"]) == (
@@ -377,9 +370,8 @@ def test_the_proxy_config_of_a_pod_has_its_effect():
 
 
 def test_a_hook_of_the_pod_replaces_the_injected_hook():
-    own = {"name": PROXY, "image": "auto", "lifecycle": {"postStart": {"sleep": {"seconds": 1}}}}
-    given = pod(**CLASSIC, **{"proxy.istio.io/config": "holdApplicationUntilProxyStarts: true"})
-    given["spec"]["containers"].append(own)
+    own = {"lifecycle": {"postStart": {"sleep": {"seconds": 1}}}}
+    given = with_proxy(own, **CLASSIC, **{"proxy.istio.io/config": "holdApplicationUntilProxyStarts: true"})
     # The API server refuses a hook with two handlers.
     assert proxy_of(inject(given, SIDECAR), "containers")["lifecycle"] == own["lifecycle"]
 

@@ -138,7 +138,7 @@ async def test_control_planes_agree_and_write_a_deleted_secret_back(clock, store
                 node.replica.copy.store = state_store_of(client)
                 starting.start_soon(node.start, nursery)
         assert one.key == other.key
-        text = (await one.replica.settle(lambda: one.tokens.create("default", "web")))[1]
+        text = await one.create_token()
         found = []
 
         async def redeem(node):
@@ -149,7 +149,7 @@ async def test_control_planes_agree_and_write_a_deleted_secret_back(clock, store
                 redeeming.start_soon(redeem, node)
         assert found.count("issued") == 1
         await one.ban(WEB)
-        await other.replica.settle(other.refuses(WEB))
+        await other.assert_banned(WEB)
         await one.replica.wait_log()
         assert one.log == ["certificate_issued"]
         await both[0].server.exchange("DELETE", f"{SECRETS}/mesh")
@@ -160,7 +160,7 @@ async def test_control_planes_agree_and_write_a_deleted_secret_back(clock, store
             new.replica.copy.store, client.holder = state_store_of(client), "new"
             await new.start(nursery)
             assert new.key == one.key
-            await new.replica.settle(new.refuses(WEB))
+            await new.assert_banned(WEB)
             assert "used already" in await new.redeem(text, "another")
             nursery.cancel_scope.cancel()
 

@@ -17,278 +17,266 @@ from meshd.control.sources.kubernetes.kinds import REGISTRY_KINDS, WATCHED_KINDS
 from meshd.control.sources.kubernetes.source import KubernetesSource
 from meshd.control.sources.last_valid import LastValidResourceStore
 from meshd.control.sources.supervisor import State
-from meshd.net.clients.service import Service
 from tests.support.fakes.backends import answer
-from tests.support.fakes.kubernetes import ADDRESS, PATHS, SPECS, RunningSource, make_source, routes, serve
+from tests.support.fakes.kubernetes import PATHS, SERVICE, SPECS, RunningSource, make_source, routes, serve
 
 
 @pytest.fixture
-async def harness(nursery: trio.Nursery) -> RunningSource:
-    return make_source(*await serve(nursery), nursery)
+async def cluster(nursery: trio.Nursery) -> RunningSource:
+    return await make_source(nursery)
 
 
-async def test_objects_come_change_and_go(harness: RunningSource, autojump_clock: MockClock) -> None:
+async def test_objects_come_change_and_go(cluster: RunningSource, autojump_clock: MockClock) -> None:
     for name in "abcde":
-        harness.server.put("VirtualService", name)
-    await harness.start()
-    assert harness.names == routes(*"abcde")
-    assert len(harness.server.asked("virtualservices?limit=")) == 3, "two objects a page"
-    before = {entry.file: entry for entry in harness.sets[-1].entries}
-    harness.server.put("VirtualService", "a", spec=SPECS["VirtualService"]["spec"] | {"hosts": ["ratings"]})
-    harness.server.put("Service", "web")
-    harness.server.delete("VirtualService", "b")
+        cluster.server.put("VirtualService", name)
+    await cluster.start()
+    assert cluster.names == routes(*"abcde")
+    assert len(cluster.server.asked("virtualservices?limit=")) == 3, "two objects a page"
+    before = {entry.file: entry for entry in cluster.sets[-1].entries}
+    cluster.server.put("VirtualService", "a", spec=SPECS["VirtualService"]["spec"] | {"hosts": ["ratings"]})
+    cluster.server.put("Service", "web")
+    cluster.server.delete("VirtualService", "b")
     await trio.sleep(0.1)
-    assert harness.names == routes(*"acde") | {"kubernetes://default/Service/web"}
-    after = {entry.file: entry.document for entry in harness.sets[-1].entries if entry.document is not None}
+    assert cluster.names == routes(*"acde") | {"kubernetes://default/Service/web"}
+    after = {entry.file: entry.document for entry in cluster.sets[-1].entries if entry.document is not None}
     (changed,) = routes("a")
     assert after[changed].resource.hosts == ("ratings",)
     assert all(after[same] is before[same].document for same in routes(*"cde"))
 
 
-async def test_catching_up_finds_what_a_watch_has_not_sent(harness: RunningSource, autojump_clock: MockClock) -> None:
-    harness.server.put("VirtualService", "a")
-    harness.server.refuse["secrets"] = 403
-    await harness.start()
-    wake, harness.server.wake = harness.server.wake, lambda: None
-    harness.server.put("VirtualService", "b")
-    harness.server.delete("VirtualService", "a")
+async def test_catching_up_finds_what_a_watch_has_not_sent(cluster: RunningSource, autojump_clock: MockClock) -> None:
+    cluster.server.put("VirtualService", "a")
+    cluster.server.refuse["secrets"] = 403
+    await cluster.start()
+    wake, cluster.server.wake = cluster.server.wake, lambda: None
+    cluster.server.put("VirtualService", "b")
+    cluster.server.delete("VirtualService", "a")
     await trio.sleep(1)
-    assert harness.names == routes("a")
+    assert cluster.names == routes("a")
     with trio.fail_after(1):
-        await harness.source.catch_up()
-    assert harness.names == routes("b")
-    assert len(harness.server.asked("pods?limit=")) == 1
+        await cluster.source.catch_up()
+    assert cluster.names == routes("b")
+    assert len(cluster.server.asked("pods?limit=")) == 1
 
-    harness.server.wake = wake
-    harness.server.put("VirtualService", "c")
+    cluster.server.wake = wake
+    cluster.server.put("VirtualService", "c")
     await trio.sleep(0.1)
-    assert harness.names == routes("b", "c")
+    assert cluster.names == routes("b", "c")
 
 
-async def test_a_watch_is_renewed_and_loses_nothing(harness: RunningSource, autojump_clock: MockClock) -> None:
-    harness.server.put("VirtualService", "a")
-    await harness.start()
-    lists = len(harness.server.asked("limit="))
+async def test_a_watch_is_renewed_and_loses_nothing(cluster: RunningSource, autojump_clock: MockClock) -> None:
+    cluster.server.put("VirtualService", "a")
+    await cluster.start()
+    lists = len(cluster.server.asked("limit="))
     await trio.sleep(client.MAX_WATCH_DURATION + 20)
-    harness.server.put("VirtualService", "b")
+    cluster.server.put("VirtualService", "b")
     await trio.sleep(0.1)
-    assert harness.names == routes("a", "b")
-    assert len(harness.server.asked("virtualservices?watch=")) == 2
-    assert len(harness.server.asked("limit=")) == lists
-    assert harness.state == (State.WORKING, "")
+    assert cluster.names == routes("a", "b")
+    assert len(cluster.server.asked("virtualservices?watch=")) == 2
+    assert len(cluster.server.asked("limit=")) == lists
+    assert cluster.state == (State.WORKING, "")
 
 
-async def test_what_the_server_has_forgotten_is_listed_again(harness: RunningSource, autojump_clock: MockClock) -> None:
-    harness.server.put("VirtualService", "a")
-    harness.server.put("VirtualService", "b")
-    await harness.start()
+async def test_what_the_server_has_forgotten_is_listed_again(cluster: RunningSource, autojump_clock: MockClock) -> None:
+    cluster.server.put("VirtualService", "a")
+    cluster.server.put("VirtualService", "b")
+    await cluster.start()
     # Nobody tells of this deletion, as when it was long ago.
-    del harness.server.objects[PATHS["VirtualService"]]["a"]
-    harness.server.oldest = harness.server.version = 500
-    harness.server.wake()
+    del cluster.server.objects[PATHS["VirtualService"]]["a"]
+    cluster.server.oldest = cluster.server.version = 500
+    cluster.server.wake()
     await trio.sleep(1)
-    assert harness.names == routes("b")
-    assert harness.state == (State.WORKING, "")
+    assert cluster.names == routes("b")
+    assert cluster.state == (State.WORKING, "")
 
 
-async def test_a_list_that_expires_begins_anew(harness: RunningSource, autojump_clock: MockClock) -> None:
+async def test_a_list_that_expires_begins_anew(cluster: RunningSource, autojump_clock: MockClock) -> None:
     for name in "abc":
-        harness.server.put("VirtualService", name)
-    harness.server.refuse["continue virtualservices"] = 410
-    await harness.start()
-    assert harness.sets == []
-    harness.server.refuse.clear()
+        cluster.server.put("VirtualService", name)
+    cluster.server.refuse["continue virtualservices"] = 410
+    await cluster.start()
+    assert cluster.sets == []
+    cluster.server.refuse.clear()
     await trio.sleep(3)
-    assert harness.names == routes(*"abc")
-    assert harness.supervisor.status["kubernetes"].failures == 0
+    assert cluster.names == routes(*"abc")
+    assert cluster.status.failures == 0
 
 
-async def test_a_missing_right_is_told_and_the_rest_goes_on(harness: RunningSource, autojump_clock: MockClock) -> None:
-    harness.server.put("VirtualService", "a")
-    harness.server.put("Secret", "door")
-    harness.server.refuse["secrets"] = 403
-    await harness.start()
-    assert harness.names == routes("a")
-    state, problem = harness.state
+async def test_a_missing_right_is_told_and_the_rest_goes_on(cluster: RunningSource, autojump_clock: MockClock) -> None:
+    cluster.server.put("VirtualService", "a")
+    cluster.server.put("Secret", "door")
+    cluster.server.refuse["secrets"] = 403
+    await cluster.start()
+    assert cluster.names == routes("a")
+    state, problem = cluster.state
     assert state is State.WORKING
     assert 'meshd has no right to list secrets of the core group: grant "list" and "watch"' in problem
-    harness.server.refuse.clear()
+    cluster.server.refuse.clear()
     await trio.sleep(client.FORBIDDEN_RETRY_INTERVAL + 1)
-    assert harness.names == routes("a") | {"kubernetes://default/Secret/door"}
-    assert harness.state == (State.WORKING, "")
+    assert cluster.names == routes("a") | {"kubernetes://default/Secret/door"}
+    assert cluster.state == (State.WORKING, "")
 
 
 async def test_a_right_that_is_taken_back_takes_no_object_with_it(
-    harness: RunningSource, autojump_clock: MockClock
+    cluster: RunningSource, autojump_clock: MockClock
 ) -> None:
-    harness.server.put("VirtualService", "a")
-    await harness.start()
-    harness.server.refuse["watch virtualservices"] = 403
+    cluster.server.put("VirtualService", "a")
+    await cluster.start()
+    cluster.server.refuse["watch virtualservices"] = 403
     await trio.sleep(client.MAX_WATCH_DURATION + 20)
-    assert "meshd has no right to watch virtualservices of networking.istio.io" in harness.state[1]
-    assert harness.names == routes("a")
+    assert "meshd has no right to watch virtualservices of networking.istio.io" in cluster.state[1]
+    assert cluster.names == routes("a")
     # Who may list still sees what changes, though late.
-    harness.server.put("VirtualService", "b")
+    cluster.server.put("VirtualService", "b")
     await trio.sleep(client.FORBIDDEN_RETRY_INTERVAL + 1)
-    assert harness.names == routes("a", "b")
+    assert cluster.names == routes("a", "b")
 
 
 async def test_a_server_that_has_just_started_knows_nobodys_rights(
-    harness: RunningSource, autojump_clock: MockClock
+    cluster: RunningSource, autojump_clock: MockClock
 ) -> None:
-    harness.server.put("VirtualService", "a")
-    await harness.start()
-    harness.server.upstream.stop()
-    harness.server.refuse["virtualservices"] = 403
+    cluster.server.put("VirtualService", "a")
+    await cluster.start()
+    cluster.server.upstream.stop()
+    cluster.server.refuse["virtualservices"] = 403
     await trio.sleep(3)
-    await harness.server.start()
-    harness.server.put("VirtualService", "b")
+    await cluster.server.start()
+    cluster.server.put("VirtualService", "b")
     await trio.sleep(4)
-    harness.server.refuse.clear()
+    cluster.server.refuse.clear()
     await trio.sleep(3)
-    assert harness.names == routes("a", "b")
-    assert harness.state == (State.WORKING, "")
+    assert cluster.names == routes("a", "b")
+    assert cluster.state == (State.WORKING, "")
 
 
-async def test_without_policies_there_is_no_mesh(harness: RunningSource, autojump_clock: MockClock) -> None:
-    harness.server.put("VirtualService", "a")
-    harness.server.refuse["authorizationpolicies"] = 403
-    await harness.start()
-    assert harness.sets == []
-    state, problem = harness.state
+async def test_without_policies_there_is_no_mesh(cluster: RunningSource, autojump_clock: MockClock) -> None:
+    cluster.server.put("VirtualService", "a")
+    cluster.server.refuse["authorizationpolicies"] = 403
+    await cluster.start()
+    assert cluster.sets == []
+    state, problem = cluster.state
     assert state is State.FAILING
     assert "has no right to list authorizationpolicies of security.istio.io" in problem
     assert "would allow callers that they deny" in problem
-    harness.server.refuse.clear()
+    cluster.server.refuse.clear()
     await trio.sleep(30)
-    assert harness.names == routes("a")
+    assert cluster.names == routes("a")
 
 
-async def test_a_server_that_is_away_takes_nothing_with_it(harness: RunningSource, autojump_clock: MockClock) -> None:
-    harness.server.put("VirtualService", "a")
-    harness.server.put("VirtualService", "b")
-    await harness.start()
-    harness.server.upstream.stop()
-    count = len(harness.sets)
+async def test_a_server_that_is_away_takes_nothing_with_it(cluster: RunningSource, autojump_clock: MockClock) -> None:
+    cluster.server.put("VirtualService", "a")
+    cluster.server.put("VirtualService", "b")
+    await cluster.start()
+    cluster.server.upstream.stop()
+    count = len(cluster.sets)
     await trio.sleep(60)
-    assert harness.state[0] is State.FAILING
-    assert "the API server did not respond" in harness.state[1]
-    assert len(harness.sets) == count
-    del harness.server.objects[PATHS["VirtualService"]]["b"]
-    await harness.server.start()
+    assert cluster.state[0] is State.FAILING
+    assert "the API server did not respond" in cluster.state[1]
+    assert len(cluster.sets) == count
+    del cluster.server.objects[PATHS["VirtualService"]]["b"]
+    await cluster.server.start()
     await trio.sleep(31)
-    assert harness.state == (State.WORKING, "")
-    assert harness.names == routes("a")
+    assert cluster.state == (State.WORKING, "")
+    assert cluster.names == routes("a")
 
 
-async def test_a_restart_of_the_server_is_no_failure(harness: RunningSource, autojump_clock: MockClock) -> None:
-    harness.server.put("VirtualService", "a")
-    await harness.start()
-    harness.server.upstream.stop()
+async def test_a_restart_of_the_server_is_no_failure(cluster: RunningSource, autojump_clock: MockClock) -> None:
+    cluster.server.put("VirtualService", "a")
+    await cluster.start()
+    cluster.server.upstream.stop()
     await trio.sleep(3)
-    await harness.server.start()
-    harness.server.put("VirtualService", "b")
+    await cluster.server.start()
+    cluster.server.put("VirtualService", "b")
     await trio.sleep(3)
-    assert harness.names == routes("a", "b")
-    assert harness.supervisor.status["kubernetes"].failures == 0
+    assert cluster.names == routes("a", "b")
+    assert cluster.status.failures == 0
 
 
-async def test_kinds_come_and_go(harness: RunningSource, autojump_clock: MockClock) -> None:
+async def test_kinds_come_and_go(cluster: RunningSource, autojump_clock: MockClock) -> None:
     path = PATHS["VirtualService"]
-    del harness.server.objects[path]
-    await harness.start()
-    assert harness.names == set()
-    harness.server.objects[path] = {}
-    harness.server.put("VirtualService", "a")
+    del cluster.server.objects[path]
+    await cluster.start()
+    assert cluster.names == set()
+    cluster.server.objects[path] = {}
+    cluster.server.put("VirtualService", "a")
     await trio.sleep(source.DISCOVERY_INTERVAL + 1)
-    assert harness.names == routes("a")
+    assert cluster.names == routes("a")
     # A server that has just begun may not know all of its kinds yet: they are missed before they are gone.
-    del harness.server.objects[path]
-    harness.server.refuse["virtualservices"] = 404
-    harness.server.oldest = harness.server.version = 500
-    harness.server.wake()
+    del cluster.server.objects[path]
+    cluster.server.refuse["virtualservices"] = 404
+    cluster.server.oldest = cluster.server.version = 500
+    cluster.server.wake()
     await trio.sleep(source.KIND_REMOVAL_DELAY - 5)
-    assert harness.names == routes("a")
+    assert cluster.names == routes("a")
     await trio.sleep(2 * source.DISCOVERY_INTERVAL + 5)
-    assert harness.names == set()
+    assert cluster.names == set()
 
 
-async def test_only_secrets_with_certificates_are_kept(harness: RunningSource, autojump_clock: MockClock) -> None:
-    harness.server.put("Secret", "door")
-    harness.server.put("Secret", "database", data={"password": "c2VjcmV0"})
-    await harness.start()
-    assert harness.names == {"kubernetes://default/Secret/door"}
-    assert all("type%21%3Dkubernetes.io%2Fservice-account-token" in each for each in harness.server.asked("/secrets?"))
-    assert "c2VjcmV0" not in repr(harness.sets)
+async def test_only_secrets_with_certificates_are_kept(cluster: RunningSource, autojump_clock: MockClock) -> None:
+    cluster.server.put("Secret", "door")
+    cluster.server.put("Secret", "database", data={"password": "c2VjcmV0"})
+    await cluster.start()
+    assert cluster.names == {"kubernetes://default/Secret/door"}
+    assert all("type%21%3Dkubernetes.io%2Fservice-account-token" in each for each in cluster.server.asked("/secrets?"))
+    assert "c2VjcmV0" not in repr(cluster.sets)
 
 
 async def test_settings_in_a_file_count_more(tmp_path: Path, nursery: trio.Nursery, autojump_clock: MockClock) -> None:
     file = tmp_path / "mesh.yaml"
     file.write_text("accessLogFile: /dev/stdout\n")
-    _, context = await serve(nursery)
-    service = Service("the API server", f"http://{ADDRESS}")
-    made = KubernetesSource(lambda: service, context, lambda store: with_settings_of(store, MeshFiles(file, None)))
-    sets: list[SourceSet] = []
-    nursery.start_soon(made.run, sets.append)
-    await trio.sleep(1)
-    assert [entry.document.resource.mesh.accessLogFile for entry in sets[-1].entries if entry.document] == [
-        "/dev/stdout"
-    ]
+    cluster = await make_source(nursery, settled=lambda store: with_settings_of(store, MeshFiles(file, None)))
+    await cluster.start()
+    assert [each.resource.mesh.accessLogFile for each in cluster.merged[-1].documents] == ["/dev/stdout"]
     file.write_text("accessLogFile: ''\n")
     await trio.sleep(5)
-    assert [entry.document.resource.mesh.accessLogFile for entry in sets[-1].entries if entry.document] == [""]
+    assert [each.resource.mesh.accessLogFile for each in cluster.merged[-1].documents] == [""]
 
 
-async def test_a_pod_that_only_reports_is_no_news(harness: RunningSource, autojump_clock: MockClock) -> None:
-    harness.server.put("Pod", "a", status={"podIP": "10.0.0.1", "startTime": "yesterday"})
-    await harness.start()
-    count = len(harness.sets)
-    harness.server.put("Pod", "a", status={"podIP": "10.0.0.1", "startTime": "today"})
+async def test_a_pod_that_only_reports_is_no_news(cluster: RunningSource, autojump_clock: MockClock) -> None:
+    cluster.server.put("Pod", "a", status={"podIP": "10.0.0.1", "startTime": "yesterday"})
+    await cluster.start()
+    count = len(cluster.sets)
+    cluster.server.put("Pod", "a", status={"podIP": "10.0.0.1", "startTime": "today"})
     await trio.sleep(1)
-    assert len(harness.sets) == count
-    harness.server.put("Pod", "a", status={"podIP": "10.0.0.2"})
+    assert len(cluster.sets) == count
+    cluster.server.put("Pod", "a", status={"podIP": "10.0.0.2"})
     await trio.sleep(1)
-    (entry,) = harness.sets[-1].entries
+    (entry,) = cluster.sets[-1].entries
     assert entry.document is not None
     assert entry.document.status["podIP"] == "10.0.0.2"
-    assert harness.state == (State.WORKING, "")
+    assert cluster.state == (State.WORKING, "")
 
 
 async def test_a_registry_reads_services_alone(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    server, context = await serve(nursery)
-    server.put("Service", "web")
-    server.put("VirtualService", "web")
-    made = KubernetesSource(
-        lambda: Service("the API server", f"http://{ADDRESS}"), context, name="kubernetes://", watched=REGISTRY_KINDS
-    )
-    sets: list[SourceSet] = []
-    nursery.start_soon(made.run, sets.append)
-    await trio.sleep(1)
-    assert sets[-1].name == "kubernetes://"
-    assert [entry.file for entry in sets[-1].entries] == ["kubernetes://default/Service/web"]
-    assert not server.asked("virtualservices")
+    cluster = await make_source(nursery, name="kubernetes://", watched=REGISTRY_KINDS)
+    cluster.server.put("Service", "web")
+    cluster.server.put("VirtualService", "web")
+    await cluster.start()
+    assert cluster.sets[-1].name == "kubernetes://"
+    assert [entry.file for entry in cluster.sets[-1].entries] == ["kubernetes://default/Service/web"]
+    assert not cluster.server.asked("virtualservices")
 
 
 async def test_more_than_a_mesh_is_made_of(
-    harness: RunningSource, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+    cluster: RunningSource, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(client, "MAX_OBJECTS_PER_TYPE", 3)
     monkeypatch.setattr(cache, "MAX_OBJECTS_PER_TYPE", 3)
     for name in "abc":
-        harness.server.put("VirtualService", name)
-    await harness.start()
-    harness.server.put("VirtualService", "d")
-    harness.server.put("Service", "web")
+        cluster.server.put("VirtualService", name)
+    await cluster.start()
+    cluster.server.put("VirtualService", "d")
+    cluster.server.put("Service", "web")
     await trio.sleep(1)
-    assert "virtualservices.networking.istio.io has more than 3 objects" in harness.state[1]
-    assert "kubernetes://default/Service/web" in harness.names
+    assert "virtualservices.networking.istio.io has more than 3 objects" in cluster.state[1]
+    assert "kubernetes://default/Service/web" in cluster.names
 
 
-async def test_whoever_is_no_api_server_is_told_so(harness: RunningSource, autojump_clock: MockClock) -> None:
-    harness.server.upstream.default = answer(200, b"<html>")
-    await harness.start()
-    assert harness.state[0] is State.FAILING
-    assert "check the URL" in harness.state[1]
+async def test_whoever_is_no_api_server_is_told_so(cluster: RunningSource, autojump_clock: MockClock) -> None:
+    cluster.server.upstream.default = answer(200, b"<html>")
+    await cluster.start()
+    assert cluster.state[0] is State.FAILING
+    assert "check the URL" in cluster.state[1]
 
 
 def test_who_refuses_callers_cannot_be_left_out() -> None:
@@ -308,26 +296,26 @@ def test_the_examples_name_all_that_is_looked_for() -> None:
     assert {group for rule in listed for group in rule["apiGroups"]} == {kind.group for kind in WATCHED_KINDS}
 
 
-async def test_a_change_by_an_operator_is_published_whole(harness: RunningSource, autojump_clock: MockClock) -> None:
-    harness.server.put("VirtualService", "a")
-    made = harness.source
-    await harness.start()
+async def test_a_change_by_an_operator_is_published_whole(cluster: RunningSource, autojump_clock: MockClock) -> None:
+    cluster.server.put("VirtualService", "a")
+    made = cluster.source
+    await cluster.start()
     with made.gathering():
-        harness.server.put("VirtualService", "b")
-        harness.server.put("Service", "web")
+        cluster.server.put("VirtualService", "b")
+        cluster.server.put("Service", "web")
         await trio.sleep(1)
         # What is none of his goes on.
-        assert harness.names == routes("a") | {"kubernetes://default/Service/web"}
-        harness.server.delete("VirtualService", "a")
+        assert cluster.names == routes("a") | {"kubernetes://default/Service/web"}
+        cluster.server.delete("VirtualService", "a")
         await trio.sleep(1)
-    count = len(harness.sets)
+    count = len(cluster.sets)
     await trio.sleep(1)
-    assert (harness.names, len(harness.sets)) == (routes("b") | {"kubernetes://default/Service/web"}, count + 1)
+    assert (cluster.names, len(cluster.sets)) == (routes("b") | {"kubernetes://default/Service/web"}, count + 1)
     # One that takes too long keeps nobody waiting for ever.
     with made.gathering():
-        harness.server.put("VirtualService", "c")
+        cluster.server.put("VirtualService", "c")
         await trio.sleep(source.MAX_HOLD_TIME + 5)
-        assert harness.names >= routes("b", "c")
+        assert cluster.names >= routes("b", "c")
 
 
 async def test_what_was_good_before_a_restart_is_in_force_until_it_is_mended(
@@ -336,13 +324,12 @@ async def test_what_was_good_before_a_restart_is_in_force_until_it_is_mended(
     server, context = await serve(nursery)
     server.put("AuthorizationPolicy", "door")
     server.put("AuthorizationPolicy", "gone")
-    service = Service("the API server", f"http://{ADDRESS}")
     for broken in (False, True):
         if broken:
             server.put("AuthorizationPolicy", "door", spec={"rules": "none"})
             server.delete("AuthorizationPolicy", "gone")
         sets: list[SourceSet] = []
-        made = KubernetesSource(lambda: service, context, last_good=LastValidResourceStore(tmp_path / "last-good"))
+        made = KubernetesSource(lambda: SERVICE, context, last_good=LastValidResourceStore(tmp_path / "last-good"))
         async with trio.open_nursery() as life:
             life.start_soon(made.run, sets.append)
             await trio.sleep(10)

@@ -9,21 +9,20 @@ from typing import Any
 import trio
 from trio.testing import MockClock
 
-from meshd.config.documents.source import SourceSet
 from meshd.config.model.mesh import Mesh
 from meshd.control.sources.kubernetes.kinds import REGISTRY_KINDS
 from meshd.control.sources.kubernetes.source import KubernetesSource
-from meshd.net.address import Address
 from meshd.net.clients.service import Service
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.headers import ResponseHead
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import resource
 from tests.support.fakes.backends import FakeUpstream, Received, answer
+from tests.support.fakes.kubernetes import ADDRESS
+from tests.support.fakes.registries import SupervisedSource
 from tests.support.fakes.services import serve_at
 
 RECORDED: dict[str, Any] = json.loads(Path(__file__).with_name("recorded.json").read_text())
-ADDRESS = Address("10.0.0.1", 6443)
 SERVED = {"v1": [("pods", "Pod"), ("nodes", "Node")], "discovery.k8s.io/v1": [("endpointslices", "EndpointSlice")]}
 SERVICE = resource("Service", "web", "{ports: [{name: http, port: 80}]}")
 
@@ -69,9 +68,7 @@ async def test_what_a_server_has_really_said(nursery: trio.Nursery, autojump_clo
     recorded = Recorded()
     context = await serve_at(nursery, FakeUpstream(behaviour=recorded.behave), ADDRESS)
     source = KubernetesSource(lambda: Service("the API server", f"http://{ADDRESS}"), context, watched=REGISTRY_KINDS)
-    sets: list[SourceSet] = []
-    nursery.start_soon(source.run, sets.append)
-    await trio.sleep(1)
+    sets = (await SupervisedSource(source, nursery).start()).sets
 
     def endpoints() -> list[tuple[str, int, str]]:
         found = [entry.document for entry in sets[-1].entries if entry.document is not None]

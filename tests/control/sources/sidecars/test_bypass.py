@@ -45,11 +45,11 @@ WRITTEN = {
 }
 
 
-def called(control_node: SidecarPipeline, text: str, *sidecars: Document) -> set[str]:
+def called(pipeline: SidecarPipeline, text: str, *sidecars: Document) -> set[str]:
     """The endpoints of port 80. A written Service replaces the generated one."""
     written = documents(text)
     keys = {each.key for each in written}
-    return control_node.publish((*written, *(each for each in sidecars if each.key not in keys)), HOST)
+    return pipeline.publish((*written, *(each for each in sidecars if each.key not in keys)), HOST)
 
 
 @pytest.mark.parametrize("text", WRITTEN.values(), ids=WRITTEN)
@@ -59,33 +59,31 @@ async def test_plain_text_ends_with_the_first_sidecar(text: str, tmp_path: Path,
     await first.save_after(lambda: called(first, text, *FIRST))
     assert called(first, text, *FIRST) == MTLS
     assert first.memory.findings == ()
-    for control_node in (first, SidecarPipeline(tmp_path)):
-        assert called(control_node, text) == set()
-        (finding,) = control_node.memory.findings
+    for pipeline in (first, SidecarPipeline(tmp_path)):
+        assert called(pipeline, text) == set()
+        (finding,) = pipeline.memory.findings
         assert "10.0.0.1:9080" in finding.message
         assert f"`meshd forget {HOST}`" in finding.message
-        assert control_node.memory.forget(HOST, "default") == HOST
-        assert called(control_node, text) == PLAIN
+        assert pipeline.memory.forget(HOST, "default") == HOST
+        assert called(pipeline, text) == PLAIN
 
 
 def test_endpoints_do_not_open_a_remembered_service(tmp_path: Path) -> None:
-    control_node = SidecarPipeline(tmp_path)
-    assert called(control_node, ENDPOINTS, *FIRST) == MTLS
-    assert called(control_node, ENDPOINTS) == set()
+    pipeline = SidecarPipeline(tmp_path)
+    assert called(pipeline, ENDPOINTS, *FIRST) == MTLS
+    assert called(pipeline, ENDPOINTS) == set()
 
 
 def test_an_endpoint_that_changes_to_the_application_is_closed(tmp_path: Path) -> None:
-    control_node, others = SidecarPipeline(tmp_path), (*documents(SERVICE), FIRST[0])
-    assert control_node.publish((*others, *documents(workload_entry("10.0.0.2"))), HOST) == MTLS | {
-        "plain 10.0.0.2:9080"
-    }
-    assert control_node.publish((*others, *documents(workload_entry())), HOST) == MTLS
+    pipeline, others = SidecarPipeline(tmp_path), (*documents(SERVICE), FIRST[0])
+    assert pipeline.publish((*others, *documents(workload_entry("10.0.0.2"))), HOST) == MTLS | {"plain 10.0.0.2:9080"}
+    assert pipeline.publish((*others, *documents(workload_entry())), HOST) == MTLS
 
 
 def test_loopback_is_the_machine_of_the_control_plane(tmp_path: Path) -> None:
-    control_node, text = SidecarPipeline(tmp_path), SERVICE + workload_entry("127.0.0.2")
-    assert called(control_node, text, *registered("127.0.0.1", 9080)) == {"mtls 127.0.0.1:15006"}
-    assert called(control_node, text) == set()
+    pipeline, text = SidecarPipeline(tmp_path), SERVICE + workload_entry("127.0.0.2")
+    assert called(pipeline, text, *registered("127.0.0.1", 9080)) == {"mtls 127.0.0.1:15006"}
+    assert called(pipeline, text) == set()
 
 
 @pytest.mark.parametrize(
@@ -94,22 +92,22 @@ def test_loopback_is_the_machine_of_the_control_plane(tmp_path: Path) -> None:
     ids=["another application", "label"],
 )
 def test_other_endpoints_stay(entry: str, port: int, tmp_path: Path) -> None:
-    control_node = SidecarPipeline(tmp_path)
-    assert called(control_node, SERVICE + entry, *FIRST) == MTLS | {f"plain 10.0.0.1:{port}"}
-    assert called(control_node, SERVICE + entry) == {f"plain 10.0.0.1:{port}"}
-    assert control_node.memory.findings == ()
+    pipeline = SidecarPipeline(tmp_path)
+    assert called(pipeline, SERVICE + entry, *FIRST) == MTLS | {f"plain 10.0.0.1:{port}"}
+    assert called(pipeline, SERVICE + entry) == {f"plain 10.0.0.1:{port}"}
+    assert pipeline.memory.findings == ()
 
 
 def test_a_pod_in_a_file_keeps_the_port_of_its_sidecar(tmp_path: Path) -> None:
-    control_node, text = SidecarPipeline(tmp_path), SERVICE + pod("a", "10.0.0.1")
-    assert called(control_node, text, *FIRST) == MTLS
-    assert called(control_node, text) == MTLS
+    pipeline, text = SidecarPipeline(tmp_path), SERVICE + pod("a", "10.0.0.1")
+    assert called(pipeline, text, *FIRST) == MTLS
+    assert called(pipeline, text) == MTLS
 
 
 def test_a_service_that_does_not_select_the_sidecar_never_uses_it(tmp_path: Path) -> None:
-    control_node = SidecarPipeline(tmp_path)
-    assert called(control_node, LISTED, *FIRST) == PLAIN
-    assert called(control_node, LISTED) == PLAIN
+    pipeline = SidecarPipeline(tmp_path)
+    assert called(pipeline, LISTED, *FIRST) == PLAIN
+    assert called(pipeline, LISTED) == PLAIN
 
 
 # The limits that the threat model states.
