@@ -31,41 +31,36 @@ class JoinFlags(NamedTuple):
     ca_hash: shared.CaHashOption = ""
     node: Annotated[
         str,
-        typer.Option(
+        parsers.name_option(
             "--node",
-            metavar="NAME",
             help="The name of this machine in the mesh.",
             show_default="the name in the token or certificate",
         ),
     ] = ""
     certificate: Annotated[
         Path | None,
-        typer.Option(
+        parsers.file_option(
             "--certificate",
-            metavar="FILE",
             help="Join with this existing certificate of the machine and its chain (PEM); needs --key.",
         ),
     ] = None
-    key: Annotated[
-        Path | None, typer.Option("--key", metavar="FILE", help="The private key of --certificate (PEM).")
-    ] = None
+    key: Annotated[Path | None, parsers.file_option("--key", help="The private key of --certificate (PEM).")] = None
     kubernetes_token: Annotated[
         Path | None,
-        typer.Option(
+        parsers.file_option(
             "--kubernetes-token",
-            metavar="FILE",
             help="Join as the Kubernetes node of this pod. The file holds a projected service account token for the audience meshd.",
         ),
     ] = None
 
     def proof(self) -> MachineCertificate | None:
         """The certificate of the machine, if the flags give one. At most one proof of identity is allowed."""
-        ways = {
+        proofs = {
             "--token": self.token or self.token_file,
             "--certificate": self.certificate,
             "--kubernetes-token": self.kubernetes_token,
         }
-        given = [flag for flag, value in ways.items() if value]
+        given = [flag for flag, value in proofs.items() if value]
         if len(given) > 1:
             raise typer.BadParameter(f"give {' or '.join(given)}, not both", param_hint=given[-1])
         if (self.certificate is None) != (self.key is None):
@@ -96,14 +91,14 @@ class LocalFlags(NamedTuple):
         bool,
         typer.Option(
             "--keep-keys",
-            help="Also store the private keys of the programs there. After a restart, the agent can then serve them without a control plane.",
+            help="Also store the private keys of the programs in --state. After a restart, the agent can then serve them without a control plane.",
         ),
     ] = False
     admin: Annotated[
         ListenAddress | None,
         parsers.optional_address_option(
             "--admin",
-            help="Serve the status of the agent here: /ready, /entries, /stats/prometheus.",
+            help="The address for the status of the agent: /ready, /entries, /stats/prometheus.",
             show_default="off",
         ),
     ] = None
@@ -148,9 +143,8 @@ class DockerFlags(NamedTuple):
     ] = DOCKER.https_port
     control_state: Annotated[
         Path | None,
-        typer.Option(
+        parsers.directory_option(
             "--control-state",
-            metavar="DIR",
             readable=False,
             help="The state directory of a control plane on this machine. Without --ca-hash or --trust-bundle, the "
             "agent joins that one and needs no token.",

@@ -76,7 +76,7 @@ class LocationFlags(NamedTuple):
             os.environ.update(user.environment())
             create_home(user)
         with acting_as(user) if user else nullcontext():
-            state = self.state or default_state(discovery.find(discovery.runtime_directory(os.environ)))
+            state = self.state or default_state(discovery.find_running(os.environ))
             location = location or read_location(state)
         if user is not None:
             return Installation(state, location, Path("/"), partial(acting_as, user))

@@ -72,14 +72,14 @@ def variables_of(command: Any, prefix: str) -> Iterator[str]:
 def first_sentence(text: str | None) -> str:
     """The first sentence of a description, as one line."""
     line = " ".join((text or "").partition("\n\n")[0].split())
-    sentence, point, _ = line.partition(". ")
-    return f"{sentence}{'.' * bool(point)}"
+    sentence, period, _ = line.partition(". ")
+    return f"{sentence}{'.' * bool(period)}"
 
 
 def shown_names(names: list[str]) -> list[str]:
     """The names before the second long one."""
-    longs = [index for index, name in enumerate(names) if name.startswith("--")]
-    return names[: longs[1]] if len(longs) > 1 else names
+    long_indexes = [index for index, name in enumerate(names) if name.startswith("--")]
+    return names[: long_indexes[1]] if len(long_indexes) > 1 else names
 
 
 def variable_name(prefix: str, flag: str) -> str:

@@ -10,7 +10,7 @@ from meshd.durations import compact_duration
 
 def wall_clock() -> float:
     """Seconds since the epoch."""
-    return time.time()  # noqa: TID251 - a one-shot command is its own composition root
+    return time.time()  # noqa: TID251 - no caller can pass a clock to a command
 
 
 def format_time(timestamp: float) -> str:

@@ -53,7 +53,7 @@ GROUPS: Final[Mapping[str, Mapping[str, Entry]]] = {
         "history": Entry("config.command:history", "List the changes: when, by whom, and what"),
         "rollback": Entry("config.command:rollback", "Restore an earlier version"),
         "wait": Entry("config.command:wait", "Wait until the proxies run a version"),
-        "analyze": Entry("analyze.command:analyze", "Find mistakes in the configuration"),
+        "analyze": Entry("analyze.command:analyze", "Find problems in the configuration"),
         "propose": Entry("propose.command:app", "Propose policies that fit the recorded traffic"),
         "test": Entry("test:run_tests", "Test a configuration with simulated requests"),
     },
@@ -186,8 +186,8 @@ def _log_warning(warning: str, log_format: Any) -> None:
 
 def variables_of_named_commands(name: str) -> Iterator[str]:
     """The variables of the commands with whose name a variable begins."""
-    if named := [each for each in COMMANDS if name.startswith(f"{variable_name('MESHD', each)}_")]:
-        yield from variables_of(typer.main.get_command(build_application(named)), "MESHD")
+    if commands := [each for each in COMMANDS if name.startswith(f"{variable_name('MESHD', each)}_")]:
+        yield from variables_of(typer.main.get_command(build_application(commands)), "MESHD")
 
 
 def command_label(name: str) -> str:
@@ -214,14 +214,14 @@ def build_application(names: Collection[str] = COMMANDS) -> typer.Typer:
     for name, entry in COMMANDS.items():
         if name in names:
             module, _, attribute = entry.target.partition(":")
-            found = getattr(import_module(f"meshd.cli.{module}"), attribute)
-            if isinstance(found, typer.Typer):
-                for each in found.registered_commands:
+            command = getattr(import_module(f"meshd.cli.{module}"), attribute)
+            if isinstance(command, typer.Typer):
+                for each in command.registered_commands:
                     each.cls = CheckedCommand
-                app.add_typer(found, name=name, cls=Group, short_help=entry.about, no_args_is_help=True)
+                app.add_typer(command, name=name, cls=Group, short_help=entry.about, no_args_is_help=True)
             else:
                 settings = CONTEXT_SETTINGS.get(name)
-                app.command(name, cls=CheckedCommand, short_help=entry.about, context_settings=settings)(found)
+                app.command(name, cls=CheckedCommand, short_help=entry.about, context_settings=settings)(command)
     return app
 
 

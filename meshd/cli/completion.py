@@ -92,19 +92,19 @@ def completions(words: Sequence[str]) -> Iterator[Completion]:
     *before, current = words or ("",)
     name = next((word for word in before if not word.startswith("-")), "")
     if not name:
-        found: Iterable[Completion] = [
+        candidates: Iterable[Completion] = [
             *((each, entry.about) for each, entry in COMMANDS.items()),
             *((short, COMMANDS[full].about) for short, full in ALIASES.items()),
             ("--help", "Show the list of commands."),
             ("--version", "Print the version."),
         ]
     elif ALIASES.get(name, name) in COMMANDS:
-        found = _complete_command(ALIASES.get(name, name), before[before.index(name) + 1 :], current)
+        candidates = _complete_command(ALIASES.get(name, name), before[before.index(name) + 1 :], current)
     else:
         return
     # bash treats the equals sign as a separate word.
     prefix = "" if current == "=" else current
-    yield from (offer for offer in found if offer[0].startswith(prefix))
+    yield from (candidate for candidate in candidates if candidate[0].startswith(prefix))
 
 
 def _complete_command(name: str, before: Sequence[str], current: str) -> Iterator[Completion]:
@@ -112,45 +112,45 @@ def _complete_command(name: str, before: Sequence[str], current: str) -> Iterato
 
     from meshd.cli.commands import build_application
 
-    top: Any = get_command(build_application([name]))
-    command, left = top.commands[name], [word for word in before if word != "="]
+    root: Any = get_command(build_application([name]))
+    command, words = root.commands[name], [word for word in before if word != "="]
     while hasattr(command, "commands"):
-        if not left:
-            yield from ((each, first_sentence(inner.help)) for each, inner in command.commands.items())
+        if not words:
+            yield from ((each, first_sentence(subcommand.help)) for each, subcommand in command.commands.items())
             return
-        inner = command.commands.get(left.pop(0))
-        if inner is None:
+        subcommand = command.commands.get(words.pop(0))
+        if subcommand is None:
             return
-        command = inner
+        command = subcommand
     flags = {
-        spelled: each
+        flag: each
         for each in command.params
-        for spelled in (*each.opts, *each.secondary_opts)
+        for flag in (*each.opts, *each.secondary_opts)
         if each.param_type_name == "option" and not each.hidden
     }
-    pending_flag = flags.get(left[-1]) if left else None
+    pending_flag = flags.get(words[-1]) if words else None
     if pending_flag is not None and not pending_flag.is_flag:
         yield from _complete_value(pending_flag.metavar or "")
     elif current.startswith("-"):
-        shown = {spelled: each for spelled, each in flags.items() if spelled.startswith("--") or current == spelled}
-        yield from ((spelled, first_sentence(each.help)) for spelled, each in sorted(shown.items()))
+        shown = {flag: each for flag, each in flags.items() if flag.startswith("--") or current == flag}
+        yield from ((flag, first_sentence(each.help)) for flag, each in sorted(shown.items()))
         yield "--help", "Show this message and exit."
     else:
-        yield from _complete_argument(command, flags, left)
+        yield from _complete_argument(command, flags, words)
 
 
 def _complete_argument(command: Any, flags: Mapping[str, Any], before: Sequence[str]) -> Iterator[Completion]:
-    given, value = 0, False
+    position, expects_value = 0, False
     for word in before:
-        if value:
-            value = False
+        if expects_value:
+            expects_value = False
         elif word in flags:
-            value = not flags[word].is_flag
+            expects_value = not flags[word].is_flag
         elif not word.startswith("-"):
-            given += 1
+            position += 1
     arguments = [each for each in command.params if each.param_type_name == "argument"]
-    if arguments and (given < len(arguments) or arguments[-1].nargs == -1):
-        yield from _complete_value(arguments[min(given, len(arguments) - 1)].metavar or "")
+    if arguments and (position < len(arguments) or arguments[-1].nargs == -1):
+        yield from _complete_value(arguments[min(position, len(arguments) - 1)].metavar or "")
 
 
 def _complete_value(metavar: str) -> Iterator[Completion]:
@@ -174,18 +174,18 @@ def _proxies() -> Iterator[str]:
     """The names of proxies, as ``proxy-status`` prints them."""
     from meshd.cli.proxy_status.rows import proxy_rows
 
-    yield from (row["name"] for row in proxy_rows()[0])
+    yield from (row["name"] for row in proxy_rows().rows)
 
 
 def _services() -> Iterator[str]:
     from meshd.cli.proxy_status.rows import proxy_rows
 
-    rows, gone = proxy_rows()
+    rows, hosts = proxy_rows()
     yield from (row["service"] for row in rows if row["service"])
-    yield from gone
+    yield from hosts
 
 
-def _own_proxies() -> Iterable[str]:
+def _local_proxies() -> Iterable[str]:
     """The proxies of this user on this machine."""
     import trio
 
@@ -201,6 +201,6 @@ _COMPLETERS: Final[Mapping[str, Callable[[], Iterable[str]]]] = {
     "[PROXY]...": _proxies,
     "SERVICE|WORKLOAD": _services,
     "SERVICE|PROXY...": _services,
-    "[PROXY|ADMIN-ADDRESS]...": _own_proxies,
+    "[PROXY|ADMIN-ADDRESS]...": _local_proxies,
 }
 """The possible values, by the placeholder in the help. The shell completes all others as files."""

@@ -28,37 +28,33 @@ class CaFlags(NamedTuple):
 
     ca_cert: Annotated[
         Path | None,
-        typer.Option(
+        parsers.file_option(
             "--ca-cert",
-            metavar="FILE",
             help="Sign with this CA certificate (PEM) instead of a root that meshd creates; needs --ca-key.",
         ),
     ] = None
     ca_key: Annotated[
-        Path | None, typer.Option("--ca-key", metavar="FILE", help="The private key of --ca-cert (PEM, not encrypted).")
+        Path | None, parsers.file_option("--ca-key", help="The private key of --ca-cert (PEM, not encrypted).")
     ] = None
     ca_chain: Annotated[
         Path | None,
-        typer.Option(
+        parsers.file_option(
             "--ca-chain",
-            metavar="FILE",
             help="The certificates above --ca-cert, up to its root (PEM). A root needs none.",
         ),
     ] = None
     ca_crl: Annotated[
         Path | None,
-        typer.Option(
+        parsers.file_option(
             "--ca-crl",
-            metavar="FILE",
             help="Certificate revocation lists of --ca-cert and the CAs above it (PEM). meshd reads them again when they change.",
             show_default="ca-crl.pem beside --ca-cert, if it exists",
         ),
     ] = None
     ca_dir: Annotated[
         Path | None,
-        typer.Option(
+        parsers.directory_option(
             "--ca-dir",
-            metavar="DIR",
             help="Sign with the CA in this directory. The files have the names of Istio's Secret `cacerts`: ca-cert.pem, ca-key.pem, "
             "cert-chain.pem and root-cert.pem, or tls.crt, tls.key and ca.crt.",
         ),
@@ -115,15 +111,14 @@ class VaultFlags(NamedTuple):
     ] = None
     vault_ca: Annotated[
         Path | None,
-        typer.Option(
+        parsers.file_option(
             "--vault-ca",
-            metavar="FILE",
             help="Root certificates to verify Vault's own certificate (PEM).",
-            show_default="the system's",
+            show_default="the roots of the system",
         ),
     ] = None
     vault_namespace: Annotated[
-        str, typer.Option("--vault-namespace", metavar="NAME", help="The namespace in Vault Enterprise.")
+        str, parsers.name_option("--vault-namespace", help="The namespace in Vault Enterprise.")
     ] = ""
     vault_ttl: Annotated[
         float,
@@ -175,8 +170,8 @@ def service_address(text: str | ServiceAddress) -> ServiceAddress:
     """Parse ``NAMESPACE/NAME``."""
     if isinstance(text, ServiceAddress):
         return text
-    namespace, found, name = text.partition("/")
-    if not (found and is_name(namespace) and is_name(name)):
+    namespace, slash, name = text.partition("/")
+    if not (slash and is_name(namespace) and is_name(name)):
         raise typer.BadParameter(f"{text!r}: expected NAMESPACE/NAME, as in meshd-system/meshd-control")
     return ServiceAddress(namespace, name)
 
@@ -186,9 +181,8 @@ class SourceFlags(NamedTuple):
 
     store: Annotated[
         Path,
-        typer.Option(
+        parsers.directory_option(
             "--store",
-            metavar="DIR",
             readable=False,
             help="The source of the configuration: a directory of YAML, kubernetes://[KUBECONFIG], or etcd://HOST:PORT. meshd watches it for changes.",
         ),
@@ -287,9 +281,8 @@ class WebhookFlags(NamedTuple):
     ] = ""
     proxy_pull_secret: Annotated[
         list[str] | None,
-        typer.Option(
+        parsers.name_option(
             "--proxy-pull-secret",
-            metavar="NAME",
             help="A Secret for the registry of --proxy-image, in the namespace of each pod (repeatable).",
         ),
     ] = None
@@ -298,14 +291,13 @@ class WebhookFlags(NamedTuple):
         parsers.choice_option(
             "--capture",
             choices=("init", "node"),
-            help="Who redirects the connections of a pod to its sidecar: an init container, or `meshd capture node`.",
+            help="What redirects the connections of a pod to its sidecar: an init container, or `meshd capture node`.",
         ),
     ] = "init"
     revision: Annotated[
         str,
-        typer.Option(
+        parsers.name_option(
             "--revision",
-            metavar="NAME",
             help="The revision of these sidecars. Pods select it with the label istio.io/rev.",
         ),
     ] = "default"
@@ -318,18 +310,16 @@ class WebhookFlags(NamedTuple):
     ] = False
     ingress_nginx_class: Annotated[
         str,
-        typer.Option(
+        parsers.name_option(
             "--ingress-nginx-class",
-            metavar="NAME",
             help="Serve the Ingresses of this class as ingress-nginx does, as with ingressNginx in MeshConfig.",
         ),
     ] = ""
     ingress_nginx_internal_class: Annotated[
         str,
-        typer.Option(
+        parsers.name_option(
             "--ingress-nginx-internal-class",
-            metavar="NAME",
-            help="The same for a second class, which only gateways with the label istio=ingressgateway-internal serve.",
+            help="A second class for --ingress-nginx-class, which only gateways with the label istio=ingressgateway-internal serve.",
         ),
     ] = ""
     deploy_gateways: Annotated[
@@ -347,9 +337,8 @@ class MeshFlags(NamedTuple):
 
     cluster: Annotated[
         str,
-        typer.Option(
+        parsers.name_option(
             "--cluster",
-            metavar="NAME",
             help="The name of the control plane's own Kubernetes cluster, if there are several (Istio's clusterName).",
             show_default="Kubernetes",
         ),
@@ -365,9 +354,8 @@ class MeshFlags(NamedTuple):
     ] = None
     state_key: Annotated[
         Path | None,
-        typer.Option(
+        parsers.file_option(
             "--state-key",
-            metavar="FILE",
             help="Share the CA, tokens, bans and operators with other control planes in the etcd of --store. The file holds the encryption "
             "key: 32 bytes in base64, the same for all control planes.",
         ),
@@ -384,9 +372,8 @@ class MeshFlags(NamedTuple):
     ] = None
     state_volume: Annotated[
         str,
-        typer.Option(
+        parsers.name_option(
             "--state-volume",
-            metavar="NAME",
             help="A PodTemplate that runs `meshd state mirror` at the volume of an earlier installation. If its claim exists, the "
             "state of --state-secret comes from there. The Helm chart sets this.",
         ),
@@ -428,17 +415,15 @@ class NodeFlags(NamedTuple):
 
     node_ca: Annotated[
         Path | None,
-        typer.Option(
+        parsers.file_option(
             "--node-ca",
-            metavar="FILE",
             help="Let machines join with certificates of this CA (PEM). The certificate defines the name of the machine.",
         ),
     ] = None
     node_kubernetes: Annotated[
         Path | None,
-        typer.Option(
+        parsers.file_option(
             "--node-kubernetes",
-            metavar="FILE",
             help="A kubeconfig. The nodes of this cluster can join with the service account of their agent's pod; needs --node-account.",
         ),
     ] = None
@@ -452,9 +437,8 @@ class NodeFlags(NamedTuple):
     ] = None
     docker_nodes: Annotated[
         list[str] | None,
-        typer.Option(
+        parsers.name_option(
             "--docker-nodes",
-            metavar="NAME",
             help="The machines whose containers may join (`meshd agent --docker`): a name, web-* or * (repeatable). "
             "Their labels can choose any identity, and publish hosts.",
         ),

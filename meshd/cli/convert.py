@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from meshd.cli.config.output import NamespaceOption
-from meshd.cli.options import shared
+from meshd.cli.options import parsers, shared
 from meshd.cli.output import OutputOption, emit, emit_data
 from meshd.errors import ConfigError
 
@@ -36,9 +36,7 @@ def convert(
     namespace: NamespaceOption = "default",
     root_namespace: Annotated[
         str,
-        typer.Option(
-            "--root-namespace", metavar="NAME", help="The root namespace. Its policies apply to the whole mesh."
-        ),
+        parsers.name_option("--root-namespace", help="The root namespace. Its policies apply to the whole mesh."),
     ] = "istio-system",
 ) -> None:
     """Convert Mixer policies of Istio 1.4 to current resources, and print them.
@@ -52,22 +50,22 @@ def convert(
     from meshd.config.migration import converter
 
     paths = shared.input_paths(file, paths)
-    found = converter.convert(_read_texts(paths), namespace=namespace, root_namespace=root_namespace)
-    for note in found.notes:
+    conversion = converter.convert(_read_texts(paths), namespace=namespace, root_namespace=root_namespace)
+    for note in conversion.notes:
         print(note, file=sys.stderr)
-    if not found.read:
+    if not conversion.read:
         print(
             "there is nothing to convert: the input has no resource of a kind that only Istio 1.4 had", file=sys.stderr
         )
     if output == "json":
-        emit_data("json", found.documents)
-    elif output == "table" and found.documents:
-        emit(output, ("kind", "namespace", "name"), [_row(each) for each in found.documents], empty="")
-    for index, document in enumerate(found.documents if output == "yaml" else ()):
+        emit_data("json", conversion.documents)
+    elif output == "table" and conversion.documents:
+        emit(output, ("kind", "namespace", "name"), [_row(each) for each in conversion.documents], empty="")
+    for index, document in enumerate(conversion.documents if output == "yaml" else ()):
         if index:
             print("---")
         emit_data("yaml", document)
-    if not found.exact:
+    if not conversion.exact:
         raise typer.Exit(NOT_EXACT)
 
 

@@ -18,9 +18,8 @@ def demo(
     keep: Annotated[bool, typer.Option("--keep", help="Keep the directory with the configuration and logs.")] = False,
     dir: Annotated[
         Path | None,
-        typer.Option(
+        parsers.directory_option(
             "--dir",
-            metavar="DIR",
             help="The directory for configuration and logs.",
             show_default="a new one, removed at the end",
         ),
@@ -29,7 +28,7 @@ def demo(
         ListenAddress | None,
         typer.Option(
             "--port",
-            parser=parsers.listening,
+            parser=parsers.listen_address,
             metavar="[HOST]:PORT",
             help="The address of the gateway.",
             show_default="127.0.0.1:8080, or the next free port",

@@ -65,14 +65,14 @@ def describe(
         raise typer.BadParameter("give PATH or --control, not both", param_hint="--control")
     from meshd.analysis.describe.format import description_text
 
-    found = (
+    description = (
         describe_from_files(name, namespace, paths) if paths else describe_from_control_plane(name, namespace, control)
     )
     if output != "table":
-        emit_data(output, found.to_json())
+        emit_data(output, description.to_json())
         return
     now = wall_clock()
-    for line in description_text(found, min(shutil.get_terminal_size().columns, 100), now):
+    for line in description_text(description, min(shutil.get_terminal_size().columns, 100), now):
         print(line)
 
 

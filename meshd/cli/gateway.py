@@ -35,7 +35,7 @@ PortsOption = Annotated[
         help="The address to listen at for a port of a Gateway, as in 80=:8080 (repeatable).",
     ),
 ]
-NameOption = Annotated[str, typer.Option("--name", metavar="NAME", help="The name of the gateway's workload.")]
+NameOption = Annotated[str, parsers.name_option("--name", help="The name of the gateway's workload.")]
 
 
 class PublishFlags(NamedTuple):
@@ -70,12 +70,12 @@ def _translate_sites(texts: Sequence[str], acme: AcmeSettings | None, labels: Ma
     from meshd.config.documents import publish
 
     def parse(text: str) -> tuple[publish.Site, publish.Destination]:
-        written, equals, server = text.rpartition("=")
-        if not (equals and written):
+        site_text, equals, server = text.rpartition("=")
+        if not (equals and site_text):
             raise ConfigError(f"{text!r} is not valid: expected HOST[/PATH]=ADDR, as in example.com=:3000")
-        site = publish.parse_site(written)
+        site = publish.parse_site(site_text)
         if site.https and acme is None:
-            raise ConfigError(f"{written} needs a certificate: add --acme EMAIL")
+            raise ConfigError(f"{site_text} needs a certificate: add --acme EMAIL")
         site = attrs.evolve(site, https=acme is not None and site.https is not False)
         # A private authority can also verify private names.
         is_private = acme is not None and acme.directory != LETS_ENCRYPT and publish.is_full_name(site.host)

@@ -26,7 +26,7 @@ from pathlib import Path
 from typing import NoReturn
 
 from meshd.app.process import journal
-from meshd.errors import ConfigError, MeshdError, StartError
+from meshd.errors import ConfigError, MeshdError, StartError, describe_os_error
 from meshd.internals.bytecode import BYTECODE
 
 INTERRUPTED = 130
@@ -57,7 +57,7 @@ def main() -> NoReturn:
 
 def run_command() -> NoReturn:
     """Run the command and exit. Only a bug raises another exception."""
-    # No library is imported before this line, so that a broken one gets a report, too.
+    # No library is imported before this line, so that a failed import gets a report, too.
     from meshd.cli.commands import COMMANDS, OPERATOR_COMMANDS, build_application
 
     try:
@@ -135,7 +135,7 @@ def exit_for_exception(error: BaseException) -> NoReturn:
         sys.exit(0)
     if isinstance(cause, OSError) and cause.errno in WRITE_ERRNOS and cause.filename is None:
         discard_output()
-        print(f"meshd: the output cannot be written: {(cause.strerror or str(cause)).lower()}", file=sys.stderr)
+        print(f"meshd: the output cannot be written: {describe_os_error(cause)}", file=sys.stderr)
         sys.exit(1)
     if isinstance(cause, OSError) and cause.errno in FILE_ERRNOS and isinstance(cause.filename, str):
         fail(StartError(file_problem(cause.filename, cause)))
@@ -148,8 +148,8 @@ def file_problem(path: str, error: OSError) -> str:
         from meshd.certs.files import permission_problem
 
         return f"{path}: {permission_problem(Path(path))}"
-    space = "; free some space" if error.errno in {errno.ENOSPC, errno.EDQUOT} else ""
-    return f"{path}: {(error.strerror or str(error)).lower()}{space}"
+    hint = "; free some space" if error.errno in {errno.ENOSPC, errno.EDQUOT} else ""
+    return f"{path}: {describe_os_error(error)}{hint}"
 
 
 def single_cause(error: BaseException) -> BaseException:

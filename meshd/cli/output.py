@@ -99,9 +99,9 @@ def table(columns: Sequence[str], rows: Sequence[dict[str, Any]], width: int = 0
         names: For a table of numbers: how many columns at the left have names. The names are shortened to fit instead,
             and the other columns are aligned at the right.
     """
-    heads = [column.replace("_", " ").upper() for column in columns]
+    headings = [column.replace("_", " ").upper() for column in columns]
     cells = [[cell(row.get(column)) for column in columns] for row in rows]
-    widths = [max(len(line[index]) for line in (heads, *cells)) for index in range(len(columns))]
+    widths = [max(len(line[index]) for line in (headings, *cells)) for index in range(len(columns))]
     gap = NUMBER_GAP if names else GAP
     if width and names:
         room = max(width, MIN_NUMBERS_WIDTH) - sum(widths[names:]) - len(gap) * (len(widths) - 1)
@@ -112,22 +112,22 @@ def table(columns: Sequence[str], rows: Sequence[dict[str, Any]], width: int = 0
             widths.pop()
 
     lines = []
-    for texts in (heads, *cells):
+    for texts in (headings, *cells):
         aligned = (
             text.rjust(size) if 0 < names <= index else _shorten(text, size).ljust(size)
             for index, (text, size) in enumerate(zip(texts, widths, strict=False))
         )
         lines.append(gap.join(aligned).rstrip())
-        if texts is not heads:
-            lines += _overflow_lines(heads[len(widths) :], texts[len(widths) :], width)
+        if texts is not headings:
+            lines += _overflow_lines(headings[len(widths) :], texts[len(widths) :], width)
     return "\n".join(lines)
 
 
-def _overflow_lines(heads: Sequence[str], texts: Sequence[str], width: int) -> list[str]:
+def _overflow_lines(headings: Sequence[str], texts: Sequence[str], width: int) -> list[str]:
     """The cells of a row that do not fit into its line."""
     joined = ", ".join(
-        text if head == "REASON" else f"{head.lower()} {text}"
-        for head, text in zip(heads, texts, strict=True)
+        text if heading == "REASON" else f"{heading.lower()} {text}"
+        for heading, text in zip(headings, texts, strict=True)
         if text != "-"
     )
     return textwrap.wrap(
@@ -152,6 +152,6 @@ def cell(value: object) -> str:
     return mask_unprintable(str(value))
 
 
-def print_message(what: str) -> None:
+def print_message(message: str) -> None:
     """Print a message on stderr."""
-    print(f"meshd: {what}", file=sys.stderr)
+    print(f"meshd: {message}", file=sys.stderr)

@@ -63,10 +63,10 @@ def quota(
         empty = "meshd: there is no Quota; docs/traffic/quotas.md explains how to write one"
         emit(output, QUOTA_COLUMNS, [_quota_row(each) for each in quotas], empty=empty)
         return
-    (found,) = quotas
-    _print_consumers(found, output)
-    if not consumer and len(found.used) < found.consumers:
-        print_message(f"these are {len(found.used)} of {found.consumers} consumers; --all shows all")
+    (row,) = quotas
+    _print_consumers(row, output)
+    if not consumer and len(row.used) < row.consumers:
+        print_message(f"these are {len(row.used)} of {row.consumers} consumers; --all shows all")
 
 
 def _print_consumers(quota: QuotaRow, output: str) -> None:
@@ -78,12 +78,12 @@ def _print_consumers(quota: QuotaRow, output: str) -> None:
         emit_data(output, [{**row, "used": used}])
         return
     print_message(f"{quota.amount} per {quota.per} for each consumer, until {row['ends']}")
-    elsewhere = f"the usage is counted {row['counted']}, not in the control plane"
+    redis_note = f"the usage is counted {row['counted']}, not in the control plane"
     emit(
         output,
         CONSUMER_COLUMNS,
         used,
-        empty=f"meshd: {elsewhere if quota.redis else 'there was no usage in this period'}",
+        empty=f"meshd: {redis_note if quota.redis else 'there was no usage in this period'}",
     )
 
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
+from meshd.cli.options import parsers
 from meshd.cli.options.parsers import read_file
 from meshd.errors import UNUSABLE, ConfigError, StartError
 
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
 
 
 def create_remote_secret(
-    name: Annotated[str, typer.Option("--name", metavar="NAME", help="The name of the cluster in the mesh.")],
+    name: Annotated[str, parsers.name_option("--name", help="The name of the cluster in the mesh.")],
     server: Annotated[
         str,
         typer.Option(
@@ -29,7 +30,7 @@ def create_remote_secret(
     ],
     file: Annotated[
         Path,
-        typer.Option("--file", "-f", metavar="FILE", help="The Secret with a service account token of this cluster."),
+        parsers.file_option("--file", "-f", help="The Secret with a service account token of this cluster."),
     ] = Path("-"),
 ) -> None:
     """Create the Secret that gives other clusters access to this one, like `istioctl create-remote-secret`.

@@ -55,9 +55,7 @@ class ApplicationFlags(NamedTuple):
             show_default="chosen by the system, 127.0.0.1 for a local application",
         ),
     ] = ""
-    service: Annotated[
-        str, typer.Option("--service", metavar="NAME", help="The name of the service, as callers use it.")
-    ] = ""
+    service: Annotated[str, parsers.name_option("--service", help="The name of the service, as callers use it.")] = ""
     protocol: Annotated[
         str,
         typer.Option(
@@ -137,9 +135,8 @@ class IntegrationFlags(NamedTuple):
 
     group: Annotated[
         str,
-        typer.Option(
+        parsers.name_option(
             "--group",
-            metavar="NAME",
             help="A WorkloadGroup in the same namespace. The service gets its labels, ports, locality, weight and health check.",
         ),
     ] = ""

@@ -9,7 +9,7 @@ import typer
 
 from meshd.app.process.runtime import run
 from meshd.cli.control import service_address
-from meshd.cli.options import shared
+from meshd.cli.options import parsers, shared
 from meshd.cli.output import print_message
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 
@@ -25,9 +25,8 @@ StoreOption = Annotated[
 ]
 KeyOption = Annotated[
     Path | None,
-    typer.Option(
+    parsers.file_option(
         "--state-key",
-        metavar="FILE",
         help="For etcd: the file with the encryption key of the state, the same as for the control planes.",
     ),
 ]
@@ -99,7 +98,7 @@ def mirror(
     *,
     state: Annotated[
         Path,
-        typer.Option("--state", metavar="DIR", help="The state directory of a control plane without --state-secret."),
+        parsers.directory_option("--state", help="The state directory of a control plane without --state-secret."),
     ],
     store: Annotated[Path, typer.Option("--store", metavar="URL", help="The cluster, kubernetes://[/KUBECONFIG].")],
     state_secret: Annotated[ServiceAddress, SECRET],

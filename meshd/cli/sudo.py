@@ -84,12 +84,12 @@ def find_systemd_user(environ: Mapping[str, str], *, booted: Path = SYSTEMD_MARK
     import pwd
 
     try:
-        found = pwd.getpwnam(USER)
+        entry = pwd.getpwnam(USER)
     except KeyError:
         return None
-    if found.pw_dir != str(HOME) or _has_own_mesh(environ):
+    if entry.pw_dir != str(HOME) or _has_own_mesh(environ):
         return None
-    return ServiceUser(found.pw_name, found.pw_uid, found.pw_gid)
+    return ServiceUser(entry.pw_name, entry.pw_uid, entry.pw_gid)
 
 
 def _has_own_mesh(environ: Mapping[str, str]) -> bool:
@@ -150,23 +150,23 @@ def switch_user(user: ServiceUser) -> None:
     import ctypes
 
     libc = ctypes.CDLL(None, use_errno=True)
-    right = 1 << _DAC_OVERRIDE
+    capability = 1 << _DAC_OVERRIDE
     header = (ctypes.c_uint32 * 2)(_VERSION_3, 0)
     # Effective, permitted and inheritable, for the capabilities 0 to 31 and for the others.
-    sets = (ctypes.c_uint32 * 6)(right, right, right, 0, 0, 0)
+    sets = (ctypes.c_uint32 * 6)(capability, capability, capability, 0, 0, 0)
     try:
         # The private state of the services must stay private.
         os.umask(0o077)
         os.initgroups(user.name, user.gid)
         os.setgid(user.gid)
         # Without this, access(2) would ignore the right, and typer asks it whether a file is readable.
-        done = libc.prctl(_SET_SECURE_BITS, _NO_SETUID_FIXUP, 0, 0, 0) == 0
+        succeeded = libc.prctl(_SET_SECURE_BITS, _NO_SETUID_FIXUP, 0, 0, 0) == 0
         os.setuid(user.uid)
-        done = done and libc.capset(header, sets) == 0
-        done = done and libc.prctl(_AMBIENT, _AMBIENT_RAISE, _DAC_OVERRIDE, 0, 0) == 0
+        succeeded = succeeded and libc.capset(header, sets) == 0
+        succeeded = succeeded and libc.prctl(_AMBIENT, _AMBIENT_RAISE, _DAC_OVERRIDE, 0, 0) == 0
     except OSError as error:
         raise StartError(f"this command cannot run as the user {user.name}: {error.strerror}") from error
-    if not done:
+    if not succeeded:
         reason = os.strerror(ctypes.get_errno())
         raise StartError(f"this command cannot keep the right to open files as the user {user.name}: {reason}")
     os.environ.update(user.environment())

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, NamedTuple
 
 import typer
 
-from meshd.cli.options import shared
+from meshd.cli.options import parsers, shared
 from meshd.cli.options.shared import expand_flag_groups
 from meshd.cli.output import OutputOption, emit_data, print_message
 from meshd.errors import UNUSABLE
@@ -51,20 +51,20 @@ class TestFlags(NamedTuple):
             min=0,
             max=MAX_SEED,
             help="The seed for all random decisions.",
-            show_default="the file's",
+            show_default="the seed in the file",
         ),
     ] = None
     list_only: Annotated[
         bool, typer.Option("--list", envvar="MESHD_TEST_LIST", help="List the cases, but do not run them.")
     ] = False
     junit: Annotated[
-        Path | None, typer.Option("--junit", metavar="FILE", help="Also write the results to this file as JUnit XML.")
+        Path | None, parsers.file_option("--junit", help="Also write the results to this file as JUnit XML.")
     ] = None
     mesh_config: Annotated[
-        Path | None, typer.Option("--mesh-config", metavar="FILE", exists=True, help="A MeshConfig for all files.")
+        Path | None, parsers.file_option("--mesh-config", exists=True, help="A MeshConfig for all files.")
     ] = None
     mesh_networks: Annotated[
-        Path | None, typer.Option("--mesh-networks", metavar="FILE", exists=True, help="MeshNetworks for all files.")
+        Path | None, parsers.file_option("--mesh-networks", exists=True, help="MeshNetworks for all files.")
     ] = None
     output: OutputOption = "table"
 
@@ -93,23 +93,23 @@ def run_tests(
     paths = [*(file or ()), *(paths or ())]
     if not paths:
         raise typer.BadParameter("give a file or directory with test cases", param_hint="--file")
-    found = read_suites(paths)
-    for finding in found.findings:
+    loaded = read_suites(paths)
+    for finding in loaded.findings:
         print_message(str(finding))
-    if not found.suites and not found.findings:
+    if not loaded.suites and not loaded.findings:
         where = ", ".join(map(str, paths))
         print_message(f"{where}: there is no resource of kind MeshTest (apiVersion meshd.dev/v1)")
         raise typer.Exit(UNUSABLE)
-    selected = [(suite, cases) for suite in found.suites if (cases := _selected_cases(suite, flags.keyword))]
-    if found.suites and not selected:
+    selected = [(suite, cases) for suite in loaded.suites if (cases := _selected_cases(suite, flags.keyword))]
+    if loaded.suites and not selected:
         raise typer.BadParameter(f"no case has {flags.keyword!r} in its name", param_hint="-k")
     code = 0
     if flags.list_only:
         _list_cases(selected, flags.output)
     elif selected:
-        chosen = Options(tuple(flags.config or ()), flags.mesh_config, flags.mesh_networks, flags.seed)
-        code = _run_suites(selected, chosen, flags.output, flags.junit)
-    raise typer.Exit(UNUSABLE if found.findings else code)
+        options = Options(tuple(flags.config or ()), flags.mesh_config, flags.mesh_networks, flags.seed)
+        code = _run_suites(selected, options, flags.output, flags.junit)
+    raise typer.Exit(UNUSABLE if loaded.findings else code)
 
 
 def _selected_cases(suite: Suite, keyword: str) -> list[Case]:
@@ -163,12 +163,12 @@ def _suppress_logs() -> Iterator[None]:
     import logging
 
     logger = logging.getLogger("meshd")
-    before = logger.level
+    level = logger.level
     logger.setLevel(logging.CRITICAL)
     try:
         yield
     finally:
-        logger.setLevel(before)
+        logger.setLevel(level)
 
 
 def _write_junit(file: Path, text: str) -> None:

@@ -28,14 +28,14 @@ _SERVICE_LINK: Final = r"(.+?)_(?:SERVICE_HOST|SERVICE_PORT(?:_.+)?|PORT(?:_\d+_
 
 
 def warnings_for(
-    names: Collection[str], accepted: Collection[str], of_others: Callable[[str], Iterable[str]]
+    names: Collection[str], accepted: Collection[str], command_variables: Callable[[str], Iterable[str]]
 ) -> Iterator[str]:
     """A warning for each unknown variable.
 
     Args:
         names: The names of all variables of the process.
         accepted: The variables of the running command.
-        of_others: Returns the variables of the command whose name is in a variable. It loads that command.
+        command_variables: Returns the variables of the command whose name is in a variable. It loads that command.
     """
     for name in sorted(names):
         if not name.upper().startswith(PREFIX) or name in OTHER_NAMES or _is_known(name, accepted):
@@ -43,7 +43,7 @@ def warnings_for(
         link = re.fullmatch(_SERVICE_LINK, name)
         if link is not None and f"{link[1]}_SERVICE_HOST" in names:
             continue
-        others = set(of_others(name))
+        others = set(command_variables(name))
         if not _is_known(name, others):
             nearest = _nearest_name(name.upper(), accepted, others)
             hint = (

@@ -46,7 +46,7 @@ def version(
             print(f"not active: {', '.join(name for name in internals if internals[name] == reason)}, because {reason}")
     else:
         versions = {"meshd": __version__, "python": platform.python_version(), "platform": platform.platform()}
-        form = {"compiled": not problem, "not_compiled_because": problem or None}
+        build = {"compiled": not problem, "not_compiled_because": problem or None}
         states = {name: {"active": not reason, "reason": reason or None} for name, reason in internals.items()}
         details = {"libraries": library_versions(), "internals": states}
-        emit_data(output, {**versions, **form, "commit": commit, "format": FORMAT, **details})
+        emit_data(output, {**versions, **build, "commit": commit, "format": FORMAT, **details})

@@ -156,6 +156,11 @@ def find(directory: Path) -> LocalDescriptor | None:
     return descriptor if _is_running(descriptor) else None
 
 
+def find_running(environ: Mapping[str, str]) -> LocalDescriptor | None:
+    """Return the control plane that is published in this user's runtime directory, if there is one."""
+    return find(runtime_directory(environ))
+
+
 @cache
 def _report_ignored(path: Path, reason: str) -> None:
     """Log once why a file is ignored. A sidecar without a control plane reads the file every second."""

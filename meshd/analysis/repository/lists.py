@@ -15,7 +15,7 @@ from meshd.config.extensions.access_list import AccessList, AccessListRead
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document, Origin
-from meshd.errors import ConfigError
+from meshd.errors import ConfigError, describe_os_error
 from meshd.policy.lists.filter import kind_of
 from meshd.policy.lists.parser import MAX_LIST_SIZE, read_list, run_all_steps
 
@@ -64,6 +64,6 @@ def _read_list_file(path: Path, access_list: AccessList) -> bytes:
         with path.open("rb") as file:
             data = file.read(MAX_LIST_SIZE + 1)
     except OSError as error:
-        raise ConfigError(f"it cannot be read: {(error.strerror or str(error)).lower()}") from error
+        raise ConfigError(f"it cannot be read: {describe_os_error(error)}") from error
     run_all_steps(read_list(data, kind_of(access_list.by)))
     return data

@@ -42,7 +42,7 @@ def find_control(
         _check_roots(access.trust_bundle, wall_clock())
     if access.url and (access.token or access.trust_bundle or access.ca_hash or access.identity):
         return access
-    found = discovery.find(discovery.runtime_directory(environ))
+    found = discovery.find_running(environ)
     if found is None or (access.url and not _is_local_control(access, ControlAccess(found.url))):
         return access if access.url else None
     logger.info("found a control plane on this machine", extra={"control": found.url})
@@ -51,7 +51,7 @@ def find_control(
 
 def find_local_token(access: ControlAccess, environ: Mapping[str, str]) -> str:
     """The join token of this user's own control plane on this machine, if ``access`` means this one; else ""."""
-    found = discovery.find(discovery.runtime_directory(environ))
+    found = discovery.find_running(environ)
     return found.secret if found is not None and _is_local_control(access, ControlAccess(found.url)) else ""
 
 

@@ -58,11 +58,7 @@ def with_joined_identity(settings: S, environ: Mapping[str, str]) -> S:
     Raises:
         StartError: this machine has joined, but not with the identity that this proxy needs.
     """
-    if (
-        settings.control.url
-        or settings.is_standalone
-        or discovery.find(discovery.runtime_directory(environ)) is not None
-    ):
+    if settings.control.url or settings.is_standalone or discovery.find_running(environ) is not None:
         return settings
     known = tuple(_stored_identities(environ))
     if not known:

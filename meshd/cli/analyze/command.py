@@ -83,10 +83,7 @@ class AnalysisFlags(NamedTuple):
     ] = None
     namespace: Annotated[
         str,
-        typer.Option(
-            "--namespace",
-            "-n",
-            metavar="NAME",
+        parsers.namespace_option(
             help="The namespace of resources that do not name one. Only findings of this namespace are shown.",
             show_default="default, with the findings of all namespaces",
         ),
@@ -97,15 +94,11 @@ class AnalysisFlags(NamedTuple):
     ] = False
     mesh_config: Annotated[
         Path | None,
-        typer.Option(
-            "--mesh-config", metavar="FILE", help="A file with a MeshConfig, or with the ConfigMap that holds it."
-        ),
+        parsers.file_option("--mesh-config", help="A file with a MeshConfig, or with the ConfigMap that holds it."),
     ] = None
     mesh_networks: Annotated[
         Path | None,
-        typer.Option(
-            "--mesh-networks", metavar="FILE", help="A file with MeshNetworks, or with the ConfigMap that holds them."
-        ),
+        parsers.file_option("--mesh-networks", help="A file with MeshNetworks, or with the ConfigMap that holds them."),
     ] = None
     recursive: Annotated[
         bool,
@@ -180,22 +173,22 @@ def analyze(
     if paths and control:
         raise typer.BadParameter("give PATH or --control, not both", param_hint="--control")
     request = analysis_flags.request(paths)
-    report, where = _analyze_files(request) if paths else _fetch_report(control, request)
-    _print_report(
-        report,
-        where,
-        [each for each in report.findings if _reaches_threshold(each, output_flags.output_threshold)],
-        output_flags.output,
-        complete=bool(paths) and not request.analyzers,
-    )
+    report, subject = _analyze_files(request) if paths else _fetch_report(control, request)
+    shown = [each for each in report.findings if _reaches_threshold(each, output_flags.output_threshold)]
+    _print_report(report, subject, shown, output_flags.output, complete=bool(paths) and not request.analyzers)
     if report.unreadable:
         raise typer.Exit(UNUSABLE)
     if any(_reaches_threshold(each, output_flags.failure_threshold) for each in report.findings):
         raise typer.Exit(PROBLEMS_FOUND)
 
 
-def _analyze_files(request: Request) -> tuple[Report, str]:
-    """The findings for files, and a description of what was analyzed."""
+class _Analysis(NamedTuple):
+    report: Report
+    subject: str
+    """What was analyzed, for the last line."""
+
+
+def _analyze_files(request: Request) -> _Analysis:
     from datetime import UTC, datetime
 
     from meshd.analysis.repository.runner import analyse, documents_text
@@ -204,24 +197,24 @@ def _analyze_files(request: Request) -> tuple[Report, str]:
     registered = fetch_registered_services(request.paths)
     report = analyse(request, datetime.now(UTC), registered)
     services = sum(document.kind == "Service" for document in registered)
-    where = f" and {services} registered with the control plane that serves them" if services else ""
-    return report, documents_text(report) + where
+    suffix = f" and {services} registered with the control plane that serves them" if services else ""
+    return _Analysis(report, documents_text(report) + suffix)
 
 
-def _fetch_report(control: str, request: Request) -> tuple[Report, str]:
-    """The findings of a running control plane, like ``_analyze_files``. "" selects the control plane of this user."""
+def _fetch_report(control: str, request: Request) -> _Analysis:
+    """The findings of a running control plane. "" selects the control plane of this user."""
     from meshd.cli.clients.control import belongs_to_systemd, has_default_control_plane, resolve_control_plane
 
     if not control and not has_default_control_plane():
-        absent = (
+        hint = (
             "To see the findings of the control plane that systemd runs, write `sudo` before this command."
             if belongs_to_systemd()
             else "(No control plane of yours runs on this machine, and you have not used `meshd login`.)"
         )
         raise typer.BadParameter(
-            f"give files or directories to analyze; `-` is standard input. {absent}", param_hint="PATH..."
+            f"give files or directories to analyze; `-` is standard input. {hint}", param_hint="PATH..."
         )
-    for_files = {
+    file_flags = {
         "--mesh-config": request.mesh_config,
         "--mesh-networks": request.mesh_networks,
         "--analyzer": request.analyzers,
@@ -229,7 +222,7 @@ def _fetch_report(control: str, request: Request) -> tuple[Report, str]:
         "--render": request.render,
         "--no-recursive": not request.recursive,
     }
-    for flag, given in for_files.items():
+    for flag, given in file_flags.items():
         if given:
             raise typer.BadParameter(
                 "needs PATH: a control plane has analyzed its configuration already", param_hint=flag
@@ -237,7 +230,7 @@ def _fetch_report(control: str, request: Request) -> tuple[Report, str]:
     from meshd.cli.analyze.remote import FALLBACK_HINT, fetch_findings
 
     service = resolve_control_plane(parsers.control_or_console_url(control), fallback_hint=FALLBACK_HINT)
-    return fetch_findings(service, request), f"the configuration of {service.name}"
+    return _Analysis(fetch_findings(service, request), f"the configuration of {service.name}")
 
 
 def _reaches_threshold(finding: Finding, threshold: str) -> bool:
@@ -258,7 +251,7 @@ def _list_analyzers(output: str) -> None:
         emit_data(output, rows)
 
 
-def _print_report(report: Report, where: str, shown: list[Finding], output: str, *, complete: bool) -> None:
+def _print_report(report: Report, subject: str, shown: list[Finding], output: str, *, complete: bool) -> None:
     """Print the findings. Only a ``complete`` analysis, with all resources and all analyzers, has a verdict."""
     from meshd.cli.analyze.report import Style, grouped_lines, log_lines, summary
     from meshd.cli.analyze.verdict import coverage_lines, has_verdict, skipped_text, verdict_lines, without_repetition
@@ -276,7 +269,7 @@ def _print_report(report: Report, where: str, shown: list[Finding], output: str,
                 for line in verdict_lines(report.unsuppressed, report.resources, CODES, style):
                     print(line)
                 print(*coverage_lines(report.checked, report.unchecked, style), "", sep="\n")
-            print(summary(shown, where, report.suppressed, skipped_text(report.unsuppressed)))
+            print(summary(shown, subject, report.suppressed, skipped_text(report.unsuppressed)))
         case "log":
             for line in log_lines(shown):
                 print(line)

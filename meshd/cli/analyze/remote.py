@@ -49,11 +49,11 @@ def fetch_registered_services(paths: Iterable[Path]) -> tuple[Document, ...]:
     Without them, the analysis would report each registered service without a resource as unknown. If the control
     plane does not respond, or is too old for this request, the result is empty.
     """
-    found = find_local_control_plane()
-    if found is None:
+    descriptor = find_local_control_plane()
+    if descriptor is None:
         return ()
     try:
-        plain = query_control_plane(api_service(found, SHORT_LIMITS), dict[str, Any], "registrations")
+        plain = query_control_plane(api_service(descriptor, SHORT_LIMITS), dict[str, Any], "registrations")
         response = read(RegistrationsResponse, json.dumps(plain).encode(), limit=SHORT_LIMITS.body * 2, lenient=True)
         if response.store and any(Path(response.store).resolve().is_relative_to(path.resolve()) for path in paths):
             return documents(
@@ -77,12 +77,12 @@ def fetch_findings(service: Service, request: Request) -> Report:
     """
     rows = query_control_plane(service, tuple[FindingRow, ...], "findings?wait=1", fallback_hint=FALLBACK_HINT)
     try:
-        found = [finding_of(row) for row in rows]
+        findings = [finding_of(row) for row in rows]
     except ValueError as error:
         raise StartError(f"{service.name} sent a finding that is not valid: {error}", exit_code=UNREACHABLE) from error
-    selected, suppressed = select_findings(found, request)
+    selected, suppressed = select_findings(findings, request)
     return Report(
-        selected, documents=0, files=0, suppressed=suppressed, unreadable=any(is_unreadable(each) for each in found)
+        selected, documents=0, files=0, suppressed=suppressed, unreadable=any(is_unreadable(each) for each in findings)
     )
 
 

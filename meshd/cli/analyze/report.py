@@ -60,12 +60,12 @@ def grouped_lines(findings: Sequence[Finding], known_codes: Mapping[str, Code], 
     groups: dict[tuple[Level, str], dict[str, list[Finding]]] = {}
     for finding in sorted(shown, key=lambda each: each.sort_key):
         groups.setdefault((finding.level, finding.code), {}).setdefault(_finding_text(finding), []).append(finding)
-    single = {
+    ungrouped = {
         key for key, group in groups.items() if len(group) == sum(map(len, group.values())) <= MAX_SIMILAR_FINDINGS
     }
-    yield from _lines_by_file([each for each in shown if (each.level, each.code) in single], known_codes, style)
+    yield from _lines_by_file([each for each in shown if (each.level, each.code) in ungrouped], known_codes, style)
     for (level, code), group in groups.items():
-        if (level, code) not in single:
+        if (level, code) not in ungrouped:
             yield f"{style.paint(level, COLOURS[level])}  {code}  {style.paint(_code_name(code, known_codes), BOLD)}".rstrip()
             yield from _group_lines(
                 group, MAX_GROUP_MESSAGES[Level.ERROR if code in UNSUPPORTED_CODES else level], style
@@ -229,16 +229,16 @@ def wrap_text(indent: str, text: str, style: Style) -> Iterator[str]:
     )
 
 
-def summary(findings: Sequence[Finding], what: str, suppressed: int, skipped: str = "") -> str:
+def summary(findings: Sequence[Finding], subject: str, suppressed: int, skipped: str = "") -> str:
     """``2 errors, 1 warning in 14 documents of 3 files (1 suppressed)``. ``skipped``: what was not analyzed."""
     counts = Counter(finding.level for finding in findings)
     numbers = [
         format_count(counts[each], each.lower()) for each in (Level.ERROR, Level.WARNING, Level.INFO) if counts[each]
     ]
-    quiet = f" ({suppressed} suppressed)" if suppressed else ""
+    suffix = f" ({suppressed} suppressed)" if suppressed else ""
     if skipped:
-        return f"{', '.join(numbers) or 'No findings'} in {what}{quiet}; not analyzed: {skipped}."
-    return f"{', '.join(numbers) or 'No problems'} in {what}{quiet}."
+        return f"{', '.join(numbers) or 'No findings'} in {subject}{suffix}; not analyzed: {skipped}."
+    return f"{', '.join(numbers) or 'No problems'} in {subject}{suffix}."
 
 
 def log_lines(findings: Sequence[Finding]) -> Iterator[str]:
@@ -252,6 +252,6 @@ def log_lines(findings: Sequence[Finding]) -> Iterator[str]:
 
 def log_line(finding: Finding) -> str:
     """One finding in the format of istioctl."""
-    where = printable(str(finding.origin))
-    named = " ".join(part for part in (finding.resource, where) if part)
-    return f"{finding.level.value} [{finding.code}] ({named}) {_finding_text(finding)}"
+    origin = printable(str(finding.origin))
+    subject = " ".join(part for part in (finding.resource, origin) if part)
+    return f"{finding.level.value} [{finding.code}] ({subject}) {_finding_text(finding)}"

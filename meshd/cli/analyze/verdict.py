@@ -29,7 +29,7 @@ _WORKLOADS: Final = ("Deployment ", "StatefulSet ", "DaemonSet ", "Pod ")
 
 
 def has_verdict(findings: Iterable[Finding]) -> bool:
-    """Whether there is more to say than the number of mistakes."""
+    """Whether there is more to say than the number of problems."""
     return any(each.code in REFUSAL_CODES | DIFFERENCE_CODES or is_skipped(each) for each in findings)
 
 
@@ -46,7 +46,7 @@ def verdict_lines(
     Args:
         findings: All findings, also the hidden ones: to hide a finding does not change what the proxies do.
         resources: The analyzed resources that configure a mesh.
-        known_codes: The codes with their remedies.
+        known_codes: The codes with their hints.
         style: The style of the report.
     """
     refused = [each for each in findings if each.code in REFUSAL_CODES and each.level is not Level.INFO]
@@ -63,9 +63,9 @@ def verdict_lines(
             yield from _reason_lines(group, known_codes, style)
     if with_errors:
         yield from wrap_text("  ", f"Has errors: {printable_names(sorted(with_errors))}", style)
-    twice = {each.resource for each in findings if each.code == DEFINED_TWICE} & set(resources)
-    if twice:
-        text = f"Defined twice: {format_count(len(twice), 'resource')}; only one definition of each is analyzed"
+    duplicates = {each.resource for each in findings if each.code == DEFINED_TWICE} & set(resources)
+    if duplicates:
+        text = f"Defined twice: {format_count(len(duplicates), 'resource')}; only one definition of each is analyzed"
         yield from wrap_text("  ", text, style)
     if skipped := [each for each in findings if is_skipped(each)]:
         yield f"  Not analyzed ({', '.join(sorted({each.code for each in skipped}))}): {skipped_text(skipped)}"
@@ -97,18 +97,18 @@ def _unchanged_line(unchanged: Collection[str], total: int) -> str:
     if not total:
         return "No resource of a mesh was analyzed."
     kinds = Counter(each.partition(" ")[0] for each in sorted(unchanged)).most_common()
-    listed = f" ({printable_names([f'{number} {kind}' for kind, number in kinds])})" if kinds else ""
-    return f"Runs unchanged: {len(unchanged)} of {format_count(total, 'resource')} of the mesh{listed}"
+    suffix = f" ({printable_names([f'{number} {kind}' for kind, number in kinds])})" if kinds else ""
+    return f"Runs unchanged: {len(unchanged)} of {format_count(total, 'resource')} of the mesh{suffix}"
 
 
 def _reason_lines(findings: Sequence[Finding], known_codes: Mapping[str, Code], style: Style) -> Iterator[str]:
     """One line for each reason, with its resources and the replacement."""
     names: dict[str, dict[str, None]] = {}
     ranks: dict[str, tuple[bool, bool]] = {}
-    many = len({each.message for each in findings}) > MAX_REASONS
+    is_long = len({each.message for each in findings}) > MAX_REASONS
     for finding in findings:
         reason = _reason(finding, known_codes)
-        if many and is_skipped(finding):
+        if is_long and is_skipped(finding):
             # The list above the verdict has the details.
             reason = finding.reason.summary or reason
         names.setdefault(reason, {})[finding.resource or finding.origin.file] = None

@@ -115,11 +115,11 @@ async def _collect_control_plane(report: BugReport, deps: ProcessDependencies, c
 
 
 async def _collect_proxies(report: BugReport, deps: ProcessDependencies) -> None:
-    def hanging(pid: int) -> None:
+    def note_hanging(pid: int) -> None:
         report.missing[f"proxies/{pid}/"] = "the process does not respond: it hangs, or was stopped"
 
     try:
-        proxies = await find_proxies((), hot_restart_directory(os.environ), hanging)
+        proxies = await find_proxies((), hot_restart_directory(os.environ), note_hanging)
     except StartError as error:
         report.missing["proxies/"] = str(error)
         return
@@ -187,10 +187,10 @@ def read_log(pid: int) -> str:
         return lines if len(lines) < MAX_LOG_SIZE else lines.partition("\n")[2]
     command = ("journalctl", f"_PID={pid}", "--no-pager", "--quiet", "--output=short-iso", f"--lines={MAX_LOG_LINES}")
     try:
-        done = subprocess.run(command, capture_output=True, timeout=5, check=False)  # noqa: S603 - a fixed command
+        process = subprocess.run(command, capture_output=True, timeout=5, check=False)  # noqa: S603 - a fixed command
     except FileNotFoundError:
         return ""
-    return done.stdout[-MAX_LOG_SIZE:].decode("utf-8", "backslashreplace")
+    return process.stdout[-MAX_LOG_SIZE:].decode("utf-8", "backslashreplace")
 
 
 def _platform_info() -> dict[str, Any]:

@@ -9,16 +9,14 @@ from typing import Annotated
 import typer
 
 from meshd.cli.clock import wall_clock
-from meshd.cli.options import shared
+from meshd.cli.options import parsers, shared
 from meshd.cli.output import OutputOption, emit, print_message
 
 
 def bug_report(
     file: Annotated[
         Path | None,
-        typer.Option(
-            "--file", "-f", metavar="FILE", help="The archive to write.", show_default="meshd-bug-report-TIME.tar.gz"
-        ),
+        parsers.file_option("--file", "-f", help="The archive to write.", show_default="meshd-bug-report-TIME.tar.gz"),
     ] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="List the contents, but write no file.")] = False,
     control: shared.ControlOrConsoleOption = "",
@@ -34,9 +32,9 @@ def bug_report(
     from meshd.cli.bug_report.archive import collect_report, listing, write_archive
 
     now = wall_clock()
-    found = collect_report(control)
+    report = collect_report(control)
     if not dry_run:
         path = file or Path(f"meshd-bug-report-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime(now))}.tar.gz")
-        write_archive(found, path, now)
+        write_archive(report, path, now)
         print_message(f"written to {path}, with this content:")
-    emit(output, ("file", "bytes", "missing"), list(listing(found)), empty="")
+    emit(output, ("file", "bytes", "missing"), list(listing(report)), empty="")

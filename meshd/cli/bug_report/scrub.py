@@ -65,11 +65,11 @@ def scrub_json(value: Any, *, hidden: bool = False) -> Any:
         case dict():
             # The required value of a header is next to its name.
             field_name = str(value.get("name") or value.get("key") or "")
-            inside = hidden or _is_secret_name(field_name)
+            hides_values = hidden or _is_secret_name(field_name)
             return {
                 name: each
                 if name in {"name", "key", "kind", "type"} and isinstance(each, str) and not _contains_secret(each)
-                else scrub_json(each, hidden=inside or _is_secret_name(name))
+                else scrub_json(each, hidden=hides_values or _is_secret_name(name))
                 for name, each in value.items()
             }
     return value

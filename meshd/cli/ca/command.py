@@ -31,23 +31,23 @@ def show(
     if pem:
         print(rotation.trust_bundle_pem(state), end="")
         return
-    found = rotation.show(state)
+    status = rotation.show(state)
     if output != "table":
-        emit_data(output, found)
+        emit_data(output, status)
         return
-    print("\n".join(f"{name}: {text}" for name, text in _summary(found) if text))
-    rows = [row | {name: format_time(row[name]) for name in ("not_after", "in_use_until")} for row in found["roots"]]
+    print("\n".join(f"{name}: {text}" for name, text in _summary(status) if text))
+    rows = [row | {name: format_time(row[name]) for name in ("not_after", "in_use_until")} for row in status["roots"]]
     print()
     print(table(("state", "not_after", "in_use_until", "hash"), rows, terminal_width()))
 
 
-def _summary(found: dict[str, Any]) -> list[tuple[str, str]]:
-    what = {"own": "meshd's own root", "files": "your own CA"}.get(found["source"], found["source"])
+def _summary(status: dict[str, Any]) -> list[tuple[str, str]]:
+    signer = {"own": "meshd's own root", "files": "your own CA"}.get(status["source"], status["source"])
     return [
-        ("signs", f"{what}, in {found['origin']}, until {format_time(found['not_after'])}"),
-        ("control planes", str(found["running"] or "none runs")),
-        ("problem", found["problem"]),
-        ("these proxies do not trust the next root yet", found["lacking"]),
+        ("signs", f"{signer}, in {status['origin']}, until {format_time(status['not_after'])}"),
+        ("control planes", str(status["running"] or "none runs")),
+        ("problem", status["problem"]),
+        ("these proxies do not trust the next root yet", status["lacking"]),
     ]
 
 

@@ -29,12 +29,12 @@ WILDCARD = "*"
 
 def port_list(text: str) -> tuple[int, ...]:
     """Parse ports, as in ``80,443``."""
-    found = []
+    ports = []
     for part in names(text):
         if not (part.isascii() and part.isdigit() and len(part) < 10 and 0 < int(part) < 65536):
             raise typer.BadParameter(f"{part!r:.40} is not a port: expected numbers separated by commas, as in 80,443")
-        found.append(int(part))
-    return tuple(found)
+        ports.append(int(part))
+    return tuple(ports)
 
 
 def ports_or_all(text: str) -> tuple[int, ...] | None:
@@ -44,11 +44,11 @@ def ports_or_all(text: str) -> tuple[int, ...] | None:
 
 def names(text: str) -> tuple[str, ...]:
     """Parse names, as in ``a,b``. They become parts of kernel rules."""
-    found = tuple(part.strip() for part in text.split(",") if part.strip())
-    for name in found:
+    parts = tuple(part.strip() for part in text.split(",") if part.strip())
+    for name in parts:
         if name.startswith("-") or any(each.isspace() or not each.isprintable() or each in "\"'\\!" for each in name):
             raise typer.BadParameter(f"{name!r:.40} contains characters that a kernel rule cannot have")
-    return found
+    return parts
 
 
 def names_or_all(text: str) -> tuple[str, ...] | None:
@@ -232,7 +232,13 @@ class KernelFlags(NamedTuple):
     ] = None
     tproxy_route_table: Annotated[
         int | None,
-        typer.Option("--tproxy-route-table", "-r", help="The same, with this routing table.", min=1, max=252),
+        typer.Option(
+            "--tproxy-route-table",
+            "-r",
+            help="With --dry-run and TPROXY: print Istio's rules with this routing table.",
+            min=1,
+            max=252,
+        ),
     ] = None
     loopback: Annotated[
         str,
@@ -260,7 +266,11 @@ def install(
     kernel: KernelFlags,
     ipv6: Annotated[
         bool | None,
-        typer.Option("--ipv6/--no-ipv6", help="IPv6 too.", show_default="on, if this machine has an IPv6 address"),
+        typer.Option(
+            "--ipv6/--no-ipv6",
+            help="Also capture IPv6 connections.",
+            show_default="on, if this machine has an IPv6 address",
+        ),
     ] = None,
     dry_run: Annotated[
         bool,
@@ -345,10 +355,10 @@ def servers_of(dns_flags: DnsFlags) -> tuple[str, ...] | None:
         return ()
     if given is None:
         return None
-    found = given or name_servers()
-    if not found:
+    servers = given or name_servers()
+    if not servers:
         raise typer.BadParameter("/etc/resolv.conf has no name server: give --dns-servers", param_hint="--dns")
-    return found
+    return servers
 
 
 @app.command("node")
@@ -420,5 +430,5 @@ def remove() -> None:
     """Remove the rules. Connections then go directly to their destinations."""
     from meshd.app.capture.kernel import Machine, remove_rules
 
-    found = remove_rules(Machine())
-    print_message("connections are no longer captured" if found else "there were no rules to remove")
+    had_rules = remove_rules(Machine())
+    print_message("connections are no longer captured" if had_rules else "there were no rules to remove")

@@ -40,9 +40,9 @@ logger = logging.getLogger(__name__)
 
 PROCESSES: Final = Path("/proc")
 ALIVE_FILE: Final = Path("/dev/shm/meshd-node")  # noqa: S108 - the only writable place in the container
-"""Each look creates this file, and the probe of the DaemonSet removes it. So the kubelet notices a hung process."""
+"""Each scan creates this file, and the probe of the DaemonSet removes it. So the kubelet notices a hung process."""
 SCAN_INTERVAL: Final = 0.1
-"""Seconds between two looks. A sidecar needs longer to start, so it does not wait for the rules."""
+"""Seconds between two scans. A sidecar needs longer to start, so it does not wait for the rules."""
 MAX_COMMAND_LINE_SIZE: Final = 256 * 1024
 """Twice the size of the longest argument that Linux allows."""
 MAX_ALIAS_SIZE: Final = 255
@@ -97,10 +97,10 @@ def parse_flags(text: str) -> list[str]:
     raise ConfigError(f'{FLAG}: expected a JSON list of flags, as in ["-u","1337"]')
 
 
-def serve_process(parse: FlagParser, own_networks: frozenset[int], pod: str, process: str) -> Outcome:
+def serve_process(parse: FlagParser, node_networks: frozenset[int], pod: str, process: str) -> Outcome:
     """Install the rules for a process, if it asks for them. This moves the calling process into the pod.
 
-    ``own_networks``: the network namespaces of the node.
+    ``node_networks``: the network namespaces of the node.
 
     Raises:
         MeshdError: the request is invalid, or a program failed.
@@ -116,7 +116,7 @@ def serve_process(parse: FlagParser, own_networks: frozenset[int], pod: str, pro
             network = files.enter_context(_open_descriptor("ns/net", directory))
         except (FileNotFoundError, ProcessLookupError):
             return Outcome.NO_REQUEST
-        if os.fstat(network).st_ino in own_networks:
+        if os.fstat(network).st_ino in node_networks:
             raise ConfigError("the pod uses the network of its node (hostNetwork)")
         enter_pod(network)
     is_new = install_once(lambda: parse(parse_flags(request.flags)), Machine(notes=None))
@@ -198,9 +198,11 @@ class NodeCapture:
                 self._finish(pod, process, result, now)
             if child.has_ended:
                 del self._children[pod]
-        room = MAX_NEW_CHILDREN - sum(now < child.started_at + SLOW_POD_TIME for _, child in self._children.values())
+        free_slots = MAX_NEW_CHILDREN - sum(
+            now < child.started_at + SLOW_POD_TIME for _, child in self._children.values()
+        )
         waiting = [(pod, process) for pod, process in self.pods.due(now) if pod not in self._children]
-        for pod, process in waiting[: max(0, room)]:
+        for pod, process in waiting[: max(0, free_slots)]:
             self._children[pod] = process, Child.start(partial(self.serve, pod, process), now)
         self.events.poll(now)
 
@@ -245,7 +247,7 @@ def _read_file(name: str, directory: int) -> bytes:
         return os.read(descriptor, MAX_COMMAND_LINE_SIZE)
 
 
-def _own_networks() -> frozenset[int]:
+def _node_networks() -> frozenset[int]:
     """Return the network namespaces of this process and of the node's first process.
 
     Raises:
@@ -269,7 +271,7 @@ def run(parse: FlagParser) -> NoReturn:
     Raises:
         StartError: this process lacks the rights or the view of a node.
     """
-    capture = NodeCapture(partial(serve_process, parse, _own_networks()), EventQueue(_create_event))
+    capture = NodeCapture(partial(serve_process, parse, _node_networks()), EventQueue(_create_event))
     schedule = ProcessSchedule()
     signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit(0))
     logger.info("this node captures the connections of its pods with a sidecar")

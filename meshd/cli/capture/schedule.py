@@ -18,9 +18,9 @@ from meshd.net.backoff import Backoff
 NEW_PROCESS_AGE: Final = 3.0
 """For these seconds, a new process may still be the container runtime that is about to become a sidecar."""
 FULL_SCAN_INTERVAL: Final = 5.0
-"""Seconds between two looks at all processes."""
+"""Seconds between two scans of all processes."""
 RETRY_BACKOFF: Final = Backoff(first=1.0, maximum=60.0)
-"""Between two attempts for a pod, and between two looks at a process without a request."""
+"""Between two attempts for a pod, and between two checks of a process without a request."""
 ATTEMPTS_TTL: Final = 5 * 60.0
 """Seconds for which the attempts of a pod without processes still count."""
 
@@ -33,7 +33,7 @@ class ProcessSchedule:
     _next_full_scan: float = 0.0
 
     def due(self, processes: Iterable[str], now: float) -> list[str]:
-        """Return the processes that are young, or all of them from time to time."""
+        """Return the processes that are new, or all of them from time to time."""
         self._first_seen = {each: self._first_seen.get(each, now) for each in processes}
         if now >= self._next_full_scan:
             self._next_full_scan = now + FULL_SCAN_INTERVAL

@@ -25,9 +25,9 @@ FIELDS = ("host", "expires", "renewal", "state", "error", "cause", "failed", "ne
 """The fields of a row; "" for an unknown one."""
 
 
-def complete_row(row: Mapping[str, Any], orderer: str) -> dict[str, str]:
-    """A row with all fields. ``orderer``: the gateway or the control plane."""
-    return {**{name: str(row.get(name) or "") for name in FIELDS}, "ordered_by": orderer}
+def complete_row(row: Mapping[str, Any], ordered_by: str) -> dict[str, str]:
+    """A row with all fields. ``ordered_by``: the gateway or the control plane."""
+    return {**{name: str(row.get(name) or "") for name in FIELDS}, "ordered_by": ordered_by}
 
 
 def rows_of_page(page: bytes, proxy: str) -> Iterator[dict[str, str]]:
@@ -83,19 +83,19 @@ def list_certificates(names: Sequence[str], control: str = "") -> list[dict[str,
         StartError: there is neither a control plane nor a proxy, or it does not respond.
     """
     if names:
-        found = run_async(_fetch_gateway_rows, names)
+        rows = run_async(_fetch_gateway_rows, names)
     elif control:
-        found = _fetch_control_rows(control)
+        rows = _fetch_control_rows(control)
     else:
-        found, problems = [], []
+        rows, errors = [], []
         for fetch in (partial(_fetch_control_rows, ""), partial(run_async, _fetch_gateway_rows, ())):
             try:
-                found += fetch()
+                rows += fetch()
             except StartError as error:
-                problems.append(error)
-        if len(problems) > 1:
-            raise problems[1]
-    return sorted(found, key=lambda row: (row["host"], row["ordered_by"]))
+                errors.append(error)
+        if len(errors) > 1:
+            raise errors[1]
+    return sorted(rows, key=lambda row: (row["host"], row["ordered_by"]))
 
 
 def error_explanation(row: Mapping[str, Any]) -> str:

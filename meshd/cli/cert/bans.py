@@ -85,8 +85,8 @@ def _ban_editor(directory: Path) -> BanEditor:
 
 def _trust_domain(directory: Path) -> str:
     """The trust domain of a state directory, even when its control plane does not run."""
-    running = discovery.find(discovery.runtime_directory(os.environ))
+    running = discovery.find_running(os.environ)
     if running is not None and running.state == str(directory.absolute()):
         return running.trust_domain
-    known = next(unexpired_certificates(directory / AUDIT_LOG, 0.0), None)
-    return SpiffeId.parse(known.identity).trust_domain if known is not None else DEFAULT_DOMAIN
+    certificate = next(unexpired_certificates(directory / AUDIT_LOG, 0.0), None)
+    return SpiffeId.parse(certificate.identity).trust_domain if certificate is not None else DEFAULT_DOMAIN

@@ -36,9 +36,7 @@ def fetch(
     identity: IdOption = "",
     write: Annotated[
         Path | None,
-        typer.Option(
-            "--write", metavar="DIR", help="Write certificate.pem, key.pem and roots.pem into this directory."
-        ),
+        parsers.directory_option("--write", help="Write certificate.pem, key.pem and roots.pem into this directory."),
     ] = None,
     watch: Annotated[bool, typer.Option("--watch", help="Keep running, and write each renewed certificate.")] = False,
     then: Annotated[
@@ -49,12 +47,15 @@ def fetch(
     ] = "",
     audience: Annotated[
         list[str] | None,
-        typer.Option("--audience", metavar="NAME", help="Print a JWT for this audience instead (repeatable)."),
+        parsers.name_option("--audience", help="Print a JWT for this audience instead (repeatable)."),
     ] = None,
     socket: Annotated[
         str,
         typer.Option(
-            "--socket", metavar="PATH", help="The agent's.", show_default="the socket of this machine's agent"
+            "--socket",
+            metavar="PATH",
+            help="The socket of the node agent.",
+            show_default="the socket of this machine's agent",
         ),
     ] = "",
     output: OutputOption = "table",
@@ -92,9 +93,7 @@ TargetArgument = Annotated[
         help="A file (PEM, DER or another usual format), a server as HOST:PORT, or `-` for standard input.",
     ),
 ]
-SniOption = Annotated[
-    str, typer.Option("--sni", metavar="NAME", help="The server name for TLS (SNI).", show_default="the host")
-]
+SniOption = Annotated[str, parsers.name_option("--sni", help="The server name for TLS (SNI).", show_default="the host")]
 
 
 class ExpectedFlags(NamedTuple):
@@ -102,9 +101,8 @@ class ExpectedFlags(NamedTuple):
 
     trust_bundle: Annotated[
         Path | None,
-        typer.Option(
+        parsers.file_option(
             "--trust-bundle",
-            metavar="FILE",
             help="The trusted root certificates (PEM).",
             show_default="the roots of the mesh on this machine",
         ),
@@ -143,16 +141,16 @@ def show(target: TargetArgument, sni: SniOption = "", output: OutputOption = "ta
     from meshd.certs.x509.inspection import lines
     from meshd.cli.cert.verify import show
 
-    found, notes = show(target, sni)
+    certificates, notes = show(target, sni)
     for note in notes:
         print_message(note)
     if output != "table":
-        emit_data(output, [certificate_json(each) for each in found])
+        emit_data(output, [certificate_json(each) for each in certificates])
         return
-    for number, each in enumerate(found):
+    for number, each in enumerate(certificates):
         print(("" if number == 0 else "\n") + cell(each.name))
-        for word, text in lines(each, wall_clock()):
-            print(f"  {word:<11} {cell(text)}")
+        for label, text in lines(each, wall_clock()):
+            print(f"  {label:<11} {cell(text)}")
 
 
 @app.command("verify")
@@ -171,22 +169,22 @@ def verify(
     """
     from meshd.cli.cert.verify import verify
 
-    found = verify(target, expected.sni, expected.requirements())
+    result = verify(target, expected.sni, expected.requirements())
     if output != "table":
         emit_data(
             output,
             {
-                "believed": not found.faults,
-                "faults": _faults_json(found.faults),
-                "certificate": certificate_json(found.leaf),
+                "believed": not result.faults,
+                "faults": _faults_json(result.faults),
+                "certificate": certificate_json(result.leaf),
             },
         )
-    elif found.faults:
-        print(f"{cell(found.leaf.name)} is not valid with the roots of {found.where}:")
-        _print_faults(found.faults)
+    elif result.faults:
+        print(f"{cell(result.leaf.name)} is not valid with the roots of {result.where}:")
+        _print_faults(result.faults)
     else:
-        print(f"{cell(found.leaf.name)} is valid with the roots of {found.where}")
-    if found.faults:
+        print(f"{cell(result.leaf.name)} is valid with the roots of {result.where}")
+    if result.faults:
         raise typer.Exit(PROBLEMS_FOUND)
 
 
@@ -206,9 +204,9 @@ def explain(
     target: Annotated[str, typer.Argument(metavar="HOST:PORT", help="The server, as in reviews:15006.")],
     state: ProxyStateOption = None,
     cert: Annotated[
-        Path | None, typer.Option("--cert", metavar="FILE", help="Use this client certificate instead of the proxy's.")
+        Path | None, parsers.file_option("--cert", help="Use this client certificate instead of the proxy's.")
     ] = None,
-    key: Annotated[Path | None, typer.Option("--key", metavar="FILE", help="The private key of --cert.")] = None,
+    key: Annotated[Path | None, parsers.file_option("--key", help="The private key of --cert.")] = None,
     expected: ExpectedFlags,
     alpn: Annotated[
         str,
@@ -235,20 +233,21 @@ def explain(
 
     offered = tuple(filter(None, alpn.split(",")))
     client = TlsClientOptions(state=state, certificate=cert, key=key, server_name=expected.sni, alpn=offered)
-    found, identity_used = explain(target, expected.requirements(), client)
+    diagnosis, identity_used = explain(target, expected.requirements(), client)
     if output == "table":
         print(f"calling {target} as {identity_used or 'nobody: no certificate of a proxy was found'}")
-        _print_steps(found)
+        _print_steps(diagnosis)
     else:
-        steps = [{"step": each.name, "ok": each.ok, "text": each.text} for each in found.steps]
+        steps = [{"step": each.name, "ok": each.ok, "text": each.text} for each in diagnosis.steps]
         emit_data(
-            output, {"ok": not found.faults, "as": identity_used, "steps": steps, "faults": _faults_json(found.faults)}
+            output,
+            {"ok": not diagnosis.faults, "as": identity_used, "steps": steps, "faults": _faults_json(diagnosis.faults)},
         )
-    if found.faults:
+    if diagnosis.faults:
         raise typer.Exit(PROBLEMS_FOUND)
 
 
-WhatArgument = Annotated[
+BanTargetArgument = Annotated[
     str,
     typer.Argument(
         metavar="IDENTITY|SERIAL", help="spiffe://..., NAMESPACE/ACCOUNT, or the serial number of a certificate."
@@ -256,9 +255,8 @@ WhatArgument = Annotated[
 ]
 NodeOption = Annotated[
     str,
-    typer.Option(
+    parsers.name_option(
         "--node",
-        metavar="NAME",
         help="All certificates of this node or proxy. `meshd proxy-status` shows the names.",
     ),
 ]
@@ -266,7 +264,7 @@ NodeOption = Annotated[
 
 @app.command("ban")
 def ban(
-    what: WhatArgument = "",
+    what: BanTargetArgument = "",
     node: NodeOption = "",
     reason: Annotated[
         str,
@@ -287,28 +285,28 @@ def ban(
     """
     from meshd.cli.cert.bans import ban
 
-    found = ban(state, _ban_request(what, node, reason), remote_control_plane(state, control))
-    live = f"certificates that are still valid: {found.certificates}"
-    print_message(f"{found.kind} {found.name} is banned; {live}")
-    if not found.known:
-        lift = f"--node {found.name}" if found.kind == "node" else found.name
-        suggestion = f" Did you mean {' or '.join(f'`meshd cert ban {each}`' for each in found.similar)}?"
+    row = ban(state, _ban_request(what, node, reason), remote_control_plane(state, control))
+    note = f"certificates that are still valid: {row.certificates}"
+    print_message(f"{row.kind} {row.name} is banned; {note}")
+    if not row.known:
+        arguments = f"--node {row.name}" if row.kind == "node" else row.name
+        suggestion = f" Did you mean {' or '.join(f'`meshd cert ban {each}`' for each in row.similar)}?"
         print_message(
-            f"the audit log has no certificate for this {found.kind}, so the ban affects no running proxy. "
-            f"Check the name.{suggestion if found.similar else ''} `meshd cert unban {lift}` removes the ban"
+            f"the audit log has no certificate for this {row.kind}, so the ban affects no running proxy. "
+            f"Check the name.{suggestion if row.similar else ''} `meshd cert unban {arguments}` removes the ban"
         )
         raise typer.Exit(PROBLEMS_FOUND)
 
 
 @app.command("unban")
 def unban(
-    what: WhatArgument = "", node: NodeOption = "", state: StateOption = None, control: ControlOption = ""
+    what: BanTargetArgument = "", node: NodeOption = "", state: StateOption = None, control: ControlOption = ""
 ) -> None:
     """Remove a ban."""
     from meshd.cli.cert.bans import unban
 
-    found = unban(state, _ban_request(what, node), remote_control_plane(state, control))
-    print_message(f"{found.kind} {found.name} is no longer banned")
+    row = unban(state, _ban_request(what, node), remote_control_plane(state, control))
+    print_message(f"{row.kind} {row.name} is no longer banned")
 
 
 @app.command("banned")
@@ -365,12 +363,12 @@ def _ban_request(what: str, node: str, reason: str = "") -> BanRequest:
     return BanRequest(what, node, reason)
 
 
-def _print_steps(found: Diagnosis) -> None:
-    for each in found.steps:
+def _print_steps(diagnosis: Diagnosis) -> None:
+    for each in diagnosis.steps:
         mark = {True: "ok", False: "FAILED", None: "-"}[each.ok]
         print(f"  {each.name:<16} {mark:<7} {cell(each.text) if each.text else ''}".rstrip())
-    print("The handshake succeeds." if not found.faults else "The handshake fails:")
-    _print_faults(found.faults)
+    print("The handshake succeeds." if not diagnosis.faults else "The handshake fails:")
+    _print_faults(diagnosis.faults)
 
 
 def _print_faults(faults: tuple[Fault, ...]) -> None:
@@ -382,9 +380,11 @@ def _faults_json(faults: tuple[Fault, ...]) -> list[dict[str, str]]:
     return [{"code": each.code, "message": each.message, "mend": each.hint} for each in faults]
 
 
-def certificate_json(found: Any) -> dict[str, Any]:
+def certificate_json(certificate: Any) -> dict[str, Any]:
     """The data of a certificate for programs: times as text, names as lists."""
     from meshd.certs.spiffe.svid import utc_text
 
-    plain = {name: list(value) if isinstance(value, tuple) else value for name, value in attrs.asdict(found).items()}
-    return plain | {"not_before": utc_text(found.not_before), "not_after": utc_text(found.not_after)}
+    plain = {
+        name: list(value) if isinstance(value, tuple) else value for name, value in attrs.asdict(certificate).items()
+    }
+    return plain | {"not_before": utc_text(certificate.not_before), "not_after": utc_text(certificate.not_after)}

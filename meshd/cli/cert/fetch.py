@@ -23,7 +23,7 @@ from meshd.certs.files import write
 from meshd.certs.spiffe.svid import Identity, utc_text
 from meshd.certs.workload_api.messages import WORKLOAD
 from meshd.cli.clients.runner import run_async
-from meshd.errors import UNREACHABLE, MeshdError, StartError
+from meshd.errors import UNREACHABLE, MeshdError, StartError, describe_os_error
 from meshd.net.grpc.calls import ClientCall, call_unary
 from meshd.net.http.h2.client import connect_h2
 from meshd.net.network import SocketNetwork
@@ -64,17 +64,17 @@ class IdentityFiles:
             ):
                 write(self.directory / name, text.encode("ascii"))
         except OSError as error:
-            raise StartError(f"--write {self.directory}: {(error.strerror or str(error)).lower()}") from error
+            raise StartError(f"--write {self.directory}: {describe_os_error(error)}") from error
         if self.then:
             self._run()
 
     def _run(self) -> None:
         try:
-            done = subprocess.run(shlex.split(self.then), check=False)  # noqa: S603 - the user wrote the command
+            process = subprocess.run(shlex.split(self.then), check=False)  # noqa: S603 - the user wrote the command
         except (OSError, ValueError) as error:
             raise StartError(f"--then {self.then!r} cannot be run: {error}") from error
-        if done.returncode:
-            raise StartError(f"--then {self.then!r} has failed with exit code {done.returncode}", exit_code=1)
+        if process.returncode:
+            raise StartError(f"--then {self.then!r} has failed with exit code {process.returncode}", exit_code=1)
 
 
 def agent_socket(given: str) -> str:
@@ -106,13 +106,13 @@ def fetch(
     """
     rows: list[dict[str, Any]] = []
 
-    def take(found: Sequence[Identity]) -> bool:
+    def handle(identities: Sequence[Identity]) -> bool:
         has_rows = bool(rows)
-        one = _select_identity(found, spiffe_id)
-        rows[:] = map(_row, (one,) if spiffe_id else found)
+        identity = _select_identity(identities, spiffe_id)
+        rows[:] = map(_row, (identity,) if spiffe_id else identities)
         if files is not None:
             try:
-                files.write(one)
+                files.write(identity)
             except StartError as error:
                 if not has_rows:
                     raise
@@ -122,7 +122,7 @@ def fetch(
 
     if watch:
         report_signals()
-    _run(partial(_watch_identities, path, take))
+    _run(partial(_watch_identities, path, handle))
     return rows
 
 
@@ -151,9 +151,9 @@ def fetch_token(path: str, audiences: Sequence[str], spiffe_id: str = "") -> str
     return tokens[0]
 
 
-def _run(what: Callable[[], Awaitable[None]]) -> None:
+def _run(function: Callable[[], Awaitable[None]]) -> None:
     try:
-        run_async(what)
+        run_async(function)
     except StartError:
         raise
     except MeshdError as error:
@@ -162,23 +162,23 @@ def _run(what: Callable[[], Awaitable[None]]) -> None:
         raise StartError("the agent of this machine does not respond", exit_code=UNREACHABLE) from error
 
 
-async def _watch_identities(path: str, take: Callable[[Sequence[Identity]], bool]) -> None:
-    more, failure = True, None
+async def _watch_identities(path: str, handle: Callable[[Sequence[Identity]], bool]) -> None:
+    continues, failure = True, None
     async with _open_network() as (deps, network):
         agent = NodeAgentSocket(path, partial(connect_unix, network, path), deps.timers)
         with trio.fail_after(RESPONSE_TIMEOUT) as timeout:
 
-            def on_identities(found: Sequence[Identity]) -> bool:
-                nonlocal more, failure
+            def on_identities(identities: Sequence[Identity]) -> bool:
+                nonlocal continues, failure
                 timeout.deadline = math.inf
                 try:
-                    more = take(found)
+                    continues = handle(identities)
                 except StartError as error:
-                    # This error is ours, not the agent's.
-                    more, failure = False, error
-                return more
+                    # This error comes from the command, not from the agent.
+                    continues, failure = False, error
+                return continues
 
-            while more:
+            while continues:
                 try:
                     await watch_identities(agent, on_identities)
                 except Unreachable:
@@ -202,9 +202,9 @@ def _row(identity: Identity) -> dict[str, Any]:
     return {"identity": identity.spiffe_id, "expires": utc_text(identity.not_after), "serial": identity.serial}
 
 
-def _select_identity(found: Sequence[Identity], spiffe_id: str) -> Identity:
-    for each in found:
+def _select_identity(identities: Sequence[Identity], spiffe_id: str) -> Identity:
+    for each in identities:
         if spiffe_id in ("", each.spiffe_id):
             return each
-    shown = ", ".join(each.spiffe_id for each in found)
+    shown = ", ".join(each.spiffe_id for each in identities)
     raise StartError(f"this process does not have the identity {spiffe_id}, but {shown}", exit_code=1)

@@ -73,7 +73,7 @@ def load_trusted_roots(
         StartError: there are none, or none with this hash (exit code 2).
     """
     if bundle is not None:
-        found = TrustedRoots(read_certificates(bundle).certificates, str(bundle))
+        trusted = TrustedRoots(read_certificates(bundle).certificates, str(bundle))
     else:
         local_roots = local_mesh_roots()
         if web and not ca_hash and (system := _system_roots()):
@@ -83,16 +83,20 @@ def load_trusted_roots(
                 "this machine has no mesh with root certificates: give them with --trust-bundle FILE",
                 exit_code=WRONG_USAGE,
             )
-        found = local_roots or TrustedRoots((), "")
-    return _pinned_roots(found, ca_hash, chain) if ca_hash else found
+        trusted = local_roots or TrustedRoots((), "")
+    return _pinned_roots(trusted, ca_hash, chain) if ca_hash else trusted
 
 
 def _system_roots() -> tuple[x509.Certificate, ...]:
     """The CAs that the operating system trusts, if it stores them in one file."""
-    places = ssl.get_default_verify_paths()
-    usual = (f"{places.openssl_capath}/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem")
+    paths = ssl.get_default_verify_paths()
+    candidates = (
+        f"{paths.openssl_capath}/ca-certificates.crt",
+        "/etc/pki/tls/certs/ca-bundle.crt",
+        "/etc/ssl/cert.pem",
+    )
     # OpenSSL's default file may not exist.
-    return next(filter(None, map(_readable_certificates, (places.cafile or usual[0], *usual))), ())
+    return next(filter(None, map(_readable_certificates, (paths.cafile or candidates[0], *candidates))), ())
 
 
 def _readable_certificates(path: Path | str) -> tuple[x509.Certificate, ...]:
@@ -103,23 +107,23 @@ def _readable_certificates(path: Path | str) -> tuple[x509.Certificate, ...]:
         return ()
 
 
-def _pinned_roots(found: TrustedRoots, ca_hash: str, chain: tuple[x509.Certificate, ...]) -> TrustedRoots:
+def _pinned_roots(trusted: TrustedRoots, ca_hash: str, chain: tuple[x509.Certificate, ...]) -> TrustedRoots:
     try:
         pin = check_pin_format(ca_hash)
     except IdentityError as error:
         raise StartError(f"--ca-hash: {error}", exit_code=WRONG_USAGE) from error
-    named = tuple(each for each in (*found.roots, *chain) if summarize(each).pin == pin)
-    if not named:
+    pinned = tuple(each for each in (*trusted.roots, *chain) if summarize(each).pin == pin)
+    if not pinned:
         raise StartError(
             "no certificate here has the hash of --ca-hash: give the root certificate itself with --trust-bundle FILE",
             exit_code=WRONG_USAGE,
         )
-    return attrs.evolve(found, roots=named[:1])
+    return attrs.evolve(trusted, roots=pinned[:1])
 
 
 def local_mesh_roots() -> TrustedRoots | None:
     """The roots of this machine's running control plane, or else those in its state directory."""
-    running = discovery.find(discovery.runtime_directory(os.environ))
+    running = discovery.find_running(os.environ)
     if running is not None:
         # This import takes half a second, and only this function needs it.
         from meshd.cli.clients.control import api_service, query_control_plane
@@ -164,8 +168,8 @@ def _roots_of(state: Path) -> Iterator[x509.Certificate]:
 
 def proxy_identities(environ: Mapping[str, str]) -> Iterator[tuple[Path, Identity]]:
     """This user's proxies with a certificate. The one with the newest certificate comes first."""
-    found = [path for kind in ("sidecar", "gateway") for path in (state_home(environ) / kind).glob(f"*/{IDENTITY}")]
-    for path in islice(sorted(found, key=modification_time, reverse=True), MAX_STATE_DIRECTORIES):
+    paths = [path for kind in ("sidecar", "gateway") for path in (state_home(environ) / kind).glob(f"*/{IDENTITY}")]
+    for path in islice(sorted(paths, key=modification_time, reverse=True), MAX_STATE_DIRECTORIES):
         try:
             identity = saved_identity(path.parent)
         except OSError:
@@ -176,15 +180,15 @@ def proxy_identities(environ: Mapping[str, str]) -> Iterator[tuple[Path, Identit
 
 def known_authorities(environ: Mapping[str, str]) -> tuple[KnownAuthority, ...]:
     """Roots that this user's programs know. One of them may have signed an unknown certificate."""
-    found: dict[bytes, KnownAuthority] = {}
+    authorities: dict[bytes, KnownAuthority] = {}
 
     def add(where: str, certificates: list[x509.Certificate]) -> None:
         for each in certificates:
-            found.setdefault(each.signature, KnownAuthority(where, each))
+            authorities.setdefault(each.signature, KnownAuthority(where, each))
 
-    running = discovery.find(discovery.runtime_directory(environ))
+    running = discovery.find_running(environ)
     for state in dict.fromkeys([state_home(environ) / "control", *([Path(running.state)] if running else [])]):
         add(f"the control plane in {state}", list(_roots_of(state)))
     for path, identity in proxy_identities(environ):
         add(f"the mesh of {path}", load_certificates(identity.bundle_pem) + load_certificates(identity.chain_pem)[1:])
-    return tuple(found.values())
+    return tuple(authorities.values())

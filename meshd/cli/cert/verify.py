@@ -109,8 +109,8 @@ def show(target: str, server_name: str) -> tuple[list[Description], tuple[str, .
     Raises:
         StartError: there are none.
     """
-    found = _load_certificates(target, server_name)
-    return [describe_certificate(each) for each in found.certificates], (*found.notes, *_key_problems(found))
+    contents = _load_certificates(target, server_name)
+    return [describe_certificate(each) for each in contents.certificates], (*contents.notes, *_key_problems(contents))
 
 
 @suppress_serial_number_warnings()
@@ -120,13 +120,13 @@ def verify(target: str, server_name: str, requirements: CertificateRequirements)
     Raises:
         StartError: there is no certificate, or there are no roots.
     """
-    found = _load_certificates(target, server_name)
+    contents = _load_certificates(target, server_name)
     trust = load_trusted_roots(
-        requirements.bundle, requirements.ca_hash, found.certificates, web=bool(requirements.host)
+        requirements.bundle, requirements.ca_hash, contents.certificates, web=bool(requirements.host)
     )
-    faults = [*faults_of(found.certificates, _expected_certificate(requirements, trust))]
-    faults += [Fault("other-key", text, "give --cert and --key of the same pair") for text in _key_problems(found)]
-    return VerificationResult(describe_certificate(found.certificates[0]), tuple(faults), trust.where)
+    faults = [*faults_of(contents.certificates, _expected_certificate(requirements, trust))]
+    faults += [Fault("other-key", text, "give --cert and --key of the same pair") for text in _key_problems(contents)]
+    return VerificationResult(describe_certificate(contents.certificates[0]), tuple(faults), trust.where)
 
 
 @suppress_serial_number_warnings()
@@ -153,13 +153,13 @@ def explain(target: str, requirements: CertificateRequirements, options: TlsClie
     expected = attrs.evolve(_expected_certificate(requirements, trust), purpose="server")
     credential = Credential(identity.chain_pem, identity.key_pem) if identity else None
     result = _run(_attempt_handshake, address, options, credential, REJECTION_TIMEOUT)
-    found = diagnose(result, expected, client_chain=client_chain, alpn=options.alpn)
-    if not found.faults and identity is not None and not requirements.host:
+    diagnosis = diagnose(result, expected, client_chain=client_chain, alpn=options.alpn)
+    if not diagnosis.faults and identity is not None and not requirements.host:
         verifying_identity = attrs.evolve(
             identity, bundle_pem=_pem(trust.roots), foreign_pem=trust.foreign, banned=trust.banned
         )
-        found = _confirm_by_handshake(found, address, verifying_identity, expected, options)
-    return found, identity.spiffe_id if identity else ""
+        diagnosis = _confirm_by_handshake(diagnosis, address, verifying_identity, expected, options)
+    return diagnosis, identity.spiffe_id if identity else ""
 
 
 def _with_sidecar_alpn(options: TlsClientOptions) -> TlsClientOptions:
@@ -172,13 +172,13 @@ def _with_sidecar_alpn(options: TlsClientOptions) -> TlsClientOptions:
 
 
 def _confirm_by_handshake(
-    found: Diagnosis, address: Address, identity: Identity, expected: ExpectedCertificate, options: TlsClientOptions
+    diagnosis: Diagnosis, address: Address, identity: Identity, expected: ExpectedCertificate, options: TlsClientOptions
 ) -> Diagnosis:
     """The single checks may miss a problem that the handshake finds."""
     reason = _run(_handshake_error, address, identity, expected, options)
     if not reason:
-        return found
-    return attrs.evolve(found, faults=(Fault("refused", reason, "see the log of the server's proxy, too"),))
+        return diagnosis
+    return attrs.evolve(diagnosis, faults=(Fault("refused", reason, "see the log of the server's proxy, too"),))
 
 
 def _expected_certificate(requirements: CertificateRequirements, trust: TrustedRoots) -> ExpectedCertificate:
@@ -207,13 +207,13 @@ def _load_certificates(target: str, server_name: str) -> CertificateFileContents
     address = None if path.exists() else parse_server(target)
     if address is None:
         return read_certificates(_certificate_file(path))
-    plain = TlsClientOptions(server_name=server_name)
-    result = _run(_attempt_handshake, address, _with_sidecar_alpn(plain), None, 0.0)
+    options = TlsClientOptions(server_name=server_name)
+    result = _run(_attempt_handshake, address, _with_sidecar_alpn(options), None, 0.0)
     if result.alert == NO_APPLICATION_PROTOCOL:
-        result = _run(_attempt_handshake, address, plain, None, 0.0)
+        result = _run(_attempt_handshake, address, options, None, 0.0)
     if not result.chain:
-        reason = diagnose(result, ExpectedCertificate(now=0, roots=())).faults[0]
-        raise StartError(f"{address} shows no certificate: {reason.message}; {reason.hint}", exit_code=1)
+        fault = diagnose(result, ExpectedCertificate(now=0, roots=())).faults[0]
+        raise StartError(f"{address} shows no certificate: {fault.message}; {fault.hint}", exit_code=1)
     try:
         return CertificateFileContents(tuple(load_der(each) for each in result.chain))
     except IdentityError as error:
@@ -224,12 +224,12 @@ def _certificate_file(path: Path) -> Path:
     """The certificate in a proxy's state directory, if the argument is such a directory."""
     if not path.is_dir():
         return path
-    found = path / "identity.json"
-    if not found.exists():
+    file = path / "identity.json"
+    if not file.exists():
         raise StartError(
             f"{path} is a directory without the certificate of a proxy: name a file", exit_code=WRONG_USAGE
         )
-    return found
+    return file
 
 
 def parse_server(text: str) -> Address | None:
@@ -238,16 +238,16 @@ def parse_server(text: str) -> Address | None:
         parts = urlsplit(text)
         return Address(parts.hostname, parts.port or 443) if parts.hostname else None
     try:
-        found = Address.parse(text, default_host="127.0.0.1")
+        address = Address.parse(text, default_host="127.0.0.1")
     except ConfigError:
         return None
-    return found if ":" in text and found.port else None
+    return address if ":" in text and address.port else None
 
 
-def _key_problems(found: CertificateFileContents) -> Iterator[str]:
+def _key_problems(contents: CertificateFileContents) -> Iterator[str]:
     """A private key in the same file must match the certificate."""
-    public_keys = {spki(each) for each in found.certificates}
-    if found.public_keys and not public_keys & set(found.public_keys):
+    public_keys = {spki(each) for each in contents.certificates}
+    if contents.public_keys and not public_keys & set(contents.public_keys):
         yield "the private key in this file belongs to another certificate"
 
 
@@ -267,13 +267,13 @@ def _client_identity(options: TlsClientOptions) -> Identity | None:
 
 
 def _identity_from_files(certificate: Path, key: Path) -> Identity:
-    found = read_certificates(certificate)
+    contents = read_certificates(certificate)
     try:
         text = read_pem(key)
     except OSError as error:
         raise StartError(f"--key {key}: {error.strerror}", exit_code=WRONG_USAGE) from error
-    leaf = describe_certificate(found.certificates[0])
-    pem = _pem(found.certificates)
+    leaf = describe_certificate(contents.certificates[0])
+    pem = _pem(contents.certificates)
     return Identity(leaf.spiffe_id, pem, text, "", leaf.not_before, leaf.not_after, leaf.serial)
 
 

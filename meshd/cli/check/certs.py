@@ -1,6 +1,6 @@
-"""Judges the certificates that a proxy of this machine serves to clients, from its admin interface.
+"""Checks the certificates that a proxy of this machine serves to clients, from its admin interface.
 
-`meshd check` uses this for proxies without a control plane. The control plane judges those of its own proxies.
+`meshd check` uses this for proxies without a control plane. The control plane checks those of its own proxies.
 """
 
 from __future__ import annotations
@@ -44,5 +44,5 @@ def _shown_name(secret: str, proxy: str, namespace: str) -> str:
     # This module loads the configuration language, and most proxies of a machine serve no Secrets.
     from meshd.config.model.secrets import split_secret_name
 
-    place = split_secret_name(secret, namespace)
-    return f"Secret {'/'.join(place) if place else secret}"
+    parts = split_secret_name(secret, namespace)
+    return f"Secret {'/'.join(parts) if parts else secret}"

@@ -93,15 +93,15 @@ def nagios_report(lines: Sequence[Line]) -> tuple[str, int]:
     """The output and the exit code of a Nagios plugin.
 
     Messages and overviews contain only the first line. So it names all problems, the worst ones first. The next lines
-    contain the solutions.
+    contain the hints.
     """
-    order = ("error", "warning")
-    problems = sorted((line for line in lines if line.state in order), key=lambda line: order.index(line.state))
+    states = ("error", "warning")
+    problems = sorted((line for line in lines if line.state in states), key=lambda line: states.index(line.state))
     word, code = NAGIOS_STATES[problems[0].state if problems else "ok"]
     texts = [f"{line.text} ({'; '.join(line.details)})" if line.details else line.text for line in problems]
     first = f"MESHD {word} - {'; '.join(texts) or 'no problems'}"
-    solutions = [f"{line.text}: {line.hint}" for line in problems if line.hint]
-    return "\n".join(_nagios_line(each) for each in (first, *solutions)), code
+    hints = [f"{line.text}: {line.hint}" for line in problems if line.hint]
+    return "\n".join(_nagios_line(each) for each in (first, *hints)), code
 
 
 def _nagios_line(text: str) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Container, Iterator, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import attrs
 
@@ -64,7 +64,7 @@ HINTS: Final = (
     (("cannot be written", "shared state"), "run `meshd check` on the control plane's machine"),
     (("the node agent",), "start the node agent of this machine, and read its log"),
 )
-"""Words in the error of a request to a control plane, and the solution. The first match counts.
+"""Words in the error of a request to a control plane, and their hint. The first match counts.
 
 These errors come as text from the page ``/status`` of proxies, also of older releases, and from OpenSSL.
 """
@@ -106,7 +106,7 @@ class LocalProxy:
     unready: str = ""
     status: ProxyStatus = ProxyStatus()
     findings: tuple[FindingRow, ...] | None = None
-    """About its configuration files; None if it is meant to have a control plane."""
+    """The findings about its configuration files; None if it is meant to have a control plane."""
     application: str = ""
     """The problem of its application."""
     identity: str = ""
@@ -193,21 +193,23 @@ class Machine:
 
 
 def hint_for(problem: str) -> str:
-    """Return the solution for the error of a request to a control plane."""
+    """Return the hint for the error of a request to a control plane."""
     return next((hint for words, hint in HINTS if any(each in problem for each in words)), CONNECTIVITY_HINT)
 
 
 def check_findings(findings: Sequence[FindingRow], part: str = CONTROL) -> Line:
     """Check the findings about the configuration."""
     for level, state in (("Error", ERROR), ("Warning", WARNING)):
-        found = [
+        details = [
             ": ".join(filter(None, (each.origin or each.reference, each.message)))
             for each in findings
             if each.level == level
         ]
-        if found:
-            text = f"the configuration has {format_count(len(found), level.lower())}"
-            return Line(part, state, text, first_details(found), "`meshd analyze` shows the places and how to fix them")
+        if details:
+            text = f"the configuration has {format_count(len(details), level.lower())}"
+            return Line(
+                part, state, text, first_details(details), "`meshd analyze` shows the places and how to fix them"
+            )
     return Line(part, OK, "the configuration has no errors")
 
 
@@ -231,8 +233,8 @@ def check_links(machine: Machine, now: float) -> Iterator[Line]:
                 CONTROL, OK, "one of the control planes failed a moment ago; it may be restarting", (link.problem,)
             )
             continue
-        refused = any(each in link.problem for each in EXPIRED_CA_WORDS)
-        if refused and any(_ca_has_expired(each.identity, now) for each in machine.members):
+        suggests_expiry = any(each in link.problem for each in EXPIRED_CA_WORDS)
+        if suggests_expiry and any(_ca_has_expired(each.identity, now) for each in machine.members):
             yield attrs.evolve(expired_line("a CA certificate of the mesh", ""), details=(link.problem,))
         else:
             text = f"this machine cannot use {'one of its control planes' if working else 'its control plane'}"
@@ -279,8 +281,8 @@ def check_identities(machine: Machine, now: float) -> Iterator[Line]:
             and not any(identity.spiffe_id == proxy.identity for proxy in machine.proxies)
         ):
             text = f"the certificate of {identity.spiffe_id} expired at {utc_text(identity.not_after)}"
-            unused = f"; if it is no longer needed, remove {each.directory}"
-            yield Line(HERE, WARNING if machine.proxies else ERROR, text, hint=REJOIN_HINT + unused)
+            removal_hint = f"; if it is no longer needed, remove {each.directory}"
+            yield Line(HERE, WARNING if machine.proxies else ERROR, text, hint=REJOIN_HINT + removal_hint)
     running = {each.agent.node for each in machine.proxies if each.agent is not None}
     silent = {name for each in machine.members if each.health for name in each.health.silent}
     stopped = sorted(name for name in silent - running if machine.host in name)
@@ -344,40 +346,41 @@ def check_local_proxies(machine: Machine, known: Container[str], *, reachable: b
         yield Line(HERE, OK, f"the node agent listens at {machine.agent}")
 
 
-def _proxy_problems(proxy: LocalProxy, *, reported: bool, reachable: bool) -> Iterator[tuple[str, str, str]]:
-    """Yield the text, the reason and the solution for each problem of one proxy."""
+class _Problem(NamedTuple):
+    text: str
+    """It continues a sentence such as "2 of 5 ..."."""
+    reason: str
+    hint: str
+
+
+def _proxy_problems(proxy: LocalProxy, *, reported: bool, reachable: bool) -> Iterator[_Problem]:
     agent = proxy.agent or AgentState()
     if agent.certificate == Freshness.EXPIRED:
         reason = agent.renewal_problem or "it was not renewed"
-        yield "have an expired mesh certificate", reason, f"if the clock is right, {REJOIN_HINT}"
+        yield _Problem("have an expired mesh certificate", reason, f"if the clock is right, {REJOIN_HINT}")
     elif agent.certificate == Freshness.NOT_YET:
-        yield "have a mesh certificate that is not valid yet", "the clock is behind", CLOCK_HINT
+        yield _Problem("have a mesh certificate that is not valid yet", "the clock is behind", CLOCK_HINT)
     elif agent.problem and reachable:
-        yield "have no working link to the control plane", agent.problem, hint_for(agent.problem)
+        yield _Problem("have no working link to the control plane", agent.problem, hint_for(agent.problem))
     if reported:
         return
     if agent.certificate == Freshness.ALARM:
         reason = agent.renewal_problem or "the node agent provides no new one"
-        yield "cannot renew their mesh certificate, which expires soon", reason, hint_for(reason)
+        yield _Problem("cannot renew their mesh certificate, which expires soon", reason, hint_for(reason))
     if agent.refused_reason:
-        yield "could not apply their configuration", agent.refused_reason, "correct the errors in their reasons"
+        hint = "correct the errors in their reasons"
+        yield _Problem("could not apply their configuration", agent.refused_reason, hint)
     if agent.state_problem:
-        yield (
-            "cannot write their state directory",
-            agent.state_problem,
-            "free space on its disk, or correct its permissions",
-        )
+        hint = "free space on its disk, or correct its permissions"
+        yield _Problem("cannot write their state directory", agent.state_problem, hint)
     if proxy.application and not (proxy.is_new and proxy.application == NOT_PROBED):
-        yield (
-            "have an unhealthy service",
-            proxy.application,
-            "start the application, or correct --upstream or its probe",
-        )
+        hint = "start the application, or correct --upstream or its probe"
+        yield _Problem("have an unhealthy service", proxy.application, hint)
 
 
 def recorded_requests(proxies: Sequence[LocalProxy]) -> tuple[RecentRequests, ...]:
     """Count the last requests that each proxy has recorded, by their target."""
-    found = []
+    counts = []
     for proxy in proxies:
         numbers = [each["number"] for each in proxy.requests]
         if not numbers or max(numbers) - min(numbers) >= len(numbers):
@@ -392,10 +395,10 @@ def recorded_requests(proxies: Sequence[LocalProxy]) -> tuple[RecentRequests, ..
                 targets.setdefault(f"{host} (from {proxy.name})", []).append(each)
         for target, records in sorted(targets.items()):
             failures = [reason for each in records[:SAMPLE_SIZE] if (reason := _failure_reason(each))]
-            found.append(
+            counts.append(
                 RecentRequests(target, len(records[:SAMPLE_SIZE]), len(failures), failures[0] if failures else "")
             )
-    return tuple(found)
+    return tuple(counts)
 
 
 def _failure_reason(record: Mapping[str, Any]) -> str:

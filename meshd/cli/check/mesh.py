@@ -66,16 +66,18 @@ from meshd.units import DAYS
 T = TypeVar("T")
 
 
-def check_root_certificates(ends: Sequence[float], now: float) -> Line:
-    """Check the roots of an older control plane, which does not check its CA. ``ends``: when each one expires."""
-    left = max(ends, default=0.0) - now
+def check_root_certificates(expiries: Sequence[float], now: float) -> Line:
+    """Check the roots of an older control plane, which does not check its CA. ``expiries``: when each one expires."""
+    remaining = max(expiries, default=0.0) - now
     hint = f"{EXPIRY_HINTS['own']}; with your own CA, replace its files"
-    if left <= 0:
+    if remaining <= 0:
         return Line(CONTROL, ERROR, "all root certificates of the mesh have expired", hint=hint)
-    if left < ROOT_WARNING_PERIOD:
-        text = f"the last root certificate of the mesh expires in {format_count(int(left / DAYS), 'day')}"
+    if remaining < ROOT_WARNING_PERIOD:
+        text = f"the last root certificate of the mesh expires in {format_count(int(remaining / DAYS), 'day')}"
         return Line(CONTROL, WARNING, text, hint=hint)
-    return Line(CONTROL, OK, f"the root certificate of the mesh is valid for {format_count(int(left / DAYS), 'day')}")
+    return Line(
+        CONTROL, OK, f"the root certificate of the mesh is valid for {format_count(int(remaining / DAYS), 'day')}"
+    )
 
 
 FALLBACK_HINT = "look at the requests of this machine's proxies with `meshd tap`"
@@ -102,13 +104,13 @@ def check_mesh(control: str, now: float) -> Iterator[Line]:
         now: Seconds since the epoch.
     """
     reported = _ReportedState()
-    operator = bool(control) or has_default_control_plane()
-    lines = list(_check_as_operator(control, now, reported)) if operator else []
+    is_operator = bool(control) or has_default_control_plane()
+    lines = list(_check_as_operator(control, now, reported)) if is_operator else []
     # The proxies of this machine do not belong to a mesh on another machine.
     if not control:
-        fetch = partial(trio.run, partial(inspect_machine, now, links=not operator))
+        fetch = partial(trio.run, partial(inspect_machine, now, links=not is_operator))
         machine = _fetch_until_stable(fetch, lambda machine: machine.is_changing)
-        if not operator:
+        if not is_operator:
             lines += _check_as_member(machine, now)
         lines += _check_machine(machine, lines, reported)
     parts = (CONTROL, PROXIES, TRAFFIC, HERE)
@@ -116,7 +118,7 @@ def check_mesh(control: str, now: float) -> Iterator[Line]:
 
 
 def _fetch_until_stable(fetch: Callable[[], T], changing: Callable[[T], bool]) -> T:
-    """Look again while something is starting or getting a change, but only for a moment."""
+    """Fetch again while something is starting or getting a change, but only for a moment."""
     found = fetch()
     for _ in range(MAX_ATTEMPTS):
         if not changing(found):
@@ -187,7 +189,7 @@ def _check_control_plane(service: Service, now: float, reported: _ReportedState)
 def _outage_lines(problem: str, now: float, *, is_local: bool) -> Iterator[Line]:
     """Say that the control plane cannot be used. Its last report shows whether an expired CA is the reason."""
     yield Line(CONTROL, ERROR, problem)
-    state = _own_state() if is_local else None
+    state = _local_state() if is_local else None
     if state is None:
         return
     # This module is large, and only needed now.
@@ -198,7 +200,7 @@ def _outage_lines(problem: str, now: float, *, is_local: bool) -> Iterator[Line]
             yield expired_line("a CA certificate of the mesh", each.source)
 
 
-def _own_state() -> Path | None:
+def _local_state() -> Path | None:
     """The state directory of this user's control plane on this machine, also if it does not run."""
     state = default_state(find_local_control_plane())
     return state if os.path.isdir(state) else None  # noqa: PTH112 - it raises no error without a permission
@@ -206,8 +208,8 @@ def _own_state() -> Path | None:
 
 def _check_as_member(machine: Machine, now: float) -> Iterator[Line]:
     """The lines about the control plane, for a user who is not its operator."""
-    failed_here = [link.problem and is_loopback(Address.parse(link.address).host) for link in machine.links]
-    if not machine.needs_no_control_plane or (failed_here and all(failed_here) and _own_state() is not None):
+    local_failures = [link.problem and is_loopback(Address.parse(link.address).host) for link in machine.links]
+    if not machine.needs_no_control_plane or (local_failures and all(local_failures) and _local_state() is not None):
         yield from _check_as_operator("", now, _ReportedState())
         return
     yield from check_links(machine, now)
@@ -216,16 +218,16 @@ def _check_as_member(machine: Machine, now: float) -> Iterator[Line]:
     yield from reported_requests(machine)
 
 
-def _check_machine(machine: Machine, before: Sequence[Line], reported: _ReportedState) -> list[Line]:
+def _check_machine(machine: Machine, earlier: Sequence[Line], reported: _ReportedState) -> list[Line]:
     """The lines about this machine's programs, without the problems that the control plane has reported."""
-    reachable = not before or any(line.part == CONTROL and line.state == OK for line in before)
+    reachable = not earlier or any(line.part == CONTROL and line.state == OK for line in earlier)
     restarted = reported.restarted or any(each.health.restarted for each in machine.members if each.health)
     lines = list(check_local_proxies(machine, reported.proxies, reachable=reachable and not restarted))
     served = [each for proxy in machine.proxies if proxy.node not in reported.proxies for each in proxy.served]
     hint = "renew or correct them; running proxies read changed files"
     lines += (attrs.evolve(line, part=HERE, hint=line.hint and hint) for line in check_served_certificates(served))
     # The proxies know the exact reasons, and know them seconds before the control plane does.
-    reported_states = {line.state for line in before if line.part == TRAFFIC}
+    reported_states = {line.state for line in earlier if line.part == TRAFFIC}
     for line in check_requests(recorded_requests(machine.proxies), "meshd tap"):
         if line.state != OK or not reported_states:
             lines.append(attrs.evolve(line, part=HERE))

@@ -60,10 +60,10 @@ async def inspect_machine(now: float, *, links: bool) -> Machine:
     directory = hot_restart_directory(os.environ)
     async with open_dependencies() as deps:
         try:
-            found = await find_proxies((), directory, hanging.append)
+            running = await find_proxies((), directory, hanging.append)
         except StartError:
-            found = ()
-        proxies = await map_concurrently(found, lambda proxy: _inspect_proxy(deps, proxy, now))
+            running = ()
+        proxies = await map_concurrently(running, lambda proxy: _inspect_proxy(deps, proxy, now))
         processes = count_processes(directory)
         agent = find_agent(os.environ)
         machine = Machine(
@@ -89,33 +89,33 @@ def _probe_socket(path: str) -> str:
 
 async def _inspect_proxy(deps: ProcessDependencies, proxy: Proxy, now: float) -> LocalProxy:
     """Older releases and other kinds of proxies lack some of the pages."""
-    found = LocalProxy(str(proxy), f"{proxy.node}.{proxy.namespace}")
+    state = LocalProxy(str(proxy), f"{proxy.node}.{proxy.namespace}")
     async with client_of(deps, proxy) as client:
         try:
             await client.request("GET", "ready")
         except ServiceError as error:
-            found = attrs.evolve(found, unready=unready_reason(error))
+            state = attrs.evolve(state, unready=unready_reason(error))
             if not error.status:
-                return found
+                return state
         with suppress(ServiceError):
-            found = attrs.evolve(found, status=await client.fetch_json(ProxyStatus, "status"))
+            state = attrs.evolve(state, status=await client.fetch_json(ProxyStatus, "status"))
         with suppress(ServiceError):
-            found = attrs.evolve(found, findings=await client.fetch_json(tuple[FindingRow, ...], "findings"))
+            state = attrs.evolve(state, findings=await client.fetch_json(tuple[FindingRow, ...], "findings"))
         with suppress(ServiceError):
-            found = attrs.evolve(found, application=await fetch_application_problem(client))
+            state = attrs.evolve(state, application=await fetch_application_problem(client))
         with suppress(ServiceError):
             recorded = await fetch_recorded_requests(
                 client, {"since": f"-{RECENT_PERIOD:.0f}", "limit": str(10 * SAMPLE_SIZE)}
             )
-            found = attrs.evolve(found, requests=recorded.requests)
+            state = attrs.evolve(state, requests=recorded.requests)
         with suppress(ServiceError):
             for certificate in (await client.fetch_json(_Certificates, "certs")).certificates[:1]:
-                found = attrs.evolve(found, identity=certificate.spiffe_id, roots=certificate.bundle_pem)
+                state = attrs.evolve(state, identity=certificate.spiffe_id, roots=certificate.bundle_pem)
             page = (await client.request("GET", "certs")).body
-            found = attrs.evolve(found, served=tuple(certificates_of_proxy(page, str(proxy), proxy.namespace, now)))
+            state = attrs.evolve(state, served=tuple(certificates_of_proxy(page, str(proxy), proxy.namespace, now)))
             page = (await client.request("GET", PAGE)).body
-            found = attrs.evolve(found, served=(*found.served, *statuses_of_page(page, str(proxy))))
-    return found
+            state = attrs.evolve(state, served=(*state.served, *statuses_of_page(page, str(proxy))))
+    return state
 
 
 async def _inspect_links(deps: ProcessDependencies, machine: Machine, now: float) -> Machine:
@@ -185,9 +185,9 @@ def _memberships(machine: Machine, environ: Mapping[str, str]) -> tuple[Membersh
     # A new proxy also starts with the renewed certificate of a stopped one.
     stopped = filter(None, map(_read_membership, _glob(home, "sidecar/*") + _glob(home, "gateway/*")))
     newest = {each.key: each for each in sorted((*joined, *stopped), key=lambda each: each.identity.not_after)}
-    found = {each.key: attrs.evolve(each, identity=newest[each.key].identity) for each in joined}
-    found |= {each.key: each for each in running}
-    return tuple(found[key] for key in sorted(found))
+    members = {each.key: attrs.evolve(each, identity=newest[each.key].identity) for each in joined}
+    members |= {each.key: each for each in running}
+    return tuple(members[key] for key in sorted(members))
 
 
 def _glob(directory: Path, pattern: str) -> list[Path]:

@@ -22,7 +22,7 @@ from meshd.app.state import state_home
 from meshd.cli.clients.logins import Login, find_login
 from meshd.cli.clients.runner import open_client, run_async
 from meshd.control import discovery
-from meshd.errors import UNREACHABLE, MeshdError, StartError
+from meshd.errors import UNREACHABLE, MeshdError, StartError, describe_os_error
 from meshd.net.address import Address
 from meshd.net.clients.service import Limits, Service, ServiceError, Trust, response_error_message
 from meshd.protocol.messages.proxy import CONTROL_PATH, write
@@ -93,10 +93,10 @@ def hot_restart_directory(environ: Mapping[str, str], *, announce: bool = False)
 
 def count_processes(directory: Path) -> int:
     """The number of running processes with a socket for successors in this directory."""
-    found = connect_running_processes(directory)
-    for sock in found:
+    sockets = connect_running_processes(directory)
+    for sock in sockets:
         sock.close()
-    return len(found)
+    return len(sockets)
 
 
 CONNECT_TIMEOUT = 3.0
@@ -141,16 +141,16 @@ def resolve_control_plane(control: str, *, fallback_hint: str, limits: Limits = 
         StartError: this user cannot use such a control plane (exit code 69).
     """
     if control.startswith("http://"):
-        where = Address.parse(urlsplit(control).netloc, default_host="127.0.0.1")
-        return Service(f"the control plane's console at {where}", f"http://{where}/debug/", limits=limits)
-    found: Access | None = find_local_control_plane(announce=not control)
-    if found is None or (control and _address_of(control) != _address_of(found.url)):
-        found = find_login(control)
-    if found is None:
+        address = Address.parse(urlsplit(control).netloc, default_host="127.0.0.1")
+        return Service(f"the control plane's console at {address}", f"http://{address}/debug/", limits=limits)
+    access: Access | None = find_local_control_plane(announce=not control)
+    if access is None or (control and _address_of(control) != _address_of(access.url)):
+        access = find_login(control)
+    if access is None:
         if control:
             _check_listening(control)
         raise StartError(_not_found_message(control, fallback_hint), exit_code=UNREACHABLE)
-    return api_service(found, limits)
+    return api_service(access, limits)
 
 
 def _check_listening(url: str) -> None:
@@ -169,7 +169,7 @@ def _check_listening(url: str) -> None:
         else:
             return
     if problem is not None:
-        raise unreachable_error(url, OSError((problem.strerror or str(problem)).lower())) from problem
+        raise unreachable_error(url, OSError(describe_os_error(problem))) from problem
 
 
 def _not_found_message(control: str, fallback_hint: str) -> str:
@@ -190,20 +190,20 @@ def _not_found_message(control: str, fallback_hint: str) -> str:
         return (
             "systemd runs meshd on this machine as another user: write `sudo` before this command, or use `meshd login`"
         )
-    elsewhere = RUNTIME_DIR_HINT if os.environ.get("MESHD_RUNTIME_DIR") else ""
+    note = RUNTIME_DIR_HINT if os.environ.get("MESHD_RUNTIME_DIR") else ""
     return (
-        f"you have no running control plane on this machine{elsewhere}: start one with `meshd control` or `meshd demo`, log in"
+        f"you have no running control plane on this machine{note}: start one with `meshd control` or `meshd demo`, log in"
         f" to another one with `meshd login`, name a console with --control http://127.0.0.1:15014, or {fallback_hint}"
     )
 
 
-def api_service(found: Access, limits: Limits = CONTROL_LIMITS) -> Service:
+def api_service(access: Access, limits: Limits = CONTROL_LIMITS) -> Service:
     """The API of a control plane that this user can use."""
     return Service(
-        f"the control plane at {found.url}",
-        f"{found.url}/v1/",
-        headers=(("authorization", f"Bearer {found.secret}"),),
-        trust=Trust(found.bundle, spiffe_id=f"spiffe://{found.trust_domain}{CONTROL_PATH}"),
+        f"the control plane at {access.url}",
+        f"{access.url}/v1/",
+        headers=(("authorization", f"Bearer {access.secret}"),),
+        trust=Trust(access.bundle, spiffe_id=f"spiffe://{access.trust_domain}{CONTROL_PATH}"),
         limits=limits,
     )
 

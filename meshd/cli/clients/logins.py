@@ -40,8 +40,8 @@ def store_login(login: Login) -> None:
 
 def log_out(url: str) -> bool:
     """Delete a credential, or with "" the one of the last login. Returns False if there is none."""
-    found = find_login(url)
-    return found is not None and files.remove(_login_file(found.url))
+    login = find_login(url)
+    return login is not None and files.remove(_login_file(login.url))
 
 
 def find_login(url: str = "") -> Login | None:

@@ -71,7 +71,7 @@ class RecordedRequests:
 async def find_proxies(
     names: Sequence[str],
     directory: Path,
-    silent: Callable[[int], None] = lambda _pid: None,
+    on_hanging: Callable[[int], None] = lambda _pid: None,
     seconds: float = GREETING_TIMEOUT,
 ) -> tuple[Proxy, ...]:
     """Find the proxies that the user has named.
@@ -81,22 +81,22 @@ async def find_proxies(
             ID), or addresses of admin interfaces (``127.0.0.1:15000``). No names mean all of this user's proxies on
             this machine.
         directory: The directory with the sockets for successors (``hot_restart_directory``).
-        silent: Gets the processes that do not respond.
+        on_hanging: Gets the processes that do not respond.
         seconds: Seconds to wait for them.
 
     Raises:
         StartError: there is no proxy, or none with such a name (exit code 69).
     """
-    found = [proxy for name in names if (proxy := _proxy_at_address(name)) is not None]
-    named = [name for name in names if _proxy_at_address(name) is None]
-    if named or not names:
-        user_proxies = await _running_proxies(directory, silent, seconds)
-        for name in named or [""]:
-            fitting = [proxy for proxy in user_proxies if not name or _has_name(proxy, name)]
-            if not fitting:
+    proxies = [proxy for name in names if (proxy := _proxy_at_address(name)) is not None]
+    local_names = [name for name in names if _proxy_at_address(name) is None]
+    if local_names or not names:
+        user_proxies = await _running_proxies(directory, on_hanging, seconds)
+        for name in local_names or [""]:
+            matching = [proxy for proxy in user_proxies if not name or _has_name(proxy, name)]
+            if not matching:
                 raise StartError(_not_found_message(name, user_proxies), exit_code=UNREACHABLE)
-            found += fitting
-    return tuple(dict.fromkeys(found))
+            proxies += matching
+    return tuple(dict.fromkeys(proxies))
 
 
 def _proxy_at_address(text: str) -> Proxy | None:
@@ -114,23 +114,23 @@ def _proxy_at_address(text: str) -> Proxy | None:
     return Proxy(str(address), "", "", address)
 
 
-async def _running_proxies(directory: Path, silent: Callable[[int], None], seconds: float) -> list[Proxy]:
-    found = []
+async def _running_proxies(directory: Path, on_hanging: Callable[[int], None], seconds: float) -> list[Proxy]:
+    proxies = []
 
     async def greet(channel: Channel) -> None:
         with closing(channel), trio.move_on_after(seconds) as scope:
             greeting = await read_greeting(channel)
             if greeting is not None and greeting.admin:
-                found.append(_proxy_from_greeting(greeting))
+                proxies.append(_proxy_from_greeting(greeting))
         if scope.cancelled_caught:
-            silent(channels[channel])
+            on_hanging(channels[channel])
 
     # A process that hangs must not delay the others.
     channels = {channel: channel.peer_process or 0 for channel in map(Channel, connect_running_processes(directory))}
     async with trio.open_nursery() as nursery:
         for channel in channels:
             nursery.start_soon(greet, channel)
-    return sorted(found, key=lambda proxy: (proxy.namespace, proxy.name, proxy.pid))
+    return sorted(proxies, key=lambda proxy: (proxy.namespace, proxy.name, proxy.pid))
 
 
 def _proxy_from_greeting(greeting: Greeting) -> Proxy:
@@ -206,13 +206,13 @@ async def fetch_from_proxies(
 ) -> tuple[dict[Key, RecordedRequests], dict[Key, str]]:
     """Ask several proxies at the same time. Returns their requests, and the errors of the others."""
     responses: dict[Key, RecordedRequests] = {}
-    silent: dict[Key, str] = {}
+    problems: dict[Key, str] = {}
 
     async def fetch(key: Key) -> None:
         try:
             responses[key] = await fetch_recorded_requests(*queries[key])
         except ServiceError as error:
-            silent[key] = str(error)
+            problems[key] = str(error)
 
     await map_concurrently(list(queries), fetch)
-    return responses, silent
+    return responses, problems

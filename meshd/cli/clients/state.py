@@ -42,7 +42,7 @@ OWNER = "owner"
 
 @contextmanager
 def state_directory_change(state: Path) -> Iterator[Callable[[], None]]:
-    """Change a state directory within the block. At its end, wait until all control planes have the change.
+    """Change a state directory. The yielded function and the end of the block wait until all control planes have it.
 
     Raises:
         StartError: the directory is a copy, and no running control plane can distribute the change.
@@ -102,7 +102,7 @@ def control_state(given: Path | None) -> Path:
     Raises:
         StartError: it has no state of a control plane.
     """
-    state = given or _own_state()
+    state = given or _local_state()
     if not (state / SIGNING_ROOT).exists():
         if given is None and belongs_to_systemd():
             raise StartError(
@@ -114,8 +114,8 @@ def control_state(given: Path | None) -> Path:
     return state
 
 
-def _own_state() -> Path:
-    state = default_state(discovery.find(discovery.runtime_directory(os.environ)))
+def _local_state() -> Path:
+    state = default_state(discovery.find_running(os.environ))
     if not (state / SIGNING_ROOT).exists():
         demo = find_local_control_plane(announce=True)
         state = Path(demo.state) if demo and demo.state else state
@@ -124,10 +124,10 @@ def _own_state() -> Path:
 
 def last_login_url() -> str:
     """The control plane of the last ``meshd login``, if this user has none on this machine; else ""."""
-    if (_own_state() / SIGNING_ROOT).exists():
+    if (_local_state() / SIGNING_ROOT).exists():
         return ""
-    found = find_login()
-    return found.url if found else ""
+    login = find_login()
+    return login.url if login else ""
 
 
 def external_url(state: Path) -> str:
@@ -135,7 +135,7 @@ def external_url(state: Path) -> str:
 
     ``HOST`` is a placeholder if this machine does not know it.
     """
-    running = discovery.find(discovery.runtime_directory(os.environ)) or find_local_control_plane()
+    running = discovery.find_running(os.environ) or find_local_control_plane()
     if running is not None and running.state and Path(running.state) != state.absolute():
         running = None
     url = running.url if running else f"https://127.0.0.1:{API_PORT}"

@@ -33,6 +33,7 @@ from meshd.protocol.messages.operator import (
 )
 from meshd.protocol.messages.proxy import write
 from meshd.text import NotText, json_object, read_text
+from meshd.units import MIB
 
 if TYPE_CHECKING:
     from meshd.config.model.findings import Finding
@@ -121,17 +122,17 @@ def send_request(control: str, kind: type[T], path: str, request: Any = None) ->
         StartError: it does not respond, or this user may not use it (exit code 69).
     """
     body = None if request is None else write(request)
-    size = len(body or b"") >> 20
-    more = SECONDS_PER_MIB * size
-    limits = attrs.evolve(LIMITS, answer=LIMITS.answer + more, total=LIMITS.total + more)
+    size_mib = len(body or b"") // MIB
+    extra_time = SECONDS_PER_MIB * size_mib
+    limits = attrs.evolve(LIMITS, answer=LIMITS.answer + extra_time, total=LIMITS.total + extra_time)
     service = resolve_control_plane(control, fallback_hint=FALLBACK_HINT, limits=limits)
     if body is not None and len(body) > MAX_UPLOAD_SIZE:
         raise MeshdError(
             f"the request is too large: {len(body)} bytes, the maximum is {MAX_UPLOAD_SIZE}; send fewer files at a time"
         )
-    if size >= LARGE_MIB:
+    if size_mib >= LARGE_MIB:
         sys.stderr.write(
-            f"meshd: sending {size} MiB; the control plane checks all resources before it changes any of"
+            f"meshd: sending {size_mib} MiB; the control plane checks all resources before it changes any of"
             " them, which can take some minutes\n"
         )
     try:
@@ -139,8 +140,8 @@ def send_request(control: str, kind: type[T], path: str, request: Any = None) ->
     except ServiceError as error:
         raise _rejection_of(error) from error
     except StartError as error:
-        reason = error.__cause__
-        if path in WRITE_REQUESTS and isinstance(reason, ServiceError) and not (reason.status or reason.unsent):
+        cause = error.__cause__
+        if path in WRITE_REQUESTS and isinstance(cause, ServiceError) and not (cause.status or cause.unsent):
             message = f"{error}; the change may still have happened: check with `meshd history`"
             raise StartError(message, exit_code=error.exit_code) from error
         raise
@@ -179,8 +180,8 @@ def _suggestion(control: str, kind: str, name: str) -> str:
     from meshd.config.kinds.conversion import suggestion
 
     others = send_request(control, ObjectsResponse, "objects", ObjectsRequest(kind)).objects
-    elsewhere = sorted(row.namespace for row in others if row.name == name)
-    return f", but in {', '.join(elsewhere)}" if elsewhere else suggestion(name, {row.name for row in others})
+    namespaces = sorted(row.namespace for row in others if row.name == name)
+    return f", but in {', '.join(namespaces)}" if namespaces else suggestion(name, {row.name for row in others})
 
 
 def _has_labels(row: ObjectRow, requirements: Sequence[LabelRequirement]) -> bool:
@@ -199,9 +200,9 @@ def text_to_edit(control: str, kind: str, name: str, namespace: str) -> str:
         raise MeshdError(f"there are {len(rows)} resources {name}: name the kind with its group, as in gateway.GROUP")
     (row,) = rows
     if not row.origin.startswith(WRITABLE_ORIGINS):
-        written = row.origin.rpartition(":")[2].isdigit()
-        where = f"written by hand at {row.origin}" if written else f"no text: its origin is {row.origin}"
-        raise MeshdError(f"{row.kind} {row.namespace}/{row.name} is {where}{': edit it there' if written else ''}")
+        is_file = row.origin.rpartition(":")[2].isdigit()
+        where = f"written by hand at {row.origin}" if is_file else f"no text: its origin is {row.origin}"
+        raise MeshdError(f"{row.kind} {row.namespace}/{row.name} is {where}{': edit it there' if is_file else ''}")
     if row.kind == "Secret" or "resourceVersion" not in json.loads(row.value)["metadata"]:
         raise MeshdError(f"{row.kind} {row.namespace}/{row.name} is not shown completely: change it at its origin")
     return row.text
@@ -233,14 +234,14 @@ def wait_for_version(control: str, version: str, timeout: float) -> WaitResponse
     Returns:
         The progress, when all proxies run it, when the others cannot run it, or after the timeout.
     """
-    left = math.ceil(timeout)
+    remaining = math.ceil(timeout)
     while True:
-        seconds = min(LONG_POLL_TIMEOUT, left)
-        found = send_request(control, WaitResponse, "wait", WaitRequest(version, seconds))
+        seconds = min(LONG_POLL_TIMEOUT, remaining)
+        response = send_request(control, WaitResponse, "wait", WaitRequest(version, seconds))
         # A proxy that does not run it by then has used the whole time.
-        left -= seconds
-        if found.done or found.is_final or left <= 0:
-            return found
+        remaining -= seconds
+        if response.done or response.is_final or remaining <= 0:
+            return response
 
 
 EDITORS: Final = ("VISUAL", "EDITOR")
@@ -267,17 +268,17 @@ def open_editor(text: str, name: str, environ: Mapping[str, str]) -> tuple[Path,
         file.write(text)
     path = Path(file.name)
     try:
-        ended = subprocess.run([*shlex.split(editor), str(path)], check=False)  # noqa: S603  the user's own
-        after = read_text(path.read_bytes())
+        process = subprocess.run([*shlex.split(editor), str(path)], check=False)  # noqa: S603  the user has chosen the editor
+        edited = read_text(path.read_bytes())
     except (OSError, ValueError, NotText) as error:
         path.unlink(missing_ok=True)
         reason = error.strerror if isinstance(error, OSError) else str(error)
         raise StartError(
             f"the text cannot be edited with {editor!r}: {reason}; set EDITOR to another editor"
         ) from error
-    if ended.returncode:
+    if process.returncode:
         path.unlink(missing_ok=True)
         raise StartError(
-            f"the editor {editor!r} ended with exit code {ended.returncode}: nothing was changed", exit_code=1
+            f"the editor {editor!r} ended with exit code {process.returncode}: nothing was changed", exit_code=1
         )
-    return path, after
+    return path, edited

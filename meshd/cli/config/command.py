@@ -28,7 +28,7 @@ from meshd.cli.config.output import (
     wait_for_proxies,
     warn_of_old_versions,
 )
-from meshd.cli.options import shared
+from meshd.cli.options import parsers, shared
 from meshd.cli.options.traffic import (
     CheckTrafficOption,
     CurrentOption,
@@ -54,15 +54,15 @@ KindsArgument = Annotated[
         help="One or more kinds, as in VirtualService, vs or vs,dr. Without a kind all resources are listed.",
     ),
 ]
-OnlyNamesArgument = Annotated[list[str] | None, typer.Argument(metavar="[NAME]...", help="Only these.")]
+OnlyNamesArgument = Annotated[
+    list[str] | None, typer.Argument(metavar="[NAME]...", help="Show only the resources with these names.")
+]
 
 
 def get(
     kind: KindsArgument = "",
     names: OnlyNamesArgument = None,
-    namespace: Annotated[
-        str, typer.Option("--namespace", "-n", metavar="NAME", help="Show only this namespace.", show_default="all")
-    ] = "",
+    namespace: Annotated[str, parsers.namespace_option(help="Show only this namespace.", show_default="all")] = "",
     all_namespaces: Annotated[
         bool, typer.Option("--all-namespaces", "-A", help="Show all namespaces, even if the environment sets -n.")
     ] = False,
@@ -79,32 +79,32 @@ def get(
     selection, namespace = parse_selection([kind, *(names or ())], "" if all_namespaces else namespace)
     from meshd.cli.config.client import find_resources
 
-    found = find_resources(control, selection, namespace, selector, texts=output != "table")
-    for row in found:
+    resources = find_resources(control, selection, namespace, selector, texts=output != "table")
+    for row in resources:
         if row.note:
             print_message(printable(f"{row.kind} {row.namespace}/{row.name}: {row.note}"))
     if output == "yaml":
-        print("---\n".join(row.text for row in found), end="")
+        print("---\n".join(row.text for row in resources), end="")
     elif output == "json":
-        items = [json.loads(row.value) for row in found]
-        alone = len(items) == 1 and any(selection.values())
-        emit_data(output, items[0] if alone else {"apiVersion": "v1", "kind": "List", "items": items})
-    elif found:
-        print(_resource_table(found, one_kind=bool(kind) and len({row.kind for row in found}) == 1))
+        items = [json.loads(row.value) for row in resources]
+        is_single = len(items) == 1 and any(selection.values())
+        emit_data(output, items[0] if is_single else {"apiVersion": "v1", "kind": "List", "items": items})
+    elif resources:
+        print(_resource_table(resources, one_kind=bool(kind) and len({row.kind for row in resources}) == 1))
     else:
         print_message("there are no such resources")
 
 
-def _resource_table(found: tuple[ObjectRow, ...], *, one_kind: bool) -> str:
+def _resource_table(resources: tuple[ObjectRow, ...], *, one_kind: bool) -> str:
     columns = ("namespace", "name") if one_kind else ("namespace", "kind", "name")
     rows: list[dict[str, Any]] = [
         {"namespace": row.namespace, "kind": row.kind, "name": row.name, "origin": _short_origin(row.origin)}
-        for row in found
+        for row in resources
     ]
     width = terminal_width()
     # Names are never shortened, even if there is little room for origins.
-    taken = sum(max(len(column), *(len(cell(row[column])) for row in rows)) + 3 for column in columns)
-    max_width = max(MIN_ORIGIN_WIDTH, width - taken)
+    used_width = sum(max(len(column), *(len(cell(row[column])) for row in rows)) + 3 for column in columns)
+    max_width = max(MIN_ORIGIN_WIDTH, width - used_width)
     for row in rows:
         origin = row["origin"]
         row["origin"] = origin if not width or len(origin) <= max_width else f"...{origin[3 - max_width :]}"
@@ -170,10 +170,8 @@ def edit(
             metavar="KIND", help="The kind and the name, as in `VirtualService reviews` or `vs reviews`; or KIND/NAME."
         ),
     ],
-    name: Annotated[str, typer.Argument(metavar="[NAME]", help="Its name.")] = "",
-    namespace: Annotated[
-        str, typer.Option("--namespace", "-n", metavar="NAME", help="The namespace of the resource.")
-    ] = "default",
+    name: Annotated[str, typer.Argument(metavar="[NAME]", help="The name of the resource.")] = "",
+    namespace: Annotated[str, parsers.namespace_option(help="The namespace of the resource.")] = "default",
     wait: WaitOption = False,
     timeout: TimeoutOption = 60.0,
     force: ForceOption = False,
@@ -188,10 +186,10 @@ def edit(
     Example: meshd edit vs reviews --wait
     """
     selection, namespace = parse_selection([kind, name] if name else [kind], namespace)
-    named = [(each, one) for each in selection for one in selection[each]]
-    if len(named) != 1:
+    targets = [(each, one) for each in selection for one in selection[each]]
+    if len(targets) != 1:
         raise typer.BadParameter("name one resource: KIND NAME", param_hint="NAME")
-    ((kind, name),) = named
+    ((kind, name),) = targets
     from meshd.cli.config.client import RequestRejected, open_editor, send_request, text_to_edit
     from meshd.protocol.messages.operator import ChangeRequest, ChangeResponse, SentText
 
@@ -220,7 +218,7 @@ KindArgument = Annotated[
         help="A kind and names, as in `VirtualService reviews` or `vs reviews`; or KIND/NAME for each resource.",
     ),
 ]
-NamesArgument = Annotated[list[str] | None, typer.Argument(metavar="[NAME]...", help="Their names.")]
+NamesArgument = Annotated[list[str] | None, typer.Argument(metavar="[NAME]...", help="The names of the resources.")]
 IgnoreOption = Annotated[bool, typer.Option("--ignore-not-found", help="Do not fail if a resource does not exist.")]
 
 
@@ -228,9 +226,7 @@ def delete(
     kind: KindArgument = "",
     names: NamesArgument = None,
     file: shared.FilesOption = None,
-    namespace: Annotated[
-        str, typer.Option("--namespace", "-n", metavar="NAME", help="The namespace of the resources.")
-    ] = "default",
+    namespace: Annotated[str, parsers.namespace_option(help="The namespace of the resources.")] = "default",
     selector: SelectorOption = "",
     everything: Annotated[
         bool, typer.Option("--all", envvar="MESHD_DELETE_ALL", help="Delete all resources of this kind and namespace.")
@@ -244,20 +240,20 @@ def delete(
 ) -> None:
     """Delete resources from the configuration of the mesh.
 
-    It deletes only resources that were applied with meshd. Delete resources in files that you edit yourself there.
+    It deletes only resources that were applied with meshd. To delete a resource of a file, edit that file.
 
     Example: meshd delete vs reviews
     """
     selection, namespace = (
         parse_selection([kind, *(names or ())], namespace) if kind else ResourceSelection({}, namespace)
     )
-    named = [(each, name) for each in selection for name in selection[each]]
+    targets = [(each, name) for each in selection for name in selection[each]]
     by_label = everything or bool(selector)
-    if by_label and (named or not kind):
+    if by_label and (targets or not kind):
         raise typer.BadParameter(
             "--all and -l select resources of a KIND: do not give names with them", param_hint="KIND"
         )
-    if not (named or by_label or (file and not kind)):
+    if not (targets or by_label or (file and not kind)):
         raise typer.BadParameter(
             "name the resources: KIND NAME, KIND -l LABELS, KIND --all, or -f FILE", param_hint="KIND"
         )
@@ -266,13 +262,13 @@ def delete(
     from meshd.protocol.messages.operator import ChangeRequest, ObjectName
 
     if by_label:
-        named = [(row.full_kind, row.name) for row in find_resources(control, selection, namespace, selector)]
-        if not named:
+        targets = [(row.full_kind, row.name) for row in find_resources(control, selection, namespace, selector)]
+        if not targets:
             print_message("there are no such resources")
             return
     request = ChangeRequest(
         read_texts(file or ()),
-        tuple(ObjectName(kind, name, namespace) for kind, name in named),
+        tuple(ObjectName(kind, name, namespace) for kind, name in targets),
         namespace=namespace,
         dry_run=dry_run,
         force=force,
@@ -357,14 +353,14 @@ def history(
     from meshd.protocol.messages.operator import HistoryRequest, HistoryResponse
 
     request = HistoryRequest(version) if version else None
-    found = send_request(control, HistoryResponse, "history", request).changes
+    changes = send_request(control, HistoryResponse, "history", request).changes
     if output != "table":
-        emit_data(output, [_change_row(change) for change in found])
+        emit_data(output, [_change_row(change) for change in changes])
     elif not version:
         width = terminal_width()
-        print(table(("version", "when", "by", "changed"), [_change_line(change, width) for change in found]))
+        print(table(("version", "when", "by", "changed"), [_change_line(change, width) for change in changes]))
     else:
-        (change,) = found
+        (change,) = changes
         row = _change_row(change)
         print(f"{row['version']} {row['time']} {printable(_change_author(change))}", file=sys.stderr)
         if not show_difference(change.objects):
@@ -396,14 +392,14 @@ def _change_line(change: PastChange, width: int) -> dict[str, str]:
     row = _change_row(change)
     by = _change_author(change)
     by = by if not width or len(by) <= MAX_NAME_WIDTH else f"...{by[3 - MAX_NAME_WIDTH :]}"
-    what = change.objects[0].object if change.objects else format_count(change.count, "object")
+    subject = change.objects[0].object if change.objects else format_count(change.count, "object")
     more = f" +{change.count - 1}" if change.objects and change.count > 1 else ""
     if change.how.startswith("rollback"):
-        what = change.how
+        subject = change.how
         more = ""
     room = max(width, MIN_LINE_WIDTH) - len(f"{row['version']}   {row['time']}   {by}   ") - len(more)
-    what = what if not width or len(what) <= room else f"{what[: room - 3]}..."
-    return {"version": row["version"], "when": row["time"], "by": by, "changed": what + more}
+    subject = subject if not width or len(subject) <= room else f"{subject[: room - 3]}..."
+    return {"version": row["version"], "when": row["time"], "by": by, "changed": subject + more}
 
 
 def rollback(

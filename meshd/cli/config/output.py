@@ -27,9 +27,7 @@ MAX_LISTED_PROBLEMS = 5
 """The maximum number of resources or files that one output lists with a problem."""
 COLOURS = {"+": "32", "-": "31", "@": "36"}
 
-NamespaceOption = Annotated[
-    str, typer.Option("--namespace", "-n", metavar="NAME", help="The namespace of resources that do not name one.")
-]
+NamespaceOption = Annotated[str, parsers.namespace_option(help="The namespace of resources that do not name one.")]
 DryRunOption = Annotated[bool, typer.Option("--dry-run", help="Show the changes, but do not apply them.")]
 ForceOption = Annotated[
     bool,
@@ -119,22 +117,22 @@ def wait_for_proxies(control: str, version: str, timeout: float) -> None:
     """Wait for the proxies. Exit with 1 when some of them do not run the version."""
     from meshd.cli.config.client import wait_for_version
 
-    found = wait_for_version(control, version, timeout)
-    for error in found.errors:
+    response = wait_for_version(control, version, timeout)
+    for error in response.errors:
         print_message(f"warning: this part of the store is not in force: {printable(error)}")
-    if found.done:
-        proxies = "the only proxy runs" if found.proxies == 1 else f"all {found.proxies} proxies run"
-        subject = proxies if found.proxies else "there is no proxy that could run"
-        print_message(f"{subject} version {found.version}")
+    if response.done:
+        proxies = "the only proxy runs" if response.proxies == 1 else f"all {response.proxies} proxies run"
+        subject = proxies if response.proxies else "there is no proxy that could run"
+        print_message(f"{subject} version {response.version}")
         return
-    for each in found.waiting:
+    for each in response.waiting:
         print(f"{printable(each.name)} {each.status}{': ' if each.reason else ''}{printable(each.reason)}")
-    if found.more:
-        print(f"and {found.more} more")
-    count = len(found.waiting) + found.more
-    subject = f"{count} of {found.proxies} proxies {'does' if count == 1 else 'do'} not run"
+    if response.more:
+        print(f"and {response.more} more")
+    count = len(response.waiting) + response.more
+    subject = f"{count} of {response.proxies} proxies {'does' if count == 1 else 'do'} not run"
     subject = subject if count else "the control plane has not published"
-    print_message(f"{subject} version {found.version}")
+    print_message(f"{subject} version {response.version}")
     raise typer.Exit(NOT_DONE)
 
 
@@ -145,8 +143,8 @@ def show_difference(changes: Sequence[ObjectChange]) -> bool:
     for change in changes:
         for line in _diff_lines(change):
             differ = True
-            paint = COLOURS.get(line[:1], "") if colour else ""
-            print(f"\x1b[{paint}m{line}\x1b[0m" if paint else line)
+            code = COLOURS.get(line[:1], "") if colour else ""
+            print(f"\x1b[{code}m{line}\x1b[0m" if code else line)
     return differ
 
 
@@ -184,7 +182,7 @@ def parse_selection(words: Sequence[str], namespace: str) -> ResourceSelection:
         words: The arguments.
         namespace: The namespace of names that do not have one.
     """
-    found: dict[str, list[str]] = {}
+    by_kind: dict[str, list[str]] = {}
     if "/" in words[0]:
         for word in words:
             kind, slash, name = word.partition("/")
@@ -192,11 +190,11 @@ def parse_selection(words: Sequence[str], namespace: str) -> ResourceSelection:
                 raise typer.BadParameter(
                     f"{word!r} must have the form KIND/NAME, like the other arguments", param_hint="NAME"
                 )
-            found.setdefault(kind, []).append(name)
+            by_kind.setdefault(kind, []).append(name)
     else:
-        found = {kind: list(words[1:]) for kind in words[0].split(",")}
-    namespaces = {name.rpartition("/")[0] or namespace for names in found.values() for name in names}
+        by_kind = {kind: list(words[1:]) for kind in words[0].split(",")}
+    namespaces = {name.rpartition("/")[0] or namespace for names in by_kind.values() for name in names}
     if len(namespaces) > 1:
         raise typer.BadParameter("name resources of only one namespace", param_hint="NAME")
-    plain = {kind: [name.rpartition("/")[2] for name in names] for kind, names in found.items()}
-    return ResourceSelection(plain, namespaces.pop() if namespaces else namespace)
+    bare_names = {kind: [name.rpartition("/")[2] for name in names] for kind, names in by_kind.items()}
+    return ResourceSelection(bare_names, namespaces.pop() if namespaces else namespace)

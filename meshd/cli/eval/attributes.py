@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from meshd.errors import ConfigError
+from meshd.errors import ConfigError, describe_os_error
 from meshd.policy.mixer.language.compiler import compile_expression
 from meshd.policy.mixer.language.values import VOCABULARY, ValueType, from_plain, to_plain
 from meshd.text import NotText, read_text
@@ -53,18 +53,18 @@ def read_vocabulary(plain: Mapping[str, object], origin: str) -> Mapping[str, Va
         ConfigError: a type is not valid.
     """
     spec = plain.get("spec", plain)
-    listed = spec.get("attributes", spec) if isinstance(spec, Mapping) else {}
-    found: dict[str, ValueType] = {}
-    for name, entry in listed.items() if isinstance(listed, Mapping) else ():
+    entries = spec.get("attributes", spec) if isinstance(spec, Mapping) else {}
+    vocabulary: dict[str, ValueType] = {}
+    for name, entry in entries.items() if isinstance(entries, Mapping) else ():
         kind = entry.get("valueType") if isinstance(entry, Mapping) else entry
         if not isinstance(kind, str) or kind not in ValueType.__members__:
             raise ConfigError(
                 f"{kind!r:.80} is not a type: expected one of {', '.join(ValueType)}", origin=origin, path=name
             )
-        found[str(name)] = ValueType[kind]
-    if not found:
+        vocabulary[str(name)] = ValueType[kind]
+    if not vocabulary:
         raise ConfigError("has no attributes: expected a map of names to types", origin=origin)
-    return found
+    return vocabulary
 
 
 def _read_mapping(path: Path) -> Mapping[str, object]:
@@ -80,7 +80,7 @@ def _read_mapping(path: Path) -> Mapping[str, object]:
             raise ConfigError(f"has more than {MAX_FILE_SIZE} bytes", origin=str(path))
         plain = yaml.safe_load(read_text(data))
     except OSError as error:
-        raise ConfigError(f"cannot be read: {(error.strerror or str(error)).lower()}", origin=str(path)) from error
+        raise ConfigError(f"cannot be read: {describe_os_error(error)}", origin=str(path)) from error
     except NotText as error:
         raise ConfigError(str(error), origin=str(path)) from error
     except yaml.YAMLError as error:

@@ -10,6 +10,7 @@ from typing import Annotated
 
 import typer
 
+from meshd.cli.options import parsers
 from meshd.cli.output import OutputOption, cell, emit, emit_data
 from meshd.errors import ConfigError
 
@@ -23,22 +24,20 @@ def evaluate(
     ],
     file: Annotated[
         Path | None,
-        typer.Option(
+        parsers.file_option(
             "--file",
             "-f",
             "--attributes",
             "-a",
-            metavar="FILE",
             help="The attributes of the request: a map in YAML or JSON; `-` is standard input.",
         ),
     ] = None,
     types: Annotated[
         Path | None,
-        typer.Option(
+        parsers.file_option(
             "--types",
-            metavar="FILE",
             help="Other attribute types: a map of attributes to types, or an attributemanifest.",
-            show_default="Istio 1.4's",
+            show_default="the attributes of Istio 1.4",
         ),
     ] = None,
     output: OutputOption = "json",

@@ -81,7 +81,7 @@ class CallFlags(NamedTuple):
     ] = ""
     through: Annotated[
         str,
-        typer.Option("--through", metavar="NAME", help="The gateway that receives the request, as in ingressgateway."),
+        parsers.name_option("--through", help="The gateway that receives the request, as in ingressgateway."),
     ] = ""
     mode: Annotated[
         str,
@@ -94,7 +94,7 @@ class CallFlags(NamedTuple):
     labels: Annotated[
         list[str] | None, typer.Option("--labels", "-l", metavar="KEY=VALUE", help="Labels of the proxy (repeatable).")
     ] = None
-    namespace: Annotated[str, typer.Option("--namespace", "-n", metavar="NAME", help="Namespace of the proxy.")] = ""
+    namespace: Annotated[str, parsers.namespace_option(help="Namespace of the proxy.")] = ""
     proxy_ip: Annotated[str, typer.Option("--proxy-ip", metavar="IP", help="Address of the proxy's workload.")] = ""
     header: Annotated[
         list[str] | None, typer.Option("--header", "-H", metavar="'NAME: VALUE'", help="A header (repeatable).")
@@ -125,7 +125,7 @@ class CallFlags(NamedTuple):
         ),
     ] = ""
     sni: Annotated[
-        str, typer.Option("--sni", metavar="NAME", help="The server name for TLS (SNI).", show_default="the URL's host")
+        str, parsers.name_option("--sni", help="The server name for TLS (SNI).", show_default="the URL's host")
     ] = ""
     alpn: Annotated[
         str,
@@ -160,12 +160,12 @@ class OutputFlags(NamedTuple):
 
     calls: Annotated[
         Path | None,
-        typer.Option(
-            "--calls", metavar="FILE", help="A YAML list of requests, with the names of these flags; `-` is stdin."
-        ),
+        parsers.file_option("--calls", help="A YAML list of requests, with the names of these flags; `-` is stdin."),
     ] = None
-    mesh_config: Annotated[Path | None, typer.Option("--mesh-config", metavar="FILE", help="MeshConfig.")] = None
-    mesh_networks: Annotated[Path | None, typer.Option("--mesh-networks", metavar="FILE", help="MeshNetworks.")] = None
+    mesh_config: Annotated[Path | None, parsers.file_option("--mesh-config", help="A file with a MeshConfig.")] = None
+    mesh_networks: Annotated[Path | None, parsers.file_option("--mesh-networks", help="A file with MeshNetworks.")] = (
+        None
+    )
     output: Annotated[
         str,
         typer.Option(
@@ -200,14 +200,16 @@ def explain(*, target: TargetFlags, source: SourceFlags, call: CallFlags, option
 
     try:
         requests = read_requests(options.calls, flags) if options.calls else (request_from_flags({**flags, **request}),)
-        texts = {"verbose": options.verbose, "colour": use_colour(sys.stdout)} if output_type == "table" else None
+        text_options = (
+            {"verbose": options.verbose, "colour": use_colour(sys.stdout)} if output_type == "table" else None
+        )
         files = source.file
         if files:
-            responses: Iterable[dict[str, Any]] = explain_from_files(requests, files, options, texts)
+            responses: Iterable[dict[str, Any]] = explain_from_files(requests, files, options, text_options)
         else:
             from meshd.cli.explain.remote import fetch_explanations
 
-            responses = fetch_explanations(url, requests, texts)
+            responses = fetch_explanations(url, requests, text_options)
         served = True
         for number, response in enumerate(responses):
             served = served and response["served"]
@@ -229,9 +231,12 @@ def check_flags(source: SourceFlags, options: OutputFlags, url: str) -> None:
 
 
 def explain_from_files(
-    requests: tuple[ExplainRequest, ...], paths: Sequence[Path], options: OutputFlags, texts: dict[str, bool] | None
+    requests: tuple[ExplainRequest, ...],
+    paths: Sequence[Path],
+    options: OutputFlags,
+    text_options: dict[str, bool] | None,
 ) -> Iterator[dict[str, Any]]:
-    """Answer from files. Resources that are not valid are listed on stderr."""
+    """Explain the requests with files. Resources that are not valid are listed on stderr."""
     from meshd.analysis.explain.hops import explain as explain_call
     from meshd.cli.explain.local import load_mesh_configuration, relevant_findings
     from meshd.config.kinds.problems import Level
@@ -244,21 +249,21 @@ def explain_from_files(
     if not configuration.documents:
         print_message(f"there is no configuration in {', '.join(map(str, paths))}: the mesh is empty")
     for request in requests:
-        found = explain_call(configuration, request)
-        for finding in relevant_findings(findings, found, configuration):
+        explanation = explain_call(configuration, request)
+        for finding in relevant_findings(findings, explanation, configuration):
             if str(finding) not in printed:
                 print_message(str(finding))
                 printed.add(str(finding))
-        response = {"served": found.served, "explanation": found.to_json(), "text": None}
-        if texts is not None:
+        response = {"served": explanation.served, "explanation": explanation.to_json(), "text": None}
+        if text_options is not None:
             from meshd.analysis.explain.text import explanation_text
 
-            response["text"] = explanation_text(found, **texts)
+            response["text"] = explanation_text(explanation, **text_options)
         yield response
 
 
 def print_explanation(response: dict[str, Any], output_type: str, *, first: bool, several: bool) -> None:
-    """Print one answer."""
+    """Print one explanation."""
     if output_type == "table":
         print(response["text"] if first else f"\n{response['text']}")
     elif output_type == "yaml":

@@ -44,15 +44,15 @@ def relevant_findings(
 
     They are in the resources that the explanation names, and in whole resources for its workloads.
     """
-    named = {step.resource for hop in explanation.hops for step in hop.decision.steps}
-    named |= {hop.decision.mtls.resource for hop in explanation.hops}
+    resources = {step.resource for hop in explanation.hops for step in hop.decision.steps}
+    resources |= {hop.decision.mtls.resource for hop in explanation.hops}
     scopes = [hop.view.scope for hop in explanation.hops]
     unsupported = [each.resource for each in config.mesh.envoy_filters if not each.translated]
     patched = (each for each in unsupported if any(_selects_proxy(config, each, scope) for scope in scopes))
-    return [found for each in patched for found in _unsupported_patches(config, each)] + [
+    return [finding for each in patched for finding in _unsupported_patches(config, each)] + [
         each
         for each in findings
-        if (each.code in NO_EFFECT_CODES and each.resource and each.resource in named)
+        if (each.code in NO_EFFECT_CODES and each.resource and each.resource in resources)
         or (each.code == KIND_NOT_SUPPORTED and any(_selects_proxy(config, each.resource, scope) for scope in scopes))
     ]
 

@@ -27,14 +27,14 @@ class RemoteExplanation:
 
 
 def fetch_explanations(
-    control: str, requests: Sequence[ExplainRequest], texts: dict[str, bool] | None
+    control: str, requests: Sequence[ExplainRequest], text_options: dict[str, bool] | None
 ) -> list[dict[str, Any]]:
     """Ask a running control plane.
 
     Args:
         control: As for ``resolve_control_plane``.
         requests: The calls to explain.
-        texts: The format of the text, None for data only.
+        text_options: The format of the text, None for data only.
 
     Raises:
         StartError: the control plane does not respond (exit code 69).
@@ -42,7 +42,7 @@ def fetch_explanations(
     """
     service = resolve_control_plane(control, fallback_hint="explain files with --file PATH")
     calls = batches([request.to_data() for request in requests])
-    bodies = (json.dumps({"calls": batch, "text": texts}).encode() for batch in calls)
+    bodies = (json.dumps({"calls": batch, "text": text_options}).encode() for batch in calls)
     return [
         attrs.asdict(each, recurse=False)
         for body in bodies
@@ -54,13 +54,13 @@ def fetch_explanations(
 
 def batches(calls: list[dict[str, Any]]) -> list[list[dict[str, Any]]]:
     """Split the calls into parts that fit into one request."""
-    found: list[list[dict[str, Any]]] = [[]]
+    parts: list[list[dict[str, Any]]] = [[]]
     size = 0
     for call in calls:
         length = len(json.dumps(call)) + 2
-        if found[-1] and (size + length > MAX_BODY_SIZE or len(found[-1]) >= MAX_BATCH_CALLS):
-            found.append([])
+        if parts[-1] and (size + length > MAX_BODY_SIZE or len(parts[-1]) >= MAX_BATCH_CALLS):
+            parts.append([])
             size = 0
-        found[-1].append(call)
+        parts[-1].append(call)
         size += length
-    return found
+    return parts

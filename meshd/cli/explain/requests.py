@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from meshd.analysis.explain.request import ExplainRequest, InvalidRequestSpec
+from meshd.errors import describe_os_error
 
 MAX_CALLS = 10_000
 PROXY_FLAGS = frozenset({"from", "through", "mode"})
@@ -18,9 +19,9 @@ def request_from_flags(values: Mapping[str, Any]) -> ExplainRequest:
     Raises:
         InvalidRequestSpec: it is not valid.
     """
-    found = ExplainRequest.of(values)
-    found.call()
-    return found
+    request = ExplainRequest.of(values)
+    request.call()
+    return request
 
 
 def read_requests(file: Path, flags: Mapping[str, Any]) -> tuple[ExplainRequest, ...]:
@@ -40,16 +41,16 @@ def read_requests(file: Path, flags: Mapping[str, Any]) -> tuple[ExplainRequest,
     try:
         text = standard_input() if str(file) == STDIN else read_file(file)
     except OSError as error:
-        raise InvalidRequestSpec(f"{file}: cannot be read: {(error.strerror or str(error)).lower()}") from error
+        raise InvalidRequestSpec(f"{file}: cannot be read: {describe_os_error(error)}") from error
     parsed = parse(text)
     for problem in parsed.problems:
         raise InvalidRequestSpec(f"{file}:{problem.line}:{problem.column}: {problem}")
-    found: Any = parsed.trees[0].value if len(parsed.trees) == 1 else None
-    if not isinstance(found, list) or not found:
+    entries: Any = parsed.trees[0].value if len(parsed.trees) == 1 else None
+    if not isinstance(entries, list) or not entries:
         raise InvalidRequestSpec(f"{file}: expected a list of requests, each with a url")
-    if len(found) > MAX_CALLS:
-        raise InvalidRequestSpec(f"{file}: there are {len(found)} requests; at most {MAX_CALLS} are allowed")
-    return tuple(_parse_request(each, flags, f"{file}: call {number}") for number, each in enumerate(found))
+    if len(entries) > MAX_CALLS:
+        raise InvalidRequestSpec(f"{file}: there are {len(entries)} requests; at most {MAX_CALLS} are allowed")
+    return tuple(_parse_request(each, flags, f"{file}: call {number}") for number, each in enumerate(entries))
 
 
 def _parse_request(values: Any, flags: Mapping[str, Any], where: str) -> ExplainRequest:
@@ -57,8 +58,8 @@ def _parse_request(values: Any, flags: Mapping[str, Any], where: str) -> Explain
         raise InvalidRequestSpec(f"{where}: expected a mapping with a url, found {values!r}")
     # The selection of the proxy is one unit: a request that sets a part of it replaces all of it.
     proxy_flags = PROXY_FLAGS.intersection(values)
-    kept = {key: value for key, value in flags.items() if not (proxy_flags and key in PROXY_FLAGS)}
+    defaults = {key: value for key, value in flags.items() if not (proxy_flags and key in PROXY_FLAGS)}
     try:
-        return request_from_flags({**kept, **values})
+        return request_from_flags({**defaults, **values})
     except InvalidRequestSpec as error:
         raise InvalidRequestSpec(f"{where}: {error.message}") from error

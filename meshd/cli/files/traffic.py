@@ -25,7 +25,7 @@ from meshd.cli.progress import ProgressLine
 from meshd.config.documents.input import STDIN, standard_input
 from meshd.config.documents.offline import load
 from meshd.config.yaml.document import Document
-from meshd.errors import UNUSABLE, ConfigError, StartError
+from meshd.errors import UNUSABLE, ConfigError, StartError, describe_os_error
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
 from meshd.telemetry.calls.file import read_call
 from meshd.text import first_names
@@ -55,10 +55,8 @@ def compare_with_files(
         comparison = compare(config, after, traffic.calls, progress=progress.evaluated)
     changed = ChangedResources.between(config.documents, after.documents, config.mesh.root_namespace)
     hosts = [host for host in sorted(traffic.gaps.services) if changed.may_affect(CallKind(host, 0), config.mesh)]
-    missing = (
-        f"the change may affect {first_names(map(short_service, hosts))}, but the log is not from their own sidecars"
-    )
-    return comparison, (*traffic.notes, *([missing] if hosts else ()))
+    note = f"the change may affect {first_names(map(short_service, hosts))}, but the log is not from their own sidecars"
+    return comparison, (*traffic.notes, *([note] if hosts else ()))
 
 
 @attrs.frozen
@@ -97,7 +95,7 @@ class RecordedTraffic:
                 with sys.stdin.buffer if str(file) == STDIN else file.open("rb") as stream:
                     recorded += _read_calls(stream, str(file), reader, progress)
             except OSError as error:
-                reason = (error.strerror or str(error)).lower()
+                reason = describe_os_error(error)
                 raise StartError(f"{file}: cannot be read: {reason}", exit_code=UNUSABLE) from error
             except ConfigError as error:
                 raise StartError(str(error), exit_code=UNUSABLE) from error

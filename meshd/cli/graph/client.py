@@ -70,8 +70,8 @@ def _node_ids(graph: GraphResponse, name: str) -> set[str]:
 
 
 def _is_proxy_of(name: str, node: GraphNode) -> bool:
-    space, slash, bare = name.rpartition("/")
-    if slash and space != node.namespace:
+    namespace, slash, bare = name.rpartition("/")
+    if slash and namespace != node.namespace:
         return False
     return bare.startswith(f"{node.name}.") and _MACHINE_AND_PORT.fullmatch(bare, len(node.name)) is not None
 
@@ -86,10 +86,10 @@ def no_calls_message(graph: GraphResponse, names: tuple[str, ...]) -> str:
     unknown = unknown_names(graph, names)
     if not unknown:
         names_text = f" from or to {', '.join(names)}" if names else ""
-        away = f"; {note}" if (note := absent_note(graph, names)) else ""
-        return f"there were no requests{names_text} in the last {graph.seconds:.0f} s; new ones appear after some seconds{away}"
+        suffix = f"; {note}" if (note := absent_note(graph, names)) else ""
+        return f"there were no requests{names_text} in the last {graph.seconds:.0f} s; new ones appear after some seconds{suffix}"
     known = {word for node in graph.nodes for word in (node.name, node.service.partition(".")[0]) if word}
-    similar = dict.fromkeys(near for name in unknown for near in similar_names(name, known))
+    similar = dict.fromkeys(each for name in unknown for each in similar_names(name, known))
     hint = f"; did you mean {' or '.join(similar)}?" if similar else ""
     return f"the requests of the last {graph.seconds:.0f} s have no workload or service with the name {', '.join(unknown)}{hint}"
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 DRAWING_FORMATS = ("dot", "mermaid")
 MAX_WINDOW = 3600.0
 WINDOW_TOLERANCE = 60.0
-"""Seconds by which an answer may be shorter than requested, because the control plane stores whole minutes."""
+"""Seconds by which a response may be shorter than requested, because the control plane stores whole minutes."""
 UNKNOWN_NAME = 1
 """The exit code for a name that matches no workload."""
 
@@ -64,45 +64,48 @@ def graph(
     from meshd.cli.graph.client import fetch_graph, filter_graph, graph_control_plane, no_calls_message
     from meshd.cli.graph.text import dot_lines, mermaid_lines
 
-    whole, only = fetch_graph(graph_control_plane(shared.control_of(console, control)), since), tuple(names or ())
-    found = filter_graph(whole, only)
+    full_graph, selection = (
+        fetch_graph(graph_control_plane(shared.control_of(console, control)), since),
+        tuple(names or ()),
+    )
+    subgraph = filter_graph(full_graph, selection)
     if output in ("json", "yaml"):
-        emit_data(output, attrs.asdict(found))
+        emit_data(output, attrs.asdict(subgraph))
     elif output == "table":
-        _print_graph(found, since, no_calls_message(whole, only))
-        print_absent_note(whole, only)
+        _print_graph(subgraph, since, no_calls_message(full_graph, selection))
+        print_absent_note(full_graph, selection)
     else:
-        print("\n".join((dot_lines if output == "dot" else mermaid_lines)(found)))
-    fail_for_unknown(whole, only, explained=output == "table" and not found.edges)
+        print("\n".join((dot_lines if output == "dot" else mermaid_lines)(subgraph)))
+    fail_for_unknown(full_graph, selection, explained=output == "table" and not subgraph.edges)
 
 
-def fail_for_unknown(graph: GraphResponse, only: tuple[str, ...], *, explained: bool) -> None:
+def fail_for_unknown(graph: GraphResponse, selection: tuple[str, ...], *, explained: bool) -> None:
     """End with an error if a name is unknown. ``explained``: the output contains the reason already."""
     from meshd.cli.graph.client import no_calls_message, unknown_names
 
-    if unknown := unknown_names(graph, only):
+    if unknown := unknown_names(graph, selection):
         if not explained:
             print_message(no_calls_message(graph, tuple(unknown)))
         raise typer.Exit(UNKNOWN_NAME)
 
 
-def print_absent_note(graph: GraphResponse, only: tuple[str, ...]) -> None:
+def print_absent_note(graph: GraphResponse, selection: tuple[str, ...]) -> None:
     """Say which workloads have old data, if there is any data."""
     from meshd.cli.graph.client import absent_note, filter_graph
 
-    if filter_graph(graph, only).edges and (note := absent_note(graph, only)):
+    if filter_graph(graph, selection).edges and (note := absent_note(graph, selection)):
         print_message(note)
 
 
-def _print_graph(found: GraphResponse, since: float, empty_message: str) -> None:
+def _print_graph(subgraph: GraphResponse, since: float, empty_message: str) -> None:
     from meshd.cli.graph.text import edge_table, sort_edges_by_call_order
 
-    edges = sort_edges_by_call_order(found.edges)
+    edges = sort_edges_by_call_order(subgraph.edges)
     if edges:
-        print("\n".join(edge_table(found, edges, terminal_width())))
+        print("\n".join(edge_table(subgraph, edges, terminal_width())))
     else:
         print_message(empty_message)
-    if edges and found.seconds < since - WINDOW_TOLERANCE:
-        print_message(f"the control plane has data for the last {found.seconds:.0f} s only")
-    if found.left_out:
-        print_message(f"{found.left_out} more edges are missing, because there are too many")
+    if edges and subgraph.seconds < since - WINDOW_TOLERANCE:
+        print_message(f"the control plane has data for the last {subgraph.seconds:.0f} s only")
+    if subgraph.left_out:
+        print_message(f"{subgraph.left_out} more edges are missing, because there are too many")

@@ -170,9 +170,9 @@ def _colour(edge: GraphEdge) -> str:
 
 
 def _edge_end_names(graph: GraphResponse) -> dict[str, str]:
-    every = displayed_names(graph.nodes)
+    names = displayed_names(graph.nodes)
     ends = dict.fromkeys(end for edge in graph.edges for end in (edge.source, edge.target))
-    return {end: every.get(end, end) for end in ends}
+    return {end: names.get(end, end) for end in ends}
 
 
 def _edge_label(edge: GraphEdge) -> str:

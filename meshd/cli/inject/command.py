@@ -8,16 +8,16 @@ from typing import Annotated, NamedTuple
 
 import typer
 
+from meshd.cli.options import parsers
 from meshd.cli.options.parsers import control_url
 from meshd.cli.options.shared import expand_flag_groups
 
 FilesOption = Annotated[
     list[Path],
-    typer.Option(
+    parsers.file_option(
         "--file",
         "-f",
         "--filename",
-        metavar="FILE",
         help="YAML with pods, or with resources that create pods; `-` is standard input.",
     ),
 ]

@@ -72,7 +72,10 @@ def join(
         ),
     ] = None,
     start: Annotated[
-        bool, typer.Option("--start", help="The same for a gateway, or for a service that only sends requests.")
+        bool,
+        typer.Option(
+            "--start", help="Start the proxy as --upstream does, for a gateway or a service that only sends requests."
+        ),
     ] = False,
     timeout: Annotated[
         float,
@@ -95,7 +98,7 @@ def join(
     from meshd.certs.spiffe.id import SpiffeId
     from meshd.cli.join.identity import redeem_token
 
-    where, _, pin = url.partition("#")
+    urls, _, pin = url.partition("#")
     if not (pin or ca_hash or trust_bundle):
         raise typer.BadParameter(
             "the URL needs the hash of the control plane's root certificate, #sha256:... at its end: copy the URL that "
@@ -105,7 +108,7 @@ def join(
     if pin and ca_hash:
         raise typer.BadParameter("the URL already has a hash", param_hint="--ca-hash")
     text = sys.stdin.read(4096).strip() if token == "-" else token  # noqa: S105 - no password, a dash
-    access = shared.ControlFlags(parsers.control_urls(where), text, None, trust_bundle, pin or ca_hash).access()
+    access = shared.ControlFlags(parsers.control_urls(urls), text, None, trust_bundle, pin or ca_hash).access()
     user = _find_user_of_units() if start or upstream is not None else None
     with acting_as(user) if user else nullcontext():
         identity = redeem_token(access)

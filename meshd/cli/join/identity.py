@@ -77,14 +77,14 @@ async def _redeem(access: ControlAccess) -> Identity:
         )
         control = ControlClient(config, agent_deps, failover)
         enrolment = Enrolment(control, save=lambda _: None)
-        first = Channel(control, enrolment.channel_trust)
+        channel = Channel(control, enrolment.channel_trust)
         try:
             for _ in failover.addresses[1:]:
                 # Only the control plane that created the token knows it, and those that share its state.
                 control_address = failover.current
                 with suppress(StartError, Unreachable):
-                    return await enrolment.join(first)
+                    return await enrolment.join(channel)
                 failover.leave(control_address)
-            return await enrolment.join(first)
+            return await enrolment.join(channel)
         finally:
-            first.close()
+            channel.close()

@@ -59,7 +59,7 @@ def _offset_of(settings: str) -> int:
 
 
 def plan_sidecar(
-    namespace: str, account: str, upstream: Address | None, present: Mapping[str, str], is_used: Callable[[int], bool]
+    namespace: str, account: str, upstream: Address | None, existing: Mapping[str, str], is_used: Callable[[int], bool]
 ) -> SidecarUnit:
     """Choose the unit and its settings. A unit of the same service keeps its other settings and its ports.
 
@@ -67,17 +67,17 @@ def plan_sidecar(
         namespace: The namespace of the identity.
         account: Its service account, which is also the name of the service.
         upstream: The address of the application; None to keep the present one, if there is one.
-        present: The settings of the sidecars of this machine, by instance.
+        existing: The settings of the sidecars of this machine, by instance.
         is_used: Whether a program listens at a port.
     """
 
     def is_of_other_identity(instance: str) -> bool:
-        variables = parse_variables(present[instance])
+        variables = parse_variables(existing[instance])
         effective = variables.get("MESHD_SIDECAR_SERVICE_ACCOUNT") or variables.get("MESHD_SIDECAR_SERVICE") or instance
         return (variables.get("MESHD_SIDECAR_NAMESPACE", namespace), effective) != (namespace, account)
 
     instance = account
-    while instance in present and is_of_other_identity(instance):
+    while instance in existing and is_of_other_identity(instance):
         instance += f"-{namespace}"
     # Without these two, the sidecar would use the identity of a later `meshd join` with the same name.
     variables = {"MESHD_SIDECAR_NAMESPACE": namespace, "MESHD_SIDECAR_SERVICE_ACCOUNT": account}
@@ -86,14 +86,14 @@ def plan_sidecar(
     if upstream is not None:
         variables["MESHD_SIDECAR_UPSTREAM"] = str(upstream)
     # Without an offset, the first sidecar can leave its other ports to a gateway.
-    if instance not in present and (present or is_used(OUTBOUND_PORT) or is_used(INBOUND_PORT)):
-        taken, ports = set(map(_offset_of, present.values())), (OUTBOUND_PORT, INBOUND_PORT, *OTHER_PORTS)
+    if instance not in existing and (existing or is_used(OUTBOUND_PORT) or is_used(INBOUND_PORT)):
+        taken, ports = set(map(_offset_of, existing.values())), (OUTBOUND_PORT, INBOUND_PORT, *OTHER_PORTS)
         offsets = (each for each in range(OFFSET_STEP, PORT_OFFSETS.stop, OFFSET_STEP) if each not in taken)
         offset = next((each for each in offsets if not any(is_used(port + each) for port in ports)), None)
         if offset is None:
             raise StartError("all port offsets are in use: start the sidecar with ports of your own")
         variables[_OFFSET] = str(offset)
-    return SidecarUnit(instance, with_variables(present.get(instance, ""), variables))
+    return SidecarUnit(instance, with_variables(existing.get(instance, ""), variables))
 
 
 def _systemctl(*arguments: str) -> subprocess.CompletedProcess[str]:
@@ -109,10 +109,10 @@ def _start(*units: str) -> int:
     """Enable and start units, and wait until they are ready. Return the process ID of the last one."""
     # A running proxy would keep its old certificate.
     for arguments in (("enable", *units), ("start", *units[:-1]), ("restart", units[-1])):
-        if arguments[1:] and (done := _systemctl(*arguments)).returncode:
+        if arguments[1:] and (process := _systemctl(*arguments)).returncode:
             raise StartError(
                 f"this machine has joined, but {units[-1]} does not start: read `sudo journalctl --unit {units[-1]}`, "
-                f"and then run `sudo systemctl restart {units[-1]}`. {done.stderr.partition('See ')[0].strip()}",
+                f"and then run `sudo systemctl restart {units[-1]}`. {process.stderr.partition('See ')[0].strip()}",
                 exit_code=1,
             )
     return int(_systemctl("show", "--value", "--property", "MainPID", units[-1]).stdout)
@@ -132,8 +132,8 @@ def start_gateway() -> int:
 
 def start_sidecar(namespace: str, account: str, upstream: Address | None) -> tuple[SidecarUnit, int]:
     """Write the settings of a sidecar, and start it. Return its unit and its process ID."""
-    present = {path.stem.removeprefix("sidecar-"): _read(path) for path in SETTINGS.glob("sidecar-*.env")}
-    unit = plan_sidecar(namespace, account, upstream, present, lambda port: is_listening(Address("127.0.0.1", port)))
+    existing = {path.stem.removeprefix("sidecar-"): _read(path) for path in SETTINGS.glob("sidecar-*.env")}
+    unit = plan_sidecar(namespace, account, upstream, existing, lambda port: is_listening(Address("127.0.0.1", port)))
     path = SETTINGS / f"sidecar-{unit.instance}.env"
     SETTINGS.mkdir(exist_ok=True)
     # The file keeps its permissions, because it may have a token.

@@ -16,11 +16,10 @@ from meshd.errors import StartError
 
 CredentialOption = Annotated[
     Path | None,
-    typer.Option(
+    parsers.file_option(
         "--credential-file",
-        metavar="FILE",
         help="The file with the credential; `-` is standard input.",
-        show_default="asked for",
+        show_default="a prompt on the terminal",
     ),
 ]
 
@@ -72,14 +71,14 @@ def _read_credential() -> str:
         try:
             return getpass.getpass("Credential: ")
         except getpass.GetPassWarning:
-            found = sys.stdin.readline().strip()
+            credential = sys.stdin.readline().strip()
         except EOFError:
-            found = ""
-    if not found:
+            credential = ""
+    if not credential:
         raise typer.BadParameter(
             "there is no terminal to enter the credential: give a file", param_hint="--credential-file"
         )
-    return found
+    return credential
 
 
 def logout(

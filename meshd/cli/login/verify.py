@@ -52,8 +52,8 @@ def log_in(url: str, credential: str, *, ca_hash: str = "", roots: str = "") -> 
     try:
         operator = query_control_plane(api_service(login), OperatorResponse, "operator")
     except (ServiceError, StartError) as error:
-        refused = error.__cause__ if isinstance(error, StartError) else error
-        if isinstance(refused, ServiceError) and refused.status in REFUSAL_STATUSES:
+        cause = error.__cause__ if isinstance(error, StartError) else error
+        if isinstance(cause, ServiceError) and cause.status in REFUSAL_STATUSES:
             reason = "the control plane does not know this credential, or it has expired: create a new one with `meshd operator add` on its machine"
             raise StartError(f"{url}: {reason}", exit_code=UNREACHABLE) from error
         raise StartError(str(error), exit_code=UNREACHABLE) from error

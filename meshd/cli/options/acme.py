@@ -61,9 +61,8 @@ class AcmeFlags(NamedTuple):
     ] = LETS_ENCRYPT
     acme_ca_file: Annotated[
         Path | None,
-        typer.Option(
+        parsers.file_option(
             "--acme-ca-file",
-            metavar="FILE",
             help="The root certificates (PEM) for connections to a private authority.",
             show_default="those of the system",
         ),
@@ -78,9 +77,8 @@ class AcmeFlags(NamedTuple):
     ] = ""
     acme_eab_key_file: Annotated[
         Path | None,
-        typer.Option(
+        parsers.file_option(
             EAB_KEY_FLAG,
-            metavar="FILE",
             help="A file with the HMAC key of this account, in the form in which the authority shows it (base64url).",
         ),
     ] = None

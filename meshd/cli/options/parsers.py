@@ -69,14 +69,14 @@ def remote_address(text: str) -> Address:
     return found
 
 
-def listening(text: str) -> ListenAddress:
+def listen_address(text: str) -> ListenAddress:
     """Parse ``[HOST]:PORT``, an address to listen at."""
     return ListenAddress(address(text), explicit=True)
 
 
-def listening_or_off(text: str) -> ListenAddress:
+def listen_address_or_off(text: str) -> ListenAddress:
     """Parse ``[HOST]:PORT`` or ``off``."""
-    return ListenAddress(None, explicit=True) if text == "off" else listening(text)
+    return ListenAddress(None, explicit=True) if text == "off" else listen_address(text)
 
 
 def port_offset(text: str) -> int:
@@ -101,13 +101,13 @@ def label(text: str) -> Label:
 
 def service_bind(text: str) -> ServiceBind:
     """Parse ``SERVICE:PORT=ADDR``."""
-    service, equals, where = text.rpartition("=")
+    service, equals, local = text.rpartition("=")
     host, colon, port = service.rpartition(":")
     if not (equals and colon and host and port.isascii() and port.isdigit() and 0 < int(port) < 65536):
         raise typer.BadParameter(
             f"{text!r} is not valid: expected SERVICE:PORT=ADDR, as in reviews:9080=127.0.0.1:9080"
         )
-    return ServiceBind(host, int(port), _local_address(where))
+    return ServiceBind(host, int(port), _local_address(local))
 
 
 def binds_with_named_variables(
@@ -131,10 +131,10 @@ def binds_with_named_variables(
 
 def port_map(text: str) -> PortMap:
     """Parse ``PORT=ADDR``."""
-    port, equals, where = text.partition("=")
+    port, equals, local = text.partition("=")
     if not (equals and port.isascii() and port.isdigit() and 0 < int(port) < 65536):
         raise typer.BadParameter(f"{text!r} is not valid: expected PORT=ADDR, as in 80=:8080")
-    return PortMap(int(port), address(where))
+    return PortMap(int(port), address(local))
 
 
 def seconds(text: str | float) -> float:
@@ -232,8 +232,8 @@ def control_url(text: str) -> str:
         raise typer.BadParameter(
             f"{text!r} is not a control plane: expected https://HOST:PORT, as in https://10.0.0.1:15012"
         )
-    where = address(rest if rest.rpartition(":")[2].isdigit() else f"{rest}:15012")
-    return f"https://{where}"
+    authority = address(rest if rest.rpartition(":")[2].isdigit() else f"{rest}:15012")
+    return f"https://{authority}"
 
 
 def control_urls(text: str) -> str:
@@ -245,14 +245,18 @@ def control_or_console_url(text: str) -> str:
     """Parse ``https://HOST:15012``, or ``http://HOST:15014`` for the console. "" is allowed."""
     if not text.startswith("http://"):
         return control_url(text)
-    where = text.removeprefix("http://").rstrip("/")
-    return f"http://{address(where if where.rpartition(':')[2].isdigit() else f'{where}:15014')}"
+    authority = text.removeprefix("http://").rstrip("/")
+    return f"http://{address(authority if authority.rpartition(':')[2].isdigit() else f'{authority}:15014')}"
 
 
-address_option = partial(typer.Option, parser=listening, metavar="ADDR")
-optional_address_option = partial(address_option, parser=listening_or_off)
+address_option = partial(typer.Option, parser=listen_address, metavar="ADDR")
+optional_address_option = partial(address_option, parser=listen_address_or_off)
 duration_option = partial(typer.Option, parser=seconds, metavar="DURATION")
-state_option = partial(typer.Option, "--state", metavar="DIR", readable=False)
+file_option = partial(typer.Option, metavar="FILE")
+directory_option = partial(typer.Option, metavar="DIR")
+name_option = partial(typer.Option, metavar="NAME")
+namespace_option = partial(name_option, "--namespace", "-n")
+state_option = partial(directory_option, "--state", readable=False)
 
 
 def choice_option(*names: str, choices: tuple[str, ...], help: str, convert: Callable[[str], str] = str) -> Any:

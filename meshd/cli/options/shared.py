@@ -92,9 +92,8 @@ LimitOption = Annotated[
 ]
 ListsOption = Annotated[
     Path | None,
-    typer.Option(
+    parsers.directory_option(
         "--lists",
-        metavar="DIR",
         exists=True,
         file_okay=False,
         help="A directory of text files. AccessList resources can read only files in it.",
@@ -103,9 +102,8 @@ ListsOption = Annotated[
 ]
 AdaptersOption = Annotated[
     Path | None,
-    typer.Option(
+    parsers.directory_option(
         "--adapters",
-        metavar="DIR",
         exists=True,
         file_okay=False,
         help="A directory of Python files. Adapter resources can run only files in it.",
@@ -114,9 +112,8 @@ AdaptersOption = Annotated[
 ]
 RedisLoginsOption = Annotated[
     Path | None,
-    typer.Option(
+    parsers.file_option(
         "--redis-logins",
-        metavar="FILE",
         exists=True,
         dir_okay=False,
         help="A file with passwords for the Redis servers of rate limits and quotas, one per line: redis://USER:PASSWORD@HOST:PORT.",
@@ -180,12 +177,10 @@ ControlOption = Annotated[
 TokenOption = Annotated[
     str, typer.Option("--token", metavar="TOKEN", help="Join token for the first certificate (`meshd token create`).")
 ]
-TokenFileOption = Annotated[
-    Path | None, typer.Option("--token-file", metavar="FILE", help="A file that holds the join token.")
-]
+TokenFileOption = Annotated[Path | None, parsers.file_option("--token-file", help="A file that holds the join token.")]
 TrustBundleOption = Annotated[
     Path | None,
-    typer.Option("--trust-bundle", metavar="FILE", help="A file with the root certificates of the mesh (PEM)."),
+    parsers.file_option("--trust-bundle", help="A file with the root certificates of the mesh (PEM)."),
 ]
 CaHashOption = Annotated[
     str,
@@ -212,7 +207,7 @@ ControlOrConsoleOption = Annotated[
         show_default="your control plane on this machine, else the one of the last `meshd login`",
     ),
 ]
-NamespaceOption = Annotated[str, typer.Option("--namespace", "-n", metavar="NAME", help="Namespace of the workload.")]
+NamespaceOption = Annotated[str, parsers.namespace_option(help="Namespace of the workload.")]
 FilesOption = Annotated[
     list[Path] | None,
     typer.Option(
@@ -220,12 +215,13 @@ FilesOption = Annotated[
     ),
 ]
 """Files that a command reads. The parameter has the name ``file``, so that MESHD_<COMMAND>_FILE is its variable."""
-MoreFilesArgument = Annotated[list[Path] | None, typer.Argument(metavar="[PATH]...", help="The same as with -f.")]
+MoreFilesArgument = Annotated[
+    list[Path] | None, typer.Argument(metavar="[PATH]...", help="Further files and directories, as with -f.")
+]
 ServiceAccountOption = Annotated[
     str,
-    typer.Option(
+    parsers.name_option(
         "--service-account",
-        metavar="NAME",
         help="The workload's service account. It is the workload's identity in authorization policies.",
         show_default="the service's name",
     ),
@@ -247,17 +243,15 @@ ConfigOption = Annotated[
 ]
 MeshConfigOption = Annotated[
     Path | None,
-    typer.Option(
+    parsers.file_option(
         "--mesh-config",
-        metavar="FILE",
         help="A file with a MeshConfig, or with the ConfigMap that holds it. It replaces the one in the configuration.",
     ),
 ]
 MeshNetworksOption = Annotated[
     Path | None,
-    typer.Option(
+    parsers.file_option(
         "--mesh-networks",
-        metavar="FILE",
         help="A file with MeshNetworks, or with the ConfigMap that holds them. It replaces those in the configuration.",
     ),
 ]
@@ -371,10 +365,10 @@ def other_flags(group: NamedTuple, *converted: str) -> dict[str, Any]:
 def with_port_offset(settings: Settings, offset: int) -> Settings:
     """The settings with ``offset`` added to each default port."""
     values = attrs.asdict(settings, recurse=False)
-    moved: dict[str, Any] = {
+    addresses: dict[str, Any] = {
         name: value.with_offset(offset) for name, value in values.items() if isinstance(value, ListenAddress)
     }
-    return attrs.evolve(settings, **moved)
+    return attrs.evolve(settings, **addresses)
 
 
 def expand_flag_groups(command: Callable[..., None]) -> Callable[..., None]:

@@ -33,10 +33,10 @@ def traffic_source(text: str) -> Path | float:
 
 def recorded_seconds(text: str) -> float:
     """Parse the value of ``--traffic`` for a command that needs the record of the control plane."""
-    found = traffic_source(text)
-    if not isinstance(found, float):
+    source = traffic_source(text)
+    if not isinstance(source, float):
         raise typer.BadParameter("expected a duration, as in 1h", param_hint="--traffic")
-    return found
+    return source
 
 
 TrafficOption = Annotated[
@@ -72,11 +72,11 @@ def check_traffic(request: ChangeRequest, traffic: str, control: str) -> None:
     from meshd.cli.clients.traffic import evaluate_traffic
     from meshd.protocol.messages.evaluation import TrafficRequest
 
-    found = evaluate_traffic(TrafficRequest(int(seconds), request.texts, request.namespace), control)
-    print(found.text, file=sys.stderr)
-    print_notes(found.notes, found.silent)
-    if (found.failing or found.left_out) and not request.force:
-        reason = "calls would fail" if found.failing else "not all calls were evaluated"
+    response = evaluate_traffic(TrafficRequest(int(seconds), request.texts, request.namespace), control)
+    print(response.text, file=sys.stderr)
+    print_notes(response.notes, response.silent)
+    if (response.failing or response.left_out) and not request.force:
+        reason = "calls would fail" if response.failing else "not all calls were evaluated"
         print_message(f"nothing is applied, because {reason}; use --force to apply it")
         raise typer.Exit(WOULD_FAIL)
 
@@ -106,9 +106,9 @@ def show_effect_on_traffic(
         from meshd.cli.files.upload import read_texts
         from meshd.protocol.messages.evaluation import TrafficRequest
 
-        found = evaluate_traffic(TrafficRequest(int(record), read_texts(paths), namespace), control)
-        print_notes(found.notes, found.silent)
-        print_comparison(found.text, json.loads(found.data), output, failing=found.failing)
+        response = evaluate_traffic(TrafficRequest(int(record), read_texts(paths), namespace), control)
+        print_notes(response.notes, response.silent)
+        print_comparison(response.text, json.loads(response.data), output, failing=response.failing)
         return
     if not current:
         raise typer.BadParameter("give the files of the present configuration", param_hint="--current")

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, NamedTuple
 
 import typer
 
-from meshd.cli.options import shared
+from meshd.cli.options import parsers, shared
 from meshd.cli.options.shared import expand_flag_groups
 from meshd.cli.options.traffic import (
     print_comparison,
@@ -44,9 +44,8 @@ TrafficOption = Annotated[
 ]
 FromLogOption = Annotated[
     list[Path] | None,
-    typer.Option(
+    parsers.file_option(
         "--from-log",
-        metavar="FILE",
         help="An access log of Istio or Envoy, also a compressed one; `-` is standard input (repeatable).",
     ),
 ]
@@ -133,26 +132,26 @@ def outlier_detection(*, flags: ProposalFlags, control: shared.ControlOrConsoleO
 def print_proposal(kind: str, flags: ProposalFlags, control: str) -> str:
     """Print a proposal and what it does not consider. Returns its text."""
     name, file, traffic, logs = flags
-    since = traffic_source(traffic) if traffic else 0.0
-    if isinstance(since, float) and not logs:
+    source = traffic_source(traffic) if traffic else 0.0
+    if isinstance(source, float) and not logs:
         if file:
             raise typer.BadParameter("give recorded calls in a file or an access log with -f", param_hint="--from-log")
         from meshd.cli.clients.traffic import evaluate_traffic
         from meshd.protocol.messages.evaluation import TrafficRequest
 
-        response = evaluate_traffic(TrafficRequest(int(since), service=name, proposal=kind), control)
+        response = evaluate_traffic(TrafficRequest(int(source), service=name, proposal=kind), control)
         _print_result(response.text, response.notes, response.outside)
         print_notes((), response.silent, "the proposal is incomplete, and has no policy that refuses their calls")
         return response.text
     if not file:
         raise typer.BadParameter("give the files with the services and workloads", param_hint="--file")
-    if traffic and isinstance(since, float):
+    if traffic and isinstance(source, float):
         raise typer.BadParameter("a duration needs a control plane, not --from-log", param_hint="--traffic")
     from meshd.cli.propose.local import propose_from_files
 
-    found = propose_from_files(kind, name, file, [*([since] if isinstance(since, Path) else ()), *(logs or ())])
-    _print_result(found.text, found.notes, found.outside)
-    return found.text
+    proposal = propose_from_files(kind, name, file, [*([source] if isinstance(source, Path) else ()), *(logs or ())])
+    _print_result(proposal.text, proposal.notes, proposal.outside)
+    return proposal.text
 
 
 def _print_result(text: str, notes: Sequence[str], outside: int) -> None:
@@ -187,11 +186,11 @@ def record(
     since = recorded_seconds(traffic) if traffic else 0.0
     from meshd.cli.clients.traffic import exported_calls
 
-    found = exported_calls(since, control)
-    for line in found.lines:
+    response = exported_calls(since, control)
+    for line in response.lines:
         print(line)
-    if found.left_out:
-        print_notes([f"the record was full, so {found.left_out:,} kinds of old calls are missing"])
+    if response.left_out:
+        print_notes([f"the record was full, so {response.left_out:,} kinds of old calls are missing"])
 
 
 @app.command()
@@ -202,10 +201,10 @@ def status(output: OutputOption = "table", control: shared.ControlOrConsoleOptio
     """
     from meshd.cli.propose.rollout import evaluate_dry_run
 
-    found = evaluate_dry_run(control)
-    print_notes(found.notes, found.silent)
-    text = f"{found.text}\nTo enforce the policies: meshd propose enforce"
-    print_comparison(text, json.loads(found.data), output, failing=found.failing)
+    response = evaluate_dry_run(control)
+    print_notes(response.notes, response.silent)
+    text = f"{response.text}\nTo enforce the policies: meshd propose enforce"
+    print_comparison(text, json.loads(response.data), output, failing=response.failing)
 
 
 @app.command()

@@ -36,13 +36,13 @@ def apply_in_dry_run(text: str, control: str) -> ChangeResponse:
     """
     now = str(int(wall_clock()))
     policies: list[Resource] = list(yaml.safe_load_all(text))
-    present = find_resources(control, {KIND: []}, "", "", texts=True)
-    others = {f"{row.namespace}/{row.name}" for row in present} - {
-        _policy_name(each) for each in _filter_dry_run(present)
+    existing = find_resources(control, {KIND: []}, "", "", texts=True)
+    others = {f"{row.namespace}/{row.name}" for row in existing} - {
+        _policy_name(each) for each in _filter_dry_run(existing)
     }
-    if taken := sorted(others & {_policy_name(each) for each in policies}):
+    if conflicts := sorted(others & {_policy_name(each) for each in policies}):
         # A policy in force must not be replaced by one that refuses nothing.
-        raise StartError(f"the mesh already has a policy {taken[0]}: rename it, or apply the proposal from a file")
+        raise StartError(f"the mesh already has a policy {conflicts[0]}: rename it, or apply the proposal from a file")
     for each in policies:
         each["metadata"]["annotations"] = {DRY_RUN: "true", PROPOSED_ANNOTATION: now}
     return _apply_policies(policies, control)

@@ -9,6 +9,7 @@ from typing import Any, Final
 from meshd.analysis.explain.labels import action_text, match_text
 from meshd.cli.clients.control import query_control_plane, resolve_control_plane
 from meshd.errors import UNREACHABLE, ConfigError, MeshdError, StartError
+from meshd.net.address import Address
 from meshd.protocol.messages.operator import ConfigurationRequest, ConfigurationResponse
 from meshd.protocol.snapshot.cluster import Cluster, TlsMode
 from meshd.protocol.snapshot.codec import Codecs
@@ -55,14 +56,14 @@ def listener_rows(snapshot: Snapshot) -> Iterator[Row]:
 
 def cluster_rows(snapshot: Snapshot) -> Iterator[Row]:
     """The clusters."""
-    known = {group.cluster: len(group.endpoints) for group in snapshot.endpoints}
+    counts = {group.cluster: len(group.endpoints) for group in snapshot.endpoints}
     for each in snapshot.clusters:
         yield {
             "name": each.name,
             "service": each.service,
             "port": each.port or "",
             "subset": each.subset,
-            "endpoints": known.get(each.name, 0),
+            "endpoints": counts.get(each.name, 0),
             "tls": _tls_text(each),
         }
 
@@ -79,7 +80,7 @@ def endpoint_rows(snapshot: Snapshot) -> Iterator[Row]:
     for group in snapshot.endpoints:
         for each in group.endpoints:
             yield {
-                "address": f"{f'[{each.host}]' if ':' in each.host else each.host}:{each.port}",
+                "address": str(Address(each.host, each.port)),
                 "cluster": group.cluster,
                 "weight": each.weight,
                 "locality": each.locality,

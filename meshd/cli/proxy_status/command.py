@@ -40,14 +40,14 @@ def proxy_status(
     control = shared.control_of(console, control)
     from meshd.cli.proxy_status.rows import proxy_rows
 
-    rows, gone = proxy_rows(control, proxies or ())
+    rows, hosts_without_proxy = proxy_rows(control, proxies or ())
     if output == "table":
         now = wall_clock()
         rows = [_table_row(row, now) for row in rows]
     # Most meshes have only one cluster, or none.
     columns = (COLUMNS[0], "cluster", *COLUMNS[1:]) if any(row["cluster"] for row in rows) else COLUMNS
     emit(output, columns, rows, empty="meshd: no proxy is connected to the control plane")
-    for host in gone if output == "table" else ():
+    for host in hosts_without_proxy if output == "table" else ():
         print_message(f"{host} has no proxy left: callers get status 503 (`meshd forget {host}` removes it)")
 
 
@@ -61,11 +61,11 @@ def _problems_cell(row: dict[str, Any], now: float) -> str:
     """One cell with all problems of a proxy: its service, the services that it calls, and its configuration."""
     count = row["ejected"]
     ejected = f"has ejected {count} endpoint{'s' * (count > 1)} (`meshd explain` shows which)" if count else ""
-    without = f"ignores {', '.join(row['left_out'])}: its release does not know it" if row["left_out"] else ""
+    ignored = f"ignores {', '.join(row['left_out'])}: its release does not know it" if row["left_out"] else ""
     held = f"keeps its old configuration: {row['held_back']}" if row["held_back"] else ""
     newer = f"{row['published']} is published" if row["published"] else "" if held else "nothing is published yet"
     stale = f"runs {row['version']}, {newer}" if newer and row["status"] == "STALE" else ""
-    ended = row["certificate"] and datetime.datetime.fromisoformat(row["certificate"]).timestamp() <= now
-    expired = f"its certificate expired at {row['certificate']}" if ended else ""
+    is_expired = row["certificate"] and datetime.datetime.fromisoformat(row["certificate"]).timestamp() <= now
+    expired = f"its certificate expired at {row['certificate']}" if is_expired else ""
     served = "; ".join(row["served_certificates"])
-    return "; ".join(filter(None, (row["trouble"], served, ejected, row["reason"], stale, held, without, expired)))
+    return "; ".join(filter(None, (row["trouble"], served, ejected, row["reason"], stale, held, ignored, expired)))

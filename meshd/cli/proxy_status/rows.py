@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import attrs
 
@@ -16,8 +16,15 @@ LIMITS = attrs.evolve(CONTROL_LIMITS, answer=5.0, total=5.0)
 """Seconds. The control plane has this data in memory, so it hangs if it needs longer."""
 
 
-def proxy_rows(control: str = "", names: Sequence[str] = ()) -> tuple[list[dict[str, Any]], tuple[str, ...]]:
-    """One row per proxy, and the hosts of services without a proxy.
+class ProxyRows(NamedTuple):
+    """One row per proxy, and the hosts of the services that have no proxy left."""
+
+    rows: list[dict[str, Any]]
+    hosts_without_proxy: tuple[str, ...]
+
+
+def proxy_rows(control: str = "", names: Sequence[str] = ()) -> ProxyRows:
+    """Ask the control plane for its proxies.
 
     Args:
         control: As for ``resolve_control_plane``.
@@ -33,4 +40,4 @@ def proxy_rows(control: str = "", names: Sequence[str] = ()) -> tuple[list[dict[
     response = query_control_plane(service, NodesResponse, "nodes")
     for problem in response.incomplete:
         print_message(f"some proxies may be missing: {problem}")
-    return status_rows(response, names), () if names else response.gone
+    return ProxyRows(status_rows(response, names), () if names else response.gone)

@@ -48,8 +48,8 @@ class FilterFlags(NamedTuple):
         from meshd.cli.tap.watch import TapOptions
         from meshd.telemetry.recorder.json import RecordFilter
 
-        named = (("status", self.status), ("path", self.path), ("id", self.request))
-        filters = {name: value for name, value in named if value}
+        values = (("status", self.status), ("path", self.path), ("id", self.request))
+        filters = {name: value for name, value in values if value}
         try:
             RecordFilter.read(filters, wall=0.0)
         except ConfigError as error:
@@ -95,7 +95,7 @@ def tap(
     from meshd.cli.tap.watch import tap, tap_mesh
 
     width = terminal_width()
-    heads = [TABLE_HEADER] if output == "table" else []
+    pending_header = [TABLE_HEADER] if output == "table" else []
     positions = ResourcePositions(control)
 
     def show(proxy: Proxy, record: Mapping[str, Any]) -> None:
@@ -103,8 +103,8 @@ def tap(
             emit_stream_item(output, {"proxy": proxy.name, "namespace": proxy.namespace, **record})
             return
         # The table head is printed only with the first row. An empty table, or an error below it, would be confusing.
-        while heads:
-            print(heads.pop())
+        while pending_header:
+            print(pending_header.pop())
         print(record_line(proxy.name, record, width, None), flush=True)
         for text in connection_reason({**record, "reason": positions.add_to(record["reason"])}, width):
             print(text, flush=True)

@@ -25,7 +25,7 @@ RESOURCE_PATTERN: Final = re.compile(
 COLUMN: Final = re.compile(r"(:[0-9]+):[0-9]+$")
 LIMITS: Final = Limits(answer=1.0, total=1.0, body=1024 * 1024)
 """Seconds. The text is useful without the file, too."""
-MAX_CACHED_PLACES: Final = 4096
+MAX_CACHED_POSITIONS: Final = 4096
 
 
 @attrs.define(eq=False)
@@ -34,20 +34,20 @@ class ResourcePositions:
 
     _control: str = ""
     _failed: bool = False
-    _place: Callable[[str, str, str], str] = attrs.field(init=False)
+    _position: Callable[[str, str, str], str] = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._place = lru_cache(MAX_CACHED_PLACES)(self._look_up)
+        self._position = lru_cache(MAX_CACHED_POSITIONS)(self._look_up)
 
     def add_to(self, text: str) -> str:
         """The text with the file and the line after each resource, if they are known."""
-        return RESOURCE_PATTERN.sub(lambda found: found[0] + self._place(found[1], found[2], found[3]), text)
+        return RESOURCE_PATTERN.sub(lambda found: found[0] + self._position(found[1], found[2], found[3]), text)
 
     def _look_up(self, kind: str, namespace: str, name: str) -> str:
         # `meshd tap` calls this from an event loop, and the request needs its own.
         with ThreadPoolExecutor(1) as thread:
-            place = thread.submit(self._find, ObjectsRequest(kind, name, namespace)).result()
-        return f" ({place})" if place else ""
+            position = thread.submit(self._find, ObjectsRequest(kind, name, namespace)).result()
+        return f" ({position})" if position else ""
 
     def _find(self, request: ObjectsRequest) -> str:
         if self._failed or not (self._control or has_default_control_plane()):

@@ -98,10 +98,10 @@ def request_details(hops: Sequence[Hop], width: int, zone: Zone = UTC) -> Iterat
     for number, hop in enumerate(hops, 1):
         yield ""
         record = hop.record
-        way = "" if record["direction"] == "gateway" else f", {record['direction']}"
+        direction = "" if record["direction"] == "gateway" else f", {record['direction']}"
         yield from _wrap_text(
             "",
-            f"{number}. {hop.proxy}{way}, at {_format_start_time(record, zone)} for {_format_ms(record['duration_ms'])}",
+            f"{number}. {hop.proxy}{direction}, at {_format_start_time(record, zone)} for {_format_ms(record['duration_ms'])}",
             width,
         )
         for name, text in _details(record):
@@ -140,12 +140,12 @@ def _details(record: Record) -> Iterator[tuple[str, str]]:
     yield "policy", record.get("allowed_by", "")
     yield "filter", f"{record['answered_by']} responded instead of the service" if record["answered_by"] else ""
     rule = f" rule {record['rule']}" if record["rule"] >= 0 else ""
-    written = f" ({record['document']}{rule})" if record["document"] else ""
-    yield "route", f"{record['route'] or 'without a name'}{written}" if record["virtual_host"] else ""
+    source = f" ({record['document']}{rule})" if record["document"] else ""
+    yield "route", f"{record['route'] or 'without a name'}{source}" if record["virtual_host"] else ""
     yield "cluster", SPECIAL[record["cluster"]] if record["cluster"] in SPECIAL else record["cluster"]
     # The record has only the last attempts.
-    for number, tried in enumerate(record["tries"], max(1, record["attempts"] - len(record["tries"]))):
-        yield f"attempt {number}", _attempt_text(tried)
+    for number, attempt in enumerate(record["tries"], max(1, record["attempts"] - len(record["tries"]))):
+        yield f"attempt {number}", _attempt_text(attempt)
     if record["host"]:
         duration = f"; it responded in {record['service_time_ms']} ms" if record["service_time_ms"] >= 0 else ""
         mtls = ", mutual TLS" if record["upstream_mtls"] else ""
@@ -164,9 +164,9 @@ def _format_ms(milliseconds: float) -> str:
     return f"{milliseconds:.{1 if milliseconds < 100 else 0}f} ms"
 
 
-def _attempt_text(tried: Record) -> str:
-    outcome = f"status {tried['outcome']}" if tried["outcome"].isdigit() else tried["outcome"]
-    return f"{tried['host'] or 'no endpoint'}: {outcome}, after {_format_ms(tried['duration_ms'])}; then a retry"
+def _attempt_text(attempt: Record) -> str:
+    outcome = f"status {attempt['outcome']}" if attempt["outcome"].isdigit() else attempt["outcome"]
+    return f"{attempt['host'] or 'no endpoint'}: {outcome}, after {_format_ms(attempt['duration_ms'])}; then a retry"
 
 
 def _wrap_text(start: str, text: str, width: int) -> Iterator[str]:

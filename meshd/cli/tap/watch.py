@@ -65,22 +65,23 @@ async def tap(options: TapOptions, show: ShowRecord, notify: Notify) -> None:
     async with open_dependencies() as deps, AsyncExitStack() as clients:
         known: set[Address] = set()
 
-        async def join() -> list[TappedProxy]:
+        async def find_new() -> list[TappedProxy]:
             if known:
                 # A proxy that hangs is reported only at the start, and must not delay the requests of others.
                 found = await find_proxies(options.names, path, lambda _pid: None, POLL_INTERVAL)
             else:
                 found = await find_proxies(options.names, path, report_hanging(notify))
-            fresh = {proxy.admin: proxy for proxy in found if proxy.admin not in known}
-            known.update(fresh)
+            new_proxies = {proxy.admin: proxy for proxy in found if proxy.admin not in known}
+            known.update(new_proxies)
             return [
-                TappedProxy(each, await clients.enter_async_context(client_of(deps, each))) for each in fresh.values()
+                TappedProxy(each, await clients.enter_async_context(client_of(deps, each)))
+                for each in new_proxies.values()
             ]
 
-        proxies = await join()
+        proxies = await find_new()
         if options.follow:
             notify(f"watching {format_count(len(proxies), 'proxy', 'proxies')}; Ctrl-C stops")
-        await watch(proxies, options, show, notify, join)
+        await watch(proxies, options, show, notify, find_new)
 
 
 def report_hanging(notify: Notify) -> Callable[[int], None]:
@@ -93,24 +94,24 @@ async def watch(
     options: TapOptions,
     show: ShowRecord,
     notify: Notify,
-    join: Callable[[], Awaitable[Sequence[TappedProxy]]] | None = None,
+    find_new: Callable[[], Awaitable[Sequence[TappedProxy]]] | None = None,
 ) -> None:
-    """Poll the proxies, and show their new records. ``join`` finds new proxies; it raises StartError when there is none at all."""
-    started = joined = trio.current_time()
+    """Poll the proxies, and show their new records. ``find_new`` finds new proxies; it raises StartError when there is none at all."""
+    started = searched_at = trio.current_time()
     overflow_reported = False
     while True:
         now = trio.current_time()
-        if join is not None and now >= joined + RETRY_INTERVAL:
-            joined = now
+        if find_new is not None and now >= searched_at + RETRY_INTERVAL:
+            searched_at = now
             with suppress(StartError):
-                proxies = [*proxies, *await join()]
-        fresh = await _poll(proxies, options, now - started + options.since, notify)
-        for proxy, record in fresh:
+                proxies = [*proxies, *await find_new()]
+        records = await _poll(proxies, options, now - started + options.since, notify)
+        for proxy, record in records:
             show(proxy, record)
         if now == started and all(tapped.problem for tapped in proxies):
             raise StartError("no proxy responds", exit_code=UNREACHABLE)
         if not options.follow:
-            if not fresh:
+            if not records:
                 notify("the proxies remember no such request")
             return
         if not overflow_reported and not options.filters and any(tapped.shown.missed for tapped in proxies):
@@ -120,24 +121,24 @@ async def watch(
 
 
 async def _poll(
-    proxies: Sequence[TappedProxy], options: TapOptions, back: float, notify: Notify
+    proxies: Sequence[TappedProxy], options: TapOptions, lookback: float, notify: Notify
 ) -> list[tuple[Proxy, Record]]:
     """New records, the oldest first. A silent proxy is reported once, and asked again later."""
     now = trio.current_time()
-    queries = {tapped: (tapped.client, tapped.query(options, back)) for tapped in proxies if now >= tapped.due}
-    responses, silent = await fetch_from_proxies(queries)
-    for tapped, problem in silent.items():
+    queries = {tapped: (tapped.client, tapped.query(options, lookback)) for tapped in proxies if now >= tapped.due}
+    responses, problems = await fetch_from_proxies(queries)
+    for tapped, problem in problems.items():
         if not tapped.problem:
             notify(problem)
         tapped.problem, tapped.due = problem, now + RETRY_INTERVAL
     for tapped in responses:
         tapped.problem = ""
-    fresh = [
+    records = [
         (tapped.proxy, record)
         for tapped, response in responses.items()
         for record in tapped.shown.take(response.requests)
     ]
-    return sorted(fresh, key=lambda each: each[1]["ended"])
+    return sorted(records, key=lambda each: each[1]["ended"])
 
 
 @attrs.define(eq=False)
@@ -177,10 +178,10 @@ class TappedProxy:
     due: float = 0.0
     """The next time to ask (trio's clock)."""
 
-    def query(self, options: TapOptions, back: float) -> dict[str, str]:
-        """The next query. ``back``: seconds to the first moment to show, while there are no records yet."""
+    def query(self, options: TapOptions, lookback: float) -> dict[str, str]:
+        """The next query. ``lookback``: seconds to the first moment to show, while there are no records yet."""
         last = self.shown.until
-        since = f"-{max(back, JITTER):.3f}" if last is None else f"{last - OVERLAP:.6f}"
+        since = f"-{max(lookback, JITTER):.3f}" if last is None else f"{last - OVERLAP:.6f}"
         return {**options.filters, "since": since, "limit": str(MAX_RESPONSE_RECORDS)}
 
 
@@ -218,25 +219,27 @@ async def watch_mesh(
     service: Service, client: ServiceClient, options: TapOptions, tap_request: TapRequest, output: MeshTapOutput
 ) -> None:
     """Poll the control plane, and show the new records."""
-    answered = -math.inf
+    responded_at = -math.inf
     while True:
         started = trio.current_time()
-        if answered > -math.inf:
-            tap_request = attrs.evolve(tap_request, since=_clamp_seconds(started - answered))
+        if responded_at > -math.inf:
+            tap_request = attrs.evolve(tap_request, since=_clamp_seconds(started - responded_at))
         try:
             response = await client.fetch_json(TapResponse, "requests", body=write(tap_request), repeatable=True)
         except ServiceError as error:
             if error.status == 400:
                 raise StartError(response_error_message(error.body), exit_code=WRONG_USAGE) from error
-            if answered == -math.inf or not error.temporary:
+            if responded_at == -math.inf or not error.temporary:
                 raise request_error(service, FALLBACK_HINT, error) from error
             output.report_error(str(error))
             await trio.sleep(RETRY_INTERVAL)
             continue
-        output.show_response(response, first=answered == -math.inf, live=options.follow, filtered=bool(options.filters))
+        output.show_response(
+            response, first=responded_at == -math.inf, live=options.follow, filtered=bool(options.filters)
+        )
         if not options.follow:
             return
-        answered = started
+        responded_at = started
         await trio.sleep(POLL_INTERVAL)
 
 
@@ -246,7 +249,7 @@ class MeshTapOutput:
 
     show: ShowRecord
     notify: Notify
-    _shown: dict[tuple[str, str], RecordCursor] = attrs.field(factory=dict)
+    _cursors: dict[tuple[str, str], RecordCursor] = attrs.field(factory=dict)
     _overflow_reported: bool = False
     _error: str = ""
 
@@ -256,18 +259,18 @@ class MeshTapOutput:
         if first:
             for line in _response_notices(response, live=live):
                 self.notify(line)
-        fresh = [
+        records = [
             (Proxy(each.workload, each.namespace, each.kind, NO_ADDRESS), record)
             for each in response.proxies
-            for record in self._fresh(each)
+            for record in self._new_records(each)
         ]
-        for proxy, record in sorted(fresh, key=lambda each: each[1]["ended"]):
+        for proxy, record in sorted(records, key=lambda each: each[1]["ended"]):
             self.show(proxy, record)
-        missed = response.more if first else not filtered and any(shown.missed for shown in self._shown.values())
+        missed = response.more if first else not filtered and any(shown.missed for shown in self._cursors.values())
         if missed and not self._overflow_reported:
             self._overflow_reported = True
             self.notify(OVERFLOW_MESSAGE)
-        if not live and not fresh:
+        if not live and not records:
             self.notify("the proxies remember no such request" if response.queried + response.older else NO_PROXIES)
 
     def report_error(self, problem: str) -> None:
@@ -276,9 +279,9 @@ class MeshTapOutput:
             self.notify(f"{problem}; asking again")
         self._error = problem
 
-    def _fresh(self, proxy: ProxyTapResult) -> Iterable[Record]:
-        shown = self._shown.setdefault((proxy.namespace, proxy.name), RecordCursor())
-        return shown.take([{"node": proxy.name, **attrs.asdict(seen)} for seen in proxy.requests])
+    def _new_records(self, proxy: ProxyTapResult) -> Iterable[Record]:
+        shown = self._cursors.setdefault((proxy.namespace, proxy.name), RecordCursor())
+        return shown.take([{"node": proxy.name, **attrs.asdict(record)} for record in proxy.requests])
 
 
 def _response_notices(response: TapResponse, *, live: bool) -> Iterable[str]:

@@ -31,13 +31,11 @@ def create(
     account: Annotated[str, typer.Argument(metavar="[SERVICE-ACCOUNT]", help="The same as --service-account.")] = "",
     service_account: Annotated[
         str,
-        typer.Option("--service-account", metavar="NAME", help="The service account of the proxy that uses the token."),
+        parsers.name_option("--service-account", help="The service account of the proxy that uses the token."),
     ] = "",
     node: Annotated[
         str,
-        typer.Option(
-            "--node", metavar="NAME", help="Create a token for the node agent of this machine (`meshd agent`)."
-        ),
+        parsers.name_option("--node", help="Create a token for the node agent of this machine (`meshd agent`)."),
     ] = "",
     upstream: Annotated[
         Address | None,

@@ -41,24 +41,24 @@ def top(
     from meshd.cli.graph.client import fetch_graph, graph_control_plane, unknown_names
     from meshd.cli.top.screen import Ranking, Top, ranking_json, watch
 
-    service, only = graph_control_plane(shared.control_of(console, control)), tuple(names or ())
+    service, selection = graph_control_plane(shared.control_of(console, control)), tuple(names or ())
     graph = fetch_graph(service, since)
-    found = Ranking.of(graph, only, sort)
+    ranking = Ranking.of(graph, selection, sort)
     if output != "table":
-        emit_data(output, ranking_json(graph, found))
-    elif unknown_names(graph, only) or not sys.stdout.isatty():
-        _print_once(graph, found)
-    fail_for_unknown(graph, only, explained=output == "table" and not found.edges)
+        emit_data(output, ranking_json(graph, ranking))
+    elif unknown_names(graph, selection) or not sys.stdout.isatty():
+        _print_once(graph, ranking)
+    fail_for_unknown(graph, selection, explained=output == "table" and not ranking.edges)
     if output == "table" and sys.stdout.isatty():
-        trio.run(watch, service, Top(graph, only, since, sort))
+        trio.run(watch, service, Top(graph, selection, since, sort))
 
 
-def _print_once(graph: GraphResponse, found: Ranking) -> None:
+def _print_once(graph: GraphResponse, ranking: Ranking) -> None:
     from meshd.cli.graph.client import no_calls_message
     from meshd.cli.top.screen import page_lines
 
-    if found.edges:
-        print("\n".join(page_lines(graph, found, terminal_width())))
-        print_absent_note(graph, found.names)
+    if ranking.edges:
+        print("\n".join(page_lines(graph, ranking, terminal_width())))
+        print_absent_note(graph, ranking.names)
     else:
-        print_message(no_calls_message(graph, found.names))
+        print_message(no_calls_message(graph, ranking.names))

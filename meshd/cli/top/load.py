@@ -61,21 +61,21 @@ def quantile(edges: Sequence[GraphEdge], share: float) -> float:
     if len(busy) < 2:
         return {0.5: busy[0].p50_ms, 0.99: busy[0].p99_ms}[share] if busy else 0.0
     total = sum(edge.rate for edge in busy)
-    before, ended = 0.0, 0.0
-    for moment in sorted({each for edge in busy for each in (edge.p50_ms, edge.p90_ms, edge.p99_ms)}):
-        reached = sum(edge.rate * _share_within(edge, moment) for edge in busy) / total
+    previous_ms, previous_share = 0.0, 0.0
+    for duration_ms in sorted({each for edge in busy for each in (edge.p50_ms, edge.p90_ms, edge.p99_ms)}):
+        reached = sum(edge.rate * _share_within(edge, duration_ms) for edge in busy) / total
         if reached >= share:
-            return before + (moment - before) * (share - ended) / (reached - ended)
-        before, ended = moment, reached
-    return before
+            return previous_ms + (duration_ms - previous_ms) * (share - previous_share) / (reached - previous_share)
+        previous_ms, previous_share = duration_ms, reached
+    return previous_ms
 
 
-def _share_within(edge: GraphEdge, moment: float) -> float:
+def _share_within(edge: GraphEdge, duration_ms: float) -> float:
     """The share of an edge's requests that end within this number of milliseconds."""
     low, share = 0.0, 0.0
     for duration, quantile in ((edge.p50_ms, 0.5), (edge.p90_ms, 0.9), (edge.p99_ms, 0.99)):
-        if moment < duration:
-            return share + (quantile - share) * (moment - low) / (duration - low)
+        if duration_ms < duration:
+            return share + (quantile - share) * (duration_ms - low) / (duration - low)
         low, share = duration, quantile
     return share
 

@@ -51,15 +51,15 @@ class Ranking:
         return cls(tuple(busy), tuple(edges), names)
 
 
-def page_lines(graph: GraphResponse, found: Ranking, width: int, height: int | None = None) -> list[str]:
+def page_lines(graph: GraphResponse, ranking: Ranking, width: int, height: int | None = None) -> list[str]:
     """The rows for workloads, then for edges, as many as fit."""
-    if not found.edges:
-        return [no_calls_message(graph, found.names)]
-    lower = edge_table(graph, found.edges, width)
-    if not found.loads:
+    if not ranking.edges:
+        return [no_calls_message(graph, ranking.names)]
+    lower = edge_table(graph, ranking.edges, width)
+    if not ranking.loads:
         # The named workloads only call others.
         return lower[:height]
-    upper = load_table(graph, found.loads, width)
+    upper = load_table(graph, ranking.loads, width)
     if height is not None:
         # Each part gets half of the lines, and the unused lines of the other part.
         room = max(height - 1, 4)
@@ -68,28 +68,28 @@ def page_lines(graph: GraphResponse, found: Ranking, width: int, height: int | N
     return [*upper, "", *lower]
 
 
-def header_lines(graph: GraphResponse, order: str, when: str, problem: str) -> list[str]:
+def header_lines(graph: GraphResponse, order: str, time_text: str, problem: str) -> list[str]:
     """The time, the totals, the keys, and the reason if the data is old."""
     total = sum(edge.rate for edge in graph.edges)
     failed = sum(edge.rate * edge.errors for edge in graph.edges) / total if total else 0.0
     refused = sum(edge.rate * edge.refused for edge in graph.edges) / total if total else 0.0
     refusals = f", {format_share(refused)} refused" if refused else ""
     keys = "  ".join(f"{key}: {name}" for key, name in ORDER_KEYS.items() if name != order)
-    away = f", {len(graph.absent)} not connected" if graph.absent else ""
+    absent = f", {len(graph.absent)} not connected" if graph.absent else ""
     return [
-        f"{when}  {format_rate(total)} requests/s, {format_share(failed) if failed else 'none'} failed{refusals}, in the last {graph.seconds:.0f} s{away}",
+        f"{time_text}  {format_rate(total)} requests/s, {format_share(failed) if failed else 'none'} failed{refusals}, in the last {graph.seconds:.0f} s{absent}",
         problem or f"sorted by {order}  {keys}  q: quit",
         "",
     ]
 
 
-def ranking_json(graph: GraphResponse, found: Ranking) -> dict[str, Any]:
+def ranking_json(graph: GraphResponse, ranking: Ranking) -> dict[str, Any]:
     """The same data for programs."""
-    edges = [{name: value for name, value in attrs.asdict(edge).items() if name != "minutes"} for edge in found.edges]
+    edges = [{name: value for name, value in attrs.asdict(edge).items() if name != "minutes"} for edge in ranking.edges]
     return {
         "at": graph.at,
         "seconds": graph.seconds,
-        "workloads": [attrs.asdict(load) for load in found.loads],
+        "workloads": [attrs.asdict(load) for load in ranking.loads],
         "edges": edges,
     }
 
@@ -106,7 +106,7 @@ _REST_OF_SCREEN: Final = "\x1b[J"
 def alternate_screen() -> Iterator[None]:
     """Within the block, keys are read one by one, and the output uses a separate screen."""
     keyboard = sys.stdin.fileno() if sys.stdin is not None and sys.stdin.isatty() else None
-    before = termios.tcgetattr(keyboard) if keyboard is not None else None
+    original_mode = termios.tcgetattr(keyboard) if keyboard is not None else None
     sys.stdout.write(ENTER_SCREEN)
     try:
         if keyboard is not None:
@@ -117,8 +117,8 @@ def alternate_screen() -> Iterator[None]:
             termios.tcsetattr(keyboard, termios.TCSADRAIN, mode)
         yield
     finally:
-        if keyboard is not None and before is not None:
-            termios.tcsetattr(keyboard, termios.TCSADRAIN, before)
+        if keyboard is not None and original_mode is not None:
+            termios.tcsetattr(keyboard, termios.TCSADRAIN, original_mode)
         sys.stdout.write(LEAVE_SCREEN)
         sys.stdout.flush()
 
@@ -143,7 +143,7 @@ async def cancel_on_signal(
             stop.cancel()
 
 
-async def read_key_presses(pressed: Callable[[str], None]) -> None:
+async def read_key_presses(on_key: Callable[[str], None]) -> None:
     """Pass each key on, until the terminal is closed or the task is cancelled."""
     if sys.stdin is None or not sys.stdin.isatty():
         return
@@ -155,7 +155,7 @@ async def read_key_presses(pressed: Callable[[str], None]) -> None:
             return
         # An arrow key sends several bytes that begin with an escape. Their letters are not commands.
         for key in "" if keys.startswith(b"\x1b") else keys.decode("utf-8", "ignore"):
-            pressed(key)
+            on_key(key)
 
 
 REFRESH_INTERVAL = 2.0
@@ -177,10 +177,10 @@ class Top:
     def show(self) -> None:
         """Draw the page. The size of the terminal may have changed."""
         width, height = shutil.get_terminal_size()
-        when = time.strftime("%H:%M:%S", time.localtime(self.graph.at))
-        header = [line[:width] for line in header_lines(self.graph, self.order, when, self._problem)]
-        found = Ranking.of(self.graph, self.names, self.order)
-        draw([*header, *page_lines(self.graph, found, width, height - len(header))], height)
+        time_text = time.strftime("%H:%M:%S", time.localtime(self.graph.at))
+        header = [line[:width] for line in header_lines(self.graph, self.order, time_text, self._problem)]
+        ranking = Ranking.of(self.graph, self.names, self.order)
+        draw([*header, *page_lines(self.graph, ranking, width, height - len(header))], height)
 
     def press(self, key: str, stop: trio.CancelScope) -> None:
         """Handle a key."""

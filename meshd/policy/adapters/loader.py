@@ -15,7 +15,7 @@ from typing import Any
 
 import attrs
 
-from meshd.errors import ConfigError
+from meshd.errors import ConfigError, describe_os_error
 from meshd.policy.adapters.watchdog import AdapterTimeout, Watchdog
 from meshd.text import NotText, read_text
 from meshd.units import SECONDS
@@ -90,7 +90,7 @@ class Source:
             self._file_stamp = stamp
             code = self._load(path)
         except (OSError, ConfigError) as error:
-            reason = f"{path}: {(error.strerror or str(error)).lower()}" if isinstance(error, OSError) else str(error)
+            reason = f"{path}: {describe_os_error(error)}" if isinstance(error, OSError) else str(error)
             self._fail(reason)
             return
         if self._waits not in {None, code.waits}:

@@ -19,7 +19,7 @@ import attrs
 import trio
 
 from meshd.certs.tls.clients import client_context
-from meshd.errors import ConfigError, MeshdError
+from meshd.errors import ConfigError, MeshdError, describe_os_error
 from meshd.net import clock_jumps
 from meshd.net.backoff import Backoff
 from meshd.net.clients.http import ServiceClient
@@ -98,7 +98,7 @@ class FileOrigin:
             with self._path.open("rb") as file:
                 data = file.read(MAX_LIST_SIZE + 1)
         except OSError as error:
-            raise ConfigError((error.strerror or str(error)).lower(), origin=str(self._path)) from error
+            raise ConfigError(describe_os_error(error), origin=str(self._path)) from error
         self._loaded_stamp = stamp
         return data
 
