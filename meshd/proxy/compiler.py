@@ -102,10 +102,10 @@ def compile_config(
     context = filter_context(deps, claim)
     before = previous.router if previous is not None else None
     router, refused_routes = _compile_router(snapshot.route_tables, before, context, isolate=isolate)
-    own_tables = {table.name for table in snapshot.route_tables}
+    inline_tables = {table.name for table in snapshot.route_tables}
 
     def selector(http: HttpManager) -> Selector:
-        packed = http.route_by_port or http.route_table not in own_tables
+        packed = http.route_by_port or http.route_table not in inline_tables
         return services.selector(http) if services is not None and packed else router.selector(http)
 
     listeners: dict[str, CompiledListener] = {}
@@ -138,7 +138,7 @@ def compile_config(
         kept=claim,
         hold_body=hold_body,
         measure_body=_measure_body,
-        send_subrequest=partial(_send_callout, deps.outages),
+        send_subrequest=partial(_send_subrequest, deps.outages),
         services=services,
         recorded=recorded,
         refused_routes=refused_routes,
@@ -228,7 +228,7 @@ def _record_exchanges(recorder: Recorder, recorded: RecordedVersion, exchanges: 
     reader.read(exchanges, now)
 
 
-def _send_callout(
+def _send_subrequest(
     outages: Outages, config: CompiledSnapshot, connection: ConnectionInfo, subrequest: Subrequest
 ) -> Awaitable[SubrequestResult]:
     # Few proxies send such requests.
@@ -260,16 +260,16 @@ def _outbound_by_port(listeners: Iterable[Listener]) -> dict[int, tuple[Listener
 
     ``virtualInbound`` is included, as in Istio: outbound connections to that port end in its black hole.
     """
-    rest: list[Listener] = []
+    fallbacks: list[Listener] = []
     found: dict[int, list[Listener]] = {0: []}
     for listener in listeners:
         if listener.name == VIRTUAL_OUTBOUND:
-            rest.append(listener)
+            fallbacks.append(listener)
         elif listener.name == VIRTUAL_INBOUND or (
             listener.direction is Direction.OUTBOUND and (listener.host or not listener.bound)
         ):
             found.setdefault(listener.port, []).append(listener)
-    return {port: (*each, *rest) for port, each in found.items()}
+    return {port: (*each, *fallbacks) for port, each in found.items()}
 
 
 def compile_listener(
@@ -279,29 +279,29 @@ def compile_listener(
     chains: dict[str, CompiledFilterChain] = {}
     chains_by_id: dict[int, CompiledFilterChain] = {}
     for chain in listener.every_chain:
-        where = f"listener {listener.name}, filter chain {chain.name}"
+        origin = f"listener {listener.name}, filter chain {chain.name}"
         if (chain.http is None) == (chain.tcp is None):
-            raise ConfigError("a filter chain must be either HTTP or TCP", origin=where)
+            raise ConfigError("a filter chain must be either HTTP or TCP", origin=origin)
         manager = None
         if chain.http is not None:
             try:
                 manager = _compile_manager(chain, chain.http, selector(chain.http), context)
                 if deps.limits.refuse_misdirected and is_shared(listener, chain):
-                    refused = ProxyCounters(deps.registry).misdirected.labels(listener.name).inc
+                    count_misdirected = ProxyCounters(deps.registry).misdirected.labels(listener.name).inc
                     manager = attrs.evolve(
-                        manager, select=reject_misdirected_requests(manager.select, listener, chain, refused)
+                        manager, select=reject_misdirected_requests(manager.select, listener, chain, count_misdirected)
                     )
             except ConfigError as error:
-                raise ConfigError(error.message, origin=where, path=error.path, code=error.code) from error
+                raise ConfigError(error.message, origin=origin, path=error.path, code=error.code) from error
         filters = _connection_filters(chain.filters, context)
         chains_by_id[id(chain)] = CompiledFilterChain(chain, filters, manager, chain.tcp)
         chains.setdefault(chain.kind, chains_by_id[id(chain)])
-    decides = needs_inspection(listener, listener.default_destination_port or listener.port)
+    selects_by_first_bytes = needs_inspection(listener, listener.default_destination_port or listener.port)
     return CompiledListener(
         listener,
         chains,
         chains_by_id,
-        inspects=decides or any(chain.tls is not None for chain in listener.every_chain),
+        inspects=selects_by_first_bytes or any(chain.tls is not None for chain in listener.every_chain),
         inspects_http=any(_HTTP_PROTOCOLS.intersection(chain.match.application_protocols) for chain in listener.chains),
         server_first=server_first_ports(listener),
         explicit=any(chain.http is not None and chain.http.route_by_port for chain in listener.chains),
@@ -311,14 +311,14 @@ def compile_listener(
 def _compile_manager(
     chain: FilterChain, http: HttpManager, select: Selector, context: FilterContext
 ) -> CompiledConnectionManager:
-    run, of_route = _compile_http_chain(http, context)
+    run, route_part = _compile_http_chain(http, context)
     return CompiledConnectionManager(
         http=http,
         chain=chain,
         select=select,
         normalize=normalizer(http.path_normalization),
         run=run,
-        enter_route=of_route,
+        enter_route=route_part,
         error_pages=_error_pages(http.filters),
         reply_rewriter=_reply_rewriter(http.filters),
     )
@@ -335,8 +335,8 @@ def _compile_http_chain(http: HttpManager, context: FilterContext) -> tuple[Next
     first = (NamedFilter("server-header", ServerHeader(http)),) if http.sets_server else ()
     early = _http_filters([each for each in http.filters if each not in late], context)
     last = _http_filters(late, context)
-    of_route = after_route_filters(last, enter_route) if late else enter_route
-    return compile_chain((*first, *early), of_route, last), of_route
+    route_part = after_route_filters(last, enter_route) if late else enter_route
+    return compile_chain((*first, *early), route_part, last), route_part
 
 
 def _error_pages(specifications: Collection[FilterSpec]) -> EarlyErrorPages | None:
@@ -414,8 +414,8 @@ def plan_routes(entries: Iterable[RouteEntry], context: FilterContext) -> None:
         try:
             entry.plan = _plan_route(entry, context)
         except ConfigError as error:
-            where = f"virtual host {entry.virtual_host}, route {entry.route.name}"
-            raise ConfigError(error.message, origin=error.origin or where, path=error.path, code=error.code) from error
+            origin = f"virtual host {entry.virtual_host}, route {entry.route.name}"
+            raise ConfigError(error.message, origin=error.origin or origin, path=error.path, code=error.code) from error
 
 
 def _with_rerouting(filters: tuple[NamedFilter, ...], action: Next) -> Next:
@@ -429,34 +429,34 @@ def _with_rerouting(filters: tuple[NamedFilter, ...], action: Next) -> Next:
 def _plan_route(entry: RouteEntry, context: FilterContext) -> RoutePlan:
     mark = context.kept.mark()
     filters = _http_filters(entry.route.filters, context)
-    claim = context.kept.since(mark)
+    state_keys = context.kept.since(mark)
     action = entry.forward
     if action is None:
         direct = _with_rerouting(filters, _direct_response)
-        return RoutePlan(compile_chain(filters, direct), kept=claim, filters=filters, action=direct)
+        return RoutePlan(compile_chain(filters, direct), kept=state_keys, filters=filters, action=direct)
     policy = action.retry
     retry = RetryPlan.of(policy) if policy is not None and (policy.attempts > 0 or policy.per_try_timeout) else None
-    last: Next = forward
+    run_action: Next = forward
     # Few proxies have any of these.
     if action.session is not None:
         from meshd.proxy.http.sessions import make_sticky_forwarder
 
-        last = make_sticky_forwarder(action.session, context.wall_clock)
+        run_action = make_sticky_forwarder(action.session, context.wall_clock)
     if action.mirrors:
         from meshd.proxy.http.subrequests import make_mirroring_forwarder
 
-        last = make_mirroring_forwarder(action, last, context)
+        run_action = make_mirroring_forwarder(action, run_action, context)
     if action.fallback is not None:
         from meshd.proxy.http.fallback import with_fallback
 
-        last = with_fallback(entry.route, action, last)
-    last = _with_rerouting(filters, last)
+        run_action = with_fallback(entry.route, action, run_action)
+    run_action = _with_rerouting(filters, run_action)
     return RoutePlan(
-        compile_chain(filters, last),
+        compile_chain(filters, run_action),
         timeout=action.timeout,
         retry=retry,
         missing_cluster_status=action.missing_cluster_status,
-        kept=claim,
+        kept=state_keys,
         filters=filters,
-        action=last,
+        action=run_action,
     )

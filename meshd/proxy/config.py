@@ -18,7 +18,7 @@ import trio
 from meshd.caches import put_or_reset
 from meshd.errors import ConfigError
 from meshd.net.abc import Resolver
-from meshd.net.address import Address
+from meshd.net.address import WILDCARD_HOSTS, Address
 from meshd.net.tcp import Pipes
 from meshd.net.timers import Timers
 from meshd.protocol.snapshot.addresses import VIRTUAL_PREFIX
@@ -174,7 +174,7 @@ class RecordedVersion:
 class CompiledSnapshot:
     """One compiled version of the configuration.
 
-    ``upstreams``, ``beside`` and ``listen_addresses`` are set when it is committed. After that nothing changes, except caches for
+    ``upstreams``, ``start_task`` and ``listen_addresses`` are set when it is committed. After that nothing changes, except caches for
     expensive results that few requests need. With packs, ``listeners`` and ``upstreams`` also get those of each service
     at its first call, and a change of unused services replaces only ``snapshot``.
     """
@@ -273,11 +273,11 @@ class CompiledSnapshot:
     def clusters_like(self, host: str) -> tuple[Cluster, ...]:
         """The clusters for an explanation about a host: at least its own, and some with similar names."""
         try:
-            return self._related(host)
+            return self._related_clusters(host)
         except ConfigError:
             return self.snapshot.clusters
 
-    def _related(self, host: str) -> tuple[Cluster, ...]:
+    def _related_clusters(self, host: str) -> tuple[Cluster, ...]:
         snapshot = self.snapshot
         if self.services is None:
             return snapshot.clusters
@@ -300,7 +300,7 @@ class CompiledSnapshot:
             from meshd.proxy.capture.records import unreachable_port_reason
 
             try:
-                clusters = self._related(target.host)
+                clusters = self._related_clusters(target.host)
             except ConfigError as error:
                 return self.unreadable_reason(error)
             reason = unreachable_port_reason(clusters, target.host, target.port, self.snapshot.telemetry.node.namespace)
@@ -318,7 +318,9 @@ class CompiledSnapshot:
 
         try:
             host = self.names().owner(address.host)
-            return host and unreachable_address_reason(self._related(host), {host: address.host}, address, final=final)
+            return host and unreachable_address_reason(
+                self._related_clusters(host), {host: address.host}, address, final=final
+            )
         except ConfigError as error:
             return self.unreadable_reason(error)
 
@@ -330,7 +332,7 @@ class CompiledSnapshot:
     def is_own(self, address: Address) -> bool:
         """Whether a connection to this address would return to this proxy."""
         for listening in self.listen_addresses:
-            if listening.port == address.port and (listening.host in ("", "0.0.0.0", "::", address.host)):  # noqa: S104
+            if listening.port == address.port and (listening.host in WILDCARD_HOSTS or listening.host == address.host):
                 return listening.host == address.host or address.host.startswith("127.") or address.host == "::1"
         return False
 
@@ -354,7 +356,7 @@ def has_shared_tcp_ports(snapshot: Snapshot) -> bool:
 
     False if the services already have virtual addresses with listeners (``--dns``).
     """
-    tcp = {
+    tcp_ports = {
         listener.port
         for listener in snapshot.listeners
         if listener.direction is Direction.OUTBOUND
@@ -362,11 +364,13 @@ def has_shared_tcp_ports(snapshot: Snapshot) -> bool:
         and not listener.bound
         and any(chain.http is None for chain in listener.chains)
     }
-    if not tcp or any(listener.host.startswith(VIRTUAL_PREFIX) for listener in snapshot.listeners):
+    if not tcp_ports or any(listener.host.startswith(VIRTUAL_PREFIX) for listener in snapshot.listeners):
         return False
     services = Counter(
         cluster.port
         for cluster in snapshot.clusters
-        if cluster.port in tcp and cluster.service and not (cluster.subset or cluster.addresses or cluster.headless)
+        if cluster.port in tcp_ports
+        and cluster.service
+        and not (cluster.subset or cluster.addresses or cluster.headless)
     )
     return any(number > 1 for number in services.values())

@@ -26,6 +26,7 @@ from meshd.errors import ConfigError
 from meshd.net.address import Address
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.listener import FilterChain, Listener
+from meshd.protocol.snapshot.matches import WORKLOAD
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.compiler import compile_config, compile_snapshot_observers
 from meshd.proxy.config import CompiledSnapshot, with_shared_tcp_ports
@@ -99,16 +100,16 @@ class Engine:
             deps.timers,
             self.open_connections,
             lambda: self._active.refuse(active=self._overload.active),
-            paused=PausedExchanges(lambda: [each for one in self.acceptors for each in one.drain_signal.blocked()]),
+            paused=PausedExchanges(
+                lambda: [each for acceptor in self.acceptors for each in acceptor.drain_signal.blocked()]
+            ),
         )
         self.certificate_check = CertificateCheck(deps.tls)
         """Runs in ``run``. With another data plane, that one must run it."""
         self._filter_state = FilterStateStore()
-        """The state of filters."""
         self._services: LoadedServices | None = None
         self._sweep_timer: Timer | None = None
         self.draining = False
-        """Whether the engine drains."""
         self._ended = trio.Event()
 
     # Applying snapshots.
@@ -194,17 +195,17 @@ class Engine:
         self._acceptors.settle()
         self._check_certificates(config)
         self._report_routes(() if previous is None else previous.refused_routes, config.refused_routes)
-        ended = [] if previous is None else [previous.kept]
+        old_claims = [] if previous is None else [previous.kept]
         if before is not None and before is not prepared.services:
             before.routes.end(prepared.services)
-            ended.append(before.kept)
-        for kept in ended:
-            if not kept.empty:
+            old_claims.append(before.kept)
+        for claim in old_claims:
+            if not claim.empty:
                 # Running requests of the old configuration may still use the state of its filters.
-                self.deps.timers.after(self.drain_timeout(stopping=False), partial(self._release_state, kept))
+                self.deps.timers.after(self.drain_timeout(stopping=False), partial(self._release_state, claim))
 
-    def _report_routes(self, before: tuple[ConfigError, ...], now: tuple[ConfigError, ...]) -> None:
-        old, new = set(map(str, before)), set(map(str, now))
+    def _report_routes(self, before: tuple[ConfigError, ...], after: tuple[ConfigError, ...]) -> None:
+        old, new = set(map(str, before)), set(map(str, after))
         for problem in sorted(old - new):
             self.deps.on_problem(UNLOADED, problem, "")
         for problem in sorted(new - old):
@@ -215,7 +216,7 @@ class Engine:
         snapshot = config.snapshot
         if config.services is not None:
             clusters = (each.cluster for each in config.upstreams.values())
-            snapshot = attrs.evolve(snapshot, clusters=(_MESH_CLUSTER, *filter(_has_own_certificates, clusters)))
+            snapshot = attrs.evolve(snapshot, clusters=(_MESH_CLUSTER, *filter(_uses_operator_certificates, clusters)))
         self.certificate_check.submit(snapshot)
 
     # Services in packs.
@@ -241,7 +242,7 @@ class Engine:
         found = self._upstreams.add(*members)
         if found.cluster.proxy_protocol:
             config.sends_proxy_protocol = self._active.current.sends_proxy_protocol = True
-        if _has_own_certificates(found.cluster):
+        if _uses_operator_certificates(found.cluster):
             self._check_certificates(config)
         return found
 
@@ -286,10 +287,10 @@ class Engine:
         default = self.deps.limits.drain_timeout
         return default if self.config is None else self.config.snapshot.drain_timeout(default, stopping=stopping)
 
-    def _release_state(self, kept: FilterStateClaim) -> None:
+    def _release_state(self, claim: FilterStateClaim) -> None:
         # Logging the last exchanges needs the configuration with which they began.
         self.deps.backlog.catch_up()
-        kept.release()
+        claim.release()
 
     # Running.
 
@@ -347,9 +348,9 @@ class Engine:
         await self._end(trio.current_time())
 
     async def _end(self, deadline: float) -> None:
-        runs = self._acceptors.running
+        was_running = self._acceptors.running
         await self._acceptors.end(deadline)
-        if runs:
+        if was_running:
             await self._ended.wait()
 
     # Reading the state.
@@ -377,7 +378,7 @@ class Engine:
         listeners = self.config.snapshot.listeners if self.config is not None else ()
         for listener in listeners:
             for chain in listener.every_chain:
-                if chain.tls is not None and chain.tls.certificate == "default":
+                if chain.tls is not None and chain.tls.certificate == WORKLOAD:
                     missing = self.deps.tls.missing(chain.tls)
                     if missing:
                         return missing
@@ -407,5 +408,5 @@ def _differ_only_in_packs(snapshot: Snapshot, before: Snapshot) -> bool:
     return attrs.evolve(snapshot, version=before.version, packs=before.packs) == before
 
 
-def _has_own_certificates(cluster: Cluster) -> bool:
+def _uses_operator_certificates(cluster: Cluster) -> bool:
     return cluster.tls is not None and cluster.tls.mode in {TlsMode.SIMPLE, TlsMode.MUTUAL}

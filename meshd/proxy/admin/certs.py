@@ -30,13 +30,13 @@ def certificate_rows(
         if not chain:
             yield {"secret": name, "error": "the secret is missing or contains no certificate"}
             continue
-        text, fields = chain[0]
+        text, leaf = chain[0]
         yield {
             "secret": name,
             "hosts": list(leaf_of(text).hosts),
-            "not_before": utc_text(fields.not_before),
-            "not_after": utc_text(fields.not_after),
-            "seconds_left": round(fields.not_after - now),
+            "not_before": utc_text(leaf.not_before),
+            "not_after": utc_text(leaf.not_after),
+            "seconds_left": round(leaf.not_after - now),
             # Only certificates, because the same file may contain a key.
             "chain_pem": "\n".join([*(each for each, _ in chain), ""]),
             **({"problem": problem} if (problem := problem_of(name)) else {}),

@@ -53,9 +53,9 @@ def dump_with_packs(snapshot: Snapshot) -> Iterator[bytes]:
 def _dump_tables(catalog: Catalog) -> Iterator[Pieces]:
     hosts = _by_owner(catalog, packs.HOST)
     for table in catalog.every(packs.TABLE):
-        more = (catalog.decode(packs.HOST, b"", text) for text in hosts.pop(table.name, ()))
-        every = (_dump_value(catalog, host) for host in chain(table.virtual_hosts, more))
-        yield _dump_object({"name": table.name}, {"virtual_hosts": every})
+        packed_hosts = (catalog.decode(packs.HOST, b"", text) for text in hosts.pop(table.name, ()))
+        all_hosts = (_dump_value(catalog, host) for host in chain(table.virtual_hosts, packed_hosts))
+        yield _dump_object({"name": table.name}, {"virtual_hosts": all_hosts})
 
 
 def _by_owner(catalog: Catalog, kind: packs.EntryType) -> dict[str, dict[bytes, None]]:

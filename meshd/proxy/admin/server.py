@@ -97,7 +97,7 @@ class PageServer:
         self._routes = routes
         self._timers = timers
         self._names = names
-        self._open = 0
+        self._open_connections = 0
 
     async def serve(
         self,
@@ -112,25 +112,25 @@ class PageServer:
             try:
                 while True:
                     connection = await listener.accept()
-                    if self._open >= MAX_CONNECTIONS:
+                    if self._open_connections >= MAX_CONNECTIONS:
                         connection.close()
                         continue
-                    self._open += 1
-                    connections.start_soon(self._connection, connection, drain)
+                    self._open_connections += 1
+                    connections.start_soon(self._serve_connection, connection, drain)
             except trio.ClosedResourceError:
                 return
             finally:
                 drain.begin()
                 listener.close()
 
-    async def _connection(self, connection: net.Connection, drain: Drain) -> None:
+    async def _serve_connection(self, connection: net.Connection, drain: Drain) -> None:
         try:
             await serve_connection(connection, self.handle, timers=self._timers, limits=ADMIN_LIMITS, drain=drain)
         except (MeshdError, OSError) as error:
             _log.debug("connection ended", extra={"reason": str(error)})
         finally:
             connection.close()
-            self._open -= 1
+            self._open_connections -= 1
 
     async def handle(self, stream: ServerStream) -> None:
         """Respond to one request."""
@@ -319,12 +319,14 @@ class Admin:
         from meshd.proxy.admin.certs import certificate_rows
 
         deps, config = self.engine.deps, self.engine.config
-        others: Iterable[dict[str, object]] = ()
+        gateway_rows: Iterable[dict[str, object]] = ()
         if config is not None:
-            others = certificate_rows(config.snapshot, deps.tls.chain, self.wall_clock(), self._certificate_problem)
+            gateway_rows = certificate_rows(
+                config.snapshot, deps.tls.chain, self.wall_clock(), self._certificate_problem
+            )
         current = self.identity.current if self.identity is not None else None
         if current is None:
-            return json_page({"certificates": [*others]})
+            return json_page({"certificates": [*gateway_rows]})
         left = current.not_after - self.wall_clock()
         row = {
             "spiffe_id": current.spiffe_id,
@@ -342,7 +344,7 @@ class Admin:
 
             row["other_domains"] = dict(read_federated_roots(current.foreign_pem))
             row["banned"] = current.banned.splitlines()
-        return json_page({"certificates": [row, *others]})
+        return json_page({"certificates": [row, *gateway_rows]})
 
     def _certificate_problem(self, name: str) -> str:
         return self.engine.deps.tls.examine(DownstreamTls(certificate=name, validation=""))

@@ -22,7 +22,7 @@ class CallKindSender:
 
     def __init__(self, take: Callable[[], Awaitable[Sequence[RecordedCalls]]]) -> None:
         self._take = take
-        self._kept: list[RecordedCalls] = []
+        self._pending: list[RecordedCalls] = []
 
     async def send(self, channels: Sequence[Channel]) -> None:
         """Send all calls to several control planes. One successful control plane is sufficient.
@@ -30,8 +30,8 @@ class CallKindSender:
         Raises:
             Unreachable, ControlError: None of them responds. The calls are sent later.
         """
-        self._kept = [*self._kept, *await self._take()][-MAX_PENDING_ROWS:]
-        while self._kept:
-            count, body = fill_message(tuple(self._kept[:MAX_REPORTED_KINDS]), CallReport)
+        self._pending = [*self._pending, *await self._take()][-MAX_PENDING_ROWS:]
+        while self._pending:
+            count, body = fill_message(tuple(self._pending[:MAX_REPORTED_KINDS]), CallReport)
             await request_all(channels, ControlPlaneRequest(b"POST", "/v1/calls", body, timeout=TIMEOUT))
-            del self._kept[:count]
+            del self._pending[:count]

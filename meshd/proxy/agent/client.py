@@ -71,31 +71,31 @@ class ControlPlaneFailover:
         """Choose the first control plane from ``node``, so that the proxies of a mesh are distributed."""
         assert addresses, "an agent needs a control plane"
         self.addresses = tuple(dict.fromkeys(addresses))
-        self._home = zlib.crc32(node.encode()) % len(self.addresses)
-        self._back_after = back_after
-        self._at = self._home
-        self._back_at = math.inf
+        self._preferred = zlib.crc32(node.encode()) % len(self.addresses)
+        self._failback_delay = back_after
+        self._index = self._preferred
+        self._failback_at = math.inf
 
     @property
     def current(self) -> Address:
         """The present control plane."""
-        if self._at != self._home and trio.current_time() >= self._back_at:
-            self._at = self._home
-        return self.addresses[self._at]
+        if self._index != self._preferred and trio.current_time() >= self._failback_at:
+            self._index = self._preferred
+        return self.addresses[self._index]
 
     def leave(self, address: Address) -> None:
         """Change to the next control plane, unless another channel has already done so."""
         if address != self.current or len(self.addresses) == 1:
             return
-        self._at = (self._at + 1) % len(self.addresses)
-        self._back_at = trio.current_time() + self._back_after
+        self._index = (self._index + 1) % len(self.addresses)
+        self._failback_at = trio.current_time() + self._failback_delay
         log.warning(
             "the agent now uses another control plane", extra={"left": str(address), "control": str(self.current)}
         )
 
     def fail_back(self) -> None:
         """Return to the first control plane, because the reason for the change no longer exists."""
-        self._at = self._home
+        self._index = self._preferred
 
     def __len__(self) -> int:
         return len(self.addresses)
@@ -134,6 +134,11 @@ class ControlError(MeshdError):
         return 400 <= self.status < 500 and self.status not in (408, 409, 425, 429)
 
 
+def requested_delay(error: Exception) -> float:
+    """The seconds for which the control plane wants no further request; 0 for other errors."""
+    return error.retry_after if isinstance(error, ControlError) else 0.0
+
+
 @attrs.frozen
 class BootstrapTrust:
     """How to authenticate the control plane while there is no identity.
@@ -143,7 +148,7 @@ class BootstrapTrust:
 
     roots_pem: str
     trust_domain: str = ""
-    """"" accepts any trust domain below the roots."""
+    """If it is empty, any trust domain below the roots is accepted."""
 
 
 @attrs.frozen
@@ -294,31 +299,31 @@ class Channel:
             raise Unreachable(f"the control plane at {self._address} did not respond within {timeout:.0f} s") from error
         except UpstreamError as error:
             if isinstance(error.__cause__, TlsAlert):
-                raise self._not_accepted(error.__cause__) from error
+                raise self._refused_certificate_error(error.__cause__) from error
             raise Unreachable(f"{self._address} broke off: {error}") from error
         except ProtocolError as error:
             raise Unreachable(
                 f"the server at {self._address} does not use the control plane's protocol: {error}"
             ) from error
         except TlsAlert as error:
-            raise self._not_accepted(error) from error
+            raise self._refused_certificate_error(error) from error
         except (ConnectionLost, DeadlineExceeded) as error:
             raise Unreachable(f"{self._address}: {error}") from error
 
-    def _not_accepted(self, alert: TlsAlert) -> IdentityError:
+    def _refused_certificate_error(self, alert: TlsAlert) -> IdentityError:
         return IdentityError(
             f"the control plane at {self._address} does not accept the certificate of this proxy: {alert}"
         )
 
     async def _request(self, request: ControlPlaneRequest) -> Reply:
-        client, reused = await self._connected()
+        previous = self._client
+        client = await self._current_client()
         try:
             return await self._exchange(client, request)
         except (UpstreamError, ConnectionLost) as error:
-            if not reused or isinstance(error.__cause__, TlsAlert):
+            if client is not previous or isinstance(error.__cause__, TlsAlert):
                 raise
-        client, _ = await self._connected()
-        return await self._exchange(client, request)
+        return await self._exchange(await self._current_client(), request)
 
     async def _exchange(self, client: H1ClientConnection, request: ControlPlaneRequest) -> Reply:
         stream = client.open()
@@ -366,22 +371,22 @@ class Channel:
             response.status, _error_body(response.status, body), min(retry_after(response.headers), MAX_RETRY_AFTER)
         )
 
-    async def _connected(self) -> tuple[H1ClientConnection, bool]:
+    async def _current_client(self) -> H1ClientConnection:
         trust = self._trust()
-        wanted: object = trust if trust is not None else self._contexts.identity()
+        credentials: object = trust if trust is not None else self._contexts.identity()
         is_current = self._address == self._failover.current
-        if is_current and self._client is not None and self._client.is_available() and self._opened_with is wanted:
-            return self._client, True
+        if is_current and self._client is not None and self._client.is_available() and self._opened_with is credentials:
+            return self._client
         self.close()
         self._address = self._failover.current
         connection = await self._connect(trust)
-        self._opened_with = wanted
+        self._opened_with = credentials
         self._client, self._heartbeats = H1ClientConnection(connection), _Heartbeats()
-        return self._client, False
+        return self._client
 
     async def _connect(self, trust: BootstrapTrust | None) -> Connection:
-        context, verify = self._security(trust)
-        problem: MeshdError = ConnectionLost("the host name has no address")
+        context, verify = self._tls_settings(trust)
+        failure: MeshdError = ConnectionLost("the host name has no address")
         hosts = await self._deps.resolver.resolve(self._address.host or "127.0.0.1")
         self._has_alternative = len(self._failover) > 1 or len(hosts) > 1 or not all(map(is_loopback, hosts))
         for host in hosts:
@@ -390,19 +395,19 @@ class Channel:
                 with trio.fail_after(self.limits.connect_timeout):
                     return await wrap_client(await self._deps.network.connect(address), context, verify=verify)
             except trio.TooSlowError:
-                problem = ConnectionLost(f"{address} did not respond within {self.limits.connect_timeout:.0f} s")
+                failure = ConnectionLost(f"{address} did not respond within {self.limits.connect_timeout:.0f} s")
             except IdentityError as error:
                 # On the same machine, the proxy reads the new mesh's descriptor when it starts.
                 hint = "; if you have created a new mesh, restart this proxy" if is_loopback(self._address.host) else ""
-                problem = IdentityError(
+                failure = IdentityError(
                     f"the server at {self._address} is not the control plane of this mesh: {error}{hint}"
                 )
             except (ConnectionLost, ProtocolError) as error:
-                problem = error
+                failure = error
             self._deps.resolver.report_failure(self._address.host, host)
-        raise problem
+        raise failure
 
-    def _security(self, trust: BootstrapTrust | None) -> tuple[ssl.SSLContext, Verify | None]:
+    def _tls_settings(self, trust: BootstrapTrust | None) -> tuple[ssl.SSLContext, Verify | None]:
         if trust is None:
             domain = self._contexts.identity().spiffe_id.removeprefix("spiffe://").partition("/")[0]
             return self._contexts.mesh_client(alpn=ALPN), _control_plane_verifier(domain)
@@ -431,9 +436,9 @@ class ControlPlaneConnectionStatus:
         self._config = config
         self._deps = deps
         self._failover = failover or ControlPlaneFailover((config.control,))
-        # The time of the last success is in seconds since the epoch, and 0 for never.
         self.connected = False
         self.last = 0.0
+        """The time of the last success in seconds since the epoch; 0 for never."""
         self._problems: dict[str, str] = {}
 
     @property
@@ -441,7 +446,7 @@ class ControlPlaneConnectionStatus:
         """The present problem, "" if there is none."""
         return next(iter(self._problems.values()), "")
 
-    def worked(self, what: str, *others: str) -> None:
+    def worked(self, activity: str, *others: str) -> None:
         """Record a success. It also ends the problems of ``others``."""
         if not self.connected:
             log.info("the control plane responds", extra={"control": str(self._failover.current)})
@@ -449,28 +454,27 @@ class ControlPlaneConnectionStatus:
         self.last = self._deps.wall_clock()
         for other in others:
             self._problems.pop(other, None)
-        if self._problems.pop(what, None) is not None:
-            log.info("%s works again", what)
+        if self._problems.pop(activity, None) is not None:
+            log.info("%s works again", activity)
 
-    def forget(self, what: str) -> None:
+    def forget(self, activity: str) -> None:
         """Remove a problem without a success."""
-        self._problems.pop(what, None)
+        self._problems.pop(activity, None)
 
-    def failed(self, what: str, error: Exception, failures: int) -> None:
+    def failed(self, activity: str, error: Exception, failures: int) -> None:
         """Record a failure, with the number of consecutive failures."""
         # Log each new problem once, not each attempt.
-        if str(error) != self._problems.get(what):
-            log.warning("%s failed", what, extra={"error": str(error), "failures": failures})
+        if str(error) != self._problems.get(activity):
+            log.warning("%s failed", activity, extra={"error": str(error), "failures": failures})
         self.connected = isinstance(error, ControlError)
-        self._problems[what] = str(error)
+        self._problems[activity] = str(error)
 
     def pause(self, error: Exception, failures: int) -> float:
         """Return the seconds to wait before the next attempt."""
         if failures < len(self._failover):
             # First try the other control planes.
             return FAILOVER_DELAY
-        min_delay = error.retry_after if isinstance(error, ControlError) else 0.0
-        return self._config.backoff.after(failures, self._deps.rng.random(), at_least=min_delay)
+        return self._config.backoff.after(failures, self._deps.rng.random(), at_least=requested_delay(error))
 
 
 async def request_all(channels: Sequence[Channel], request: ControlPlaneRequest) -> None:

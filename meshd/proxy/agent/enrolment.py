@@ -44,6 +44,7 @@ from meshd.proxy.agent.client import (
     ControlPlaneRequest,
     Unreachable,
     bearer_headers,
+    requested_delay,
 )
 
 log = logging.getLogger(__name__)
@@ -80,22 +81,19 @@ class Enrolment:
         self._pending_key: KeyAndRequest | None = None
         self._obtained = False
         self.bundle_version = ""
-        self._logged: tuple[Freshness, str] | None = None
+        self.problem = ""
+        """Why the present certificate has not been renewed; "" if no renewal has failed."""
+        self._logged_freshness: Freshness | None = None
         # The serial number of a certificate whose root was removed, and an event that starts a renewal at once.
         self._rootless_serial = ""
         self._renew_now = trio.Event()
-
-    @property
-    def problem(self) -> str:
-        """Why the present certificate has not been renewed; "" if no renewal has failed."""
-        return self._logged[1] if self._logged is not None else ""
 
     def channel_trust(self) -> BootstrapTrust | None:
         """Return how the channel for certificates authenticates the control plane.
 
         None: there is a valid identity, whose roots are used.
         """
-        return None if self._usable() else self._trust
+        return None if self._has_valid_identity() else self._trust
 
     @property
     def token(self) -> str:
@@ -118,7 +116,7 @@ class Enrolment:
     async def _get_token(self, channel: Channel) -> str:
         return self.token if self._prove is None else await self._prove(channel)
 
-    def _usable(self) -> bool:
+    def _has_valid_identity(self) -> bool:
         identity = self._holder.current
         if identity is None or identity.serial == self._rootless_serial:
             return False
@@ -278,12 +276,17 @@ class Enrolment:
         self._check_certificate(certificate, response.trust_domain)
         identity = _with_bundle(certificate.identity(response.chain, key.key_pem), bundle)
         present = self._holder.current
-        if present is not None and self._usable() and not replace and present.spiffe_id != identity.spiffe_id:
+        if (
+            present is not None
+            and self._has_valid_identity()
+            and not replace
+            and present.spiffe_id != identity.spiffe_id
+        ):
             raise IdentityError(
                 f"the new certificate is for {identity.spiffe_id}, but this proxy is {present.spiffe_id}"
             )
-        self._swap(identity)
-        self._obtained, self._logged = True, None
+        self._replace_identity(identity)
+        self._obtained, self.problem = True, ""
         self.bundle_version = bundle.version
         log.info(
             "certificate obtained",
@@ -347,7 +350,7 @@ class Enrolment:
         self.bundle_version = bundle.version
         updated = _with_bundle(identity, bundle)
         if updated != identity:
-            self._swap(updated)
+            self._replace_identity(updated)
             log.info(
                 "the trusted roots or the revocation lists have changed",
                 extra={
@@ -388,7 +391,7 @@ class Enrolment:
             roots, revocations=identity.crl_pem, foreign=identity.foreign_pem, banned=identity.banned
         ).version
 
-    def _swap(self, identity: Identity) -> None:
+    def _replace_identity(self, identity: Identity) -> None:
         before = self._holder.current
         self._holder.current = identity
         self._save(identity)
@@ -401,34 +404,34 @@ class Enrolment:
         Errors are logged, and the request is repeated.
         """
         rotation, rng = self._config.rotation, self._deps.rng
-        renew_at, failures = self._due(), 0
+        renew_at, failures = self._renewal_time(), 0
         while True:
             identity = self._holder.current
             wait = rotation.sleep(renew_at, self._deps.wall_clock(), identity.not_before if identity else 0.0)
             if wait > 0 and not self._renew_now.is_set():
                 # A correction of the clock may have ended the need for a renewal.
-                failures, self._logged = 0, None
+                failures, self.problem = 0, ""
                 with clock_jumps.move_on_after(wait):
                     await self._renew_now.wait()
                 continue
             try:
                 await self._renew(channel)
-                renew_at, failures, self._renew_now = self._due(), 0, trio.Event()
+                renew_at, failures, self._renew_now = self._renewal_time(), 0, trio.Event()
             except (Unreachable, ControlError, IdentityError) as error:
                 failures += 1
                 remaining = self._log_failure(error, failures)
-                min_delay = error.retry_after if isinstance(error, ControlError) else 0.0
-                await clock_jumps.sleep(max(rotation.retry_after(failures, remaining, rng.random()), min_delay))
+                pause = rotation.retry_after(failures, remaining, rng.random())
+                await clock_jumps.sleep(max(pause, requested_delay(error)))
 
     async def _renew(self, channel: Channel) -> None:
         # After its expiry, the certificate proves nothing. A reusable token may still be valid.
-        usable = self._usable()
+        usable = self._has_valid_identity()
         async with self._deps.key_maker.session() as keys:
             if not usable:
                 self._trust = await self._establish_trust(keys)
             await self._obtain(channel, keys, bearer="" if usable else await self._get_token(channel))
 
-    def _due(self) -> float:
+    def _renewal_time(self) -> float:
         identity, rotation = self._holder.current, self._config.rotation
         if identity is None:
             return 0.0
@@ -445,7 +448,7 @@ class Enrolment:
         now = self._deps.wall_clock()
         freshness = self._config.rotation.freshness(identity.not_before, identity.not_after, now)
         # Log each new problem and each higher urgency once, not each attempt.
-        if (freshness, str(error)) != self._logged or failures == 1:
+        if freshness != self._logged_freshness or str(error) != self.problem or failures == 1:
             urgent = freshness in (Freshness.ALARM, Freshness.EXPIRED, Freshness.NOT_YET)
             log.log(
                 logging.ERROR if urgent else logging.WARNING,
@@ -458,7 +461,7 @@ class Enrolment:
                     "seconds_left": max(0, int(identity.not_after - now)),
                 },
             )
-        self._logged = freshness, str(error)
+        self._logged_freshness, self.problem = freshness, str(error)
         return 0.0 if freshness is Freshness.NOT_YET else identity.not_after - now
 
 

@@ -37,7 +37,7 @@ TIMEOUT: Final = 5.0
 class CallReportSender:
     """Sends the counters of calls. Created by the agent."""
 
-    def __init__(self, rng: Random, save_names: Callable[[bytes], None] = lambda _names: None) -> None:
+    def __init__(self, rng: Random, save_names: Callable[[bytes], None] = lambda _calls_header: None) -> None:
         """Prepare without sending anything.
 
         Args:
@@ -50,29 +50,29 @@ class CallReportSender:
         """Set by the component with the counters."""
         self.kinds: CallKindSender | None = None
         """Sends the kinds of the calls. Created when a control plane wants them."""
-        self.on_wanted: Callable[[bytes], CallKindSender | None] = lambda _names: None
+        self.on_wanted: Callable[[bytes], CallKindSender | None] = lambda _calls_header: None
         """Begins to count, and creates ``kinds``. Set by the component that counts them; the argument is the control
         plane's header, b"" to end. Raises ConfigError if it is not valid."""
-        self._names = b""
+        self._calls_header = b""
         self._interval = 0.0
-        self._known = trio.Event()
+        self._has_interval = trio.Event()
         self._since = trio.current_time()
-        self._due = 0.0
+        self._next_report_at = 0.0
 
     def read_response(self, headers: Headers) -> None:
         """Read the interval from the response to a registration."""
         value = headers.get(SIGNALS_HEADER) or b""
         self._interval = float(value) if value.isdigit() and len(value) < 6 else 0.0
         if self._interval > 0:
-            self._known.set()
+            self._has_interval.set()
         names = headers.get(CALLS_HEADER) or b""
-        if names != self._names:
+        if names != self._calls_header:
             self.want(names)
             self._save_names(names)
 
     def want(self, names: bytes) -> None:
         """Begin or end to count the kinds of calls. ``names``: the value of ``CALLS_HEADER``, b"" to end."""
-        self._names = names
+        self._calls_header = names
         try:
             self.kinds = self.on_wanted(names)
         except ConfigError as error:
@@ -82,7 +82,7 @@ class CallReportSender:
 
     async def run(self, channels: Sequence[Channel]) -> NoReturn:
         """Send reports to several control planes, until cancelled. Each of them gets everything."""
-        await self._known.wait()
+        await self._has_interval.wait()
         while True:
             await self.until(trio.Event(), MINUTES, *channels)
 
@@ -95,25 +95,25 @@ class CallReportSender:
         """Send reports until an event. Return whether the time was over first."""
         end = trio.current_time() + seconds
         while True:
-            wanted = bool(channels) and self.collect is not None and self._interval > 0
-            with trio.move_on_at(min(end, max(self._due, trio.current_time())) if wanted else end):
+            reports = bool(channels) and self.collect is not None and self._interval > 0
+            with trio.move_on_at(min(end, max(self._next_report_at, trio.current_time())) if reports else end):
                 await event.wait()
             if event.is_set() or trio.current_time() >= end:
                 return not event.is_set()
             # The interval is random, so that proxies that started together do not report together.
-            self._due = trio.current_time() + self._interval * self._rng.uniform(0.8, 1.0)
+            self._next_report_at = trio.current_time() + self._interval * self._rng.uniform(0.8, 1.0)
             await self._report(channels)
 
     async def _report(self, channels: Sequence[Channel]) -> None:
         assert self.collect is not None
-        found: list[ReportedCalls] = []
+        unsent: list[ReportedCalls] = []
         now = trio.current_time()
         for counters in self.collect():
-            found += counters
+            unsent += counters
             await trio.lowlevel.checkpoint()
         try:
-            while found:
-                found = found[await self._send(channels, found, now - self._since) :]
+            while unsent:
+                unsent = unsent[await self._send(channels, unsent, now - self._since) :]
             if self.kinds is not None:
                 await self.kinds.send(channels)
         except EXPECTED_ERRORS:
@@ -121,15 +121,15 @@ class CallReportSender:
             return
         self._since = now
 
-    async def _send(self, channels: Sequence[Channel], found: Sequence[ReportedCalls], seconds: float) -> int:
+    async def _send(self, channels: Sequence[Channel], unsent: Sequence[ReportedCalls], seconds: float) -> int:
         """Send as many counters as fit into one message, and return their number.
 
         One successful control plane is sufficient.
         """
         count, body = fill_message(
-            tuple(found[:MAX_REPORT_ROWS]), lambda part: Signals(seconds, tuple(seen for seen, _ in part))
+            tuple(unsent[:MAX_REPORT_ROWS]), lambda part: Signals(seconds, tuple(row for row, _ in part))
         )
         await request_all(channels, ControlPlaneRequest(b"POST", "/v1/signals", body, timeout=TIMEOUT))
-        for _, done in found[:count]:
-            done()
+        for _, confirm in unsent[:count]:
+            confirm()
         return count

@@ -17,7 +17,7 @@ def identity_problem(
     try:
         spiffe = SpiffeId.parse(identity.spiffe_id)
         roots = TrustBundle.of(spiffe.trust_domain, identity.bundle_pem).roots
-        given = TrustBundle.of("", config.trust_bundle).roots if config.trust_bundle else roots
+        configured_roots = TrustBundle.of("", config.trust_bundle).roots if config.trust_bundle else roots
     except IdentityError as error:
         return str(error)
     # A certificate that is not valid *yet* is accepted, because the clock of a machine is often set only after its
@@ -30,4 +30,4 @@ def identity_problem(
         has_name = config.namespace in ("", spiffe.namespace) and config.service_account in ("", spiffe.service_account)
     if not (any_name or has_name):
         return f"it is {spiffe}"
-    return "" if set(roots) & set(given) else "the certificate belongs to another mesh than the trust bundle"
+    return "" if set(roots) & set(configured_roots) else "the certificate belongs to another mesh than the trust bundle"

@@ -30,13 +30,13 @@ class _PendingRequest:
 
 
 class ControlPool:
-    """A ``Pool`` (``policy/limits/leases/ledger.py``). Created and closed by the agent."""
+    """A ``LeaseStore`` (``policy/limits/leases/ledger.py``). Created and closed by the agent."""
 
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
         self._lock = trio.Lock()
         self._waiting: list[_PendingRequest] = []
-        self._next = 0.0
+        self._next_request_at = 0.0
 
     def close(self) -> None:
         """Close the connection, if there is one."""
@@ -55,7 +55,7 @@ class ControlPool:
         try:
             async with self._lock:
                 if pending.reply is None:
-                    await trio.sleep_until(self._next)
+                    await trio.sleep_until(self._next_request_at)
                     await self._send_batch(pending)
         finally:
             if pending in self._waiting:
@@ -78,7 +78,7 @@ class ControlPool:
             response = await self._channel.request(request)
             replies = read(LeaseResponse, response.body, limit=4 * MAX_MESSAGE, lenient=True).replies
         finally:
-            self._next = trio.current_time() + REQUEST_INTERVAL
+            self._next_request_at = trio.current_time() + REQUEST_INTERVAL
         if len(replies) != len(batch):
             raise Unreachable(MISMATCH)
         for each, reply in zip(batch, replies, strict=True):

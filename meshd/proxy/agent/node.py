@@ -8,12 +8,12 @@ needs no new proof. The workloads' keys are only in memory, unless the operator 
 
     node agent
     ├ renew      the machine's own certificate, after half of its lifetime
-    ├ ask        waits for changes of the identities on this machine
+    ├ poll       waits for changes of the identities on this machine
     └ keys       certificates for all of them, renewed after half of their lifetimes
 
 The loops share a nursery: an unexpected exception in one is a bug and ends all.
 
-The control plane exchanges the proof for a join token (``control/ca/attestation.py``), with
+The control plane exchanges the machine's proof for a join token (``control/ca/attestation.py``), with
 which the agent gets its certificate.
 """
 
@@ -67,7 +67,7 @@ MAX_IMMEDIATE_POLLS = 5
 """The number of immediate requests for changes. Two control planes with different data would cause requests
 without end."""
 POLL_ACTIVITY = "the request for the identities of this machine"
-OWN_FORMAT = (FORMAT_HEADER, str(FORMAT).encode())
+_SUPPORTED_FORMAT = (FORMAT_HEADER, str(FORMAT).encode())
 """Agents of older releases send no format, and poll only one control plane."""
 
 
@@ -105,7 +105,7 @@ class NodeAgent:
         self._control = control = ControlClient(config, deps)
         self._holder, self._failover, self._contact = control.holder, control.failover, control.contact
         self._keys = NodeKeys(config, deps, self._contact)
-        self._enrolment = Enrolment(control, self._renewed, prove)
+        self._enrolment = Enrolment(control, self._on_new_identity, prove)
         self._tokens = NodeTokens(Channel(control), deps.wall_clock)
         self._version = b""
         self._ignored_reason = ""
@@ -227,7 +227,7 @@ class NodeAgent:
                 if address != self._failover.current and self._version:
                     headers = ((b"if-none-match", version or self._version), (b"prefer", b"wait=%d" % REPORT_INTERVAL))
                     request = ControlPlaneRequest(
-                        b"GET", "/v1/node/entries", headers=(*headers, OWN_FORMAT), limit=MAX_ENTRIES_SIZE
+                        b"GET", "/v1/node/entries", headers=(*headers, _SUPPORTED_FORMAT), limit=MAX_ENTRIES_SIZE
                     )
                     with suppress(*EXPECTED_ERRORS):
                         version = (await channel.request(request)).headers.get(b"etag") or b""
@@ -250,7 +250,7 @@ class NodeAgent:
             raise StartError(f"cannot join the mesh at {self._failover.current}: this machine {missing}. {hint}")
         await self._enrolment.join_when_reachable(channel)
 
-    def _renewed(self, identity: Identity) -> None:
+    def _on_new_identity(self, identity: Identity) -> None:
         """Handle a new certificate for this machine, or new roots."""
         if not SpiffeId.parse(identity.spiffe_id).node:
             self._holder.current = None
@@ -264,16 +264,16 @@ class NodeAgent:
 
     async def _save_changes(self, file: NodeFile) -> NoReturn:
         while True:
-            held = self.snapshot
-            file.save(held, self._version.decode("ascii", "replace"))
-            await self.wait_change(held)
+            snapshot = self.snapshot
+            file.save(snapshot, self._version.decode("ascii", "replace"))
+            await self.wait_change(snapshot)
             # Several changes often arrive together.
             await trio.sleep(SAVE_DELAY)
 
     async def _poll(self, channel: Channel) -> NoReturn:
-        failures = quick = 0
+        failures = immediate_polls = 0
         while True:
-            before = trio.current_time()
+            started = trio.current_time()
             try:
                 changed = await self._poll_once(channel)
             except EXPECTED_ERRORS as error:
@@ -289,9 +289,9 @@ class NodeAgent:
             self._contact.worked(POLL_ACTIVITY, REJOIN_ACTIVITY)
             limits = self._config.limits
             # Pause if a control plane responds immediately without changes, or with different data each time.
-            quick = quick + 1 if trio.current_time() - before < limits.poll_interval else 0
-            poll_at_once = changed and quick < MAX_IMMEDIATE_POLLS
-            await trio.sleep(limits.news_interval if poll_at_once or not quick else limits.poll_interval)
+            immediate_polls = immediate_polls + 1 if trio.current_time() - started < limits.poll_interval else 0
+            poll_at_once = changed and immediate_polls < MAX_IMMEDIATE_POLLS
+            await trio.sleep(limits.news_interval if poll_at_once or not immediate_polls else limits.poll_interval)
 
     def _drop_identities(self) -> None:
         """This machine is banned, so its programs lose their identities."""
@@ -311,7 +311,7 @@ class NodeAgent:
         request = ControlPlaneRequest(
             b"GET",
             "/v1/node/entries",
-            headers=(*headers, OWN_FORMAT) if self._version else (OWN_FORMAT,),
+            headers=(*headers, _SUPPORTED_FORMAT) if self._version else (_SUPPORTED_FORMAT,),
             limit=MAX_ENTRIES_SIZE,
             timeout=limits.request_timeout + wait,
         )
@@ -321,15 +321,15 @@ class NodeAgent:
         if not version:
             raise Unreachable(f"the response of {self._failover.current} has no version")
         if changed:
-            answer, ignored = read_entries(reply.body)
+            response, ignored = read_entries(reply.body)
             for reason in ignored[:8]:
                 log.warning(
                     "an entry is ignored: this agent may be older than the control plane", extra={"why": reason}
                 )
             self._version = version
-            self._keys.set_entries(answer.entries, answer.jwks, answer.other_jwks)
+            self._keys.set_entries(response.entries, response.jwks, response.other_jwks)
             log.info(
-                "the control plane has sent the identities of this machine", extra={"entries": len(answer.entries)}
+                "the control plane has sent the identities of this machine", extra={"entries": len(response.entries)}
             )
         if bundle := reply.headers.get(BUNDLE_HEADER):
             await self._enrolment.refresh_bundle(channel, bundle.decode("ascii", "replace"))

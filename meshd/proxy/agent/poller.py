@@ -103,7 +103,6 @@ class Poller:
         self._bundle_version = bundle_version
         self._keystore = keystore
         self._settled = settled
-        # The parts and secrets on disk are None until they have been checked.
         self.applied = ""
         self.from_disk = False
         self.refused = ""
@@ -120,9 +119,10 @@ class Poller:
         """With more parts, unused ones are searched for."""
         self._memo = decoder.DecodeMemo()
         self._ignored_parts: tuple[str, ...] = ()
-        self._generation: tuple[str, int] = ("", 0)
+        self._epoch, self._generation = "", 0
         self._unsaved: bytes | None = None
         """The applied manifest, until it is on disk."""
+        # The parts and secrets on disk are None until they have been checked.
         self._on_disk: set[str] | None = None
         self._secrets_on_disk: Mapping[str, SecretMaterial] | None = None
 
@@ -194,7 +194,7 @@ class Poller:
         reply = await channel.request(self._poll_request(known, waits=waits))
         try:
             body, packs = split_off_packs(reply.body, reply.headers.get(PACKS_HEADER))
-            manifest, given = split_response(body, reply.headers.get(NEWS_HEADER))
+            manifest, included = split_response(body, reply.headers.get(NEWS_HEADER))
             reply = attrs.evolve(reply, body=manifest)
             version = self._version_of(reply)
             changed = self._is_changed(reply, version, known)
@@ -202,14 +202,14 @@ class Poller:
                 self.use_saved(is_current=True)
             with trio.fail_after(limits.fetch_timeout):
                 if changed:
-                    await self._update(channel, manifest, version, given, packs)
+                    await self._update(channel, manifest, version, included, packs)
                 elif self._packs is not None and version == self.applied:
                     await self._packs.repair(channel)
         except trio.TooSlowError as error:
             raise Unreachable(f"the configuration did not arrive within {limits.fetch_timeout:.0f} s") from error
-        # The proxy has refused the current configuration.
+        # The saved configuration is still unused only if the proxy has refused the current one.
         self.use_saved()
-        self._generation = _generation(reply)
+        self._epoch, self._generation = _read_epoch_and_generation(reply)
         if version == self.applied:
             self.from_disk = False
             self.refused = self.refused_reason = ""
@@ -245,7 +245,9 @@ class Poller:
         version = (reply.headers.get(b"etag") or b"").decode("ascii", "replace").strip('"')
         if reply.status == 200 and merkle.digest(reply.body) != version:
             raise ConfigError("the configuration's manifest does not match its version")
-        self._check_generation(reply)
+        epoch, generation = _read_epoch_and_generation(reply)
+        if epoch == self._epoch and generation < self._generation:
+            raise ConfigError("the control plane sent an older configuration than before")
         return version
 
     def _is_changed(self, reply: Reply, version: str, known: list[str]) -> bool:
@@ -257,16 +259,11 @@ class Poller:
             )
         return False
 
-    def _check_generation(self, reply: Reply) -> None:
-        epoch, count = _generation(reply)
-        if epoch == self._generation[0] and count < self._generation[1]:
-            raise ConfigError("the control plane sent an older configuration than before")
-
     async def _update(
-        self, channel: Channel, manifest: bytes, version: str, given: dict[str, bytes], packs: bytes
+        self, channel: Channel, manifest: bytes, version: str, included: dict[str, bytes], packs: bytes
     ) -> None:
         try:
-            parts = await self._fetch(channel, manifest, given)
+            parts = await self._fetch(channel, manifest, included)
             snapshot = self._decode(manifest, parts.__getitem__)
         except UnknownPart as error:
             # Fetching it again would not help. Report the error to the control plane, and wait for the next version.
@@ -330,16 +327,16 @@ class Poller:
                 f"the configuration belongs to the mesh {snapshot.trust_domain!r}, but this proxy to {local_domain!r}"
             )
 
-    async def _fetch(self, channel: Channel, manifest: bytes, given: dict[str, bytes]) -> dict[str, bytes]:
+    async def _fetch(self, channel: Channel, manifest: bytes, included: dict[str, bytes]) -> dict[str, bytes]:
         """Return all parts of a manifest: the available ones, those in the response, and the fetched others."""
-        fetched = dict(given)
+        fetched = dict(included)
 
-        def held(digest: str) -> bytes | None:
+        def find_part(digest: str) -> bytes | None:
             return fetched.get(digest) or self._parts.get(digest)
 
         for _ in range(self._limits.max_fetch_rounds):
             # The parts of the applied configuration are complete, and were checked when they arrived.
-            missing = decoder.missing_digests(manifest, held, whole=self._parts.keys())
+            missing = decoder.missing_digests(manifest, find_part, whole=self._parts.keys())
             if not missing:
                 break
             # Usually the response already contains all new parts.
@@ -349,10 +346,10 @@ class Poller:
                 fetched.update(await fetch_parts(channel, missing[offset : offset + MAX_BATCH]))
         else:
             raise ConfigError("the configuration has more levels than the limit")
-        together = self._parts | fetched
-        if len(together) <= self._max_parts:
-            return together
-        used = _used_parts(manifest, held)
+        all_parts = self._parts | fetched
+        if len(all_parts) <= self._max_parts:
+            return all_parts
+        used = _used_parts(manifest, find_part)
         stored = len(used) + (0 if self._packs is None else len(self._packs.applied))
         self._max_parts = len(used) + stored // UNUSED_PARTS_DIVISOR
         return used
@@ -375,7 +372,7 @@ class Poller:
         if keystore is None or manifest is None:
             return
         parts = self._parts
-        failed = keystore.failures
+        failures_before = keystore.failures
         before = self._on_disk or set()
         names = parts.keys() | (() if self._packs is None else self._packs.applied)
         for count, digest in enumerate(names - before):
@@ -392,9 +389,9 @@ class Poller:
             failures = keystore.failures
             keystore.save_secrets(self.secrets)
             self._secrets_on_disk = self.secrets if keystore.failures == failures else None
-        if keystore.failures == failed:
+        if keystore.failures == failures_before:
             keystore.save_manifest(manifest)
-        if keystore.failures != failed:
+        if keystore.failures != failures_before:
             # Some parts may be on disk. They are checked after the next successful attempt.
             self._on_disk = None
             return
@@ -406,12 +403,12 @@ class Poller:
         self._on_disk = names
 
 
-def _used_parts(manifest: bytes, held: Callable[[str], bytes | None]) -> dict[str, bytes]:
+def _used_parts(manifest: bytes, find_part: Callable[[str], bytes | None]) -> dict[str, bytes]:
     """Return exactly the parts that a complete manifest uses."""
     used: dict[str, bytes] = {}
 
     def record(digest: str) -> bytes | None:
-        part = held(digest)
+        part = find_part(digest)
         if part is not None:
             used[digest] = part
         return part
@@ -420,6 +417,6 @@ def _used_parts(manifest: bytes, held: Callable[[str], bytes | None]) -> dict[st
     return used
 
 
-def _generation(reply: Reply) -> tuple[str, int]:
+def _read_epoch_and_generation(reply: Reply) -> tuple[str, int]:
     epoch, _, count = (reply.headers.get(GENERATION_HEADER) or b"").decode("ascii", "replace").partition(".")
     return epoch, int(count) if count.isdigit() and len(count) < 19 else 0

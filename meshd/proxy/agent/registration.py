@@ -57,10 +57,10 @@ class ProxyRegistrar:
         self._address = address
         self._config = config = control.config
         self._deps = control.deps
-        self._alone = len(control.failover) == 1
+        self._is_only_control_plane = len(control.failover) == 1
         """Whether this is the only control plane. Reports about calls then use the same connection."""
         connection_status = ControlPlaneConnectionStatus(config, control.deps, ControlPlaneFailover((address,)))
-        self.contact = control.contact if self._alone else connection_status
+        self.contact = control.contact if self._is_only_control_plane else connection_status
         """If one of several control planes is unavailable, this is not a problem of the agent."""
         self._registration = registration
         self._headers = headers
@@ -73,18 +73,18 @@ class ProxyRegistrar:
         # A proxy with a group must never be registered without it, not even briefly. Therefore begin with the newest
         # format.
         self._format = FORMAT if config.registration.group else FIRST_FORMAT
-        self._refused = ""
-        self._now = trio.Event()
+        self._refused_reason = ""
+        self._renew_now = trio.Event()
         self._renewed_early = False
-        self._known = trio.Event()
+        self._accepted = trio.Event()
 
     async def wait_known(self) -> None:
         """Wait until the control plane has our registration."""
-        await self._known.wait()
+        await self._accepted.wait()
 
     def register_now(self) -> None:
         """Register again now, because the registration has changed."""
-        self._now.set()
+        self._renew_now.set()
 
     def register_soon(self) -> None:
         """Register again soon, because a report has changed.
@@ -93,13 +93,13 @@ class ProxyRegistrar:
         """
         if not self._renewed_early:
             self._renewed_early = True
-            self._now.set()
+            self._renew_now.set()
 
     async def run(self, channel: Channel) -> NoReturn:
         """Register, and renew the registration, until cancelled."""
         failures = 0
         while True:
-            self._now, started = trio.Event(), trio.current_time()
+            self._renew_now, started = trio.Event(), trio.current_time()
             try:
                 ttl = await self.register(channel)
             except EXPECTED_ERRORS as error:
@@ -123,8 +123,10 @@ class ProxyRegistrar:
             # Renew after a third of the lifetime, so that two renewals may fail. The time is random, to distribute the
             # load.
             pause = ttl / 3 * self._deps.rng.uniform(0.8, 1.0)
-            over = await self._call_reports.until(self._now, pause, *((channel,) if self._alone else ()))
-            self._renewed_early = self._renewed_early and not over
+            timed_out = await self._call_reports.until(
+                self._renew_now, pause, *((channel,) if self._is_only_control_plane else ())
+            )
+            self._renewed_early = self._renewed_early and not timed_out
 
     async def register(self, channel: Channel) -> float:
         """Register once. Return the lifetime of the registration in seconds.
@@ -156,17 +158,17 @@ class ProxyRegistrar:
             )
         if write(wanted, supported) != request.body:
             # The control plane has another release than expected. Register again in its format.
-            self._now.set()
+            self._renew_now.set()
         self._format = supported
         if registration.group == wanted.group:
-            self._known.set()
-        answer = read(RegistrationReply, reply.body, lenient=True)
-        if answer.refused and answer.refused != self._refused:
-            log.warning("this proxy gets no requests from callers: %s", answer.refused)
-        elif self._refused and not answer.refused:
+            self._accepted.set()
+        result = read(RegistrationReply, reply.body, lenient=True)
+        if result.refused and result.refused != self._refused_reason:
+            log.warning("this proxy gets no requests from callers: %s", result.refused)
+        elif self._refused_reason and not result.refused:
             log.info("this proxy gets requests from callers again")
-        self._refused = answer.refused
-        return float(answer.ttl)
+        self._refused_reason = result.refused
+        return float(result.ttl)
 
     async def leave(self, channel: Channel) -> None:
         """Unregister, if the proxy may be registered. Takes at most ``leave_timeout``, and never fails."""

@@ -83,7 +83,7 @@ class Agent:
         self._config = config
         self._deps = deps
         self._keystore = Keystore.open(config.state_dir, deps.resources) if config.state_dir is not None else None
-        self._state = str(config.state_dir.absolute()) if config.state_dir is not None else ""
+        self._state_directory = str(config.state_dir.absolute()) if config.state_dir is not None else ""
         self._control = control = ControlClient(config, deps)
         self._failover, self._contact = control.failover, control.contact
         self.identity = control.holder
@@ -132,7 +132,7 @@ class Agent:
             problem=self._contact.problem,
             control_planes=tuple(map(str, self._failover.addresses)),
             last_contacts=tuple((str(address), each.contact.last) for address, each in self._registrars.items()),
-            state=self._state,
+            state=self._state_directory,
             state_problem=self._keystore.problem if self._keystore is not None else "",
             renewal_problem=self._enrolment.problem,
         )
@@ -145,8 +145,10 @@ class Agent:
             from meshd.proxy.agent.leases import ControlPool
 
             # All proxies use the same control plane for shared limits, independently of the one that they poll.
-            one = ControlPlaneFailover(sorted(self._failover.addresses, key=str), back_after=COUNTER_FAILBACK_DELAY)
-            self._pool = ControlPool(Channel(self._control, failover=one))
+            failover = ControlPlaneFailover(
+                sorted(self._failover.addresses, key=str), back_after=COUNTER_FAILBACK_DELAY
+            )
+            self._pool = ControlPool(Channel(self._control, failover=failover))
         return self._pool
 
     def load(self) -> bool:
@@ -386,9 +388,9 @@ class Agent:
                 self._contact.failed("poll", error, failures)
                 if failures >= len(self._failover):
                     self._poller.use_saved()
-                unknown = isinstance(error, ControlError) and error.code == "unregistered"
+                is_unregistered = isinstance(error, ControlError) and error.code == "unregistered"
                 # The control plane may have been restarted or replaced. Register again on this connection.
-                if unknown and await self._register_on(channel) and failures == 1:
+                if is_unregistered and await self._register_on(channel) and failures == 1:
                     continue
                 await trio.sleep(self._contact.pause(error, failures))
                 continue

@@ -14,7 +14,7 @@ from meshd.certs.x509.roots import to_pem
 from meshd.errors import IdentityError
 from meshd.net import protobuf
 
-_SVIDS, _LISTS, _FOREIGN = 1, 2, 3
+_SVIDS, _CRLS, _FEDERATED_BUNDLES = 1, 2, 3
 _ID, _CHAIN, _KEY, _BUNDLE = 1, 2, 3, 4
 
 
@@ -25,13 +25,17 @@ def read_svids(message: bytes, agent: str = "") -> tuple[Identity, ...]:
         IdentityError: the message is invalid, or contains no identity.
     """
     try:
-        lists = "".join(to_pem(each, "X509 CRL") for each in _field_values(message, _LISTS))
+        lists = "".join(to_pem(each, "X509 CRL") for each in _field_values(message, _CRLS))
         if lists:
             # Only few meshes have revocation lists.
             from meshd.certs.x509.crl import read_lists
 
             read_lists(lists)
-        shared = {"crl_pem": lists, "foreign_pem": _federated_roots(_field_values(message, _FOREIGN)), "lent_by": agent}
+        shared = {
+            "crl_pem": lists,
+            "foreign_pem": _federated_roots(_field_values(message, _FEDERATED_BUNDLES)),
+            "lent_by": agent,
+        }
         found = tuple(_read_svid(each, shared) for each in _field_values(message, _SVIDS))
     except (LookupError, ValueError, protobuf.InvalidMessage) as error:
         raise IdentityError("the response of the Workload API cannot be read") from error

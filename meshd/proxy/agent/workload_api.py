@@ -86,7 +86,7 @@ class WorkloadApiClient:
     """Receives the identity."""
     _has_roots: Callable[[], bool] = lambda: False
     """Whether a control plane has sent trusted roots. These take precedence, because they include bans."""
-    _logged: Freshness | None = attrs.field(default=None, init=False)
+    _logged_freshness: Freshness | None = attrs.field(default=None, init=False)
     _failures: int = attrs.field(default=0, init=False)
 
     async def begin(self, contact: ControlPlaneConnectionStatus) -> bool:
@@ -122,8 +122,8 @@ class WorkloadApiClient:
     async def _fetch_first(self, *, exact: bool) -> None:
         timeout = self._config.limits.connect_timeout
 
-        def take(found: Sequence[Identity]) -> bool:
-            identity = self._holder.current = self._choose(found, exact=exact)
+        def take(identities: Sequence[Identity]) -> bool:
+            identity = self._holder.current = self._choose(identities, exact=exact)
             expiry = utc_text(identity.not_after)
             log.info(
                 "the node agent of this machine has provided the identity",
@@ -139,17 +139,16 @@ class WorkloadApiClient:
                 f"the node agent at {self._socket.path} did not respond within {timeout:.0f} s"
             ) from error
 
-    def _choose(self, found: Sequence[Identity], *, exact: bool) -> Identity:
+    def _choose(self, identities: Sequence[Identity], *, exact: bool) -> Identity:
         """Return the configured one of several identities, or, unless ``exact``, the first."""
         now = self._deps.wall_clock()
         problems: list[str] = []
         for any_name in (False,) if exact else (False, True):
-            for identity in found:
-                problem = identity_problem(identity, self._config, now, any_name=any_name) or self._mesh_problem(
-                    identity
-                )
+            for identity in identities:
+                problem = identity_problem(identity, self._config, now, any_name=any_name)
+                problem = problem or self._mesh_problem(identity)
                 if not problem:
-                    if any_name and len(found) > 1:
+                    if any_name and len(identities) > 1:
                         log.warning(
                             "the node agent provides several identities, and none has the expected name: "
                             "choose one with --service-account",
@@ -177,18 +176,18 @@ class WorkloadApiClient:
         """Use every renewal, until cancelled. Errors are logged, and the connection is repeated."""
         while True:
             try:
-                await watch_identities(self._socket, self._take)
+                await watch_identities(self._socket, self._use_renewal)
             except (Unreachable, IdentityError) as error:
                 self._failures += 1
                 remaining = self._log_failure(str(error))
                 draw = self._deps.rng.random()
                 await clock_jumps.sleep(self._config.rotation.retry_after(self._failures, remaining, draw))
 
-    def _take(self, found: Sequence[Identity]) -> bool:
+    def _use_renewal(self, identities: Sequence[Identity]) -> bool:
         """Use the renewal of the present identity, and wait for the next one."""
         present = self._holder.current
         assert present is not None
-        renewed = next((each for each in found if each.spiffe_id == present.spiffe_id), None)
+        renewed = next((each for each in identities if each.spiffe_id == present.spiffe_id), None)
         if renewed is None:
             raise IdentityError(
                 f"the node agent at {self._socket.path} no longer provides the identity {present.spiffe_id} for "
@@ -204,7 +203,7 @@ class WorkloadApiClient:
             log.info("certificate obtained", extra={"identity": renewed.spiffe_id, "not_after": expiry})
         elif self._failures:
             log.info("the node agent of this machine responds again", extra={"agent": self._socket.path})
-        self._logged, self._failures = None, 0
+        self._logged_freshness, self._failures = None, 0
         return True
 
     def _log_failure(self, reason: str) -> float:
@@ -214,8 +213,8 @@ class WorkloadApiClient:
         now = self._deps.wall_clock()
         freshness = self._config.rotation.freshness(identity.not_before, identity.not_after, now)
         # Log each higher urgency once, not each attempt.
-        if freshness != self._logged:
-            self._logged = freshness
+        if freshness != self._logged_freshness:
+            self._logged_freshness = freshness
             urgent = freshness in (Freshness.ALARM, Freshness.EXPIRED)
             log.log(
                 logging.ERROR if urgent else logging.WARNING,

@@ -12,6 +12,7 @@ import math
 import random
 import struct
 from collections.abc import Callable
+from contextlib import closing
 from functools import partial
 
 import trio
@@ -105,10 +106,8 @@ class DnsServer:
 
     async def serve_tcp(self, listener: net.Listener) -> None:
         """Answer queries over TCP, and close the listener at the end."""
-        try:
+        with closing(listener):
             await self._serve_tcp(listener)
-        finally:
-            listener.close()
 
     async def _serve_tcp(self, listener: net.Listener) -> None:
         # A failure in this nursery concerns a single client.
@@ -186,29 +185,29 @@ class DnsServer:
     async def _forward(self, message: bytes, send_query: SendQuery, tentative: Reply | None) -> Reply:
         """Forward a query to the DNS servers of the machine. ``tentative`` is the reply if they do not know the name."""
         ident = self._rng.getrandbits(16)
-        sent = ident.to_bytes(2, "big") + message[2:]
-        found = b""
+        query = ident.to_bytes(2, "big") + message[2:]
+        response = b""
         servers = server_order(self._resolv, next(self._turn))
         # After an error, a client asks for the name without the search domain. After its own timeout, it gives up.
         timeout = self._limits.dns_timeout if tentative is None else self._limits.dns_timeout / 2
         server_timeout = min(self._resolv.timeout, timeout / max(1, len(servers)))
         with trio.move_on_after(timeout):
-            found = await query_servers(sent, servers, send_query, server_timeout)
-        if tentative is not None and (not servers or (found and denies_name(found))):
+            response = await query_servers(query, servers, send_query, server_timeout)
+        if tentative is not None and (not servers or (response and denies_name(response))):
             return tentative
-        if not found:
+        if not response:
             return Reply("failed", make_error_response(message, Code.SERVER_FAILURE))
-        return Reply("forwarded", message[:2] + found[2:])
+        return Reply("forwarded", message[:2] + response[2:])
 
-    async def _query_tcp(self, server: str, sent: bytes) -> bytes:
+    async def _query_tcp(self, server: str, query: bytes) -> bytes:
         try:
             connection = await self._network.connect(Address(server, self._server_port))
         except _CLOSED:
             return b""
         try:
-            await connection.send(struct.pack("!H", len(sent)) + sent)
+            await connection.send(struct.pack("!H", len(query)) + query)
             message = await read_message(connection, max_size=0xFFFF)
-            return message if is_response_to(message, sent) else b""
+            return message if is_response_to(message, query) else b""
         except _CLOSED:
             return b""
         finally:

@@ -90,13 +90,13 @@ class PackedNames:
 
     catalog: Catalog
     namespace: str
-    _known: dict[str, tuple[str, ...] | None] = attrs.field(factory=dict, init=False)
+    _cache: dict[str, tuple[str, ...] | None] = attrs.field(factory=dict, init=False)
     """The last results, because many clients resolve a name for each call."""
 
     def find(self, name: str) -> tuple[str, ...] | None:
-        if name not in self._known:
-            put_or_reset(self._known, name, self._search(name), MAX_CACHED_NAMES)
-        return self._known[name]
+        if name not in self._cache:
+            put_or_reset(self._cache, name, self._search(name), MAX_CACHED_NAMES)
+        return self._cache[name]
 
     def _search(self, name: str) -> tuple[str, ...] | None:
         # Only sidecars with packs load this module.
@@ -173,7 +173,7 @@ def with_virtual_listeners(snapshot: Snapshot, table: NameTable) -> Snapshot:
     HTTP requests contain their host, so services with HTTP can share the listener of a port. Other services would be
     distinguished by the port only.
     """
-    http = {listener.port for listener in snapshot.listeners if _all_http(listener)}
+    http_ports = {listener.port for listener in snapshot.listeners if _all_http(listener)}
     known = {(listener.host, listener.port): listener for listener in snapshot.listeners if not listener.bound}
     added: list[Listener] = []
     for cluster in snapshot.clusters:
@@ -181,8 +181,8 @@ def with_virtual_listeners(snapshot: Snapshot, table: NameTable) -> Snapshot:
         if address is None or cluster.subset or not cluster.name.startswith(OUTBOUND):
             continue
         shared = known.get(("", cluster.port))
-        if cluster.port not in http and shared is not None:
-            added.append(_virtual_chains(address, cluster, shared))
+        if cluster.port not in http_ports and shared is not None:
+            added.append(_virtual_listener(address, cluster, shared))
     return attrs.evolve(snapshot, listeners=snapshot.listeners + tuple(added)) if added else snapshot
 
 
@@ -212,8 +212,8 @@ def _all_http(listener: Listener) -> bool:
     )
 
 
-def _virtual_chains(address: str, cluster: Cluster, shared: Listener) -> Listener:
-    """The filter chains of a service.
+def _virtual_listener(address: str, cluster: Cluster, shared: Listener) -> Listener:
+    """The listener at the virtual address of a service.
 
     HTTP is the same as at the shared port. Other protocols use the routes of the service, or the service itself. The
     ``tls`` rules for its host may lead to another service, such as an egress gateway.
@@ -224,19 +224,20 @@ def _virtual_chains(address: str, cluster: Cluster, shared: Listener) -> Listene
         for chain in shared.chains
         if chain.http is not None or _leads_to(chain, cluster) or (chain in named and _is_tls_rule(chain, cluster))
     )
-    rest = FilterChain(f"{address}_{cluster.port}", tcp=TcpProxy.to(cluster.name, cluster.tcp_refusal))
+    fallback = FilterChain(f"{address}_{cluster.port}", tcp=TcpProxy.to(cluster.name, cluster.tcp_refusal))
     for chain in (*shared.chains, shared.default_chain):
-        if chain is not None and chain.tcp is not None and _leads_to(chain, cluster) and chain.match == rest.match:
-            rest = chain
+        if chain is not None and chain.tcp is not None and _leads_to(chain, cluster) and chain.match == fallback.match:
+            fallback = chain
+    has_matches = any(chain.match != fallback.match for chain in kept)
     return Listener(
         name=f"{address}_{cluster.port}",
         port=cluster.port,
         direction=Direction.OUTBOUND,
-        chains=kept if any(chain.match != rest.match for chain in kept) else (rest,),
+        chains=kept if has_matches else (fallback,),
         host=address,
         bound=False,
         detection_timeout=shared.detection_timeout,
-        default_chain=rest if any(chain.match != rest.match for chain in kept) else None,
+        default_chain=fallback if has_matches else None,
     )
 
 
@@ -325,10 +326,10 @@ def reply_to(
         return Reply("not_ready", make_error_response(message, Code.SERVER_FAILURE))
     if found is None:
         return None
-    fitting = tuple(each for each in found if (":" in each) == (question.kind == Kind.AAAA))
-    first = turn % len(fitting) if fitting else 0
+    addresses = tuple(each for each in found if (":" in each) == (question.kind == Kind.AAAA))
+    first = turn % len(addresses) if addresses else 0
     limit = question.size if udp else 0
-    message = answer(question, fitting[first:] + fitting[:first], ttl=TTL, alias=alias, limit=limit)
+    message = answer(question, addresses[first:] + addresses[:first], ttl=TTL, alias=alias, limit=limit)
     in_namespace = bool(alias) and ".svc." in search[0] and question.name == f"{alias}.{search[0]}"
     return Reply("mesh", message, tentative=bool(alias) and not in_namespace)
 

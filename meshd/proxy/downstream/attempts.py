@@ -47,22 +47,25 @@ class ConnectAttempts:
         try:
             while self._first is None:
                 self._changed = trio.Event()
-                more = self._started < MAX_HOSTS and trio.current_time() < deadline and self._may_continue()
-                if more:
+                tries_another = self._started < MAX_HOSTS and trio.current_time() < deadline and self._may_continue()
+                if tries_another:
                     await self._start_attempt()
                 elif not self._pending:
                     raise self._failure or upstream_connection_error("this proxy is stopping")  # noqa: TRY301
-                with trio.move_on_after(NEXT_HOST_DELAY if more and self._started < MAX_HOSTS else math.inf):
+                with trio.move_on_after(NEXT_HOST_DELAY if tries_another and self._started < MAX_HOSTS else math.inf):
                     await self._changed.wait()
         except BaseException:
             if self._first is not None:
-                self._first[1].close()
-                self._upstream.closed_tcp(self._first[0])
+                self._close(*self._first)
             raise
         else:
             return self._first
         finally:
             self._done = True
+
+    def _close(self, host: Host, connection: Connection) -> None:
+        connection.close()
+        self._upstream.closed_tcp(host)
 
     def _may_continue(self) -> bool:
         """Whether all failures so far were failed connections."""
@@ -83,8 +86,7 @@ class ConnectAttempts:
             self._failure = error
         else:
             if self._done or self._first is not None:
-                connection.close()
-                self._upstream.closed_tcp(host)
+                self._close(host, connection)
             else:
                 self._first = host, connection
         finally:

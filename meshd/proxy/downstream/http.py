@@ -86,7 +86,7 @@ class HttpConnection:
     """One client connection with HTTP. Created by the acceptor when the filter chain is known."""
 
     __slots__ = (
-        "_active",
+        "_active_config",
         "_config",
         "_enter",
         "_forwarding",
@@ -116,7 +116,7 @@ class HttpConnection:
         already uses the new one. ``enter``: see ``Acceptor.enter``; ``on_bug``: ``DownstreamContext.bug``.
         """
         self.info = info
-        self._active = active_config
+        self._active_config = active_config
         self._enter = enter
         self.on_bug = on_bug
         self._config = config
@@ -130,7 +130,7 @@ class HttpConnection:
     @property
     def error_pages(self) -> EarlyErrorPages | None:
         """The pages of the current configuration, for a request with an invalid head."""
-        listener = self._active.current.listeners.get(self.info.listener)
+        listener = self._active_config.current.listeners.get(self.info.listener)
         chain = listener.chains.get(self.info.chain) if listener is not None else None
         return chain.manager.error_pages if chain is not None and chain.manager is not None else None
 
@@ -139,7 +139,7 @@ class HttpConnection:
 
         It returns an awaitable instead of adding an ``await``.
         """
-        config = self._active.current
+        config = self._active_config.current
         if config is not self._config:
             config = self._adopt(config, stream)
         exchange = ProxyExchange(self.info, stream, config, self._manager)
@@ -187,7 +187,7 @@ class HttpConnection:
         stream = exchange.stream
         try:
             try:
-                response = self._receive(exchange)
+                response = self._prepare_request(exchange)
                 if failure is not None:
                     raise failure
                 response = response or await exchange.manager.run(exchange)
@@ -222,7 +222,7 @@ class HttpConnection:
             config = exchange.config
             config.observers.request(exchange, config.now())
 
-    def _receive(self, exchange: ProxyExchange) -> Response | None:
+    def _prepare_request(self, exchange: ProxyExchange) -> Response | None:
         """Process a request head before the filter chain.
 
         Returns a response when the chain must not see the request.
@@ -231,8 +231,10 @@ class HttpConnection:
         head = exchange.request
         headers = head.headers
         if head.method == b"POST":
-            kind = headers.get(b"content-type")
-            exchange.grpc = kind is not None and kind.startswith(_GRPC) and kind[16:17] in (b"", b"+", b";")
+            content_type = headers.get(b"content-type")
+            exchange.grpc = (
+                content_type is not None and content_type.startswith(_GRPC) and content_type[16:17] in (b"", b"+", b";")
+            )
         received = headers.copy() if manager.http.records_headers else None
         if metadata := self._forwarding.apply(exchange):
             self._update_peer(metadata)
@@ -336,11 +338,11 @@ async def _send_with_trailers(stream: ServerStream, head: ResponseHead, data: by
 async def _send_pieces(exchange: ProxyExchange, response: Response, data: bytes) -> None:
     """Send the response in pieces as they arrive."""
     stream, body = exchange.stream, response.body
-    whole = _is_complete(body)
-    if whole:
+    is_complete = _is_complete(body)
+    if is_complete:
         _finish(exchange, response)
-    await stream.respond(response.head, data, end=whole)
-    if whole:
+    await stream.respond(response.head, data, end=is_complete)
+    if is_complete:
         return
     receive: Callable[[], Awaitable[bytes]] = body.receive
     while not body.ended:
@@ -385,14 +387,14 @@ def _is_complete(body: Body) -> bool:
 
 async def _relay_tunnel(exchange: ProxyExchange, response: Response) -> None:
     """Transfer bytes in both directions until both sides have ended: WebSocket and CONNECT."""
-    stream, other = exchange.stream, exchange.tunnel
-    assert other is not None
+    stream, tunnel = exchange.stream, exchange.tunnel
+    assert tunnel is not None
     try:
         await stream.respond(response.head, end=False)
         if exchange.deadline is not None:
             exchange.deadline.cancel()
         try:
-            await relay(stream, other, on_progress=exchange.touch)
+            await relay(stream, tunnel, on_progress=exchange.touch)
         except MeshdError:
             if stream.ended and exchange.request.version != "HTTP/2":
                 # The server has sent everything and closed. The reset must not destroy the end of its data.
@@ -400,10 +402,10 @@ async def _relay_tunnel(exchange: ProxyExchange, response: Response) -> None:
             raise
     except BaseException:
         # With ``finish`` alone, the other side would believe that the data is complete.
-        other.abort(ConnectionLost("the connection on the other side of the tunnel failed"))
+        tunnel.abort(ConnectionLost("the connection on the other side of the tunnel failed"))
         raise
     finally:
-        other.finish()
+        tunnel.finish()
 
 
 async def _send_internal_error(exchange: ProxyExchange) -> None:
@@ -425,7 +427,7 @@ def _record_grpc_status(exchange: ProxyExchange, head: ResponseHead, trailers: H
     if status is not None:
         exchange.grpc_status = status
     elif exchange.grpc_status < 0:
-        # A filter for gRPC-Web has read the status from the end of the body.
+        # Otherwise a filter for gRPC-Web has read the status from the end of the body.
         exchange.grpc_status = grpc_status_of(exchange.status)
 
 
@@ -435,14 +437,14 @@ def _record_failure(exchange: ProxyExchange, error: BaseException) -> None:
     if isinstance(cause, StreamReset):
         # The code that ended the exchange has already recorded the reason.
         return
-    is_server_fault = False
+    server_has_failed = False
     if isinstance(cause, UpstreamError):
-        is_server_fault = True
+        server_has_failed = True
         flag, detail = cause.flag, f"upstream_reset_after_response_started{{{cause.reason.replace(' ', '_')}}}"
     elif isinstance(cause, ClientGone) or exchange.lease is None or _is_client_failure(cause, exchange):
         flag, detail = ResponseFlag.DOWNSTREAM_TERMINATION, "downstream_remote_disconnect"
     elif isinstance(cause, (ProtocolError, ConnectionLost)):
-        is_server_fault = True
+        server_has_failed = True
         flag, detail = ResponseFlag.UPSTREAM_PROTOCOL_ERROR, "upstream_reset_after_response_started{protocol_error}"
     else:
         reply = from_error(cause)
@@ -450,7 +452,7 @@ def _record_failure(exchange: ProxyExchange, error: BaseException) -> None:
     if flag not in exchange.flags:
         exchange.flags.append(flag)
     exchange.detail = detail
-    if is_server_fault and not exchange.tunnel:
+    if server_has_failed and not exchange.tunnel:
         upstream = exchange.config.upstream(exchange.cluster)
         if upstream is not None and upstream.outliers is not None:
             upstream.outliers.aborted(exchange.upstream_host)

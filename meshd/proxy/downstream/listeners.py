@@ -1,6 +1,6 @@
 """Binds the listeners of a configuration, accepts their connections, and drains listeners that were removed.
 
-Steps: accept (limited, ``context.py``) -> filter chain (``dispatch.py``) ->
+Steps: accept (limited, ``proxy/limits.py``) -> filter chain (``dispatch.py``) ->
 HTTP (``http.py``) or TCP (``tcp.py``).
 
 A failure in the task of a connection ends only this connection. If the failure is a bug, it is logged. The acceptor
@@ -78,7 +78,7 @@ class Acceptor:
                         break
                     # Counted here and not in the task, so that the limit also holds for a burst of connections.
                     has_room = not admission.full(self) or await admission.make_room(self)
-                    source = admission.enter(self, self._client(connection)) if has_room else None
+                    source = admission.enter(self, self._client_host(connection)) if has_room else None
                     if source is None:
                         self._close_over_limit(connection, "source_limit" if has_room else "limit")
                     else:
@@ -131,7 +131,7 @@ class Acceptor:
 
         wire = Wire((client, self.address))
         wire.captured_from = destination
-        source = admission.enter(self, self._client(wire.server))
+        source = admission.enter(self, self._client_host(wire.server))
         if source is None:
             return None
         self.connections.start_soon(self._serve, wire.server, source)
@@ -142,7 +142,7 @@ class Acceptor:
         listener = self._context.active_config.current.listeners.get(self.name)
         return listener is not None and listener.listener.proxy_protocol
 
-    def _client(self, connection: net.Connection) -> str | None:
+    def _client_host(self, connection: net.Connection) -> str | None:
         """The client address for the limits. None when the PROXY protocol header will contain it."""
         return None if self._expects_proxy_protocol() else connection.peer.host
 

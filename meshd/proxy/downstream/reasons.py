@@ -62,9 +62,9 @@ def _accepts_tls(chain: FilterChain) -> bool:
 
 
 def _wrong_name_reason(listener: Listener, chains: list[FilterChain], properties: ConnectionProperties) -> str:
-    other = attrs.evolve(properties, application_protocols=())
+    without_alpn = attrs.evolve(properties, application_protocols=())
     offered = ", ".join(properties.application_protocols)
-    if offered and select_chain(listener, other) is not None:
+    if offered and select_chain(listener, without_alpn) is not None:
         return f"no server of port {properties.destination_port} uses one of the client's protocols {offered} (ALPN)"
     names = list(dict.fromkeys(name for each in chains for name in each.match.server_names))
     requested = f"for the host {properties.server_name!r}" if properties.server_name else "without a server name (SNI)"

@@ -30,7 +30,7 @@ _DETAILS: Final = {"no_filter_chain": "filter_chain_not_found"}
 
 
 def record_request(
-    info: ConnectionInfo, config: CompiledSnapshot, error: ProtocolError, reply: Reply, answer: ResponseHead
+    info: ConnectionInfo, config: CompiledSnapshot, error: ProtocolError, reply: Reply, response: ResponseHead
 ) -> None:
     """Record a request whose head was refused."""
     record = TcpExchange(info, _read_request_line(error.begun), config.now(), config=config)
@@ -39,8 +39,8 @@ def record_request(
     record.flags.extend(reply.flags)
     record.detail = reply.detail
     record.reason = reply.reason
-    record.response_headers = answer.headers
-    record.bytes_sent = answer.length or 0
+    record.response_headers = response.headers
+    record.bytes_sent = response.length or 0
     config.observers.request(record, config.now())
 
 

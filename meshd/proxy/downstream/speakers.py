@@ -44,7 +44,7 @@ class _Observation(NamedTuple):
 
 
 class FirstSpeakers:
-    """It has only the paths on which a client was silent once."""
+    """Who has sent first, for the paths on which a client was silent once."""
 
     def __init__(self) -> None:
         self.paths: dict[CallPath, _Observation] = {}

@@ -163,9 +163,9 @@ def _discovery(cluster: Cluster, group: EndpointGroup | None, sockets: EnvoySock
         return _forward_proxy(cluster) if cluster.dynamic_dns else _original_destination(cluster)
     if uses_eds(cluster, group):
         return {"type": "EDS", "eds_cluster_config": {"eds_config": sockets.source("eds", cluster.name)}}
-    found = load_assignment(cluster, group or EndpointGroup(cluster.name, ()))
-    if cluster.discovery is Discovery.ENDPOINTS or not found["endpoints"]:
-        return {"type": "STATIC", "load_assignment": found}
+    assignment = load_assignment(cluster, group or EndpointGroup(cluster.name, ()))
+    if cluster.discovery is Discovery.ENDPOINTS or not assignment["endpoints"]:
+        return {"type": "STATIC", "load_assignment": assignment}
     single = cluster.logical_dns and group is not None and len(group.endpoints) == 1
     if cluster.logical_dns and not single:
         omit("logical DNS for several names: each of their addresses is an endpoint")
@@ -182,7 +182,7 @@ def _discovery(cluster: Cluster, group: EndpointGroup | None, sockets: EnvoySock
         "dns_lookup_family": "ALL" if single else "V4_PREFERRED",
         "all_addresses_in_single_endpoint": single,
     }
-    return {"cluster_type": extension("envoy.clusters.dns", kind, **settings), "load_assignment": found}
+    return {"cluster_type": extension("envoy.clusters.dns", kind, **settings), "load_assignment": assignment}
 
 
 def _original_destination(cluster: Cluster) -> Json:
@@ -322,14 +322,14 @@ def _transport_sockets(
     tls = attrs.evolve(tls, sni=tls.sni or cluster.service)
     alpn = MESH_EITHER if cluster.follows_clients else MESH_H2 if cluster.http2 else MESH_HTTP1
     endpoints = [each for each in group.endpoints if cluster.uses_mesh_mtls(each)] if group is not None else []
-    known = tls.subject_alt_names or tuple(
+    expected_ids = tls.subject_alt_names or tuple(
         dict.fromkeys(
             name for each in endpoints if each.identity for name in names_of(each.identity, tls.trust_domains)
         )
     )
-    socket = _with_proxy_protocol(cluster, mesh_client_socket(tls, known, alpn, sockets, peers))
+    socket = _with_proxy_protocol(cluster, mesh_client_socket(tls, expected_ids, alpn, sockets, peers))
     matches = []
-    if known and not tls.subject_alt_names and not all(each.identity for each in endpoints):
+    if expected_ids and not tls.subject_alt_names and not all(each.identity for each in endpoints):
         unnamed = _with_proxy_protocol(cluster, mesh_client_socket(tls, (), alpn, sockets, peers))
         matches.append({"name": "tlsMode-istio-unnamed", "match": UNKNOWN_IDENTITY_MATCH, "transport_socket": unnamed})
     # For the client's original address, no endpoint is known. The compiler sets mTLS only if all support it.

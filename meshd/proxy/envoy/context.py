@@ -24,7 +24,7 @@ CONFIGURATION_CLUSTER: Final = "meshd-configuration"
 ENDPOINTS_CLUSTER: Final = "meshd-endpoints"
 """The same address over HTTP/2: all endpoints use one gRPC stream."""
 POLL_DELAY: Final = "0.01s"
-"""Envoy polls again after this time, or up to twice as long. It gets a response when there is news."""
+"""Envoy polls again after this time, or up to twice as long. It gets a response when a resource has changed."""
 POLL_TIMEOUT: Final = 3600
 """Seconds that Envoy waits for a response.
 
@@ -119,6 +119,6 @@ class TranslationContext:
     environment: Mapping[str, str] = attrs.field(factory=dict, repr=False)
     """The environment variables of its process."""
     peers: AcceptedIdentities = AcceptedIdentities()
-    """Data about other identities from the proxy's own identity."""
+    """The trusted domains and the bans."""
     caches: Mapping[str, Json] = attrs.field(factory=dict)
     """The DNS cache of clusters for unknown hosts (``proxy/envoy/filters/forward_proxy.py``)."""

@@ -93,15 +93,16 @@ UNKNOWN_IDENTITY_MATCH: Final = MTLS_MATCH | {"identity": "unknown"}
 
 def load_assignment(cluster: Cluster, group: EndpointGroup) -> Json:
     """A ``ClusterLoadAssignment``."""
-    found: dict[int, dict[str, list[Endpoint]]] = {}
+    by_priority: dict[int, dict[str, list[Endpoint]]] = {}
     for each in group.endpoints:
-        found.setdefault(each.priority, {}).setdefault(each.locality, []).append(each)
+        by_priority.setdefault(each.priority, {}).setdefault(each.locality, []).append(each)
     localities = []
     # Envoy requires priorities without gaps.
-    for priority, level in enumerate(sorted(found)):
-        weights = _locality_weights(found[level], cluster.zones if not priority else None)
+    for priority, level in enumerate(sorted(by_priority)):
+        weights = _locality_weights(by_priority[level], cluster.zones if not priority else None)
         localities += [
-            _locality(cluster, priority, locality, found[level][locality], weights) for locality in sorted(found[level])
+            _locality(cluster, priority, locality, by_priority[level][locality], weights)
+            for locality in sorted(by_priority[level])
         ]
     return {"cluster_name": cluster.name, "endpoints": localities}
 
@@ -171,8 +172,8 @@ def _message_writer(members: Mapping[str, tuple[int, Writer]]) -> Writer:
     return lambda number, value: field(number, _encode_members(members, value))
 
 
-def _repeated_writer(one: Writer) -> Writer:
-    return lambda number, values: b"".join([one(number, each) for each in values])
+def _repeated_writer(write_item: Writer) -> Writer:
+    return lambda number, values: b"".join([write_item(number, each) for each in values])
 
 
 def _encode_members(members: Mapping[str, tuple[int, Writer]], value: Mapping[str, Any]) -> bytes:

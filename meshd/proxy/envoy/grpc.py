@@ -43,11 +43,8 @@ def extra_clusters(
     collectors = (each.collector.cluster for each in log_targets if each.collector is not None)
     for name in dict.fromkeys((*map(_grpc_cluster_name, filters), *collectors)):
         if name in clusters:
-            copy, group = (
-                attrs.evolve(clusters[name], name=name + CLUSTER_SUFFIX, http2=True),
-                groups.get(name),
-            )
-            yield copy, None if group is None else attrs.evolve(group, cluster=copy.name)
+            copy = attrs.evolve(clusters[name], name=name + CLUSTER_SUFFIX, http2=True)
+            yield copy, attrs.evolve(groups[name], cluster=copy.name) if name in groups else None
 
 
 def _grpc_cluster_name(spec: FilterSpec) -> str:

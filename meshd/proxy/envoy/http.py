@@ -11,7 +11,7 @@ sets itself, and would forward the others.
 from __future__ import annotations
 
 import math
-from typing import Any, Final
+from typing import Final
 
 import attrs
 
@@ -60,13 +60,13 @@ Clients cannot send these names, because ``x-meshd-*`` is always removed.
 
 def save_application_headers() -> Json:
     """An early header mutation of a sidecar's outbound requests, after the one that removes ``x-meshd-*``."""
-    mutations = [_write_header(_saved_name(name), name) for name in OVERRIDE_HEADERS]
+    mutations = [_copy_header(_saved_name(name), name) for name in OVERRIDE_HEADERS]
     return _early_mutation(mutations)
 
 
 def restore_application_headers() -> Json:
     """The first filter of those requests."""
-    mutations = [_write_header(name, _saved_name(name)) for name in OVERRIDE_HEADERS]
+    mutations = [_copy_header(name, _saved_name(name)) for name in OVERRIDE_HEADERS]
     mutations.append({"remove_on_match": {"key_matcher": {"prefix": SAVED_PREFIX}}})
     return request_mutation_filter("meshd.heard", mutations)
 
@@ -80,9 +80,9 @@ def _saved_name(name: str) -> str:
     return SAVED_PREFIX + name.removeprefix("x-envoy-")
 
 
-def _write_header(name: str, read: str) -> Json:
+def _copy_header(name: str, source: str) -> Json:
     """Headers that do not exist are not written."""
-    return {"append": header_option(name, f"%REQ({read})%")}
+    return {"append": header_option(name, f"%REQ({source})%")}
 
 
 WITH_UNDERSCORES: Final = "x(_(forwarded|envoy|meshd)[-_]|-(forwarded|envoy|meshd)(_|-.*_)).*"
@@ -176,14 +176,14 @@ def private_connections() -> Json:
 KIND: Final = "envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager"
 ROUTER: Final = extension("envoy.filters.http.router", "envoy.extensions.filters.http.router.v3.Router")
 
-CERTIFICATES: Final = {
+_CLIENT_CERT_MODES: Final = {
     "append_forward": "APPEND_FORWARD",
     "sanitize_set": "SANITIZE_SET",
     "sanitize": "SANITIZE",
     "always_forward": "ALWAYS_FORWARD_ONLY",
     "forward_only": "FORWARD_ONLY",
 }
-PATHS: Final[dict[str, Json]] = {
+_PATH_NORMALIZATIONS: Final[dict[str, Json]] = {
     "NONE": {"normalize_path": False},
     "BASE": {"normalize_path": True},
     "MERGE_SLASHES": {"normalize_path": True, "merge_slashes": True},
@@ -231,7 +231,7 @@ def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, c
         ],
         "use_remote_address": manager.use_remote_address,
         "xff_num_trusted_hops": manager.trusted_hops,
-        "forward_client_cert_details": CERTIFICATES[manager.forward_client_cert],
+        "forward_client_cert_details": _CLIENT_CERT_MODES[manager.forward_client_cert],
         "set_current_client_cert_details": {
             "subject": True,
             "dns": True,
@@ -249,7 +249,7 @@ def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, c
         # Envoy forwards the server header of the upstream, and does not add its own.
         "server_header_transformation": "PASS_THROUGH",
         "upgrade_configs": [{"upgrade_type": each} for each in upgrades],
-        **PATHS[manager.path_normalization],
+        **_PATH_NORMALIZATIONS[manager.path_normalization],
         **_protocol_options(manager, context.limits),
     }
     settings |= non_empty(
@@ -285,10 +285,9 @@ def _protocol_options(manager: HttpManager, limits: EnvoyLimits) -> Json:
         "initial_stream_window_size": "h2_stream_window",
         "initial_connection_window_size": "h2_connection_window",
     }
-    common: dict[str, Any] = {
-        "idle_timeout": duration(
-            overrides.get("idle_timeout", _shorter_timeout(manager.idle_timeout, limits.idle_timeout))
-        ),
+    idle_timeout = min(filter(None, (manager.idle_timeout, limits.idle_timeout)), default=0.0)
+    common: Json = {
+        "idle_timeout": duration(overrides.get("idle_timeout", idle_timeout if idle_timeout < math.inf else 0.0)),
         "max_headers_count": limits.max_headers,
         "headers_with_underscores_action": "ALLOW" if limits.underscores else "REJECT_REQUEST",
     }
@@ -309,9 +308,3 @@ def _protocol_options(manager: HttpManager, limits: EnvoyLimits) -> Json:
         "request_headers_timeout": duration(manager.request_headers_timeout or limits.header_timeout),
         "max_request_headers_kb": max(1, limits.max_head // 1024),
     }
-
-
-def _shorter_timeout(one: float, other: float) -> float:
-    """The shorter of two times, where 0 means none."""
-    shorter = min(one or math.inf, other or math.inf)
-    return 0.0 if math.isinf(shorter) else shorter

@@ -116,21 +116,21 @@ def _direct_chains(
             covered.add(match.transport_protocol)
         policy_port = listener.default_destination_port or listener.port
         yield MatchedFilterChain(chain, match, policy_port, closed=_would_loop(chain, clusters))
-    rest = listener.default_chain
-    if rest is not None and _would_loop(rest, clusters):
+    default_chain = listener.default_chain
+    if default_chain is not None and _would_loop(default_chain, clusters):
         for transport in sorted(transports - covered):
             match = FilterChainMatch(destination_port=port, transport_protocol=transport)
-            yield MatchedFilterChain(rest, match, closed=True)
+            yield MatchedFilterChain(default_chain, match, closed=True)
 
 
 def _would_loop(chain: FilterChain, clusters: Mapping[str, Cluster]) -> bool:
     """Whether opaque connections go on to their original address."""
     if chain.tcp is None:
         return False
-    leads = (clusters.get(name) for name, _ in chain.tcp.clusters)
+    destinations = (clusters.get(name) for name, _ in chain.tcp.clusters)
     return any(
         each is not None and each.discovery is Discovery.ORIGINAL_DESTINATION and not each.captured_port
-        for each in leads
+        for each in destinations
     )
 
 
@@ -147,9 +147,9 @@ def _with_http10(listener: Listener, matched: MatchedFilterChain) -> FilterChain
         chain.match.destination_port, transport_protocol=match.transport_protocol or PLAIN
     )
     other = select_chain(listener, properties)
-    guarded = not all(isinstance(each, Authorization) for each in chain.http.filters)
-    leads = other is not None and other.tcp is not None and other.tcp.leads_to_services
-    if chain.http.accept_http_10 or guarded or not leads:
+    has_http_filters = not all(isinstance(each, Authorization) for each in chain.http.filters)
+    leads_to_services = other is not None and other.tcp is not None and other.tcp.leads_to_services
+    if chain.http.accept_http_10 or has_http_filters or not leads_to_services:
         return attrs.evolve(match, application_protocols=(*match.application_protocols, HTTP10))
     return match
 
@@ -203,9 +203,9 @@ def tcp_filters(
     settings["idle_timeout"] = duration(idle)
     settings["access_log"] = [*context.connection_logs.get(chain_context.direction, ())]
     names = [name for name, _ in tcp.clusters]
-    leads = [context.clusters[name] for name in names if name in context.clusters]
-    filters = [*connection_filters(names, {each.name: each.port for each in leads}, context.caches)]
-    if any(each.tls is not None and each.tls.mode in MESH_TLS for each in leads):
+    destinations = [context.clusters[name] for name in names if name in context.clusters]
+    filters = [*connection_filters(names, {each.name: each.port for each in destinations}, context.caches)]
+    if any(each.tls is not None and each.tls.mode in MESH_TLS for each in destinations):
         filters.append(opaque_alpn())
     return [*filters, extension("envoy.filters.network.tcp_proxy", KIND, **settings)]
 
@@ -345,7 +345,7 @@ def _uses_server_name(chain: FilterChain) -> bool:
         if isinstance(each, Authorization)
         for policy in (*each.deny, *(each.allow or ()), *(watched.policy for watched in each.watched))
     )
-    return any(one.key == SNI for policy in policies for rule in policy.rules for one in rule.conditions)
+    return any(condition.key == SNI for policy in policies for rule in policy.rules for condition in rule.conditions)
 
 
 def _disabled_except(inspected: Iterable[MatchedFilterChain], matched: Iterable[MatchedFilterChain]) -> Json:
@@ -353,8 +353,8 @@ def _disabled_except(inspected: Iterable[MatchedFilterChain], matched: Iterable[
     ports = {each.match.destination_port for each in inspected}
     others = {each.match.destination_port for each in matched} - ports - {0}
     if 0 in ports:
-        quiet = sorted(others)
-        return {"filter_disabled": _any_of(quiet)} if quiet else {}
+        uninspected = sorted(others)
+        return {"filter_disabled": _any_of(uninspected)} if uninspected else {}
     return {"filter_disabled": {"not_match": _any_of(sorted(ports))}} if ports else {}
 
 

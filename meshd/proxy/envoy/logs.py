@@ -69,8 +69,8 @@ def _logger(target: LogTarget, telemetry: Telemetry, defaults: LogOutput, omit: 
             )
     if target.condition:
         kind = f"{KINDS}.filters.cel.v3.ExpressionFilter"
-        wanted = extension("envoy.access_loggers.extension_filters.cel", kind, expression=target.condition)
-        result["filter"] = {"extension_filter": wanted}
+        condition = extension("envoy.access_loggers.extension_filters.cel", kind, expression=target.condition)
+        result["filter"] = {"extension_filter": condition}
     yield result
 
 

@@ -111,11 +111,11 @@ class Translator:
             if group is not None and uses_eds(each, group):
                 others["endpoints", each.name] = self._endpoints(each, group)
         context = attrs.evolve(context, caches=caches)
-        found = [listener(each, *addresses.get(each.name, ("", 0)), context) for each in snapshot.listeners]
+        listeners = [listener(each, *addresses.get(each.name, ("", 0)), context) for each in snapshot.listeners]
         if VIRTUAL_OUTBOUND_IPV6 in addresses:
-            more = {"additional_addresses": [{"address": address(*addresses[VIRTUAL_OUTBOUND_IPV6], ipv6=True)}]}
-            found = [each | more if each["name"] == VIRTUAL_OUTBOUND else each for each in found]
-        others[LISTENERS] = discovery_response("listeners", (encode_resource("listeners", each) for each in found))
+            additional = {"additional_addresses": [{"address": address(*addresses[VIRTUAL_OUTBOUND_IPV6], ipv6=True)}]}
+            listeners = [each | additional if each["name"] == VIRTUAL_OUTBOUND else each for each in listeners]
+        others[LISTENERS] = discovery_response("listeners", (encode_resource("listeners", each) for each in listeners))
         for name, routes in _routings(snapshot, addresses, context).items():
             others["routes", name] = discovery_response("routes", [encode_resource("routes", routes.make(context))])
         self._previous = self._current
@@ -154,11 +154,11 @@ class Translator:
         """The identities of endpoints, by their names in statistics."""
         return {name: each for each, name in self._names.items()}
 
-    def _cached(self, key: Key, parts: tuple[object, ...], make: Callable[[], T]) -> T:
+    def _cached(self, key: Key, inputs: tuple[object, ...], make: Callable[[], T]) -> T:
         """The result for the same inputs from the cache, or a new one."""
         before = self._previous.get(key)
-        if before is None or any(one is not other for one, other in zip(before[0], parts, strict=True)):
-            before = (parts, make())
+        if before is None or any(one is not other for one, other in zip(before[0], inputs, strict=True)):
+            before = (inputs, make())
         self._current[key] = before
         return cast("T", before[1])
 
@@ -191,6 +191,6 @@ def _routings(
     result: dict[str, Routing] = {}
     for each in found:
         before = result.get(each.name, each)
-        more = tuple(one for one in each.filters if one not in before.filters)
-        result[each.name] = attrs.evolve(before, filters=before.filters + more) if more else before
+        additional = tuple(one for one in each.filters if one not in before.filters)
+        result[each.name] = attrs.evolve(before, filters=before.filters + additional) if additional else before
     return result

@@ -19,14 +19,14 @@ SCHEME: Final = "spiffe://"
 NODE_AGENTS: Final = "meshd/node/*"
 """The path of node agents, after their trust domain. They are not workloads."""
 SERIAL: Final = "meshd.peer_serial"
-"""The filter state with a client's certificate."""
+"""The filter state with the serial number of a client's certificate."""
 MATCH_NO_PEER: Final = {"san_type": "URI", "matcher": {"exact": SCHEME}}
 """An empty list would accept every peer, so this name stands for none."""
 
 
 @attrs.frozen
 class AcceptedIdentities:
-    """Data about other identities from a proxy's own identity."""
+    """The trusted domains and the bans, which a proxy gets with its certificate."""
 
     domains: tuple[str, ...] = ()
     """Trust domains with known root certificates, besides the mesh's own."""
@@ -78,8 +78,8 @@ def trust_domain_matchers(trust_domains: Iterable[str], peers: AcceptedIdentitie
     found = []
     for domain in dict.fromkeys(trust_domains):
         start = f"{SCHEME}{domain}/"
-        refused = {each.removeprefix(start) for each in peers.banned if each.startswith(start)}
-        pattern = re.escape(start) + exclusion_regex({NODE_AGENTS, *refused})
+        excluded = {each.removeprefix(start) for each in peers.banned if each.startswith(start)}
+        pattern = re.escape(start) + exclusion_regex({NODE_AGENTS, *excluded})
         found.append({"san_type": "URI", "matcher": {"safe_regex": {"regex": pattern}}})
     return found or [MATCH_NO_PEER]
 
@@ -95,18 +95,18 @@ def _san_type(name: str) -> str:
     return "IP_ADDRESS"
 
 
-def exclusion_regex(refused: Collection[str]) -> str:
+def exclusion_regex(excluded: Collection[str]) -> str:
     """An expression for every text except these. A text that ends in ``*`` stands for all with this beginning.
 
     RE2 has no negation. So the expression has a branch for each letter at which a text can differ from the excluded
     ones.
     """
     after: dict[str, set[str]] = {}
-    for text in refused:
+    for text in excluded:
         for end in range(len(text)):
             after.setdefault(text[:end], set()).add(text[end])
     # The allowed texts after each beginning. There are none if everything after it is excluded.
-    rest = dict.fromkeys(refused, ".+")
+    rest = dict.fromkeys(excluded, ".+")
     for prefix in sorted(after, key=len, reverse=True):
         letters = sorted(after[prefix])
         if "*" in letters:
@@ -114,5 +114,5 @@ def exclusion_regex(refused: Collection[str]) -> str:
             continue
         branches = [f"[^{''.join(map(re.escape, letters))}].*"]
         branches += [re.escape(each) + rest[prefix + each] for each in letters if prefix + each in rest]
-        rest[prefix] = f"(?:{'|'.join(branches)})" + ("" if prefix in refused else "?")
+        rest[prefix] = f"(?:{'|'.join(branches)})" + ("" if prefix in excluded else "?")
     return rest.get("", ".*")

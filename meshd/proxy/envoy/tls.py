@@ -136,24 +136,24 @@ def secret(
     if name != MESH_ROOTS and "|" not in name:
         certificate = _certificate(name, identity, secrets)
         return None if certificate is None else {"name": name, "tls_certificate": certificate}
-    roots, _, used = name.partition("|")
+    roots, _, purpose = name.partition("|")
     if roots in {MESH_ROOTS, OWN_ROOTS} and identity is None:
         return None
     if identity is not None and roots == MESH_ROOTS:
-        validation: Json | None = _mesh_roots(identity, trust_domains, listed=used != "")
+        validation: Json | None = _mesh_roots(identity, trust_domains, has_user_lists=purpose != "")
     elif identity is not None and roots == OWN_ROOTS:
         validation = _trusted_roots(identity.bundle_pem, "")
     elif roots.startswith(FILE_ROOT):
         validation = {"trusted_ca": _file(SYSTEM_ROOTS_FILE if roots == SYSTEM else roots.removeprefix(FILE_ROOT))}
     else:
-        validation = _secret_roots(roots, secrets, servers=used == SERVERS)
-    if validation is not None and used not in {"", SERVERS, CLIENTS}:
-        validation = _with_crls(validation, used, secrets)
+        validation = _secret_roots(roots, secrets, servers=purpose == SERVERS)
+    if validation is not None and purpose not in {"", SERVERS, CLIENTS}:
+        validation = _with_crls(validation, purpose, secrets)
     return None if validation is None else {"name": name, "validation_context": validation}
 
 
 def accepted_identities(identity: Identity | None) -> AcceptedIdentities:
-    """The data about other identities in an identity.
+    """The trusted domains and the bans in an identity.
 
     Envoy refuses only clients with revoked certificates. It still accepts such servers, so the caller must report this.
     """
@@ -183,14 +183,14 @@ def _certificate_with_key(chain: str, key: str) -> Json:
     return {"certificate_chain": {"inline_string": chain}, "private_key": {"inline_string": key}}
 
 
-def _mesh_roots(identity: Identity, trust_domains: Iterable[str], *, listed: bool) -> Json:
-    """The data that verifies workloads. ``listed``: there are also revocation lists from the user."""
+def _mesh_roots(identity: Identity, trust_domains: Iterable[str], *, has_user_lists: bool) -> Json:
+    """The data that verifies workloads. ``has_user_lists``: there are also revocation lists from the user."""
     if not identity.foreign_pem:
         validation = _trusted_roots(identity.bundle_pem, identity.crl_pem)
         if identity.crl_pem and _revokes_only_leaves(identity):
             validation["only_verify_leaf_cert_crl"] = True
         return validation
-    if identity.crl_pem or listed:
+    if identity.crl_pem or has_user_lists:
         raise ConfigError(
             "Envoy cannot use revocation lists together with root certificates of other trust domains: "
             "start this proxy without --envoy, or remove one of the two"
@@ -210,11 +210,11 @@ def _revokes_only_leaves(identity: Identity) -> bool:
 
     Envoy refuses every certificate whose CA has no revocation list. So it must know for which CAs there are none.
     """
-    listed = {each.issuer for each in read_lists(identity.crl_pem)}
+    issuers_with_lists = {each.issuer for each in read_lists(identity.crl_pem)}
     signer, *parents = (fields.issuer for _, fields in certificates_of(leaf_first(identity.chain_pem)))
-    if listed.issuperset((signer, *parents)):
+    if issuers_with_lists.issuperset((signer, *parents)):
         return False
-    if signer not in listed or not listed.isdisjoint(parents):
+    if signer not in issuers_with_lists or not issuers_with_lists.isdisjoint(parents):
         raise ConfigError(
             "Envoy refuses every certificate whose CA has no revocation list: add the lists of all CAs up "
             "to the root, or start this proxy without --envoy"
@@ -313,13 +313,13 @@ def downstream_socket(
             )
         common["validation_context"] = {"trust_chain_verification": "ACCEPT_UNTRUSTED"}
     elif tls.validation:
-        known = _allowed_clients(tls, peers)
-        if known and not tls.require_client_certificate:
+        allowed_peers = _allowed_clients(tls, peers)
+        if allowed_peers and not tls.require_client_certificate:
             raise ConfigError(
                 "Envoy cannot accept clients without a certificate if others must have certain names in theirs: "
                 "start this proxy without --envoy, or require client certificates"
             )
-        common |= _validation_context(roots_of_clients(tls), known, sockets)
+        common |= _validation_context(roots_of_clients(tls), allowed_peers, sockets)
         result["require_client_certificate"] = tls.require_client_certificate
         # Envoy does not verify the client again in a resumed session.
         result |= {"disable_stateless_session_resumption": True, "disable_stateful_session_resumption": True}
@@ -360,18 +360,18 @@ def mesh_client_socket(
             allow is accepted.
         alpn: The offered protocols.
         sockets: The address from which Envoy loads secrets.
-        peers: Data about other identities from the proxy's own identity.
+        peers: The trusted domains and the bans.
     """
     common = _common_tls_context("TLSv1_2", "TLSv1_3", (), alpn)
     common["tls_certificate_sds_secret_configs"] = [_sds_reference(WORKLOAD, sockets)]
     # ISTIO_MUTUAL for a server without names also accepts other trust domains (Istio).
-    others = peers.domains if tls.mode is TlsMode.ISTIO_MUTUAL else ()
-    known = (
+    other_domains = peers.domains if tls.mode is TlsMode.ISTIO_MUTUAL else ()
+    allowed_peers = (
         spiffe_id_matchers(identities, peers)
         if identities
-        else trust_domain_matchers((*tls.trust_domains, *others), peers)
+        else trust_domain_matchers((*tls.trust_domains, *other_domains), peers)
     )
-    common |= _validation_context(roots_of_servers(tls), {"match_typed_subject_alt_names": known}, sockets)
+    common |= _validation_context(roots_of_servers(tls), {"match_typed_subject_alt_names": allowed_peers}, sockets)
     kind = f"{CONTEXTS}.UpstreamTlsContext"
     return extension(SOCKET, kind, common_tls_context=common, sni=tls.sni, max_session_keys=0)
 
@@ -424,10 +424,10 @@ def _common_tls_context(
     return non_empty(tls_params=versions, alpn_protocols=list(alpn))
 
 
-def _validation_context(roots: str, known: Json, sockets: EnvoySockets) -> Json:
+def _validation_context(roots: str, allowed_peers: Json, sockets: EnvoySockets) -> Json:
     return {
         "combined_validation_context": {
-            "default_validation_context": known,
+            "default_validation_context": allowed_peers,
             "validation_context_sds_secret_config": _sds_reference(roots, sockets),
         }
     }

@@ -49,8 +49,10 @@ def _provider(spec: Tracing, omit: ReportOmission, node: Peer, environment: Mapp
     collector = spec.collector
     resource = resource_of(spec, node, environment)
     name = resource.pop("service.name")
-    secret = ((header, environment.get(variable, "")) for header, variable in collector.headers_from_environment)
-    headers = {header: value for header, value in (*collector.headers, *secret) if value}
+    from_environment = (
+        (header, environment.get(variable, "")) for header, variable in collector.headers_from_environment
+    )
+    headers = {header: value for header, value in (*collector.headers, *from_environment) if value}
     if collector.form is Form.ZIPKIN:
         if spec.service or spec.naming is not Naming.APP_AND_NAMESPACE:
             omit("another tracingServiceName for Zipkin than APP_AND_NAMESPACE")

@@ -13,7 +13,7 @@ ReportOmission = Callable[[str], None]
 """Called with the name of an unsupported feature that does not affect security: "statistics of single routes"."""
 
 _PLAIN: Final = {MatchKind.EXACT: "exact", MatchKind.PREFIX: "prefix", MatchKind.SUFFIX: "suffix"}
-_LENGTHS: Final = {MatchKind.PRESENT: ".*", MatchKind.NON_EMPTY: ".+"}
+_PRESENCE_PATTERNS: Final = {MatchKind.PRESENT: ".*", MatchKind.NON_EMPTY: ".+"}
 
 MAX_PORT: Final = 65535
 HEADER_MUTATION: Final = "envoy.extensions.filters.http.header_mutation.v3.HeaderMutation"
@@ -81,7 +81,7 @@ def _pattern(match: StringMatch) -> str:
     """An RE2 expression for conditions that Envoy does not support, or not for an empty value."""
     if match.kind is MatchKind.PATH_PREFIX:
         return f"{re.escape(match.value.rstrip('/'))}(/.*)?"
-    return _LENGTHS.get(match.kind, ".*")
+    return _PRESENCE_PATTERNS.get(match.kind, ".*")
 
 
 def header_matcher(match: HeaderMatch) -> Json:

@@ -370,7 +370,7 @@ async def test_a_status_is_read_strictly(control: RunningControl, status: bytes)
 
 async def test_too_large_a_body(proxy: Client) -> None:
     for length in (70_000, 10**15, None):
-        client, _ = await proxy.channel._connected()
+        client = await proxy.channel._current_client()
         stream = client.open()
         headers = Headers.of([(b"meshd-node", b"n1")])
         head = RequestHead(b"PUT", b"/v1/registration", b"control", headers, length=length)

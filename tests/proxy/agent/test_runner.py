@@ -402,7 +402,7 @@ async def test_the_saved_configuration_is_only_for_a_start_without_a_control_pla
     control.network.silent.update(silent)
     again = launch(state_dir=saved, others=(Address("10.9.9.9", CONTROL.port),) if silent else ())
     if silent:
-        again.agent._failover._at = again.agent._failover._home = 1
+        again.agent._failover._index = again.agent._failover._preferred = 1
     await trio.sleep(5.1 if silent else 0.5)
     assert [mark_of(each) for each in again.applied] == [used]
     assert (again.agent.status.ready, again.agent.status.from_disk) == (True, used != current)

@@ -1,8 +1,5 @@
 """The HTTP and network filters of a filter chain in their order, and their settings for single routes. Pure.
 
-For sessions that stay with one server, clients send the server's address in the same form to Envoy and to meshd's own
-proxy (``proxy/upstream/affinity.py``).
-
 A filter chain contains each filter with settings for single routes once, without settings of its own.
 
 If Envoy does not support a security filter, the configuration is refused with the name of its resource. Without the
@@ -59,8 +56,8 @@ from meshd.proxy.envoy.values import (
 SESSION_FILTER: Final = "envoy.filters.http.stateful_session"
 """A chain contains the filter once, without settings. Each route has its own settings."""
 
-_SETTINGS: Final = "envoy.extensions.filters.http.stateful_session.v3.StatefulSessionPerRoute"
-_STATE: Final = "envoy.extensions.http.stateful_session"
+_SESSION_PER_ROUTE: Final = "envoy.extensions.filters.http.stateful_session.v3.StatefulSessionPerRoute"
+_SESSION_STATE: Final = "envoy.extensions.http.stateful_session"
 
 
 def session_filters(tables: Iterable[RouteTable]) -> list[Json]:
@@ -72,13 +69,16 @@ def session_filters(tables: Iterable[RouteTable]) -> list[Json]:
 
 
 def route_session(session: Session, *, tls: bool) -> Json:
-    """The value of ``SESSION_FILTER`` in ``typed_per_filter_config``."""
-    return typed(_SETTINGS, stateful_session={"session_state": _session_state(session, tls=tls)})
+    """The value of ``SESSION_FILTER`` in ``typed_per_filter_config``.
+
+    Clients send the server's address in the same form as to meshd's own proxy (``proxy/upstream/affinity.py``).
+    """
+    return typed(_SESSION_PER_ROUTE, stateful_session={"session_state": _session_state(session, tls=tls)})
 
 
 def _session_state(session: Session, *, tls: bool) -> Json:
     if session.header:
-        settings = typed(f"{_STATE}.header.v3.HeaderBasedSessionState", name=session.header)
+        settings = typed(f"{_SESSION_STATE}.header.v3.HeaderBasedSessionState", name=session.header)
         return {"name": "envoy.http.stateful_session.header", "typed_config": settings}
     cookie: Json = {"name": session.cookie, "path": session.path}
     if session.lifetime:
@@ -87,7 +87,9 @@ def _session_state(session: Session, *, tls: bool) -> Json:
         cookie["ttl"] = duration(max(1, round(session.lifetime)))
     if session.guarded:
         cookie["attributes"] = [{"name": "SameSite", "value": "Lax"}, *([{"name": "Secure"}] if tls else [])]
-    return extension("envoy.http.stateful_session.cookie", f"{_STATE}.cookie.v3.CookieBasedSessionState", cookie=cookie)
+    return extension(
+        "envoy.http.stateful_session.cookie", f"{_SESSION_STATE}.cookie.v3.CookieBasedSessionState", cookie=cookie
+    )
 
 
 # Filters with settings for single routes: faults, CORS, and header changes.
@@ -314,12 +316,12 @@ def route_filters(filters: Sequence[FilterSpec], omit: ReportOmission) -> Json:
                 f"{spec.resource}"
             )
     for spec in filters:
-        known = PER_ROUTE_FILTERS.get(type(spec))
-        if known is None or known.name in result:
+        per_route = PER_ROUTE_FILTERS.get(type(spec))
+        if per_route is None or per_route.name in result:
             raise ConfigError(f"Envoy does not support {type(spec).__name__} for single routes")
         if isinstance(spec, Cors) and spec.allow_credentials and "*" in spec.expose_headers:
             omit('exposeHeaders: ["*"] with allowCredentials: browsers need the names of the headers')
-        result[known.name] = known.settings(spec)
+        result[per_route.name] = per_route.settings(spec)
     return result
 
 

@@ -75,9 +75,9 @@ def _rules(spec: ExternalAuthorization, origin: ConnectionOrigin) -> Json:
     if spec.problem:
         policies = {f"{name}{_NO_PROVIDER_SUFFIX}": policy for name, policy in policies.items()}
     if spec.own_ports and not origin.port:
-        others = PERMISSIONS.no(PERMISSIONS.any_of([{"destination_port": port} for port in spec.own_ports]))
+        other_ports = PERMISSIONS.negate(PERMISSIONS.any_of([{"destination_port": port} for port in spec.own_ports]))
         for policy in policies.values():
-            policy["permissions"] = [PERMISSIONS.all_of([others, *policy["permissions"]])]
+            policy["permissions"] = [PERMISSIONS.all_of([other_ports, *policy["permissions"]])]
     return {"action": "DENY", "policies": policies}
 
 

@@ -1,7 +1,7 @@
 """Requests to hosts that the mesh does not know: Envoy resolves the name itself (dynamic forward proxy). Pure.
 
 A captured connection has an original address. A client that uses an explicit proxy only sends the name of the host.
-For requests of such clients, the cluster for unknown destinations has a twin that resolves names.
+For requests of such clients, the cluster for unknown destinations has a copy that resolves names.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ LOOPBACK_HOSTS: Final = ("localhost", "127.0.0.1", "[::1]")
 
 
 def dynamic_forward_proxy_cluster(cluster: Cluster) -> Cluster | None:
-    """The twin of a cluster, for clients that only send a name.
+    """The copy of a cluster, for clients that only send a name.
 
     None: the cluster is not for unknown destinations.
     """
@@ -59,7 +59,7 @@ def connection_filters(clusters: Iterable[str], ports: Mapping[str, int], caches
 
 
 def use_dynamic_forward_proxy_clusters(value: Any, by_name_clusters: Mapping[str, str]) -> Any:
-    """A part of a route configuration that uses the twins instead of the clusters for unknown destinations."""
+    """A part of a route configuration that uses these copies instead of the clusters for unknown destinations."""
     if isinstance(value, list):
         return [use_dynamic_forward_proxy_clusters(each, by_name_clusters) for each in value]
     if not isinstance(value, dict):
@@ -75,6 +75,6 @@ def use_dynamic_forward_proxy_clusters(value: Any, by_name_clusters: Mapping[str
 
 def loop_protection_host(port: int) -> Json:
     """A virtual host for requests to the proxy itself, which would otherwise loop forever."""
-    answer = {"status": 503, "body": {"inline_string": "no healthy upstream"}}
-    routes = [{"name": "itself", "match": {"prefix": "/"}, "direct_response": answer}]
+    response = {"status": 503, "body": {"inline_string": "no healthy upstream"}}
+    routes = [{"name": "itself", "match": {"prefix": "/"}, "direct_response": response}]
     return {"name": "itself", "domains": [f"{name}:{port}" for name in LOOPBACK_HOSTS], "routes": routes}

@@ -43,19 +43,19 @@ def jwt_authn_http_filters(spec: TokenRules) -> list[Json]:
         ConfigError: Envoy cannot load the keys of an issuer, or two required rules use the same place.
     """
     providers: Json = {}
-    required = []
+    requirements = []
     for number, (rules, locations) in enumerate(_group_locations(spec.rules)):
         result = {f"rule-{index}-{number}": _provider(spec, index, locations) for index in rules}
-        required.append(_requirement([*result], [spec.rules[index] for index in rules]))
+        requirements.append(_requirement([*result], [spec.rules[index] for index in rules]))
         providers |= result
-    verified = extension(
+    jwt_filter = extension(
         FILTER,
         "envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication",
         providers=providers,
-        rules=[{"match": {"prefix": "/"}, "requires": _all_of(required)}],
+        rules=[{"match": {"prefix": "/"}, "requires": _all_of(requirements)}],
         bypass_cors_preflight=True,
     )
-    return [*_remove_forged_headers(spec.rules), verified]
+    return [*_remove_forged_headers(spec.rules), jwt_filter]
 
 
 def _group_locations(rules: Sequence[TokenRule]) -> list[tuple[tuple[int, ...], list[LocationKey]]]:
@@ -63,12 +63,12 @@ def _group_locations(rules: Sequence[TokenRule]) -> list[tuple[tuple[int, ...], 
 
     The first one comes last, because Envoy uses the claims of the last token.
     """
-    named: dict[LocationKey, list[int]] = {}
+    rules_by_location: dict[LocationKey, list[int]] = {}
     for index, location in used_token_locations(rules):
-        named.setdefault(location, []).append(index)
+        rules_by_location.setdefault(location, []).append(index)
     found: dict[tuple[int, ...], list[LocationKey]] = {}
-    for location in sorted(named):
-        found.setdefault(tuple(named[location]), []).append(location)
+    for location in sorted(rules_by_location):
+        found.setdefault(tuple(rules_by_location[location]), []).append(location)
     return [*found.items()][::-1]
 
 
@@ -81,8 +81,8 @@ def _requirement(providers: Sequence[str], rules: Sequence[TokenRule]) -> Json:
             raise ConfigError(message, origin="RequestAuthentication")
         return {"provider_name": providers[0]}
     optional = [{"requires_any": {"requirements": [{"provider_name": name}, _ALLOW_MISSING]}} for name in providers]
-    one = [{"provider_name": name} for name in providers]
-    return optional[0] if len(optional) == 1 else {"requires_any": {"requirements": [*one, _all_of(optional)]}}
+    by_provider = [{"provider_name": name} for name in providers]
+    return optional[0] if len(optional) == 1 else {"requires_any": {"requirements": [*by_provider, _all_of(optional)]}}
 
 
 def _all_of(requirements: Sequence[Json]) -> Json:
@@ -117,11 +117,15 @@ def _inline_jwks(text: str) -> str:
 
 def _remote_jwks(rule: TokenRule) -> Json:
     _, group = keys_cluster(rule)
-    fetched = {"uri": rule.keys_url, "cluster": group.cluster, "timeout": duration(rule.timeout)}
+    http_uri = {"uri": rule.keys_url, "cluster": group.cluster, "timeout": duration(rule.timeout)}
     # Envoy loads the keys in the background, so no listener waits for an issuer.
     background = {"fast_listener": True}
     return {
-        "remote_jwks": {"http_uri": fetched, "cache_duration": duration(JWKS_CACHE_DURATION), "async_fetch": background}
+        "remote_jwks": {
+            "http_uri": http_uri,
+            "cache_duration": duration(JWKS_CACHE_DURATION),
+            "async_fetch": background,
+        }
     }
 
 
@@ -131,17 +135,17 @@ def keys_cluster(rule: TokenRule) -> tuple[Cluster, EndpointGroup]:
     Raises:
         ConfigError: The address of the keys is unknown or not allowed.
     """
-    where = f"RequestAuthentication for {rule.issuer}"
+    origin = f"RequestAuthentication for {rule.issuer}"
     if not rule.keys_url:
-        raise ConfigError("Envoy cannot discover the keys of an issuer: set its jwksUri", origin=where)
+        raise ConfigError("Envoy cannot discover the keys of an issuer: set its jwksUri", origin=origin)
     url = urlsplit(rule.keys_url)
     host = url.hostname or ""
     port = url.port or _PORTS.get(url.scheme, 0)
     if not host or not port:
-        raise ConfigError(f"{rule.keys_url!r} is not a valid URL: expected https://HOST/PATH", origin=where)
+        raise ConfigError(f"{rule.keys_url!r} is not a valid URL: expected https://HOST/PATH", origin=origin)
     literal = re.fullmatch(r"[0-9.]+|.*:.*", host)
     if literal and (reason := blocked_address_reason(host)):
-        raise ConfigError(f"keys cannot be loaded from {host}: {reason}", origin=where)
+        raise ConfigError(f"keys cannot be loaded from {host}: {reason}", origin=origin)
     name = f"keys|{url.scheme}|{port}|{host}"
     tls = UpstreamTls(TlsMode.SIMPLE, sni="" if literal else host) if url.scheme == "https" else None
     cluster = Cluster(name, Discovery.DNS, service=host, port=port, tls=tls, external=True)

@@ -199,14 +199,14 @@ def rate_limit_service_http_filters(spec: RateLimitService, origin: ConnectionOr
     """
     if origin.port in spec.own_ports:
         return []
-    own_ports = () if origin.port else spec.own_ports
+    service_ports = () if origin.port else spec.own_ports
     if spec.problem:
-        return _unreachable_service(spec, own_ports, origin)
+        return _unreachable_service(spec, service_ports, origin)
     marks, limits = [], []
     for index, each in enumerate(spec.descriptors):
         name = f"{spec.resource} asks {index}"
         actions = [_entry_action(entry) for entry in each.entries]
-        rule = _without_ports(each.only, own_ports)
+        rule = _without_ports(each.only, service_ports)
         if rule is not None:
             position = next((position for position, entry in enumerate(each.entries) if not entry.by), -1)
             if position < 0:
@@ -222,13 +222,13 @@ def rate_limit_service_http_filters(spec: RateLimitService, origin: ConnectionOr
     return [*marks, _service_filter(spec, limits)]
 
 
-def _without_ports(rule: AuthorizationRule | None, own_ports: tuple[int, ...]) -> AuthorizationRule | None:
-    if not own_ports:
+def _without_ports(rule: AuthorizationRule | None, service_ports: tuple[int, ...]) -> AuthorizationRule | None:
+    if not service_ports:
         return rule
     rule = rule or AuthorizationRule()
     operations = rule.operations or (Operation(),)
     return attrs.evolve(
-        rule, operations=tuple(attrs.evolve(each, not_ports=(*each.not_ports, *own_ports)) for each in operations)
+        rule, operations=tuple(attrs.evolve(each, not_ports=(*each.not_ports, *service_ports)) for each in operations)
     )
 
 
@@ -252,10 +252,12 @@ def _service_filter(spec: RateLimitService, limits: Sequence[Json]) -> Json:
     )
 
 
-def _unreachable_service(spec: RateLimitService, own_ports: tuple[int, ...], origin: ConnectionOrigin) -> list[Json]:
+def _unreachable_service(
+    spec: RateLimitService, service_ports: tuple[int, ...], origin: ConnectionOrigin
+) -> list[Json]:
     """A filter that denies the requests for an unreachable service, if its failures deny requests."""
     if spec.dry_run or not spec.failure_deny:
         return []
-    rules = tuple(_without_ports(each.only, own_ports) or AuthorizationRule() for each in spec.descriptors)
+    rules = tuple(_without_ports(each.only, service_ports) or AuthorizationRule() for each in spec.descriptors)
     policies = RuleWriter(origin, denies=True).policies([AuthorizationPolicy(spec.resource, rules)])
     return [rbac.rbac_filter(origin, rules={"action": "DENY", "policies": policies})]

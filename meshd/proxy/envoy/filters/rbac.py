@@ -63,11 +63,11 @@ class RuleWriter:
     denies: bool
     """Whether matching requests are denied, so that the rules must match all spellings."""
 
-    def policies(self, written: Iterable[AuthorizationPolicy]) -> Json:
+    def policies(self, policies: Iterable[AuthorizationPolicy]) -> Json:
         """All rules, by the names that appear in responses and logs."""
         return {
             f"{policy.name}-rule[{index}]": self.policy(rule)
-            for policy in written
+            for policy in policies
             for index, rule in enumerate(policy.rules)
             if self.origin.http or self.denies or not needs_http(rule)
         }
@@ -91,47 +91,49 @@ class RuleWriter:
                 principals += self._principals(each)
         if self.origin.http:
             for each in rule.pseudo_headers:
-                permissions += PERMISSIONS.both(
+                permissions += PERMISSIONS.field_tests(
                     rbac_matchers.header(each.key), each.values, each.not_values, denies=self.denies
                 )
             for each in rule.claims:
-                test = PRINCIPALS.each(partial(rbac_matchers.condition, each.key))
-                principals += PRINCIPALS.both(test, each.values, each.not_values, denies=self.denies)
+                test = PRINCIPALS.any_value(partial(rbac_matchers.condition, each.key))
+                principals += PRINCIPALS.field_tests(test, each.values, each.not_values, denies=self.denies)
         return {"permissions": [PERMISSIONS.all_of(permissions)], "principals": [PRINCIPALS.all_of(principals)]}
 
     def _source(self, source: Source) -> Iterator[Json]:
-        both = partial(PRINCIPALS.both, denies=self.denies)
-        identity, each = PRINCIPALS.each(self._identity), PRINCIPALS.each
-        yield from both(identity, source.principals, source.not_principals)
-        yield from both(identity, source.service_accounts, source.not_service_accounts)
-        yield from both(identity, source.trust_domains, source.not_trust_domains)
-        yield from both(each(self._namespace), source.namespaces, source.not_namespaces)
-        yield from both(each(_direct_remote_ip), source.ip_blocks, source.not_ip_blocks)
-        yield from both(each(_remote_ip), source.remote_ip_blocks, source.not_remote_ip_blocks)
+        field_tests = partial(PRINCIPALS.field_tests, denies=self.denies)
+        identity, any_value = PRINCIPALS.any_value(self._identity), PRINCIPALS.any_value
+        yield from field_tests(identity, source.principals, source.not_principals)
+        yield from field_tests(identity, source.service_accounts, source.not_service_accounts)
+        yield from field_tests(identity, source.trust_domains, source.not_trust_domains)
+        yield from field_tests(any_value(self._namespace), source.namespaces, source.not_namespaces)
+        yield from field_tests(any_value(_direct_remote_ip), source.ip_blocks, source.not_ip_blocks)
+        yield from field_tests(any_value(_remote_ip), source.remote_ip_blocks, source.not_remote_ip_blocks)
         if self.origin.http:
-            test = each(rbac_matchers.request_principal)
-            yield from both(test, source.request_principals, source.not_request_principals)
+            test = any_value(rbac_matchers.request_principal)
+            yield from field_tests(test, source.request_principals, source.not_request_principals)
 
     def _operation(self, operation: Operation) -> Iterator[Json]:
-        both = partial(PERMISSIONS.both, denies=self.denies)
-        yield from both(PERMISSIONS.each(self._port), operation.ports, operation.not_ports)
+        field_tests = partial(PERMISSIONS.field_tests, denies=self.denies)
+        yield from field_tests(PERMISSIONS.any_value(self._port), operation.ports, operation.not_ports)
         if self.origin.http:
-            yield from both(rbac_matchers.hosts, operation.hosts, operation.not_hosts)
-            yield from both(rbac_matchers.methods, operation.methods, operation.not_methods)
-            yield from both(rbac_matchers.paths, operation.paths, operation.not_paths)
+            yield from field_tests(rbac_matchers.hosts, operation.hosts, operation.not_hosts)
+            yield from field_tests(rbac_matchers.methods, operation.methods, operation.not_methods)
+            yield from field_tests(rbac_matchers.paths, operation.paths, operation.not_paths)
 
     def _principals(self, condition: Condition) -> Iterator[Json]:
         """A condition on the caller."""
         key = condition.key
         if key == "source.principal":
-            one = self._identity
+            test = self._identity
         elif key == "source.namespace":
-            one = self._namespace
+            test = self._namespace
         elif key in _ADDRESSES:
-            one = partial(_address_principal, key)
+            test = partial(_address_principal, key)
         else:
             return iter(())
-        return PRINCIPALS.both(PRINCIPALS.each(one), condition.values, condition.not_values, denies=self.denies)
+        return PRINCIPALS.field_tests(
+            PRINCIPALS.any_value(test), condition.values, condition.not_values, denies=self.denies
+        )
 
     def _permissions(self, condition: Condition) -> Iterator[Json]:
         """A condition on other attributes."""
@@ -140,17 +142,17 @@ class RuleWriter:
         if header is not None:
             test = rbac_matchers.header(header[1].lower())
         elif key == "destination.ip":
-            test = PERMISSIONS.each(lambda value: {"destination_ip": cidr(value.value)})
+            test = PERMISSIONS.any_value(lambda value: {"destination_ip": cidr(value.value)})
         elif key == "destination.port":
             # A value that is not a number matches no port.
-            test = PERMISSIONS.each(lambda value: self._port(int(value.value) if value.value.isdecimal() else 0))
+            test = PERMISSIONS.any_value(lambda value: self._port(int(value.value) if value.value.isdecimal() else 0))
         elif key == "connection.sni":
-            test = PERMISSIONS.each(lambda value: {"requested_server_name": string_matcher(value)})
+            test = PERMISSIONS.any_value(lambda value: {"requested_server_name": string_matcher(value)})
         elif key in {"source.principal", "source.namespace", *_ADDRESSES}:
             return iter(())
         else:
             raise ConfigError(f"condition key {key!r} is not supported", path="when.key")
-        return PERMISSIONS.both(test, condition.values, condition.not_values, denies=self.denies)
+        return PERMISSIONS.field_tests(test, condition.values, condition.not_values, denies=self.denies)
 
     def _port(self, port: int) -> Json:
         if self.origin.port or port > MAX_PORT:
@@ -224,21 +226,21 @@ def rbac_filter(origin: ConnectionOrigin, **settings: Any) -> Json:
 
 def authorization_filters(spec: Authorization, origin: ConnectionOrigin) -> list[Json]:
     """The HTTP filters, or the network filters for chains with opaque bytes."""
-    tried: dict[str, list[AuthorizationPolicy]] = {"AUDIT": [], "DENY": [], "ALLOW": []}
+    watched: dict[str, list[AuthorizationPolicy]] = {"AUDIT": [], "DENY": [], "ALLOW": []}
     for each in spec.watched:
-        tried[each.action].append(each.policy)
+        watched[each.action].append(each.policy)
 
     def rules(action: str, policies: Sequence[AuthorizationPolicy]) -> Json:
         writer = RuleWriter(origin, denies=action != "ALLOW")
         return {"action": "LOG" if action == "AUDIT" else action, "policies": writer.policies(policies)}
 
-    result = [{"rules": rules("AUDIT", tried["AUDIT"])}] if tried["AUDIT"] else []
+    result = [{"rules": rules("AUDIT", watched["AUDIT"])}] if watched["AUDIT"] else []
     for action, policies in (("DENY", spec.deny or None), ("ALLOW", spec.allow)):
         settings: Json = {}
         if policies is not None:
             settings["rules"] = rules(action, policies)
-        if tried[action]:
-            settings["shadow_rules"] = rules(action, tried[action])
+        if watched[action]:
+            settings["shadow_rules"] = rules(action, watched[action])
             settings["shadow_rules_stat_prefix"] = f"istio_dry_run_{action.lower()}_"
         if settings:
             result.append(settings)
@@ -281,8 +283,10 @@ def access_list_filters(spec: AccessLists, origin: ConnectionOrigin) -> list[Jso
     Raises:
         ConfigError: Envoy does not support a list.
     """
-    known = tuple(each for each in spec.lists if origin.http or each.allows or kind_of(each.by) is not EntryType.VALUES)
-    return authorization_filters(_authorization(known), origin)
+    applicable = tuple(
+        each for each in spec.lists if origin.http or each.allows or kind_of(each.by) is not EntryType.VALUES
+    )
+    return authorization_filters(_authorization(applicable), origin)
 
 
 def _authorization(lists: tuple[AccessList, ...]) -> Authorization:

@@ -38,26 +38,26 @@ class RbacMatchers:
 
     def all_of(self, tests: Sequence[Json]) -> Json:
         """Matches if all do; without any, always."""
-        return self._set("and", tests) if tests else ANY
+        return self._combine("and", tests) if tests else ANY
 
     def any_of(self, tests: Sequence[Json]) -> Json:
         """Matches if one does; without any, never."""
-        return self._set("or", tests) if tests else self.never
+        return self._combine("or", tests) if tests else self.never
 
-    def no(self, test: Json) -> Json:
+    def negate(self, test: Json) -> Json:
         """Matches if the other does not."""
         return {self.negation: test}
 
     @property
     def never(self) -> Json:
         """Never matches."""
-        return self.no(ANY)
+        return self.negate(ANY)
 
-    def each(self, one: Callable[[T], Json]) -> Callable[[Sequence[T], bool], Json]:
-        """A test for lists of values, of which one must match; see ``both``."""
-        return lambda values, _refuses: self.any_of([one(value) for value in values])
+    def any_value(self, test: Callable[[T], Json]) -> Callable[[Sequence[T], bool], Json]:
+        """A test for lists of values, of which one must match; see ``field_tests``."""
+        return lambda values, _denies: self.any_of([test(value) for value in values])
 
-    def both(
+    def field_tests(
         self, test: Callable[[Sequence[T], bool], Json], values: Sequence[T], not_values: Sequence[T], *, denies: bool
     ) -> Iterator[Json]:
         """A field and its ``not`` counterpart.
@@ -71,9 +71,9 @@ class RbacMatchers:
         if values:
             yield test(values, denies)
         if not_values:
-            yield self.no(test(not_values, not denies))
+            yield self.negate(test(not_values, not denies))
 
-    def _set(self, word: str, tests: Sequence[Json]) -> Json:
+    def _combine(self, word: str, tests: Sequence[Json]) -> Json:
         return tests[0] if len(tests) == 1 else {f"{word}_{self.members}": {self.members: list(tests)}}
 
 
@@ -181,14 +181,14 @@ METHODS: Final = tuple(
 _OVERRIDES: Final = tuple(name.decode() for name in OVERRIDES)
 
 
-def paths(values: Values, _refuses: bool) -> Json:  # noqa: FBT001 - see RbacMatchers.both
+def paths(values: Values, _denies: bool) -> Json:  # noqa: FBT001 - see RbacMatchers.field_tests
     """The path without the query."""
     return PERMISSIONS.any_of([{"url_path": {"path": string_matcher(each)}} for each in values])
 
 
-def hosts(values: Values, refuses: bool) -> Json:  # noqa: FBT001
+def hosts(values: Values, denies: bool) -> Json:  # noqa: FBT001
     """Compares the whole authority (Istio). A DENY rule for a host also applies to the host with any port."""
-    matcher = any_port if refuses else _ignore_case_matcher
+    matcher = any_port if denies else _ignore_case_matcher
     return PERMISSIONS.any_of([_header(":authority", matcher(each)) for each in values])
 
 
@@ -196,15 +196,19 @@ def _ignore_case_matcher(match: StringMatch) -> Json:
     return string_matcher(StringMatch(match.kind, match.value, ignore_case=True))
 
 
-def methods(values: Values, refuses: bool) -> Json:  # noqa: FBT001
+def methods(values: Values, denies: bool) -> Json:  # noqa: FBT001
     """Compares the method, and the method from a header that the application may use instead."""
     direct = [_header(":method", string_matcher(each)) for each in values]
-    if refuses:
+    if denies:
         matching = [each for each in METHODS if _matches(values, each)]
         return PERMISSIONS.any_of(direct + _override_matchers(matching))
     others = [each for each in METHODS if not _matches(values, each)]
-    one = PERMISSIONS.any_of(direct)
-    return PERMISSIONS.all_of([one, PERMISSIONS.no(PERMISSIONS.any_of(_override_matchers(others)))]) if others else one
+    any_direct = PERMISSIONS.any_of(direct)
+    return (
+        PERMISSIONS.all_of([any_direct, PERMISSIONS.negate(PERMISSIONS.any_of(_override_matchers(others)))])
+        if others
+        else any_direct
+    )
 
 
 def _matches(values: Values, method: str) -> bool:
@@ -223,11 +227,11 @@ def header(name: str) -> Callable[[Values, bool], Json]:
     if name in {":authority", "host"}:
         return hosts
 
-    def test(values: Values, refuses: bool) -> Json:  # noqa: FBT001
+    def test(values: Values, denies: bool) -> Json:  # noqa: FBT001
         # Other headers may be repeated, may be lists, and may have names that servers treat as equal.
-        wide = refuses and name not in HEAD_ATTRIBUTES
-        names = _equivalent_names(name) if wide else (name,)
-        matcher = any_member if wide else string_matcher
+        any_spelling = denies and name not in HEAD_ATTRIBUTES
+        names = _equivalent_names(name) if any_spelling else (name,)
+        matcher = any_member if any_spelling else string_matcher
         return PERMISSIONS.any_of([_header(each, _value(value, matcher)) for each in names for value in values])
 
     return test

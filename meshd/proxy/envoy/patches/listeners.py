@@ -15,7 +15,9 @@ from meshd.proxy.envoy.patches.merge import get, key_of, merge, merge_extension,
 from meshd.proxy.envoy.patches.places import ChainPlace, ListenerPlace
 from meshd.proxy.envoy.values import Json, extension
 
-APPLY_TO: Final = ("LISTENER", "LISTENER_FILTER", "FILTER_CHAIN", "NETWORK_FILTER", "HTTP_FILTER")
+_LISTENER_PARTS: Final = ("LISTENER", "LISTENER_FILTER")
+_CHAIN_PARTS: Final = ("FILTER_CHAIN", "NETWORK_FILTER", "HTTP_FILTER")
+APPLY_TO: Final = (*_LISTENER_PARTS, *_CHAIN_PARTS)
 _DEFAULT: Final = "default_filter_chain"
 
 PlacedChain = tuple[Json, ChainPlace]
@@ -43,7 +45,7 @@ def patch_listener(listener: Json, place: ListenerPlace, chains: Sequence[Placed
         attempt,
     )
     closing = [each for each in attempt.closing(APPLY_TO, place.direction) if _closes(each, place)]
-    patches = [each for part in APPLY_TO[2:] for each in selected(part)]
+    patches = [each for part in _CHAIN_PARTS for each in selected(part)]
     for chain, chain_place in chains:
         # A chain without filters refuses connections that would loop.
         if not chain["filters"]:
@@ -61,7 +63,7 @@ def patch_listener(listener: Json, place: ListenerPlace, chains: Sequence[Placed
 
 
 def _gets_proxy_protocol(place: ListenerPlace, attempt: PatchAttempt) -> bool:
-    patches = (each for part in APPLY_TO[:2] for each in attempt.active(part, place.direction))
+    patches = (each for part in _LISTENER_PARTS for each in attempt.active(part, place.direction))
     return any("proxy_protocol" in each.value and place.matches(each.listener) for each in patches)
 
 
@@ -88,10 +90,10 @@ def _patch_chain(chain: Json, patches: list[EnvoyPatch], attempt: PatchAttempt) 
     filters = messages(chain, "filters")
     if not filters:
         return True
-    other = TCP_PROXY if any(each.get("name") == MANAGER for each in filters) else MANAGER
-    network = [each for each in patches if each.apply_to == "NETWORK_FILTER" and _network_anchor(each) != other]
-    own_managers = [each for each in filters if each.get("name") == MANAGER]
-    for manager in own_managers:
+    absent_filter = TCP_PROXY if any(each.get("name") == MANAGER for each in filters) else MANAGER
+    network = [each for each in patches if each.apply_to == "NETWORK_FILTER" and _network_anchor(each) != absent_filter]
+    original_managers = [each for each in filters if each.get("name") == MANAGER]
+    for manager in original_managers:
         anchors.add_http_anchors(messages(_settings(manager), "http_filters"))
     anchors.add_network_anchors(filters)
     _patch_filters(filters, network, _network_anchor, attempt)
@@ -99,7 +101,7 @@ def _patch_chain(chain: Json, patches: list[EnvoyPatch], attempt: PatchAttempt) 
     http = [each for each in patches if each.apply_to == "HTTP_FILTER"]
     for manager in filters:
         settings = _settings(manager)
-        if current_name(manager.get("name")) == MANAGER or any(manager is each for each in own_managers):
+        if current_name(manager.get("name")) == MANAGER or any(manager is each for each in original_managers):
             http_filters = messages(settings, "http_filters")
             for patch in http:
                 if _network_anchor(patch) not in {"", MANAGER}:
@@ -164,7 +166,7 @@ def _closes(patch: EnvoyPatch, place: ListenerPlace) -> bool:
 
 
 def _closes_chain(patch: EnvoyPatch, place: ChainPlace) -> bool:
-    whole = patch.apply_to in APPLY_TO[:2] or (patch.apply_to == "FILTER_CHAIN" and patch.operation == "ADD")
+    whole = patch.apply_to in _LISTENER_PARTS or (patch.apply_to == "FILTER_CHAIN" and patch.operation == "ADD")
     return whole or place.matches(patch.listener)
 
 

@@ -56,19 +56,21 @@ def apply_patches(
     """
     problems = dict(rejected)
     while True:
-        patches, found = complete_patches(snapshot.envoy.patches if snapshot.envoy else (), downloads, problems)
-        if found.keys() <= problems.keys():
+        patches, new_problems = complete_patches(snapshot.envoy.patches if snapshot.envoy else (), downloads, problems)
+        if new_problems.keys() <= problems.keys():
             attempt = PatchAttempt(patches, problems)
             result = _apply(resources, snapshot, attempt, omit)
             for patch, anchor in attempt.without_anchor():
                 if patch.protects:
-                    found[patch.resource] = f"{patch.path} needs {anchor}, which does not exist: correct its match"
+                    new_problems[patch.resource] = (
+                        f"{patch.path} needs {anchor}, which does not exist: correct its match"
+                    )
                 else:
                     omit(f"{patch.path} of {patch.resource}: it needs {anchor}, which does not exist")
-            if found.keys() <= problems.keys():
+            if new_problems.keys() <= problems.keys():
                 return PatchResult(result, problems)
         # Other patches may need those that have failed.
-        problems = found | problems
+        problems = new_problems | problems
 
 
 def _content(resource: Resource) -> list[Json]:

@@ -40,7 +40,7 @@ def patch_table(table: Json, place: TablePlace, attempt: PatchAttempt, *, explic
     for patch in attempt.active("ROUTE_CONFIGURATION", place.direction):
         if patch.operation in MERGES and place.matches(patch.routes):
             merge(table, value_of(patch), replace_lists=patch.operation != "MERGE")
-    active = [each for part in APPLY_TO[1:] for each in attempt.active(part, place.direction)]
+    active = [each for part in ("VIRTUAL_HOST", "HTTP_ROUTE") for each in attempt.active(part, place.direction)]
     closing = attempt.closing(APPLY_TO, place.direction)
     hosts = messages(table, "virtual_hosts")
     if place.direction is Direction.GATEWAY:
@@ -118,12 +118,12 @@ def _patch_host(host: Json, place: TablePlace, patches: list[EnvoyPatch], attemp
             host.update(value_of(patch))
     routes = messages(host, "routes")
     # In Istio, the redirect to HTTPS is a setting of the virtual host, and comes before all routes.
-    first = [each for each in routes if "redirect" in each and _PLAINTEXT in (get(each, "match", "headers") or ())]
-    rest = [each for each in routes if each not in first]
+    redirects = [each for each in routes if "redirect" in each and _PLAINTEXT in (get(each, "match", "headers") or ())]
+    rest = [each for each in routes if each not in redirects]
     selected = [each for each in patches if each.apply_to == "HTTP_ROUTE" and _is_host(each.routes, host, place)]
     for patch in sorted(selected, key=lambda each: each.operation in INSERTIONS):
         _patch_routes(rest, patch, attempt)
-    routes[:] = first + rest
+    routes[:] = redirects + rest
     return True
 
 

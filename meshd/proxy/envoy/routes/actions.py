@@ -10,7 +10,7 @@ there.
 The conditions for retries are the same, with one exception. After a lost connection, it is unknown whether the server
 processed the request. With the conditions ``reset``, ``5xx`` or ``gateway-error``, Envoy repeats every request, so an
 order could be placed twice. meshd repeats only requests that are safe to repeat (``proxy/http/retries.py``). So
-``split`` gives other requests a policy without these conditions.
+``split_route`` gives other requests a policy without these conditions.
 
 Source of Istio's configuration for Envoy: its ``pilot/pkg/networking/core/route/route.go``.
 """
@@ -91,7 +91,7 @@ def split_header_operations(operations: HeaderOperations, side: str) -> tuple[He
     if not reads_removed(operations, side):
         return HeaderOperations(), operations
     moved = [pair for pair in operations.add if _value_reads_removed(pair[1], operations, side)]
-    first = HeaderOperations(
+    early = HeaderOperations(
         set=(
             *(pair for pair in operations.set if _value_reads_removed(pair[1], operations, side)),
             # A header that is removed before it is added is replaced.
@@ -99,10 +99,10 @@ def split_header_operations(operations: HeaderOperations, side: str) -> tuple[He
         ),
         add=tuple(pair for pair in moved if pair[0] not in operations.remove),
     )
-    written = {name for name, _ in (*first.set, *first.add)}
-    return first, HeaderOperations(
+    written = {name for name, _ in (*early.set, *early.add)}
+    return early, HeaderOperations(
         remove=tuple(name for name in operations.remove if name not in written),
-        set=tuple(pair for pair in operations.set if pair not in first.set),
+        set=tuple(pair for pair in operations.set if pair not in early.set),
         add=tuple(pair for pair in operations.add if pair not in moved),
     )
 
@@ -195,7 +195,7 @@ _REDIRECTS: Final = {
 
 
 def forward_action(
-    forward: Forward, path: StringMatch | None, hashing: Mapping[str, Hashing], first: Edits = NO_EDITS
+    forward: Forward, path: StringMatch | None, hashing: Mapping[str, Hashing], early: Edits = NO_EDITS
 ) -> Json:
     """A ``RouteAction``.
 
@@ -203,12 +203,12 @@ def forward_action(
         forward: The action.
         path: The path condition of the route. A rewrite may replace the matched part.
         hashing: The hash settings of the clusters, by their names.
-        first: Header changes before those of the route.
+        early: Header changes before those of the route.
 
     Raises:
         ConfigError: Envoy does not support the status for a missing cluster, or the value of a header.
     """
-    result = _clusters(forward, first) | _rewrite(forward.rewrite, path) | {"timeout": duration(forward.timeout)}
+    result = _clusters(forward, early) | _rewrite(forward.rewrite, path) | {"timeout": duration(forward.timeout)}
     # With a timeout, ``split_by_timeout`` has the route for gRPC requests with a shorter one.
     if not forward.timeout:
         result["max_stream_duration"] = dict(NO_TIMEOUT)
@@ -240,20 +240,20 @@ def split_by_timeout(route: Json, forward: Forward) -> list[Json]:
     return [route | {"match": match | {"grpc": {}, "headers": headers}, "route": action}, route]
 
 
-def _clusters(forward: Forward, first: Edits) -> Json:
-    """The destinations. ``first`` has header changes before those of the route."""
+def _clusters(forward: Forward, early: Edits) -> Json:
+    """The destinations. ``early`` has header changes before those of the route."""
     if len(forward.clusters) > 1:
-        return {"weighted_clusters": {"clusters": [_weighted_cluster(each, first) for each in forward.clusters]}}
+        return {"weighted_clusters": {"clusters": [_weighted_cluster(each, early) for each in forward.clusters]}}
     (only,) = forward.clusters
-    if first == NO_EDITS and only == WeightedCluster(only.cluster, only.weight):
+    if early == NO_EDITS and only == WeightedCluster(only.cluster, only.weight):
         return {"cluster": only.cluster}
     # A single destination gets all requests, whatever its weight.
-    return {"weighted_clusters": {"clusters": [_weighted_cluster(attrs.evolve(only, weight=1), first)]}}
+    return {"weighted_clusters": {"clusters": [_weighted_cluster(attrs.evolve(only, weight=1), early)]}}
 
 
-def _weighted_cluster(weighted: WeightedCluster, first: Edits) -> Json:
+def _weighted_cluster(weighted: WeightedCluster, early: Edits) -> Json:
     result: Json = {"name": weighted.cluster, "weight": weighted.weight}
-    for side, base, more in zip(SIDES, (weighted.request_headers, weighted.response_headers), first, strict=True):
+    for side, base, more in zip(SIDES, (weighted.request_headers, weighted.response_headers), early, strict=True):
         if reads_removed(base, side):
             raise ConfigError(
                 "Envoy removes headers before it reads them: move the header removals of destination "
@@ -295,9 +295,9 @@ def _mirror(mirror: Mirror) -> Json:
 
 def _hash_settings(forward: Forward, hashing: Mapping[str, Hashing]) -> Iterator[Json]:
     """The hash settings: with several destinations, those of any of them (``proxy/upstream/affinity.py``)."""
-    certain = len(forward.clusters) == 1
+    is_single = len(forward.clusters) == 1
     for each in forward.clusters:
-        settings = hashing.get(each.cluster) if certain or each.weight else None
+        settings = hashing.get(each.cluster) if is_single or each.weight else None
         policy = hash_policy(settings) if settings is not None else None
         if policy is not None:
             yield policy

@@ -94,8 +94,13 @@ def tunnels(listeners: Iterable[Listener], namespace: str = "") -> Tunnels:
 
 def _tunnel_target(listener: Listener, properties: ConnectionProperties) -> TcpProxy | None:
     plain = attrs.evolve(properties, transport_protocol="raw_buffer", application_protocols=("http/1.1",))
-    readable, chain = select_chain(listener, plain), select_chain(listener, properties)
-    if chain is None or chain.tls is not None or chain.filters or (readable is not None and readable.http is not None):
+    plaintext_chain, chain = select_chain(listener, plain), select_chain(listener, properties)
+    if (
+        chain is None
+        or chain.tls is not None
+        or chain.filters
+        or (plaintext_chain is not None and plaintext_chain.http is not None)
+    ):
         return None
     return chain.tcp
 
@@ -118,12 +123,14 @@ def _services(listener: Listener, namespace: str) -> Iterator[str]:
 def connect_route(tcp: TcpProxy) -> Json:
     """The route of a virtual host for CONNECT requests to its hosts."""
     clusters = [{"name": name, "weight": weight} for name, weight in tcp.clusters]
-    to = {"cluster": clusters[0]["name"]} if len(clusters) == 1 else {"weighted_clusters": {"clusters": clusters}}
+    destination = (
+        {"cluster": clusters[0]["name"]} if len(clusters) == 1 else {"weighted_clusters": {"clusters": clusters}}
+    )
     return {
         "name": "connect",
         "match": {"connect_matcher": {}},
         "route": {
-            **to,
+            **destination,
             "timeout": "0s",
             "idle_timeout": duration(tcp.idle_timeout or IDLE_TIMEOUT),
             "upgrade_configs": [{"upgrade_type": "CONNECT", "connect_config": {}}],
@@ -144,7 +151,7 @@ UNKNOWN_HOST: Final = VirtualHost("nobody", (), ())
 
 
 class _Table:
-    """The virtual hosts of a table by their domains. ``rest`` is the one for ``*``, and ``domains`` has all others."""
+    """The virtual hosts of a table by their domains. ``default`` is the one for ``*``, and ``domains`` has all others."""
 
     def __init__(self, table: RouteTable) -> None:
         self.exact: dict[str, VirtualHost] = {}
@@ -158,14 +165,14 @@ class _Table:
                         origin=f"route table {table.name}",
                     )
                 (self.wildcards if domain.startswith("*") else self.exact).setdefault(domain, host)
-        self.rest = self.wildcards.pop("*", UNKNOWN_HOST)
+        self.default = self.wildcards.pop("*", UNKNOWN_HOST)
         self.domains = self.exact | self.wildcards
         self._find = _host_finder(self.domains)
 
-    def named(self, domain: str) -> VirtualHost | None:
+    def find(self, domain: str) -> VirtualHost | None:
         """The virtual host for a host or a wildcard, except the one for ``*``."""
         found = self._find(domain)
-        return None if found is self.rest else found
+        return None if found is self.default else found
 
 
 def explicit_proxy(
@@ -191,21 +198,25 @@ def explicit_proxy(
     """
     numbered = {int(table.name): _Table(table) for table in tables if table.name.isdigit()}
     named = next((table for table in tables if table.name == HTTP_PROXY_TABLE), RouteTable(HTTP_PROXY_TABLE, ()))
-    others = _Table(named)
-    default = numbered.get(DEFAULT_PORT, others)
+    other_ports = _Table(named)
+    default = numbered.get(DEFAULT_PORT, other_ports)
     targets: Tunnels = {**{f"*:{port}": None for port in numbered}, **tunnels(listeners, namespace)}
-    tunnel_ports = {int(end): others for domain in targets if (end := domain.rpartition(":")[2]).isdigit()}
+    tunnel_ports = {int(end): other_ports for domain in targets if (end := domain.rpartition(":")[2]).isdigit()}
     hosts: dict[str, VirtualHost] = {}
     for port, table in (tunnel_ports | numbered).items():
         hosts |= {f"{domain}:{port}": host for domain, host in table.domains.items()}
-        hosts[f"*:{port}"] = table.rest
+        hosts[f"*:{port}"] = table.default
     owner = _host_finder(hosts)
     hosts |= {domain: owner(domain) or UNKNOWN_HOST for domain in targets if domain != WILDCARD}
-    everywhere = (domain for table in (*numbered.values(), others) for domain in table.domains)
-    hosts |= {domain: _without_port(domain, numbered, default) for domain in dict.fromkeys(everywhere)}
-    hosts |= {f"{domain}:*": host for domain, host in others.exact.items()}
-    first = tuple(_authority_routes(default, others))
-    hosts["*"] = attrs.evolve(others.rest, routes=(*first, *others.rest.routes)) if first else others.rest
+    all_domains = (domain for table in (*numbered.values(), other_ports) for domain in table.domains)
+    hosts |= {domain: _without_port(domain, numbered, default) for domain in dict.fromkeys(all_domains)}
+    hosts |= {f"{domain}:*": host for domain, host in other_ports.exact.items()}
+    first = tuple(_authority_routes(default, other_ports))
+    hosts["*"] = (
+        attrs.evolve(other_ports.default, routes=(*first, *other_ports.default.routes))
+        if first
+        else other_ports.default
+    )
     return configuration(NAME, _virtual_hosts(hosts, targets, RouteContext(omit, hashing)))
 
 
@@ -224,12 +235,12 @@ def _host_finder(found: Mapping[str, Found]) -> Callable[[str], Found | None]:
 
 def _without_port(domain: str, numbered: Mapping[int, _Table], default: _Table) -> VirtualHost:
     """The virtual host for a domain without a port: that of port 80, else that of the only port that has the domain."""
-    by_port = {port: host for port, table in numbered.items() if (host := table.named(domain)) is not None}
+    by_port = {port: host for port, table in numbered.items() if (host := table.find(domain)) is not None}
     if DEFAULT_PORT in by_port:
         return by_port[DEFAULT_PORT]
     if by_port:
         return next(iter(by_port.values())) if len(by_port) == 1 else UNKNOWN_HOST
-    return default.named(domain) or default.rest
+    return default.find(domain) or default.default
 
 
 def _virtual_hosts(hosts: Mapping[str, VirtualHost], targets: Tunnels, context: RouteContext) -> list[Json]:
@@ -253,13 +264,13 @@ def _virtual_hosts(hosts: Mapping[str, VirtualHost], targets: Tunnels, context: 
     return list(found.values())
 
 
-def _authority_routes(default: _Table, others: _Table) -> Iterator[Route]:
+def _authority_routes(default: _Table, other_ports: _Table) -> Iterator[Route]:
     """Routes for cases that domains cannot express: wildcards at any port, and unknown hosts without a port."""
-    for domain in sorted(others.wildcards, key=len, reverse=True):
+    for domain in sorted(other_ports.wildcards, key=len, reverse=True):
         condition = StringMatch(MatchKind.REGEX, f".+{re.escape(domain[1:])}:[0-9]+")
-        yield from _routes_only_for(condition, others.wildcards[domain])
-    if default.rest != others.rest:
-        yield from _routes_only_for(WITHOUT_PORT, default.rest)
+        yield from _routes_only_for(condition, other_ports.wildcards[domain])
+    if default.default != other_ports.default:
+        yield from _routes_only_for(WITHOUT_PORT, default.default)
 
 
 def _routes_only_for(authority: StringMatch, host: VirtualHost) -> Iterator[Route]:
@@ -364,8 +375,11 @@ class Routing:
             }
             result = use_dynamic_forward_proxy_clusters(result, by_name_clusters)
             if self.port:
-                itself = loop_protection_host(self.port)
-                result["virtual_hosts"] = [*without_domains(result["virtual_hosts"], itself["domains"]), itself]
+                loop_protection = loop_protection_host(self.port)
+                result["virtual_hosts"] = [
+                    *without_domains(result["virtual_hosts"], loop_protection["domains"]),
+                    loop_protection,
+                ]
         elif http.route_table not in context.tables:
             raise ConfigError(f"there is no route table {http.route_table!r}")
         elif http.virtual_host:
@@ -375,7 +389,7 @@ class Routing:
         else:
             result = route_configuration(context.tables[http.route_table], context.omit, hashing=hashing)
         if self.server is not None:
-            result["virtual_hosts"] = [*_own_hosts(result["virtual_hosts"], *self.server)]
+            result["virtual_hosts"] = [*_hosts_of_server(result["virtual_hosts"], *self.server)]
         return result | {"name": self.name} | non_empty(typed_per_filter_config=table_filters(self.filters))
 
 
@@ -386,14 +400,16 @@ def routing(
     if http.route_by_port:
         return Routing(f"{EXPLICIT}@{listener.name}", http, http.filters, port)
     name = f"{http.route_table}/{http.virtual_host}" if http.virtual_host else http.route_table
-    others = any(other is not chain and other.match != chain.match for other in listener.every_chain)
-    if not (refuse_misdirected and listener.direction is Direction.GATEWAY and chain.tls is not None and others):
+    has_other_servers = any(other is not chain and other.match != chain.match for other in listener.every_chain)
+    if not (
+        refuse_misdirected and listener.direction is Direction.GATEWAY and chain.tls is not None and has_other_servers
+    ):
         return Routing(name, http, http.filters)
     position = next(index for index, each in enumerate(listener.every_chain) if each is chain)
     return Routing(f"{name}@{listener.name}/{position}", http, http.filters, server=(listener, chain))
 
 
-def _own_hosts(virtual_hosts: list[Json], listener: Listener, chain: FilterChain) -> Iterator[Json]:
+def _hosts_of_server(virtual_hosts: list[Json], listener: Listener, chain: FilterChain) -> Iterator[Json]:
     """Virtual hosts without domains of other servers, and one for those."""
     domains = [domain for host in virtual_hosts for domain in host["domains"]]
     names = [name for other in listener.every_chain for name in other.match.server_names]
