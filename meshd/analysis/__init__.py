@@ -1,1 +1,1 @@
-"""Answers about a configuration without traffic: findings, explanations, descriptions and the effect on recorded calls."""
+"""Examines a configuration without traffic: findings, explanations, descriptions and the effect on recorded calls."""

@@ -1,1 +1,1 @@
-"""The analyzers of `meshd analyze`: they find mistakes in a configuration that is valid resource by resource."""
+"""The analyzers of `meshd analyze`: they find problems in a configuration that is valid resource by resource."""

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 MAX_FILE_SIZE: Final = 1024 * 1024
-"""The highest number of bytes. All CA certificates of an operating system need a quarter of it."""
+"""The maximum number of bytes. All CA certificates of an operating system need a quarter of it."""
 _PEM_BEGIN: Final = b"-----BEGIN "
 
 

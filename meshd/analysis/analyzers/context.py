@@ -18,7 +18,7 @@ from meshd.analysis.analyzers.groups import GroupIndex, Grouping, LastMembers, R
 from meshd.analysis.analyzers.index import HostIndex, IstioHostIndex, PodLookup, WorkloadLookup
 from meshd.config.kinds.kubernetes import Secret
 from meshd.config.kinds.problems import Problem
-from meshd.config.kinds.registry import GATEWAY_API
+from meshd.config.kinds.registry import GATEWAY_API, NETWORKING
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding, problem_finding
 from meshd.config.model.gateway_api.infrastructure import proxy_labels
@@ -119,6 +119,10 @@ class AnalyzerContext:
         """Whether the resource exists or is expected, even if it is invalid."""
         key = Key(group, kind, namespace, name)
         return key in self.by_key or key in self.unreadable_keys or key in self.expected
+
+    def gateway(self, namespace: str, name: str) -> Document | None:
+        """A Gateway of Istio."""
+        return self.by_key.get(Key(NETWORKING, "Gateway", namespace, name))
 
     def selects_gateway(self, selector: Mapping[str, str], namespace: str | None) -> bool:
         """Whether the proxies of a Gateway of the Gateway API have these labels. None means all namespaces."""

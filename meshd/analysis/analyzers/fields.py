@@ -7,6 +7,7 @@ from typing import TypeVar
 
 from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest, VirtualService
 from meshd.config.kinds.security import AuthorizationPolicy, Operation, Source
+from meshd.config.model.hosts import MESH
 from meshd.config.yaml.document import Path
 
 T = TypeVar("T")
@@ -20,6 +21,11 @@ def with_paths(items: Iterable[T], *path: str | int) -> Iterator[tuple[Path, T]]
 def field_values(value: object, path: Path, *names: str) -> Iterator[tuple[Path, str]]:
     """The texts in these lists of the object at a path."""
     return (each for name in names for each in with_paths(getattr(value, name), *path, name))
+
+
+def is_for_sidecars(service: VirtualService) -> bool:
+    """Whether sidecars apply a VirtualService. Gateways may apply it, too."""
+    return not service.gateways or MESH in service.gateways
 
 
 def http_matches(service: VirtualService) -> Iterator[tuple[Path, HTTPMatchRequest]]:

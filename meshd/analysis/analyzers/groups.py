@@ -121,24 +121,24 @@ class Groups(Generic[V]):
         self._members = {id(each): each for each in members}
         self._indexes: dict[tuple[Grouping[V], type | None], GroupIndex[V]] = {}
 
-    def by(self, grouping: Grouping[V] = one_group, only: type | None = None) -> GroupIndex[V]:
+    def by(self, grouping: Grouping[V] = one_group, member_type: type | None = None) -> GroupIndex[V]:
         """The index of a grouping, for all members or for those of one type."""
-        index = self._indexes.get((grouping, only))
+        index = self._indexes.get((grouping, member_type))
         if index is None:
-            index = self._indexes[grouping, only] = GroupIndex(self._dataflow, grouping, self._order)
-            index.update((), self._of_type(self._members.values(), only))
+            index = self._indexes[grouping, member_type] = GroupIndex(self._dataflow, grouping, self._order)
+            index.update((), self._of_type(self._members.values(), member_type))
         return index
 
-    def _of_type(self, members: Iterable[V], only: type | None) -> Iterable[V]:
-        return members if only is None else [each for each in members if self._type_of(each) is only]
+    def _of_type(self, members: Iterable[V], member_type: type | None) -> Iterable[V]:
+        return members if member_type is None else [each for each in members if self._type_of(each) is member_type]
 
     def update(self, removed: Collection[V], added: Collection[V]) -> None:
         """Follow a change of the members."""
         for each in removed:
             del self._members[id(each)]
         self._members.update((id(each), each) for each in added)
-        for (_, only), index in self._indexes.items() if removed or added else ():
-            index.update(self._of_type(removed, only), self._of_type(added, only))
+        for (_, member_type), index in self._indexes.items() if removed or added else ():
+            index.update(self._of_type(removed, member_type), self._of_type(added, member_type))
 
 
 class LastMembers(Mapping[K, V]):
@@ -217,14 +217,14 @@ class Resources:
     def update(self, removed: Collection[Document], added: Collection[Document], mesh: Mesh) -> None:
         """Follow a change. The mesh has the same settings as before."""
         self.dataflow.advance()
-        gone, appeared = difference(self._mesh.services, mesh.services)
+        removed_services, added_services = difference(self._mesh.services, mesh.services)
         self.documents.update(removed, added)
         for results in self._converted.values():
             for each in removed:
                 results.pop(id(each), None)
-        self.services.update(gone, appeared)
+        self.services.update(removed_services, added_services)
         self._mesh = mesh
-        self._by_host.follow(mesh.by_host, (each.host for each in (*gone, *appeared)))
+        self._by_host.follow(mesh.by_host, (each.host for each in (*removed_services, *added_services)))
         self._backends.follow(mesh.backends)
         for name, cell in self._inputs.items():
             old, cell.value = cell.value, getattr(mesh, name)

@@ -69,19 +69,22 @@ class _Checks:
         self._read_file = read_file
         self._context = AnalyzerContext((), complete=False, read_file=self._read_recorded_file, first_mesh=mesh)
         self._dataflow = dataflow = self._context.resources.dataflow
-        self._whole, self._each = Step(dataflow, self._check_whole), MemberStep(dataflow, self._check_document)
+        self._whole_step, self._document_step = (
+            Step(dataflow, self._check_whole),
+            MemberStep(dataflow, self._check_document),
+        )
         self._combine: Step[None] = Step(dataflow, self._combine_findings)
-        self._found: Index[None, Finding] = Index(dataflow, self._combine)
+        self._raw_findings: Index[None, Finding] = Index(dataflow, self._combine)
         self._suppressions: Index[str, frozenset[str]] = Index(dataflow)
         self._files: Index[None, None] = Index(dataflow)
         self._by_kind: dict[tuple[type, str, str], tuple[DocumentCheck, ...]] = {}
         self._findings: tuple[Finding, ...] = ()
-        self._whole.stale = dict.fromkeys(range(len(_WHOLE_CHECKS)))
+        self._whole_step.stale = dict.fromkeys(range(len(_WHOLE_CHECKS)))
 
     def update(self, documents: Sequence[Document], mesh: Mesh, now: datetime | None) -> tuple[Finding, ...]:
         """The findings for these documents."""
         self._context.now = now
-        removed, added = self._each.follow(documents)
+        removed, added = self._document_step.follow(documents)
         self._context.resources.update(removed, added, mesh)
         self._files.invalidate(None)
         self._dataflow.run()
@@ -93,7 +96,7 @@ class _Checks:
 
     def _check_whole(self, number: int) -> None:
         for finding in _WHOLE_CHECKS[number](self._context):
-            self._found.put(None, finding)
+            self._raw_findings.put(None, finding)
 
     def _check_document(self, document: Document) -> None:
         kind = (type(document.resource), document.key.group, document.kind)
@@ -101,12 +104,12 @@ class _Checks:
             self._by_kind[kind] = tuple(each for each in _DOCUMENT_CHECKS if each.applies_to(document))
         for each in self._by_kind[kind]:
             for finding in findings_of(document, each.check(self._context, document)):
-                self._found.put(None, finding)
+                self._raw_findings.put(None, finding)
         for resource, codes in suppressions_from_annotations((document,)).items() if document.annotations else ():
             self._suppressions.put(resource, codes)
 
     def _combine_findings(self, _key: None) -> None:
-        combined = combine_findings(self._found.get(None))
+        combined = combine_findings(self._raw_findings.get(None))
         by_annotation = {each.resource: codes for each in combined for codes in self._suppressions.get(each.resource)}
         findings = tuple(each for each in combined if not is_suppressed_by_annotation(each, by_annotation))
         if findings != self._findings:

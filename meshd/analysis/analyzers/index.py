@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 
+from meshd.analysis.analyzers.fields import is_for_sidecars, with_paths
 from meshd.analysis.analyzers.groups import GroupIndex, Resources
 from meshd.config.compiler.policies.authn import effective_mtls_mode, peer_authentications_for
 from meshd.config.kinds.fields import Labels, Map, UntypedResource, grouped
@@ -53,14 +54,13 @@ _PARTIAL: Final = "* partial"
 
 def destinations(service: VirtualService) -> Iterator[tuple[Path, Destination]]:
     """Every destination of every route, with its path."""
-    for index, route in enumerate(service.http):
-        here: Path = ("spec", "http", index)
+    for path, route in with_paths(service.http, "spec", "http"):
         for at, each in enumerate(route.route):
-            yield (*here, "route", at, "destination"), each.destination
+            yield (*path, "route", at, "destination"), each.destination
         if route.mirror is not None:
-            yield (*here, "mirror"), route.mirror
+            yield (*path, "mirror"), route.mirror
         for at, mirror in enumerate(route.mirrors):
-            yield (*here, "mirrors", at, "destination"), mirror.destination
+            yield (*path, "mirrors", at, "destination"), mirror.destination
     opaque_routes: tuple[tuple[str, Sequence[TLSRoute | TCPRoute]], ...] = (("tls", service.tls), ("tcp", service.tcp))
     for kind, routes in opaque_routes:
         for index, opaque in enumerate(routes):
@@ -106,19 +106,19 @@ def covering_keys(host: str) -> list[str]:
 
 
 def used_covering_keys(index: GroupIndex[Any], host: str) -> list[str]:
-    """The same for an index in which all wildcards also have the key ``WILDCARDS``. Most meshes have none."""
+    """``covering_keys`` for an index in which all wildcards also have the key ``WILDCARDS``. Most meshes have none."""
     return covering_keys(host) if index.has(WILDCARDS) else [host]
 
 
 def host_keys(host: str) -> tuple[str, ...]:
-    """The keys of a host in such an index."""
+    """The keys under which an index stores a host: see ``used_covering_keys``."""
     return (host_key(host), WILDCARDS) if is_wildcard(host) else (host,)
 
 
 def by_sidecar_host(document: Document) -> Iterable[Hashable]:
     """Groups the VirtualServices for sidecars by the keys of their full hosts."""
     service: VirtualService = document.resource
-    sidecar_hosts = () if service.gateways and hosts.MESH not in service.gateways else service.hosts
+    sidecar_hosts = service.hosts if is_for_sidecars(service) else ()
     return [key for host in sidecar_hosts for key in host_keys(resolve(host, document.namespace))]
 
 
@@ -280,10 +280,8 @@ UNSPECIFIED_HOST = ListedHost(None, written=False)
 def _listed_hosts(document: Document) -> Iterator[tuple[str, str]]:
     """Each host that a document declares, with each namespace that sees it or ``EVERYWHERE``."""
     if isinstance(document.resource, ServiceEntry):
-        listed, scopes = (
-            [resolve(each, document.namespace) for each in document.resource.hosts],
-            document.resource.exportTo,
-        )
+        listed = [resolve(each, document.namespace) for each in document.resource.hosts]
+        scopes = document.resource.exportTo
     elif isinstance(document.resource, KubernetesService):
         annotation = document.annotations.get(EXPORT_TO, "")
         listed = [service_host(document.name, document.namespace)]
@@ -301,9 +299,9 @@ def _wildcard_lengths(document: Document) -> Iterable[Hashable]:
 class IstioHostIndex:
     """The known hosts, with the search of Istio's analyzers."""
 
-    def __init__(self, resources: Resources, others: Iterable[str] = ()) -> None:
-        """``others`` are hosts that exist, although no resource declares them."""
-        self._others = NameIndex((host, host) for host in others)
+    def __init__(self, resources: Resources, known_hosts: Iterable[str] = ()) -> None:
+        """``known_hosts`` are hosts that exist, although no resource declares them."""
+        self._known_hosts = NameIndex((host, host) for host in known_hosts)
         self._visible = resources.documents.by(_listed_hosts)
         self._lengths = resources.documents.by(_wildcard_lengths, ServiceEntry)
 
@@ -332,7 +330,7 @@ class IstioHostIndex:
                 for scope in (EVERYWHERE, rule.namespace):
                     if found := self._listed(scope, f"*{name[len(name) - length :]}"):
                         return found
-        return UNSPECIFIED_HOST if any(self._others.covering(full)) else None
+        return UNSPECIFIED_HOST if any(self._known_hosts.covering(full)) else None
 
 
 WORKLOAD_KINDS: Final = (*TEMPLATES, "Pod", "ServiceEntry", "WorkloadEntry", "WorkloadGroup")
@@ -384,7 +382,7 @@ def _is_pod(document: Document) -> Iterable[Hashable]:
 
 
 class PodLookup:
-    """The same workloads as in a ``WorkloadInventory``."""
+    """Finds pods, their templates and WorkloadEntries by labels, as ``WorkloadInventory`` does."""
 
     def __init__(self, resources: Resources) -> None:
         self._resources = resources
@@ -526,10 +524,10 @@ def target_port_number(port: Port) -> int:
 
 def _workloads_of(document: Document) -> list[DescribedWorkload]:
     workload = known_workload(document)
-    every = _template_labels(document.resource) if workload is None else (workload.labels,)
+    label_sets = _template_labels(document.resource) if workload is None else (workload.labels,)
     return [
         DescribedWorkload(document.kind, document.namespace, document.name, tuple(sorted(each.items())))
-        for each in every
+        for each in label_sets
     ]
 
 

@@ -135,14 +135,14 @@ def combine_findings(findings: Iterable[Finding]) -> tuple[Finding, ...]:
     Several equal findings for one resource become one finding at the first place, except for codes that Istio reports
     for every line. Istio's analyzers ignore the namespaces of Kubernetes itself.
     """
-    places: dict[tuple[str, Level, str, str, int], list[Finding]] = {}
+    groups: dict[tuple[str, Level, str, str, int], list[Finding]] = {}
     for finding in findings:
         if finding.code.startswith("IST") and _namespace_of(finding.resource) in IGNORED_NAMESPACES:
             continue
         line = finding.origin.line if finding.code in PER_LINE_CODES else 0
         key = (finding.code, finding.level, finding.resource, finding.message, line)
-        places.setdefault(key, []).append(finding)
-    return tuple(sorted((_merge_findings(each) for each in places.values()), key=lambda finding: finding.sort_key))
+        groups.setdefault(key, []).append(finding)
+    return tuple(sorted((_merge_findings(each) for each in groups.values()), key=lambda finding: finding.sort_key))
 
 
 def _namespace_of(resource: str) -> str:

@@ -214,7 +214,7 @@ class Description:
 
 MIN_WIDTH = 60
 MAX_SECTION_LINES = 20
-"""The most lines of one section. The page counts the rest."""
+"""The maximum number of lines of one section. The page counts the rest."""
 
 
 def description_text(description: Description, width: int, now: float) -> Iterator[str]:
@@ -281,8 +281,8 @@ def _file_suffix(file: str) -> str:
 
 def _format_workload(line: WorkloadLine, now: float) -> str:
     version = line.labels.get("version", "")
-    left = line.certificate_expiry - now
-    certificate = "certificate has expired" if left <= 0 else f"certificate for {hours_or_minutes(left)}"
+    remaining = line.certificate_expiry - now
+    certificate = "certificate has expired" if remaining <= 0 else f"certificate for {hours_or_minutes(remaining)}"
     parts = (
         f"version {version}"
         if version and not line.name.startswith(f"{line.name.partition('-')[0]}-{version}")

@@ -48,12 +48,12 @@ def is_strict(lines: Iterable[MtlsLine]) -> bool:
 def authentication_lines(config: MeshConfiguration, workloads: Iterable[PolicySubject]) -> tuple[PolicyLine, ...]:
     """The PeerAuthentications that select some workloads, the mesh-wide one first."""
 
-    def about(subject: PolicySubject) -> Iterator[NamedResource[Any]]:
-        mesh, known = config.mesh, dict(subject.labels)
+    def selecting(subject: PolicySubject) -> Iterator[NamedResource[Any]]:
+        mesh, labels = config.mesh, dict(subject.labels)
         policies = peer_authentications_for(mesh.peer_authentications, subject.namespace, mesh.root_namespace)
-        return (each for each in policies if selects(selector_labels(each.resource).items(), known))
+        return (each for each in policies if selects(selector_labels(each.resource).items(), labels))
 
-    return tuple(line for _, line in _policy_lines(config, workloads, about))
+    return tuple(line for _, line in _policy_lines(config, workloads, selecting))
 
 
 def policies_of(config: MeshConfiguration, workloads: Iterable[PolicySubject]) -> tuple[PolicyLine, ...]:
@@ -64,7 +64,7 @@ def policies_of(config: MeshConfiguration, workloads: Iterable[PolicySubject]) -
         for policy, line in _policy_lines(config, subjects, partial(_ordered_policies, config.mesh))
     ]
     # All workloads have the same order: by kind, then by namespace and name. A patch comes before its neighbour.
-    order = {kind: place for place, kind in enumerate(_ORDER)}
+    order = {kind: rank for rank, kind in enumerate(_ORDER)}
     ranked: list[tuple[float, PolicyLine]] = [(order.get(kind, len(order)), line) for kind, line in found]
     for before, line in _patch_lines(config, subjects, {kind for kind, _ in found}):
         ranked.append((order.get(before, len(order) + 1) - 0.5, line))
@@ -75,12 +75,12 @@ def _refusal_lines(config: MeshConfiguration, workloads: tuple[PolicySubject, ..
     """The resources for these workloads that meshd cannot carry out."""
     affected: dict[str, dict[str, None]] = {}
     for refusal in config.mesh.refusals:
-        selected, named = refusal.selection.workloads, REFUSAL_NAME.fullmatch(refusal.name)
-        if named is None or refusal.translated or selected.gateway or not isinstance(refusal.selection.traffic, Chains):
+        selected, match = refusal.selection.workloads, REFUSAL_NAME.fullmatch(refusal.name)
+        if match is None or refusal.translated or selected.gateway or not isinstance(refusal.selection.traffic, Chains):
             continue
         for subject in workloads:
             if _is_selected(subject, selected):
-                affected.setdefault(f"{named[1]} {named[2]}", {})[subject.name] = None
+                affected.setdefault(f"{match[1]} {match[2]}", {})[subject.name] = None
     for name, selected_by in affected.items():
         only = () if len(selected_by) == len({each.name for each in workloads}) else tuple(selected_by)
         yield PolicyLine(
@@ -103,8 +103,8 @@ def _patch_lines(
         if each.translated and selected_by:
             only = () if len(selected_by) == len({one.name for one in workloads}) else tuple(selected_by)
             changes = ", ".join(dict.fromkeys(one.patch.summary for one in each.patches if one.effects))
-            does = changes or "meshd does not need it"
-            lines[each.resource] = PolicyLine(each.resource, does, config.places.of(each.resource), only)
+            effect = changes or "meshd does not need it"
+            lines[each.resource] = PolicyLine(each.resource, effect, config.places.of(each.resource), only)
             patches += [one for one in each.patches if one.patch.directions != {Direction.OUTBOUND}]
     for patch, position in inserted_positions((_FILTERS[each] for each in kinds & _FILTERS.keys()), patches):
         if patch.resource in lines:
@@ -114,8 +114,8 @@ def _patch_lines(
 
 def _is_selected(subject: PolicySubject, workloads: Workloads) -> bool:
     labels = dict(subject.labels)
-    inside = workloads.namespace in {"", subject.namespace} and workloads.gateway in {"", labels.get(GATEWAY_NAME)}
-    return inside and selects(workloads.labels, labels)
+    in_scope = workloads.namespace in {"", subject.namespace} and workloads.gateway in {"", labels.get(GATEWAY_NAME)}
+    return in_scope and selects(workloads.labels, labels)
 
 
 def _policy_lines(
@@ -127,19 +127,19 @@ def _policy_lines(
     affected: dict[str, list[PolicySubject]] = {}
     found: dict[str, NamedResource[Any]] = {}
     # Most workloads of a service have the same labels.
-    known: dict[tuple[str, Labels], dict[str, NamedResource[Any]]] = {}
+    by_labels: dict[tuple[str, Labels], dict[str, NamedResource[Any]]] = {}
     for subject in subjects:
         key = (subject.namespace, subject.labels)
-        if key not in known:
-            known[key] = {str(policy): policy for policy in policies_for(subject)}
-            found |= known[key]
-        for name in known[key]:
+        if key not in by_labels:
+            by_labels[key] = {str(policy): policy for policy in policies_for(subject)}
+            found |= by_labels[key]
+        for name in by_labels[key]:
             affected.setdefault(name, []).append(subject)
     for name, policy in found.items():
         selected = affected[name]
         only = () if len(selected) == len(subjects) else tuple(dict.fromkeys(each.name for each in selected))
-        called = tuple(dict.fromkeys(each.endpoint_name for each in selected if each.endpoint_name))
-        yield policy, PolicyLine(name, _effect_text(policy), config.places.of(name), only, called)
+        endpoint_names = tuple(dict.fromkeys(each.endpoint_name for each in selected if each.endpoint_name))
+        yield policy, PolicyLine(name, _effect_text(policy), config.places.of(name), only, endpoint_names)
 
 
 _ORDER = (
@@ -165,7 +165,7 @@ _POSITIONS = {"external-authorization": "CUSTOM", "tokens": "RequestAuthenticati
 
 
 def _ordered_policies(mesh: Mesh, subject: PolicySubject) -> Iterator[NamedResource[Any]]:
-    everything: tuple[Iterable[NamedResource[Any]], ...] = (
+    policy_lists: tuple[Iterable[NamedResource[Any]], ...] = (
         mesh.request_authentications,
         mesh.authorization_policies,
         mesh.extensions,
@@ -177,7 +177,7 @@ def _ordered_policies(mesh: Mesh, subject: PolicySubject) -> Iterator[NamedResou
         keys = ((each.host, each.namespace) for each in services if selects(each.selector, labels))
         bindings += filter(None, map(mesh.waypoints.services.get, keys))
         bindings.append(mesh.waypoints.binding(subject.namespace, labels, "workload"))
-    for policies in everything:
+    for policies in policy_lists:
         yield from (each for binding in bindings for each in binding.policies(policies, mesh.root_namespace))
         yield from policies_for_workload(policies, subject.namespace, subject.labels, mesh.root_namespace)
 

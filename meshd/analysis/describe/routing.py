@@ -24,7 +24,7 @@ from meshd.protocol.snapshot.route import DirectResponse, Forward, Redirect, Rou
 
 SIDECARS = "sidecars"
 MAX_RULES = 50
-"""The most rules of one resource."""
+"""The maximum number of rules of one resource."""
 DEFAULT_RETRIES = retries_text(DEFAULT_OUTBOUND_RETRIES)
 
 
@@ -39,7 +39,7 @@ class ProxyRoute:
 
 def routes_to_service(config: MeshConfiguration, service: Service) -> tuple[ProxyRoute, ...]:
     """The routes of requests to a service: in sidecars of its own namespace, then in the running gateways."""
-    tables = config.snapshot(own_scope(config, service)).route_tables
+    tables = config.snapshot(sidecar_scope(config, service)).route_tables
     hosts = (host for table in tables for host in table.virtual_hosts if host.service == service.host)
     found = [ProxyRoute(SIDECARS, host.domains, route) for host in hosts for route in host.routes]
     for scope in config.proxies:
@@ -54,7 +54,7 @@ def routes_of_gateway(config: MeshConfiguration, scope: ProxyAttributes) -> tupl
     return tuple(ProxyRoute(scope.name, host.domains, route) for host in hosts for route in host.routes)
 
 
-def own_scope(config: MeshConfiguration, service: Service) -> ProxyAttributes:
+def sidecar_scope(config: MeshConfiguration, service: Service) -> ProxyAttributes:
     """A sidecar of the service's own namespace."""
     return ProxyAttributes(namespace=service.namespace, trust_domain=config.trust_domain)
 
@@ -102,8 +102,8 @@ def routing_lines(
 
     For gateways, also resources that no running gateway has.
     """
-    inside = lines_by_resource(config, (each for each in proxy_routes if each.at == SIDECARS), service.host)
-    return (*inside, *_connection_lines(config, service, inside), *_gateway_lines(config, service))
+    sidecar_lines = lines_by_resource(config, (each for each in proxy_routes if each.at == SIDECARS), service.host)
+    return (*sidecar_lines, *_connection_lines(config, service, sidecar_lines), *_gateway_lines(config, service))
 
 
 def lines_by_resource(
@@ -124,10 +124,10 @@ def lines_by_resource(
 
 
 def _connection_lines(
-    config: MeshConfiguration, service: Service, inside: Iterable[RoutingLine]
+    config: MeshConfiguration, service: Service, sidecar_lines: Iterable[RoutingLine]
 ) -> Iterator[RoutingLine]:
     """Rules for connections are not part of the HTTP routes."""
-    known = {each.resource for each in inside}
+    known = {each.resource for each in sidecar_lines}
     for bound in virtual_services(config.mesh, service.namespace):
         spec = bound.rule.resource
         of_service = str(bound.rule) not in known and any(covers(each, service.host) for each in bound.hosts)
@@ -188,7 +188,7 @@ def _cluster_label(cluster: str, service_host: str) -> str:
 
 def destination_lines(config: MeshConfiguration, service: Service) -> tuple[DestinationLine, ...]:
     """The DestinationRules of a service that its own namespace sees."""
-    rules = config.view(own_scope(config, service)).destination_rules(service)
+    rules = config.view(sidecar_scope(config, service)).destination_rules(service)
     found = []
     for rule in rules:
         subsets = tuple(
@@ -203,7 +203,7 @@ def destination_lines(config: MeshConfiguration, service: Service) -> tuple[Dest
 
 
 def _count_workloads(config: MeshConfiguration, service: Service, labels: Iterable[tuple[str, str]]) -> int:
-    wanted = tuple(labels)
+    selector = tuple(labels)
     if service.selector:
-        return len(config.workloads_of(service, wanted))
-    return len({each.host for each in backends(config, service) if selects(wanted, each.labels)})
+        return len(config.workloads_of(service, selector))
+    return len({each.host for each in backends(config, service) if selects(selector, each.labels)})

@@ -295,8 +295,8 @@ def invalid_annotations(_context: AnalyzerContext, document: Document) -> Iterat
         if document.kind not in annotation.kinds:
             kinds = ", ".join(annotation.kinds)
             in_template = "Pod" in annotation.kinds and document.kind == "Deployment"
-            where = " (here: in the metadata of the pod template)" if in_template else ""
-            yield MISPLACED.problem(path, f'"{name}" has no effect here: use it on {kinds}{where}')
+            note = " (here: in the metadata of the pod template)" if in_template else ""
+            yield MISPLACED.problem(path, f'"{name}" has no effect here: use it on {kinds}{note}')
             continue
         reason = value_problem(name, value)
         if reason:

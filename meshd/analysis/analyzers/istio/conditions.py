@@ -54,8 +54,8 @@ def check_conditions(_context: AnalyzerContext, document: Document) -> Iterator[
         if kind not in types:
             continue
         # A partly invalid policy has the status True.
-        partly = kind == "WaypointAccepted" and reason == "PartiallyInvalid"
-        if condition.get("status") == "False" or partly:
+        is_partly_invalid = kind == "WaypointAccepted" and reason == "PartiallyInvalid"
+        if condition.get("status") == "False" or is_partly_invalid:
             detail = str(condition.get("message") or "")
             summary = f"{kind} is {condition.get('status')} ({reason})" if reason else f"{kind} is False"
             yield NEGATIVE_CONDITION.problem(
@@ -64,9 +64,7 @@ def check_conditions(_context: AnalyzerContext, document: Document) -> Iterator[
 
 
 def _conditions(document: Document) -> Iterator[tuple[Path, Map[str, Any]]]:
-    for path, status in (
-        (("status",), document.status),
-        *with_paths(look_up_list(document.status, "parents"), "status", "parents"),
-    ):
+    parents = with_paths(look_up_list(document.status, "parents"), "status", "parents")
+    for path, status in ((("status",), document.status), *parents):
         conditions = with_paths(look_up_list(status, "conditions"), *path, "conditions")
-        yield from ((here, each) for here, each in conditions if isinstance(each, Map))
+        yield from ((condition_path, each) for condition_path, each in conditions if isinstance(each, Map))

@@ -6,7 +6,7 @@ Source: Istio's ``analyzers/destinationrule``.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
 from meshd.config.kinds.networking.destination_rule import ClientTLSmode, ClientTLSSettings, DestinationRule, Subset
@@ -75,20 +75,17 @@ def unselected_subsets(context: AnalyzerContext, document: Document) -> Iterator
     """Finds hosts that do not exist and subsets that select no workload."""
     rule: DestinationRule = document.resource
     host = resolve(rule.host, document.namespace)
-    found = context.istio_hosts.find(rule.host, document)
-    if found is None and not (is_wildcard(host) and context.hosts.exists(host)):
-        yield UNKNOWN_HOST.problem(
-            ("spec", "host"),
-            f"{context.hosts.hidden_reason(host, document.namespace) or f'no service has the host {host}'}; this rule has no effect",
-            at_value=True,
-        )
+    listed = context.istio_hosts.find(rule.host, document)
+    if listed is None and not (is_wildcard(host) and context.hosts.exists(host)):
+        reason = context.hosts.hidden_reason(host, document.namespace) or f"no service has the host {host}"
+        yield UNKNOWN_HOST.problem(("spec", "host"), f"{reason}; this rule has no effect", at_value=True)
         return
     if not rule.subsets:
         return
-    workloads, certain = host_workload_labels(context, host)
+    workloads, certain = host_workloads(context, host)
     if not workloads and not context.complete:
         return  # No workload of the host is running yet.
-    selector = found.selector if found is not None else {}
+    selector = listed.selector if listed is not None else {}
     for index, subset in enumerate(rule.subsets):
         labels = {**selector, **subset.labels}
         if not labels or any(selects(subset.labels.items(), each) for each in workloads):
@@ -124,12 +121,15 @@ def _candidate_pod_labels(context: AnalyzerContext, labels: Mapping[str, str]) -
             yield _with_node_labels(context, workload)
 
 
-def host_workload_labels(context: AnalyzerContext, host: str) -> tuple[list[Mapping[str, str]], bool]:
-    """The labels of the workloads of a host, or of all pods if the workloads of the host are unknown.
+class HostWorkloads(NamedTuple):
+    """``is_certain``: the workloads run, or none do. The subsets of a Deployment may belong to later versions."""
 
-    The second value is True if these workloads are running, or if none are. A Deployment only describes future pods:
-    its subsets may belong to later versions.
-    """
+    labels: list[Mapping[str, str]]
+    is_certain: bool
+
+
+def host_workloads(context: AnalyzerContext, host: str) -> HostWorkloads:
+    """The labels of the workloads of a host, or of all pods if the workloads of the host are unknown."""
     found: list[Mapping[str, str]] = []
     certain = False
     for service in context.hosts.services(host):
@@ -141,14 +141,14 @@ def host_workload_labels(context: AnalyzerContext, host: str) -> tuple[list[Mapp
                 certain = certain or workload.is_pod
                 found.append(_with_node_labels(context, workload))
     if found:
-        return found, certain
+        return HostWorkloads(found, certain)
     services = context.hosts.services(host)
     candidates = [
         _with_node_labels(context, workload)
         for workload in (context.pods.pods if services else ())
         if any(service.registry or selects(service.selector, workload.labels) for service in services)
     ]
-    return candidates, bool(services)
+    return HostWorkloads(candidates, bool(services))
 
 
 def _with_node_labels(context: AnalyzerContext, workload: KnownWorkload) -> Mapping[str, str]:
@@ -187,8 +187,8 @@ def unverified_server_certificates(_context: AnalyzerContext, document: Document
             assert settings.tls is not None
             number = settings.port.number if settings.port is not None else 0
             message = _unverified_message(f"{rule.host}:{number}", settings.tls)
-            where = (*path, "portLevelSettings", index, "tls", "mode")
-            yield UNVERIFIED_ON_PORT.problem(where, message, at_value=True)
+            mode_path = (*path, "portLevelSettings", index, "tls", "mode")
+            yield UNVERIFIED_ON_PORT.problem(mode_path, message, at_value=True)
 
 
 def _lacks_ca_certificates(tls: ClientTLSSettings | None, *, from_secret: bool) -> bool:

@@ -137,24 +137,24 @@ def _filter_name(patch: Any) -> tuple[str, str]:
 
 def _check_operation(document: Document, patch: Any, path: Path, *, versioned: bool) -> Iterator[Problem]:
     operation, target = look_up(patch, "patch", "operation"), look_up(patch, "applyTo")
-    where: Path = (*path, "patch", "operation")
+    path = (*path, "patch", "operation")
     match operation:
         case "ADD":
             if target in ROUTE_TARGETS:
                 yield INVALID_ADD.problem(
-                    where, "ADD has no effect for ROUTE_CONFIGURATION and HTTP_ROUTE: use MERGE", at_value=True
+                    path, "ADD has no effect for ROUTE_CONFIGURATION and HTTP_ROUTE: use MERGE", at_value=True
                 )
             return
         case "REMOVE":
             if target in ROUTE_TARGETS:
                 yield INVALID_REMOVE.problem(
-                    where, "REMOVE has no effect for ROUTE_CONFIGURATION and HTTP_ROUTE", at_value=True
+                    path, "REMOVE has no effect for ROUTE_CONFIGURATION and HTTP_ROUTE", at_value=True
                 )
                 return
         case "REPLACE":
             if target not in REPLACEABLE_TARGETS:
                 message = "REPLACE has an effect only for HTTP_FILTER, NETWORK_FILTER and VIRTUAL_HOST"
-                yield INVALID_REPLACE.problem(where, message, at_value=True)
+                yield INVALID_REPLACE.problem(path, message, at_value=True)
                 return
         case "INSERT_BEFORE" | "INSERT_AFTER":
             pass
@@ -166,10 +166,10 @@ def _check_operation(document: Document, patch: Any, path: Path, *, versioned: b
         message = (
             "this relative operation has no priority, and other patches change the same filter for some proxy versions"
         )
-        yield RELATIVE_WITH_VERSION.problem(where, f"{message}: it may not be applied during an upgrade")
+        yield RELATIVE_WITH_VERSION.problem(path, f"{message}: it may not be applied during an upgrade")
     else:
         message = "this relative operation has no priority, so its effect depends on the order of the EnvoyFilters"
-        yield RELATIVE_OPERATION.problem(where, f"{message}: set spec.priority, or use INSERT_FIRST or ADD")
+        yield RELATIVE_OPERATION.problem(path, f"{message}: set spec.priority, or use INSERT_FIRST or ADD")
 
 
 @analyzer(

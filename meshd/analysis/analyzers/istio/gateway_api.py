@@ -139,8 +139,8 @@ def check_crd_versions(_context: AnalyzerContext, document: Document) -> Iterato
     definition: UntypedResource = document.resource
     if definition.get("spec", "group") != GATEWAY_API:
         return
-    kind, listed = definition.get("spec", "names", "kind"), definition.get("spec", "versions")
-    served = {look_up(each, "name") for each in listed or () if look_up(each, "served")}
+    kind, versions = definition.get("spec", "names", "kind"), definition.get("spec", "versions")
+    served = {look_up(each, "name") for each in versions or () if look_up(each, "served")}
     available = ", ".join(sorted(str(each) for each in served)) or "none"
     if kind in BETA_KINDS and "v1beta1" not in served:
         reason = (

@@ -174,10 +174,10 @@ def check_credentials(context: AnalyzerContext, document: Document) -> Iterator[
     for index, server in enumerate(gateway.servers):
         if server.tls is None:
             continue
-        for place, name in credential_names(server.tls, ("spec", "servers", index, "tls")):
+        for path, name in credential_names(server.tls, ("spec", "servers", index, "tls")):
             namespace, slash, short = name.partition("/")
             for each in (namespace,) if slash else namespaces:
-                yield from _check_secret(context, place, each, short if slash else name)
+                yield from _check_secret(context, path, each, short if slash else name)
 
 
 def credential_names(tls: ServerTLSSettings, path: Path) -> Iterator[tuple[Path, str]]:
@@ -229,7 +229,7 @@ def duplicate_certificates(context: AnalyzerContext) -> Iterable[Finding]:
         for other in sorted(others.values(), key=lambda each: (each.namespace, each.name)):
             problem = SAME_CERTIFICATE.problem(
                 ("metadata", "name"),
-                f"{document.namespace}/{document.name} and {other.namespace}/{other.name} use the same "
+                f"{document.qualified_name} and {other.qualified_name} use the same "
                 "certificate: clients that reuse an HTTP/2 connection for both may get 404",
             )
             yield finding_of(document, problem)
@@ -274,24 +274,24 @@ def _conflict_problems(context: AnalyzerContext, document: Document, claims: Cla
     for index, server in enumerate(gateway.servers):
         number = server.port.number
         conflicting = [
-            (other, its_server)
+            (other, other_server)
             for host in server.hosts
             for selector, others in claims[number, server.bind, host].items()
             if _select_same_workload(context, gateway.selector, selector)
-            for other, its_server in others
+            for other, other_server in others
             if other is not document
         ]
         if not conflicting:
             continue
-        names = ", ".join(sorted({f"{other.namespace}/{other.name}" for other, _ in conflicting}))
-        both = f"both have the same workload ({labels_text(gateway.selector)}), port {number} and hosts ({', '.join(server.hosts)})"
+        names = ", ".join(sorted({other.qualified_name for other, _ in conflicting}))
+        overlap = f"both have the same workload ({labels_text(gateway.selector)}), port {number} and hosts ({', '.join(server.hosts)})"
         servers = (server, *(each for _, each in conflicting))
         if any(each.port.protocol.upper() not in PLAIN_HTTP for each in servers):
-            level, message = Level.ERROR, f"conflicts with {names}: {both}"
+            level, message = Level.ERROR, f"conflicts with {names}: {overlap}"
         elif len({each.tls is not None and each.tls.httpsRedirect for each in servers}) > 1:
-            level, message = Level.WARNING, f"conflicts with {names}: {both}, but only one has httpsRedirect"
+            level, message = Level.WARNING, f"conflicts with {names}: {overlap}, but only one has httpsRedirect"
         else:
-            level, message = Level.INFO, f"overlaps with {names}: {both}, so the gateway serves the routes of both"
+            level, message = Level.INFO, f"overlaps with {names}: {overlap}, so the gateway serves the routes of both"
         yield CONFLICTING_GATEWAYS.problem(("spec", "servers", index), message, level=level)
 
 

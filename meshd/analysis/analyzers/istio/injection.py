@@ -99,7 +99,7 @@ def relies_on_ambient(workload: KnownWorkload, context: AnalyzerContext) -> bool
 
 
 def has_ambient_label(labels: Mapping[str, str], namespace: Document | None) -> bool:
-    """The same for the labels of a pod. They have priority, so ``none`` excludes it."""
+    """Whether these labels or those of the namespace ask for ambient mode. A pod's ``none`` has priority."""
     return ambient.is_ambient(labels, {} if namespace is None else namespace.labels)
 
 
@@ -197,8 +197,8 @@ def _injector_name(revision: str) -> str:
 @analyzer("injection.ImageAnalyzer", "pods run the current proxy image", IMAGE_MISMATCH, offline=True)
 def check_proxy_images(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds namespaces whose pods run another proxy image than the current one."""
-    wanted = {name: _proxy_image(values) for name, values in _injector_configs(context)}
-    if not wanted:
+    images = {name: _proxy_image(values) for name, values in _injector_configs(context)}
+    if not images:
         return
     outdated: dict[str, list[str]] = {}
     for workload in context.pods.pods:
@@ -208,7 +208,7 @@ def check_proxy_images(context: AnalyzerContext) -> Iterable[Finding]:
         revision = namespace.labels.get(REVISION)
         if revision is None and namespace.labels.get(INJECTION_LABEL) != "enabled":
             continue
-        image = wanted.get(_injector_name(revision or ""))
+        image = images.get(_injector_name(revision or ""))
         if image is None:
             continue
         current = {image, f"{image}-{_image_type(context, workload)}"}
@@ -247,5 +247,5 @@ def _image_type(context: AnalyzerContext, workload: KnownWorkload) -> str:
             candidates.append((rank, config.image.imageType))
     trees = parse(workload.annotations.get("proxy.istio.io/config", "")).trees
     candidates += [(3, str(look_up_json(tree.value, "image", "imageType") or "")) for tree in trees]
-    _, nearest = max((each for each in candidates if each[1]), key=lambda each: each[0], default=(0, ""))
-    return "" if nearest == "default" else nearest
+    _, image_type = max((each for each in candidates if each[1]), key=lambda each: each[0], default=(0, ""))
+    return "" if image_type == "default" else image_type

@@ -30,7 +30,7 @@ BLOCKED_CIDRS_VARIABLE: Final = "BLOCKED_CIDRS_IN_JWKS_URIS"
 """Environment variable of istiod: addresses from which it fetches no keys."""
 
 MAX_LISTED_POLICIES: Final = 5
-"""The most names of policies in one message."""
+"""The maximum number of names of policies in one message."""
 
 
 @analyzer(
@@ -38,7 +38,7 @@ MAX_LISTED_POLICIES: Final = 5
 )
 def unrestricted_jwks_fetches(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds an istiod that fetches keys from every URL in a RequestAuthentication."""
-    names = sorted(f"{each.namespace}/{each.name}" for each in context.all(RequestAuthentication))
+    names = sorted(each.qualified_name for each in context.all(RequestAuthentication))
     for document in context.kind("Deployment", "apps") if names else ():
         if document.labels.get("app") != "istiod" or _has_blocked_cidrs(document):
             continue

@@ -87,28 +87,28 @@ def _check_workloads(context: AnalyzerContext, document: Document) -> Iterator[P
         return
     if not context.pods.has_any():
         return  # The workloads are unknown.
-    for_all = document.namespace == context.mesh.root_namespace
-    if policy.selector is None and for_all:
+    mesh_wide = document.namespace == context.mesh.root_namespace
+    if policy.selector is None and mesh_wide:
         return
     selector = selector_labels(policy)
-    candidates = context.pods.select(selector, None if for_all else document.namespace)
+    candidates = context.pods.select(selector, None if mesh_wide else document.namespace)
     if any(in_mesh(workload, context) or is_ambient(workload) for workload in candidates):
         return
-    if context.selects_gateway(selector, None if for_all else document.namespace):
+    if context.selects_gateway(selector, None if mesh_wide else document.namespace):
         return
-    where = "the mesh" if for_all else f"namespace {document.namespace}"
+    scope = "the mesh" if mesh_wide else f"namespace {document.namespace}"
     condition = f"with the labels {labels_text(selector)}" if selector else "at all"
     path = ("spec", "selector") if policy.selector is not None else ("metadata", "namespace")
     yield NO_WORKLOADS.problem(
-        path, f"no workload {condition} in {where} is part of the mesh, so the policy has no effect"
+        path, f"no workload {condition} in {scope} is part of the mesh, so the policy has no effect"
     )
 
 
 def _check_namespaces(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     if not context.namespaces:
         return  # The namespaces are unknown.
-    for here, source in policy_sources(document.resource):
-        for path, name in field_values(source, here, "namespaces", "notNamespaces"):
+    for source_path, source in policy_sources(document.resource):
+        for path, name in field_values(source, source_path, "namespaces", "notNamespaces"):
             if not any(_matches_namespace(name, namespace) for namespace in context.namespaces):
                 message = f'there is no namespace "{name}", so no caller matches it'
                 yield NOT_FOUND.problem(
@@ -116,15 +116,15 @@ def _check_namespaces(context: AnalyzerContext, document: Document) -> Iterator[
                 )
 
 
-def _matches_namespace(written: str, namespace: str) -> bool:
+def _matches_namespace(pattern: str, namespace: str) -> bool:
     """Whether a namespace in a policy, such as ``*-prod`` or ``team-*``, matches this one."""
-    if written == "*":
+    if pattern == "*":
         return True
-    if written.startswith("*"):
-        return namespace.endswith(written[1:])
-    if written.endswith("*"):
-        return namespace.startswith(written[:-1])
-    return namespace.lower() == written.lower()
+    if pattern.startswith("*"):
+        return namespace.endswith(pattern[1:])
+    if pattern.endswith("*"):
+        return namespace.startswith(pattern[:-1])
+    return namespace.lower() == pattern.lower()
 
 
 Selection: TypeAlias = tuple[Document, Mapping[str, str]]
@@ -141,7 +141,7 @@ Selection: TypeAlias = tuple[Document, Mapping[str, str]]
 )
 def check_sidecars(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds Sidecars that select no workload or the same workload, and several defaults of one namespace."""
-    for_all: list[Document] = []
+    defaults: list[Document] = []
     selections: list[Selection] = []
     for document in context.all(Sidecar):
         selector = document.resource.workloadSelector
@@ -151,8 +151,8 @@ def check_sidecars(context: AnalyzerContext) -> Iterable[Finding]:
             message = "the Sidecar has no effect: the pods of its namespace run in ambient mode"
             yield finding_of(document, INEFFECTIVE.problem(("metadata", "name"), message))
         else:
-            for_all.append(document)
-    yield from _duplicate_defaults(for_all, SIDECARS_WITHOUT_SELECTOR)
+            defaults.append(document)
+    yield from _duplicate_defaults(defaults, SIDECARS_WITHOUT_SELECTOR)
     if context.complete:
         yield from _check_sidecar_selectors(context, selections)
 
@@ -194,10 +194,10 @@ def check_telemetries(context: AnalyzerContext) -> Iterable[Finding]:
 )
 def check_default_telemetries(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds several Telemetries for all workloads of one namespace."""
-    without = [
+    defaults = [
         each for each in context.all(Telemetry) if each.resource.selector is None and not target_refs(each.resource)
     ]
-    yield from _duplicate_defaults(without, TELEMETRIES_WITHOUT_SELECTOR)
+    yield from _duplicate_defaults(defaults, TELEMETRIES_WITHOUT_SELECTOR)
 
 
 def _unmatched_selectors(context: AnalyzerContext, selections: Iterable[Selection], path: Path) -> Iterator[Finding]:

@@ -229,9 +229,9 @@ def check_port_names(_context: AnalyzerContext, document: Document) -> Iterator[
             yield EXTERNAL_NAME.problem(path, f"{message}otherwise the port also gets traffic for other services")
         elif undeclared:
             target = port.targetPort if port.targetPort is not None else port.port
-            named = f'the name "{port.name}"' if port.name else "no name"
+            name_text = f'the name "{port.name}"' if port.name else "no name"
             message = (
-                f"port {port.port} (targetPort {target}) has {named}, which does not declare a protocol, so "
+                f"port {port.port} (targetPort {target}) has {name_text}, which does not declare a protocol, so "
                 "proxies must detect it; "
             )
             yield UNCONVENTIONAL_PORT_NAME.problem(path, f"{message}name it PROTOCOL[-SUFFIX] or set appProtocol")

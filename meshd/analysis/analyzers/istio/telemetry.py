@@ -15,7 +15,7 @@ from meshd.config.kinds.telemetry import Telemetry
 from meshd.config.model.codes import Code
 from meshd.config.yaml.document import Document
 
-NO_EMPTY_PROVIDERS: Final = Code(
+NO_PROVIDER: Final = Code(
     "IST0157",
     "InvalidTelemetryProvider",
     Level.WARNING,
@@ -24,7 +24,7 @@ NO_EMPTY_PROVIDERS: Final = Code(
 )
 
 
-@analyzer("telemetry.ProviderAnalyzer", "access logs have a provider", NO_EMPTY_PROVIDERS)
+@analyzer("telemetry.ProviderAnalyzer", "access logs have a provider", NO_PROVIDER)
 @for_each(Telemetry)
 def check_telemetry_providers(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds access logging without a provider in the Telemetry or in MeshConfig."""
@@ -33,4 +33,4 @@ def check_telemetry_providers(context: AnalyzerContext, document: Document) -> I
     for path, logging in with_paths(document.resource.accessLogging, "spec", "accessLogging"):
         if not logging.disabled and not logging.providers:
             message = "access logging has no provider here and no default provider in MeshConfig, so it is ignored"
-            yield NO_EMPTY_PROVIDERS.problem(path, f"{message}: set providers")
+            yield NO_PROVIDER.problem(path, f"{message}: set providers")

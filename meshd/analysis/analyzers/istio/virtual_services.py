@@ -17,9 +17,9 @@ from typing import Final, TypeAlias
 import attrs
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_of, for_each
-from meshd.analysis.analyzers.fields import http_matches, with_paths
+from meshd.analysis.analyzers.fields import http_matches, is_for_sidecars, with_paths
 from meshd.analysis.analyzers.index import EVERYWHERE, WILDCARDS, HostIndex, by_sidecar_host, destinations, exported_to
-from meshd.analysis.analyzers.istio.destination_rules import host_workload_labels
+from meshd.analysis.analyzers.istio.destination_rules import host_workloads
 from meshd.config.kinds.fields import StringMatch
 from meshd.config.kinds.networking.virtual_service import (
     Destination,
@@ -138,31 +138,31 @@ def check_reachability(document: Document) -> Iterator[Problem]:
 def _reachability_problems(routes: Sequence[HTTPRoute | TLSRoute | TCPRoute], path: Path) -> Iterator[Problem]:
     """Each message has no more detail than Istio's, so that equal findings are reported only once, as in Istio."""
     first_rule: dict[Hashable, str] = {}
-    everything = False
+    has_catch_all = False
     for index, route in enumerate(routes):
-        here, label = (*path, index), _label(route, index)
+        rule_path, label = (*path, index), _label(route, index)
         if not route.match:
-            if everything:
+            if has_catch_all:
                 yield _unreachable_rule_problem(
-                    here, label, "an earlier rule without matches also matches every request"
+                    rule_path, label, "an earlier rule without matches also matches every request"
                 )
-            everything = True
+            has_catch_all = True
             continue
-        if everything:
-            yield _unreachable_rule_problem(here, label, "an earlier rule without matches matches every request")
+        if has_catch_all:
+            yield _unreachable_rule_problem(rule_path, label, "an earlier rule without matches matches every request")
             continue
-        earlier = 0
+        duplicates = 0
         for at, match in enumerate(route.match):
             conditions = _conditions(match)
-            same = first_rule.setdefault(conditions, "")
-            if not same:
+            first_label = first_rule.setdefault(conditions, "")
+            if not first_label:
                 first_rule[conditions] = label
                 continue
-            earlier += 1
-            message = f"match {_label(match, at)} of rule {label} has no effect: rule {same} has the same match"
-            yield INEFFECTIVE.problem((*here, "match", at), message)
-        if earlier == len(route.match):
-            yield _unreachable_rule_problem(here, label, "earlier rules have all its matches")
+            duplicates += 1
+            message = f"match {_label(match, at)} of rule {label} has no effect: rule {first_label} has the same match"
+            yield INEFFECTIVE.problem((*rule_path, "match", at), message)
+        if duplicates == len(route.match):
+            yield _unreachable_rule_problem(rule_path, label, "earlier rules have all its matches")
 
 
 def _label(part: object, index: int) -> str:
@@ -206,10 +206,10 @@ def _overlapping_prefixes(routes: Sequence[HTTPRoute]) -> Iterator[Problem]:
         if not route.match:
             return  # Later rules are unreachable, and another finding already reports that.
         for at, match in enumerate(route.match):
-            same = _conditions(match)
-            if same in conditions:
+            key = _conditions(match)
+            if key in conditions:
                 continue
-            conditions.add(same)
+            conditions.add(key)
             prefix = _prefix_of(match, route, index, at)
             if prefix is None:
                 continue
@@ -318,7 +318,7 @@ def _serves_host(context: AnalyzerContext, key: tuple[str, str], host: str, view
 
 def _gateway_hosts(context: AnalyzerContext, key: tuple[str, str]) -> NameIndex[str] | None:
     """The hosts, each with the namespace before its slash ("" for all); None if the gateway does not exist."""
-    gateway = context.by_key.get(Key(NETWORKING, "Gateway", *key))
+    gateway = context.gateway(*key)
     if gateway is not None:
         split = [host.rpartition("/") for server in gateway.resource.servers for host in server.hosts]
         return NameIndex((host, namespace) for namespace, _, host in split)
@@ -335,7 +335,7 @@ def _gateway_hosts(context: AnalyzerContext, key: tuple[str, str]) -> NameIndex[
 def hosts_without_gateway(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds hosts that none of a VirtualService's gateways serves, although they serve its other hosts."""
     service: VirtualService = document.resource
-    if not service.gateways or MESH in service.gateways:
+    if is_for_sidecars(service):
         return
     keys = [gateway_key(name, document.namespace) for name in service.gateways]
     unserved = [
@@ -372,7 +372,7 @@ def check_claim_routes(context: AnalyzerContext, document: Document) -> Iterator
     path, name = next(_claim_matches(document.resource), ((), ""))
     for written in document.resource.gateways if name else ():
         key = gateway_key(written, document.namespace)
-        gateway = context.by_key.get(Key(NETWORKING, "Gateway", *key))
+        gateway = context.gateway(*key)
         if written == MESH or gateway is None:
             continue
         for workload in context.pods.select(gateway.resource.selector):
@@ -413,7 +413,7 @@ def conflicting_hosts(context: AnalyzerContext) -> Iterable[Finding]:
     has_overlaps = by_host.has(WILDCARDS) and context.by(_has_export_list, VirtualService).has()
     for document in context.all(VirtualService) if has_overlaps else by_host.shared():
         service: VirtualService = document.resource
-        if service.gateways and MESH not in service.gateways:
+        if not is_for_sidecars(service):
             continue
         for index, written in enumerate(service.hosts):
             host = resolve(written, document.namespace)
@@ -427,7 +427,7 @@ def conflicting_hosts(context: AnalyzerContext) -> Iterable[Finding]:
         for document, index in sorted((*claimants, *wider), key=_claim_sort_key) if len(conflicting) > 1 else ():
             if document.origin not in reported:
                 reported.add(document.origin)
-                names = ",".join(sorted(f"{each.namespace}/{each.name}" for each in conflicting.values()))
+                names = ",".join(sorted(each.qualified_name for each in conflicting.values()))
                 message = (
                     f"{names} all define {host} for the same sidecars, which use only the oldest of them: merge them"
                 )
@@ -439,7 +439,7 @@ def _claim_sort_key(claim: tuple[Document, int]) -> tuple[Origin, int]:
 
 
 MAX_SUGGESTION_CANDIDATES = 2000
-"""The most services among which to search for a similar name."""
+"""The maximum number of services among which to search for a similar name."""
 
 
 @analyzer(
@@ -531,7 +531,7 @@ def _bypassed_subsets(context: AnalyzerContext, document: Document) -> Iterator[
                     continue
                 yield SUBSET_BYPASSED.problem(
                     ("spec", "http", index, "route", at, "destination", "host"),
-                    f"the subsets that VirtualService {other.namespace}/{other.name} selects for this host do not "
+                    f"the subsets that VirtualService {other.qualified_name} selects for this host do not "
                     "apply to requests from a gateway: set the subset here",
                     at_value=True,
                 )
@@ -562,7 +562,7 @@ def _check_subset(context: AnalyzerContext, document: Document, target: Destinat
 def _subsets_select_all(context: AnalyzerContext, document: Document, written: str) -> bool:
     """Whether each subset that a VirtualService selects for a host contains all existing workloads."""
     host = resolve(written, document.namespace)
-    workloads, _ = host_workload_labels(context, host)
+    workloads = host_workloads(context, host).labels
     chosen = {
         each.destination.subset
         for route in document.resource.http

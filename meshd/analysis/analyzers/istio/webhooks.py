@@ -68,8 +68,8 @@ def selector_matches(selector: Any, labels: Mapping[str, str]) -> bool:
     """Whether the selector matches the labels. No selector matches everything; an invalid selector matches nothing."""
     if selector is None:
         return True
-    wanted = look_up(selector, "matchLabels") or Map()
-    if not isinstance(wanted, Map) or any(labels.get(key) != value for key, value in wanted.items()):
+    required = look_up(selector, "matchLabels") or Map()
+    if not isinstance(required, Map) or any(labels.get(key) != value for key, value in required.items()):
         return False
     return all(_expression_matches(each, labels) for each in look_up_list(selector, "matchExpressions"))
 
@@ -253,14 +253,14 @@ def _check_address(hook: Any, path: Path) -> Iterator[Problem]:
         if look_up(hook, "clientConfig", "service") is None:
             yield BAD_ADDRESS.problem((*path, "clientConfig"), f"the webhook {name} has no address")
         return
-    where: Path = (*path, "clientConfig", "url")
+    url_path: Path = (*path, "clientConfig", "url")
     parsed = parse_url(str(url))
     if parsed.error:
         message = f'"{url}" of the webhook {name} is not a valid URL: {parsed.error}'
-        yield BAD_ADDRESS.problem(where, message, at_value=True)
+        yield BAD_ADDRESS.problem(url_path, message, at_value=True)
     elif is_ip(parsed.host):
         message = f"{parsed.host} is an IP address instead of a hostname, which is not suitable for production"
-        yield ADDRESS_NOT_HOSTNAME.problem(where, f"the webhook {name}: {message}", at_value=True)
+        yield ADDRESS_NOT_HOSTNAME.problem(url_path, f"the webhook {name}: {message}", at_value=True)
 
 
 @analyzer(

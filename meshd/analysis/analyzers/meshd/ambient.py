@@ -217,8 +217,8 @@ def _workload_differences(context: AnalyzerContext, workload: KnownWorkload) -> 
     for document in context.kind("EnvoyFilter", NETWORKING):
         spec = document.resource
         selector = spec.get("spec", "workloadSelector", "labels") or {}
-        is_near = document.namespace in {namespace, mesh.root_namespace} and not spec.get("spec", "targetRefs")
-        if is_near and isinstance(selector, Mapping) and selects(selector.items(), labels):
+        in_scope = document.namespace in {namespace, mesh.root_namespace} and not spec.get("spec", "targetRefs")
+        if in_scope and isinstance(selector, Mapping) and selects(selector.items(), labels):
             yield str(document.key), ignored
     if not mesh.waypoints.is_ambient(namespace, {}):
         for each in filter(disables_mtls, mesh.peer_authentications):
@@ -229,10 +229,8 @@ def _workload_differences(context: AnalyzerContext, workload: KnownWorkload) -> 
     if workload.annotations.get("ambient.istio.io/bypass-inbound-capture") == "true":
         yield name, "meshd ignores ambient.istio.io/bypass-inbound-capture, so policies also apply to plain text"
     if workload.annotations.get("meshd.dev/envoy", "false") != "false":
-        yield (
-            name,
-            "with Envoy, calls to the address of a pod have no mutual TLS, so DENY rules for this caller do not match them",
-        )
+        message = "with Envoy, calls to the address of a pod have no mutual TLS, so DENY rules for this caller do not match them"
+        yield name, message
 
 
 def _service_differences(mesh: Mesh) -> Iterator[Difference]:
@@ -240,6 +238,7 @@ def _service_differences(mesh: Mesh) -> Iterator[Difference]:
     assert waypoints is not None
     recognized = {(one.service.host, one.backend.host) for each in cross_service_routes(mesh).values() for one in each}
     without_waypoint = set()
+    ignored = "has no waypoint, so Istio ignores this resource in ambient mode; sidecars apply it"
     for service, rules in rules_by_service(mesh):
         binding = waypoints.services.get((service.host, service.namespace))
         if binding is None:
@@ -254,7 +253,7 @@ def _service_differences(mesh: Mesh) -> Iterator[Difference]:
                 messages = _route_differences(mesh, rule, service, policies, recognized)
                 yield from ((name, message) for message in messages for name in _source_resources(rule))
             continue
-        message = f"{service.host} has no waypoint, so Istio ignores this resource in ambient mode; sidecars apply it"
+        message = f"{service.host} {ignored}"
         yield from ((str(each), message) for each in (*policies.authorization, *policies.tokens))
         if waypoints.is_ambient(service.namespace, {}):
             without_waypoint.add(service.host)
@@ -262,10 +261,7 @@ def _service_differences(mesh: Mesh) -> Iterator[Difference]:
     for each in mesh.destination_rules:
         host, policy = resolve(each.resource.host, each.namespace), each.resource.trafficPolicy
         if host in without_waypoint and policy is not None:
-            yield (
-                str(each),
-                f"{host} has no waypoint, so Istio ignores this resource in ambient mode; sidecars apply it",
-            )
+            yield str(each), f"{host} {ignored}"
 
 
 def _lacks_own_address(service: Service) -> bool:
@@ -281,8 +277,8 @@ def _visibility_differences(
     policies = (each for each in mesh.destination_rules if resolve(each.resource.host, each.namespace) == service.host)
     resources: list[tuple[NamedResource[Any], Iterable[str]]] = [(each, (str(each),)) for each in policies]
     for rule, names in (*resources, *((each, _source_resources(each)) for each in rules)):
-        is_near = rule.namespace in (service.namespace, waypoint.namespace)
-        if is_near and is_visible(rule.export_to, rule.namespace, waypoint.namespace):
+        in_scope = rule.namespace in (service.namespace, waypoint.namespace)
+        if in_scope and is_visible(rule.export_to, rule.namespace, waypoint.namespace):
             if rule.export_to and "*" not in rule.export_to:
                 message = f"the waypoint of {service.host} applies this resource to all callers; sidecars apply it only in the namespaces of exportTo"
                 yield from ((name, message) for name in names)
@@ -335,8 +331,8 @@ def _waypoint_caller_differences(
 ) -> Iterator[Difference]:
     """In Istio, the policies of a workload see its waypoint as the caller."""
     domain = mesh.config.trustDomain or "cluster.local"
-    of_gateways = (each for each in mesh.virtual_services if gateways_of(each) != (MESH,))
-    published = {host for each in of_gateways for host in destination_hosts(each)}
+    gateway_rules = (each for each in mesh.virtual_services if gateways_of(each) != (MESH,))
+    published = {host for each in gateway_rules for host in destination_hosts(each)}
     for workload in workloads:
         namespace, labels = workload.namespace, workload.labels
         bound = _bindings(mesh, workload)

@@ -124,25 +124,25 @@ def _nonempty_fields(value: Source | Operation, names: Sequence[str]) -> list[st
 
 
 def _identity_problems(policy: AuthorizationPolicy, modes: set[MutualTLSMode]) -> Iterator[Problem]:
-    plain_only = modes == {MutualTLSMode.DISABLE}
-    plain_too = bool(modes & {MutualTLSMode.DISABLE, MutualTLSMode.PERMISSIVE})
+    only_plaintext = modes == {MutualTLSMode.DISABLE}
+    accepts_plaintext = bool(modes & {MutualTLSMode.DISABLE, MutualTLSMode.PERMISSIVE})
     for path, source in policy_sources(policy):
         positive = _nonempty_fields(source, IDENTITY_FIELDS)
         negative = _nonempty_fields(source, NEGATED_IDENTITY_FIELDS)
-        if policy.action is Action.ALLOW and positive and plain_only:
+        if policy.action is Action.ALLOW and positive and only_plaintext:
             yield IDENTITY_WITHOUT_MTLS.problem(
                 (*path, positive[0]),
                 "this rule never allows a caller: its ports accept only plaintext (PeerAuthentication DISABLE), "
                 "so callers have no identity; use PERMISSIVE or STRICT, or ipBlocks",
             )
-        elif policy.action is Action.DENY and positive and not negative and plain_too:
+        elif policy.action is Action.DENY and positive and not negative and accepts_plaintext:
             yield IDENTITY_WITHOUT_MTLS.problem(
                 (*path, positive[0]),
                 f"a caller can bypass this rule with plaintext, which the ports accept ({_modes_text(modes)}): it "
                 "then has no identity and is not denied; set the ports to STRICT, or deny every caller except "
                 "the allowed ones",
             )
-        elif policy.action is Action.ALLOW and negative and not positive and plain_too:
+        elif policy.action is Action.ALLOW and negative and not positive and accepts_plaintext:
             yield IDENTITY_WITHOUT_MTLS.problem(
                 (*path, negative[0]),
                 f"callers that use plaintext, which the ports accept ({_modes_text(modes)}), have no identity, so this rule allows them; "
@@ -206,8 +206,10 @@ def _uses_request_attributes(rule: Rule) -> bool:
 def _applies_to_port(rule: Rule, port: int) -> bool:
     """Whether a rule can match on a workload's port."""
     operations = list(_operations(rule))
-    named = [condition.values for condition in rule.when if condition.key == "destination.port" and condition.values]
-    if any(str(port) not in values for values in named):
+    port_lists = [
+        condition.values for condition in rule.when if condition.key == "destination.port" and condition.values
+    ]
+    if any(str(port) not in values for values in port_lists):
         return False
     if not operations:
         return True
@@ -225,11 +227,11 @@ def _tcp_problems(
         for workload, served in opaque:
             if not _applies_to_port(rule, served.number):
                 continue
-            where = f"port {served.number} of {served.service.name} ({served.port.protocol.value})"
+            port_text = f"port {served.number} of {served.service.name} ({served.port.protocol.value})"
             if policy.action is Action.DENY:
                 yield REQUESTS_ON_TCP.problem(
                     ("spec", "rules", index),
-                    f"on {where} the proxy sees no requests, so this rule denies there without regard to its request "
+                    f"on {port_text} the proxy sees no requests, so this rule denies there without regard to its request "
                     "attributes: set the HTTP ports in to.operation.ports, or name the port http-... if it uses "
                     "HTTP",
                 )
@@ -237,7 +239,7 @@ def _tcp_problems(
             if (workload.namespace, workload.labels, served.number) not in allowed:
                 yield REQUESTS_ON_TCP.problem(
                     ("spec", "rules", index),
-                    f"on {where} the proxy sees no requests, so neither this rule nor another one allows connections "
+                    f"on {port_text} the proxy sees no requests, so neither this rule nor another one allows connections "
                     "there, and all are refused; add a rule for that port without hosts, methods, paths and tokens",
                 )
                 break
@@ -267,8 +269,8 @@ def skipped_authorizers(context: AnalyzerContext, document: Document) -> Iterato
         each.name for each in context.mesh.config.extensionProviders if each.envoyExtAuthzHttp is not None
     }
     policy: AuthorizationPolicy = document.resource
-    named = policy.provider.name if policy.action is Action.CUSTOM and policy.provider is not None else ""
-    scope = ports_of_policy(context, document) if named in http_providers else None
+    provider = policy.provider.name if policy.action is Action.CUSTOM and policy.provider is not None else ""
+    scope = ports_of_policy(context, document) if provider in http_providers else None
     if scope is None:
         return
     rules = [rule for rule in policy.rules if not _uses_request_attributes(rule)]
@@ -277,7 +279,7 @@ def skipped_authorizers(context: AnalyzerContext, document: Document) -> Iterato
             yield AUTHORIZER_NOT_CALLED.problem(
                 ("spec", "provider"),
                 f"connections to port {served.number} of {served.service.name} ({served.port.protocol.value}) "
-                f"pass without a check: {named} uses HTTP and only checks requests; use a provider with gRPC "
+                f"pass without a check: {provider} uses HTTP and only checks requests; use a provider with gRPC "
                 "(envoyExtAuthzGrpc), or restrict that port with another policy",
             )
 

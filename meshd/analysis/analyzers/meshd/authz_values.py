@@ -135,10 +135,10 @@ def check_policy_values(context: AnalyzerContext, document: Document) -> Iterato
 
 
 def _check_source(source: Source, path: Path) -> Iterator[Problem]:
-    for here, value in field_values(source, path, "principals", "notPrincipals"):
+    for value_path, value in field_values(source, path, "principals", "notPrincipals"):
         if "*" not in value and ("/" not in value or re.match(r"/?ns/", value)):
             yield NEVER_MATCHES.problem(
-                here,
+                value_path,
                 f'"{value}" is not a possible principal of a caller: write "cluster.local/ns/NAMESPACE/sa/ACCOUNT", '
                 'or "*" with the beginning or the end of a principal',
                 at_value=True,
@@ -149,9 +149,9 @@ def _check_source(source: Source, path: Path) -> Iterator[Problem]:
 def _check_exclusions(value: Source | Operation, names: Iterable[str], path: Path) -> Iterator[Problem]:
     """Finds lists whose values are all excluded again."""
     for name in names:
-        wanted = set(getattr(value, name))
+        included = set(getattr(value, name))
         excluded = set(getattr(value, f"not{name[0].upper()}{name[1:]}"))
-        if wanted and (wanted <= excluded or "*" in excluded):
+        if included and (included <= excluded or "*" in excluded):
             yield NEVER_MATCHES.problem(
                 (*path, name),
                 f"this never matches: not{name[0].upper()}{name[1:]} excludes all values of {name}; remove one of them",
@@ -160,16 +160,16 @@ def _check_exclusions(value: Source | Operation, names: Iterable[str], path: Pat
 
 def _check_operation(operation: Operation, action: Action, mode: NormalizationType, path: Path) -> Iterator[Problem]:
     yield from _check_exclusions(operation, ("hosts", "ports", "methods", "paths"), path)
-    for here, value in field_values(operation, path, "methods", "notMethods"):
+    for value_path, value in field_values(operation, path, "methods", "notMethods"):
         if value != value.upper():
             message = f'"{value}" matches no request: methods are case-sensitive; write "{value.upper()}"'
-            yield NEVER_MATCHES.problem(here, message, at_value=True)
-    for here, value in field_values(operation, path, "paths", "notPaths"):
-        yield from _check_path(value, mode, here)
-    for here, value in field_values(operation, path, "hosts", "notHosts"):
+            yield NEVER_MATCHES.problem(value_path, message, at_value=True)
+    for value_path, value in field_values(operation, path, "paths", "notPaths"):
+        yield from _check_path(value, mode, value_path)
+    for value_path, value in field_values(operation, path, "hosts", "notHosts"):
         if "/" in value:
             message = f'"{value}" matches no host: write it without a scheme and a path'
-            yield NEVER_MATCHES.problem(here, message, at_value=True)
+            yield NEVER_MATCHES.problem(value_path, message, at_value=True)
     denied = "paths" if action is Action.DENY else "notPaths"
     if action in {Action.ALLOW, Action.DENY}:
         yield from _bypassed_paths(getattr(operation, denied), mode, (*path, denied))
@@ -186,8 +186,8 @@ def _check_path(value: str, mode: NormalizationType, path: Path) -> Iterator[Pro
     elif encoded := encode_for_path(value):
         detail = f'clients encode spaces and other special characters; write "{encoded}"'
     else:
-        for pattern, since, reason in UNNORMALIZED_PATTERNS:
-            if NORMALIZATION_ORDER.index(mode) >= NORMALIZATION_ORDER.index(since) and pattern.search(value):
+        for pattern, min_mode, reason in UNNORMALIZED_PATTERNS:
+            if NORMALIZATION_ORDER.index(mode) >= NORMALIZATION_ORDER.index(min_mode) and pattern.search(value):
                 detail = f"{reason} (pathNormalization {mode.value})"
                 break
     if detail:
@@ -263,8 +263,8 @@ def _bypassed_hosts(values: tuple[str, ...], path: Path) -> Iterator[Problem]:
 
 def _check_conditions(rule: Rule, path: Path) -> Iterator[Problem]:
     for index, condition in enumerate(rule.when):
-        wanted, excluded = set(condition.values), set(condition.notValues)
-        if wanted and (wanted <= excluded or "*" in excluded):
+        included, excluded = set(condition.values), set(condition.notValues)
+        if included and (included <= excluded or "*" in excluded):
             yield NEVER_MATCHES.problem(
                 (*path, "when", index, "values"),
                 f"this never matches: notValues excludes all values of {condition.key}; remove one of them",

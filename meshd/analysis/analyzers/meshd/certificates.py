@@ -199,7 +199,7 @@ class CertificateLookup:
         found = problems_of_certificate(certificate, self.context.now.timestamp())
         yield from (_certificate_problem(path, served.name, each) for each in found)
 
-    def bundle(self, path: Path, name: str, text: str) -> Iterator[Problem]:
+    def ca_problems(self, path: Path, name: str, text: str) -> Iterator[Problem]:
         """The problems of CA certificates."""
         from meshd.certs.tls.served import problems_of_authorities
 
@@ -229,21 +229,28 @@ def check_gateway_certificates(context: AnalyzerContext) -> Iterable[Finding]:
         return
     lookup = CertificateLookup(context)
     documents = context.all(Gateway)
-    called = (
+    routed_hosts = (
         context.derived(_hosts_of_virtual_services)
         if any(each.tls for one in documents for each in one.resource.servers)
         else {}
     )
     servers = _servers_by_port(documents)
     for document in documents:
-        hosts = called.get((document.namespace, document.name), ())
+        hosts = routed_hosts.get((document.namespace, document.name), ())
         for index, server in enumerate(document.resource.servers):
             if server.tls is not None and server.tls.mode in TERMINATING_MODES:
                 found = _check_server(lookup, document, index, _served_hosts(server, hosts, servers))
                 yield from findings_of(document, found)
 
 
-@analyzer("meshd.IngressCertificates", "the same for Ingresses", UNUSABLE, EXPIRES_SOON, OTHER_HOST, INCOMPLETE_CHAIN)
+@analyzer(
+    "meshd.IngressCertificates",
+    "clients accept the certificates of Ingresses",
+    UNUSABLE,
+    EXPIRES_SOON,
+    OTHER_HOST,
+    INCOMPLETE_CHAIN,
+)
 @for_each("Ingress")
 def check_ingress_certificates(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds certificates of Ingresses that clients refuse, if the gateways of this mesh serve them."""
@@ -318,17 +325,17 @@ def _check_server(
         found += _file_key_pairs(lookup, path, tls)
         if tls.caCertificates and tls.mode in CLIENT_MODES:
             text = lookup.context.read_file(tls.caCertificates)
-            yield from lookup.bundle((*path, "caCertificates"), f"the file {tls.caCertificates}", text)
+            yield from lookup.ca_problems((*path, "caCertificates"), f"the file {tls.caCertificates}", text)
     yield from _server_problems(lookup, found, hosts)
 
 
 def _file_key_pairs(lookup: CertificateLookup, path: Path, tls: ServerTLSSettings) -> Iterator[tuple[Path, KeyPair]]:
-    places = [((*path, "serverCertificate"), tls.serverCertificate, tls.privateKey)]
-    places += [
+    entries = [((*path, "serverCertificate"), tls.serverCertificate, tls.privateKey)]
+    entries += [
         ((*path, "tlsCertificates", at, "serverCertificate"), each.serverCertificate, each.privateKey)
         for at, each in enumerate(tls.tlsCertificates)
     ]
-    for place, certificate, key in places:
+    for place, certificate, key in entries:
         key_pair = lookup.of_files(certificate, key)
         if key_pair is not None:
             yield place, key_pair
@@ -351,13 +358,13 @@ def _check_authorities(
         secret = lookup.secret(each, *namespaces)
         text = value_of(secret.resource, "ca.crt", "cacert") if secret is not None else ""
         if secret is not None and text:
-            yield from lookup.bundle(path, f"the Secret {secret.namespace}/{secret.name}", text)
+            yield from lookup.ca_problems(path, f"the Secret {secret.namespace}/{secret.name}", text)
             return
 
 
 @analyzer(
     "meshd.ListenerCertificates",
-    "the same for listeners of the Gateway API",
+    "clients accept the certificates of listeners of the Gateway API",
     UNUSABLE,
     EXPIRES_SOON,
     OTHER_HOST,
@@ -400,7 +407,7 @@ def check_client_certificates(context: AnalyzerContext) -> Iterable[Finding]:
         if (document.namespace, document.name) != (ROOT_NAMESPACE, CONFIG_MAP) or document.resource.mesh is None:
             continue
         for each in document.resource.mesh.caCertificates:
-            problems = lookup.bundle(("data", "mesh"), "caCertificates in the MeshConfig", each.pem or "")
+            problems = lookup.ca_problems(("data", "mesh"), "caCertificates in the MeshConfig", each.pem or "")
             yield from findings_of(document, problems)
 
 
@@ -428,7 +435,7 @@ def _check_client_tls(
         yield from lookup.problems((*path, "clientCertificate"), key_pair)
     if tls.caCertificates and not tls.insecureSkipVerify:
         text = lookup.context.read_file(tls.caCertificates)
-        yield from lookup.bundle((*path, "caCertificates"), f"the file {tls.caCertificates}", text)
+        yield from lookup.ca_problems((*path, "caCertificates"), f"the file {tls.caCertificates}", text)
 
 
 CERTIFICATE_KEYS: Final = frozenset({"tls.crt", "cert"})
@@ -437,17 +444,17 @@ CERTIFICATE_KEYS: Final = frozenset({"tls.crt", "cert"})
 @analyzer("meshd.Credentials", "gateways use the certificates in their namespace", CREDENTIAL_UNUSED, offline=True)
 def unused_credentials(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds Secrets with a certificate in the namespaces of gateways to which no resource refers."""
-    gateways = {name for document in context.all(Gateway) for name in _gateway_secret_names(document)}
-    if not gateways or context.has_unreadable("Gateway", "DestinationRule"):
+    gateway_secrets = {name for document in context.all(Gateway) for name in _gateway_secret_names(document)}
+    if not gateway_secrets or context.has_unreadable("Gateway", "DestinationRule"):
         return
-    used = gateways | {name for document in context.documents for name in _other_secret_names(document)}
+    used = gateway_secrets | {name for document in context.documents for name in _other_secret_names(document)}
     secrets = context.all(Secret)
-    places = {document.namespace for document in secrets if document.name in gateways}
+    namespaces = {document.namespace for document in secrets if document.name in gateway_secrets}
     for document in secrets:
         secret: Secret = document.resource
         names = {document.name, document.name.removesuffix(CA_SUFFIX)}
         has_certificate = CERTIFICATE_KEYS & {*secret.data, *secret.stringData}
-        if document.namespace in places and has_certificate and not names & used:
+        if document.namespace in namespaces and has_certificate and not names & used:
             message = "no Gateway uses this certificate as its credentialName: use it, or remove it"
             yield finding_of(document, CREDENTIAL_UNUSED.problem(("metadata", "name"), message, at_value=True))
 
@@ -523,10 +530,10 @@ def _frontend_ca_refs(tls: GatewayTLSConfig | None) -> Iterator[tuple[Path, Any]
     """The CA certificates with which a Gateway verifies clients."""
     if tls is None or tls.frontend is None:
         return
-    at: Path = ("spec", "tls", "frontend")
-    places = [((*at, "default"), tls.frontend.default)]
-    places += [((*at, "perPort", index, "tls"), each.tls) for index, each in enumerate(tls.frontend.perPort)]
-    for path, each in places:
+    base: Path = ("spec", "tls", "frontend")
+    entries = [((*base, "default"), tls.frontend.default)]
+    entries += [((*base, "perPort", index, "tls"), each.tls) for index, each in enumerate(tls.frontend.perPort)]
+    for path, each in entries:
         if each.validation is not None:
             yield from with_paths(each.validation.caCertificateRefs, *path, "validation", "caCertificateRefs")
 

@@ -77,7 +77,7 @@ def ineffective_outlier_detection(context: AnalyzerContext, document: Document) 
     rule: DestinationRule = document.resource
     if rule.trafficPolicy is None:
         return
-    host = hosts.resolve(rule.host, document.namespace)
+    host = rule_host(document)
     count = _max_endpoint_count(context, host)
     for path, settings in _outlier_detection_blocks(rule.trafficPolicy):
         percent = outlier_detection(settings).max_ejection_percent
@@ -92,7 +92,7 @@ def ineffective_outlier_detection(context: AnalyzerContext, document: Document) 
 
 
 def _max_endpoint_count(context: AnalyzerContext, host: str) -> int:
-    """The most endpoints on any port of the host; 0 if they are only known from DNS."""
+    """The largest number of endpoints on any port of the host; 0 if they are only known from DNS."""
     ports = [
         port
         for service in context.mesh.by_host.get(host, ())
@@ -103,12 +103,12 @@ def _max_endpoint_count(context: AnalyzerContext, host: str) -> int:
 
 
 def _outlier_detection_blocks(policy: TrafficPolicy) -> Iterator[tuple[Path, OutlierDetection]]:
-    here: Path = ("spec", "trafficPolicy")
+    path: Path = ("spec", "trafficPolicy")
     if policy.outlierDetection is not None:
-        yield (*here, "outlierDetection"), policy.outlierDetection
+        yield (*path, "outlierDetection"), policy.outlierDetection
     for index, setting in enumerate(policy.portLevelSettings):
         if setting.outlierDetection is not None:
-            yield (*here, "portLevelSettings", index, "outlierDetection"), setting.outlierDetection
+            yield (*path, "portLevelSettings", index, "outlierDetection"), setting.outlierDetection
 
 
 @analyzer("meshd.PortSettings", "no port loses settings because it has its own", NOT_INHERITED)
@@ -116,12 +116,12 @@ def _outlier_detection_blocks(policy: TrafficPolicy) -> Iterator[tuple[Path, Out
 def check_port_inheritance(_context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds circuit breakers, outlier detection and hashes that apply to all ports except those with their own settings."""
     rule: DestinationRule = document.resource
-    whole = rule.trafficPolicy
-    if whole is not None:
-        yield from _check_port_settings((whole,), whole, ("spec", "trafficPolicy"))
+    policy = rule.trafficPolicy
+    if policy is not None:
+        yield from _check_port_settings((policy,), policy, ("spec", "trafficPolicy"))
     for index, subset in enumerate(rule.subsets):
         if subset.trafficPolicy is not None:
-            inherited = (subset.trafficPolicy, *([whole] if whole is not None else []))
+            inherited = (subset.trafficPolicy, *([policy] if policy is not None else []))
             yield from _check_port_settings(
                 inherited, subset.trafficPolicy, ("spec", "subsets", index, "trafficPolicy")
             )
@@ -162,7 +162,7 @@ def overridden_destination_rules(context: AnalyzerContext) -> Iterable[Finding]:
     for document in context.by(_by_namespace_and_host, DestinationRule).shared():
         rule: DestinationRule = document.resource
         if rule.workloadSelector is None:
-            host = hosts.resolve(rule.host, document.namespace)
+            host = rule_host(document)
             groups.setdefault((document.namespace, host, tuple(sorted(rule.exportTo))), []).append(document)
     for (_, host, _), documents in groups.items():
         if len(documents) > 1:
@@ -183,9 +183,9 @@ def _merge_findings(host: str, documents: list[Document]) -> Iterator[Finding]:
                 yield _ignored_setting(document, ("spec", "subsets", index), f'the subset "{subset.name}"', host, first)
 
 
-def _ignored_setting(document: Document, path: Path, what: str, host: str, first: Document) -> Finding:
+def _ignored_setting(document: Document, path: Path, setting: str, host: str, first: Document) -> Finding:
     message = (
-        f"{what} does not apply: DestinationRule {first.namespace}/{first.name} ({first.origin}) has the same "
+        f"{setting} does not apply: DestinationRule {first.qualified_name} ({first.origin}) has the same "
         f"host {host}, already defines it and has priority (older, or first by name); merge the two"
     )
     return finding_of(document, MERGED.problem(path, message))
@@ -207,7 +207,7 @@ def unused_subsets(context: AnalyzerContext) -> Iterable[Finding]:
             if target.subset:
                 used.setdefault(hosts.resolve(target.host, document.namespace), set()).add(target.subset)
     for document in context.all(DestinationRule):
-        host = hosts.resolve(document.resource.host, document.namespace)
+        host = rule_host(document)
         for index, subset in enumerate(document.resource.subsets):
             if host in used and subset.name not in used[host]:
                 unused = f'no route uses the subset "{subset.name}", although other subsets of {host} have routes'
@@ -231,7 +231,7 @@ def _private_subsets(document: Document) -> Iterable[Hashable]:
 
 
 def _invalid_subsets(context: AnalyzerContext) -> set[tuple[str, str]]:
-    """The hosts and subsets of rejected rules. Another finding reports their mistakes."""
+    """The hosts and subsets of rejected rules. Another finding reports their problems."""
     invalid = (each for each in context.all(DestinationRule) if each.key in context.invalid)
     return {(rule_host(each), subset.name) for each in invalid for subset in each.resource.subsets}
 

@@ -56,19 +56,17 @@ def conflicting_authorizers(context: AnalyzerContext) -> Iterable[Finding]:
     by_scope = grouped(((document.namespace, _selector_labels(document)), document) for document in custom)
     root = context.mesh.root_namespace
     for document in custom:
-        namespace, labels = document.namespace, _selector_labels(document)
+        namespace, labels, provider = document.namespace, _selector_labels(document), _provider_name(document)
         overlapping = [
             *by_scope.get((namespace, labels), ()),
             *(by_scope.get((namespace, ()), ()) if labels else ()),
             *(by_scope.get((root, ()), ()) if namespace != root else ()),
         ]
-        others = sorted(
-            {f"{e.namespace}/{e.name}" for e in overlapping if _provider_name(e) != _provider_name(document)}
-        )
+        others = sorted({each.qualified_name for each in overlapping if _provider_name(each) != provider})
         if others:
             message = (
                 f"its workloads deny every request that a CUSTOM policy matches: AuthorizationPolicy {', '.join(others)} uses "
-                f'another provider than "{_provider_name(document)}" for them, but a workload can have only one; use the same'
+                f'another provider than "{provider}" for them, but a workload can have only one; use the same'
             )
             yield finding_of(document, SEVERAL_AUTHORIZERS.problem(("spec", "provider"), message))
 
@@ -141,8 +139,8 @@ def _missing_service(context: AnalyzerContext, cluster: str, namespace: str) -> 
 
 def _provider_name(document: Document) -> str:
     policy: AuthorizationPolicy = document.resource
-    named = policy.provider.name if policy.provider is not None else ""
-    return named if policy.action is Action.CUSTOM else ""
+    name = policy.provider.name if policy.provider is not None else ""
+    return name if policy.action is Action.CUSTOM else ""
 
 
 def _selector_labels(document: Document) -> tuple[tuple[str, str], ...]:

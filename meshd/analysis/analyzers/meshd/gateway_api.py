@@ -92,8 +92,8 @@ def _routes_by_namespace(document: Document) -> Iterable[Hashable]:
 def check_routes(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Checks each parent and each backend of a route."""
     yield from _check_parents(context, document, context.derived(_served_listeners))
-    anywhere = document.resource.useDefaultGateways is DefaultScope.ALL
-    at_gateway = anywhere or any(is_gateway_parent(parent) for parent in document.resource.parentRefs)
+    uses_defaults = document.resource.useDefaultGateways is DefaultScope.ALL
+    at_gateway = uses_defaults or any(is_gateway_parent(parent) for parent in document.resource.parentRefs)
     yield from _check_backends(context, document, Backends(context.derived(_grants), enforced=at_gateway))
 
 
@@ -147,8 +147,8 @@ def _unattached_reason(
 
 
 def _check_backends(context: AnalyzerContext, document: Document, backends: Backends) -> Iterator[Problem]:
-    for here, rule in with_paths(document.resource.rules, "spec", "rules"):
-        for path, reference in chain(with_paths(rule.backendRefs, *here, "backendRefs"), _mirror_backends(rule, here)):
+    for base, rule in with_paths(document.resource.rules, "spec", "rules"):
+        for path, reference in chain(with_paths(rule.backendRefs, *base, "backendRefs"), _mirror_backends(rule, base)):
             reason = _unreachable_reason(context, reference, document.key, backends)
             if reason:
                 yield NOT_REACHABLE.problem(path, reason)
@@ -280,6 +280,6 @@ def _check_gateway(
                 and listener.tls is not None
                 and (document.key, index) not in served
             ):
-                at: Path = ("spec", "listeners", index, "tls")
+                tls_path: Path = ("spec", "listeners", index, "tls")
                 reason = "it may not use any of its certificates or CA certificates"
-                yield NOT_SERVED.problem(at, f"no gateway listens here: {reason}")
+                yield NOT_SERVED.problem(tls_path, f"no gateway listens here: {reason}")

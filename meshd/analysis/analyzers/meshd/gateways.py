@@ -13,6 +13,7 @@ from typing import Final
 import attrs
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, findings_of, for_each
+from meshd.analysis.analyzers.fields import is_for_sidecars
 from meshd.analysis.analyzers.groups import GroupIndex
 from meshd.analysis.analyzers.index import covering_keys, destinations, host_key
 from meshd.analysis.analyzers.istio.virtual_services import PORT_REQUIRED
@@ -29,13 +30,12 @@ from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.networking.proxies import Gateway, Server, ServerTLSmode
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.problems import Level, Problem
-from meshd.config.kinds.registry import NETWORKING
 from meshd.config.model import hosts
 from meshd.config.model.codes import Code
 from meshd.config.model.discovery.services import Protocol
 from meshd.config.model.findings import Finding
-from meshd.config.model.hosts import MESH, NameIndex
-from meshd.config.yaml.document import Document, Key
+from meshd.config.model.hosts import NameIndex
+from meshd.config.yaml.document import Document
 
 HOST_WITHOUT_ROUTES: Final = Code(
     "MD0041",
@@ -109,7 +109,7 @@ def _bound_servers(context: AnalyzerContext, document: Document) -> list[_BoundS
     """The servers whose hosts overlap with those of a VirtualService; None if a gateway is unknown."""
     found: list[_BoundServer] = []
     for name in gateway_names(document):
-        gateway = context.by_key.get(Key(NETWORKING, "Gateway", *name))
+        gateway = context.gateway(*name)
         index = context.derived(_servers_by_host, name)
         if gateway is None:
             return None
@@ -126,7 +126,7 @@ def _bound_servers(context: AnalyzerContext, document: Document) -> list[_BoundS
 
 
 def _servers_by_host(context: AnalyzerContext, name: tuple[str, str]) -> NameIndex[tuple[Server, str]]:
-    gateway = context.by_key.get(Key(NETWORKING, "Gateway", *name))
+    gateway = context.gateway(*name)
     servers = gateway.resource.servers if gateway is not None else ()
     return NameIndex((host.rpartition("/")[2], (server, host)) for server in servers for host in server.hosts)
 
@@ -150,13 +150,13 @@ def hosts_without_routes(context: AnalyzerContext, document: Document) -> Iterat
             continue
         for at, host in enumerate(server.hosts):
             if not _has_routes(bound, name, host):
-                answer = "404" if rule_type_of(server) is RuleType.HTTP else "a closed connection"
+                result = "404" if rule_type_of(server) is RuleType.HTTP else "a closed connection"
                 reason = (
                     "that is bound to this gateway has this host" if bound.has(name) else "is bound to this gateway"
                 )
                 yield HOST_WITHOUT_ROUTES.problem(
                     ("spec", "servers", index, "hosts", at),
-                    f"clients that call {host} on port {server.port.number} get {answer}: no VirtualService {reason}; "
+                    f"clients that call {host} on port {server.port.number} get {result}: no VirtualService {reason}; "
                     "create one, or remove the host",
                     at_value=True,
                 )
@@ -199,7 +199,7 @@ def check_bindings(context: AnalyzerContext, document: Document) -> Iterator[Pro
     if serving is None:
         return
     admitted = [each.server for each in serving if each.admitted]
-    in_mesh = not service.gateways or MESH in service.gateways
+    in_mesh = is_for_sidecars(service)
     if admitted and not in_mesh and all(map(_redirects, admitted)):
         yield REDIRECT_ONLY.problem(
             ("spec", "gateways"),
@@ -286,23 +286,25 @@ def shadowed_gateway_rules(context: AnalyzerContext) -> Iterable[Finding]:
 def _check_host_rules(
     gateway: str, host: str, documents: list[Document], reported: set[tuple[object, int]]
 ) -> Iterator[Finding]:
-    earlier, last = EarlierMatchIndex(), EarlierMatchIndex()
+    earlier, catch_all = EarlierMatchIndex(), EarlierMatchIndex()
     for document in sorted(documents, key=lambda each: each.age_key):
         pending: list[tuple[CoveredMatch, MatchPosition]] = []
         problems: list[Problem] = []
         for index, route in enumerate(document.resource.http):
             matches = _matches_at_gateway(gateway, route, document)
-            covers = [(last if match.everything else earlier).covering(match) for match in matches]
+            covers = [(catch_all if match.is_catch_all else earlier).covering(match) for match in matches]
             if matches and all(covers) and (document.key, index) not in reported:
                 reported.add((document.key, index))
                 problems.append(
-                    _shadowed_rule_problem(gateway, host, index, [place for place in covers if place is not None])
+                    _shadowed_rule_problem(
+                        gateway, host, index, [position for position in covers if position is not None]
+                    )
                 )
             if route.delegate is None:
                 owner = document.qualified_name
                 pending += [(match, MatchPosition(index, -1, owner)) for match in matches]
-        for match, place in pending:
-            (last if match.everything else earlier).add(match, place)
+        for match, position in pending:
+            (catch_all if match.is_catch_all else earlier).add(match, position)
         yield from findings_of(document, problems)
 
 
@@ -312,8 +314,8 @@ def _matches_at_gateway(gateway: str, route: Route, document: Document) -> list[
     return [attrs.evolve(match, gateways=frozenset((gateway,))) for match in matches if gateway in match.gateways]
 
 
-def _shadowed_rule_problem(gateway: str, host: str, index: int, places: list[MatchPosition]) -> Problem:
-    others = sorted({f"rule {place.rule} of VirtualService {place.owner}" for place in places})
+def _shadowed_rule_problem(gateway: str, host: str, index: int, positions: list[MatchPosition]) -> Problem:
+    others = sorted({f"rule {position.rule} of VirtualService {position.owner}" for position in positions})
     return SHADOWED_AT_GATEWAY.problem(
         ("spec", "http", index),
         f"rule {index} is never used for {host} at gateway {gateway}: {' and '.join(others)} matches all "
@@ -333,7 +335,7 @@ def shadowed_connection_rules(context: AnalyzerContext) -> Iterable[Finding]:
         for bound in _bound_servers(context, document) or ():
             rule_type = rule_type_of(bound.server)
             if bound.admitted and rule_type in {RuleType.TCP, RuleType.TLS}:
-                key = (f"{bound.gateway.namespace}/{bound.gateway.name}", bound.server.port.number, rule_type)
+                key = (bound.gateway.qualified_name, bound.server.port.number, rule_type)
                 others = groups.setdefault(key, [])
                 if document not in others:
                     others.append(document)
@@ -352,11 +354,11 @@ def _check_port_rules(gateway: str, port: int, rule_type: RuleType, documents: l
             matches = [attrs.evolve(match, port=0) for match in at_gateway if match.port in {0, port}]
             covers = [earlier.covering(match) for match in matches]
             if matches and all(covers):
-                others = sorted({place.owner for place in covers if place is not None})
+                others = sorted({position.owner for position in covers if position is not None})
                 problems.append(_shadowed_connection_problem(gateway, port, (rule_type.value, index), others))
             pending += [(match, MatchPosition(index, -1, document.qualified_name)) for match in matches]
-        for match, place in pending:
-            earlier.add(match, place)
+        for match, position in pending:
+            earlier.add(match, position)
         yield from findings_of(document, problems)
 
 
@@ -376,18 +378,18 @@ def ambiguous_destination_ports(context: AnalyzerContext, document: Document) ->
 
     Istio's analysis reports the same for Services that a user has written.
     """
-    if not document.resource.gateways or MESH in document.resource.gateways:
+    if is_for_sidecars(document.resource):
         return
     for path, target in destinations(document.resource):
         known = context.istio_hosts.find(target.host, document) if target.port is None else None
         if known is None or known.written or known.ports is None or len(known.ports) < 2:
             continue
-        arriving = {
+        gateway_ports = {
             bound.server.port.number
             for bound in _bound_servers(context, document) or ()
             if not _redirects(bound.server)
         }
-        if missing := sorted(arriving.difference(known.ports)):
+        if missing := sorted(gateway_ports.difference(known.ports)):
             listed = ", ".join(map(str, sorted(known.ports)))
             message = (
                 f"{target.host} has several ports ({listed}), but not port {missing[0]} of the gateway: set "

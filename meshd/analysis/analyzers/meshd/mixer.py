@@ -49,22 +49,24 @@ def ineffective_mixer_actions(context: AnalyzerContext) -> Iterable[Finding]:
     for document in context.all(Rule):
         found = []
         for index, action in enumerate(document.resource.actions):
-            here = ("spec", "actions", index)
-            named: list[tuple[str, str, tuple[HandlerOrInstance, ...], Path]] = [
-                ("handler", action.handler, mixer.handlers, (*here, "handler"))
+            base = ("spec", "actions", index)
+            references: list[tuple[str, str, tuple[HandlerOrInstance, ...], Path]] = [
+                ("handler", action.handler, mixer.handlers, (*base, "handler"))
             ]
-            named += [
-                ("instance", name, mixer.instances, (*here, "instances", place))
-                for place, name in enumerate(action.instances)
+            references += [
+                ("instance", name, mixer.instances, (*base, "instances", position))
+                for position, name in enumerate(action.instances)
             ]
-            checks = any(is_invalid_check(mixer, action.handler, each, document.namespace) for each in action.instances)
-            for what, name, known, path in named:
+            is_check = any(
+                is_invalid_check(mixer, action.handler, each, document.namespace) for each in action.instances
+            )
+            for what, name, known, path in references:
                 if name.split(".")[1:2] and name.split(".")[1] in REPORTING_KINDS:
                     # This kind only reports requests. Another finding says that it has no effect.
                     continue
                 if find_part(known, name, document.namespace) is not None:
                     continue
-                if checks:
+                if is_check:
                     part = UnsupportedPart(path, f'the check with the missing or unsupported {what} "{name}"')
                     found.append(unsupported_problem(document, part))
                 elif name.partition(".")[0] not in defined:
@@ -96,11 +98,11 @@ def _as_missing_part(problem: Problem) -> Problem:
 def _check_rule(mixer: Mixer, document: Document) -> Iterator[Problem]:
     for index, action in enumerate(document.resource.actions):
         handler = find_part(mixer.handlers, action.handler, document.namespace)
-        for place, name in enumerate(action.instances):
+        for position, name in enumerate(action.instances):
             instance = find_part(mixer.instances, name, document.namespace)
             if handler is None or instance is None or accepts_instance(handler, instance):
                 continue
-            path: Path = ("spec", "actions", index, "instances", place)
+            path: Path = ("spec", "actions", index, "instances", position)
             text = (
                 f'the adapter of "{action.handler}" does not support the template of "{name}", so it does not '
                 "get this instance"

@@ -47,20 +47,20 @@ def missing_neighbours(context: AnalyzerContext) -> Iterable[Finding]:
     if not context.mesh.envoy_filters or context.has_unreadable("AuthorizationPolicy", "RequestAuthentication"):
         return
     documents = {str(each.key): each for each in context.kind("EnvoyFilter", NETWORKING)}
-    of_policies = grouped(_policy_filters(context.mesh))
+    by_filter = grouped(_policy_filters(context.mesh))
     added: dict[str, list[tuple[Patch, Sequence[Workloads]]]] = {}
     for resource in context.mesh.envoy_filters:
-        for patch, new in ((each.patch, one) for each in resource.patches for one in each.effects):
-            if not isinstance(new, Insertion):
+        for patch, effect in ((each.patch, one) for each in resource.patches for one in each.effects):
+            if not isinstance(effect, Insertion):
                 continue
             name = neighbour_of(patch)
-            having = [
+            owners = [
                 one for other, names in added.get(name, ()) if other.directions & patch.directions for one in names
             ]
-            having += of_policies.get(name, ()) if patch.directions & POLICY_DIRECTIONS else ()
+            owners += by_filter.get(name, ()) if patch.directions & POLICY_DIRECTIONS else ()
             optional = name in _CREATORS or (name and name not in ISTIO_NAMES)
-            if not optional or _share_workload(resource.workloads, having, context):
-                added.setdefault(new.name, []).append((patch, resource.workloads))
+            if not optional or _share_workload(resource.workloads, owners, context):
+                added.setdefault(effect.name, []).append((patch, resource.workloads))
             elif resource.translated:
                 yield finding_of(
                     documents[resource.resource],
@@ -91,18 +91,18 @@ def _policy_filters(mesh: Mesh) -> Iterator[tuple[str, Workloads]]:
         yield name, Workloads("" if policy.namespace == mesh.root_namespace else policy.namespace, labels)
 
 
-def _share_workload(selected: Sequence[Workloads], having: Sequence[Workloads], context: AnalyzerContext) -> bool:
+def _share_workload(selected: Sequence[Workloads], owners: Sequence[Workloads], context: AnalyzerContext) -> bool:
     """The known pods decide. Without them, the selectors must not exclude each other."""
     for each in selected:
         found = () if each.gateway else context.pods.select(dict(each.labels), each.namespace or None)
         pods = [pod for pod in found if pod.document is not None]
         # Files often have only some of the workloads of a namespace.
         if not (pods and each.labels):
-            if may_overlap((each,), having):
+            if may_overlap((each,), owners):
                 return True
         elif any(
             one.namespace in ("", pod.namespace) and all(pod.labels.get(name) == value for name, value in one.labels)
-            for one in having
+            for one in owners
             for pod in pods
         ):
             return True

@@ -116,22 +116,16 @@ def _check_selector(
     context: AnalyzerContext, document: Document, labels: Mapping[str, str], path: Path
 ) -> Iterator[Problem]:
     mesh_wide = isinstance(document.resource, (*MESH_WIDE_KINDS, UntypedResource))
-    workloads = context.workloads
     namespace = document.namespace
-    if mesh_wide:
-        has_workloads, found = workloads.knows(namespace), workloads.selected(namespace, labels)
-    else:
-        has_workloads, found = workloads.has_any(namespace), workloads.within(namespace, labels)
+    scope = None if mesh_wide and namespace == context.mesh.root_namespace else namespace
     if (
-        has_workloads
-        and not found
+        context.workloads.has_any(scope)
+        and not context.workloads.within(scope, labels)
         and not any(each.namespace == namespace or mesh_wide for each in context.pods.select(labels))
-        and not context.selects_gateway(
-            labels, None if mesh_wide and namespace == context.mesh.root_namespace else namespace
-        )
+        and not context.selects_gateway(labels, scope)
     ):
         pairs = ", ".join(f"{key}={value}" for key, value in sorted(labels.items()))
-        where = "any namespace" if mesh_wide and namespace == context.mesh.root_namespace else f"namespace {namespace}"
+        where = "any namespace" if scope is None else f"namespace {namespace}"
         yield SELECTS_NOTHING.problem(
             path,
             f"this has no effect: no known workload in {where} has the labels {pairs}; correct the labels, "
@@ -148,7 +142,7 @@ def duplicate_peer_authentications(context: AnalyzerContext) -> Iterable[Finding
         first, *others = sorted(documents, key=lambda each: each.age_key)
         for document in others:
             message = (
-                f"this has no effect: PeerAuthentication {first.namespace}/{first.name} ({first.origin}) selects "
+                f"this has no effect: PeerAuthentication {first.qualified_name} ({first.origin}) selects "
                 "the same workloads and is older (or first by name), and only that one applies; merge the two"
             )
             yield finding_of(document, OVERRIDDEN.problem(("metadata", "name"), message, at_value=True))
@@ -172,6 +166,7 @@ def policies_without_workloads(context: AnalyzerContext, document: Document) -> 
     labels = selector_labels(policy)
     namespace = document.namespace
     everywhere = namespace == context.mesh.root_namespace
+    scope = None if everywhere else namespace
     if everywhere and (not labels or isinstance(policy, PeerAuthentication)):
         return
     if context.complete and context.workloads.knows(namespace):
@@ -179,13 +174,11 @@ def policies_without_workloads(context: AnalyzerContext, document: Document) -> 
     if (
         (not labels and context.workloads.knows(namespace))
         or context.workloads.selected(namespace, labels)
-        or context.pods.select(labels, None if everywhere else namespace)
+        or context.pods.select(labels, scope)
     ):
         return
     expected = {} if context.complete else context.derived(_service_selectors)
-    if _service_may_select(expected, namespace, labels) or context.selects_gateway(
-        labels, None if everywhere else namespace
-    ):
+    if _service_may_select(expected, namespace, labels) or context.selects_gateway(labels, scope):
         return
     subject = f"no workload with {labels_text(labels)}" if labels else "no workload"
     where = "in any namespace" if everywhere else f"in namespace {namespace}"
@@ -210,7 +203,6 @@ def _service_selectors(context: AnalyzerContext) -> ServiceSelectors:
 def _service_may_select(expected: ServiceSelectors, namespace: str, labels: Mapping[str, str]) -> bool:
     """Whether some Service expects workloads to which a policy may apply: its selector does not contradict the policy's."""
     return any(
-        not names <= labels.keys() or tuple(labels[name] for name in ordered) in values
-        for ordered, values in expected.get(namespace, {}).items()
-        for names in (set(ordered),)
+        not set(names) <= labels.keys() or tuple(labels[name] for name in names) in values
+        for names, values in expected.get(namespace, {}).items()
     )

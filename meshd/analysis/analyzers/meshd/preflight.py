@@ -93,11 +93,8 @@ def _overlaps(context: AnalyzerContext, other: Document, document: Document) -> 
     targets, other_targets = _targets(document), _targets(other)
     if targets or other_targets:
         return bool(targets & other_targets)
-    both = {**selector_labels(document.resource), **selector_labels(other.resource)}
-    return (
-        both.items() >= selector_labels(document.resource).items()
-        and both.items() >= selector_labels(other.resource).items()
-    )
+    labels = selector_labels(document.resource)
+    return all(labels.get(name, value) == value for name, value in selector_labels(other.resource).items())
 
 
 def _finding_level(context: AnalyzerContext, document: Document) -> Level | None:

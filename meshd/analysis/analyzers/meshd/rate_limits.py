@@ -86,8 +86,8 @@ def _token_fields(policy: RateLimit) -> Iterator[tuple[Path, str, str]]:
                 ((*path, "entries", index, "by"), entry.by, "the service gets no request")
                 for index, entry in enumerate(part.entries)
             ]
-        wanted = ((index, each.key) for index, each in enumerate(part.when) if each.values)
-        found += [((*path, "when", index, "key"), key, "this applies to no request") for index, key in wanted]
+        keys = ((index, each.key) for index, each in enumerate(part.when) if each.values)
+        found += [((*path, "when", index, "key"), key, "this applies to no request") for index, key in keys]
         yield from (each for each in found if each[1].startswith(TOKEN_PREFIX))
 
 
@@ -95,6 +95,8 @@ def _verifies_tokens(context: AnalyzerContext, document: Document) -> bool:
     """Whether any of its workloads verifies tokens."""
     labels = selector_labels(document.resource)
     known = context.workloads.selected(document.namespace, labels)
-    places = {(each.namespace, each.labels) for each in known} or {(document.namespace, tuple(sorted(labels.items())))}
+    workloads = {(each.namespace, each.labels) for each in known} or {
+        (document.namespace, tuple(sorted(labels.items())))
+    }
     mesh = context.mesh
-    return any(rules_for(mesh.request_authentications, *place, mesh.root_namespace) for place in places)
+    return any(rules_for(mesh.request_authentications, *workload, mesh.root_namespace) for workload in workloads)

@@ -15,6 +15,7 @@ from typing import Final
 import attrs
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_of, for_each
+from meshd.analysis.analyzers.fields import is_for_sidecars
 from meshd.analysis.analyzers.groups import one_group
 from meshd.analysis.analyzers.index import WORKLOAD_KINDS, by_written_host, destinations
 from meshd.config.kinds.kubernetes import Service as KubernetesService
@@ -328,16 +329,16 @@ def workload_port_mismatches(context: AnalyzerContext, document: Document) -> It
     candidates = index.smallest((service.namespace, *pair) for pair in document.resource.selector.items())
     # The health of the workload does not matter for its port.
     registered = (attrs.evolve(from_document(each), health_problem="") for each in candidates)
-    missed = [
+    mismatched = [
         workload
         for workload in registered
         if selects(service.selector, workload.labels)
         and not any(backends for _, backends in backends_of_workloads(service, (workload,)))
     ]
-    if missed and service.ports:
+    if mismatched and service.ports:
         targets = [port.target for port in service.ports]
-        first = min(missed, key=lambda each: each.name)
-        more = f" (and {len(missed) - 1} more)" if len(missed) > 1 else ""
+        first = min(mismatched, key=lambda each: each.name)
+        more = f" (and {len(mismatched) - 1} more)" if len(mismatched) > 1 else ""
         yield PORT_MISMATCH.problem(
             ("spec", "ports"),
             f"this Service sends no requests to {first.name}{more}: that application listens on port "
@@ -358,7 +359,7 @@ def _registered_by_label(document: Document) -> Iterable[Hashable]:
 def conflicting_route_kinds(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds hosts of VirtualServices for sidecars that an HTTPRoute or GRPCRoute also has."""
     service: VirtualService = document.resource
-    if not service.http or (service.gateways and MESH not in service.gateways):
+    if not service.http or not is_for_sidecars(service):
         return
     routes = context.derived(_mesh_routes)
     for index, written in enumerate(document.resource.hosts):
@@ -390,14 +391,14 @@ def services_without_endpoints(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds services with routes that select no known workload."""
     if context.has_unreadable(*WORKLOAD_KINDS):
         return
-    wanted = {
+    routed_hosts = {
         resolve(target.host, document.namespace)
         for document in context.all(VirtualService)
         for _, target in destinations(document.resource)
     }
     without_workloads = {
         (service.namespace, service.name)
-        for host in wanted
+        for host in routed_hosts
         for service in context.mesh.by_host.get(host, ())
         if service.registry and service.source is Source.WORKLOADS and _selects_nothing(context, service)
     }

@@ -48,15 +48,15 @@ def check_collectors(context: AnalyzerContext) -> Iterable[Finding]:
         yield from findings_of(document, _check_tracing(context, document.resource, has_provider=has_provider))
     for document in context.all(ConfigMap):
         if document.resource.mesh == context.mesh.config:
-            named = with_paths(defaults, "data", "mesh", "defaultProviders", "tracing")
-            yield from findings_of(document, _missing_collector_problems(context, named))
+            providers = with_paths(defaults, "data", "mesh", "defaultProviders", "tracing")
+            yield from findings_of(document, _missing_collector_problems(context, providers))
 
 
 def _check_tracing(context: AnalyzerContext, telemetry: Telemetry, *, has_provider: bool) -> Iterator[Problem]:
     """``has_provider``: some resource of the mesh has a tracing provider, which may also apply here."""
     for path, entry in with_paths(telemetry.tracing, "spec", "tracing"):
-        named = [((*path, "providers", at, "name"), provider.name) for at, provider in enumerate(entry.providers)]
-        yield from _missing_collector_problems(context, named)
+        providers = [((*path, "providers", at, "name"), provider.name) for at, provider in enumerate(entry.providers)]
+        yield from _missing_collector_problems(context, providers)
         if not has_provider and not entry.disableSpanReporting:
             reason = "no provider is set here or in MeshConfig's defaultProviders"
             if context.mesh.config.defaultConfig.tracing is not None:
@@ -64,8 +64,8 @@ def _check_tracing(context: AnalyzerContext, telemetry: Telemetry, *, has_provid
             yield NO_TRACE_COLLECTOR.problem(path, f"these traces are not sent: {reason}")
 
 
-def _missing_collector_problems(context: AnalyzerContext, named: Iterable[tuple[Path, str]]) -> Iterator[Problem]:
-    for path, name in named:
+def _missing_collector_problems(context: AnalyzerContext, providers: Iterable[tuple[Path, str]]) -> Iterator[Problem]:
+    for path, name in providers:
         if name and (reason := _no_collector_reason(context, name)):
             yield NO_TRACE_COLLECTOR.problem(path, f"these traces are not sent: {reason}", at_value=True)
 
@@ -112,25 +112,25 @@ def check_providers(context: AnalyzerContext, document: Document) -> Iterator[Pr
 
 
 def _check_provider_refs(
-    named: Sequence[ProviderRef], path: Path, context: AnalyzerContext, wanted: Sequence[str]
+    providers: Sequence[ProviderRef], path: Path, context: AnalyzerContext, kinds: Sequence[str]
 ) -> Iterator[Problem]:
-    for index, reference in enumerate(named):
+    for index, reference in enumerate(providers):
         provider = provider_named(reference.name, context.mesh.config)
-        reason = _unusable_reason(reference.name, provider, context.mesh.config, wanted)
+        reason = _unusable_reason(reference.name, provider, context.mesh.config, kinds)
         if not reason and provider is not None and (remote := log_service_of(provider)) is not None:
             reason = provider_host_problem(context, remote.service)
         if reference.name and reason:
             yield NO_PROVIDER.problem((*path, "providers", index, "name"), reason, at_value=True)
 
 
-def _unusable_reason(name: str, provider: ExtensionProvider | None, config: MeshConfig, wanted: Sequence[str]) -> str:
+def _unusable_reason(name: str, provider: ExtensionProvider | None, config: MeshConfig, kinds: Sequence[str]) -> str:
     if provider is None:
-        known = [each.name for each in all_providers(config.extensionProviders) if _has_kind(each, wanted)]
+        known = [each.name for each in all_providers(config.extensionProviders) if _has_kind(each, kinds)]
         return f"there is no provider {name}: define it in MeshConfig's extensionProviders, or use {' or '.join(known)}"
-    if not _has_kind(provider, wanted):
-        return f"meshd does not support this provider here: use one with {' or '.join(wanted)}"
+    if not _has_kind(provider, kinds):
+        return f"meshd does not support this provider here: use one with {' or '.join(kinds)}"
     return ""
 
 
-def _has_kind(provider: ExtensionProvider, wanted: Sequence[str]) -> bool:
-    return any(getattr(provider, kind) is not None for kind in wanted)
+def _has_kind(provider: ExtensionProvider, kinds: Sequence[str]) -> bool:
+    return any(getattr(provider, kind) is not None for kind in kinds)

@@ -214,8 +214,8 @@ def _policy_by_service(context: AnalyzerContext) -> dict[tuple[str, str], str]:
     """The name of the first AuthorizationPolicy for each service with TLS, by the namespace and name of the service."""
     found: dict[tuple[str, str], str] = {}
     for document in context.all(AuthorizationPolicy):
-        reach = ports_of_policy(context, document)
-        for _, served in reach.ports if reach is not None else ():
+        scope = ports_of_policy(context, document)
+        for _, served in scope.ports if scope is not None else ():
             if served.port.protocol.tls:
                 found.setdefault((served.service.namespace, served.service.name), document.qualified_name)
     return found

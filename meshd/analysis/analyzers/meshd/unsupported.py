@@ -138,12 +138,12 @@ def _may_be_unsupported(document: Document) -> Iterable[Hashable]:
 def unsupported_problem(document: Document, part: UnsupportedPart) -> Problem:
     """The finding for an unsupported part."""
     if part.protects and not accepts_unenforced(document):
-        fix = f"replace it by {part.alternative}" if part.alternative else "remove it"
+        hint = f"replace it by {part.alternative}" if part.alternative else "remove it"
         message = (
             f"meshd cannot carry out {part.what}, which could refuse requests, so the proxies refuse all traffic that it "
-            f"selects: {fix}, or {_ACCEPT_HINT} to serve this traffic without it"
+            f"selects: {hint}, or {_ACCEPT_HINT} to serve this traffic without it"
         )
-        return NOT_ENFORCED.problem(part.path, message, summary=f"{part.what}: {fix}")
+        return NOT_ENFORCED.problem(part.path, message, summary=f"{part.what}: {hint}")
     if part.protects:
         code, summary = ACCEPTED, f"{part.what}, and serves the traffic without it, as {ACCEPT_UNENFORCED} allows"
     else:
@@ -190,8 +190,8 @@ def _missing_sidecar(context: AnalyzerContext, document: Document, workload: Kno
     if accepts_unenforced(document) or accepts_unenforced(context.namespaces.get(workload.namespace, document)):
         yield ACCEPTED.problem(path, f"{cause}, as {ACCEPT_UNENFORCED} allows")
     else:
-        fix = "install the chart with ambientOnSidecars=true, and restart them"
-        yield AMBIENT_MODE.problem(path, f"{cause}: {fix}")
+        hint = "install the chart with ambientOnSidecars=true, and restart them"
+        yield AMBIENT_MODE.problem(path, f"{cause}: {hint}")
 
 
 def _no_proxy_problem(document: Document, metadata: Path, pods: str) -> Problem:

@@ -6,14 +6,14 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
+from meshd.analysis.analyzers.fields import is_for_sidecars
 from meshd.analysis.analyzers.index import by_sidecar_host, destinations
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.problems import Level, Problem
-from meshd.config.kinds.registry import NETWORKING
 from meshd.config.model import hosts
 from meshd.config.model.codes import Code
 from meshd.config.model.hosts import MESH, gateway_name, is_visible
-from meshd.config.yaml.document import Document, Key, Path
+from meshd.config.yaml.document import Document, Path
 from meshd.text import first_names
 
 HOST_NOT_VISIBLE: Final = Code(
@@ -34,8 +34,8 @@ WILDCARD_TAKES_SERVICES: Final = Code(
 
 def gateway_names(document: Document, gateways: Iterable[str] | None = None) -> tuple[tuple[str, str], ...]:
     """Namespace and name of the gateways of a VirtualService (or of the given ones), without the sidecars."""
-    named = document.resource.gateways if gateways is None else gateways
-    full = (gateway_name(name, document.namespace) for name in named if name != MESH)
+    names = document.resource.gateways if gateways is None else gateways
+    full = (gateway_name(name, document.namespace) for name in names if name != MESH)
     return tuple((name.partition("/")[0], name.partition("/")[2]) for name in full)
 
 
@@ -56,7 +56,7 @@ def client_namespaces(context: AnalyzerContext, document: Document, path: Path) 
     if (not gateways or MESH in gateways) and is_visible(service.exportTo, document.namespace, document.namespace):
         found[document.namespace] = None
     for namespace, name in gateway_names(document, gateways):
-        gateway = context.by_key.get(Key(NETWORKING, "Gateway", namespace, name))
+        gateway = context.gateway(namespace, name)
         if gateway is not None and gateway.resource.selector:
             for workload in context.pods.select(gateway.resource.selector):
                 if is_visible(service.exportTo, document.namespace, workload.namespace):
@@ -97,7 +97,7 @@ def invisible_hosts(context: AnalyzerContext, document: Document) -> Iterator[Pr
 def check_wildcard_hosts(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds wildcard hosts for sidecars that include services of other namespaces without their own rules."""
     service: VirtualService = document.resource
-    if service.gateways and MESH not in service.gateways:
+    if not is_for_sidecars(service):
         return
     routed = context.by(by_sidecar_host, VirtualService)
     for index, pattern in enumerate(service.hosts):

@@ -157,7 +157,7 @@ def _check_delegate(document: Document, roots: list[tuple[Document, HTTPRoute]])
     for index, route in enumerate(service.http):
         contradicting = [root for root, outer in roots if merge_matches(outer.match, route.match) is None]
         if contradicting:
-            names = ", ".join(sorted(f"{root.namespace}/{root.name}" for root in contradicting))
+            names = ", ".join(sorted(root.qualified_name for root in contradicting))
             yield CONTRADICTS.problem(
                 ("spec", "http", index),
                 f"rule {index} matches requests that the delegating rule of {names} does not match, so it is "

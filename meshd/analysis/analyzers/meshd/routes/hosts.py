@@ -10,10 +10,11 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
+from meshd.analysis.analyzers.fields import is_for_sidecars
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.problems import Level, Problem
 from meshd.config.model.codes import Code
-from meshd.config.model.hosts import DOMAIN, MESH, is_wildcard, resolve
+from meshd.config.model.hosts import DOMAIN, is_wildcard, resolve
 from meshd.config.yaml.document import Document
 from meshd.text import similar_names
 
@@ -28,9 +29,9 @@ MISSPELT: Final = Code(
 
 
 MAX_SUGGESTION_CANDIDATES: Final = 2000
-"""The most hosts among which to search for a similar one."""
+"""The maximum number of hosts among which to search for a similar one."""
 MIN_SIMILARITY: Final = 0.7
-"""The least similarity of candidates, before their differences are counted."""
+"""The minimum similarity of candidates, before their differences are counted."""
 MAX_SHORT_NAME_LENGTH: Final = 6
 """Letters. Names with more letters may have two mistakes, others only one."""
 MIN_NAME_LENGTH: Final = 4
@@ -41,10 +42,7 @@ MIN_NAME_LENGTH: Final = 4
 @for_each(VirtualService)
 def misspelt_hosts(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds hosts that probably mean another one."""
-    if context.has_unreadable("Service", "ServiceEntry"):
-        return
-    service: VirtualService = document.resource
-    if service.gateways and MESH not in service.gateways:
+    if context.has_unreadable("Service", "ServiceEntry") or not is_for_sidecars(document.resource):
         return
     for index, written in enumerate(document.resource.hosts):
         host = resolve(written, document.namespace)
@@ -92,16 +90,16 @@ def _without_digits(text: str) -> str:
 
 def edit_distance(one: str, other: str) -> int:
     """The number of letters that are wrong, missing, too many or exchanged with the next one."""
-    before: list[int] = []
+    previous_row: list[int] = []
     row = list(range(len(other) + 1))
-    for at, letter in enumerate(one, 1):
-        following = [at]
-        for to, wanted in enumerate(other, 1):
-            cost = min(row[to] + 1, following[-1] + 1, row[to - 1] + (letter != wanted))
-            if at > 1 and to > 1 and (letter, one[at - 2]) == (other[to - 2], wanted):
-                cost = min(cost, before[to - 2] + 1)
-            following.append(cost)
-        before, row = row, following
+    for i, letter in enumerate(one, 1):
+        next_row = [i]
+        for j, other_letter in enumerate(other, 1):
+            cost = min(row[j] + 1, next_row[-1] + 1, row[j - 1] + (letter != other_letter))
+            if i > 1 and j > 1 and (letter, one[i - 2]) == (other[j - 2], other_letter):
+                cost = min(cost, previous_row[j - 2] + 1)
+            next_row.append(cost)
+        previous_row, row = row, next_row
     return row[-1]
 
 

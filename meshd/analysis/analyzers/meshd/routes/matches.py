@@ -26,11 +26,10 @@ from meshd.config.kinds.networking.virtual_service import (
     VirtualService,
 )
 from meshd.config.kinds.problems import Problem
-from meshd.config.kinds.registry import NETWORKING
 from meshd.config.model.hosts import MESH, covers, gateway_name, resolve
 from meshd.config.model.routing.request_values import METHODS, SCHEMES, host_problem, path_problem, query_problem
 from meshd.config.validation.matches import CLAIM_PREFIX
-from meshd.config.yaml.document import Document, Key, Path
+from meshd.config.yaml.document import Document, Path
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.regex import full_match
 
@@ -183,8 +182,8 @@ class _Entrypoints:
             owner = "service" if self.gateways == {MESH} else "gateway"
             reason = f"no {owner} of this VirtualService has port {port}, only {listed}, so this match has no effect"
             yield NEVER_MATCHES.problem((*path, "port"), reason, at_value=True)
-        elsewhere = [each for each in gateways if gateway_name(each, self.namespace) not in self.gateways]
-        if self.gateways and gateways and len(elsewhere) == len(gateways):
+        unbound = [each for each in gateways if gateway_name(each, self.namespace) not in self.gateways]
+        if self.gateways and gateways and len(unbound) == len(gateways):
             reason = "the VirtualService is not bound to this gateway; add it to spec.gateways, or correct its name"
             yield _never_matches_problem((*path, "gateways"), ", ".join(gateways), reason)
 
@@ -192,7 +191,7 @@ class _Entrypoints:
 def _ports_of_gateway(context: AnalyzerContext, name: str) -> set[int]:
     """The ports of a Gateway; none if it is unknown."""
     namespace, _, short = name.partition("/")
-    gateway = context.by_key.get(Key(NETWORKING, "Gateway", namespace, short))
+    gateway = context.gateway(namespace, short)
     return {server.port.number for server in gateway.resource.servers} if gateway is not None else set()
 
 
@@ -215,17 +214,17 @@ def _check_host(
     match: HTTPMatchRequest, hosts: tuple[str, ...], entrypoints: _Entrypoints, path: Path
 ) -> Iterator[Problem]:
     """A condition on the Host header that is not possible, or that contradicts the hosts of the VirtualService."""
-    written = match.authority.exact if match.authority is not None else None
-    here = (*path, "authority", "exact")
-    if written == "":
-        yield _never_matches_problem(here, "", "every request has a host; leave out authority for all hosts")
-    if written and (reason := host_problem(written)):
-        yield _never_matches_problem(here, written, reason)
-    elif written and hosts and entrypoints.gateways and MESH not in entrypoints.gateways:
-        name = re.sub(r":\d*$", "", written).lower()
+    authority = match.authority.exact if match.authority is not None else None
+    host_path = (*path, "authority", "exact")
+    if authority == "":
+        yield _never_matches_problem(host_path, "", "every request has a host; leave out authority for all hosts")
+    if authority and (reason := host_problem(authority)):
+        yield _never_matches_problem(host_path, authority, reason)
+    elif authority and hosts and entrypoints.gateways and MESH not in entrypoints.gateways:
+        name = re.sub(r":\d*$", "", authority).lower()
         if not any(covers(each.lower(), name) for each in hosts):
             yield _never_matches_problem(
-                here, written, f"this VirtualService only gets requests for {', '.join(hosts[:3])}"
+                host_path, authority, f"this VirtualService only gets requests for {', '.join(hosts[:3])}"
             )
     if MESH in entrypoints.gateways and len(entrypoints.gateways) == 1:
         for name in match.headers:
@@ -234,17 +233,17 @@ def _check_host(
                 yield _never_matches_problem((*path, "headers", name), name, reason)
 
 
-@analyzer("meshd.ImpossibleHTTPRouteMatches", "the same for HTTPRoutes", NEVER_MATCHES)
+@analyzer("meshd.ImpossibleHTTPRouteMatches", "requests can fulfil each match of an HTTPRoute", NEVER_MATCHES)
 @for_each(KubernetesHTTPRoute)
 def impossible_http_route_matches(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds matches of HTTPRoutes that no request fulfils."""
     mode = normalization_of(context).value
     for index, rule in enumerate(document.resource.rules):
-        for here, match in with_paths(rule.matches, "spec", "rules", index, "matches"):
+        for path, match in with_paths(rule.matches, "spec", "rules", index, "matches"):
             if match.path is not None and match.path.type is not PathMatchType.REGULAR_EXPRESSION:
                 prefix = match.path.type is PathMatchType.PATH_PREFIX
                 if reason := path_problem(match.path.value, mode, prefix=prefix):
-                    yield _never_matches_problem((*here, "path", "value"), match.path.value, reason)
+                    yield _never_matches_problem((*path, "path", "value"), match.path.value, reason)
             for number, each in enumerate(match.queryParams):
                 if each.type is MatchType.EXACT and (reason := query_problem(each.value)):
-                    yield _never_matches_problem((*here, "queryParams", number, "value"), each.value, reason)
+                    yield _never_matches_problem((*path, "queryParams", number, "value"), each.value, reason)

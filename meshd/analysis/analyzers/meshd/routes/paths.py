@@ -11,6 +11,7 @@ from typing import Final
 import attrs
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
+from meshd.analysis.analyzers.fields import with_paths
 from meshd.analysis.analyzers.meshd.routes.regex import RegexParts, has_bare_dot, split_regex
 from meshd.config.kinds.fields import StringMatch
 from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest, HTTPRoute, VirtualService
@@ -87,12 +88,12 @@ def check_route_paths(_context: AnalyzerContext, document: Document) -> Iterator
     service: VirtualService = document.resource
     prefixes = _PrefixIndex(service.http)
     for index, route in enumerate(service.http):
-        here: Path = ("spec", "http", index)
-        for at, match in enumerate(route.match):
-            yield from _check_regexes(match, (*here, "match", at))
-            yield from _check_literal_path(match, (*here, "match", at))
-            yield from _check_prefix(prefixes, match, index, (*here, "match", at))
-        yield from _check_rewrite(route, here)
+        path: Path = ("spec", "http", index)
+        for match_path, match in with_paths(route.match, *path, "match"):
+            yield from _check_regexes(match, match_path)
+            yield from _check_literal_path(match, match_path)
+            yield from _check_prefix(prefixes, match, index, match_path)
+        yield from _check_rewrite(route, path)
 
 
 class _PrefixIndex:
@@ -101,13 +102,13 @@ class _PrefixIndex:
     def __init__(self, routes: tuple[HTTPRoute, ...]) -> None:
         self._actions = [attrs.evolve(route, name="", match=()) for route in routes]
         self._first: dict[str, int] = {}
-        self._last: dict[str, list[int]] = {}
+        self._rules: dict[str, list[int]] = {}
         for index, route in enumerate(routes):
             for prefix in _prefixes(route):
                 self._first.setdefault(prefix, index)
-                self._last.setdefault(prefix, []).append(index)
+                self._rules.setdefault(prefix, []).append(index)
 
-    def knows_slash(self, prefix: str, index: int) -> bool:
+    def has_slash_variant(self, prefix: str, index: int) -> bool:
         """Whether this rule or an earlier one also has the prefix with a slash.
 
         The author is then aware of the difference.
@@ -117,7 +118,7 @@ class _PrefixIndex:
     def would_differ(self, prefix: str, index: int) -> bool:
         """Whether a later rule matches longer words than ``prefix`` and has another action for them."""
         beginnings = (prefix[:length] for length in range(len(prefix) + 1))
-        last = [rules[-1] for each in beginnings if (rules := self._last.get(each)) and rules[-1] > index]
+        last = [rules[-1] for each in beginnings if (rules := self._rules.get(each)) and rules[-1] > index]
         return any(self._actions[each] != self._actions[index] for each in last)
 
 
@@ -132,7 +133,7 @@ def _prefixes(route: HTTPRoute) -> set[str]:
 def _check_prefix(prefixes: _PrefixIndex, match: HTTPMatchRequest, index: int, path: Path) -> Iterator[Problem]:
     """Finds prefixes that end within a word, if another rule would handle the longer words differently."""
     prefix = match.uri.prefix if match.uri is not None else None
-    if not prefix or not prefix[-1].isalnum() or prefixes.knows_slash(prefix, index):
+    if not prefix or not prefix[-1].isalnum() or prefixes.has_slash_variant(prefix, index):
         return
     if prefixes.would_differ(prefix, index):
         yield PREFIX_WITHIN_WORD.problem(
@@ -159,9 +160,9 @@ def _check_rewrite(route: HTTPRoute, path: Path) -> Iterator[Problem]:
         if not old.endswith("/") and f"{old}/" in [each for each in prefixes[:at] if each]:
             continue  # An earlier match already includes every path with a slash after the prefix.
         sample = f"{old}x" if old.endswith("/") else f"{old}/x"
-        hint = (f'write the prefix as "{old}/"' if new.endswith("/") else f'write the rewrite as "{new}/"') + (
-            f', after a match of exact "{old}" if you need it' if new.endswith("/") else ""
-        )
+        hint = f'write the rewrite as "{new}/"'
+        if new.endswith("/"):
+            hint = f'write the prefix as "{old}/", after a match of exact "{old}" if you need it'
         yield REWRITE_JOINS_BADLY.problem(
             (*path, "rewrite", "uri"),
             f'"{sample}" becomes "{new}{sample[len(old) :]}", because "{new}" replaces exactly "{old}"; {hint}',
@@ -176,22 +177,22 @@ def _check_literal_path(match: HTTPMatchRequest, path: Path) -> Iterator[Problem
     for name, value in (("exact", uri.exact), ("prefix", uri.prefix)) if uri is not None else ():
         if not value:
             continue
-        here = (*path, "uri", name)
+        uri_path = (*path, "uri", name)
         if not value.startswith("/") and value != "*":
             yield NEVER_MATCHES.problem(
-                here, f'"{value}" matches no request: paths begin with a slash, as in "/{value}"', at_value=True
+                uri_path, f'"{value}" matches no request: paths begin with a slash, as in "/{value}"', at_value=True
             )
         elif "?" in value:
             yield NEVER_MATCHES.problem(
-                here,
+                uri_path,
                 f'"{value}" matches no request: the compared path ends before the "?"; use queryParams',
                 at_value=True,
             )
 
 
 def _check_regexes(match: HTTPMatchRequest, path: Path) -> Iterator[Problem]:
-    singles = (("uri", match.uri), ("authority", match.authority), ("scheme", match.scheme), ("method", match.method))
-    for name, value in singles:
+    fields = (("uri", match.uri), ("authority", match.authority), ("scheme", match.scheme), ("method", match.method))
+    for name, value in fields:
         if value is not None and value.regex:
             yield from _check_regex(value, (*path, name, "regex"), name)
     for field in ("headers", "withoutHeaders", "queryParams"):
@@ -218,9 +219,9 @@ def _check_regex(value: StringMatch, path: Path, field: str) -> Iterator[Problem
             at_value=True,
         )
     elif _is_plain(parts, pattern):
-        better = f'exact: "{parts.literal}"' if parts.exact else f'prefix: "{parts.literal}"'
+        alternative = f'exact: "{parts.literal}"' if parts.exact else f'prefix: "{parts.literal}"'
         yield REGEX_NOT_NEEDED.problem(
-            path, f'"{pattern}" does the same as {better}, which is faster: use that', at_value=True
+            path, f'"{pattern}" does the same as {alternative}, which is faster: use that', at_value=True
         )
     elif field == "authority" and has_bare_dot(pattern):
         yield REGEX_ANCHORS.problem(

@@ -37,25 +37,25 @@ def split_regex(pattern: str) -> RegexParts:
     if has_alternatives(text):
         return RegexParts("", text)
     literal: list[str] = []
-    at = 0
-    while at < len(text):
-        character, width = _literal_at(text, at)
+    position = 0
+    while position < len(text):
+        character, width = _literal_at(text, position)
         if not width:
             break
         literal.append(character)
-        at += width
-    if at < len(text) and text[at] in _QUANTIFIERS and literal:
+        position += width
+    if position < len(text) and text[position] in _QUANTIFIERS and literal:
         # The quantifier applies to the last character, which may then be absent.
-        at -= 1 if text[at - 2 : at - 1] != "\\" else 2
+        position -= 1 if text[position - 2 : position - 1] != "\\" else 2
         literal.pop()
-    return RegexParts("".join(literal), text[at:])
+    return RegexParts("".join(literal), text[position:])
 
 
-def _literal_at(text: str, at: int) -> tuple[str, int]:
+def _literal_at(text: str, position: int) -> tuple[str, int]:
     """The literal character at a position, and its width in the expression; 0 if there is none."""
-    character = text[at]
+    character = text[position]
     if character == "\\":
-        escaped = text[at + 1 : at + 2]
+        escaped = text[position + 1 : position + 2]
         # Letters and digits after a backslash are classes, anchors and groups.
         return (escaped, 2) if escaped and not escaped.isalnum() else ("", 0)
     return ("", 0) if character in _META else (character, 1)
@@ -78,8 +78,8 @@ def has_bare_dot(text: str) -> bool:
     """Whether a ``.`` between two letters or digits matches any character, as in ``example.com``."""
     plain = [*_chars_outside_classes(text), ""]
     return any(
-        here == "." and before.isalnum() and after.isalnum()
-        for before, here, after in zip(plain, plain[1:], plain[2:], strict=False)
+        character == "." and before.isalnum() and after.isalnum()
+        for before, character, after in zip(plain, plain[1:], plain[2:], strict=False)
     )
 
 
@@ -89,28 +89,28 @@ def _chars_outside_classes(text: str) -> list[str]:
     An escaped character or a class is one empty item.
     """
     found: list[str] = []
-    at = 0
-    while at < len(text):
-        character = text[at]
+    position = 0
+    while position < len(text):
+        character = text[position]
         if character == "\\":
             found.append("")
-            at += 2
+            position += 2
         elif character == "[":
             found.append("")
-            at = _class_end(text, at)
+            position = _class_end(text, position)
         else:
             found.append(character)
-            at += 1
+            position += 1
     return found
 
 
 def _class_end(text: str, start: int) -> int:
     """The end of the class that begins at ``start``."""
-    at = start + 1
-    if text[at : at + 1] == "^":
-        at += 1
-    if text[at : at + 1] == "]":
-        at += 1
-    while at < len(text) and text[at] != "]":
-        at += 2 if text[at] == "\\" else 1
-    return at + 1
+    position = start + 1
+    if text[position : position + 1] == "^":
+        position += 1
+    if text[position : position + 1] == "]":
+        position += 1
+    while position < len(text) and text[position] != "]":
+        position += 2 if text[position] == "\\" else 1
+    return position + 1

@@ -136,20 +136,20 @@ HOP_HEADERS: Final = frozenset(
 def check_route_headers(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Checks header changes, host rewrites and CORS policies of VirtualServices."""
     service: VirtualService = document.resource
-    for here, route in with_paths(service.http, "spec", "http"):
-        yield from _check_edits(route, here)
-        yield from _check_host_header(context, document, route, here)
+    for path, route in with_paths(service.http, "spec", "http"):
+        yield from _check_edits(route, path)
+        yield from _check_host_header(context, document, route, path)
         if route.corsPolicy is not None and route.corsPolicy.allowCredentials:
-            yield from _check_cors(route.corsPolicy, (*here, "corsPolicy"))
+            yield from _check_cors(route.corsPolicy, (*path, "corsPolicy"))
 
 
 def _check_edits(route: HTTPRoute, path: Path) -> Iterator[Problem]:
     yield from _ineffective_edits(route.headers, (*path, "headers"))
     for index, destination in enumerate(route.route):
-        here = (*path, "route", index, "headers")
-        yield from _ineffective_edits(destination.headers, here)
+        item_path = (*path, "route", index, "headers")
+        yield from _ineffective_edits(destination.headers, item_path)
         if len(route.route) > 1:
-            yield from _overridden_edits(route.headers, destination.headers, here)
+            yield from _overridden_edits(route.headers, destination.headers, item_path)
 
 
 def _ineffective_edits(headers: Headers | None, path: Path) -> Iterator[Problem]:
@@ -184,17 +184,17 @@ def _overridden_edits(route: Headers | None, destination: Headers | None, path: 
         inner: HeaderOperations | None = getattr(destination, side)
         outer: HeaderOperations | None = getattr(route, side) if route is not None else None
         for name in inner.set if inner is not None else ():
-            here = (*path, side, "set", name)
+            item_path = (*path, side, "set", name)
             if side == "request" and name.lower() in HOST_NAMES:
                 yield EDIT_WITHOUT_EFFECT.problem(
-                    here,
+                    item_path,
                     f"setting {name} for one of several destinations has no effect: a route can only set one host "
                     "for all destinations, with rewrite.authority or its own headers; write a separate rule for "
                     "each host",
                 )
             elif outer is not None and name.lower() in {each.lower() for each in outer.set}:
                 yield EDIT_WITHOUT_EFFECT.problem(
-                    here,
+                    item_path,
                     f"the route also sets {name}, and with several destinations its value applies last: remove one "
                     "of the two",
                 )
@@ -206,16 +206,16 @@ def _check_host_header(context: AnalyzerContext, document: Document, route: HTTP
     if _rewrites_host(route) or route.delegate is not None:
         return
     for index, destination in enumerate(route.route):
-        wanted = hosts.resolve(destination.destination.host, document.namespace)
-        if hosts.is_wildcard(wanted) or any(hosts.covers(host, wanted) for host in service.hosts):
+        target = hosts.resolve(destination.destination.host, document.namespace)
+        if hosts.is_wildcard(target) or any(hosts.covers(host, target) for host in service.hosts):
             continue
-        found = context.mesh.by_host.get(wanted, ())
+        found = context.mesh.by_host.get(target, ())
         if found and all(each.external and not each.registry and each.source is Source.DNS for each in found):
             yield HOST_KEPT.problem(
                 (*path, "route", index, "destination", "host"),
-                f"{wanted} gets requests with the Host header of the caller "
+                f"{target} gets requests with the Host header of the caller "
                 f"({service.hosts[0] if service.hosts else '*'}), which servers outside the mesh usually reject; "
-                f"add rewrite: {{authority: {wanted}}}",
+                f"add rewrite: {{authority: {target}}}",
                 at_value=True,
             )
             return
@@ -235,19 +235,19 @@ def _check_cors(policy: CorsPolicy, path: Path) -> Iterator[Problem]:
         if text == "*":
             yield _any_origin_problem((*path, "allowOrigin", index))
     for index, origin in enumerate(policy.allowOrigins):
-        here = (*path, "allowOrigins", index)
+        item_path = (*path, "allowOrigins", index)
         if origin.exact == "*" or origin.regex in {".*", ".+", "*"} or origin.prefix in {"http", "http://", "https://"}:
-            yield _any_origin_problem(here)
+            yield _any_origin_problem(item_path)
         elif origin.prefix is not None and not _has_port(origin.prefix):
             yield CORS_TOO_OPEN.problem(
-                (*here, "prefix"),
+                (*item_path, "prefix"),
                 f'the prefix "{origin.prefix}" also allows "{origin.prefix}.evil.example", with the user\'s '
                 "cookies: use exact",
                 at_value=True,
             )
         elif origin.regex and (has_bare_dot(origin.regex) or _has_leading_wildcard(origin.regex)):
             yield CORS_TOO_OPEN.problem(
-                (*here, "regex"),
+                (*item_path, "regex"),
                 f'"{origin.regex}" also matches similar hosts, with the user\'s cookies: '
                 'write each dot as "\\.", and put one before the name that ".*" may precede',
                 at_value=True,
@@ -287,9 +287,9 @@ MIN_PERCENT_SUM: Final = 50
 def check_route_shares(_context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Checks weights and mirrors of VirtualServices."""
     service: VirtualService = document.resource
-    for here, route in with_paths(service.http, "spec", "http"):
-        yield from _check_weights(document, route.route, (*here, "route"))
-        yield from _check_mirrors(route, here)
+    for path, route in with_paths(service.http, "spec", "http"):
+        yield from _check_weights(document, route.route, (*path, "route"))
+        yield from _check_mirrors(route, path)
     for index, tls in enumerate(service.tls):
         yield from _check_weights(document, tls.route, ("spec", "tls", index, "route"))
     for index, tcp in enumerate(service.tcp):
@@ -301,10 +301,10 @@ def _check_weights(
 ) -> Iterator[Problem]:
     total = sum(each.weight for each in destinations)
     if len(destinations) == 1:
-        here = (*path, 0, "weight")
-        if document.has(here) and total != 100:
+        item_path = (*path, 0, "weight")
+        if document.has(item_path) and total != 100:
             yield WEIGHT_WITHOUT_EFFECT.problem(
-                here,
+                item_path,
                 f"the only destination gets all requests, whatever its weight ({total}): remove the weight, or "
                 "add the other destination",
                 at_value=True,
@@ -331,15 +331,15 @@ def _check_mirrors(route: HTTPRoute, path: Path) -> Iterator[Problem]:
     for index, policy in enumerate(route.mirrors):
         share = policy.percentage.value if policy.percentage is not None else None
         found.append(((*path, "mirrors", index), policy.destination, share))
-    for here, target, percent in found:
+    for item_path, target, percent in found:
         if percent == 0:
             yield MIRROR_WITHOUT_EFFECT.problem(
-                here,
+                item_path,
                 "this mirrors 0 % of the requests, so it has no effect; increase the percentage or remove the mirror",
             )
         elif (percent is None or percent > 0) and len(route.route) == 1 and route.route[0].destination == target:
             yield MIRROR_WITHOUT_EFFECT.problem(
-                here,
+                item_path,
                 f"the mirror has the same destination as the requests ({target.host}), which gets each request "
                 "twice; use another host or subset",
             )
@@ -380,10 +380,10 @@ UNSAFE_CONDITIONS: Final = frozenset(
 def check_route_timing(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Checks timeouts, retries and faults of VirtualServices."""
     service: VirtualService = document.resource
-    for here, route in with_paths(service.http, "spec", "http"):
-        yield from _check_faults(route, here)
-        yield from _check_retries(route, here)
-        yield from _check_connect_timeout(context, document, route, here)
+    for path, route in with_paths(service.http, "spec", "http"):
+        yield from _check_faults(route, path)
+        yield from _check_retries(route, path)
+        yield from _check_connect_timeout(context, document, route, path)
 
 
 def _check_retries(route: HTTPRoute, path: Path) -> Iterator[Problem]:
@@ -436,19 +436,19 @@ def _check_faults(route: HTTPRoute, path: Path) -> Iterator[Problem]:
     fault = route.fault
     if fault is None:
         return
-    everyone = not route.match or any(
+    for_all_callers = not route.match or any(
         not (match.headers or match.withoutHeaders or match.queryParams or match.sourceLabels or match.sourceNamespace)
         for match in route.match
     )
-    if fault.abort is not None and everyone and _percent_of(fault.abort.percentage) >= 100:
-        answer = fault.abort.httpStatus if fault.abort.httpStatus is not None else fault.abort.grpcStatus
+    if fault.abort is not None and for_all_callers and _percent_of(fault.abort.percentage) >= 100:
+        status = fault.abort.httpStatus if fault.abort.httpStatus is not None else fault.abort.grpcStatus
         yield FAULT_FOR_EVERYONE.problem(
             (*path, "fault", "abort"),
-            f"every request of this rule gets {answer} and reaches no server: reduce the percentage, or "
+            f"every request of this rule gets {status} and reaches no server: reduce the percentage, or "
             "match the intended requests by a header",
         )
     delay = fault.delay
-    if delay is not None and delay.fixedDelay and everyone:
+    if delay is not None and delay.fixedDelay and for_all_callers:
         share = _percent_of(delay.percentage) if delay.percentage is not None else float(delay.percent or 0)
         if share >= 100:
             yield FAULT_FOR_EVERYONE.problem(
@@ -496,11 +496,11 @@ def _check_connect_timeout(
         return
     for index, destination in enumerate(route.route):
         host = hosts.resolve(destination.destination.host, document.namespace)
-        found = _connect_timeout(context, document.namespace, host)
-        if found is not None and found >= route.timeout:
+        timeout = _connect_timeout(context, document.namespace, host)
+        if timeout is not None and timeout >= route.timeout:
             yield CONNECTING_OUTLASTS_TIMEOUT.problem(
                 (*path, "route", index, "destination"),
-                f"connecting to {host} may take {format_duration(found)} (connectTimeout of its "
+                f"connecting to {host} may take {format_duration(timeout)} (connectTimeout of its "
                 f"DestinationRule), but the route's timeout is {format_duration(route.timeout)}: if a server "
                 "does not respond, there is no time to try another one; reduce connectTimeout",
             )

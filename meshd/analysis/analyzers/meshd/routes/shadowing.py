@@ -110,8 +110,8 @@ ANY = TextMatcher(MatcherKind.ANY)
 def path_matcher(match: StringMatch | None, *, ignore_case: bool = False) -> TextMatcher:
     """A comparison of paths, which all begin with ``/``."""
     found = _text_matcher(match, ignore_case=ignore_case)
-    anything = found.kind is MatcherKind.PRESENT or (found.kind is MatcherKind.PREFIX and found.value in {"", "/"})
-    return ANY if anything else found
+    matches_all = found.kind is MatcherKind.PRESENT or (found.kind is MatcherKind.PREFIX and found.value in {"", "/"})
+    return ANY if matches_all else found
 
 
 def header_matcher(match: StringMatch | None) -> TextMatcher:
@@ -147,7 +147,7 @@ class CoveredMatch:
     scheme: TextMatcher = ANY
     authority: TextMatcher = ANY
     headers: Mapping[str, TextMatcher] = attrs.field(factory=dict)
-    without: Mapping[str, TextMatcher] = attrs.field(factory=dict)
+    without_headers: Mapping[str, TextMatcher] = attrs.field(factory=dict)
     query: Mapping[str, TextMatcher] = attrs.field(factory=dict)
     server_names: tuple[str, ...] = ()
     subnets: tuple[str, ...] = ()
@@ -169,20 +169,22 @@ class CoveredMatch:
             and self.namespace in {"", other.namespace}
             and _all_covered(self.headers, other.headers)
             and _all_covered(self.query, other.query)
-            and _exclusions_covered(self.without, other.without)
+            and _exclusions_covered(self.without_headers, other.without_headers)
             and _list_covers(self.server_names, other.server_names, hosts.covers)
             and _list_covers(self.subnets, other.subnets, _has_subnet)
         )
 
     @property
-    def everything(self) -> bool:
+    def is_catch_all(self) -> bool:
         """Whether the match has no conditions on the request. It may have conditions on gateways and sidecars."""
         return (
             self.path is ANY
             and self.method is ANY
             and self.scheme is ANY
             and self.authority is ANY
-            and not (self.headers or self.without or self.query or self.port or self.server_names or self.subnets)
+            and not (
+                self.headers or self.without_headers or self.query or self.port or self.server_names or self.subnets
+            )
         )
 
 
@@ -231,7 +233,7 @@ def covered_http_match(match: HTTPMatchRequest, gateways: Sequence[str], namespa
         scheme=header_matcher(match.scheme),
         authority=header_matcher(match.authority),
         headers={name.lower(): header_matcher(each) for name, each in match.headers.items()},
-        without={name.lower(): header_matcher(each) for name, each in match.withoutHeaders.items()},
+        without_headers={name.lower(): header_matcher(each) for name, each in match.withoutHeaders.items()},
         query={name: header_matcher(each) for name, each in match.queryParams.items()},
         port=match.port,
         **_proxy_conditions(match, gateways, namespace),
@@ -261,7 +263,7 @@ def _proxy_conditions(
 
 
 MAX_COMPARISONS: Final = 50_000
-"""The most comparisons between the matches of one list of rules.
+"""The maximum number of comparisons between the matches of one list of rules.
 
 Usual lists need some hundreds. The rest is not checked.
 """
@@ -290,20 +292,20 @@ class EarlierMatchIndex:
         self._by_key: dict[object, list[tuple[CoveredMatch, MatchPosition]]] = {}
         self.comparisons = 0
 
-    def add(self, covered: CoveredMatch, place: MatchPosition) -> None:
+    def add(self, covered: CoveredMatch, position: MatchPosition) -> None:
         """Adds a match."""
         key = min(_index_keys(covered), key=lambda each: len(self._by_key.get(each, ())))
-        self._by_key.setdefault(key, []).append((covered, place))
+        self._by_key.setdefault(key, []).append((covered, position))
 
     def covering(self, covered: CoveredMatch) -> MatchPosition | None:
         """An earlier match that includes everything of this one."""
         for key in _lookup_keys(covered):
-            for other, place in self._by_key.get(key, ()):
+            for other, position in self._by_key.get(key, ()):
                 if self.comparisons >= MAX_COMPARISONS:
                     return None
                 self.comparisons += 1
                 if other.covers(covered):
-                    return place
+                    return position
         return None
 
 
@@ -375,13 +377,15 @@ def shadowed_rules(_context: AnalyzerContext, document: Document) -> Iterator[Pr
 def _check_rule_list(document: Document, routes: Sequence[Route], path: Path) -> Iterator[Problem]:
     earlier = EarlierMatchIndex()
     for index, route in enumerate(routes):
-        here = (*path, index)
+        rule_path = (*path, index)
         matches = covered_matches_of_route(route, document)
         covers = [earlier.covering(covered) for covered in matches]
         if all(covers):
-            yield _shadowed_rule_problem(here, route, routes, [place for place in covers if place is not None])
+            yield _shadowed_rule_problem(
+                rule_path, route, routes, [position for position in covers if position is not None]
+            )
         elif route.match:
-            yield from _shadowed_match_problems(here, routes, matches, covers)
+            yield from _shadowed_match_problems(rule_path, routes, matches, covers)
         if isinstance(route, HTTPRoute) and route.delegate is not None:
             continue  # It includes only the requests of its delegate, and that may be none.
         for at, covered in enumerate(matches):
@@ -400,16 +404,16 @@ def covered_matches_of_route(route: Route, document: Document) -> list[CoveredMa
 
 
 def _shadowed_rule_problem(
-    path: Path, route: Route, routes: Sequence[Route], places: Sequence[MatchPosition]
+    path: Path, route: Route, routes: Sequence[Route], positions: Sequence[MatchPosition]
 ) -> Problem:
-    rules = sorted({place.rule for place in places})
+    rules = sorted({position.rule for position in positions})
     index = path[-1]
-    named = " and ".join(f"rule {number}{_name_suffix(routes[number])}" for number in rules)
+    names = " and ".join(f"rule {number}{_name_suffix(routes[number])}" for number in rules)
     verb = "matches" if len(rules) == 1 else "match"
-    hint = _word_boundary_hint(route, routes, places)
+    hint = _word_boundary_hint(route, routes, positions)
     return SHADOWED_RULE.problem(
         path,
-        f"rule {index}{_name_suffix(route)} is never used: {named} before it {verb} all its requests{hint}; "
+        f"rule {index}{_name_suffix(route)} is never used: {names} before it {verb} all its requests{hint}; "
         f"put it before {'that one' if len(rules) == 1 else 'those'}, or remove it",
     )
 
@@ -424,9 +428,9 @@ def _shadowed_match_problems(
     route_index = EarlierMatchIndex()
     if len(matches) == 1 and covers[0] is None:
         return
-    for at, (covered, place) in enumerate(zip(matches, covers, strict=True)):
-        here = (*path, "match", at)
-        found = place or route_index.covering(covered)
+    for at, (covered, position) in enumerate(zip(matches, covers, strict=True)):
+        match_path = (*path, "match", at)
+        found = position or route_index.covering(covered)
         route_index.add(covered, MatchPosition(int(path[-1]), at))
         if found is None:
             continue
@@ -438,7 +442,7 @@ def _shadowed_match_problems(
                 f"the earlier rule {found.rule}{_name_suffix(routes[found.rule])} matches all its requests{hint}; put "
                 "this rule before that one, or remove the match"
             )
-        yield SHADOWED_MATCH.problem(here, f"match {at} of rule {path[-1]} is never used: {reason}")
+        yield SHADOWED_MATCH.problem(match_path, f"match {at} of rule {path[-1]} is never used: {reason}")
 
 
 def _name_suffix(route: Route) -> str:
@@ -446,16 +450,16 @@ def _name_suffix(route: Route) -> str:
 
 
 def _word_boundary_hint(
-    route: Route, routes: Sequence[Route], places: Sequence[MatchPosition], only: int | None = None
+    route: Route, routes: Sequence[Route], positions: Sequence[MatchPosition], only: int | None = None
 ) -> str:
     """An explanation if a prefix includes a path only because of the same first letters: ``/foo`` includes ``/foobar``."""
     if not isinstance(route, HTTPRoute):
         return ""
-    for place in places:
-        other = routes[place.rule]
-        if not isinstance(other, HTTPRoute) or place.match < 0 or place.match >= len(other.match):
+    for position in positions:
+        other = routes[position.rule]
+        if not isinstance(other, HTTPRoute) or position.match < 0 or position.match >= len(other.match):
             continue
-        uri = other.match[place.match].uri
+        uri = other.match[position.match].uri
         prefix = uri.prefix if uri is not None else None
         for at, match in enumerate(route.match):
             path = (match.uri.exact or match.uri.prefix) if match.uri is not None else None
