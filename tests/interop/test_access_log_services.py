@@ -14,14 +14,13 @@ from typing import Any
 import grpc
 import pytest
 
+from tests.interop.runs import real_gateway
 from tests.support.builders.envoy import HTTP2, http_listener, static_cluster, tcp_listener
 from tests.support.builders.resources import HTTP_AND_TCP
 from tests.support.fakes.telemetry import read_entries, read_records
 from tests.support.servers.envoy import real_envoy
 from tests.support.servers.web import grpc_server
-from tests.support.system import programs
 from tests.support.system.http import Handler, ThreadedServer
-from tests.support.system.programs import NO_SERVERS
 
 pytestmark = pytest.mark.slow
 
@@ -189,11 +188,9 @@ def of_envoy(folder: Path) -> dict[str, Any]:
 
 def of_meshd(folder: Path, *flags: str) -> dict[str, Any]:
     with serving() as (service, port, backend):
-        (folder / "mesh.yaml").write_text(MESH.replace("PORT", str(port)) + HTTP_AND_TCP.replace("BACK", str(backend)))
-        more = (*NO_SERVERS, "--port", "80=127.0.0.1:0", "--port", "81=127.0.0.1:0")
-        with programs.running(folder, "gateway", "--config", "mesh.yaml", *more, *flags) as program:
-            ready = program.wait_for(r"INFO ready .*listeners=0\.0\.0\.0_80=\S+?:(\d+),0\.0\.0\.0_81=\S+?:(\d+)")
-            call({"http": int(ready[1]), "tcp": int(ready[2])})
+        text = MESH.replace("PORT", str(port)) + HTTP_AND_TCP.replace("BACK", str(backend))
+        with real_gateway(folder, text, {"http": 80, "tcp": 81}, *flags) as ports:
+            call(ports)
             return {"backend": backend, **heard(service)}
 
 

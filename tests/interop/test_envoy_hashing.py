@@ -20,7 +20,7 @@ from meshd.proxy.upstream.balancer import RequestSource
 from meshd.proxy.upstream.hashing import ConsistentHashBalancer
 from meshd.proxy.upstream.hosts import Members
 from meshd.request.exchange import ConnectionInfo, Exchange
-from tests.support.builders.envoy import FILTERS, http_listener, listener
+from tests.support.builders.envoy import http_listener, tcp_listener
 from tests.support.servers.envoy import real_envoy
 
 pytestmark = pytest.mark.slow
@@ -162,12 +162,7 @@ def envoy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[HashingEnvoy]:
         for key, (_, theirs) in KEYS.items()
     ]
     routes.append({"match": {"prefix": "/graded"}, "route": {"cluster": "graded", "hash_policy": KEYS["header"][1]}})
-    opaque = {
-        "@type": f"{FILTERS}.network.tcp_proxy.v3.TcpProxy",
-        "stat_prefix": "tcp",
-        "cluster": "ring",
-        "hash_policy": [{"source_ip": {}}],
-    }
+    opaque = tcp_listener("tcp", "ring", hash_policy=[{"source_ip": {}}])
     with ExitStack() as stack:
         backends = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in WEIGHTS]
         for each in backends:
@@ -175,7 +170,7 @@ def envoy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[HashingEnvoy]:
             # A blocked accept outlives a plain close.
             stack.callback(each.shutdown, socket.SHUT_RDWR)
         resources = {
-            "listeners": [http_listener("http", routes, use_remote_address=True), listener("tcp", "tcp_proxy", opaque)],
+            "listeners": [http_listener("http", routes, use_remote_address=True), opaque],
             "clusters": [
                 _graded(backends),
                 *(_cluster(name, policy, backends) for name, (_, policy) in TABLES.items()),

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import random
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
 from pathlib import Path
 
 import grpc
@@ -100,8 +99,7 @@ def test_chains_with_one_route_configuration_count_together(tmp_path: Path) -> N
         )
         del made["filter_chains"][0]["filters"][0]["typed_config"]["route_config"]
         listeners.append(made)
-    node = json.dumps({"node": {"id": "a", "cluster": "a"}})
-    with real_envoy(tmp_path, {"listeners": listeners}, "--config-yaml", node) as ports:
+    with real_envoy(tmp_path, {"listeners": listeners}) as ports:
         assert [ask(ports[name]) for name in "ababb"] == [200, 200, 200, 429, 429]
 
 
@@ -123,19 +121,10 @@ def counter() -> Iterator[tuple[int, list[dict[str, str]]]]:
         yield port, asked
 
 
-@contextmanager
-def backend() -> Iterator[int]:
-    """Whatever is behind Envoy: it asks about nothing that it answers itself."""
+class Backend(Handler):
+    """Envoy asks the service only about requests that it forwards."""
 
-    class Backend(Handler):
-        def do_GET(self) -> None:
-            self.reply()
-
-        def do_POST(self) -> None:
-            self.do_GET()
-
-    with ThreadedServer(Backend) as server:
-        yield server.server_port
+    do_GET = do_POST = Handler.reply
 
 
 def test_a_service_is_asked_about_what_it_counts(counter: tuple[int, list[dict[str, str]]], tmp_path: Path) -> None:
@@ -155,9 +144,9 @@ def test_a_service_is_asked_about_what_it_counts(counter: tuple[int, list[dict[s
     )
     routes: list[Json] = [{"match": {"prefix": "/"}, "route": {"cluster": "backend"}}]
     listener = listener_of("a", service, routes=routes)
-    with backend() as address:
+    with ThreadedServer(Backend) as backend:
         clusters = [
-            static_cluster("backend", address),
+            static_cluster("backend", backend.server_port),
             static_cluster(f"counter{CLUSTER_SUFFIX}", port, typed_extension_protocol_options=HTTP2),
         ]
         with real_envoy(tmp_path, {"listeners": [listener], "clusters": clusters}) as ports:

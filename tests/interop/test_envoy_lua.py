@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import http.client
-import socket
 import ssl
 from collections.abc import Iterator
 from contextlib import closing
@@ -12,12 +11,12 @@ from pathlib import Path
 import pytest
 import trustme
 
-from tests.support.builders.envoy import FILTERS, ROUTER, http_listener, static_cluster, with_tls
+from tests.interop.runs import dead_address, real_gateway
+from tests.support.builders.envoy import FILTERS, ROUTER, http_listener, patch, route_patch, static_cluster, with_tls
 from tests.support.builders.resources import resource
 from tests.support.servers.envoy import real_envoy
 from tests.support.system import programs
 from tests.support.system.http import Handler, ThreadedServer
-from tests.support.system.ports import free_port
 
 pytestmark = pytest.mark.slow
 
@@ -224,12 +223,8 @@ def documents(app: int, down: int, folder: Path) -> Iterator[tuple[str, str, obj
         for name in SETTINGS
     ]
     yield "VirtualService", "web", {"hosts": ["*"], "gateways": ["web"], "http": [other, *routes]}
-    patches = [{"applyTo": "HTTP_FILTER", "patch": {"operation": "INSERT_FIRST", "value": FILTER}}]
-    for name in filter(of_route, SETTINGS):
-        match = {"routeConfiguration": {"vhost": {"route": {"name": name}}}}
-        patches.append(
-            {"applyTo": "HTTP_ROUTE", "match": match, "patch": {"operation": "MERGE", "value": of_route(name)}}
-        )
+    patches = [patch("HTTP_FILTER", "INSERT_FIRST", FILTER)]
+    patches += [route_patch(name, of_route(name)) for name in filter(of_route, SETTINGS)]
     yield "EnvoyFilter", "scripts", {"configPatches": patches}
 
 
@@ -243,20 +238,13 @@ def proxies(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[list[dic
     context = ssl.create_default_context()
     ca.configure_trust(context)
     ca.issue_cert("a.example", "b.example", common_name="Ann B", organization_name="Shop").configure_cert(context)
-    with Server(App) as app, socket.socket() as down:
-        # A port that is bound and does not listen refuses connections.
-        down.bind(("127.0.0.1", 0))
-        places = (app.server_port, down.getsockname()[1], folder)
+    with Server(App) as app, dead_address() as down:
+        places = (app.server_port, down.port, folder)
         texts = (resource(*each, namespace="istio-system") for each in documents(*places))
-        (folder / "mesh.yaml").write_text("".join(texts))
-        own = {"plain": free_port(), "tls": free_port()}
-        flags = ("--port", f"80=127.0.0.1:{own['plain']}", "--port", f"443=127.0.0.1:{own['tls']}")
-        flags += ("--admin", "off", "--health", "off", "--stats", "off")
         with (
             real_envoy(folder, envoy_resources(*places)) as theirs,
-            programs.running_forked(folder, "gateway", "--config", "mesh.yaml", *flags) as gateway,
+            real_gateway(folder, "".join(texts), {"plain": 80, "tls": 443}, forked=True) as own,
         ):
-            gateway.wait_for("INFO ready")
             yield [theirs, own], context
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import random
 import socket
 import ssl
@@ -23,16 +22,24 @@ from meshd.proxy.envoy.filters.rbac import ConnectionOrigin
 from meshd.proxy.envoy.values import Json
 from meshd.request.exchange import ConnectionInfo, Exchange, namespace_of
 from tests.support.builders.documents import documents
-from tests.support.builders.envoy import ANSWER, FILTERS, ROUTER, http_listener, listener, with_tls
+from tests.support.builders.envoy import (
+    ANSWER,
+    FILTERS,
+    ROUTER,
+    http_listener,
+    listener,
+    static_cluster,
+    tcp_listener,
+    with_tls,
+)
 from tests.support.builders.exchanges import connection
 from tests.support.builders.pki import TestCa, load_identity
+from tests.support.builders.resources import resource
 from tests.support.servers.envoy import fail_if_omitted, read_response, real_envoy
 
 pytestmark = pytest.mark.slow
 
 PORT = 9080
-RUNTIME = """layered_runtime: {layers: [{name: a, static_layer: {re2.max_program_size.error_level: 32768}}]}"""
-"""As in the bootstrap of ``envoy/``."""
 
 IDS = ("cluster.local/ns/default/sa/a", "cluster.local/ns/prod/sa/a", "old.td/ns/def/sa/ab", "cluster.local/other")
 VALUES = {
@@ -110,20 +117,16 @@ def rule(rng: random.Random) -> Json:
 def authorization(rng: random.Random, *, tcp: bool) -> tuple[Json, Authorization]:
     """One or two policies as a user would write them, and what a proxy gets of them."""
     written = [
-        {
-            "apiVersion": "security.istio.io/v1",
-            "kind": "AuthorizationPolicy",
-            "metadata": {"name": f"p{number}", "namespace": "default"},
-            "spec": {"action": rng.choice(("ALLOW", "DENY")), "rules": [rule(rng) for _ in range(rng.choice((1, 2)))]},
-        }
-        for number in range(rng.choice((1, 1, 2)))
+        {"action": rng.choice(("ALLOW", "DENY")), "rules": [rule(rng) for _ in range(rng.choice((1, 2)))]}
+        for _ in range(rng.choice((1, 1, 2)))
     ]
-    policies = Mesh.of(documents("\n---\n".join(map(json.dumps, written)))).authorization_policies
+    text = "".join(resource("AuthorizationPolicy", f"p{number}", spec) for number, spec in enumerate(written))
+    policies = Mesh.of(documents(text)).authorization_policies
     found = compile_authorization(
         policies_for(policies, "default", (), "istio-system"), ("cluster.local", "old.td"), tcp=tcp
     )
     assert found is not None
-    return {"policies": [each["spec"] for each in written]}, found
+    return {"policies": written}, found
 
 
 @attrs.frozen
@@ -177,7 +180,7 @@ def test_requests_are_decided_as_by_our_own_proxy(ca: TestCa, clients: list[Clie
         filters = [*http_filters((each,), (), fail_if_omitted, origin=ConnectionOrigin(port=PORT)), ROUTER]
         listeners.append(secured(http_listener(str(number), ANSWER, http_filters=filters), ca))
     verdicts = set()
-    with real_envoy(tmp_path, {"listeners": listeners}, "--config-yaml", RUNTIME) as ports:
+    with real_envoy(tmp_path, {"listeners": listeners}) as ports:
         for number, (written, each) in enumerate(made):
             judge = RequestAuthorization(each)
             for client in rng.sample(clients, 2):
@@ -202,7 +205,7 @@ def test_connections_are_decided_as_by_our_own_proxy(ca: TestCa, clients: list[C
         bare["filter_chains"][0]["filters"][:0] = network_filters((each,), origin=ConnectionOrigin(port=PORT))  # type: ignore[index]
         listeners.append(secured(bare, ca))
     verdicts = set()
-    with real_envoy(tmp_path, {"listeners": listeners}, "--config-yaml", RUNTIME) as ports:
+    with real_envoy(tmp_path, {"listeners": listeners}) as ports:
         for number, (written, each) in enumerate(made):
             judge = ConnectionAuthorization(each)
             for client in clients:
@@ -227,16 +230,9 @@ def test_nobody_is_greeted_who_may_not_come(tmp_path: Path) -> None:
     nobody, told = Authorization(allow=()), list[str]()
     with socket.create_server(("127.0.0.1", 0)) as server:
         server.settimeout(0.3)
-        host, port = server.getsockname()
-        endpoint = {"endpoint": {"address": {"socket_address": {"address": host, "port_value": port}}}}
-        assignment = {"cluster_name": "c", "endpoints": [{"lb_endpoints": [endpoint]}]}
-        settings = {"@type": f"{FILTERS}.network.tcp_proxy.v3.TcpProxy", "stat_prefix": "c", "cluster": "c"}
-        made = listener("c", "tcp_proxy", {**settings, **upstream_connect_options((nobody,), told.append)})
+        made = tcp_listener("c", "c", **upstream_connect_options((nobody,), told.append))
         made["filter_chains"][0]["filters"][:0] = network_filters((nobody,))  # type: ignore[index]
-        resources: dict[str, list[Json]] = {
-            "listeners": [made],
-            "clusters": [{"name": "c", "load_assignment": assignment}],
-        }
+        resources = {"listeners": [made], "clusters": [static_cluster("c", server.getsockname()[1])]}
         with real_envoy(tmp_path, resources) as ports, socket.create_connection(("127.0.0.1", ports["c"])) as client:
             with pytest.raises(TimeoutError):
                 server.accept()

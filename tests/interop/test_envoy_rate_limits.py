@@ -16,7 +16,8 @@ import pytest
 
 from meshd.policy.limits.service import MESSAGES as M
 from meshd.policy.limits.service import METHOD
-from tests.support.builders.envoy import HTTP2, ROUTER, http_listener, named, static_cluster, typed
+from tests.interop.runs import real_gateway
+from tests.support.builders.envoy import HTTP2, ROUTER, http_listener, local_limit, named, static_cluster, typed
 from tests.support.builders.resources import resource, static_service
 from tests.support.servers.envoy import real_envoy
 from tests.support.servers.web import grpc_server
@@ -119,11 +120,8 @@ def ours(home: Path, servers: Servers, limits: str) -> Iterator[int]:
     )
     text += static_service("backend.example", target=servers.backend)
     text += static_service("counter.example", number=8081, protocol="GRPC", target=servers.counter)
-    (home / "mesh.yaml").write_text(text)
-    arguments = ("gateway", "--config", "mesh.yaml", "--port", "8080=127.0.0.1:0", "--admin", "off", "--health", "off")
-    with programs.running(home, *arguments, "--stats", "off") as program:
-        ready = program.wait_for(r"INFO ready .*listeners=0\.0\.0\.0_8080=127\.0\.0\.1:(\d+)")
-        yield int(ready[1])
+    with real_gateway(home, text, {"door": 8080}) as ports:
+        yield ports["door"]
 
 
 def ask(port: int, customer: str = "") -> dict[str, object]:
@@ -137,14 +135,8 @@ def ask(port: int, customer: str = "") -> dict[str, object]:
 
 
 def test_a_limit_of_ones_own(tmp_path: Path, servers: Servers) -> None:
-    always = {"default_value": {"numerator": 100, "denominator": "HUNDRED"}}
-    settings: dict[str, object] = {
-        "stat_prefix": "limits",
-        "token_bucket": {"max_tokens": 3, "tokens_per_fill": 6, "fill_interval": "60s"},
-        "enable_x_ratelimit_headers": "DRAFT_VERSION_03",
-        "filter_enabled": always,
-        "filter_enforced": always,
-    }
+    bucket = {"max_tokens": 3, "tokens_per_fill": 6, "fill_interval": "60s"}
+    settings = local_limit(3, token_bucket=bucket, enable_x_ratelimit_headers="DRAFT_VERSION_03")
     with theirs(tmp_path, servers, settings, []) as envoy_port, ours(tmp_path, servers, LOCAL) as port:
         began = time.monotonic()
         for _ in range(5):

@@ -31,7 +31,7 @@ from meshd.request.exchange import Exchange, HeadFilter
 from tests.support.builders.envoy import ANSWER, ROUTER, http_listener
 from tests.support.builders.exchanges import connection
 from tests.support.builders.tokens import Signer
-from tests.support.servers.envoy import real_envoy
+from tests.support.servers.envoy import raw_request, real_envoy
 
 pytestmark = pytest.mark.slow
 
@@ -128,9 +128,7 @@ def test_tokens_are_judged_as_by_our_own_proxy(tmp_path: Path) -> None:
     with real_envoy(tmp_path, {"listeners": listeners}) as ports:
         for number, chain in enumerate(CHAINS):
             for name, (target, lines) in asked().items():
-                with socket.create_connection(("127.0.0.1", ports[str(number)]), timeout=60) as client:
-                    client.sendall(b"GET %b HTTP/1.1\r\nhost: h\r\n%b\r\n" % (target.encode(), lines))
-                    theirs = int(client.recv(65536)[9:12])
+                theirs = raw_request(ports[str(number)], target.encode(), *lines.splitlines(), host=b"h")[0]
                 assert theirs == ours(chain, target, lines), (number, name)
                 statuses.add(theirs)
     assert statuses == {200, 401, 403}

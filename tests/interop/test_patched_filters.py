@@ -25,6 +25,7 @@ import yaml
 from meshd.policy.ext_authz import grpc as authorization
 from meshd.policy.limits import service as limits
 from tests.interop.gateway_pair import for_port
+from tests.interop.runs import real_gateway
 from tests.support.builders.envoy import (
     ADDED,
     AUTHZ_ROUTE,
@@ -174,6 +175,27 @@ def http_authorizer(*, service: Json | None = None, **more: object) -> Json:
     return typed("ext_authz.v3.ExtAuthz", http_service={"server_uri": server, **(service or {})}, **more)
 
 
+def token_filter(**more: object) -> Json:
+    return typed("jwt_authn.v3.JwtAuthentication", providers=PROVIDERS, **more)
+
+
+def rule(prefix: str, **requires: object) -> Json:
+    return {"match": {"prefix": prefix}, "requires": requires}
+
+
+def by_metadata(name: str, namespace: str, key: str, **more: object) -> Json:
+    return {"metadata": {"descriptor_key": name, "metadata_key": {"key": namespace, "path": [{"key": key}]}, **more}}
+
+
+def by_match(value: str, header: Json, **more: object) -> Json:
+    return {"header_value_match": {"descriptor_value": value, "headers": [header], **more}}
+
+
+def appends_level(level: str) -> Json:
+    mutations = {"response_mutations": [{"append": option("x-level", level)}]}
+    return per_filter("headers", f"{MUTATION}PerRoute", mutations=mutations)
+
+
 YES, ZIP = {"x-say": "200"}, {"accept-encoding": "gzip"}
 PROVIDERS = {
     "remote": {
@@ -272,11 +294,7 @@ CASES = {
     ),
     "ext_authz selected by metadata": Case(
         {
-            "tokens": typed(
-                "jwt_authn.v3.JwtAuthentication",
-                providers=PROVIDERS,
-                rules=[{"match": {"prefix": "/"}, "requires": {"allow_missing_or_failed": {}}}],
-            ),
+            "tokens": token_filter(rules=[rule("/", allow_missing_or_failed={})]),
             "login": http_authorizer(
                 service={"path_prefix": "/check"},
                 filter_enabled_metadata={
@@ -313,46 +331,23 @@ CASES = {
         },
         [Request(401), Request(200, headers=YES)],
         host=actions(
-            [
-                {
-                    "metadata": {
-                        "descriptor_key": "user",
-                        "metadata_key": {"key": "envoy.filters.http.ext_authz", "path": [{"key": "x-user"}]},
-                    }
-                }
-            ],
-            [
-                {
-                    "metadata": {
-                        "descriptor_key": "plan",
-                        "metadata_key": {"key": "a", "path": [{"key": "b"}]},
-                        "default_value": "free",
-                    }
-                }
-            ],
+            [by_metadata("user", "envoy.filters.http.ext_authz", "x-user")],
+            [by_metadata("plan", "a", "b", default_value="free")],
         ),
     ),
     "jwt_authn with rules": Case(
         {
-            "tokens": typed(
-                "jwt_authn.v3.JwtAuthentication",
-                providers=PROVIDERS,
+            "tokens": token_filter(
                 bypass_cors_preflight=True,
                 rules=[
                     {"match": {"path": "/app/health"}},
-                    {
-                        "match": {"prefix": "/app/any"},
-                        "requires": {"requires_any": {"requirements": [REMOTE, LOCAL_KEYS]}},
-                    },
+                    rule("/app/any", requires_any={"requirements": [REMOTE, LOCAL_KEYS]}),
                     {
                         "match": {"safe_regex": {"regex": "/app/al+"}},
                         "requires": {"requires_all": {"requirements": [REMOTE, {"provider_name": "second"}]}},
                     },
-                    {
-                        "match": {"prefix": "/open"},
-                        "requires": {"requires_any": {"requirements": [REMOTE, {"allow_missing": {}}]}},
-                    },
-                    {"match": {"prefix": "/special"}, "requires": {"allow_missing": {}}},
+                    rule("/open", requires_any={"requirements": [REMOTE, {"allow_missing": {}}]}),
+                    rule("/special", allow_missing={}),
                     {
                         "match": {
                             "prefix": "/app",
@@ -389,9 +384,7 @@ CASES = {
     ),
     "jwt_authn with routes": Case(
         {
-            "tokens": typed(
-                "jwt_authn.v3.JwtAuthentication",
-                providers=PROVIDERS,
+            "tokens": token_filter(
                 requirement_map={"shop": REMOTE, "bank": {"provider_and_audiences": {**REMOTE, "audiences": ["bank"]}}},
             )
         },
@@ -459,18 +452,7 @@ CASES = {
             ),
         },
         routes={
-            "special": {
-                "route": actions(
-                    [
-                        {
-                            "header_value_match": {
-                                "descriptor_value": "slow",
-                                "headers": [{"name": ":path", "string_match": {"suffix": "/slow"}}],
-                            }
-                        }
-                    ]
-                )
-            }
+            "special": {"route": actions([by_match("slow", {"name": ":path", "string_match": {"suffix": "/slow"}})])}
         },
     ),
     "global limit": Case(
@@ -491,15 +473,7 @@ CASES = {
                     [by_header("x-a"), by_header("x-b", skip_if_absent=True)],
                     [{"query_parameters": {"query_parameter_name": "q", "descriptor_key": "q"}}],
                     [{"masked_remote_address": {"v4_prefix_mask_len": 16}}],
-                    [
-                        {
-                            "header_value_match": {
-                                "descriptor_value": "v",
-                                "expect_match": False,
-                                "headers": [{"name": "x-a"}],
-                            }
-                        }
-                    ],
+                    [by_match("v", {"name": "x-a"}, expect_match=False)],
                 ),
                 **per_filter("limit", "ratelimit.v3.RateLimitPerRoute", vh_rate_limits="INCLUDE", domain="other"),
             },
@@ -594,16 +568,8 @@ CASES = {
             )
         },
         [Request(200), Request(200, "/special", {"x-a": "1", "x-b": "2", "x-c": "3", "x-copy": "4"})],
-        host=per_filter(
-            "headers", f"{MUTATION}PerRoute", mutations={"response_mutations": [{"append": option("x-level", "host")}]}
-        ),
-        routes={
-            "special": per_filter(
-                "headers",
-                f"{MUTATION}PerRoute",
-                mutations={"response_mutations": [{"append": option("x-level", "route")}]},
-            )
-        },
+        host=appends_level("host"),
+        routes={"special": appends_level("route")},
     ),
     "buffer": Case(
         {"buffer": typed("buffer.v3.Buffer", max_request_bytes=8)},
@@ -774,18 +740,14 @@ def ports(
         ),
     ]
     documents += [each for name, case in CASES.items() for each in meshd_resources(numbers[name], case)]
-    (home / "mesh.yaml").write_text(yaml.safe_dump_all(with_port(documents)))
-    listeners = [envoy_listener(str(numbers[name]), case) for name, case in CASES.items()]
-    arguments = [word for number in numbers.values() for word in ("--port", f"{number}=127.0.0.1:0")]
-    arguments += ["--admin", "off", "--health", "off", "--stats", "off"]
+    listeners = [envoy_listener(name, case) for name, case in CASES.items()]
     with (
         real_envoy(
             home, with_port({"listeners": listeners, "clusters": [static_cluster(SERVICE, http_port), ADDED, secure]})
         ) as envoy,
-        programs.running(home, "gateway", "--config", "mesh.yaml", *arguments) as program,
+        real_gateway(home, yaml.safe_dump_all(with_port(documents)), numbers) as ours,
     ):
-        ours = dict(re.findall(r"_(\d+)=127\.0\.0\.1:(\d+)", program.wait_for(r"INFO ready .*")[0]))
-        yield {name: (envoy[str(number)], int(ours[str(number)])) for name, number in numbers.items()}
+        yield {name: (envoy[name], ours[name]) for name in CASES}
 
 
 def grpc_web_content(body: bytes, *, is_text: bool) -> bytes:

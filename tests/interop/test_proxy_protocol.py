@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -12,34 +11,22 @@ from tests.support.builders.snapshots import cluster, forward, gateway, route, t
 from tests.support.fakes.connections import receive_all
 from tests.support.mesh.engine import RunningProxy
 from tests.support.mesh.sidecars import LOOPBACK, LoopbackMesh
-from tests.support.servers.web import find, listening, nginx
-from tests.support.system.ports import free_port
+from tests.support.servers.web import haproxy, nginx
 
 pytestmark = pytest.mark.slow
 
 TOLD = 'location / { return 200 "$proxy_protocol_addr:$proxy_protocol_port $proxy_protocol_server_port"; }'
-HAPROXY = """
-defaults
-  mode http
-  timeout client 10s
-frontend told
-  bind {host}:{port} accept-proxy
-  http-request return status 200 content-type text/plain lf-string "%ci:%cp %[dst_port]"
-"""
-
-
-@contextmanager
-def haproxy(home: Path) -> Iterator[int]:
-    port = free_port()
-    (home / "haproxy.cfg").write_text(HAPROXY.format(host=LOOPBACK, port=port))
-    with listening([find("haproxy"), "-db", "-f", str(home / "haproxy.cfg")], port):
-        yield port
+HAPROXY = 'http-request return status 200 content-type text/plain lf-string "%ci:%cp %[dst_port]"'
 
 
 @pytest.fixture(params=["nginx", "haproxy"])
 def port(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[int]:
     """Of a server that wants to be told."""
-    with nginx(tmp_path, TOLD, listen="proxy_protocol") if request.param == "nginx" else haproxy(tmp_path) as port:
+    servers = {
+        "nginx": nginx(tmp_path, TOLD, listen="proxy_protocol"),
+        "haproxy": haproxy(tmp_path, HAPROXY, bind="accept-proxy"),
+    }
+    with servers[request.param] as port:
         yield port
 
 

@@ -22,6 +22,7 @@ from typing import Any
 import attrs
 import pytest
 
+from tests.support.builders.resources import document
 from tests.support.system.machines import UnitMachine, unit_machine
 from tests.support.system.pages import (
     install_commands,
@@ -56,21 +57,7 @@ spec:
   - headers: {response: {set: {route: reviews}}}
     route: [{destination: {host: reviews}}]
 """
-QUOTA = """
-apiVersion: meshd.dev/v1
-kind: Quota
-metadata: {name: all}
-spec:
-  selector: {matchLabels: {app: reviews}}
-  amount: 1000000
-  per: month
-"""
-RULE = """
-apiVersion: {group}
-kind: {kind}
-metadata: {{name: later}}
-spec: {spec}
-"""
+QUOTA = document("Quota", "{selector: {matchLabels: {app: reviews}}, amount: 1000000, per: month}", name="all")
 
 
 @attrs.frozen
@@ -90,18 +77,18 @@ RELEASES = (
     Release(
         "c9ffc4a",
         (
-            RULE.format(
-                group="networking.istio.io/v1",
-                kind="DestinationRule",
-                spec="{host: reviews, trafficPolicy: {loadBalancer: {consistentHash: {httpHeaderName: user}}}}",
+            document(
+                "DestinationRule",
+                "{host: reviews, trafficPolicy: {loadBalancer: {consistentHash: {httpHeaderName: user}}}}",
+                name="later",
             ),
             "consistent hashing",
         ),
         (
-            RULE.format(
-                group="meshd.dev/v1",
-                kind="RateLimit",
-                spec="{selector: {matchLabels: {app: reviews}}, limits: [{requests: 1000, per: second}]}",
+            document(
+                "RateLimit",
+                "{selector: {matchLabels: {app: reviews}}, limits: [{requests: 1000, per: second}]}",
+                name="later",
             ),
             "rate limits",
         ),
@@ -110,19 +97,19 @@ RELEASES = (
     Release(
         "1ad51230",
         (
-            RULE.format(
-                group="meshd.dev/v1",
-                kind="HeaderPolicy",
-                spec="{selector: {matchLabels: {app: reviews}}, rules: [{errorPage: {html: Sorry}}]}",
+            document(
+                "HeaderPolicy",
+                "{selector: {matchLabels: {app: reviews}}, rules: [{errorPage: {html: Sorry}}]}",
+                name="later",
             ),
             "error pages",
         ),
         (
-            RULE.format(
-                group="security.istio.io/v1",
-                kind="RequestAuthentication",
-                spec="{selector: {matchLabels: {app: reviews}}, "
+            document(
+                "RequestAuthentication",
+                "{selector: {matchLabels: {app: reviews}}, "
                 "jwtRules: [{issuer: a, jwks: '{\"keys\": []}', presence: REQUIRED}]}",
+                name="later",
             ),
             "required user tokens",
         ),
@@ -254,7 +241,7 @@ def test_upgrade_and_rollback(
     pytestconfig: pytest.Config,
 ) -> None:
     old = released(release.commit, pytestconfig.cache.mkdir("releases"))
-    configuration = MESH + ("---" + QUOTA if release.bans_and_quotas else "")
+    configuration = MESH + ("---\n" + QUOTA if release.bans_and_quotas else "")
     with unit_machine(place, tmp_path, old, configuration) as machine:
         connection = HTTPConnection("127.0.0.1", int(machine.environment["OUTBOUND"]), timeout=PATIENCE)
 

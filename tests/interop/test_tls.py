@@ -48,18 +48,19 @@ def files(loopback: LoopbackMesh, tmp_path: Path) -> Files:
     return Files(tmp_path, str(web), str(roots))
 
 
+async def run(program: str, *arguments: str):
+    with trio.fail_after(PATIENCE):
+        return await trio.run_process(
+            [find(program), *arguments], capture_stdout=True, capture_stderr=True, check=False
+        )
+
+
 async def curl(
     proxy: RunningProxy, *flags: str, scheme: str = "https", listener: str = "0.0.0.0_80"
 ) -> tuple[int, str]:
     """Exit code and body."""
     url = f"{scheme}://localhost:{proxy.address(listener).port}/"
-    with trio.fail_after(PATIENCE):
-        done = await trio.run_process(
-            [find("curl"), "-sS", "--max-time", "10", *flags, url],
-            capture_stdout=True,
-            capture_stderr=True,
-            check=False,
-        )
+    done = await run("curl", "-sS", "--max-time", "10", *flags, url)
     return done.returncode, done.stdout.decode()
 
 
@@ -83,13 +84,7 @@ async def test_openssl_gets_the_certificate_whose_signatures_it_knows(loopback: 
     address = f"localhost:{proxy.address().port}"
     for version in ("-tls1_2", "-tls1_3"):
         for algorithm, kind in (("rsa_pss_rsae_sha256", "RSA-PSS"), ("ecdsa_secp256r1_sha256", "ECDSA")):
-            with trio.fail_after(PATIENCE):
-                done = await trio.run_process(
-                    [find("openssl"), "s_client", version, "-sigalgs", algorithm, "-connect", address],
-                    capture_stdout=True,
-                    capture_stderr=True,
-                    check=False,
-                )
+            done = await run("openssl", "s_client", version, "-sigalgs", algorithm, "-connect", address)
             assert f"Peer signature type: {kind}" in done.stdout.decode()
 
 
@@ -142,10 +137,7 @@ async def test_tls_is_passed_on_by_its_server_name(loopback: LoopbackMesh, files
         proxy = await loopback.proxy(assemble((listener,), (), [], there))
         assert await curl(proxy, "--cacert", files.roots, listener=listener.name) == (0, "localhost NONE https")
         other = ["--connect-to", f"elsewhere.example.com::localhost:{proxy.address(listener.name).port}"]
-        with trio.fail_after(PATIENCE):
-            done = await trio.run_process(
-                [find("curl"), "-sS", *other, "https://elsewhere.example.com/"], check=False, capture_stderr=True
-            )
+        done = await run("curl", "-sS", *other, "https://elsewhere.example.com/")
         assert done.returncode == 35
 
 

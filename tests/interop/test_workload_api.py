@@ -7,7 +7,6 @@ import http.client
 import http.server
 import os
 import ssl
-import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -29,20 +28,18 @@ from meshd.net.timers import Timers
 from meshd.protocol.messages.node import Selectors
 from tests.support.builders.envoy import named, static_cluster
 from tests.support.builders.pki import load_identity
+from tests.support.builders.resources import peer_authentication
 from tests.support.fakes.workload_api import BATCH, OURS, PARTNER, WEB, FakeKeyring
 from tests.support.mesh.sidecars import LoopbackMesh
 from tests.support.servers.envoy import real_envoy
 from tests.support.system import programs
-from tests.support.system.http import fetch
+from tests.support.system.http import Handler, ThreadedServer, fetch
 from tests.support.system.programs import PATIENCE
 
 pytestmark = pytest.mark.slow
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "security" / "envoy.yaml"
-STRICT = """
-{apiVersion: security.istio.io/v1, kind: PeerAuthentication, metadata: {name: default, namespace: istio-system},
- spec: {mtls: {mode: STRICT}}}
-"""
+STRICT = peer_authentication("{mtls: {mode: STRICT}}", "istio-system")
 T = TypeVar("T")
 
 
@@ -155,7 +152,7 @@ async def test_an_envoy_serves_with_its_certificate_and_each_renewal(agent: Agen
     ring.change(
         entries=tuple(attrs.evolve(each, selectors=Selectors(sha256=(digest,))) for each in ring.snapshot.entries)
     )
-    envoy = real_envoy(tmp_path, resources(agent.path), "--service-node", "web", "--service-cluster", "web")
+    envoy = real_envoy(tmp_path, resources(agent.path))
     ports = await away(envoy.__enter__)
     try:
         friend = ring.ca.issue(BATCH)
@@ -194,29 +191,24 @@ async def test_an_envoy_and_a_sidecar_know_each_other_without_a_control_plane(ag
         part for name in ("inbound", "outbound", "admin", "health", "stats") for part in (f"--{name}", "127.0.0.1:0")
     ]
 
-    def play() -> tuple[int, int]:
-        server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), http.server.BaseHTTPRequestHandler)
-        threading.Thread(target=server.serve_forever, daemon=True).start()
+    def play(server: ThreadedServer) -> tuple[int, int]:
         config = tmp_path / "strict.yaml"
         config.write_text(STRICT)
         command = ("sidecar", "--config", str(config), "--upstream", f":{server.server_address[1]}", *ports)
         with programs.running(tmp_path, *command) as sidecar:
             sidecar.wait_for("mutual TLS is available")
             port = int(sidecar.wait_for(r"virtualInbound=127\.0\.0\.1:(\d+)")[1])
-            with real_envoy(
-                tmp_path, calling(agent.path, port), "--service-node", "a", "--service-cluster", "a"
-            ) as envoy:
+            with real_envoy(tmp_path, calling(agent.path, port)) as envoy:
                 deadline = time.monotonic() + PATIENCE
                 # It listens once it has its secrets.
                 while not (found := ask("127.0.0.1", envoy["web"])) and time.monotonic() < deadline:
                     time.sleep(0.05)
             plain = ask("127.0.0.1", port)
-        server.shutdown()
-        server.server_close()
         return found, plain
 
     # The application has no methods; who comes without a certificate does not get that far.
-    assert await away(play) == (501, 0)
+    with ThreadedServer(Handler) as server:
+        assert await away(play, server) == (501, 0)
 
 
 def ask(host: str, port: int) -> int:

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import json
-import socket
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +22,7 @@ from meshd.proxy.envoy.routes.tables import route_configuration
 from tests.interop.agreement import istiod
 from tests.interop.agreement.calls import LOG, Called, Outcome, ScenarioNetwork, backend, domain, outcome, run_scenario
 from tests.interop.agreement.scenario import AUTHORIZER, Host, Scenario
+from tests.interop.runs import dead_address, in_trio, read_log
 from tests.interop.translated import clusters_of
 from tests.support.builders.compiled import GATEWAY, compiled
 from tests.support.builders.envoy import http_listener
@@ -32,12 +32,8 @@ from tests.support.mesh.engine import RunningProxy
 from tests.support.servers.envoy import real_envoy
 
 LOOPBACK = "127.0.0.1"
-SILENT = "127.0.0.77"
-"""Where hosts are that do not answer at all."""
 AT_ONCE = 12
 """Scenarios that a real Envoy plays at the same time."""
-LOOKS = 100
-"""How often a log is looked at that is not complete."""
 
 Places = Mapping[str, Address]
 Written = tuple[list[dict[str, Any]], list[dict[str, Any]]]
@@ -64,7 +60,10 @@ class EnvoyResult:
     places: Places
 
 
-def by_envoy(scenarios: Sequence[Scenario], folder: Path, *, translated: bool = False) -> dict[str, EnvoyResult]:
+@in_trio(virtual_time=False)
+async def by_envoy(
+    nursery, scenarios: Sequence[Scenario], folder: Path, *, translated: bool = False
+) -> dict[str, EnvoyResult]:
     """What becomes of all scenarios, by name.
 
     Args:
@@ -72,83 +71,52 @@ def by_envoy(scenarios: Sequence[Scenario], folder: Path, *, translated: bool = 
         folder: For Envoy's files.
         translated: Clusters and routes are a snapshot's as ``meshd.proxy.envoy`` says them, instead of as Istio does.
     """
-    return trio.run(_by_envoy, scenarios, folder, translated)
-
-
-async def _by_envoy(scenarios: Sequence[Scenario], folder: Path, translated: bool) -> dict[str, EnvoyResult]:
     asked: dict[str, list[list[Called]]] = {}
     limit = trio.CapacityLimiter(AT_ONCE)
     with ExitStack() as stack:
-        async with trio.open_nursery() as nursery:
-            network = await open_sockets(nursery)
-            backends = {
-                each.name: {name: backend(name, host) for name, host in _everybody(each).items()} for each in scenarios
-            }
-            places: dict[str, dict[str, Address]] = {}
+        network = await open_sockets(nursery)
+        backends = {
+            each.name: {name: backend(name, host) for name, host in _everybody(each).items()} for each in scenarios
+        }
+        places: dict[str, dict[str, Address]] = {}
+        for each in scenarios:
+            places[each.name] = found = {}
+            for name, host in _everybody(each).items():
+                if host.refuses or host.silent:
+                    found[name] = stack.enter_context(dead_address(silent=host.silent))
+                else:
+                    run = backends[each.name][name].run
+                    found[name] = await nursery.start(run, network, Address(LOOPBACK, 0))
+        log = folder / "access.log"
+        writer = _translated if translated else _of_istio
+        made = {each.name: writer(each, places[each.name], folder) for each in scenarios}
+        resources = _resources(scenarios, {name: routes for name, (_, routes) in made.items()}, log)
+        if translated:
+            resources["listeners"] = [_hearing(each) for each in resources["listeners"]]
+        resources["clusters"] = [cluster for clusters, _ in made.values() for cluster in clusters]
+        ports = stack.enter_context(real_envoy(folder, resources, "--file-flush-interval-msec", "20"))
+
+        async def one(scenario: Scenario) -> None:
+            async with limit:
+                proxy = Address(LOOPBACK, ports[_listener(scenario)])
+                asked[scenario.name] = await run_scenario(
+                    scenario, ScenarioNetwork(network, proxy, places[scenario.name]), nursery
+                )
+
+        async with trio.open_nursery() as playing:
             for each in scenarios:
-                places[each.name] = found = {}
-                for name, host in _everybody(each).items():
-                    if host.refuses or host.silent:
-                        found[name] = stack.enter_context(_nobody(silent=host.silent))
-                    else:
-                        run = backends[each.name][name].run
-                        found[name] = await nursery.start(run, network, Address(LOOPBACK, 0))
-            log = folder / "access.log"
-            writer = _translated if translated else _of_istio
-            made = {each.name: writer(each, places[each.name], folder) for each in scenarios}
-            resources = _resources(scenarios, {name: routes for name, (_, routes) in made.items()}, log)
-            if translated:
-                resources["listeners"] = [_hearing(each) for each in resources["listeners"]]
-            resources["clusters"] = [cluster for clusters, _ in made.values() for cluster in clusters]
-            ports = stack.enter_context(real_envoy(folder, resources, "--file-flush-interval-msec", "20"))
-
-            async def one(scenario: Scenario) -> None:
-                async with limit:
-                    proxy = Address(LOOPBACK, ports[_listener(scenario)])
-                    asked[scenario.name] = await run_scenario(
-                        scenario, ScenarioNetwork(network, proxy, places[scenario.name]), nursery
-                    )
-
-            async with trio.open_nursery() as playing:
-                for each in scenarios:
-                    playing.start_soon(one, each)
-            logged = await _logged(log, {call.name for found in asked.values() for calls in found for call in calls})
-            nursery.cancel_scope.cancel()
+                playing.start_soon(one, each)
+        names = {call.name for found in asked.values() for calls in found for call in calls}
+        logged = _by_call(await read_log(log, lambda entries: names <= _by_call(entries).keys()))
+        assert names <= logged.keys(), f"envoy has not logged {sorted(names - logged.keys())}"
     return {
         each.name: EnvoyResult(outcome(each, asked[each.name], backends[each.name], logged), places[each.name])
         for each in scenarios
     }
 
 
-async def _logged(log: Path, calls: set[str]) -> dict[str, Mapping[str, Any]]:
-    """The lines of these calls, once they are all there."""
-    for _ in range(LOOKS):
-        text = await trio.Path(log).read_text()
-        found = _by_call(json.loads(line) for line in text.splitlines(keepends=True) if line.endswith("\n"))
-        if calls <= found.keys():
-            return found
-        await trio.sleep(0.05)
-    raise AssertionError(f"envoy has not logged {sorted(calls - found.keys())}")
-
-
 def _by_call(lines: Iterable[Mapping[str, Any]]) -> dict[str, Mapping[str, Any]]:
     return {str(line["call"]): line for line in lines}
-
-
-@contextmanager
-def _nobody(*, silent: bool) -> Iterator[Address]:
-    """An address where connections are refused, or are not even answered."""
-    with ExitStack() as stack:
-        sock = stack.enter_context(socket.socket())
-        sock.bind((SILENT if silent else LOOPBACK, 0))
-        if silent:
-            # Once its line is full, a listener lets others knock.
-            sock.listen(0)
-            for _ in range(3):
-                knocking = stack.enter_context(socket.socket())
-                knocking.setblocking(False)
-                knocking.connect_ex(sock.getsockname())
-        yield Address(*sock.getsockname())
 
 
 def _of_istio(scenario: Scenario, places: Places, _folder: Path) -> Written:
@@ -246,27 +214,22 @@ def _protocol(scenario: Scenario, service: str) -> str:
 # meshd.
 
 
-def by_meshd(scenario: Scenario, places: Places) -> Outcome:
+@in_trio(virtual_time=True)
+async def by_meshd(nursery, scenario: Scenario, places: Places) -> Outcome:
     """What becomes of a scenario whose hosts are at these places."""
-    return trio.run(_by_meshd, scenario, places, clock=trio.testing.MockClock(autojump_threshold=0))
-
-
-async def _by_meshd(scenario: Scenario, places: Places) -> Outcome:
     backends = {name: backend(name, host) for name, host in _everybody(scenario).items()}
     network = MemoryNetwork()
     listener = "0.0.0.0_80" if scenario.authorizer else "virtualOutbound"
     snapshot = _compiled(scenario, places)
     logging = attrs.evolve(snapshot.telemetry, access_log=AccessLog(encoding="JSON", format=json.dumps(LOG)))
-    async with trio.open_nursery() as nursery:
-        for name, host in _everybody(scenario).items():
-            if host.silent:
-                network.silent.add(places[name].host)
-            elif not host.refuses:
-                await nursery.start(backends[name].run, network, places[name])
-        proxy = await RunningProxy.start(nursery, attrs.evolve(snapshot, telemetry=logging), network=network)
-        asked = await run_scenario(scenario, ScenarioNetwork(network, proxy.address(listener), places), nursery)
-        logged = _by_call(await proxy.logs())
-        nursery.cancel_scope.cancel()
+    for name, host in _everybody(scenario).items():
+        if host.silent:
+            network.silent.add(places[name].host)
+        elif not host.refuses:
+            await nursery.start(backends[name].run, network, places[name])
+    proxy = await RunningProxy.start(nursery, attrs.evolve(snapshot, telemetry=logging), network=network)
+    asked = await run_scenario(scenario, ScenarioNetwork(network, proxy.address(listener), places), nursery)
+    logged = _by_call(await proxy.logs())
     return outcome(scenario, asked, backends, logged)
 
 

@@ -20,11 +20,12 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import RouteMatch
 from tests.interop.legal_messages.messages import Case, Message
 from tests.interop.legal_messages.peers import Http1Peer, Http2Peer, call, serve
+from tests.interop.runs import in_trio
 from tests.support.builders.snapshots import cluster, forward, gateway, outbound, route
 from tests.support.fakes.backends import RawUpstream
 from tests.support.fakes.connections import open_sockets
 from tests.support.mesh.engine import RunningProxy
-from tests.support.servers.envoy import real_envoy, static_resources
+from tests.support.servers.envoy import merged_resources, real_envoy
 
 TIMEOUT = 30.0
 """Seconds after which a call has no response."""
@@ -94,34 +95,21 @@ async def _send(network: Network, proxies: Mapping[Way, Address], cases: Sequenc
     return results
 
 
-def through_meshd(cases: Sequence[Case]) -> list[Result]:
-    return trio.run(_through_meshd, cases, clock=trio.testing.MockClock(autojump_threshold=0))
-
-
-async def _through_meshd(cases: Sequence[Case]) -> list[Result]:
+@in_trio(virtual_time=True)
+async def through_meshd(nursery, cases: Sequence[Case]) -> list[Result]:
     network, received, proxies = MemoryNetwork(), {}, {}
-    async with trio.open_nursery() as nursery:
-        for way, snapshot in (await _start_servers(nursery, network, cases, received)).items():
-            proxies[way] = (await RunningProxy.start(nursery, snapshot, network=network)).address(
-                snapshot.listeners[0].name
-            )
-        results = await _send(network, proxies, cases, received)
-        nursery.cancel_scope.cancel()
-    return results
+    for way, snapshot in (await _start_servers(nursery, network, cases, received)).items():
+        proxies[way] = (await RunningProxy.start(nursery, snapshot, network=network)).address(
+            snapshot.listeners[0].name
+        )
+    return await _send(network, proxies, cases, received)
 
 
-def through_envoy(cases: Sequence[Case], folder: Path) -> list[Result]:
-    return trio.run(_through_envoy, cases, folder)
-
-
-async def _through_envoy(cases: Sequence[Case], folder: Path) -> list[Result]:
-    async with trio.open_nursery() as nursery:
-        received = {}
-        network = await open_sockets(nursery)
-        snapshots = await _start_servers(nursery, network, cases, received)
-        parts = [static_resources(each, folder / "access.log") for each in snapshots.values()]
-        with real_envoy(folder, {kind: [each for part in parts for each in part[kind]] for kind in parts[0]}) as ports:
-            proxies = {way: Address("127.0.0.1", ports[each.listeners[0].name]) for way, each in snapshots.items()}
-            results = await _send(network, proxies, cases, received)
-        nursery.cancel_scope.cancel()
-    return results
+@in_trio(virtual_time=False)
+async def through_envoy(nursery, cases: Sequence[Case], folder: Path) -> list[Result]:
+    received = {}
+    network = await open_sockets(nursery)
+    snapshots = await _start_servers(nursery, network, cases, received)
+    with real_envoy(folder, merged_resources(snapshots.values(), folder / "access.log")) as ports:
+        proxies = {way: Address("127.0.0.1", ports[each.listeners[0].name]) for way, each in snapshots.items()}
+        return await _send(network, proxies, cases, received)

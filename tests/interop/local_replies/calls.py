@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -148,9 +147,9 @@ def _answered(status: int, headers: Iterable[tuple[str, str]], body: bytes, *, c
     return Answered(status, body.decode(), tuple(shown), closes)
 
 
-def with_logs(seen: Mapping[str, Answered], lines: Sequence[str]) -> dict[str, Answered]:
+def with_logs(seen: Mapping[str, Answered], lines: Sequence[Mapping[str, str]]) -> dict[str, Answered]:
     """The answers by call, together with what the access log says about them."""
-    logged = {each["call"]: each for each in map(json.loads, lines)}
+    logged = {each["call"]: each for each in lines}
     found = dict(seen)
     for call in seen.keys() & logged.keys():
         entry = logged[call]

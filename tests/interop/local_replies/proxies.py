@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import json
-import socket
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import attrs
@@ -17,10 +14,11 @@ from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
 from tests.interop.local_replies.calls import FULL, Answered, Request, application, by_http1, by_http2, with_logs
 from tests.interop.local_replies.configuration import snapshots
+from tests.interop.runs import dead_address, in_trio, read_log
 from tests.support.fakes.backends import FakeClient, RawUpstream
 from tests.support.fakes.connections import open_sockets
 from tests.support.mesh.engine import RunningProxy
-from tests.support.servers.envoy import real_envoy, static_resources
+from tests.support.servers.envoy import merged_resources, real_envoy
 
 APP, CLOSED = Address("127.0.0.1", 8080), Address("127.0.0.1", 8081)
 LISTENERS = {"gateway": "0.0.0.0_80", "inbound": "virtualInbound", "outbound": "virtualOutbound"}
@@ -28,8 +26,6 @@ LISTENERS = {"gateway": "0.0.0.0_80", "inbound": "virtualInbound", "outbound": "
 AT_ONCE = 8
 LONGEST = 10.0
 """Seconds after which a call has no response."""
-LOOKS = 100
-"""How often an incomplete log is read again."""
 
 
 @attrs.frozen
@@ -72,60 +68,28 @@ async def _play(network: Network, proxies: Mapping[str, Address], calls: Sequenc
     return seen
 
 
-def by_meshd(calls: Sequence[Call], keys: str) -> dict[str, Answered]:
+@in_trio(virtual_time=True)
+async def by_meshd(nursery, calls: Sequence[Call], keys: str) -> dict[str, Answered]:
     """What meshd's own proxy answers, by call."""
-    return trio.run(_by_meshd, calls, keys, clock=trio.testing.MockClock(autojump_threshold=0))
-
-
-async def _by_meshd(calls: Sequence[Call], keys: str) -> dict[str, Answered]:
     network = MemoryNetwork()
-    async with trio.open_nursery() as nursery:
-        await nursery.start(RawUpstream(application).run, network, APP)
-        proxies = [await RunningProxy.start(nursery, each, network=network) for each in snapshots(APP, CLOSED, keys)]
-        bound = {name: proxy.address(name) for proxy in proxies for name in proxy.engine.addresses}
-        seen = await _play(network, {way: bound[name] for way, name in LISTENERS.items()}, calls)
-        lines = [line for proxy in proxies for line in map(json.dumps, await proxy.logs())]
-        nursery.cancel_scope.cancel()
+    await nursery.start(RawUpstream(application).run, network, APP)
+    proxies = [await RunningProxy.start(nursery, each, network=network) for each in snapshots(APP, CLOSED, keys)]
+    bound = {name: proxy.address(name) for proxy in proxies for name in proxy.engine.addresses}
+    seen = await _play(network, {way: bound[name] for way, name in LISTENERS.items()}, calls)
+    lines = [line for proxy in proxies for line in await proxy.logs()]
     return with_logs(seen, lines)
 
 
-def by_envoy(calls: Sequence[Call], keys: str, folder: Path) -> dict[str, Answered]:
+@in_trio(virtual_time=False)
+async def by_envoy(nursery, calls: Sequence[Call], keys: str, folder: Path) -> dict[str, Answered]:
     """What Envoy answers with the same snapshots."""
-    return trio.run(_by_envoy, calls, keys, folder)
-
-
-async def _by_envoy(calls: Sequence[Call], keys: str, folder: Path) -> dict[str, Answered]:
     log = folder / "access.log"
-    with _closed() as closed:
-        async with trio.open_nursery() as nursery:
-            network = await open_sockets(nursery)
-            app = await nursery.start(RawUpstream(application).run, network, Address("127.0.0.1", 0))
-            made = [static_resources(each, log) for each in snapshots(app, closed, keys)]
-            clusters = {each["name"]: each for resources in made for each in resources["clusters"]}
-            listeners = [each for resources in made for each in resources["listeners"]]
-            resources = {"clusters": list(clusters.values()), "listeners": listeners}
-            with real_envoy(folder, resources, "--file-flush-interval-msec", "20") as ports:
-                proxies = {way: Address("127.0.0.1", ports[name]) for way, name in LISTENERS.items()}
-                seen = await _play(network, proxies, calls)
-                lines = await _logged(log, len(seen))
-            nursery.cancel_scope.cancel()
+    with dead_address() as closed:
+        network = await open_sockets(nursery)
+        app = await nursery.start(RawUpstream(application).run, network, Address("127.0.0.1", 0))
+        resources = merged_resources(snapshots(app, closed, keys), log)
+        with real_envoy(folder, resources, "--file-flush-interval-msec", "20") as ports:
+            proxies = {way: Address("127.0.0.1", ports[name]) for way, name in LISTENERS.items()}
+            seen = await _play(network, proxies, calls)
+            lines = await read_log(log, lambda entries: len(entries) >= len(seen))
     return with_logs(seen, lines)
-
-
-@contextmanager
-def _closed() -> Iterator[Address]:
-    """An address that refuses connections."""
-    with socket.socket() as held:
-        held.bind(("127.0.0.1", 0))
-        yield Address(*held.getsockname())
-
-
-async def _logged(log: Path, count: int) -> list[str]:
-    """The lines of the access log, when there is one for each call."""
-    lines: list[str] = []
-    for _ in range(LOOKS):
-        lines = [line for line in (await trio.Path(log).read_text()).splitlines(keepends=True) if line.endswith("\n")]
-        if len(lines) >= count:
-            break
-        await trio.sleep(0.05)
-    return lines

@@ -9,9 +9,7 @@ import http.client
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
-from http.server import ThreadingHTTPServer
 from pathlib import Path
-from threading import Thread
 from typing import Any
 
 import attrs
@@ -23,10 +21,10 @@ from meshd.protocol.snapshot.route import Forward, Route, RouteMatch, RouteTable
 from meshd.proxy.envoy.filters.chain import SESSION_FILTER
 from meshd.proxy.http.router import RouteEntry, Selector, Target
 from meshd.request.exchange import Reply
-from tests.support.builders.envoy import FILTERS, ROUTER, http_listener
+from tests.support.builders.envoy import FILTERS, ROUTER, http_listener, static_cluster
 from tests.support.builders.exchanges import gateway_exchange
 from tests.support.servers.envoy import real_envoy
-from tests.support.system.http import Handler
+from tests.support.system.http import Handler, ThreadedServer
 
 ADDED = frozenset(
     (
@@ -98,9 +96,6 @@ def asked(
     folder: Path, configurations: Mapping[str, dict[str, Any]], filters: Sequence[dict[str, Any]] = (SESSIONS,)
 ) -> Iterator[dict[str, http.client.HTTPConnection]]:
     """An Envoy with a listener for each route configuration; gives connections to them by name."""
-    server = ThreadingHTTPServer(("127.0.0.1", 0), _EchoHandler)
-    server.daemon_threads = True
-    Thread(target=server.serve_forever, daemon=True).start()
     reported = [{"header": {"key": name, "value": value}} for name, value in REPORT_HEADERS.items()]
     listeners = [
         http_listener(
@@ -108,17 +103,11 @@ def asked(
         )
         for name, each in configurations.items()
     ]
-    clusters = [_cluster(name, server.server_port) for name in sorted(_clusters(configurations.values()))]
-    try:
-        with real_envoy(folder, {"listeners": listeners, "clusters": clusters}) as ports, ExitStack() as open_ones:
-            client = http.client.HTTPConnection
-            yield {
-                name: open_ones.enter_context(closing(client("127.0.0.1", port, timeout=10)))
-                for name, port in ports.items()
-            }
-    finally:
-        server.shutdown()
-        server.server_close()
+    with ThreadedServer(_EchoHandler) as server:
+        clusters = [static_cluster(name, server.server_port) for name in sorted(_clusters(configurations.values()))]
+        with real_envoy(folder, {"listeners": listeners, "clusters": clusters}) as ports, ExitStack() as stack:
+            clients = {name: http.client.HTTPConnection("127.0.0.1", port, timeout=10) for name, port in ports.items()}
+            yield {name: stack.enter_context(closing(each)) for name, each in clients.items()}
 
 
 def _clusters(found: Iterable[Any]) -> set[str]:
@@ -130,12 +119,6 @@ def _clusters(found: Iterable[Any]) -> set[str]:
                 names.update(name for name in (action.get("cluster"),) if name)
                 names.update(one["name"] for one in action.get("weighted_clusters", {}).get("clusters", ()))
     return names
-
-
-def _cluster(name: str, port: int) -> dict[str, Any]:
-    address = {"socket_address": {"address": "127.0.0.1", "port_value": port}}
-    endpoints = [{"lb_endpoints": [{"endpoint": {"address": address}}]}]
-    return {"name": name, "type": "STATIC", "load_assignment": {"cluster_name": name, "endpoints": endpoints}}
 
 
 def by_envoy(connection: http.client.HTTPConnection, ask: Ask) -> Seen:

@@ -8,7 +8,7 @@ import shutil
 import socket
 import subprocess
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from http.client import HTTPResponse
 from pathlib import Path
@@ -162,6 +162,13 @@ def without_type(resource: dict[str, Any]) -> dict[str, Any]:
 
 def fail_if_omitted(what: str) -> None:
     raise AssertionError(f"{what} was left out")
+
+
+def merged_resources(snapshots: Iterable[Snapshot], log: Path) -> dict[str, Any]:
+    """``static_resources`` for one Envoy that serves several snapshots."""
+    parts = [static_resources(each, log) for each in snapshots]
+    clusters = {each["name"]: each for part in parts for each in part["clusters"]}
+    return {"clusters": [*clusters.values()], "listeners": [each for part in parts for each in part["listeners"]]}
 
 
 def static_resources(snapshot: Snapshot, log: Path) -> dict[str, Any]:

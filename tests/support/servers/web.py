@@ -36,7 +36,7 @@ defaults
   timeout client 10s
   timeout server 10s
 frontend web
-  bind {host}:{port}
+  bind {host}:{port} {bind}
   {frontend}
 """
 
@@ -72,11 +72,11 @@ def nginx(home: Path, server: str, *, listen: str = "", http: str = "") -> Itera
 
 
 @contextmanager
-def haproxy(home: Path, frontend: str) -> Iterator[int]:
+def haproxy(home: Path, frontend: str, *, bind: str = "") -> Iterator[int]:
     """HAProxy with the directives of one frontend; further sections can follow them."""
     port = free_port()
     config = home / "haproxy.cfg"
-    config.write_text(HAPROXY.format(host=LOOPBACK, port=port, frontend=frontend))
+    config.write_text(HAPROXY.format(host=LOOPBACK, port=port, frontend=frontend, bind=bind))
     with listening([find("haproxy"), "-db", "-f", str(config)], port):
         yield port
 

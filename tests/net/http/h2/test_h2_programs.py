@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 import trio
 
-from meshd.errors import ConnectionLost
 from meshd.net.address import Address
 from meshd.net.http.h2.client import connect_h2
 from meshd.net.http.headers import RequestHead
@@ -15,19 +14,9 @@ from meshd.net.network import SocketNetwork
 from meshd.net.timers import Timers
 from tests.net.http.servers import echo, listen
 from tests.support.fakes.connections import begin_request, receive_body
-from tests.support.servers.web import find
+from tests.support.servers.web import find, nginx
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
-
-NGINX = """
-pid {folder}/nginx.pid; error_log /dev/null crit; daemon off; master_process off;
-events {{ worker_connections 64; }}
-http {{
-  access_log off; client_body_temp_path {folder}; proxy_temp_path {folder}; fastcgi_temp_path {folder};
-  uwsgi_temp_path {folder}; scgi_temp_path {folder};
-  server {{ listen 127.0.0.1:{port} http2; root {folder}; add_trailer x-sum 1; }}
-}}
-"""
 
 
 @pytest.fixture
@@ -85,21 +74,10 @@ async def test_h2load(url: str) -> None:
 
 
 async def test_nginx(network: SocketNetwork, nursery: trio.Nursery, timers: Timers, tmp_path: Path) -> None:
-    find("nginx")
-    probe = network.listen(Address("127.0.0.1", 0))
-    address = probe.address
-    probe.close()
     (tmp_path / "file").write_bytes(b"x" * 300_000)
-    (tmp_path / "nginx.conf").write_text(NGINX.format(folder=tmp_path, port=address.port))
-    server = await nursery.start(trio.run_process, [find("nginx"), "-c", str(tmp_path / "nginx.conf")])
-    try:
+    with nginx(tmp_path, f"root {tmp_path}; add_trailer x-sum 1;", listen="http2") as port:
         with trio.fail_after(30):
-            while True:
-                try:
-                    connection = await network.connect(address)
-                    break
-                except ConnectionLost:
-                    await trio.sleep(0.05)
+            connection = await network.connect(Address("127.0.0.1", port))
             client = await connect_h2(connection, nursery, timers=timers)
             for _ in range(5):
                 stream = await begin_request(client, RequestHead(b"GET", b"/file", b"h"), end=True)
@@ -109,5 +87,3 @@ async def test_nginx(network: SocketNetwork, nursery: trio.Nursery, timers: Time
                 assert stream.body.trailers is not None
                 stream.finish()
             client.close()
-    finally:
-        server.terminate()

@@ -85,7 +85,7 @@ def rewrites() -> Iterator[tuple[StringMatch | None, Forward | Redirect]]:
 
 def test_paths(tmp_path: Path) -> None:
     tables = [
-        RouteTable(f"t{index}", (VirtualHost("v", ("*",), (Route("r", RouteMatch(path=path), action),)),))
+        one_host(f"t{index}", Route("r", RouteMatch(path=path), action))
         for index, (path, action) in enumerate(rewrites())
     ]
     targets = ["/", "/foo", "/foo/", "/foo/x", "/foo//x", "/foobar/x", "/FOO/x?q=/foo", "/a/b/x", "/foo?q", "/bar/foo"]
@@ -117,10 +117,7 @@ WORDS = ("", "a", "ab", "AB", "abc", "cab", "ab/c", "x,ab")
 def test_matches(tmp_path: Path) -> None:
     """Each by itself, before a route for the rest."""
     rest = Route("rest", RouteMatch(), DirectResponse(418, "tea" * 2000))
-    tables = [
-        RouteTable(f"t{index}", (VirtualHost("v", ("*",), (Route("r", match, forward()), rest)),))
-        for index, match in enumerate(ASKED)
-    ]
+    tables = [one_host(f"t{index}", Route("r", match, forward()), rest) for index, match in enumerate(ASKED)]
     listed = [
         *(Ask("/a?z=1", host, method) for host in ("a", "shop:80", "SHOP:80") for method in ("GET", "POST", "PUT")),
         *(Ask("/?z=1", headers=(("x-a", value),)) for value in WORDS),
@@ -151,10 +148,10 @@ def test_headers(tmp_path: Path) -> None:
         for host in ("", "mine:80"):
             action = Forward((weighted, WeightedCluster("d", 0)), rewrite=Rewrite(host=host))
             route = Route("r", RouteMatch(), action, request_headers=mine, response_headers=mine)
-            tables.append(RouteTable(f"t{index}{host}", (VirtualHost("v", ("*",), (route,)),)))
+            tables.append(one_host(f"t{index}{host}", route))
     for index, mine in enumerate(EDITS):
         route = Route("r", RouteMatch(), DirectResponse(503), response_headers=mine)
-        tables.append(RouteTable(f"d{index}", (VirtualHost("v", ("*",), (route,)),)))
+        tables.append(one_host(f"d{index}", route))
     some = (("x-a", "a"), ("x-b", "b"), ("x-c", "c"))
     compare(tmp_path, {table: [Ask("/path?z=1"), Ask("/path", headers=some)] for table in tables})
 
@@ -221,8 +218,12 @@ def test_sessions_stay_with_their_destination(tmp_path: Path) -> None:
             assert {ask(name, cookies) for name in shares for _ in range(5)} == {(cluster, "")}
 
 
+def one_host(name: str, *routes: Route) -> RouteTable:
+    return RouteTable(name, (VirtualHost("v", ("*",), routes),))
+
+
 def _to(action: Forward, name: str) -> RouteTable:
-    return RouteTable(name, (VirtualHost("v", ("*",), (Route("r", RouteMatch(), action),)),))
+    return one_host(name, Route("r", RouteMatch(), action))
 
 
 def test_a_token_chooses_the_route(tmp_path: Path) -> None:
@@ -230,20 +231,8 @@ def test_a_token_chooses_the_route(tmp_path: Path) -> None:
     rules = TokenRules((TokenRule("me", keys=signer.jwks),), reroute=True)
     admins = (HeaderMatch("[realm][groups]", S(K.EXACT, "admin")),)
     outsiders = (HeaderMatch("[realm][groups]", S(K.PREFIX, "staff"), invert=True),)
-    found = RouteTable(
-        "http.80",
-        (
-            VirtualHost(
-                "v",
-                ("*",),
-                (
-                    Route("admins", RouteMatch(claims=admins), forward()),
-                    Route("outsiders", RouteMatch(claims=outsiders), forward()),
-                    Route("rest", RouteMatch(), forward()),
-                ),
-            ),
-        ),
-    )
+    claims = {"admins": admins, "outsiders": outsiders, "rest": ()}
+    found = one_host("http.80", *(Route(name, RouteMatch(claims=each), forward()) for name, each in claims.items()))
     tokens = {
         "admins": {"groups": ["staff-a", "admin"]},
         "outsiders": {"groups": "guest"},
@@ -293,10 +282,7 @@ def test_explicit_proxies(tmp_path: Path) -> None:
             }
             for host, port in product(sorted({*hosts, "x.b.mall", "nobody"}), PORTS):
                 ask = Ask("/x", f"{host}{port}")
-                theirs = by_envoy(connections[str(number)], ask)
-                ours = by_meshd(select, ask, 80, theirs.cluster)
-                if ours != theirs:
-                    wrong.append(f"{number} {ask}\n ours   {ours}\n theirs {theirs}")
+                wrong += difference(number, connections[str(number)], select, ask, 80)
     assert not wrong, "\n".join([f"{len(wrong)} differ", *wrong[:10]])
 
 
@@ -347,6 +333,12 @@ def _by_port(domains: Mapping[str, tuple[str, ...]]) -> tuple[RouteTable, ...]:
     )
 
 
+def difference(name: object, envoy: http.client.HTTPConnection, select, ask: Ask, port: int) -> list[str]:
+    theirs = by_envoy(envoy, ask)
+    ours = by_meshd(select, ask, port, theirs.cluster)
+    return [f"{name}\n {ask}\n ours   {ours}\n theirs {theirs}"] if ours != theirs else []
+
+
 def compare(folder: Path, tables: dict[RouteTable, list[Ask]]) -> None:
     """Both are asked, and must agree."""
     configurations = {table.name: route_configuration(table, print) for table in tables}
@@ -356,8 +348,5 @@ def compare(folder: Path, tables: dict[RouteTable, list[Ask]]) -> None:
         for table, listed in tables.items():
             select = router.selector(HttpManager(route_table=table.name))
             for ask in dict.fromkeys(listed):
-                theirs = by_envoy(connections[table.name], ask)
-                ours = by_meshd(select, ask, port_of(table), theirs.cluster)
-                if ours != theirs:
-                    wrong.append(f"{table}\n {ask}\n ours   {ours}\n theirs {theirs}")
+                wrong += difference(table, connections[table.name], select, ask, port_of(table))
     assert not wrong, "\n".join([f"{len(wrong)} differ", *wrong[:10]])
