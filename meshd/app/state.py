@@ -6,11 +6,13 @@ import json
 import logging
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+
+import attrs
 
 from meshd.app.settings import ControlAccess
 from meshd.certs import files
 from meshd.errors import ConfigError, StartError
+from meshd.protocol.snapshot.codec import read_json
 
 logger = logging.getLogger(__name__)
 
@@ -52,6 +54,12 @@ def node_name(hostname: str, service: str, version: str, port: int) -> str:
     return f"{'-'.join(parts) or 'sidecar'}.{host or 'localhost'}.{port}"
 
 
+@attrs.frozen
+class _SavedControl:
+    url: str
+    bundle: str
+
+
 def remember_control(state: Path, access: ControlAccess) -> None:
     """Store the address of the control plane next to its configuration. The token is never stored."""
     try:
@@ -73,18 +81,18 @@ def read_control(state: Path) -> ControlAccess | None:
         if state.is_file():
             raise StartError(f"{state} is a file, not a directory: give another state directory with --state DIR")
         data = files.read(state / CONTROL_FILE)
-        return None if data is None else _parse_access(json.loads(data))
+        return None if data is None else _parse_access(read_json(data, _SavedControl))
     except PermissionError as error:
         problem = files.permission_problem(state / CONTROL_FILE)
         raise StartError(f"the state directory of this proxy (--state) cannot be read: {problem}") from error
-    except (OSError, ValueError, TypeError, KeyError, RecursionError, ConfigError) as error:
+    except (OSError, ValueError, ConfigError) as error:
         raise StartError(
             f"{state / CONTROL_FILE}: the control plane of this proxy is unreadable;"
             f" give it with --control URL, or remove {state} to start again"
         ) from error
 
 
-def _parse_access(plain: Any) -> ControlAccess:
-    access = ControlAccess(str(plain["url"]), trust_bundle=str(plain["bundle"]))
+def _parse_access(saved: _SavedControl) -> ControlAccess:
+    access = ControlAccess(saved.url, trust_bundle=saved.bundle)
     assert access.addresses, "a text always has a first part"
     return access

@@ -5,15 +5,15 @@ from __future__ import annotations
 import json
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from pathlib import Path
-from typing import TypeVar
+from typing import TypeVar, cast
 
 import trio
 
 from meshd.certs import files
 from meshd.errors import ConfigError
-from meshd.protocol.snapshot.codec import Codecs, read_json
+from meshd.protocol.snapshot.codec import cached_codec, read_json
 from meshd.units import SECONDS
 
 log = logging.getLogger(__name__)
@@ -42,7 +42,7 @@ def load_json(
 
 def save_json(path: Path, kind: type[T], value: T) -> None:
     """Write a value for ``load_json``. Raises OSError."""
-    files.write(path, json.dumps(Codecs().of(kind).write(value)).encode())
+    files.write(path, json.dumps(cached_codec(cast("Hashable", kind)).write(value)).encode())
 
 
 async def save_on_change(changed: Callable[[], trio.Event], save: Callable[[], None], what: str) -> None:
@@ -57,17 +57,17 @@ async def save_on_change(changed: Callable[[], trio.Event], save: Callable[[], N
         save: Writes everything. It must be quick. Raises ``OSError`` when the disk rejects the write.
         what: The name of the content for the log, in the plural.
     """
-    took = 0.0
+    save_duration = 0.0
     problem = ""
     while True:
         with trio.move_on_after(RETRY_INTERVAL if problem else math.inf):
             await changed().wait()
         try:
-            await trio.sleep(max(SAVE_INTERVAL, SAVE_PAUSE_FACTOR * took))
+            await trio.sleep(max(SAVE_INTERVAL, SAVE_PAUSE_FACTOR * save_duration))
         finally:
             started = trio.current_time()
             problem = _try_save(save, what, problem)
-            took = trio.current_time() - started
+            save_duration = trio.current_time() - started
 
 
 def _try_save(save: Callable[[], None], what: str, before: str) -> str:

@@ -136,7 +136,7 @@ async def test_one_that_was_made_by_the_first_release(tmp_path: Path, autojump_c
             root_rotation(mesh).activate()
         await mesh.control.restart()
         old = root_id(mesh.control.components.authority.bundle.roots[0])
-        assert (root_rotation(mesh).roots.until(old) or 0) > mesh.wall_clock() + TEN_MINUTES - 10
+        assert (root_rotation(mesh).roots.last_expiry(old) or 0) > mesh.wall_clock() + TEN_MINUTES - 10
         await mesh.sleep(40)
         root_rotation(mesh).activate()
         await go_on(mesh, 60)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from meshd.control.audit import AuditWriteError
 from meshd.testing import Mesh
 from tests.support.builders.resources import app_service
 from tests.support.mesh.control_client import audit_lines
@@ -18,6 +19,17 @@ kind: WorkloadGroup
 metadata: {name: payments}
 spec: {metadata: {labels: {app: payments}}, template: {serviceAccount: payments}}
 """
+
+
+async def test_a_refused_sidecar_stays_registered_while_the_disk_is_full(mesh, monkeypatch):
+    def fail(_line):
+        raise AuditWriteError("the disk is full")
+
+    await mesh.service("frontend", labels={"app": "payments"})
+    monkeypatch.setattr(mesh.control.components.audit, "append", fail)
+    mesh.apply(f"{SERVICE}\n---{GROUP}")
+    await mesh.sleep(12)
+    assert [bool(node.workload.refused) for node in mesh.control.components.nodes] == [True]
 
 
 async def test_a_sidecar_that_may_not_serve_gets_no_calls_and_says_why(

@@ -29,10 +29,10 @@ def admin_server(agent: NodeAgent, server: WorkloadApiServer, timers: Timers) ->
 
 
 def _entries_page(agent: NodeAgent) -> Page:
-    held = agent.snapshot
+    snapshot = agent.snapshot
     rows: list[dict[str, Any]] = []
-    for entry in held.entries:
-        identity = held.identities.get(entry.name)
+    for entry in snapshot.entries:
+        identity = snapshot.identities.get(entry.name)
         rows.append(
             {
                 "entry": entry.name,

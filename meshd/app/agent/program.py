@@ -158,9 +158,9 @@ class AgentProgram:
 
 
 async def _report_ready(agent: NodeAgent, path: Path, deps: ProcessDependencies) -> None:
-    held = agent.snapshot
+    snapshot = agent.snapshot
     while agent.waiting_for():
-        held = await agent.wait_change(held)
+        snapshot = await agent.wait_change(snapshot)
     logger.info("programs get their identities at SPIFFE_ENDPOINT_SOCKET=unix://%s", path)
     deps.on_ready()
 

@@ -18,8 +18,9 @@ from typing import Final, Protocol
 
 import attrs
 
-from meshd.errors import StartError
+from meshd.errors import ConfigError, StartError
 from meshd.net.sources import IPV4_SOURCES, IPV6_SOURCES
+from meshd.protocol.snapshot.codec import read_json
 from meshd.proxy.capture.iptables import (
     SOURCE,
     AddedRules,
@@ -282,16 +283,17 @@ def _route_commands(mark: int, table: int, *, ipv6: bool) -> list[tuple[str, ...
     return commands
 
 
+@attrs.frozen
+class _SavedNotes:
+    rules: Mapping[str, Mapping[str, tuple[str, ...]]]
+
+
 def _read_notes(machine: Machine) -> Notes:
     if machine.note is None:
         return {}
     try:
-        data = json.loads(machine.note.read_text(encoding="utf-8"))
-        return {
-            str(family): {str(table): tuple(map(str, lines)) for table, lines in tables.items()}
-            for family, tables in data["rules"].items()
-        }
-    except (OSError, ValueError, KeyError, TypeError, AttributeError):
+        return read_json(machine.note.read_bytes(), _SavedNotes).rules
+    except (OSError, ConfigError):
         # Without notes, the rules that lead to meshd's chains are still known.
         return {}
 

@@ -41,6 +41,8 @@ POLL_INTERVAL: Final = 1 * SECONDS
 """The pause between two checks for hosts of gateways that have connected."""
 DELIVERY_TIMEOUT: Final = 10 * SECONDS
 """The longest wait until the gateways run a configuration with a challenge. A gateway may have lost its connection."""
+PROPAGATION_DELAY: Final = 4 * SECONDS
+"""The time in which a challenge reaches the gateways of the other control planes."""
 LEASE_TTL: Final = 300 * SECONDS
 """The time for which a control plane has the right to order. After its end, another one continues."""
 LEASE_FILE: Final = "turn.json"
@@ -104,19 +106,18 @@ class SharedHosts:
     state: Path
     name: str
     wall_clock: Callable[[], float]
-    _written: tuple[tuple[str, ...], float] = attrs.field(default=((), 0.0), init=False)
-    """The last written hosts, and the time of the next writing."""
+    _written: tuple[str, ...] = attrs.field(default=(), init=False)
+    _next_write: float = attrs.field(default=0.0, init=False)
 
     def exchange(self, local_hosts: tuple[str, ...]) -> tuple[str, ...]:
-        """Write the own hosts if necessary. Returns the hosts of all control planes."""
+        """Write the hosts of this control plane if necessary. Returns the hosts of all control planes."""
         found, now, directory = set(local_hosts), self.wall_clock(), self.state / ACME
         local_path = directory / f"{HOSTS_FILE_PREFIX}{sha256(self.name.encode()).hexdigest()[:12]}.json"
-        hosts, again = self._written
-        if local_hosts != hosts or (local_hosts and not again - LEASE_TTL <= now < again):
+        if local_hosts != self._written or (local_hosts and not self._next_write - LEASE_TTL <= now < self._next_write):
             try:
                 files.ensure_directory(directory)
                 save_json(local_path, _SavedHosts, _SavedHosts(local_hosts, now + LEASE_TTL))
-                self._written = local_hosts, now + LEASE_TTL / 3
+                self._written, self._next_write = local_hosts, now + LEASE_TTL / 3
             except (OSError, ConfigError) as error:
                 logger.debug("the hosts of the gateways cannot be stored: %s", error)
         for path in directory.glob(f"{HOSTS_FILE_PREFIX}*.json"):
@@ -189,17 +190,11 @@ def open_gateway_certificates(
 ) -> GatewayCertificates:
     """Create the certificates of a control plane, and connect them with its other parts."""
     assert settings.acme is not None
-    certificates = create_certificates(settings.acme, components.state, deps, lambda: components.registry)
-    name = settings.instance_name(deps.hostname)
+    name, delay = settings.instance_name(deps.hostname), PROPAGATION_DELAY if settings.shares_state else 0.0
+    lease = StoredLease(components.state, name, components.authority.agreement, deps.wall_clock, delay)
+    certificates = create_certificates(settings.acme, components.state, deps, lambda: components.registry, lease)
     gateways = GatewayCertificates(certificates, components, SharedHosts(components.state, name, deps.wall_clock))
     certificates.publish = gateways.publish
-    certificates.lease = StoredLease(
-        components.state,
-        name,
-        components.authority.agreement,
-        deps.wall_clock,
-        propagation_delay=4 * SECONDS if settings.shares_state else 0.0,
-    )
     ordered = components.api_context.ordered
     ordered.add, ordered.secret, ordered.rows = gateways.add, gateways.secret, certificates.rows
     return gateways

@@ -40,7 +40,7 @@ class FileSource:
 
     files: CaFiles
     kind: str = "files"
-    decided: bool = False
+    distributes_root: bool = False
 
     @property
     def origin(self) -> str:
@@ -94,7 +94,7 @@ def open_signing_authority(settings: ControlSettings, state: Path, wall_clock: C
     if settings.vault is not None:
         plugin = UpstreamCa(state, "vault", settings.vault.origin)
     if plugin is None and not settings.shares_state:
-        # If the repair fails, the next step reports the root with the remedy.
+        # If the repair fails, the next step reports the root with a hint.
         with suppress(IdentityError, OSError):
             OwnCa(state, settings.trust_domain, wall_clock).repair_start()
     return open_authority(

@@ -56,21 +56,18 @@ class Changes:
     history: VersionHistory
     writable: WritableStore | None = None
     """The part of the store that can be changed."""
-    held: Callable[[], StoreContent] = StoreContent
+    content: Callable[[], StoreContent] = StoreContent
     name_of: Callable[[str], str] = str
     """Converts the file of an origin to the name of a text."""
     validating: ValidatingStore | None = None
     """Writes to the store where this is a program with its own validation, in place of files."""
 
-    def __attrs_post_init__(self) -> None:
-        self.history.on_version = _log_version
-
     def record(self, documents: Sequence[Document]) -> None:
         """Add the current resources to the history."""
-        self.history.update(documents, self.held().digests)
+        self.history.update(documents, self.content().digests)
 
 
-def _log_version(version: str, change: Change | None) -> None:
+def log_version(version: str, change: Change | None) -> None:
     """Log every change. Every log line has the version of the configuration."""
     logs.set_config_version(version)
     if change is None or not change.objects:
@@ -159,7 +156,7 @@ class BackgroundAnalysis:
     on_first: Callable[[], None]
     """Called after the first analysis."""
     merged: MergeResult = attrs.field(factory=MergeResult, init=False)
-    across: tuple[Finding, ...] | None = attrs.field(default=None, init=False)
+    cross_findings: tuple[Finding, ...] | None = attrs.field(default=None, init=False)
     """The findings that concern several resources; None before the first analysis."""
     _documents: Sequence[Document] | None = attrs.field(default=None, init=False)
     _mesh: Mesh | None = attrs.field(default=None, init=False)
@@ -177,7 +174,7 @@ class BackgroundAnalysis:
     @property
     def findings(self) -> tuple[Finding, ...]:
         """All current findings."""
-        return (*self.merged.findings, *(self.across or ()))
+        return (*self.merged.findings, *(self.cross_findings or ()))
 
     def update(self, merged: MergeResult, mesh: Mesh | None = None, *, moved: bool = False) -> None:
         """Set the current resources and their mesh. ``moved``: only endpoints and line numbers have changed."""
@@ -240,7 +237,7 @@ class BackgroundAnalysis:
                 if first or is_repeated:
                     repeat_at = trio.current_time() + REPEAT_INTERVAL
                 found = await self._analyze(analysis, work, datetime.fromtimestamp(wall_clock(), UTC))
-                self.across = tuple(each for each in found if _is_actionable(each) and is_relevant(each))
+                self.cross_findings = tuple(each for each in found if _is_actionable(each) and is_relevant(each))
                 if first:
                     self.on_first()
             log.update(self.findings)

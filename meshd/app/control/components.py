@@ -24,6 +24,7 @@ from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs import files
 from meshd.certs.spiffe.bundle import MAX_BUNDLE_SIZE
 from meshd.certs.spiffe.federation import FederatedTrust
+from meshd.certs.spiffe.svid import Identity
 from meshd.certs.tls.clients import client_context
 from meshd.certs.x509.roots import split_pem
 from meshd.config.compiler.dataflow import MeshDataflow
@@ -37,6 +38,7 @@ from meshd.config.model.secrets import find_secret
 from meshd.control import discovery
 from meshd.control.api.context import ApiContext, HealthChecks, OrderedCertificates
 from meshd.control.api.operator.credentials import OPERATORS_DIRECTORY, OperatorAuthenticator, OperatorStore
+from meshd.control.api.operator.whole_mesh import WholeMesh
 from meshd.control.api.proxy.docker import DockerApi
 from meshd.control.api.proxy.nodes import NodeAgentApi
 from meshd.control.api.requests import Routes
@@ -53,6 +55,8 @@ from meshd.control.ca.signing.rotation import RootRotation
 from meshd.control.ca.site_permits import SITES_DIRECTORY, SitePermits
 from meshd.control.ca.tokens import TokenStore
 from meshd.control.graph.calls import RecordedCallsApi
+from meshd.control.peers.client import PeerClient
+from meshd.control.peers.exchange import PeerExchange
 from meshd.control.publisher import Publisher
 from meshd.control.quotas.counters import QUOTAS_FILE, SharedQuotas
 from meshd.control.registry.proxies import NodeFile, Nodes
@@ -260,7 +264,7 @@ def open_components(
         node_file=NodeFile(state / "nodes.json", nodes),
         services=services,
         publisher=publisher,
-        api=ControlApi(context),
+        api=ControlApi(context, None if settings.state_secret is None else _whole_mesh(context, ca.identity, deps)),
         api_context=context,
         secret=ca.secret,
         registry=registry,
@@ -269,6 +273,19 @@ def open_components(
         domains=_open_domains(settings, deps, ca.authority, notify),
         on_trust=on_trust,
     )
+
+
+def _whole_mesh(context: ApiContext, identity: ControlIdentity, deps: ProcessDependencies) -> WholeMesh:
+    """Each proxy reaches only one of the control planes behind a Service, so they exchange what they know."""
+
+    def current_identity() -> Identity:
+        assert identity.current is not None
+        return identity.current
+
+    assert context.calls is not None
+    connect = partial(PeerClient, identity=current_identity, context=client_context(deps))
+    exchange = PeerExchange(context.peers, connect, context.nodes, context.graph, context.calls.add, deps.work)
+    return WholeMesh(context, exchange)
 
 
 def _open_ca(settings: ControlSettings, state: Path, deps: ProcessDependencies, agreement: Agreement | None) -> _Ca:
@@ -391,7 +408,7 @@ class ComparedNameSearch:
     clock: Callable[[], float]
     _found: ComparedNames = attrs.field(default=ComparedNames(), init=False)
     _mesh: Mesh | None = attrs.field(default=None, init=False)
-    _at: float = attrs.field(default=0.0, init=False)
+    _searched_at: float = attrs.field(default=0.0, init=False)
     _lists: ListMapper = attrs.field(factory=ListMapper, init=False)
 
     def __call__(self) -> ComparedNames:
@@ -400,9 +417,9 @@ class ComparedNameSearch:
         if (
             mesh is not None
             and mesh is not self._mesh
-            and (self._mesh is None or now >= self._at + NAME_SEARCH_INTERVAL)
+            and (self._mesh is None or now >= self._searched_at + NAME_SEARCH_INTERVAL)
         ):
-            self._mesh, self._at = mesh, now
+            self._mesh, self._searched_at = mesh, now
             names = set(self._lists.map("names", _compared_names, comparing_rules(mesh)))
             headers = sorted({name for each, _ in names for name in each if not is_secret(name)})
             claims = sorted({name for _, each in names for name in each})

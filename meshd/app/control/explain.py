@@ -93,7 +93,7 @@ class Explainer:
         value = parse_json(body, "the body is not JSON: {}")
         request = value if isinstance(value, dict) else {}
         if "describe" not in request:
-            return await self._answers(_read_calls(request))
+            return await self._explain_calls(_read_calls(request))
         subject = _read_subject(request)
         async with self._configuration() as config:
             found = await self.work(partial(describe, config, *subject, self.findings(), await self.nodes()))
@@ -147,13 +147,13 @@ class Explainer:
         config.trust_domain, config.banned = self.trust_domain, self.banned()
         return config
 
-    async def _answers(self, request: ExplainApiRequest) -> bytes:
+    async def _explain_calls(self, request: ExplainApiRequest) -> bytes:
         found: list[bytes] = []
         async with self._configuration() as config:
             deadline = trio.current_time() + self.budget
-            for explain_request in request.questions:
+            for explain_request in request.calls:
                 if found and trio.current_time() > deadline:
-                    answered = f"{len(found)} of {len(request.questions)} calls were explained within {self.budget:g} s"
+                    answered = f"{len(found)} of {len(request.calls)} calls were explained within {self.budget:g} s"
                     raise Refusal(503, "too_expensive", answered, hint="send fewer calls at a time")
                 found.append(await self.work(partial(_explain_call, config, explain_request, request)))
         return b"[" + b", ".join(found) + b"]"
@@ -169,7 +169,7 @@ def create_explainer(
 
     def ejecting_proxies() -> tuple[RunningProxy, ...]:
         now = trio.current_time()
-        ejected = ((node, node.ejected(now)) for node in components.nodes.everywhere)
+        ejected = ((node, node.ejected(now)) for node in components.nodes.local_and_remote)
         return tuple(RunningProxy(node.full_name, node.scope, ejections) for node, ejections in ejected if ejections)
 
     async def all_nodes() -> tuple[NodeStatus, ...]:
@@ -179,7 +179,7 @@ def create_explainer(
     return Explainer(
         documents,
         work,
-        lambda: tuple(node.scope for node in components.nodes.everywhere),
+        lambda: tuple(node.scope for node in components.nodes.local_and_remote),
         ejecting_proxies,
         authority.trust_domain,
         authority.bans.identities,
@@ -205,7 +205,7 @@ def _explain_call(config: MeshConfiguration, explain_request: ExplainRequest, re
 class ExplainApiRequest:
     """The calls of a request, and the format of the text (None: no text)."""
 
-    questions: tuple[ExplainRequest, ...]
+    calls: tuple[ExplainRequest, ...]
     texts: dict[str, bool] | None
     """The format for terminals."""
     rows: dict[str, bool] | None

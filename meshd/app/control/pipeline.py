@@ -83,8 +83,9 @@ class ConfigPipeline:
     _declared: MergeResult = attrs.field(factory=MergeResult, init=False)
     """The same, with the merged registrations of sidecars. ``_analysis`` also has the remembered services."""
     _configuration: Sequence[Document] = attrs.field(default=(), init=False)
-    _suppressed: tuple[tuple[Finding, ...], tuple[Finding, ...]] = attrs.field(default=((), ()), init=False)
-    """The last findings of the sources, and the same without those that annotations suppress."""
+    _source_findings: tuple[Finding, ...] = attrs.field(default=(), init=False)
+    _unsuppressed: tuple[Finding, ...] = attrs.field(default=(), init=False)
+    """The findings of the sources, without those that annotations suppress."""
     # ``attach`` sets the other fields.
     supervisor: Supervisor = attrs.field(init=False)
     _components: Components = attrs.field(init=False)
@@ -148,15 +149,14 @@ class ConfigPipeline:
             services.learn(mesh)
             self.store.changes.record(self._declared.documents)
         removed, added = difference(before, documents)
-        moved = self._analysis.across is not None and changes_only_endpoints(removed, added)
+        moved = self._analysis.cross_findings is not None and changes_only_endpoints(removed, added)
         if not moved or any(map(may_be_gateway_pod, (*removed, *added))):
             self._configuration = documents
         findings = self._declared.findings
-        if findings != self._suppressed[0] or suppressions_from_annotations(removed) != suppressions_from_annotations(
-            added
-        ):
-            self._suppressed = (findings, without_suppressed_findings(findings, documents))
-        current = MergeResult(documents, (*self._suppressed[1], *services.findings))
+        has_other_suppressions = suppressions_from_annotations(removed) != suppressions_from_annotations(added)
+        if findings != self._source_findings or has_other_suppressions:
+            self._source_findings, self._unsuppressed = findings, without_suppressed_findings(findings, documents)
+        current = MergeResult(documents, (*self._unsuppressed, *services.findings))
         self._analysis.update(current, components.publisher.mesh, moved=moved)
 
     def _delivery_time(self) -> float:
@@ -228,7 +228,7 @@ class ConfigPipeline:
         Raises:
             Refusal: there was no analysis yet, and an empty list would look like success.
         """
-        if self._analysis.across is None:
+        if self._analysis.cross_findings is None:
             problem = self._source_problem()
             reason = self.not_ready() if problem else "the configuration has not been analyzed yet"
             raise Refusal(503, "not_ready", reason, retry_after=0 if problem else 1)
@@ -237,7 +237,7 @@ class ConfigPipeline:
     async def current_findings(self) -> tuple[Finding, ...]:
         """The same, after the analysis of all changes so far. If this takes too long, a warning says so."""
         with trio.move_on_after(ANALYSIS_TIMEOUT):
-            if self._analysis.across is not None:
+            if self._analysis.cross_findings is not None:
                 await self._analysis.catch_up()
                 return self.findings
             return self.analyzed_findings()
@@ -254,8 +254,8 @@ class ConfigPipeline:
         changes = self.store.changes
         deps = ChangeDependencies(
             writable=changes.writable,
-            elsewhere=READ_ONLY,
-            held=changes.held,
+            read_only_reason=READ_ONLY,
+            content=changes.content,
             name_of=changes.name_of,
             documents=lambda: self.documents,
             analyze=self._findings_of_change,
@@ -274,7 +274,7 @@ class ConfigPipeline:
 
     def _findings_of_change(self, before: tuple[Document, ...], after: tuple[Document, ...]) -> tuple[Finding, ...]:
         removed, added = difference(before, after)
-        mesh, known = self._components.publisher.mesh, self._analysis.across
+        mesh, known = self._components.publisher.mesh, self._analysis.cross_findings
         if mesh is not None and known is not None and only_new_addresses(removed, added, mesh):
             changed = {str(each.key) for each in added}
             return tuple(each for each in known if each.resource in changed)

@@ -156,6 +156,13 @@ class DirectoryUse:
             os.close(descriptor)
 
 
+def is_locked(lock: Path) -> bool:
+    """Whether a control plane holds the lock of ``DirectoryUse`` on this file or directory."""
+    use = DirectoryUse.begin({lock: lock})
+    use.end()
+    return bool(use.others)
+
+
 def lock_holder(descriptor: int) -> int:
     """The process that has locked an open file, 0 if it is unknown (Linux)."""
     inode = str(os.fstat(descriptor).st_ino)

@@ -37,7 +37,6 @@ from meshd.app.control.kubernetes.webhooks import serve_webhooks
 from meshd.app.control.local import ControlPlaneDescriptor, serve_owner
 from meshd.app.control.lost_ca import check_no_mesh
 from meshd.app.control.mesh_flags import FlagSettings
-from meshd.app.control.peers import connect_peers
 from meshd.app.control.pipeline import ConfigPipeline
 from meshd.app.control.preflight import usable_directories
 from meshd.app.control.settings import ControlSettings
@@ -64,7 +63,6 @@ if TYPE_CHECKING:
     from meshd.app.control.explain import Explainer
     from meshd.app.control.kubernetes.state import ClusterState
     from meshd.app.control.replication import SharedState
-    from meshd.control.peers.exchange import PeerExchange
     from meshd.protocol.messages.calls import RecordedCalls
     from meshd.protocol.messages.evaluation import TrafficRequest
 
@@ -133,8 +131,6 @@ class ControlPlane:
     """The external CA that signs the mesh's CA, if there is one."""
     _shared: SharedState | None = attrs.field(default=None, init=False)
     """The shared state, if there are several control planes."""
-    _exchange: PeerExchange | None = attrs.field(default=None, init=False)
-    """The exchange with the other control planes, if each proxy reaches only one of them."""
     _explainer: Explainer | None = attrs.field(default=None, init=False)
 
     async def run(self, deps: ProcessDependencies) -> None:
@@ -200,13 +196,7 @@ class ControlPlane:
             review=create_account_reviewer(settings, deps, pipeline.remotes),
         )
         agreement = self._shared.replica if self._shared is not None else None
-        components = open_components(settings, state, deps, callbacks, agreement)
-        if settings.acme is not None:
-            # Few control planes need the library for its messages.
-            from meshd.app.control.acme import open_gateway_certificates
-
-            self.extra_tasks = (*self.extra_tasks, open_gateway_certificates(settings, components, deps).run)
-        return components
+        return open_components(settings, state, deps, callbacks, agreement)
 
     def _create_descriptor(self, listeners: Listeners) -> ControlPlaneDescriptor:
         components = self.components
@@ -265,12 +255,16 @@ class ControlPlane:
             self._log_addresses(listeners)
 
     def _state_tasks(self) -> Iterator[Task]:
-        """The tasks that keep the state directory in step with other control planes and with Vault."""
+        """The tasks that update the state directory from ACME, other control planes and Vault."""
+        if self.settings.acme is not None:
+            # Few control planes need the library for its messages.
+            from meshd.app.control.acme import open_gateway_certificates
+
+            yield open_gateway_certificates(self.settings, self.components, self._deps).run
         if self._shared is not None:
             yield partial(self._shared.run, self.components)
-        if self.settings.state_secret is not None:
-            self._exchange = connect_peers(self.components, self._deps)
-            yield self._exchange.run
+        if (mesh := self.components.api.mesh) is not None:
+            yield mesh.exchange.run
         if self._upstream_ca is not None:
             yield self._upstream_ca.run
 
@@ -295,11 +289,11 @@ class ControlPlane:
             yield self._serve_gateway_api
 
     def _create_console(self) -> OperatorApi:
-        components = self.components
+        components, mesh = self.components, self.components.api.mesh
         return OperatorApi(
             components.api_context,
             components.api,
-            ready=lambda: self.pipeline.not_ready() or (self._exchange.not_ready() if self._exchange else ""),
+            ready=lambda: self.pipeline.not_ready() or (mesh.exchange.not_ready() if mesh else ""),
             metrics=components.registry.render,
             sources=self.pipeline.supervisor.status.values,
             authority=lambda: components.rotation.report,
@@ -376,7 +370,7 @@ class ControlPlane:
         explainer = self._get_explainer()
         from meshd.app.control.traffic import evaluate
 
-        silent = tuple(node.scope for node in self.components.nodes.everywhere if not node.counts_calls)
+        silent = tuple(node.scope for node in self.components.nodes.local_and_remote if not node.counts_calls)
         clock, builder = self._deps.wall_clock, self.pipeline.mesh_builder.copy()
         return await explainer.evaluate(partial(evaluate, calls, silent, request, clock=clock, builder=builder))
 

@@ -135,18 +135,19 @@ def parse_consul(place: str, environ: Mapping[str, str]) -> RegistryAgent:
     """
     address, options = _parse_options(place, environ, CONSUL_VARIABLES, "CONSUL_HTTP_TOKEN")
     url = _agent_url(address or environ.get("CONSUL_HTTP_ADDR", ""), options["tls"], ports=(8500, 8501))
-    return RegistryAgent("Consul", url, *_credential(options), datacenter=options["dc"])
+    return _create_agent("Consul", url, options, datacenter=options["dc"])
 
 
 def parse_nomad(place: str, environ: Mapping[str, str]) -> RegistryAgent:
     """Parse ``[HOST[:PORT]][?namespace=NAMESPACE&...]``. Raises as ``parse_consul``."""
     address, options = _parse_options(place, environ, NOMAD_VARIABLES, "NOMAD_TOKEN")
     url = _agent_url(address or environ.get("NOMAD_ADDR", ""), options["tls"], ports=(4646, 4646))
-    return RegistryAgent("Nomad", url, *_credential(options), namespace=options["namespace"], region=options["region"])
+    return _create_agent("Nomad", url, options, namespace=options["namespace"], region=options["region"])
 
 
-def _credential(options: Mapping[str, str]) -> tuple[str, str, str, str, str]:
-    return options["token"], options["token-file"], options["ca-file"], options["cert-file"], options["key-file"]
+def _create_agent(product: str, url: str, options: Mapping[str, str], **scope: str) -> RegistryAgent:
+    files = {f"{name}_file": options[f"{name}-file"] for name in ("token", "ca", "cert", "key")}
+    return RegistryAgent(product, url, options["token"], **files, **scope)
 
 
 def _parse_options(

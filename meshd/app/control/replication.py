@@ -123,7 +123,7 @@ async def _open_copy(
     files.ensure_directory(state)
     for _ in range(10):
         # A command that checks for a running control plane locks it for a moment.
-        if (held := lock_copy(state)) is not None:
+        if (lock := lock_copy(state)) is not None:
             break
         await trio.sleep(LOCK_RETRY_DELAY)
     else:
@@ -132,7 +132,7 @@ async def _open_copy(
             origin=str(state),
         )
     copy = StateCopy(StateFiles(state), store, state / AUDIT_LOG, deps.wall_clock, read_mark(state))
-    return SharedState(Replica(copy), held, cluster)
+    return SharedState(Replica(copy), lock, cluster)
 
 
 async def initialize_shared_state(
@@ -172,7 +172,7 @@ def load_state(state: Path, store: Path, key: Path | ServiceAddress) -> int:
         StartError: the store already has a state, or cannot be used.
     """
 
-    async def bring(deps: ProcessDependencies) -> int:
+    async def load(deps: ProcessDependencies) -> int:
         if not (state / SIGNING_ROOT).exists():
             raise ConfigError("is not the state directory of a control plane", origin=str(state))
         with closing(await open_shared_state(store, key, state, deps)) as shared:
@@ -183,7 +183,7 @@ def load_state(state: Path, store: Path, key: Path | ServiceAddress) -> int:
                 raise ConfigError("the etcd already has a state: use another prefix, as in etcd://HOST:PORT/PREFIX")
             return len(copy.folder.known)
 
-    return run_command(bring)
+    return run_command(load)
 
 
 def save_state(state: Path, store: Path, key: Path | ServiceAddress) -> int:

@@ -9,7 +9,7 @@ from typing import Final, Protocol
 
 import attrs
 
-from meshd.app.control.changes import Changes
+from meshd.app.control.changes import Changes, log_version
 from meshd.app.control.kubernetes.store import create_store_source, is_kubernetes
 from meshd.app.control.settings import ControlSettings
 from meshd.app.mesh_config import with_settings_of
@@ -184,14 +184,14 @@ def open_store(given: Source | None, settings: ControlSettings, state: Path, dep
     """
     if given is not None:
         history = History(state / "history", given.name)
-        return OpenStore(given, Changes(VersionHistory(history, deps.work, deps.wall_clock)))
+        return OpenStore(given, Changes(VersionHistory(history, deps.work, deps.wall_clock, log_version)))
     if is_kubernetes(settings.store):
         return _open_cluster(settings, state, deps)
     shared = _etcd_store(settings, state, deps)
     if shared is not None:
-        # The etcd also has the history.
-        versions = VersionHistory(shared, deps.work, deps.wall_clock)
-        return OpenStore(shared, Changes(versions, shared, lambda: shared.held), shared)
+        # etcd also has the history.
+        versions = VersionHistory(shared, deps.work, deps.wall_clock, log_version)
+        return OpenStore(shared, Changes(versions, shared, lambda: shared.content), shared)
     folder = WritableDirectory(settings.store, state, deps.work)
     history = History(state / "history", "--mesh-config")
     memory = RecordingMemory(LastValidResourceStore(state / "last-good"), folder.name_of, history.keep_texts)
@@ -205,8 +205,8 @@ def open_store(given: Source | None, settings: ControlSettings, state: Path, dep
         # Other control planes may write to a network file system, and no notification reports that.
         expect=store.expect if is_local_directory(settings.store) else lambda _paths: None,
     )
-    versions = VersionHistory(history, deps.work, deps.wall_clock)
-    changes = Changes(versions, folder, lambda: memory.held, folder.name_of)
+    versions = VersionHistory(history, deps.work, deps.wall_clock, log_version)
+    changes = Changes(versions, folder, lambda: memory.content, folder.name_of)
     return OpenStore(files, changes, files, lambda: files.refresh(folder.written))
 
 
@@ -217,7 +217,9 @@ def _open_cluster(settings: ControlSettings, state: Path, deps: ProcessDependenc
     cluster = create_store_source(settings, history, memory, deps)
     history.authors = cluster.source.objects.authors
     changes = Changes(
-        VersionHistory(history, deps.work, deps.wall_clock), validating=cluster, held=lambda: cluster.held
+        VersionHistory(history, deps.work, deps.wall_clock, log_version),
+        validating=cluster,
+        content=lambda: cluster.content,
     )
     return OpenStore(cluster.source, changes, cluster.source)
 

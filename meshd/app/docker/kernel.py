@@ -39,11 +39,12 @@ VIRTUAL_RANGE: Final = "240.0.0.0/4"
 # Source: linux/netlink.h, linux/rtnetlink.h and linux/netfilter/nfnetlink_conntrack.h.
 NETLINK_NETFILTER: Final = 12
 RTMGRP_LINK: Final = 1
+_CT_DELETE, _REQUEST_WITH_ACK = 0x0102, 0x5
 _CTA_MARK: Final = 8
 _CTA_MARK_MASK: Final = 21
 _FLUSH_CONNTRACK: Final = b"".join(
     (
-        struct.pack("=IHHIIBBH", 36, 0x0102, 0x5, 0, 0, socket.AF_UNSPEC, 0, 0),
+        struct.pack("=IHHIIBBH", 36, _CT_DELETE, _REQUEST_WITH_ACK, 0, 0, socket.AF_UNSPEC, 0, 0),
         struct.pack("=HH", 8, _CTA_MARK) + (0).to_bytes(4),
         struct.pack("=HH", 8, _CTA_MARK_MASK) + CAPTURED_MARK.to_bytes(4),
     )

@@ -183,9 +183,9 @@ class ContainerNetwork:
     _passed_through: dict[str, PeerConnections] = attrs.field(factory=dict, init=False)
     """The connections for other addresses of the subnets, by address."""
     _instances: dict[Address, Instance] = attrs.field(factory=dict, init=False)
-    _named: dict[str, tuple[str, ...]] = attrs.field(factory=dict, init=False)
+    _addresses_by_service: dict[str, tuple[str, ...]] = attrs.field(factory=dict, init=False)
     """The results of ``_find_containers`` for one version of the snapshot. Many clients resolve a name for each call."""
-    _named_version: str = attrs.field(default="", init=False)
+    _addresses_version: str = attrs.field(default="", init=False)
     _unlisted: dict[Address, str] = attrs.field(factory=dict, init=False)
     """The ports for which a connection has waited without result, with ``Peer.run``."""
 
@@ -193,7 +193,7 @@ class ContainerNetwork:
         """Use another state from now on."""
         self._state, self._peers = state, PeerIndex.of(state.peers)
         self._instances.clear()
-        self._named.clear()
+        self._addresses_by_service.clear()
         for run in self._connections.keys() - {each.run for each in state.peers}:
             self._connections.pop(run).abort()
         self._subnets = tuple(ip_network(each, strict=False) for each in state.subnets)
@@ -221,13 +221,15 @@ class ContainerNetwork:
         config, peers = self.current_config(), self._peers.by_service.get(virtual_address)
         if config is None or peers is None:
             return ()
-        if config.snapshot.version != self._named_version:
-            self._named, self._named_version = {}, config.snapshot.version
-        if virtual_address not in self._named:
+        if config.snapshot.version != self._addresses_version:
+            self._addresses_by_service, self._addresses_version = {}, config.snapshot.version
+        if virtual_address not in self._addresses_by_service:
             # A listener that cannot be loaded refuses the connections to the virtual address, with the reason.
             with suppress(Denied):
-                self._named[virtual_address] = container_addresses(config, peers, self._state.address, self._is_local)
-        return self._named.get(virtual_address, ())
+                self._addresses_by_service[virtual_address] = container_addresses(
+                    config, peers, self._state.address, self._is_local
+                )
+        return self._addresses_by_service.get(virtual_address, ())
 
     def _is_local(self, endpoint: Address) -> bool:
         if self._peers.find_endpoint(endpoint) is not None:

@@ -178,11 +178,11 @@ class CapturedContainer:
                 if not await self._start_link(nursery):
                     nursery.cancel_scope.cancel()
                     return
-                keeping = trio.CancelScope()
-                nursery.start_soon(self._keep_sidecar, keeping)
+                keeper_scope = trio.CancelScope()
+                nursery.start_soon(self._keep_sidecar, keeper_scope)
                 nursery.start_soon(self._watch_ports)
                 await self._ended.wait()
-                keeping.cancel()
+                keeper_scope.cancel()
                 await self._remove_sidecar()
                 nursery.cancel_scope.cancel()
         finally:

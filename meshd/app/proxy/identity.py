@@ -22,12 +22,11 @@ from meshd.app.state import JOINED_DIRECTORY, read_control, state_home
 from meshd.certs import files
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.spiffe.svid import Identity
-from meshd.certs.storage import IDENTITY, JOINED_WITH
+from meshd.certs.storage import IDENTITY, JOINED_WITH, saved_identity
 from meshd.certs.x509.keygen import ChildKeyMaker
 from meshd.control import discovery
-from meshd.errors import ConfigError, IdentityError, StartError
+from meshd.errors import IdentityError, StartError
 from meshd.net.address import Address
-from meshd.protocol.snapshot.codec import read_json
 from meshd.proxy.agent.client import ControlPlaneConnectionStatus, IdentityHolder
 from meshd.proxy.agent.settings import AgentConfig, AgentDependencies, NodeAgentSocket
 from meshd.proxy.agent.workload_api import WorkloadApiClient
@@ -183,9 +182,9 @@ def _is_valid(identity: Identity, like: Identity, now: float) -> bool:
 def _read_identity(directory: Path) -> Identity | None:
     """The stored identity; None when there is none, or it cannot be read."""
     try:
-        identity = read_json(files.read(directory / IDENTITY) or b"", Identity)
-        SpiffeId.parse(identity.spiffe_id)
-    except (OSError, ConfigError, IdentityError):
+        if (identity := saved_identity(directory)) is not None:
+            SpiffeId.parse(identity.spiffe_id)
+    except (OSError, IdentityError):
         return None
     return identity
 

@@ -115,7 +115,7 @@ class AutomaticCertificates:
     """The types of challenges that are possible with the current configuration."""
     publish: Callable[[], Awaitable[None]] = attrs.field(default=trio.lowlevel.checkpoint, init=False)
     """Puts the current additions into force. The owner replaces it."""
-    lease: OrderLease | None = attrs.field(default=None, init=False)
+    lease: OrderLease | None = None
     """Decides which one of several processes with the same state orders the certificates. None: there is one."""
     _records: dict[str, CertificateRecord] = attrs.field(factory=dict, init=False)
     _host_problems: dict[str, str] = attrs.field(factory=dict, init=False)

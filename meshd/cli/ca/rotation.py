@@ -26,25 +26,25 @@ from meshd.errors import ConfigError, IdentityError, StartError
 def show(state: Path | None) -> dict[str, Any]:
     """The signing CA, the trusted roots, and the progress of a rotation. Times are seconds since the epoch, 0 for none."""
     steps = _open_rotation(state)
-    signing, reports = steps.signing, steps.reports.read()
+    signing, (reports, are_running) = steps.signing, steps.reports.read()
     successor = steps.own_ca.successor() if steps.is_own else None
     rows = [
         {
             "hash": describe(root)[0].pin,
             "state": _root_state(root_id(root), signing, successor.name if successor else "", steps),
             "not_after": describe(root)[0].not_after,
-            "in_use_until": steps.roots.until(root_id(root)) or 0.0,
+            "in_use_until": steps.roots.last_expiry(root_id(root)) or 0.0,
         }
         for root in trusted_roots(steps)
     ]
-    report = next((each for each in reports[0] if each.problem), reports[0][0] if reports[0] else Report())
-    missing = steps.lacking(successor.name) if successor else None
+    report = next((each for each in reports if each.problem), reports[0] if reports else Report())
+    missing = steps.proxies_without(successor.name) if successor else None
     return {
         "source": report.source or ("own" if steps.is_own else "files"),
         # Other control planes may have their copy in another place.
         "origin": str(steps.own_ca.directory) if steps.is_own else report.origin,
         "not_after": report.not_after or rows[0]["not_after"],
-        "running": len(reports[0]) if reports[1] else 0,
+        "running": len(reports) if are_running else 0,
         "problem": report.problem,
         "lacking": str(missing) if missing else "",
         "roots": rows,
@@ -95,13 +95,13 @@ def _take_step(steps: RotationSteps, step: str, *, force: bool) -> str:
         pin = describe(steps.activate(force=force).material.certificate_pem)[0].pin
         return (
             f"{pin} signs from now on; run `meshd ca rotate forget` when the last certificate of the old root has"
-            f" expired, at {utc_text(steps.roots.until(before) or 0.0)}"
+            f" expired, at {utc_text(steps.roots.last_expiry(before) or 0.0)}"
         )
     if step == "forget":
         gone = steps.forget(force=force)
         return f"{'one old root is' if len(gone) == 1 else f'{len(gone)} old roots are'} no longer trusted"
     steps.prepare(by_itself=True)
-    runs = steps.reports.read()[1]
+    runs = steps.reports.read().are_running
     actor = "the control plane takes" if runs else "no control plane runs: as soon as one runs, it takes"
     return f"created a new root; {actor} the other steps over time, and `meshd ca show` shows the progress"
 
@@ -121,4 +121,4 @@ def _root_state(name: str, signing: str, successor: str, steps: RotationSteps) -
         return "signs"
     if name == successor:
         return "next"
-    return "old" if name in steps.old() else "trusted"
+    return "old" if name in steps.old_roots() else "trusted"

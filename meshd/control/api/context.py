@@ -93,8 +93,7 @@ class ApiContext:
     secrets: SecretLookup = lambda _scope, _name: None
     limits: ApiLimits = ApiLimits()
     explain: Callable[[bytes], Awaitable[bytes]] | None = None
-    """Responds to questions about requests and services (``meshd explain``, ``describe``). Raises ConfigError for an
-    invalid question."""
+    """Responds to ``meshd explain`` and ``meshd describe``. Raises ConfigError for an invalid request."""
     findings: Callable[[], Iterable[Finding]] = tuple
     """The findings about the configuration and about proxies that cannot run it."""
     current_findings: Callable[[], Awaitable[Iterable[Finding]]] | None = None
@@ -108,7 +107,7 @@ class ApiContext:
     refusal: Callable[[Workload], str] = lambda _workload: ""
     """Returns why a registering workload cannot be an endpoint of the services that select it, "" if it can."""
     record: Callable[..., None] = lambda _event, **_fields: None
-    """Writes a line of the audit log. Raises IdentityError if this fails; the action must then not happen."""
+    """Writes a line of the audit log. Raises AuditWriteError if this fails; the action must then not happen."""
     count: Callable[[str, int], None] = lambda _endpoint, _status: None
     """Called for every response with the endpoint's name and the status."""
     routes: Routes = attrs.field(factory=dict)

@@ -14,7 +14,7 @@ import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, NoReturn
+from typing import TYPE_CHECKING, NamedTuple, NoReturn
 
 import attrs
 import trio
@@ -82,8 +82,9 @@ def resource_request_limits(limits: ApiLimits) -> ApiLimits:
 class ControlApi:
     """Responds to API requests. ``handle`` is the handler for the HTTP server."""
 
-    def __init__(self, context: ApiContext) -> None:
-        self._context = context
+    def __init__(self, context: ApiContext, mesh: WholeMesh | None = None) -> None:
+        """With ``mesh``, the API also answers for the proxies of the other control planes."""
+        self._context, self.mesh = context, mesh
         self.polling = ProxyApi(
             context.publisher,
             context.nodes,
@@ -95,14 +96,13 @@ class ControlApi:
             record=context.record,
             calls=context.calls.header if context.calls is not None else bytes,
         )
-        self.graph = ServiceGraphApi(context.graph, context.nodes, self.polling, context.wall_clock)
+        relay = mesh.exchange.relay_graph if mesh else None
+        self.graph = ServiceGraphApi(context.graph, context.nodes, self.polling, context.wall_clock, relay)
         self.operator_handlers = OperatorApiHandlers(context, self.polling.version_of, self.graph.show)
         self.request_watch = RecordedRequestWatch(context, self.polling)
         self._rates = Buckets(context.limits.per_caller)
-        self._mesh: WholeMesh | None = None
-        self._leases = QuotaLeaseApi(context.counters, self.polling, context.publisher)
         polling = self.polling
-        self._exact: dict[tuple[bytes, str], Handler] = {
+        self._by_path: dict[tuple[bytes, str], Handler] = {
             (b"GET", "/v1/bundle"): self._bundle,
             (b"POST", "/v1/certificates"): self._certificates,
             (b"PUT", "/v1/registration"): polling.register,
@@ -110,15 +110,16 @@ class ControlApi:
             (b"GET", "/v1/config"): polling.config,
             (b"POST", "/v1/parts"): polling.parts,
             (b"POST", "/v1/packs"): polling.packs,
-            **self._leases.routes,
+            **QuotaLeaseApi(context.counters, polling, context.publisher, mesh.lend if mesh else None).routes,
             **self.operator_handlers.handlers,
             **RecordedRequestSearch(context, polling).routes,
             **self.request_watch.routes,
             **self.graph.routes,
             **self._routes_of_calls(),
             **context.routes,
+            **(mesh.routes if mesh else {}),
         }
-        self._below: dict[tuple[bytes, str], Handler] = {
+        self._by_prefix: dict[tuple[bytes, str], Handler] = {
             (b"GET", "/v1/parts/"): polling.part,
             (b"GET", "/v1/secrets/"): polling.secret,
         }
@@ -137,21 +138,17 @@ class ControlApi:
             self._context.access.require(request.caller, Role.VIEWER, "evaluate the recorded calls")
             return await calls.answer(request.body)
 
-        return {**calls.routes(self.polling), (b"GET", "/v1/calls"): show, (b"POST", "/v1/traffic"): evaluate}
-
-    def include_peers(self, mesh: WholeMesh) -> None:
-        """Answer operators also for the proxies of the other control planes."""
-        self._mesh, self._leases.lend = mesh, mesh.lend
-        self._exact |= mesh.routes
+        relay = self.mesh.exchange.relay_calls if self.mesh else None
+        return {**calls.routes(self.polling, relay), (b"GET", "/v1/calls"): show, (b"POST", "/v1/traffic"): evaluate}
 
     async def for_mesh(self, request: Request, local_handler: Handler) -> Response:
         """Respond with a handler, and add what the other control planes know."""
-        return await (local_handler(request) if self._mesh is None else self._mesh.answer(request, local_handler))
+        return await (local_handler(request) if self.mesh is None else self.mesh.answer(request, local_handler))
 
     async def list_nodes(self) -> NodesResponse:
         """Return the proxies of the whole mesh."""
         local_response = self.operator_handlers.nodes_response()
-        return local_response if self._mesh is None else await self._mesh.with_remote_nodes(local_response)
+        return local_response if self.mesh is None else await self.mesh.with_remote_nodes(local_response)
 
     def drain(self) -> None:
         """Respond to every waiting poll now, because the control plane is about to stop."""
@@ -181,7 +178,7 @@ class ControlApi:
         try:
             caller = self._admit(stream)
             if handler is None:
-                return refusal_response(self._unknown(stream.request.method, path))
+                return refusal_response(self._no_route_error(stream.request.method, path))
             body = await read_body(stream, self._limits_for(path, caller))
             query = stream.request.query.decode("ascii", "replace")
             request = Request(stream.request.method, path, stream.request.headers, body, caller, query)
@@ -211,16 +208,16 @@ class ControlApi:
         return resource_request_limits(limits)
 
     def _find(self, method: bytes, path: str) -> tuple[str, Handler | None]:
-        if handler := self._exact.get((method, path)):
+        if handler := self._by_path.get((method, path)):
             return path, handler
-        for (known, prefix), handler in self._below.items():
+        for (known, prefix), handler in self._by_prefix.items():
             if known == method and path.startswith(prefix) and len(path) > len(prefix):
                 return prefix + "*", handler
         return "unknown", None
 
-    def _unknown(self, method: bytes, path: str) -> Refusal:
-        known = {at for _, at in self._exact} | {prefix for _, prefix in self._below}
-        if path in known or any(path.startswith(prefix) for _, prefix in self._below):
+    def _no_route_error(self, method: bytes, path: str) -> Refusal:
+        known = {at for _, at in self._by_path} | {prefix for _, prefix in self._by_prefix}
+        if path in known or any(path.startswith(prefix) for _, prefix in self._by_prefix):
             return Refusal(
                 405, "method_not_allowed", f"the method {method.decode('latin-1')[:16]} is not allowed for {path[:80]}"
             )
@@ -391,14 +388,19 @@ def bearer_credential(headers: Headers) -> str:
     return credential.strip() if scheme.lower() == "bearer" else ""
 
 
-@lru_cache(maxsize=1 << 14)
-def _read_identity(uri: str, certificate: bytes) -> tuple[SpiffeId, float, str]:
-    """Return the identity of a client, when its certificate expires, and the serial number.
+class _ClientCertificate(NamedTuple):
+    identity: SpiffeId
+    expiry: float
+    serial: str
 
-    This is checked for every request of a connection.
-    """
+
+@lru_cache(maxsize=1 << 14)
+def _read_identity(uri: str, certificate: bytes) -> _ClientCertificate:
+    """The result is cached, because every request of a connection needs it."""
     try:
         parsed = x509.load_der_x509_certificate(certificate)
-        return SpiffeId.parse(uri), parsed.not_valid_after_utc.timestamp(), f"{parsed.serial_number:x}"
+        return _ClientCertificate(
+            SpiffeId.parse(uri), parsed.not_valid_after_utc.timestamp(), f"{parsed.serial_number:x}"
+        )
     except ValueError as error:
         raise Refusal(403, "identity_refused", "the client certificate cannot be read") from error

@@ -17,6 +17,7 @@ import hmac
 import math
 import secrets
 from collections.abc import Awaitable, Callable
+from typing import NamedTuple
 
 import attrs
 import trio
@@ -65,6 +66,11 @@ class AttestationMethods:
     review: NodeTokenReview | None = None
 
 
+class _ProvenNode(NamedTuple):
+    name: str
+    proof: str
+
+
 @attrs.define(eq=False, repr=False)
 class NodeAttestation:
     """The handlers that give join tokens to machines with a proof."""
@@ -78,7 +84,7 @@ class NodeAttestation:
     _secret: bytes = attrs.field(factory=lambda: secrets.token_bytes(32), init=False)
     """The key that signs challenges. They are not stored, so unknown clients cannot fill the memory."""
     _attempts: Buckets = attrs.field(factory=lambda: Buckets(JOIN_RATE), init=False)
-    _pruned: float = attrs.field(default=-math.inf, init=False)
+    _pruned_at: float = attrs.field(default=-math.inf, init=False)
 
     @property
     def routes(self) -> Routes:
@@ -100,11 +106,11 @@ class NodeAttestation:
             node, by = await self._prove(request, message)
             prune = self._is_time_to_prune()
 
-            def make() -> str:
+            def create_token() -> str:
                 self._audit.write("node_proven", node=node, by=by, peer=peer)
                 return self._tokens.create("", "", ttl=TOKEN_TTL, node=node, prune=prune)[1]
 
-            token = await self._agreement.settle(make)
+            token = await self._agreement.settle(create_token)
         except IdentityError as error:
             self._audit.write("node_refused", node=message.node, peer=peer, why=str(error))
             raise Refusal(403, "identity_refused", str(error), hint=JOIN_TOKEN_HINT) from error
@@ -113,13 +119,12 @@ class NodeAttestation:
     def _is_time_to_prune(self) -> bool:
         """Limits the removal of expired tokens, for example when a thousand machines join together."""
         now = trio.current_time()
-        if now < self._pruned + PRUNE_INTERVAL:
+        if now < self._pruned_at + PRUNE_INTERVAL:
             return False
-        self._pruned = now
+        self._pruned_at = now
         return True
 
-    async def _prove(self, request: Request, message: JoinRequest) -> tuple[str, str]:
-        """Return the name of the machine, and the proof for it."""
+    async def _prove(self, request: Request, message: JoinRequest) -> _ProvenNode:
         if message.certificate:
             return self._by_certificate(message)
         if message.service_account_token:
@@ -128,9 +133,9 @@ class NodeAttestation:
             raise IdentityError("the request does not prove which machine it comes from")
         if not is_name(message.node):
             raise IdentityError(f"{message.node[:80]!r} is not a valid machine name: set the name with --node")
-        return message.node, "local"
+        return _ProvenNode(message.node, "local")
 
-    def _by_certificate(self, message: JoinRequest) -> tuple[str, str]:
+    def _by_certificate(self, message: JoinRequest) -> _ProvenNode:
         if not self._methods.roots:
             raise IdentityError(
                 "this control plane accepts no machine certificates (configure it with meshd control --node-ca FILE)"
@@ -138,20 +143,20 @@ class NodeAttestation:
         text, _, mac = message.challenge.rpartition(".")
         expiry = text.partition(".")[0]
         now = self._wall_clock()
-        ours = message.challenge.isascii() and hmac.compare_digest(mac, self._mac(text))
-        if not ours or int(expiry) < now:
+        is_authentic = message.challenge.isascii() and hmac.compare_digest(mac, self._mac(text))
+        if not is_authentic or int(expiry) < now:
             raise IdentityError("the challenge has expired, or another control plane made it: request a new one")
         proven = x509pop.verify(message.certificate, self._methods.roots, message.challenge, message.signature, now)
         by = f"certificate {proven.fingerprint}"
         names = [each for each in proven.names if is_name(each)]
         if message.node in names:
-            return message.node, by
+            return _ProvenNode(message.node, by)
         shown = ", ".join(names[:8])
         if message.node or not names:
             raise IdentityError(f"the machine's certificate is for {shown or 'no name'}, not for {message.node[:80]!r}")
-        return names[0], by
+        return _ProvenNode(names[0], by)
 
-    async def _by_kubernetes(self, message: JoinRequest) -> tuple[str, str]:
+    async def _by_kubernetes(self, message: JoinRequest) -> _ProvenNode:
         if self._methods.review is None:
             raise IdentityError(
                 "this control plane accepts no Kubernetes tokens (configure it with meshd control "
@@ -160,7 +165,7 @@ class NodeAttestation:
         found = await self._methods.review(message.service_account_token)
         if message.node not in ("", found.node):
             raise IdentityError(f"the pod {found.pod} runs on {found.node}, not on {message.node[:80]!r}")
-        return found.node, f"pod {found.pod}"
+        return _ProvenNode(found.node, f"pod {found.pod}")
 
     def _mac(self, text: str) -> str:
         return hmac.new(self._secret, text.encode(), hashlib.sha256).hexdigest()

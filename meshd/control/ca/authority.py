@@ -157,7 +157,7 @@ class Authority:
         self.agreement: Agreement = SingleControlPlane()
         """The agreement for changes of the state directory. It is replaced when control planes share the state by other
         means than a disk."""
-        self.others = FederatedTrust()
+        self.federated_trust = FederatedTrust()
         """The roots of other trust domains; see ``set_federated_trust``."""
         self._roots = roots
         self.wall_clock = wall_clock
@@ -165,7 +165,8 @@ class Authority:
         self.signer = make(source.read())
         """The CA that signs now."""
         self.root = root_id(self.signer.bundle.roots[0])
-        self.coming: CertificateAuthority | None = None
+        self.next_signer: CertificateAuthority | None = None
+        """The CA that signs as soon as every proxy trusts its root."""
         self.problem = ""
         if lists is not None:
             lists.open(self.signer)
@@ -218,7 +219,7 @@ class Authority:
 
     def set_federated_trust(self, others: FederatedTrust) -> bool:
         """Also trust these roots from now on. Return whether they differ from the previous ones."""
-        before, self.others = self.others, others
+        before, self.federated_trust = self.federated_trust, others
         self._renew_trust()
         return others != before
 
@@ -236,9 +237,9 @@ class Authority:
 
         Unusable files are skipped and logged.
         """
-        signs, before = self._renew_signer(), self._versions
+        has_new_signer, before = self._renew_signer(), self._versions
         self._renew_trust()
-        return signs or self._versions != before
+        return has_new_signer or self._versions != before
 
     def offer(self, ca: CertificateAuthority) -> bool:
         """Sign with another CA: immediately, or when every proxy trusts its root. Return whether this changes anything.
@@ -247,13 +248,13 @@ class Authority:
             OSError: its root cannot be stored.
         """
         if ca.signs_as(self.signer):
-            self.coming = None
+            self.next_signer = None
             return False
-        if self.source.decided or ca.bundle.roots[0] == self.signer.bundle.roots[0]:
+        if self.source.distributes_root or ca.bundle.roots[0] == self.signer.bundle.roots[0]:
             self._sign_with(ca)
         else:
             self._roots.remember(ca.bundle.roots[0])
-            self.coming = ca
+            self.next_signer = ca
             log.info(
                 "a CA with a new root will sign as soon as every proxy trusts that root",
                 extra={"root": _root_pin(ca.bundle)},
@@ -261,13 +262,13 @@ class Authority:
         return True
 
     def activate(self) -> None:
-        """Sign with the CA in ``coming``, because every proxy trusts its root.
+        """Sign with the CA in ``next_signer``, because every proxy trusts its root.
 
         Raises:
             OSError: the change cannot be stored.
         """
-        if self.coming is not None:
-            self._sign_with(self.coming)
+        if self.next_signer is not None:
+            self._sign_with(self.next_signer)
             self._renew_trust()
 
     def lists_changed(self) -> bool:
@@ -314,7 +315,7 @@ class Authority:
         if root_id(root) != self.root:
             cross_sign_root(self._roots, self.signer, root)
         self._store_root(ca)
-        self.signer, self.root, self.coming = ca, root_id(root), None
+        self.signer, self.root, self.next_signer = ca, root_id(root), None
         log.info(
             "the signing CA has changed", extra={"root": _root_pin(ca.bundle), "not_after": utc_text(ca.not_after)}
         )
@@ -335,7 +336,9 @@ class Authority:
         self._roots_stamp = self._roots.stamp()
         bundle = self.signer.bundle
         now = self.wall_clock()
-        extra = [root for text in self.others.roots for root in valid_roots("a configured extra root", text, now)]
+        extra = [
+            root for text in self.federated_trust.roots for root in valid_roots("a configured extra root", text, now)
+        ]
         for root in (*extra, *self._roots.usable()):
             try:
                 bundle = bundle.merge(TrustBundle.of(self.trust_domain, root))
@@ -348,7 +351,9 @@ class Authority:
         except IdentityError as error:
             self._bans_problem = str(error)
             log.error("the latest bans cannot be sent to the proxies", extra={"error": str(error)})  # noqa: TRY400 - no bug of ours
-        bundle = attrs.evolve(bundle, revocations=revocations, foreign=self.others.foreign, banned=self._banned)
+        bundle = attrs.evolve(
+            bundle, revocations=revocations, foreign=self.federated_trust.foreign, banned=self._banned
+        )
         return bundle, cross_signed
 
 
@@ -415,7 +420,7 @@ def _last_mesh(roots: Roots, state: Path) -> ExistingMesh | None:
         signing = (files.read(state / SIGNING_ROOT) or b"").decode("ascii", "replace")
         return ExistingMesh(root_id(signing), "the state directory")
     # A new copy of a shared state lacks that file.
-    newest = max(roots.remembered(), key=lambda name: (roots.until(name) or 0.0, name), default="")
+    newest = max(roots.remembered(), key=lambda name: (roots.last_expiry(name) or 0.0, name), default="")
     return ExistingMesh(newest, "the state directory") if newest else None
 
 
@@ -448,7 +453,7 @@ def _cross_sign_from_own(own_ca: OwnCa, authority: Authority, roots: Roots) -> N
 
 def _record_former_roots(roots: Roots, state: Path) -> None:
     """Older releases did not store when the certificates of a former root end. Find it in the audit log."""
-    unknown = [name for name in roots.remembered() if roots.until(name) is None]
+    unknown = [name for name in roots.remembered() if roots.last_expiry(name) is None]
     if unknown and (latest := latest_expiry(state / AUDIT_LOG)):
         for name in unknown:
             roots.note(name, latest)

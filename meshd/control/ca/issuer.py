@@ -13,10 +13,11 @@ import hmac
 import logging
 from collections.abc import Awaitable, Callable
 from random import Random
+from typing import NamedTuple
 
 import attrs
 
-from meshd.certs.authority import Subject
+from meshd.certs.authority import IssuedChain, Subject
 from meshd.certs.renewal import Rotation
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.spiffe.svid import Identity
@@ -54,6 +55,27 @@ class IssueRates:
     lifetime."""
     failures: Rate = Rate(1.0, 20.0)
     """Rejected requests by peer address. Source: SPIRE's attestation limit of 1/s per address."""
+
+
+class _Authentication(NamedTuple):
+    identity: SpiffeId
+    proof: str
+    serial_prefix: str = ""
+
+
+def audit_certificate(audit: AuditLog, identity: str, issued: IssuedChain, *, by: str, node: str, peer: str) -> None:
+    """Record a new certificate. ``by``: the proof of the identity. Raises AuditWriteError."""
+    summary = issued.summary
+    audit.write(
+        "certificate_issued",
+        identity=identity,
+        serial=summary.serial,
+        not_after=summary.not_after,
+        key=summary.pin,
+        by=by,
+        node=node,
+        peer=peer,
+    )
 
 
 class Issuer:
@@ -102,23 +124,14 @@ class Issuer:
         Raises:
             Refusal: the error response.
         """
-        self._limit(caller, now)
+        self._check_rate(caller, now)
         by = "certificate" if caller.spiffe and not caller.bearer else "token"
         try:
             spiffe, by, prefix = self._authenticate(caller, request)
             node = spiffe.node or caller.node
             self._authority.bans.check(str(spiffe), node=node, serial=prefix)
             issued = self._authority.issue(request.csr, str(spiffe), float(request.ttl), serial_prefix=prefix)
-            self._audit.write(
-                "certificate_issued",
-                identity=str(spiffe),
-                serial=issued.summary.serial,
-                not_after=issued.summary.not_after,
-                key=issued.summary.pin,
-                by=by,
-                node=node,
-                peer=str(caller.peer),
-            )
+            audit_certificate(self._audit, str(spiffe), issued, by=by, node=node, peer=str(caller.peer))
             # A ban of a node reads the affected certificates from the audit log. Until the log has this certificate, no
             # ban may be missed.
             self._authority.bans.check(str(spiffe), node=node, serial=prefix)
@@ -150,35 +163,36 @@ class Issuer:
         except IdentityError as error:
             raise self._refuse(caller, "service account", error, now) from error
 
-    def _limit(self, caller: Caller, now: float) -> None:
+    def _check_rate(self, caller: Caller, now: float) -> None:
         wait = self._requests.take(caller.key, now) or self._failures.wait_for(caller.peer.host, now)
         if wait:
             self.locked_out.repeat(_name_of(caller), now)
             raise Refusal(429, "too_many_requests", "too many certificate requests", retry_after=wait)
 
-    def _authenticate(self, caller: Caller, request: CertificateRequest) -> tuple[SpiffeId, str, str]:
-        """Return the identity for the certificate, the proof for it, and the prefix of its serial number."""
+    def _authenticate(self, caller: Caller, request: CertificateRequest) -> _Authentication:
         domain = self._authority.trust_domain
         if self.is_local(caller):
             spiffe = SpiffeId.of_service_account(
                 domain, request.namespace or DEFAULT_NAMESPACE, request.service_account or DEFAULT_ACCOUNT
             )
             check_request(request.csr, str(spiffe))
-            return spiffe, "local", ""
+            return _Authentication(spiffe, "local")
         if caller.account is not None:
             account = caller.account
             _check_identity(request, account.namespace, account.name, "service account's token")
             spiffe = SpiffeId.of_service_account(domain, account.namespace, account.name)
             check_request(request.csr, str(spiffe))
-            return spiffe, f"pod {account.namespace}/{account.pod}" if account.pod else "service account", ""
+            return _Authentication(
+                spiffe, f"pod {account.namespace}/{account.pod}" if account.pod else "service account"
+            )
         if caller.bearer:
             return self._redeem(caller, request)
         if caller.spiffe is None:
             raise IdentityError("the request has neither a client certificate nor a join token")
         _check_identity(request, caller.spiffe.namespace, caller.spiffe.service_account, "client certificate")
-        return caller.spiffe, "certificate", prefix_of(caller.serial)
+        return _Authentication(caller.spiffe, "certificate", prefix_of(caller.serial))
 
-    def _redeem(self, caller: Caller, request: CertificateRequest) -> tuple[SpiffeId, str, str]:
+    def _redeem(self, caller: Caller, request: CertificateRequest) -> _Authentication:
         if caller.bearer.startswith("local."):
             raise IdentityError(
                 "the local credential is wrong, or was not sent from this machine. "
@@ -194,7 +208,7 @@ class Issuer:
         spiffe = SpiffeId.parse(f"spiffe://{self._authority.trust_domain}/{token.identity}")
         check_request(request.csr, str(spiffe))
         self._tokens.redeem(caller.bearer, request_pin(request.csr), node=caller.node)
-        return spiffe, f"token {token.id}", machine_prefix(token.machine)
+        return _Authentication(spiffe, f"token {token.id}", machine_prefix(token.machine))
 
     def _refuse(self, caller: Caller, by: str, error: IdentityError, now: float) -> Refusal:
         self.refused += 1
@@ -269,7 +283,7 @@ class ControlIdentity:
         failures = 0
         if self.current is None:
             self.renew()
-        due = self._due()
+        due = self._renewal_time()
         while True:
             wait = self._rotation.sleep(due, self._wall_clock(), self.current.not_before if self.current else 0.0)
             if wait:
@@ -277,19 +291,16 @@ class ControlIdentity:
                 continue
             try:
                 self.renew()
-                failures, due = 0, self._due()
+                failures, due = 0, self._renewal_time()
             except IdentityError as error:
                 failures += 1
                 log.error("the control plane cannot renew its own certificate", extra={"error": str(error)})  # noqa: TRY400 - no bug of ours
-                remaining = self._end() - self._wall_clock()
+                remaining = (self.current.not_after if self.current else 0.0) - self._wall_clock()
                 await clock_jumps.sleep(self._rotation.retry_after(failures, remaining, self._rng.uniform(0, 1)))
 
-    def _due(self) -> float:
+    def _renewal_time(self) -> float:
         if self.current is None:
             return 0.0
         return self._rotation.next_after(
             self.current.not_before, self.current.not_after, self._wall_clock(), self._rng.uniform(-1, 1)
         )
-
-    def _end(self) -> float:
-        return self.current.not_after if self.current else 0.0

@@ -27,6 +27,7 @@ from meshd.control.audit import AuditWriteError
 from meshd.control.ca.hashes import hash_secret, matches_secret_hash
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.messages.proxy import is_name
+from meshd.protocol.snapshot.codec import cached_codec
 from meshd.text import json_object
 from meshd.units import DAYS, MINUTES
 
@@ -138,7 +139,7 @@ class TokenStore:
         try:
             if prune:
                 self.prune()
-            files.create(self._record(identifier), json.dumps(record).encode())
+            files.create(self._record_path(identifier), json.dumps(record).encode())
         except OSError as error:
             raise ConfigError(f"the token cannot be stored: {error.strerror}", origin=str(self._directory)) from error
         return token, f"meshd1.{identifier}.{secret}"
@@ -152,8 +153,8 @@ class TokenStore:
         """Revoke a token. Return False if the ID does not exist. Certificates that were issued for it stay valid."""
         if not _ID.fullmatch(identifier):
             return False
-        found = files.remove(self._record(identifier))
-        files.remove(self._redeemed(identifier))
+        found = files.remove(self._record_path(identifier))
+        files.remove(self._used_path(identifier))
         return found
 
     def check(self, text: str, *, node: str = "") -> Token:
@@ -186,11 +187,11 @@ class TokenStore:
 
         Raises:
             IdentityError: as ``check``; or it was used for another key.
-            NotWritten: it cannot be marked as used.
+            AuditWriteError: it cannot be marked as used.
         """
         token = self.check(text, node=node)
         if not token.used:
-            self._mark(token.id, pin)
+            self._mark_used(token.id, pin)
             # The first process that created the file has used the token. The content of the file decides.
             token = self._load(token.id) or token
         if not token.used or not hmac.compare_digest(token.used_by, pin):
@@ -204,33 +205,31 @@ class TokenStore:
             if token.expires < horizon:
                 self.revoke(token.id)
 
-    def _mark(self, identifier: str, pin: str) -> None:
+    def _mark_used(self, identifier: str, pin: str) -> None:
         mark = {"used": float(self._wall_clock()), "used_by": pin}
         try:
-            files.create(self._redeemed(identifier), json.dumps(mark).encode())
+            files.create(self._used_path(identifier), json.dumps(mark).encode())
         except OSError as error:
             # If the token cannot be marked as used, it must be rejected. Otherwise it could be used again.
             raise AuditWriteError(f"the join token cannot be marked as used: {error.strerror}") from error
 
     def _load(self, identifier: str) -> Token | None:
-        plain = _read_token_file(self._record(identifier))
+        plain = _read_token_file(self._record_path(identifier))
         if plain is None:
             return None
-        used = _read_token_file(self._redeemed(identifier))
-        if used is None and self._redeemed(identifier).exists():
+        used = _read_token_file(self._used_path(identifier))
+        if used is None and self._used_path(identifier).exists():
             used = {"used": 1.0, "used_by": "unreadable"}
         try:
-            token = Token(**{**plain, **(used or {})})
-        except TypeError:
+            token: Token = cached_codec(Token).read({**plain, **(used or {})}, "")
+        except ConfigError:
             return None
-        kinds = (str, str, str, str, float, float, str, float, str, str)
-        valid = all(type(value) is kind for kind, value in zip(kinds, attrs.astuple(token), strict=True))
-        return token if valid else None
+        return token
 
-    def _record(self, identifier: str) -> Path:
+    def _record_path(self, identifier: str) -> Path:
         return self._directory / f"{identifier}.json"
 
-    def _redeemed(self, identifier: str) -> Path:
+    def _used_path(self, identifier: str) -> Path:
         return self._directory / f"{identifier}.used"
 
 

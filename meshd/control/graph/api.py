@@ -24,8 +24,9 @@ from meshd.control.graph.builder import (
     edge_traffic,
     report_interval,
 )
+from meshd.control.peers.messages import GraphReport
 from meshd.control.registry.proxies import Nodes
-from meshd.control.registry.status import NodeKey, workload_of
+from meshd.control.registry.status import workload_of
 from meshd.errors import ConfigError
 from meshd.protocol.messages.graph import Signals
 from meshd.protocol.messages.operator import GraphEdge, GraphNode, GraphResponse
@@ -77,18 +78,18 @@ async def _checkpoint(number: int, edge: GraphEdge) -> None:
         await trio.lowlevel.checkpoint()
 
 
+@attrs.define(eq=False, repr=False)
 class ServiceGraphApi:
     """The handlers of the service graph."""
 
-    def __init__(self, reports: CallReports, nodes: Nodes, polling: ProxyApi, wall_clock: Callable[[], float]) -> None:
-        self._reports = reports
-        self._nodes = nodes
-        self._polling = polling
-        self._wall_clock = wall_clock
-        self._started = wall_clock()
-        self.on_report: Callable[[NodeKey, GraphNode, Signals, float], None] = lambda *_: None
-        """Called with each report of a proxy, its workload and its time."""
-        self._warned_at = 0.0
+    _reports: CallReports
+    _nodes: Nodes
+    _polling: ProxyApi
+    _wall_clock: Callable[[], float]
+    _relay: Callable[[GraphReport], None] | None = None
+    """Sends the report of a proxy to the other control planes."""
+    _started: float = attrs.field(default=attrs.Factory(lambda self: self._wall_clock(), takes_self=True), init=False)
+    _warned_at: float = attrs.field(default=0.0, init=False)
 
     @property
     def routes(self) -> Routes:
@@ -97,10 +98,10 @@ class ServiceGraphApi:
     async def receive(self, request: Request) -> Response:
         """``POST /v1/signals``."""
         node = self._polling.node_of(request, left=True)
-        now = self._wall_clock()
-        report = node.key, workload_of(node), read(Signals, request.body), now
-        self._reports.add(*report)
-        self.on_report(*report)
+        reporter, signals, now = workload_of(node), read(Signals, request.body), self._wall_clock()
+        self._reports.add(node.key, reporter, signals, now)
+        if self._relay is not None:
+            self._relay(GraphReport(node.key.spiffe_id, node.key.name, reporter, signals, now))
         left_out = self._reports.left_out(now)
         if left_out and now >= self._warned_at + WARNING_INTERVAL:
             self._warned_at = now
@@ -114,7 +115,7 @@ class ServiceGraphApi:
             ConfigError: the query is invalid.
         """
         graph_query, now = GraphQuery.read(query), self._wall_clock()
-        keys = [node.key for node in self._nodes.everywhere]
+        keys = [node.key for node in self._nodes.local_and_remote]
         delay = REPORT_DELAY + (RELAY_DELAY if self._nodes.remote else 0.0)
         present = complete_window(now, graph_query.seconds, report_interval(len(keys)) + delay, self._started)
         nodes = self._registered()
@@ -166,7 +167,9 @@ class ServiceGraphApi:
 
     def _registered(self) -> dict[str, GraphNode]:
         """Return the workloads of all proxies by ID, including those without calls and those of silent proxies."""
-        found = {node.id: node for node in (*self._nodes.silent.workloads, *map(workload_of, self._nodes.everywhere))}
+        found = {
+            node.id: node for node in (*self._nodes.silent.workloads, *map(workload_of, self._nodes.local_and_remote))
+        }
         for name, node in found.items():
             known = self._reports.nodes.get(name)
             if known is not None and known.service:

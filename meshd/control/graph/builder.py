@@ -81,13 +81,13 @@ def counters_of(seen: TrafficRow) -> Counters:
     for bucket_bound, count in zip(seen.times, seen.counts, strict=True):
         bucket = FIRST_BUCKET + bisect_left(TIMES, bucket_bound)
         found[bucket] = found.get(bucket, 0) + count
-    return {what: count for what, count in found.items() if count}
+    return {counter: count for counter, count in found.items() if count}
 
 
 def add_counters(to: Counters, more: Mapping[int, int]) -> None:
     """Add counters to others."""
-    for what, count in more.items():
-        to[what] = to.get(what, 0) + count
+    for counter, count in more.items():
+        to[counter] = to.get(counter, 0) + count
 
 
 def slice_counters(counters: Mapping[int, int], begin: float, end: float) -> Counters:
@@ -97,8 +97,8 @@ def slice_counters(counters: Mapping[int, int], begin: float, end: float) -> Cou
     """
     if end - begin == 1:
         return dict(counters)
-    parts = ((what, int(count * end + 0.5) - int(count * begin + 0.5)) for what, count in counters.items())
-    return {what: count for what, count in parts if count}
+    parts = ((counter, int(count * end + 0.5) - int(count * begin + 0.5)) for counter, count in counters.items())
+    return {counter: count for counter, count in parts if count}
 
 
 def pack_counters(counters: Mapping[int, int]) -> bytes:
@@ -119,15 +119,15 @@ def unpack_counters(packed: bytes) -> Counters:
 
 def mean_duration(counters: Mapping[int, int]) -> float:
     """Return the mean duration of requests in milliseconds, 0 if there was no request."""
-    counts = {what - FIRST_BUCKET: count for what, count in counters.items() if what >= FIRST_BUCKET}
+    counts = {counter - FIRST_BUCKET: count for counter, count in counters.items() if counter >= FIRST_BUCKET}
     bounds = (0.0, *TIMES, TIMES[-1])
-    took = sum(count * (bounds[at] + bounds[at + 1]) / 2 for at, count in counts.items())
-    return took / sum(counts.values()) if counts else 0.0
+    total_ms = sum(count * (bounds[at] + bounds[at + 1]) / 2 for at, count in counts.items())
+    return total_ms / sum(counts.values()) if counts else 0.0
 
 
 def duration_quantile(counters: Mapping[int, int], share: float) -> float:
     """Return the milliseconds within which this fraction of the requests ended, 0 if there was no request."""
-    buckets = sorted(what for what in counters if what >= FIRST_BUCKET)
+    buckets = sorted(counter for counter in counters if counter >= FIRST_BUCKET)
     wanted = share * sum(counters[bucket] for bucket in buckets)
     for bucket in buckets:
         count = counters[bucket]
@@ -288,9 +288,9 @@ class Account:
     def within(self, window: Window) -> Counters:
         """Return the traffic within a window."""
         found: Counters = {}
-        for track, numbers in ((self._minutes, window.minutes), (self._slots, window.slots)):
+        for series, numbers in ((self._minutes, window.minutes), (self._slots, window.slots)):
             for number in numbers:
-                add_counters(found, track.of(number))
+                add_counters(found, series.of(number))
         return found
 
     def minutes(self) -> Iterator[tuple[int, Counters]]:

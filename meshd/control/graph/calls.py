@@ -61,8 +61,6 @@ class RecordedCallsApi:
     evaluate: Evaluate | None = None
     """Evaluates calls for an operator."""
     record: CallRecord = attrs.field(factory=CallRecord, init=False)
-    on_report: Callable[[RecordedCalls], None] = attrs.field(default=lambda _: None, init=False)
-    """Called with the calls that a proxy has reported."""
     _changed: bool = attrs.field(default=False, init=False)
 
     def add(self, calls: RecordedCalls) -> None:
@@ -74,15 +72,16 @@ class RecordedCallsApi:
         """The value of ``CALLS_HEADER``."""
         return write(self._names())
 
-    def routes(self, polling: ProxyApi) -> Routes:
-        """The handler for the reports of proxies."""
+    def routes(self, polling: ProxyApi, relay: Callable[[RecordedCalls], None] | None = None) -> Routes:
+        """The handler for the reports of proxies. ``relay`` sends their calls to the other control planes."""
 
         async def receive(request: Request) -> Response:
             node, mesh = polling.node_of(request, left=True), self._mesh()
             for calls in read(CallReport, request.body, lenient=True).calls:
                 if mesh is not None and is_credible(calls.kind, node, mesh):
                     self.add(calls)
-                    self.on_report(calls)
+                    if relay is not None:
+                        relay(calls)
             return Response(204, headers=())
 
         return {(b"POST", "/v1/calls"): receive}

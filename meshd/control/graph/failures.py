@@ -24,7 +24,7 @@ from meshd.protocol.messages.health import ERROR, RECENT_PERIOD, SAMPLE_SIZE, Re
 def recent_requests(
     edges: Iterable[ReportedGraphEdge], services: Container[str], now: float, interval: float
 ) -> Iterator[RecentRequests]:
-    """Yield the recent requests to each service, or to its workloads if only these are broken.
+    """Yield the recent requests to each service, or to its workloads if only these fail.
 
     Args:
         edges: The service graph.
@@ -40,7 +40,7 @@ def recent_requests(
         whole = _count_requests(service, found, now, interval, external=external)
         partly_failed = found if whole.failed and whole.state != ERROR else ()
         workloads = grouped((edge.target.id, edge) for edge in partly_failed if edge.target.kind == "sidecar")
-        # A broken canary gets too few requests to show in the numbers of its service.
+        # A failing canary gets too few requests to show in the numbers of its service.
         parts = (
             _count_requests(name, workload_edges, now, interval) for name, workload_edges in sorted(workloads.items())
         )

@@ -16,8 +16,8 @@ from typing import Any, Final
 import attrs
 import trio
 
-from meshd.control.sources.kubernetes.client import CONFLICT, FORBIDDEN, MISSING, ApiServer
-from meshd.net.clients.service import ServiceError, suppress_status
+from meshd.control.sources.kubernetes.client import CONFLICT, FORBIDDEN, MISSING, ApiServer, fetch_optional
+from meshd.net.clients.service import ServiceError
 from meshd.net.log_limit import ProblemLog
 from meshd.units import SECONDS
 
@@ -92,9 +92,8 @@ class Election:
     async def _renew(self) -> bool:
         started = trio.current_time()
         path = f"{GROUP}/namespaces/{self.namespace}/leases"
-        lease: dict[str, Any] = {"metadata": {"name": self.lease, "namespace": self.namespace}}
-        with suppress_status(MISSING):
-            lease = await self.server.exchange("GET", f"{path}/{self.lease}")
+        new_lease: dict[str, Any] = {"metadata": {"name": self.lease, "namespace": self.namespace}}
+        lease = await fetch_optional(self.server, f"{path}/{self.lease}") or new_lease
         spec = lease.get("spec") or {}
         self._state = self._state.updated(spec, started)
         if not self._state.may_take(self.name, started):

@@ -21,6 +21,7 @@ from meshd.config.model.routing.ingress_status import IngressStatus
 from meshd.config.yaml.document import Document
 from meshd.control.kubernetes.election import Election
 from meshd.control.sources.kubernetes.client import CONFLICT, FORBIDDEN, MISSING, ApiServer
+from meshd.control.sources.kubernetes.kinds import collection_path
 from meshd.net.clients.service import ServiceError
 from meshd.units import SECONDS
 
@@ -38,8 +39,8 @@ Status = ResourceStatus | IngressStatus
 
 def path_of(document: Document) -> str:
     """Return the path of an object."""
-    within = f"namespaces/{quote(document.namespace, safe='')}/" if document.namespace else ""
-    return f"apis/{document.api_version}/{within}{plural(document.kind)}/{quote(document.name, safe='')}"
+    collection = collection_path(document.api_version, document.namespace, plural(document.kind))
+    return f"{collection}/{quote(document.name, safe='')}"
 
 
 @attrs.define(eq=False)
@@ -49,7 +50,7 @@ class StatusWriter:
     Args:
         server: The cluster.
         election: Decides which control plane writes.
-        judge: Returns the present status of the objects; () if none belong to the mesh.
+        evaluate: Returns the present status of the objects; () if none belong to the mesh.
         changed: Waits until the status may have changed.
         wall_clock: Seconds since 1970.
     """
@@ -59,7 +60,7 @@ class StatusWriter:
     evaluate: Callable[[], Awaitable[tuple[Status, ...]]]
     changed: Callable[[], Awaitable[None]]
     wall_clock: Callable[[], float]
-    _refused: frozenset[str] = attrs.field(default=frozenset(), init=False)
+    _forbidden_kinds: frozenset[str] = attrs.field(default=frozenset(), init=False)
     _shortened: dict[str, tuple[str, dict[str, Any]]] = attrs.field(factory=dict, init=False)
 
     async def run(self) -> None:
@@ -98,7 +99,7 @@ class StatusWriter:
                         extra={"object": str(update.document), "error": str(error)},
                     )
                     return
-        self._refused = frozenset(refused)
+        self._forbidden_kinds = frozenset(refused)
 
     async def _write_one(self, update: Status) -> None:
         """Write one status. Read the object first, because others may have written to it."""
@@ -116,11 +117,11 @@ class StatusWriter:
             return
         written = await self.server.exchange("PUT", f"{path}/status", existing | {"status": status})
         if written.get("status") != status:
-            # An older resource definition. Without this note, each check would write again.
+            # An older resource definition has dropped some fields. Without this note, each check would write again.
             self._shortened[path] = (written["metadata"].get("resourceVersion"), status)
 
     def _log_missing_right(self, document: Document) -> None:
-        if document.kind not in self._refused:
+        if document.kind not in self._forbidden_kinds:
             log.warning(
                 'the control plane has no right to write the status of %(kind)s: grant "get" on %(kind)s '
                 'and "update" on %(kind)s/status to its service account',

@@ -37,7 +37,7 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 EXCHANGE_INTERVAL: Final = 0.5 * SECONDS
 CHECK_INTERVAL: Final = 0.2 * SECONDS
-"""The time between two looks at the list of control planes."""
+"""The time between two reads of the list of control planes."""
 EXCHANGE_TIMEOUT: Final = 10 * SECONDS
 START_TIMEOUT: Final = 5 * SECONDS
 """How long a new control plane waits for the proxies of the others, before it is ready without them."""
@@ -112,7 +112,7 @@ class PeerExchange:
         return "" if self._is_ready else "the proxies of the other control planes are not known yet"
 
     def relay_graph(self, report: GraphReport) -> None:
-        """Send the report of an own proxy to the others."""
+        """Send the report of a local proxy to the others."""
         for link in self._links:
             link.graph.append(report)
 
@@ -129,21 +129,21 @@ class PeerExchange:
         for calls in request.calls:
             self.add_calls(calls)
         async with self._lock:
-            await self._update_own()
+            await self._update_local_proxies()
         return write(ExchangeResponse(self._version)) if request.known == self._version else self._body
 
-    async def _update_own(self) -> None:
+    async def _update_local_proxies(self) -> None:
         started = trio.current_time()
         if started < self._next_write:
             return
-        local_proxies = tuple(self._own_proxies(started))
+        local_proxies = tuple(self._list_local_proxies(started))
         if local_proxies != self._local_proxies:
             version = secrets.token_hex(8)
             self._body = await self.work(partial(write, ExchangeResponse(version, local_proxies)))
             self._local_proxies, self._version = local_proxies, version
         self._next_write = started + ENCODE_PAUSE_FACTOR * (trio.current_time() - started)
 
-    def _own_proxies(self, now: float) -> Iterator[PeerProxy]:
+    def _list_local_proxies(self, now: float) -> Iterator[PeerProxy]:
         for node in self.nodes:
             # A registration from the last start belongs to no control plane until its proxy returns.
             if node.last_seen:

@@ -72,6 +72,6 @@ class LendRequest:
 
 @attrs.frozen
 class LendResponse:
-    """One lease for each ask."""
+    """One lease for each report."""
 
     leases: tuple[Lease, ...] = ()

@@ -130,7 +130,7 @@ class Peers:
         return tuple(each.record.peer for each in self._observations.values() if each.lost)
 
     async def run(self) -> None:
-        """Renew the own record and read the others, until cancelled or until ``leave``."""
+        """Renew the record of this control plane and read the others, until cancelled or until ``leave``."""
         if self.roster is None:
             return
         with self._scope:

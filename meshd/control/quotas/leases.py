@@ -34,7 +34,8 @@ BUDGET_INTERVAL: Final = 1 * SECONDS
 MAX_REQUESTS_PER_SECOND: Final = 200
 """Requests for one key from all holders. With many holders, each sends fewer requests and gets a larger stock."""
 BUCKET_HOLDER_TIMEOUT: Final = 3 * SECONDS
-"""The lease of a bucket's holder ends after this time without a request, or after thirty intervals."""
+"""The lease of a bucket's holder ends after this time without a request, or after ``MAX_SILENT_INTERVALS``."""
+MAX_SILENT_INTERVALS: Final = 30
 AVERAGING_TIME: Final = 10 * SECONDS
 """The use by each holder is averaged over about this time."""
 RECHECK_INTERVAL: Final = 60 * SECONDS
@@ -93,7 +94,7 @@ class Account:
             level = self.spent - allowance.per_second * passed
             self.spent = max(0.0, level)
             self.spare = min(float(self.lent), self.spare - min(0.0, level))
-            self._forget(now - max(BUCKET_HOLDER_TIMEOUT, 30 * self._request_interval(BUCKET_INTERVAL)), used=False)
+            self._expire_holders(now - self._bucket_timeout(), used=False)
             return 0
         begun, end = period_at(allowance.period, allowance.time_zone, wall)
         if not begun <= self.begun <= end:
@@ -101,10 +102,10 @@ class Account:
             self.begun, self.spent, self.lent = begun, 0.0, 0
             for holder in self.holders.values():
                 holder.holds = 0
-        self._forget(now - BUDGET_HOLDER_TIMEOUT, used=True)
+        self._expire_holders(now - BUDGET_HOLDER_TIMEOUT, used=True)
         return end
 
-    def _forget(self, before: float, *, used: bool) -> None:
+    def _expire_holders(self, before: float, *, used: bool) -> None:
         while self.holders:
             name, holder = next(iter(self.holders.items()))
             if holder.last_request > before:
@@ -113,6 +114,9 @@ class Account:
             self.lent -= holder.holds
             self.recent_use -= holder.recent_use
             self.spent += holder.holds if used else 0
+
+    def _bucket_timeout(self) -> float:
+        return max(BUCKET_HOLDER_TIMEOUT, MAX_SILENT_INTERVALS * self._request_interval(BUCKET_INTERVAL))
 
     def _request_interval(self, min_interval: float) -> float:
         return max(min_interval, len(self.holders) / MAX_REQUESTS_PER_SECOND)
@@ -124,16 +128,16 @@ class Account:
         if holder is None:
             holder = Holder(used=report.confirmed, last_request=now)
         self.holders[report.holder] = holder
-        fresh = max(0, report.used - holder.used)
-        self._record_use(holder, fresh, now)
+        new_use = max(0, report.used - holder.used)
+        self._record_use(holder, new_use, now)
         if end:
             # The use just before the start of the period is reported after it.
-            self.spent += fresh if wall - report.ago >= self.begun else 0
+            self.spent += new_use if wall - report.ago >= self.begun else 0
         else:
-            flowed = min(self.spare, fresh, allowance.per_second * report.ago)
-            self.spare -= flowed
+            recovered = min(self.spare, new_use, allowance.per_second * report.ago)
+            self.spare -= recovered
             # Requests that were allowed without a shared counter must not block all callers for a long time.
-            self.spent = min(self.spent + fresh - flowed, float(allowance.amount))
+            self.spent = min(self.spent + new_use - recovered, float(allowance.amount))
         holder.used = max(holder.used, report.used)
         self._hold(holder, min(report.holds, allowance.amount))
         pace = self._request_interval(BUDGET_INTERVAL if end else BUCKET_INTERVAL)
@@ -145,7 +149,7 @@ class Account:
         return Lease(
             granted,
             left=free,
-            lasts=end - wall if end else max(BUCKET_HOLDER_TIMEOUT, 30 * pace) * 0.8,
+            lasts=end - wall if end else self._bucket_timeout() * 0.8,
             wait=0.0 if free else self._wait(allowance, pace, end - wall),
             part=part,
             holders=len(self.holders),
@@ -156,10 +160,10 @@ class Account:
         self.lent += holds - holder.holds
         holder.holds = holds
 
-    def _record_use(self, holder: Holder, fresh: int, now: float) -> None:
+    def _record_use(self, holder: Holder, new_use: int, now: float) -> None:
         """Record how much each holder uses."""
         before = holder.recent_use
-        holder.recent_use = before * math.exp((holder.last_request - now) / AVERAGING_TIME) + fresh
+        holder.recent_use = before * math.exp((holder.last_request - now) / AVERAGING_TIME) + new_use
         self.recent_use = max(holder.recent_use, self.recent_use + holder.recent_use - before)
         holder.last_request = now
 
@@ -205,21 +209,21 @@ class SharedLimitAccounts:
 class UsageDelta:
     """The use that was counted here, for other control planes."""
 
-    _more: dict[tuple[str, str], tuple[int, float]] = attrs.field(factory=dict)
+    _unreported: dict[tuple[str, str], tuple[int, float]] = attrs.field(factory=dict)
     _due: dict[tuple[str, str], None] = attrs.field(factory=dict)
 
-    def note(self, key: tuple[str, str], begun: int, more: float, enough: float) -> None:
-        """Add some use. It is reported when the total reaches ``enough``."""
-        since, before = self._more.get(key, (begun, 0.0))
+    def note(self, key: tuple[str, str], begun: int, more: float, threshold: float) -> None:
+        """Add some use. It is reported when the total reaches ``threshold``."""
+        since, before = self._unreported.get(key, (begun, 0.0))
         more += before if since == begun else 0.0
-        self._more[key] = begun, more
-        if abs(more) >= enough:
+        self._unreported[key] = begun, more
+        if abs(more) >= threshold:
             self._due[key] = None
 
     def take(self, *, every: bool = False) -> tuple[Row, ...]:
         """Return the use that is large enough to report, or all use."""
-        due, self._due = self._more if every else self._due, {}
-        found = [(key, self._more.pop(key)) for key in tuple(due)]
+        due, self._due = self._unreported if every else self._due, {}
+        found = [(key, self._unreported.pop(key)) for key in tuple(due)]
         return tuple(Row(*key, begun, round(more)) for key, (begun, more) in found if round(more))
 
 

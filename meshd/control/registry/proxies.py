@@ -91,9 +91,9 @@ class Nodes:
         self.silent = silent or SilentNodes(None, wall_clock)
         self.silent.on_change = self._notify
         self._nodes: dict[NodeKey, Node] = {}
-        self._left: dict[NodeKey, Node] = {}
-        self._of_identity: Counter[str] = Counter()
-        self._of_scope: Counter[ProxyAttributes] = Counter()
+        self._unregistered: dict[NodeKey, Node] = {}
+        self._identity_counts: Counter[str] = Counter()
+        self._scope_counts: Counter[ProxyAttributes] = Counter()
         self.changed = trio.Event()
         """Set at the next change of the registrations. To wait again, read this attribute again."""
         self._deadline_moved = trio.Event()
@@ -130,7 +130,7 @@ class Nodes:
         return (*self.workloads, *remote, *map(self._with_home, silent.values()))
 
     @property
-    def everywhere(self) -> tuple[Node, ...]:
+    def local_and_remote(self) -> tuple[Node, ...]:
         """The proxies of this control plane and of the others."""
         return (*self._nodes.values(), *self._only_remote())
 
@@ -210,7 +210,7 @@ class Nodes:
 
     def get_recent(self, key: NodeKey) -> Node | None:
         """Return a proxy that is registered or unregistered recently. It may still send its last requests."""
-        return self._nodes.get(key) or self._left.get(key)
+        return self._nodes.get(key) or self._unregistered.get(key)
 
     def __iter__(self) -> Iterator[Node]:
         return iter(tuple(self._nodes.values()))
@@ -242,7 +242,7 @@ class Nodes:
             # Without the previous reason, a rejection of this new proxy is logged as a change.
             node = Node(key, attrs.evolve(workload, refused=""), scope_of(workload, trust_domain), now)
             node.start_deadline = now + START_PERIOD
-            if (left := self._left.get(key)) is not None and left.workload == workload:
+            if (left := self._unregistered.get(key)) is not None and left.workload == workload:
                 # A proxy that runs longer than its pod keeps the pod's last labels, and so its policies.
                 node.pod = left.pod
             self.silent.drop(key)
@@ -329,7 +329,7 @@ class Nodes:
         if node is None:
             return False
         self._drop(key)
-        put_newest(self._left, key, node, MAX_UNREGISTERED_PROXIES)
+        put_newest(self._unregistered, key, node, MAX_UNREGISTERED_PROXIES)
         log.info("node left", extra={"node": key.name, "identity": key.spiffe_id})
         self._notify()
         return True
@@ -382,7 +382,7 @@ class Nodes:
     def _check_limits(self, key: NodeKey) -> None:
         if len(self._nodes) >= self.limits.max_nodes:
             raise TooManyNodes(f"the limit of {self.limits.max_nodes} registered proxies is reached")
-        if self._of_identity[key.spiffe_id] >= self.limits.max_per_identity:
+        if self._identity_counts[key.spiffe_id] >= self.limits.max_per_identity:
             raise TooManyNodes(
                 f"the limit of {self.limits.max_per_identity} registered proxies for one identity is reached: "
                 f"{key.spiffe_id}"
@@ -396,27 +396,27 @@ class Nodes:
 
     def _replace(self, node: Node, workload: Workload, scope: ProxyAttributes) -> None:
         # Count the new scope before removing the old one, because both may be the same.
-        self._of_scope[scope] += 1
+        self._scope_counts[scope] += 1
         self._drop(node.key)
         node.workload, node.scope = workload, scope
         self._add(node)
-        self._of_scope[scope] -= 1
+        self._scope_counts[scope] -= 1
 
     def _add(self, node: Node) -> None:
         self._nodes[node.key] = node
-        self._of_scope[node.scope] += 1
-        self._of_identity[node.key.spiffe_id] += 1
+        self._scope_counts[node.scope] += 1
+        self._identity_counts[node.key.spiffe_id] += 1
 
     def _drop(self, key: NodeKey) -> None:
         node = self._nodes.pop(key, None)
         if node is None:
             return
-        self._of_identity[key.spiffe_id] -= 1
-        if not self._of_identity[key.spiffe_id]:
-            del self._of_identity[key.spiffe_id]
-        self._of_scope[node.scope] -= 1
-        if not self._of_scope[node.scope]:
-            del self._of_scope[node.scope]
+        self._identity_counts[key.spiffe_id] -= 1
+        if not self._identity_counts[key.spiffe_id]:
+            del self._identity_counts[key.spiffe_id]
+        self._scope_counts[node.scope] -= 1
+        if not self._scope_counts[node.scope]:
+            del self._scope_counts[node.scope]
             self._on_scope_gone(node.scope)
 
     def _expire(self, now: float) -> None:

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator
 import attrs
 
 from meshd.certs.spiffe.svid import utc_text
+from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import matches_workload_name, service_host
@@ -18,7 +19,7 @@ from meshd.protocol.messages.certs import FileCertificates
 from meshd.protocol.messages.health import OUTAGES, RESTART_PERIOD
 from meshd.protocol.messages.operator import GraphNode
 from meshd.protocol.messages.proxy import AbsentNode, EjectingNode, NodeStatus, PollStatus, StartingNode, StuckNode
-from meshd.protocol.messages.reports import NO_EJECTIONS, Ejections, FailedLinks, ProblemReport, ReportedProblem
+from meshd.protocol.messages.reports import NO_EJECTIONS, Ejections, FailedLinks, ProblemReport
 from meshd.text import first_names
 
 MAX_OVERLAP = 12.0
@@ -81,7 +82,7 @@ class Node:
     trusts: str = ""
     """The version of the trust bundle that it uses, "" if unknown."""
     supports_tap: bool = False
-    """Whether its release supports questions about its last requests (``protocol/messages/recorder.py``)."""
+    """Whether its release supports queries for its last requests (``protocol/messages/recorder.py``)."""
     via: str = ""
     """The control plane's address as seen by another machine; "" for a proxy on this machine."""
     ejections: Ejections = NO_EJECTIONS
@@ -311,11 +312,9 @@ def deviation_findings(deviations: Iterable[Deviation]) -> tuple[Finding, ...]:
 
 def problem_findings(proxies: Iterable[tuple[str, ProblemReport]]) -> tuple[Finding, ...]:
     """Return one finding for each problem with a resource, with the name of one affected proxy."""
-    named: dict[ReportedProblem, list[str]] = {}
-    for name, problems in proxies:
-        for each in problems.rows:
-            if each.resource not in OUTAGES:
-                named.setdefault(each, []).append(name)
+    named = grouped(
+        (each, name) for name, problems in proxies for each in problems.rows if each.resource not in OUTAGES
+    )
     return tuple(
         Finding(UNFULFILLED, Level.ERROR, f"{each.problem} (at {first_names(sorted(names), 1)})", each.resource)
         for each, names in named.items()

@@ -57,8 +57,8 @@ class ChangeLog:
 
     def has(self, known: Step) -> bool:
         """Whether this history contains a step, as far as it is known. If not, etcd has lost data."""
-        here = next((step for step in self.steps if step.number == known.number), None)
-        return known.number <= self.newest.number and (here is None or here.id == known.id)
+        stored = next((step for step in self.steps if step.number == known.number), None)
+        return known.number <= self.newest.number and (stored is None or stored.id == known.id)
 
     def since(self, known: Step) -> frozenset[str] | None:
         """Return the files that have changed since a step; None: any file may have changed."""

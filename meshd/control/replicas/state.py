@@ -77,6 +77,8 @@ KEY_SIZE: Final = 32
 NONCE_SIZE: Final = 12
 """Bytes. With random nonces, a key may encrypt 2**32 times (NIST SP 800-38D, section 8.3)."""
 FORMAT: Final = b"\x01"
+HEADER_SIZE: Final = len(FORMAT) + 8
+"""The format and the ID of the key."""
 CREATE_KEY_HINT: Final = "create a key with: head -c 32 /dev/urandom | base64"
 
 MAX_FILES_PER_REQUEST: Final = 100
@@ -123,8 +125,8 @@ class StateFiles:
     flush: bool = False
     """Whether to wait for the disk. A control plane does not, because it can read the store again."""
     known: dict[str, bytes] = attrs.field(factory=dict, init=False, repr=False)
-    _equal: dict[str, Stamp] = attrs.field(factory=dict, init=False)
-    _read: dict[str, Stamp] = attrs.field(factory=dict, init=False)
+    _synced_stamps: dict[str, Stamp] = attrs.field(factory=dict, init=False)
+    _changed_stamps: dict[str, Stamp] = attrs.field(factory=dict, init=False)
     _unreadable: set[str] = attrs.field(factory=set, init=False)
     _times: tuple[int, ...] = attrs.field(default=(), init=False)
 
@@ -140,9 +142,9 @@ class StateFiles:
         found: dict[str, bytes | None] = {}
         self._times = self._directory_times()
         local = dict(self._scan())
-        self._read = {}
+        self._changed_stamps = {}
         for name, stamp in local.items():
-            if self._equal.get(name) == stamp:
+            if self._synced_stamps.get(name) == stamp:
                 continue
             try:
                 data = files.read(self.state / name, limit=MAX_FILE_SIZE)
@@ -157,16 +159,16 @@ class StateFiles:
             if data is None:
                 continue
             if data == self.known.get(name):
-                self._equal[name] = stamp
+                self._synced_stamps[name] = stamp
             else:
-                found[name], self._read[name] = data, stamp
+                found[name], self._changed_stamps[name] = data, stamp
         # The reports of other control planes are removed with their leases.
         found |= {name: None for name in self.known.keys() - local.keys() if not name.startswith(REPORTS_PREFIX)}
         return found
 
     def assume_empty(self) -> None:
         """Assume that etcd contains no files, so that ``differences`` returns all local files."""
-        self.known, self._equal = {}, {}
+        self.known, self._synced_stamps = {}, {}
 
     def assume_equal(self) -> None:
         """Assume that etcd contains the local files, as it did at the last contact."""
@@ -176,8 +178,8 @@ class StateFiles:
         """Record that etcd now contains these files, as they were found."""
         for name, data in changes.items():
             self._note(name, data)
-            if data is not None and name in self._read:
-                self._equal[name] = self._read[name]
+            if data is not None and name in self._changed_stamps:
+                self._synced_stamps[name] = self._changed_stamps[name]
 
     def take(self, changes: Mapping[str, bytes | None]) -> None:
         """Write these files from etcd to the directory.
@@ -202,7 +204,7 @@ class StateFiles:
         Raises:
             OSError: they cannot be written.
         """
-        self.known, self._equal = dict(contents), {}
+        self.known, self._synced_stamps = dict(contents), {}
         others = self.differences()
         others |= {
             name: None for name in contents if name.startswith(REPORTS_PREFIX) and not (self.state / name).exists()
@@ -227,7 +229,7 @@ class StateFiles:
                     os.utime(self.state / name, (now, now))
 
     def _note(self, name: str, data: bytes | None) -> None:
-        self._equal.pop(name, None)
+        self._synced_stamps.pop(name, None)
         if data is None:
             self.known.pop(name, None)
         else:
@@ -337,7 +339,7 @@ class Encryption:
         Raises:
             ConfigError: the key is unknown, or the data was changed or belongs to another name.
         """
-        header, rest = sealed[:9], sealed[9:]
+        header, rest = sealed[:HEADER_SIZE], sealed[HEADER_SIZE:]
         key = next((each for each in self.keys if FORMAT + _key_id(each) == header), None)
         if key is None:
             raise ConfigError(
@@ -392,17 +394,17 @@ class StateStore:
     """The revision of the last write from here."""
 
     @property
-    def _now_key(self) -> str:
+    def _latest_key(self) -> str:
         return f"{self.prefix}now"
 
     @property
-    def _past_key(self) -> str:
+    def _history_key(self) -> str:
         return f"{self.prefix}past"
 
     def _history_values(self, past: ChangeLog) -> dict[str, bytes]:
         return {
-            self._now_key: past.newest.id.encode(),
-            self._past_key: self.encryption.encrypt("past", past.to_bytes()),
+            self._latest_key: past.newest.id.encode(),
+            self._history_key: self.encryption.encrypt("past", past.to_bytes()),
         }
 
     def _file_values(self, folder: str, part: Files) -> dict[str, bytes]:
@@ -415,13 +417,18 @@ class StateStore:
 
     async def read_past(self) -> tuple[ChangeLog | None, int]:
         """Return the present history, None if there is none, and the revision of etcd."""
-        item, revision = await self.client.get(self._now_key)
+        item, revision = await self.client.get(self._latest_key)
         if item is not None and self.past is not None and item.value == self.past.newest.id.encode():
             return self.past, revision
-        found, revision = await self.client.get_some((self._now_key, self._past_key))
-        if self._now_key not in found or self._past_key not in found:
+        found, revision = await self.client.get_some((self._latest_key, self._history_key))
+        if self._latest_key not in found or self._history_key not in found:
             return None, revision
-        return parse_change_log(self.encryption.decrypt("past", found[self._past_key].value)), revision
+        return parse_change_log(self.encryption.decrypt("past", found[self._history_key].value)), revision
+
+    async def has_state(self) -> bool:
+        """Whether a control plane has written a state here."""
+        past, _ = await self.read_past()
+        return past is not None
 
     async def read(self, names: Iterable[str], past: ChangeLog) -> dict[str, bytes | None]:
         """Return the present content of some files; None for missing files."""
@@ -437,8 +444,8 @@ class StateStore:
         return contents
 
     def _note(self, name: str, revision: int, *, gone: bool) -> None:
-        here, other = (self._gone, self._revisions) if gone else (self._revisions, self._gone)
-        here[name] = revision
+        target, other = (self._gone, self._revisions) if gone else (self._revisions, self._gone)
+        target[name] = revision
         other.pop(name, None)
 
     async def read_all(self, past: ChangeLog) -> dict[str, bytes]:
@@ -465,7 +472,7 @@ class StateStore:
     async def _write(self, part: Files, lines: bytes, end: float) -> bool:
         assert self.past is not None
         past, folder, identifier = self.past, self._folder(), secrets.token_hex(8)
-        compares = [Compare(self._now_key, value=past.newest.id.encode())]
+        compares = [Compare(self._latest_key, value=past.newest.id.encode())]
         compares += [Compare(folder + name, self._revisions.get(name, 0)) for name in part]
         puts = self._file_values(folder, part)
         leases = {key: self.lease for key in puts if self.lease and key.startswith(folder + REPORTS_PREFIX)}
@@ -479,7 +486,7 @@ class StateStore:
         revision = await self.client.change(compares, puts, gone, leases)
         if revision is None:
             # The response to the first attempt may have been lost. If so, the last change is ours.
-            item, _ = await self.client.get(self._now_key)
+            item, _ = await self.client.get(self._latest_key)
             if item is None or item.value != identifier.encode():
                 return False
             revision = item.revision
@@ -503,12 +510,12 @@ class StateStore:
         for part in _split_files(contents):
             await self.client.change((), self._file_values(folder, part))
         written = self._history_values(past)
-        if await self.client.change([Compare(self._now_key)], written) is None:
-            item, _ = await self.client.get(self._now_key)
-            if item is None or item.value != written[self._now_key]:
+        if await self.client.change([Compare(self._latest_key)], written) is None:
+            item, _ = await self.client.get(self._latest_key)
+            if item is None or item.value != written[self._latest_key]:
                 await self.client.remove(folder, folder[:-1] + "0")
                 return False
-        # Remove the files of an older state, and those of unfinished writes by others.
+        # Remove the files of an older state, and those of unfinished writes by others. In ASCII, "0" follows "/".
         await self.client.remove(files_of_all, folder)
         await self.client.remove(folder[:-1] + "0", files_of_all[:-1] + "0")
         return True
@@ -534,7 +541,7 @@ class StateStore:
     def is_step(self, event: Event) -> bool:
         """Whether another control plane has made a change that is not known here."""
         assert self.past is not None
-        return event.key == self._now_key and event.value != self.past.newest.id.encode()
+        return event.key == self._latest_key and event.value != self.past.newest.id.encode()
 
     def lines(self, event: Event) -> bytes:
         """Return the audit log lines in an event of a watch."""

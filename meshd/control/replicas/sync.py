@@ -302,19 +302,18 @@ async def initialize_copy(
 
 async def _try_initialize(copy: StateCopy, prepare: Callable[[], None], guard: Guard) -> None:
     state = copy.folder.state
-    past, _ = await copy.store.read_past()
+    has_state = await copy.store.has_state()
     if copy.mark is None and not (state / SIGNING_ROOT).exists():
         copy.mark = INITIAL_MARK
         INITIAL_MARK.write(state)
-    if past is None and copy.mark == INITIAL_MARK:
+    if not has_state and copy.mark == INITIAL_MARK:
         try:
             await guard()
         except ConfigError:
             # Another control plane may have created the mesh a moment ago.
-            past, _ = await copy.store.read_past()
-            if past is None:
+            if not (has_state := await copy.store.has_state()):
                 raise
-    if past is None:
+    if not has_state:
         if copy.mark == INITIAL_MARK:
             prepare()
         if await copy.initialize():

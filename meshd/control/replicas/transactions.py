@@ -52,7 +52,7 @@ ms."""
 RETRY_DELAY: Final = 1 * SECONDS
 """Time between two attempts to read the changes of others."""
 LEASE_TTL: Final = 60 * SECONDS
-"""After this time without a sign of life, a control plane is no longer waited for (``control/ca/signing/rotation.py``)."""
+"""After this time without a renewal, a control plane is no longer waited for (``control/ca/signing/rotation.py``)."""
 SWEEP_INTERVAL: Final = 600 * SECONDS
 LOG_RETENTION: Final = 7 * 86400 * SECONDS
 """How long lines of the audit log stay in etcd for control planes that are not running. Lines with certificates stay
@@ -158,7 +158,7 @@ class Replica:
         try:
             async with self._lock:
                 with trio.fail_after(RETRY_TIMEOUT if self.problem else DECISION_TIMEOUT):
-                    await self._agree(batch)
+                    await self._commit_batch(batch)
         except (MeshdError, OSError, trio.TooSlowError) as error:
             reason = (
                 f"{self.copy.store.place} did not respond in time" if isinstance(error, trio.TooSlowError) else error
@@ -178,7 +178,7 @@ class Replica:
                     self.audit.append(b"".join(transaction.lines))
             transaction.done.set()
 
-    async def _agree(self, batch: list[_Transaction]) -> None:
+    async def _commit_batch(self, batch: list[_Transaction]) -> None:
         """Run the waiting functions. Raise an error if it is unknown whether the results are valid."""
         copy = self.copy
         for _ in range(MAX_WRITE_ATTEMPTS):
@@ -199,7 +199,7 @@ class Replica:
             if not changes and not lines:
                 return
             try:
-                done = await copy.store.write(changes, b"".join(lines), self._end_of(lines))
+                done = await copy.store.write(changes, b"".join(lines), self._retention_end(lines))
             except BaseException:
                 self._undo(changes)
                 raise
@@ -224,7 +224,7 @@ class Replica:
     def _holding(self) -> contextlib.AbstractContextManager[list[bytes]]:
         return self.audit.holding() if self.audit is not None else contextlib.nullcontext([])
 
-    def _end_of(self, lines: Iterable[bytes]) -> float:
+    def _retention_end(self, lines: Iterable[bytes]) -> float:
         """Return until when the lines are needed."""
         later = self.copy.wall_clock() + LOG_RETENTION
         return max((certificate_expiry(line) or later for line in b"".join(lines).splitlines()), default=0.0)
@@ -304,7 +304,7 @@ class Replica:
                     behind = False
                 batch = await client.wait_events(prefix, self._revision)
                 async with self._lock:
-                    behind = not await self._take(batch)
+                    behind = not await self._apply_events(batch)
             except (MeshdError, OSError) as error:
                 log.debug("the changes of other control planes cannot be read", extra={"error": str(error)})
                 behind = True
@@ -313,10 +313,10 @@ class Replica:
     async def _read_all(self) -> None:
         """Read all missed changes. The watch then begins at this revision."""
         copy = self.copy
-        now = await copy.catch_up()
+        latest = await copy.catch_up()
         before = copy.mark.heard if copy.mark is not None else 0
         # A restored etcd has no lines that this control plane does not know.
-        fresh = await copy.store.read_log(before) if before <= now else []
+        fresh = await copy.store.read_log(before) if before <= latest else []
         if fresh and self.audit is not None:
             known = self.audit.tail(LOG_TAIL_SIZE)
             self._append(line for _, text in fresh for line in text.splitlines(keepends=True) if line not in known)
@@ -325,9 +325,9 @@ class Replica:
         await self._push_local_changes()
         if self.quota_sync is not None:
             await self.quota_sync.catch_up()
-        self._advance(max([now, *(revision for revision, _ in fresh)]))
+        self._advance(max([latest, *(revision for revision, _ in fresh)]))
 
-    async def _take(self, batch: WatchBatch) -> bool:
+    async def _apply_events(self, batch: WatchBatch) -> bool:
         """Handle the events of a watch. Return False if events were missed."""
         if batch.events is None:
             return False

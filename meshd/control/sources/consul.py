@@ -261,7 +261,7 @@ class ConsulSource:
         self._uncertain_until = -math.inf
         self._instances: dict[str, tuple[Instance, ...]] = {}
         self._entries = GeneratedEntries(partial(documents_of, name))
-        self._own_seen = False
+        self._has_seen_servers = False
         self._hidden: set[str] = set()
         self._absent: dict[str, float] = {}
 
@@ -271,11 +271,11 @@ class ConsulSource:
         with closing(self._make_agent()) as agent:
             async with trio.open_nursery() as nursery:
                 for path in WATCHED_PATHS:
-                    nursery.start_soon(self._wait, agent, path, changes)
+                    nursery.start_soon(self._watch_path, agent, path, changes)
                 nursery.start_soon(_wait_credential, agent, changes)
                 await self._keep_reading(agent, changes, publish)
 
-    async def _wait(self, agent: Agent, path: str, changes: _Changes) -> None:
+    async def _watch_path(self, agent: Agent, path: str, changes: _Changes) -> None:
         pace = Buckets(QUERY_RATE)
         critical: frozenset[Check] | None = None
         while True:
@@ -286,7 +286,7 @@ class ConsulSource:
             self._detect_data_loss(before, now)
             self._indexes[path] = now
             if now != before:
-                changes.set(() if last is None or critical is None else {service for service, _, _ in last ^ critical})
+                changes.set(() if last is None or critical is None else {check.service for check in last ^ critical})
             await trio.sleep(pace.wait_for(path, trio.current_time()))
             # A little longer, so that a rounding error does not cause an unnecessary request.
             pace.take(path, trio.current_time() + DEBOUNCE_DELAY)
@@ -305,8 +305,10 @@ class ConsulSource:
             consul_servers = (
                 await agent.instances(CONSUL_SERVICE) if CONSUL_SERVICE in catalog.names else ServiceInstances(())
             )
-            self._own_seen = self._own_seen or bool(consul_servers.instances)
-            unmarked = self._own_seen and not (consul_servers.instances or consul_servers.filtered or catalog.filtered)
+            self._has_seen_servers = self._has_seen_servers or bool(consul_servers.instances)
+            unmarked = self._has_seen_servers and not (
+                consul_servers.instances or consul_servers.filtered or catalog.filtered
+            )
             # An incomplete catalog does not show whether a known service still exists. Its own response does.
             names = {*catalog.names, *(self._instances if catalog.filtered or unmarked else ())} - {CONSUL_SERVICE}
             read: dict[str, tuple[Instance, ...]] = {}

@@ -11,7 +11,7 @@ with this index waits for the next state. The index may decrease when servers re
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import attrs
 
@@ -64,8 +64,12 @@ def read_instances(body: bytes) -> tuple[Instance, ...]:
     return tuple(sorted(instances, key=lambda each: (each.node, each.id)))
 
 
-Check = tuple[str, str, str]
-"""The service of a check, "" for a check of a node; its node; and its ID."""
+class Check(NamedTuple):
+    """A health check. ``service`` is "" for a check of a node."""
+
+    service: str
+    node: str
+    id: str
 
 
 def read_checks(body: bytes) -> frozenset[Check]:
@@ -76,8 +80,7 @@ def read_checks(body: bytes) -> frozenset[Check]:
     """
     found = (expect_type(dict, each, "a check") for each in expect_type(list, parse_json(body), "a list of checks"))
     return frozenset(
-        (get_member(each, "ServiceName", str), get_member(each, "Node", str), get_member(each, "CheckID", str))
-        for each in found
+        Check(*(get_member(each, name, str) for name in ("ServiceName", "Node", "CheckID"))) for each in found
     )
 
 

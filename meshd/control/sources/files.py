@@ -244,7 +244,7 @@ class FileSource:
         self._requested = False
         self._waiting: trio.CancelScope | None = None
         self._idle = False
-        self._due = math.inf
+        self._follow_up_at = math.inf
         self._only_moves = True
         self._paths: set[str] | None = None
         self._checked_at = self._trusted_until = -math.inf
@@ -256,7 +256,7 @@ class FileSource:
 
     def refresh(self, paths: Collection[str] | None = None) -> None:
         """Read again now, without a reported change (SIGHUP). ``paths``: the absolute paths of the changes, if known."""
-        self._note(paths)
+        self._note_paths(paths)
         self._requested = True
         if self._waiting is not None:
             self._waiting.cancel()
@@ -283,18 +283,18 @@ class FileSource:
                     publish(attrs.evolve(now, debounced=notified))
                     self._schedule(last, now)
                 last, self._idle = now, True
-                if trio.current_time() >= self._due or not (changed or self._only_moves):
-                    await self._finish()
+                if trio.current_time() >= self._follow_up_at or not (changed or self._only_moves):
+                    await self._run_follow_up()
                 notified = not self._only_moves and await self._wait_change(watcher, IDLE_DELAY)
                 if not notified:
                     if not self._only_moves:
-                        await self._finish()
+                        await self._run_follow_up()
                     notified = await self._wait_change(watcher, self._rescan)
                 notified = notified and watcher.gathers
         finally:
             watcher.close()
             with trio.move_on_after(MAX_FOLLOW_UP_DELAY, shield=True):
-                await self._finish()
+                await self._run_follow_up()
 
     async def _read_or_warn(
         self, last: SourceSet | None, publish: Callable[[SourceSet], None]
@@ -327,7 +327,7 @@ class FileSource:
             self._checked_at, self._trusted_until = now, -math.inf
         return await self._run_sync(self._store.read)
 
-    def _note(self, paths: Collection[str] | None) -> None:
+    def _note_paths(self, paths: Collection[str] | None) -> None:
         self._paths = None if paths is None or self._paths is None else self._paths.union(paths)
 
     def _schedule(self, last: SourceSet | None, now: SourceSet) -> None:
@@ -338,21 +338,21 @@ class FileSource:
         changed = () if last is None or not pause else difference(last.entries, now.entries)
         if not changed or not changes_only_endpoints(*([each.document for each in some] for some in changed)):
             pause, self._only_moves = MAX_FOLLOW_UP_DELAY, False
-        self._due = min(self._due, trio.current_time() + pause)
+        self._follow_up_at = min(self._follow_up_at, trio.current_time() + pause)
 
     async def _wait_change(self, watcher: Watcher, seconds: float) -> bool:
         """Return whether there is a change within this number of seconds. A requested read ends the wait."""
         with trio.move_on_after(seconds) as self._waiting:
             if not self._requested:
-                self._note(await watcher.wait_change())
+                self._note_paths(await watcher.wait_change())
                 return True
         return False
 
-    async def _finish(self) -> None:
+    async def _run_follow_up(self) -> None:
         """Do the follow-up work, if there is any. This also happens when the process stops."""
-        if self._after is not None and self._due < math.inf:
+        if self._after is not None and self._follow_up_at < math.inf:
             done = await self._run_sync(self._after)
-            self._due, self._only_moves = math.inf if done else trio.current_time() + MAX_FOLLOW_UP_DELAY, done
+            self._follow_up_at, self._only_moves = math.inf if done else trio.current_time() + MAX_FOLLOW_UP_DELAY, done
 
     async def _read_until_stable(self, last: SourceSet, now: SourceSet) -> SourceSet:
         """Read until the files no longer change. A half-written file would remove the routes in its other half."""

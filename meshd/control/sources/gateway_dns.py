@@ -65,8 +65,10 @@ class GatewayNames:
         try:
             self._known[name] = " ".join(sorted(await self._resolver.resolve(name)))
         except ConnectionLost as error:
-            then = "its last addresses stay in force" if name in self._known else "proxies cannot use it until then"
+            effect = "its last addresses stay in force" if name in self._known else "proxies cannot use it until then"
             return Finding(
-                CANNOT_BE_READ, Level.WARNING, f"the address of the gateway {name} cannot be looked up: {error}; {then}"
+                CANNOT_BE_READ,
+                Level.WARNING,
+                f"the address of the gateway {name} cannot be looked up: {error}; {effect}",
             )
         return None

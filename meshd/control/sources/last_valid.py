@@ -110,7 +110,7 @@ class LastValidResourceStore:
         self._index: _Index | None = None
         # The names in the directory are None until it has been checked, and after a failure.
         self._stored: set[str] | None = None
-        self._works = True
+        self._is_writable = True
         self._unwritten: dict[str, bytes] = {}
 
     def keep(self, found: SourceSet, texts: Texts, loader: Loader) -> SourceSet:
@@ -139,12 +139,12 @@ class LastValidResourceStore:
     def save(self) -> bool:
         """Write the valid versions. Return False if this fails and must be repeated."""
         self._update_index()
-        if self._index is not None and (self._index.is_changed or not self._works):
+        if self._index is not None and (self._index.is_changed or not self._is_writable):
             self._index.is_changed = False
             self._write(self._index)
-        if self._works:
+        if self._is_writable:
             self._unwritten = {}
-        return self._works
+        return self._is_writable
 
     def _update_index(self) -> None:
         if self._pending is not None and self._index is not None:
@@ -198,14 +198,14 @@ class LastValidResourceStore:
             stored.update(fresh)
             self._stored = stored
         except (OSError, ConfigError) as error:
-            if self._works:
+            if self._is_writable:
                 log.warning(
                     "the present configuration cannot be stored for a restart",
                     extra={"directory": str(self._directory), "error": str(error)},
                 )
-            self._works = False
+            self._is_writable = False
         else:
-            self._works = True
+            self._is_writable = True
 
 
 def _may_lose_versions(before: SourceSet, after: SourceSet) -> bool:
@@ -240,9 +240,9 @@ def _valid_versions(before: Versions, entries: Iterable[Entry], found: SourceSet
 
 def _restore_entry(entry: Entry) -> Entry:
     """Return an entry of a copy. It was valid before, so rules that a newer release has added do not remove it."""
-    refused = entry.invalid
-    if entry.document is None and refused is not None and refused.resource is not None:
-        return attrs.evolve(entry, document=refused)
+    invalid_document = entry.invalid
+    if entry.document is None and invalid_document is not None and invalid_document.resource is not None:
+        return attrs.evolve(entry, document=invalid_document)
     return entry
 
 

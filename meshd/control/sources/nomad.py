@@ -136,14 +136,14 @@ class NomadSource:
             index = await self._read_services(api, 0)
             # The first set must be complete. Otherwise each start would remove all instances for a moment.
             await self._read_checks(api)
-            publish(self._set())
+            publish(self._source_set())
             # If one loop fails, the source fails.
             async with trio.open_nursery() as source_nursery:
                 source_nursery.start_soon(self._follow_checks, api, publish)
                 while True:
                     await trio.sleep(max(MIN_READ_INTERVAL, len(self._services) / REQUESTS_PER_SECOND))
                     index = await self._read_services(api, index)
-                    publish(self._set())
+                    publish(self._source_set())
 
     async def _read_services(self, api: NomadApi, index: int) -> int:
         """Wait for a change after an index (0: do not wait), read all services, and return the next index."""
@@ -188,7 +188,7 @@ class NomadSource:
             before = dict(self._checks)
             await self._read_checks(api)
             if self._checks != before:
-                publish(self._set())
+                publish(self._source_set())
 
     async def _read_checks(self, api: NomadApi) -> None:
         allocations = {each.allocation for found in self._services.values() for each in found}
@@ -209,7 +209,7 @@ class NomadSource:
             for _ in range(MAX_CONCURRENT_CHECKS):
                 checks_nursery.start_soon(work)
 
-    def _set(self) -> SourceSet:
+    def _source_set(self) -> SourceSet:
         before, self._instances = self._instances, {}
         for service, registrations in self._services.items():
             instances = tuple(with_health(each, self._checks.get(each.allocation)) for each in registrations)

@@ -140,18 +140,18 @@ class Supervisor:
         return self._sources.get(source.name) is source
 
     async def _supervise(self, source: Source) -> None:
-        in_a_row = 0
+        recent_failures = 0
         while self._has(source):
             started = trio.current_time()
             restarted = await self._run_once(source)
             if restarted or trio.current_time() - started > 2 * RESTART_BACKOFF.maximum:
                 # The source worked for long enough, or has a new configuration, so this counts as a first failure.
-                in_a_row = 0
+                recent_failures = 0
             if restarted or not self._has(source):
                 continue
-            in_a_row += 1
+            recent_failures += 1
             with trio.CancelScope() as self._runs[source.name]:
-                await trio.sleep(RESTART_BACKOFF.after(in_a_row, self._rng.random()))
+                await trio.sleep(RESTART_BACKOFF.after(recent_failures, self._rng.random()))
 
     async def _run_once(self, source: Source) -> bool:
         """Run a source until it fails. Return True if it was restarted on purpose."""
@@ -161,11 +161,11 @@ class Supervisor:
                 await source.run(partial(self._accept, source))
         except* Exception as error:  # noqa: BLE001 - the other sources continue; at the end, a group also has Cancelled
             expected = _expected_error(error)
-            self._failed(source, str(expected) if expected is not None else BUG, None if expected else error)
+            self._record_failure(source, str(expected) if expected is not None else BUG, None if expected else error)
         else:
             if scope.cancelled_caught:
                 return True
-            self._failed(source, "the source ended unexpectedly: " + BUG, None)
+            self._record_failure(source, "the source ended unexpectedly: " + BUG, None)
         return False
 
     def _accept(self, source: Source, incoming: SourceSet) -> None:
@@ -188,7 +188,7 @@ class Supervisor:
             problem=str(incoming.findings[0]) if incoming.findings else "",
         )
 
-    def _failed(self, source: Source, problem: str, bug: Exception | None) -> None:
+    def _record_failure(self, source: Source, problem: str, bug: Exception | None) -> None:
         if not self._has(source):
             return
         name = source.name

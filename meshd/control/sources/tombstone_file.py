@@ -56,7 +56,7 @@ class ServiceMemory:
         self._path = path
         self._on_forgotten = on_forgotten
         self._known: dict[str, KnownService] = {}
-        self._made_of: dict[str, Service] = {}
+        self._learned_services: dict[str, Service] = {}
         self._learned: tuple[DeclaredHosts, Mesh] | None = None
         self._documents: Sequence[Document] = ()
         self._checked: tuple[object, ...] = ()
@@ -124,14 +124,14 @@ class ServiceMemory:
         changed = False
         for found in map(mesh.by_host.__getitem__, hosts):
             # If several services have the same host, always remember the same one.
-            several = len(found) > 1
-            service = next((each for each in found if is_protected(mesh, each)), found[0]) if several else found[0]
-            if self._made_of.get(service.host) is service or not is_protected(mesh, service):
+            is_shared = len(found) > 1
+            service = next((each for each in found if is_protected(mesh, each)), found[0]) if is_shared else found[0]
+            if self._learned_services.get(service.host) is service or not is_protected(mesh, service):
                 continue
             if service.host in self._silent:
                 # An operator may just have removed it, together with its silent sidecars.
                 continue
-            self._made_of[service.host] = service
+            self._learned_services[service.host] = service
             known = KnownService.of(service)
             if self._known.get(service.host) != known:
                 self._known[service.host] = known
@@ -173,7 +173,7 @@ class ServiceMemory:
     def _drop(self, host: str) -> None:
         self._known.pop(host, None)
         self._clusters.pop(host, None)
-        self._made_of.pop(host, None)
+        self._learned_services.pop(host, None)
         self._learned, self._checked = None, ()
 
     def _notify(self) -> None:

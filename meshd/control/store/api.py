@@ -167,7 +167,7 @@ class ChangeApi:
             for each in deps.documents()
             if request.name in ("", each.name) and (not request.namespace or each.namespace in ("", request.namespace))
         )
-        present = StoreView(deps.held(), str, deps.name_of, deps.read_text)
+        present = StoreView(deps.content(), str, deps.name_of, deps.read_text)
         found = await deps.work(partial(resource_rows, documents, kinds, present, texts=request.texts))
         return ObjectsResponse(self.changer.history.version, tuple(found))
 
@@ -184,13 +184,13 @@ class ChangeApi:
 
     def _keys(self, objects: tuple[ObjectName, ...]) -> Iterator[Key]:
         """Yield the keys of the requested resources. If several kinds have the same name, use the one that exists."""
-        held = {entry.key for entry in self.changer.deps.held().entries}
+        stored_keys = {entry.key for entry in self.changer.deps.content().entries}
         for each in objects:
             keys = [
                 Key(kind.group, kind.name, each.namespace if kind.namespaced else "", each.name)
                 for kind in kinds_named(each.kind)
             ]
-            yield from [key for key in keys if key in held] or keys[:1]
+            yield from [key for key in keys if key in stored_keys] or keys[:1]
 
     async def _history(self, body: bytes, _: Operator) -> HistoryResponse:
         await self.changer.wait_ready()
@@ -217,7 +217,7 @@ class ChangeApi:
             raise ChangeNotPossible("no_version", ["there is no version before this one"])
         version = past.changes[index].version
         options = _change_options(operator, f"rollback to {version}", request)
-        texts = await self.changer.deps.work(lambda: self.changer.texts_then(index))
+        texts = await self.changer.deps.work(lambda: self.changer.texts_after(index))
         if not texts and index:
             raise _no_version(f"no change since {version} can be reverted: name an earlier version")
         return await self._change_response(await self.changer.restore(texts, options), options)

@@ -109,9 +109,9 @@ class ChangeDependencies:
     """The parts of the control plane that are necessary for changes of the configuration."""
 
     writable: WritableStore | None
-    """The store to write to. None: it is read-only, and ``elsewhere`` says where to change the configuration."""
-    elsewhere: str
-    held: Callable[[], StoreContent]
+    """The store to write to. None: it is read-only, and ``read_only_reason`` says where to change the configuration."""
+    read_only_reason: str
+    content: Callable[[], StoreContent]
     name_of: Callable[[str], str]
     documents: Callable[[], tuple[Document, ...]]
     """Returns all resources in force."""
@@ -135,7 +135,7 @@ class ChangeDependencies:
     catch_up: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
     """Reads what the store holds now. ``settled`` then tells when this is in force."""
     errors: Callable[[], Sequence[str]] = tuple
-    """Returns the mistakes for which a part of the store is not in force."""
+    """Returns the errors for which a part of the store is not in force."""
 
     def read_text(self, name: str) -> bytes | None:
         """Read a text of the store. Return None if it does not exist, or the store has no texts."""
@@ -256,7 +256,7 @@ class ConfigurationChanger:
                 findings += (entry if text.named else downgrade_foreign_file_findings(entry)).findings
         return tuple(wanted), tuple(findings)
 
-    def texts_then(self, index: int) -> dict[str, bytes | None]:
+    def texts_after(self, index: int) -> dict[str, bytes | None]:
         """Return the texts that were different after a change in the history, with their content at that time.
 
         Slow.
@@ -265,18 +265,18 @@ class ConfigurationChanger:
             ChangeNotPossible: one of them is not stored, or meshd cannot write to the store.
         """
         if self.deps.writable is None and self.deps.validating is None:
-            raise ChangeNotPossible("elsewhere", [self.deps.elsewhere])
-        then = self.history.past.texts_then(index)
-        return {name: self._text_then(name, digest) for name, digest in then.items()}
+            raise ChangeNotPossible("elsewhere", [self.deps.read_only_reason])
+        then = self.history.past.texts_after(index)
+        return {name: self._stored_text(name, digest) for name, digest in then.items()}
 
     def steps_of(self, change: Change) -> tuple[Step, ...]:
-        """Return the effect of a change in the history on each resource. Slow. Raises as ``texts_then``."""
-        before = {name: self._text_then(name, digests[0]) for name, digests in change.texts.items()}
-        after = {name: self._text_then(name, digests[1]) for name, digests in change.texts.items()}
+        """Return the effect of a change in the history on each resource. Slow. Raises as ``texts_after``."""
+        before = {name: self._stored_text(name, digests[0]) for name, digests in change.texts.items()}
+        after = {name: self._stored_text(name, digests[1]) for name, digests in change.texts.items()}
         then = StoreView(StoreContent(), str, str, before.__getitem__)
         return tuple(step for step in plan_texts(after, then).steps if step.action is not Action.UNCHANGED)
 
-    def _text_then(self, name: str, digest: str) -> bytes | None:
+    def _stored_text(self, name: str, digest: str) -> bytes | None:
         if not digest:
             return None
         try:
@@ -299,15 +299,15 @@ class ConfigurationChanger:
             return await self.deps.validating.present(keys)
         store = self.deps.writable
         if store is None:
-            raise ChangeNotPossible("elsewhere", [self.deps.elsewhere])
+            raise ChangeNotPossible("elsewhere", [self.deps.read_only_reason])
         names = {key.name for key in keys}
         registered = {each.key: each for each in self.deps.documents() if each.name in names and each.marks is None}
-        held = self.deps.held()
-        entries = [each for each in held.entries if each.key is not None and each.key.name in names]
+        content = self.deps.content()
+        entries = [each for each in content.entries if each.key is not None and each.key.name in names]
         changed = (each for change in self.history.past.changes for each in change.objects)
         deleted = {name for action, name in changed if action == Action.DELETED}
         return StoreView(
-            StoreContent(entries, held.digests),
+            StoreContent(entries, content.digests),
             place_of,
             self.deps.name_of,
             store.read_text,
@@ -329,15 +329,15 @@ class ConfigurationChanger:
                 raise ChangeNotPossible("conflict", [f"{now}: check the latest changes, then try again"])
             present = await self._present(keys)
             plan = await self.deps.work(lambda: make(present))
-            own_findings = (
+            resource_findings = (
                 *findings,
                 *(each for step in plan.steps if step.after for each in step.after.entry.findings),
             )
-            _raise_on_errors(own_findings)
+            _raise_on_errors(resource_findings)
             result = await self._dry_run(plan, options)
-            plan, own_findings = result.plan, (*own_findings, *result.refused)
-            _raise_on_errors(own_findings)
-            found = (*own_findings, *(cross_findings := (*result.found, *await self._analyze(plan))))
+            plan, resource_findings = result.plan, (*resource_findings, *result.refused)
+            _raise_on_errors(resource_findings)
+            found = (*resource_findings, *(cross_findings := (*result.found, *await self._analyze(plan))))
             if options.dry_run:
                 return ChangeResult(plan, found)
             if _has_errors(cross_findings) and not options.force:

@@ -84,7 +84,7 @@ class ConfigurationHistory:
         found = (index for index, change in enumerate(self.changes) if version and change.version.startswith(version))
         return next(found, None)
 
-    def texts_then(self, index: int) -> dict[str, str]:
+    def texts_after(self, index: int) -> dict[str, str]:
         """Return the texts that were different after a change, with their digests at that time."""
         then: dict[str, str] = {}
         for change in self.changes[:index]:
@@ -106,7 +106,7 @@ def extend_history(
     *,
     now: float,
     release: str,
-    elsewhere: str = "",
+    default_author: str = "",
 ) -> ConfigurationHistory:
     """Return the history with the present configuration, if it has changed.
 
@@ -117,7 +117,7 @@ def extend_history(
         announced: The last announced change of an operator.
         now: Seconds since the epoch.
         release: The release of meshd.
-        elsewhere: The author of changes without edited texts or a new release.
+        default_author: The author of changes without edited texts or a new release.
     """
     version = version_of(marks)
     if past.changes and version == past.version:
@@ -137,7 +137,7 @@ def extend_history(
     texts |= {name: (announced.before.get(name, texts[name][0]), texts[name][1]) for name in announced_names}
     # Objects of a cluster are not files that a user has edited. Their author is unknown here.
     files = tuple(name for name in texts if name not in announced_names and not name.startswith(CLUSTER_PREFIX))
-    fallback = elsewhere if texts or release == past.release else f"meshd {release}"
+    fallback = default_author if texts or release == past.release else f"meshd {release}"
     objects = tuple(_changed_resources(past.marks, marks))
     change = Change(
         version,
@@ -231,7 +231,7 @@ def resource_rows(
 
 def _render_resource(document: Document, present: StoreView) -> tuple[str, str, str]:
     """Return a resource's YAML, its JSON, and a remark."""
-    places = [entry for entry in present.held.places(document.key) if entry.file == document.origin.file]
+    places = [entry for entry in present.content.places(document.key) if entry.file == document.origin.file]
     written = present.resource_in(present.name_of(document.origin.file), document.key) if places else None
     if written is None:
         value: Mapping[str, Any] = without_secrets(as_object(document))

@@ -64,7 +64,7 @@ class EtcdStore:
     connect: Callable[[], EtcdClient]
     prefix: str
     wall_clock: Callable[[], float]
-    settled: Callable[[Store], Store] = lambda store: store
+    with_settings: Callable[[Store], Store] = lambda store: store
     """Adds resources from outside the store, such as a MeshConfig in a file."""
     _loader: Loader = attrs.field(factory=Loader)
     mark: Path | None = None
@@ -73,7 +73,7 @@ class EtcdStore:
     name: str = attrs.field(default="etcd", init=False)
     shared: ConfigurationHistory = attrs.field(factory=ConfigurationHistory, init=False)
     past: ConfigurationHistory = attrs.field(factory=ConfigurationHistory, init=False)
-    held: StoreContent = attrs.field(factory=StoreContent, init=False)
+    content: StoreContent = attrs.field(factory=StoreContent, init=False)
     _revision: int = attrs.field(default=0, init=False)
     _texts: dict[str, bytes] = attrs.field(factory=dict, init=False)
     _entries: dict[tuple[str, str], tuple[Entry, ...]] = attrs.field(factory=dict, init=False)
@@ -84,7 +84,11 @@ class EtcdStore:
     _files: FileSource = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._files = FileSource(self.settled(self), lambda: self._changes, run_sync=inline)
+        self._files = FileSource(self.with_settings(self), lambda: self._changes, run_sync=inline)
+
+    @property
+    def _head_key(self) -> str:
+        return f"{self.prefix}head"
 
     # Methods of ``Source``.
 
@@ -110,7 +114,7 @@ class EtcdStore:
         """Wait until the watch has brought the head that etcd has now."""
         await wait_until(lambda: self._client is not None)
         assert self._client is not None
-        head, _ = await self._client.get(f"{self.prefix}head")
+        head, _ = await self._client.get(self._head_key)
         await wait_until(lambda: head is None or self._revision >= head.revision)
         await self._files.catch_up()
 
@@ -125,17 +129,17 @@ class EtcdStore:
             )
             for name in self._missing
         )
-        return SourceSet(self.name, self.held.entries, missing, self._missing)
+        return SourceSet(self.name, self.content.entries, missing, self._missing)
 
     async def _follow(self, client: EtcdClient, revision: int) -> None:
         while True:
-            await client.wait_change(f"{self.prefix}head", revision)
+            await client.wait_change(self._head_key, revision)
             revision = await self._read_head(client)
 
     async def _read_head(self, client: EtcdClient) -> int:
         """Read the head. Return the revision of etcd at that moment."""
         before = self._revision
-        head, revision = await client.get(f"{self.prefix}head")
+        head, revision = await client.get(self._head_key)
         if head is None and before:
             raise ConfigError(f"the key {self.prefix}head was deleted from etcd, so the store is empty")
         if head is None and self._had_configuration():
@@ -146,13 +150,13 @@ class EtcdStore:
         past = ConfigurationHistory() if head is None else unpack_head(head.value)
         if head is None or head.revision != before:
             await self._fetch(client, past)
-            await self._read(past)
+            await self._parse_texts(past)
             # A change made here in the meantime is newer. The watch reports it immediately.
             if self._revision == before:
                 self._adopt(past, 0 if head is None else head.revision)
         return revision
 
-    async def _read(self, past: ConfigurationHistory) -> None:
+    async def _parse_texts(self, past: ConfigurationHistory) -> None:
         """Parse the texts, and let other tasks run in between."""
         for name, digest in past.digests.items():
             text = self._texts.get(digest)
@@ -185,7 +189,7 @@ class EtcdStore:
             for name, digest in sorted(present.items())
         }
         self._missing = tuple(sorted(past.digests.keys() - present.keys()))
-        self.held = StoreContent(tuple(entry for found in self._entries.values() for entry in found), past.digests)
+        self.content = StoreContent(tuple(entry for found in self._entries.values() for entry in found), past.digests)
         self.shared, self._revision = past, revision
         if revision and not self._had_configuration():
             self._write_mark()
@@ -228,8 +232,7 @@ class EtcdStore:
         before = {*self._texts}
         try:
             await self._put(client, fresh)
-            key = f"{self.prefix}head"
-            revision = await client.change([Compare(key, self._revision)], {key: head})
+            revision = await client.change([Compare(self._head_key, self._revision)], {self._head_key: head})
             if revision is None:
                 revision = await self._revision_of(client, head)
         except ServiceError as error:
@@ -272,7 +275,7 @@ class EtcdStore:
         Raises:
             ConcurrentChange: another control plane has written a different head.
         """
-        found, _ = await client.get(f"{self.prefix}head")
+        found, _ = await client.get(self._head_key)
         if found is None or found.value != head:
             raise ConcurrentChange(CONFLICT_MESSAGE)
         return found.revision
@@ -282,7 +285,7 @@ class EtcdStore:
         for digest in digests:
             key = f"{self.prefix}texts/{digest}"
             since = self._revision
-            await client.change([Compare(f"{self.prefix}head", since), Compare(key, since, "LESS")], {}, [key])
+            await client.change([Compare(self._head_key, since), Compare(key, since, "LESS")], {}, [key])
 
     # Methods of ``HistoryStorage``.
 

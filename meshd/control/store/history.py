@@ -60,12 +60,12 @@ class History:
 
     Args:
         directory: A private directory for ``index.json`` and every text that it names. It is created if it does not exist.
-        elsewhere: See ``extend_history``.
+        default_author: See ``extend_history``.
     """
 
-    def __init__(self, directory: Path, elsewhere: str = "") -> None:
+    def __init__(self, directory: Path, default_author: str = "") -> None:
         self._directory = directory
-        self._elsewhere = elsewhere
+        self._default_author = default_author
         self._lock = threading.Lock()
         self.authors: Callable[[Iterable[str]], str] = lambda _names: ""
         """Returns the last authors of texts by their names, if the store knows them."""
@@ -75,7 +75,7 @@ class History:
         )
         self._present: Digests = {}
         self._fresh: Mapping[str, bytes] = {}
-        self._works = True
+        self._is_writable = True
         self._written = self.past
         self._written_at = -math.inf
         self._added_size = 0
@@ -106,11 +106,11 @@ class History:
                 return self.past
             announced = load_json(self._directory / ANNOUNCED, AnnouncedChange, MAX_INDEX_SIZE) or AnnouncedChange()
             past = extend_history(
-                self.past, marks, digests, announced, now=now, release=__version__, elsewhere=self._elsewhere
+                self.past, marks, digests, announced, now=now, release=__version__, default_author=self._default_author
             )
             if past is not self.past:
                 newest = past.changes[0]
-                if newest.how == self._elsewhere and (author := self.authors(newest.texts)):
+                if newest.how == self._default_author and (author := self.authors(newest.texts)):
                     past = attrs.evolve(past, changes=(attrs.evolve(newest, how=author), *past.changes[1:]))
                 self.past = past
                 is_recent = 0 <= now - self._written_at < pause_after_move(len(marks))
@@ -134,7 +134,7 @@ class History:
     def _add(self, fresh: Mapping[str, bytes]) -> None:
         texts = self._directory / TEXTS
         # The check of the directory reads all its names. ``_write`` repeats it.
-        if not (self._added_size and self._works and texts.is_dir()):
+        if not (self._added_size and self._is_writable and texts.is_dir()):
             files.ensure_directory(files.ensure_directory(self._directory) / TEXTS)
         files.write_all(texts, {digest: text for digest, text in fresh.items() if not (texts / digest).exists()})
         self._added_size += sum(map(len, fresh.values()))
@@ -153,14 +153,14 @@ class History:
         try:
             write()
         except (OSError, ConfigError) as error:
-            if self._works:
+            if self._is_writable:
                 log.warning(
                     "the history of the configuration cannot be written",
                     extra={"directory": str(self._directory), "error": str(error)},
                 )
-            self._works = False
+            self._is_writable = False
         else:
-            self._works = True
+            self._is_writable = True
 
 
 class HistoryStorage(Protocol):

@@ -17,7 +17,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import StrEnum
 from functools import cached_property
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 import attrs
 
@@ -67,17 +67,17 @@ class RecordingMemory:
     """Converts a file path to its name within the store."""
     keep_texts: Callable[[Mapping[str, str], Mapping[str, bytes]], None]
     """Called with the digests of all texts by name, and the new texts by digest."""
-    held: StoreContent = attrs.field(factory=StoreContent, init=False)
+    content: StoreContent = attrs.field(factory=StoreContent, init=False)
     _texts: Texts = attrs.field(factory=dict, init=False)
 
     def keep(self, found: SourceSet, texts: Texts, loader: Loader) -> SourceSet:
         changed = {file: texts.get(file) for file in changed_keys(self._texts, texts)}
         self._texts = texts
-        digests = SortedMap.of(self.held.digests).updated(
+        digests = SortedMap.of(self.content.digests).updated(
             {self.name_of(file): None if text is None else text[0] for file, text in changed.items()}
         )
         self.keep_texts(digests, dict(filter(None, changed.values())))
-        self.held = StoreContent(found.entries, digests)
+        self.content = StoreContent(found.entries, digests)
         return self.memory.keep(found, texts, loader)
 
     def save(self) -> bool:
@@ -179,16 +179,30 @@ class Plan:
     expected: Mapping[str, str] = attrs.field(factory=dict)
 
 
+class StoredResource(NamedTuple):
+    """The name of a resource's text, and its present form."""
+
+    name: str
+    resource: WrittenResource | None = None
+    by_hand: Origin | None = None
+    """The place of a manual definition. Such a resource cannot be changed here."""
+
+
+class _Problem(NamedTuple):
+    code: str = ""
+    message: str = ""
+
+
 @attrs.define(eq=False)
 class StoreView:
     """The present content of the store."""
 
-    held: StoreContent
+    content: StoreContent
     place_of: Callable[[Key], str]
     name_of: Callable[[str], str]
     """Converts the file of an origin to the name of a text."""
     read: Callable[[str], bytes | None]
-    not_ours: Callable[[Key], str] = lambda _key: ""
+    read_only_reason: Callable[[Key], str] = lambda _key: ""
     """Returns why a resource cannot be changed here; "" if it can."""
     loader: Loader = attrs.field(factory=Loader)
     registered: Callable[[Key], str] = lambda _key: ""
@@ -216,7 +230,9 @@ class StoreView:
         This check is fast and usually sufficient.
         """
         default_place = self.place_of(resource.key)
-        if resource.seen or any(self.name_of(entry.file) != default_place for entry in self.held.places(resource.key)):
+        if resource.seen or any(
+            self.name_of(entry.file) != default_place for entry in self.content.places(resource.key)
+        ):
             return False
         text = self.read(default_place)
         if text is None or text != _text_of(resource):
@@ -224,28 +240,21 @@ class StoreView:
         self.expected[default_place] = digest_of(text)
         return True
 
-    def find(self, key: Key, *, own_first: bool = False) -> tuple[str, WrittenResource | None, Origin | None]:
-        """Return the name of a resource's text, its present form, and the place of a manual definition.
-
-        A resource with a manual definition cannot be changed here.
-
-        Args:
-            key: The resource.
-            own_first: Whether to prefer the applied form if the resource exists twice.
+    def find(self, key: Key, *, applied_first: bool = False) -> StoredResource:
+        """Find a resource. If it exists twice, ``applied_first`` prefers the applied form.
 
         Raises:
             ChangeNotPossible: its text is being changed.
         """
         default_place = self.place_of(key)
-        names = list(dict.fromkeys(self.name_of(entry.file) for entry in self.held.places(key)))
-        for name in sorted(names, key=lambda name: (name == default_place) is not own_first):
+        names = list(dict.fromkeys(self.name_of(entry.file) for entry in self.content.places(key)))
+        for name in sorted(names, key=lambda name: (name == default_place) is not applied_first):
             found = self.resource_in(name, key)
             if found is None:
                 raise ChangeNotPossible("conflict", [f"{name} is being changed: try again"])
-            if name != default_place or len(self.objects(name)) > 1:
-                return name, found, found.origin
-            return default_place, found, None
-        return default_place, self.resource_in(default_place, key), None
+            is_manual = name != default_place or len(self.objects(name)) > 1
+            return StoredResource(name, found, found.origin if is_manual else None)
+        return StoredResource(default_place, self.resource_in(default_place, key))
 
 
 def plan_apply(wanted: Iterable[WrittenResource], present: StoreView, *, dry_run: bool = False) -> Plan:
@@ -262,27 +271,26 @@ def plan_apply(wanted: Iterable[WrittenResource], present: StoreView, *, dry_run
     steps: dict[Key, Step] = {}
     problems: dict[str, list[str]] = {}
     for resource in wanted:
-        if resource.key not in steps and _is_as_shown(resource, present):
-            steps[resource.key] = Step(resource.key, Action.UNCHANGED, present.place_of(resource.key))
+        key, place = resource.key, present.place_of(resource.key)
+        if key not in steps and _is_as_shown(resource, present):
+            steps[key] = Step(key, Action.UNCHANGED, place)
             continue
-        code, problem, entry = _comparison_problem(resource, present)
+        code, problem = _comparison_problem(resource, present)
         if code and dry_run:
-            after = attrs.evolve(resource, entry=entry)
-            steps[resource.key] = Step(
-                resource.key, Action.UNCHANGED, present.place_of(resource.key), None, after, problem
-            )
-            continue
-        name, before, by_hand = present.place_of(resource.key), None, None
-        if not code and resource.key not in steps and present.holds(resource):
-            steps[resource.key] = Step(resource.key, Action.UNCHANGED, name, resource, resource)
-            continue
-        if not code:
-            name, before, by_hand = present.find(resource.key)
-            code, problem = _write_problem(resource, before, by_hand, steps.get(resource.key), present)
-        if problem and not (dry_run and code in ("by_hand", "conflict")):
+            # Assume that a resource of another store will exist.
+            entry = attrs.evolve(resource.entry, findings=()) if code == "elsewhere" else Entry(key)
+            steps[key] = Step(key, Action.UNCHANGED, place, None, attrs.evolve(resource, entry=entry), problem)
+        elif code:
             problems.setdefault(code, []).append(problem)
+        elif key not in steps and present.holds(resource):
+            steps[key] = Step(key, Action.UNCHANGED, place, resource, resource)
         else:
-            steps[resource.key] = Step(resource.key, action_of(before, resource), name, before, resource, problem)
+            name, before, _ = stored = present.find(key)
+            code, problem = _write_problem(resource, stored, steps.get(key), present)
+            if problem and not (dry_run and code in ("by_hand", "conflict")):
+                problems.setdefault(code, []).append(problem)
+            else:
+                steps[key] = Step(key, action_of(before, resource), name, before, resource, problem)
     _raise_on_problems(problems)
     return _build_plan(steps.values(), present)
 
@@ -292,63 +300,45 @@ def _is_as_shown(resource: WrittenResource, present: StoreView) -> bool:
 
     It is a Secret with hidden values, or it comes from the registration of a proxy.
     """
-    if present.not_ours(resource.key):
+    if present.read_only_reason(resource.key):
         return False
     if is_hidden(resource.value):
-        _, before, _ = present.find(resource.key)
+        before = present.find(resource.key).resource
         return before is not None and is_same_secret(resource, before)
     return (
         not resource.seen
-        and not present.held.places(resource.key)
+        and not present.content.places(resource.key)
         and present.registered(resource.key) == resource.stamp
     )
 
 
-def _comparison_problem(resource: WrittenResource, present: StoreView) -> tuple[str, str, Entry]:
-    """Return an error code and a message if a resource cannot be compared, else "". Also return its valid entry."""
-    if elsewhere := present.not_ours(resource.key):
-        # Assume that the resource will exist.
-        return (
-            "elsewhere",
-            f"{resource.key} at {resource.origin} {elsewhere}",
-            attrs.evolve(resource.entry, findings=()),
-        )
+def _comparison_problem(resource: WrittenResource, present: StoreView) -> _Problem:
+    """Return why a resource cannot be compared. The problem is empty if it can."""
+    subject = f"{resource.key} at {resource.origin}"
+    if reason := present.read_only_reason(resource.key):
+        return _Problem("elsewhere", f"{subject} {reason}")
     if is_hidden(resource.value):
-        reason = (
-            f"{resource.key} at {resource.origin} has hidden values, as `meshd get` prints them: replace them with the real "
-            "values"
-        )
-        return "hidden", reason, Entry(resource.key)
-    return "", "", resource.entry
+        hint = "replace them with the real values"
+        return _Problem("hidden", f"{subject} has hidden values, as `meshd get` prints them: {hint}")
+    return _Problem()
 
 
 def _write_problem(
-    resource: WrittenResource,
-    before: WrittenResource | None,
-    by_hand: Origin | None,
-    twice: Step | None,
-    present: StoreView,
-) -> tuple[str, str]:
-    """Return an error code and a message if a resource cannot be written, else ""."""
-    if twice is not None and twice.after is not None:
-        return (
-            "twice",
-            f"{resource.key} occurs twice: at {twice.after.origin} and at {resource.origin}; remove one of them",
-        )
-    if resource.seen and before is None:
-        if present.was_deleted(resource.key):
-            return (
-                "conflict",
-                f"{resource.key} has been deleted in the meantime: to create it again, remove its {STAMP}",
-            )
-    elif resource.seen and before is not None and before.stamp not in {resource.seen, resource.stamp}:
-        return (
-            "conflict",
-            f"{resource.key} has changed since you read it: get the latest version, or remove its {STAMP}",
-        )
-    if by_hand is not None and before is not None and before.stamp != resource.stamp:
-        return "by_hand", _handwritten_message(resource.key, by_hand)
-    return "", ""
+    resource: WrittenResource, stored: StoredResource, earlier: Step | None, present: StoreView
+) -> _Problem:
+    """Return why a resource cannot be written. ``earlier``: a step of the same plan with the same key."""
+    key, before = resource.key, stored.resource
+    if earlier is not None and earlier.after is not None:
+        places = f"at {earlier.after.origin} and at {resource.origin}"
+        return _Problem("twice", f"{key} occurs twice: {places}; remove one of them")
+    if resource.seen and before is None and present.was_deleted(key):
+        return _Problem("conflict", f"{key} has been deleted in the meantime: to create it again, remove its {STAMP}")
+    if resource.seen and before is not None and before.stamp not in {resource.seen, resource.stamp}:
+        hint = f"get the latest version, or remove its {STAMP}"
+        return _Problem("conflict", f"{key} has changed since you read it: {hint}")
+    if stored.by_hand is not None and before is not None and before.stamp != resource.stamp:
+        return _Problem("by_hand", _handwritten_message(key, stored.by_hand))
+    return _Problem()
 
 
 def plan_delete(
@@ -368,10 +358,10 @@ def plan_delete(
     steps: list[Step] = []
     problems: dict[str, list[str]] = {}
     for key in dict.fromkeys(keys):
-        if elsewhere := present.not_ours(key):
+        if elsewhere := present.read_only_reason(key):
             problems.setdefault("elsewhere", []).append(f"{key} {elsewhere}")
             continue
-        name, before, by_hand = present.find(key, own_first=True)
+        name, before, by_hand = present.find(key, applied_first=True)
         if before is None:
             if not missing:
                 origin = (others or {}).get(key)

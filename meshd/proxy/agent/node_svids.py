@@ -41,7 +41,7 @@ from meshd.protocol.messages.node import (
     WorkloadRequests,
 )
 from meshd.protocol.messages.proxy import read, write
-from meshd.protocol.snapshot.codec import Codecs, read_json
+from meshd.protocol.snapshot.codec import cached_codec, read_json
 from meshd.proxy.agent.client import (
     EXPECTED_ERRORS,
     Channel,
@@ -426,7 +426,7 @@ class NodeFile:
             version, snapshot.entries, tuple(snapshot.identities.items()), snapshot.jwks.get(snapshot.trust_domain, "")
         )
         try:
-            files.write(self._path, json.dumps(Codecs().of(SavedWorkloadSvids).write(kept)).encode())
+            files.write(self._path, json.dumps(cached_codec(SavedWorkloadSvids).write(kept)).encode())
         except OSError as error:
             if self._works:
                 log.warning(

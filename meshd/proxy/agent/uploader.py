@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, TypeVar
+from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
+from typing import Any, TypeVar, cast
 
 import trio
 
@@ -17,7 +17,7 @@ from meshd.protocol.messages.recorder import (
     TapQuery,
     TapResult,
 )
-from meshd.protocol.snapshot.codec import Codecs
+from meshd.protocol.snapshot.codec import cached_codec
 from meshd.proxy.agent.client import Channel, ControlPlaneRequest, fill_message
 
 FindRecordedRequests = Callable[[Mapping[str, str]], Awaitable[Sequence[Mapping[str, Any]]]]
@@ -65,5 +65,5 @@ async def upload_latest_requests(channel: Channel, header: bytes, recall: FindRe
 
 
 def _decode_records(kind: type[T], records: Sequence[Mapping[str, Any]]) -> tuple[T, ...]:
-    codec = Codecs(lenient=True).of(kind)
+    codec = cached_codec(cast("Hashable", kind), lenient=True)
     return tuple(codec.read(dict(record), "requests") for record in records)

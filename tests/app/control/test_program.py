@@ -135,7 +135,7 @@ async def test_the_console_says_how_every_source_is(mesh: Mesh, monkeypatch: pyt
 
 async def test_before_an_analysis_nobody_is_told_that_all_is_well(mesh: Mesh) -> None:
     pipeline = mesh.control.program.pipeline
-    pipeline._analysis.across = None
+    pipeline._analysis.cross_findings = None
     with pytest.raises(Refusal, match="not been analyzed yet") as raised:
         pipeline.analyzed_findings()
     assert (raised.value.status, raised.value.retry_after) == (503, 1)

@@ -599,7 +599,7 @@ async def test_a_control_plane_without_explanations(control: RunningControl) -> 
 
 async def test_the_documentation_names_every_request(control: RunningControl) -> None:
     text = DOCUMENTATION.read_text()
-    for method, path in [*control.api._exact, *control.api._below]:
+    for method, path in [*control.api._by_path, *control.api._by_prefix]:
         assert f"`{method.decode()} {path}" in text, path
 
 

@@ -63,8 +63,8 @@ async def apply(store: FakeKeeper, directory: Path, **options: Any) -> list[str]
     audit: list[str] = []
     deps = ChangeDependencies(
         writable=None,
-        elsewhere="",
-        held=StoreContent,
+        read_only_reason="",
+        content=StoreContent,
         name_of=str,
         documents=lambda: (),
         analyze=lambda _before, _after: (),

@@ -55,7 +55,7 @@ class StoreReader:
         self.failure = None
         self.sets.append(found)
         documents = [entry.document for entry in found.entries if entry.document is not None]
-        self.store.record(object_digests(documents), self.store.held.digests, 0.0)
+        self.store.record(object_digests(documents), self.store.content.digests, 0.0)
 
     @property
     def names(self) -> list[str]:
@@ -146,7 +146,7 @@ async def test_of_two_at_once_one_wins_and_the_other_is_told(clock, server):
                 for index, reader in enumerate(both):
                     nursery.start_soon(change, reader, f"s{turn}{index}")
             await eventually(lambda: both[0].store.shared == both[1].store.shared)
-        assert len(both[0].store.held.digests) == 10 - len(reported)
+        assert len(both[0].store.content.digests) == 10 - len(reported)
         assert reported
         for reader in both:
             await eventually(lambda reader=reader: len(reader.names) == 10 - len(reported))  # type: ignore[misc]

@@ -80,10 +80,10 @@ def test_a_clusters_history_without_texts_leads_nowhere_wrong() -> None:
     assert mark_unknown_content(old) == old
     assert old.digests == {PLACE: UNKNOWN}
     past = extend_history(
-        old, {ROUTE: "2"}, {PLACE: "b"}, AnnouncedChange(), now=3.0, release="1", elsewhere="kubernetes"
+        old, {ROUTE: "2"}, {PLACE: "b"}, AnnouncedChange(), now=3.0, release="1", default_author="kubernetes"
     )
-    assert past.texts_then(1) == {PLACE: UNKNOWN}, "not that it was not there"
-    assert UNKNOWN in past.texts_then(2).values()
+    assert past.texts_after(1) == {PLACE: UNKNOWN}, "not that it was not there"
+    assert UNKNOWN in past.texts_after(2).values()
     assert mark_unknown_content(ConfigurationHistory()) == ConfigurationHistory()
     same = attrs.evolve(old, changes=(attrs.evolve(old.changes[0], version=version_of(old.marks)),))
     known = extend_history(same, same.marks, {PLACE: "a"}, AnnouncedChange(), now=3.0, release="1")
@@ -115,9 +115,9 @@ def test_texts_of_any_version_can_be_had(life: Life) -> None:
     life.put({SERVICE: "1"}, a=b"one")
     life.put({SERVICE: "2"}, a=b"two", b=b"b")
     past = life.put({SERVICE: "3"}, a=b"three")
-    assert past.texts_then(0) == {}
-    assert past.texts_then(1) == {"a": digest_of(b"two"), "b": digest_of(b"b")}
-    assert past.texts_then(2) == {"a": digest_of(b"one"), "b": ""}
+    assert past.texts_after(0) == {}
+    assert past.texts_after(1) == {"a": digest_of(b"two"), "b": digest_of(b"b")}
+    assert past.texts_after(2) == {"a": digest_of(b"one"), "b": ""}
     assert life.history.text(digest_of(b"one")) == b"one"
     assert past.find(version_of({SERVICE: "1"})[:5]) == 2
     assert past.find("zzz") is None
@@ -162,7 +162,7 @@ def test_what_changes_without_a_text_has_a_reason() -> None:
     first = extend_history(ConfigurationHistory(), {SERVICE: "1"}, {"a": "x"}, AnnouncedChange(), now=1, release="1")
     for release, elsewhere, how in (("2", "", "meshd 2"), ("1", "kubernetes", "kubernetes")):
         after = extend_history(
-            first, {SERVICE: "2"}, {"a": "x"}, AnnouncedChange(), now=2, release=release, elsewhere=elsewhere
+            first, {SERVICE: "2"}, {"a": "x"}, AnnouncedChange(), now=2, release=release, default_author=elsewhere
         )
         assert (after.changes[0].how, after.changes[0].files) == (how, ())
 

@@ -25,7 +25,7 @@ class StaticSource:
     material: CaMaterial
     kind: str = "files"
     origin: str = "--ca-cert, --ca-key, --ca-chain"
-    decided: bool = False
+    distributes_root: bool = False
 
     def stamp(self) -> Hashable:
         return None

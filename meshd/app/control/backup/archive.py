@@ -18,16 +18,18 @@ import tarfile
 import zlib
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final, cast
 
 import attrs
 
-from meshd.app.control.backup.location import Location
+from meshd.app.control.backup.location import Location, SavedLocation
 from meshd.certs.x509.ca_keys import load_key
 from meshd.certs.x509.crypto import load_certificates, spki
 from meshd.control.ca.authority import SIGNING_ROOT
 from meshd.control.ca.signing.roots import root_id
 from meshd.errors import ConfigError, IdentityError
+from meshd.protocol.snapshot.codec import cached_codec
+from meshd.text import json_object
 from meshd.units import MIB
 
 FORMAT: Final = 1
@@ -66,18 +68,26 @@ class Backup:
     """The ID of a shared state. With the same ID, control planes write their later bans back after a restore."""
 
 
+@attrs.frozen
+class _Manifest:
+    """No field has a default, because the codec leaves out defaults, and earlier releases need every field."""
+
+    format: int
+    time: float
+    release: str
+    location: SavedLocation | None
+    mesh: str
+    permissions: Mapping[str, Permissions]
+    sha256: Mapping[str, str]
+
+
 def pack(backup: Backup) -> bytes:
     """The bytes of the file."""
     contents = {f"{part}/{name}": data for part in PARTS for name, data in sorted(getattr(backup, part).items())}
-    manifest = {
-        "format": FORMAT,
-        "time": backup.time,
-        "release": backup.release,
-        "location": backup.location and backup.location.to_json(),
-        "mesh": backup.mesh,
-        "permissions": {name: attrs.asdict(each) for name, each in backup.permissions.items()},
-        "sha256": _hashes(contents),
-    }
+    location = backup.location.to_saved() if backup.location else None
+    manifest = cached_codec(_Manifest).write(
+        _Manifest(FORMAT, backup.time, backup.release, location, backup.mesh, backup.permissions, _hashes(contents))
+    )
     output = io.BytesIO()
     with tarfile.open(fileobj=output, mode="w:gz", compresslevel=6) as archive:
         for name, data in {MANIFEST: json.dumps(manifest, indent=1).encode(), **contents}.items():
@@ -96,9 +106,16 @@ def unpack(data: bytes) -> Backup:
     contents = _read_members(data)
     if MANIFEST not in contents:
         raise ConfigError("`meshd backup` has not written this archive: if you made it with tar, unpack it with tar")
+    return _parse(_read_manifest(contents.pop(MANIFEST)), contents)
+
+
+def _read_manifest(data: bytes) -> _Manifest:
+    plain = json_object(data) or {}
+    if isinstance(number := plain.get("format"), int) and number > FORMAT:
+        raise ConfigError(f"meshd {plain.get('release')} has written this backup in a newer format: use that release")
     try:
-        return _parse(json.loads(contents.pop(MANIFEST)), contents)
-    except (ValueError, KeyError, TypeError, AttributeError) as error:
+        return cast("_Manifest", cached_codec(_Manifest, lenient=True).read(plain, ""))
+    except ConfigError as error:
         raise ConfigError(f"the backup is damaged: {MANIFEST} is not valid") from error
 
 
@@ -121,24 +138,22 @@ def _read_members(data: bytes) -> dict[str, bytes]:
     return contents
 
 
-def _parse(manifest: Any, contents: Files) -> Backup:
-    if manifest["format"] > FORMAT:
-        raise ConfigError(f"meshd {manifest['release']} has written this backup in a newer format: use that release")
-    expected, found = manifest["sha256"], _hashes(contents)
+def _parse(manifest: _Manifest, contents: Files) -> Backup:
+    expected, found = manifest.sha256, _hashes(contents)
     for name in sorted(expected.keys() | found.keys()):
         if expected.get(name) != found.get(name):
             raise ConfigError(f"the backup is damaged: {name!r} was {'changed' if name in found else 'removed'}")
-    for name in (*found, *manifest["permissions"]):
+    for name in (*found, *manifest.permissions):
         if {"", ".", ".."} & {*name.split("/")}:
             raise ConfigError(f"the backup is damaged: {name!r} is not a relative path")
     state, store, settings = (
         {name.removeprefix(f"{part}/"): data for name, data in contents.items() if name.startswith(f"{part}/")}
         for part in PARTS
     )
-    location = Location.from_json(manifest["location"]) if manifest["location"] else None
-    permissions = {name: Permissions(**each) for name, each in manifest["permissions"].items()}
-    time, release = float(manifest["time"]), str(manifest["release"])
-    return Backup(time, release, location, state, store, settings, permissions, str(manifest["mesh"]))
+    location = manifest.location.to_location() if manifest.location else None
+    return Backup(
+        manifest.time, manifest.release, location, state, store, settings, manifest.permissions, manifest.mesh
+    )
 
 
 def _hashes(contents: Files) -> dict[str, str]:
@@ -165,16 +180,14 @@ def root_ids(state: Files) -> frozenset[str]:
     """The roots that sign, or have signed valid certificates. Two states with a common one belong to one mesh."""
     found = {name.removeprefix("in-use/") for name in state if name.startswith("in-use/")}
     for name in (SIGNING_ROOT, "ca/root.pem"):
-        try:
+        with suppress(KeyError, IdentityError):
             found.add(root_id(state[name].decode("ascii", "replace")))
-        except (KeyError, IdentityError):
-            continue
     return frozenset(found)
 
 
 def lost_root(old: Files, new: Files) -> str:
     """The ID of the root of an old state, unless a new state has this CA or a successor from a rotation."""
-    old_root, new_root = _own_root(old), _own_root(new)
+    old_root, new_root = _signing_root(old), _signing_root(new)
     if not old_root:
         return min(root_ids(old), default="") if root_ids(old).isdisjoint(root_ids(new)) else ""
     # A common trusted root proves nothing: after --abandon-root, the state still has the root, but not its key.
@@ -188,7 +201,7 @@ def lost_root(old: Files, new: Files) -> str:
     return root_id(old_root)
 
 
-def _own_root(state: Files) -> str:
+def _signing_root(state: Files) -> str:
     """The root whose key is in a state; "" if there is none."""
     root = state.get("ca/root.pem", b"").decode("ascii", "replace")
     try:

@@ -14,9 +14,15 @@ from meshd.app.control.backup.archive import Files
 from meshd.app.control.backup.directory import read_stable
 from meshd.config.documents.text import to_yaml
 from meshd.config.yaml.document import Key
-from meshd.control.sources.kubernetes.client import CONFLICT, MISSING, ApiServer, list_objects
+from meshd.control.sources.kubernetes.client import CONFLICT, MISSING, ApiServer, fetch_optional, list_objects
 from meshd.control.sources.kubernetes.conversion import is_of_mesh, user_written_content
-from meshd.control.sources.kubernetes.kinds import POLICY_GROUPS, WATCHED_KINDS, Family, Resource, group_version_path
+from meshd.control.sources.kubernetes.kinds import (
+    POLICY_GROUPS,
+    WATCHED_KINDS,
+    Family,
+    Resource,
+    collection_path,
+)
 from meshd.control.sources.kubernetes.source import discover_resources
 from meshd.control.store.plan import place_of
 from meshd.net.clients.service import ServiceError
@@ -37,11 +43,7 @@ async def running_control_planes(server: ApiServer, namespace: str) -> list[str]
 
 async def create_namespace(server: ApiServer, namespace: Mapping[str, Any]) -> None:
     """Create a namespace, unless it exists."""
-    try:
-        await server.exchange("GET", f"api/v1/namespaces/{quote(namespace['metadata']['name'], safe='')}")
-    except ServiceError as error:
-        if error.status != MISSING:
-            raise
+    if await fetch_optional(server, f"api/v1/namespaces/{quote(namespace['metadata']['name'], safe='')}") is None:
         await server.exchange("POST", "api/v1/namespaces", namespace)
 
 
@@ -138,12 +140,11 @@ class ClusterConfiguration:
 
     async def _send(self, resources: Mapping[Family, Resource], value: Mapping[str, Any], query: str) -> bool:
         """Create or replace an object. Return False if the server does not know its type."""
-        group, _, version = value["apiVersion"].rpartition("/")
+        group = value["apiVersion"].rpartition("/")[0]
         resource, metadata = resources.get((group, value["kind"])), value["metadata"]
         if resource is None:
             return False
-        within = f"namespaces/{quote(metadata['namespace'], safe='')}/" if "namespace" in metadata else ""
-        path = f"{group_version_path(group, version)}/{within}{resource.name}"
+        path = collection_path(value["apiVersion"], metadata.get("namespace", ""), resource.name)
         try:
             await self.server.exchange("POST", path + query, value)
         except ServiceError as error:

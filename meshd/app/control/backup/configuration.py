@@ -69,7 +69,7 @@ class DirectoryConfiguration:
         return await read_stable(read_once, self.place)
 
     async def check_writable(self, _changes: Changes) -> list[str]:
-        """Raises ConfigError if the directory is in use or read-only. No file has to wait."""
+        """Raises ConfigError if the directory is in use or read-only. Unlike a cluster, it postpones no file."""
         check_unused(self.root, self.root)
         existing = next(path for path in (self.root, *self.root.absolute().parents) if path.exists())
         if not os.access(existing, os.W_OK, effective_ids=True):
@@ -108,7 +108,7 @@ class EtcdConfiguration:
         return not self.store.shared.changes and files.read(state / ETCD_MARK) == self.store.prefix.encode()
 
     async def check_writable(self, changes: Changes) -> list[str]:
-        """Raises ConfigError if a file is too large. No file has to wait."""
+        """Raises ConfigError if a file is too large. Unlike a cluster, etcd postpones no file."""
         for name, text in changes.items():
             if len(text or b"") > MAX_VALUE_SIZE:
                 raise ConfigError(f"{name} is larger than {MAX_VALUE_SIZE} bytes, the limit of etcd: use a directory")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import attrs
 
@@ -14,6 +14,7 @@ from meshd.app.control.stores import is_etcd
 from meshd.certs import files
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.errors import ConfigError
+from meshd.protocol.snapshot.codec import cached_codec, read_json
 
 LOCATION_FILE: Final = "store.json"
 
@@ -31,26 +32,32 @@ class Location:
         """Whether the configuration is in files."""
         return not (is_etcd(self.store) or is_kubernetes(self.store))
 
-    def to_json(self) -> dict[str, str]:
-        """The fields with absolute paths."""
-        fields = {"store": str(self.store.absolute() if self.is_directory else self.store)}
+    def to_saved(self) -> SavedLocation:
+        """The form for a file, with absolute paths."""
+        store = str(self.store.absolute() if self.is_directory else self.store)
         if isinstance(self.key, ServiceAddress):
-            fields["state_secret"] = f"{self.key.namespace}/{self.key.name}"
-        elif self.key is not None:
-            fields["state_key"] = str(self.key.absolute())
-        return fields
+            return SavedLocation(store, state_secret=f"{self.key.namespace}/{self.key.name}")
+        return SavedLocation(store, state_key="" if self.key is None else str(self.key.absolute()))
 
-    @classmethod
-    def from_json(cls, fields: Any) -> Location:
-        """Raises KeyError, TypeError or AttributeError if the value has another form."""
-        if "state_secret" in fields:
-            return cls(Path(fields["store"]), ServiceAddress(*fields["state_secret"].split("/")))
-        return cls(Path(fields["store"]), Path(fields["state_key"]) if "state_key" in fields else None)
+
+@attrs.frozen
+class SavedLocation:
+    """A ``Location`` in a file."""
+
+    store: str
+    state_secret: str = ""
+    state_key: str = ""
+
+    def to_location(self) -> Location:
+        """The inverse of ``Location.to_saved``."""
+        if self.state_secret:
+            return Location(Path(self.store), ServiceAddress(*self.state_secret.split("/", 1)))
+        return Location(Path(self.store), Path(self.state_key) if self.state_key else None)
 
 
 def write_location(state: Path, location: Location) -> None:
     """Note the location in a state directory. The control plane also works without this file."""
-    text = json.dumps(location.to_json()).encode()
+    text = json.dumps(cached_codec(SavedLocation).write(location.to_saved())).encode()
     with suppress(OSError):
         if files.read(state / LOCATION_FILE) != text:
             files.write(state / LOCATION_FILE, text)
@@ -64,6 +71,6 @@ def read_location(state: Path) -> Location | None:
     """
     text = files.read(state / LOCATION_FILE)
     try:
-        return None if text is None else Location.from_json(json.loads(text))
-    except (ValueError, KeyError, TypeError, AttributeError) as error:
+        return None if text is None else read_json(text, SavedLocation).to_location()
+    except ConfigError as error:
         raise ConfigError("the file is damaged: give --store", origin=str(state / LOCATION_FILE)) from error

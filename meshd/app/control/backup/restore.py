@@ -61,7 +61,7 @@ class Restore:
     """The present data that differs from the backup, by part."""
 
     @_present.default
-    def _begin(self) -> Backup:
+    def _empty_backup(self) -> Backup:
         return Backup(self.deps.wall_clock(), __version__, self.installation.location)
 
     async def run(self) -> list[str]:

@@ -7,7 +7,7 @@ import tempfile
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import attrs
 import trio
@@ -16,7 +16,7 @@ from meshd.app.control.backup.archive import Backup, Files
 from meshd.app.control.backup.cluster import create_namespace, running_control_planes
 from meshd.app.control.backup.directory import read_directory, read_stable
 from meshd.app.control.backup.location import LOCATION_FILE, Location, write_location
-from meshd.app.control.preflight import LOCK_FILE, DirectoryUse
+from meshd.app.control.preflight import LOCK_FILE, is_locked
 from meshd.app.control.replication import open_shared_state
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs import files
@@ -33,6 +33,13 @@ PROCESS_FILES: Final = frozenset(
     {LOCK_FILE, sync.LOCK, sync.FILE, LOCATION_FILE, JOURNAL, receipts.DIRECTORY, REPORTS_PREFIX.rstrip("/")}
 )
 """The names in a state directory that describe a running process or its place, and not the mesh."""
+
+
+class StateContent(NamedTuple):
+    """The files of a state, and its ID if control planes share it."""
+
+    files: Files
+    mesh: str = ""
 
 
 def _read_state(directory: Path) -> Files:
@@ -66,14 +73,14 @@ class DirectoryState:
         """The name in messages."""
         return str(self.directory)
 
-    async def read(self) -> tuple[Files, str]:
-        """The files, and no ID of a shared state. There are no files if no control plane has got a CA here."""
+    async def read(self) -> StateContent:
+        """There are no files if no control plane has got a CA here."""
 
         async def read_once() -> Files:
             return _read_state(self.directory)
 
         state = await read_stable(read_once, self.place, _is_compared)
-        return state if any(map(_is_compared, state)) else {}, ""
+        return StateContent(state if any(map(_is_compared, state)) else {})
 
     async def check_writable(self) -> None:
         """Raises ConfigError if a control plane uses the directory, or if it cannot be replaced."""
@@ -103,11 +110,8 @@ class DirectoryState:
 
 def check_unused(directory: Path, lock: Path) -> None:
     """Raises ConfigError if a control plane has the lock of a directory."""
-    if lock.exists():
-        use = DirectoryUse.begin({directory: lock})
-        use.end()
-        if use.others:
-            raise ConfigError("a control plane uses this directory: stop it first", origin=str(directory))
+    if lock.exists() and is_locked(lock):
+        raise ConfigError("a control plane uses this directory: stop it first", origin=str(directory))
 
 
 @attrs.frozen
@@ -131,8 +135,8 @@ class RemoteState:
         ):
             yield shared.replica.copy
 
-    async def read(self) -> tuple[Files, str]:
-        """The files, and the ID of the state. Both are empty if there is no state."""
+    async def read(self) -> StateContent:
+        """The files and the ID are empty if there is no state."""
         mesh = ""
 
         async def read_once() -> Files:
@@ -147,7 +151,7 @@ class RemoteState:
                     await Checkpoint(copy.folder.state, copy.store.client, self.deps.work).restore()
                 return _read_state(copy.folder.state)
 
-        return await read_stable(read_once, self.place, _is_compared), mesh
+        return StateContent(await read_stable(read_once, self.place, _is_compared), mesh)
 
     async def check_writable(self) -> None:
         """Raises ConfigError if control planes use the state, because they would write their own one back."""
@@ -170,8 +174,7 @@ class RemoteState:
             _write_state(copy.folder.state, backup.state)
             if isinstance(client, SecretClient):
                 await create_namespace(client.server, {"metadata": {"name": client.namespace}})
-            past, _ = await copy.store.read_past()
-            if past is not None:
+            if await copy.store.has_state():
                 await client.remove(prefix, f"{prefix}\x7f")
             copy.mark = sync.SyncMark(backup.mesh, 0, "")
             if not await copy.initialize():

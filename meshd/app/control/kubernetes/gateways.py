@@ -5,6 +5,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import Callable, Mapping
 from functools import partial
+from operator import attrgetter
 from typing import Final
 
 import attrs
@@ -109,12 +110,12 @@ def _gateway_statuses(
 ) -> tuple[ResourceStatus, ...]:
     services = [each for each in documents if each.kind == "Service"]
     pods = (from_pod(each) for each in documents if each.kind == "Pod" and GATEWAY_PROXY in each.labels.items())
-    inside = (
+    in_pods = (
         ProxyAttributes("gateway", pod.namespace, labels=tuple(pod.labels.items()), address=pod.address)
         for pod in pods
         if pod.address and not pod.health_problem
     )
-    running = (*proxies, *inside)
+    running = (*proxies, *in_pods)
     managed, others = proxies_of_single_gateways(documents, running)
     deployments = attrs.evolve(known, managed=managed, others=others)
     return resource_statuses(documents, mesh, served_gateways(mesh, services, running), deployments)
@@ -171,14 +172,7 @@ async def serve_gateway_api(
     namespace = pod_namespace() or NAMESPACE
     name = f"{deps.hostname}_{secrets.token_hex(8)}"
     election = Election(server, namespace, LEASE, name, deps.wall_clock, deps.rng)
-    status_input = StatusWriterInput(
-        documents,
-        lambda: components.publisher.mesh,
-        components.nodes,
-        deps.work,
-        namespace=namespace,
-        revision=settings.revision,
-    )
+    faults = None
     async with trio.open_nursery() as gateway_api_nursery:
         sidecar = partial(proxy_settings, settings, components)
         if sidecar() is not None:
@@ -187,9 +181,18 @@ async def serve_gateway_api(
         if settings.deploy_gateways and sidecar() is not None:
             plan_input = DeploymentPlanInput(documents, sidecar, deps.work)
             deployer = GatewayDeployer(server, election, plan_input.plan, plan_input.changed, deps.rng)
-            status_input.faults = lambda: deployer.faults
+            faults = partial(attrgetter("faults"), deployer)
             gateway_api_nursery.start_soon(deployer.run)
             gateway_api_nursery.start_soon(GatewayClassCreator(server, plan_input.has_class).run)
+        status_input = StatusWriterInput(
+            documents,
+            lambda: components.publisher.mesh,
+            components.nodes,
+            deps.work,
+            faults,
+            namespace,
+            settings.revision,
+        )
         gateway_api_nursery.start_soon(
             StatusWriter(server, election, status_input.evaluate, status_input.changed, deps.wall_clock).run
         )

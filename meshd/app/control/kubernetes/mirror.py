@@ -12,7 +12,7 @@ import attrs
 import trio
 
 from meshd.app.control.kubernetes.state import MIRRORED, open_secret_client, state_store_of
-from meshd.app.control.preflight import LOCK_FILE, DirectoryUse
+from meshd.app.control.preflight import LOCK_FILE, is_locked
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs import files
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
@@ -42,7 +42,7 @@ class StateMirror:
     async def run(self, deps: ProcessDependencies) -> None:
         files.ensure_directory(self.state)
         # During an upgrade, two pods may use the volume.
-        while (held := lock_copy(self.state)) is None:
+        while (lock := lock_copy(self.state)) is None:
             if await self._pause():
                 return
         try:
@@ -50,7 +50,7 @@ class StateMirror:
                 mirror = Mirror(self.state, state_store_of(client), deps.wall_clock)
                 await self._follow(mirror, Checkpoint(self.state, client, deps.work), deps.hostname)
         finally:
-            os.close(held)
+            os.close(lock)
             self._stopped.set()
 
     async def _follow(self, mirror: Mirror, checkpoint: Checkpoint, pod: str) -> None:
@@ -72,15 +72,12 @@ class StateMirror:
 
     async def _copy(self, mirror: Mirror, checkpoint: Checkpoint, pod: str) -> bool:
         """The first round. It ends with the key for which the new control planes wait."""
-        past, _ = await mirror.store.read_past()
-        if past is None:
+        if not await mirror.store.has_state():
             # The control planes may start as soon as there is a state.
             await checkpoint.save()
         if not await mirror.synchronize():
             return False
-        use = DirectoryUse.begin({self.state: self.state / LOCK_FILE})
-        use.end()
-        if use.others:
+        if is_locked(self.state / LOCK_FILE):
             # The history of the control plane at this volume is newer than that of its successors before a rollback.
             await checkpoint.save()
         await mirror.store.client.change((), {MIRRORED: pod.encode()})

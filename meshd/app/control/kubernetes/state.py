@@ -110,8 +110,7 @@ class ClusterState:
     async def _is_copied(self, volume: Volume) -> bool:
         if not volume.pods:
             # From now on, the mesh does not depend on the volume.
-            past, _ = await state_store_of(self.client).read_past()
-            return past is not None
+            return await state_store_of(self.client).has_state()
         # After a rollback, the Secret exists, and lacks the changes of the old control plane.
         item, _ = await self.client.get(MIRRORED)
         return item is not None and item.value.decode("utf-8", "replace") in volume.pods

@@ -101,8 +101,8 @@ def _cluster_name(at: RegistryUrl, settings: ControlSettings) -> str:
         # An unreadable kubeconfig is reported later.
         with suppress(ConfigError):
             names[place] = find_access(place, os.environ).name
-    store_name = names.pop(at.place, "")
-    return "" if store_name in {own_cluster_name(settings), *names.values()} else store_name
+    cluster_name = names.pop(at.place, "")
+    return "" if cluster_name in {own_cluster_name(settings), *names.values()} else cluster_name
 
 
 def server_for_url(named: str, deps: ProcessDependencies) -> ApiServer:

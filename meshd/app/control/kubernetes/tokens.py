@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from contextlib import closing
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 import attrs
 
@@ -71,6 +71,14 @@ class _Pod:
     spec: _PodSpec
 
 
+class _TokenOwner(NamedTuple):
+    """The namespace and the account are "" if the user is not a service account."""
+
+    namespace: str
+    account: str
+    user: _User
+
+
 @attrs.frozen(eq=False)
 class _ReviewClient:
     """A cluster that reviews tokens. ``access``: its current address."""
@@ -78,8 +86,8 @@ class _ReviewClient:
     access: Callable[[], KubeAccess]
     context: ClientContext
 
-    async def read(self, token: str) -> tuple[str, str, _User]:
-        """The namespace and name of a token's service account, and its extra fields.
+    async def read(self, token: str) -> _TokenOwner:
+        """The owner of a token.
 
         Raises:
             IdentityError: the token is not valid here.
@@ -96,7 +104,8 @@ class _ReviewClient:
             raise IdentityError(f"Kubernetes rejects this token for the audience {AUDIENCE!r}{reason}")
         user = status.user
         namespace, _, account = user.username.removeprefix(SERVICE_ACCOUNT_PREFIX).partition(":")
-        return (namespace, account, user) if user.username.startswith(SERVICE_ACCOUNT_PREFIX) else ("", "", user)
+        is_account = user.username.startswith(SERVICE_ACCOUNT_PREFIX)
+        return _TokenOwner(namespace, account, user) if is_account else _TokenOwner("", "", user)
 
     async def fetch_json(self, kind: type[T], path: str, body: bytes | None = None) -> T:
         """Send a request with a new client, because the files may have been renewed since the last one."""
@@ -159,14 +168,14 @@ class AccountReviewer:
             IdentityError: no cluster knows it.
             Refusal: one cluster does not respond, and no other knows the token.
         """
-        unknown: IdentityError | Refusal | None = None
+        last_error: IdentityError | Refusal | None = None
         for access in self.clusters():
             try:
                 namespace, name, user = await _ReviewClient(access, self.context).read(token)
             except (IdentityError, Refusal) as error:
-                unknown = unknown if isinstance(unknown, Refusal) else error
+                last_error = last_error if isinstance(last_error, Refusal) else error
                 continue
             if name:
                 return ServiceAccount(namespace, name, user.field(POD))
-            unknown = IdentityError(f"{user.username[:200]} is not a service account")
-        raise unknown or IdentityError("there is no cluster that can review tokens")
+            last_error = IdentityError(f"{user.username[:200]} is not a service account")
+        raise last_error or IdentityError("there is no cluster that can review tokens")

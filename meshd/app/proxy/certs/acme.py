@@ -16,7 +16,7 @@ from meshd.app.settings import AcmeSettings, GatewaySettings
 from meshd.certs.acme.jws import ExternalAccount
 from meshd.certs.acme.messages import HTTP, TLS_ALPN
 from meshd.certs.acme.orders import Authority
-from meshd.certs.acme.renewer import AccountSettings, AutomaticCertificates
+from meshd.certs.acme.renewer import AccountSettings, AutomaticCertificates, OrderLease
 from meshd.certs.acme.snapshot import hosts_without_certificate, serves_plain_http, with_additions
 from meshd.certs.acme.storage import StateFiles
 from meshd.certs.spiffe.svid import SecretMaterial
@@ -60,7 +60,11 @@ class AcmeMetrics:
 
 
 def create_certificates(
-    settings: AcmeSettings, state: Path, deps: ProcessDependencies, registry: Callable[[], Registry]
+    settings: AcmeSettings,
+    state: Path,
+    deps: ProcessDependencies,
+    registry: Callable[[], Registry],
+    lease: OrderLease | None = None,
 ) -> AutomaticCertificates:
     """Create the automatic certificates of a process.
 
@@ -69,13 +73,14 @@ def create_certificates(
         state: The state directory of the process.
         deps: The process.
         registry: Returns its metrics, which exist after the start.
+        lease: The right to order, if several processes share the state.
     """
     context = client_context(deps)
     authority = Authority(settings.directory, context, Trust(roots=settings.roots), f"meshd/{__version__}")
     external = ExternalAccount(settings.external_id, settings.external_key) if settings.external_id else None
     files = StateFiles(state, settings.directory)
     account_settings = AccountSettings(settings.email, external)
-    return AutomaticCertificates(authority, files, account_settings, context, lambda: AcmeMetrics(registry()))
+    return AutomaticCertificates(authority, files, account_settings, context, lambda: AcmeMetrics(registry()), lease)
 
 
 @attrs.frozen(eq=False)

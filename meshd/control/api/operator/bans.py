@@ -179,14 +179,8 @@ class BanApi:
             reason = (
                 f"{ban.kind} {ban.name} gets no new certificates, but the audit log cannot be read: {error.strerror}"
             )
-            raise Refusal(
-                503,
-                "no_log",
-                reason,
-                hint=(
-                    "make the audit log readable, then repeat the ban, so that proxies reject the existing certificates"
-                ),
-            ) from error
+            hint = "make the audit log readable, then repeat the ban, so that proxies reject the existing certificates"
+            raise Refusal(503, "no_log", reason, hint=hint) from error
 
         def finish() -> BanRow:
             row = self._editor.finish(ban, certificates)

@@ -17,10 +17,10 @@ import attrs
 from meshd.certs import files
 from meshd.control.api.operator.roles import Operator, Role
 from meshd.control.api.requests import Caller, Refusal
+from meshd.control.autosave import load_json
 from meshd.control.ca.hashes import hash_secret, matches_secret_hash
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.messages.proxy import is_name
-from meshd.text import json_object
 from meshd.units import DAYS
 
 OPERATORS_DIRECTORY = "operators"
@@ -106,14 +106,8 @@ class OperatorStore:
         return Operator(record.name, Role[record.role.upper()])
 
     def _load(self, name: str) -> OperatorRecord | None:
-        try:
-            plain = json_object(files.read(self._file(name)) or b"")
-            record = OperatorRecord(**plain) if plain is not None else None
-        except (OSError, TypeError):
-            return None
-        if record is None or tuple(map(type, attrs.astuple(record))) != (str, str, float, float, str):
-            return None
-        return record if record.name == name and record.role.upper() in Role.__members__ else None
+        record = load_json(self._file(name), OperatorRecord, lenient=False)
+        return record if record and record.name == name and record.role.upper() in Role.__members__ else None
 
     def _file(self, name: str) -> Path:
         return self._directory / f"{name}.json"

@@ -50,7 +50,7 @@ from meshd.protocol.messages.proxy import (
     read,
     write,
 )
-from meshd.protocol.snapshot.codec import Codecs
+from meshd.protocol.snapshot.codec import cached_codec
 from meshd.protocol.snapshot.decoder import decode
 from meshd.protocol.snapshot.root import Snapshot
 
@@ -80,13 +80,13 @@ async def show_configuration(context: ApiContext, request: Request) -> Response:
         raise Refusal(
             400, "no_configuration", f"the control plane cannot make a configuration for {wanted}: {error}"
         ) from error
-    plain = Codecs().of(Snapshot).write(snapshot if published.packed is None else published.packed.unpack(snapshot))
+    plain = cached_codec(Snapshot).write(snapshot if published.packed is None else published.packed.unpack(snapshot))
     return uncached_response(write(ConfigurationResponse(json.dumps(plain))))
 
 
 def find_proxy(context: ApiContext, wanted: str) -> Node:
     """Return the proxy of the mesh that an operator means. Raises Refusal if there is none, or several."""
-    known = {node.full_name: node for node in context.nodes.everywhere}
+    known = {node.full_name: node for node in context.nodes.local_and_remote}
     # Machine names can be long. A prefix is sufficient if it matches only one proxy.
     starts = (f"{wanted}.", wanted) if wanted else ()
     matches = next(filter(None, ([name for name in known if name.startswith(start)] for start in starts)), [])
@@ -311,7 +311,7 @@ async def handle_explain_request(context: ApiContext, body: bytes) -> Response:
     """Explain requests or describe services.
 
     Raises:
-        ConfigError: the question is invalid.
+        ConfigError: the request is invalid.
         Refusal: the control plane is not ready.
     """
     if context.explain is None:

@@ -12,13 +12,14 @@ import shutil
 import tempfile
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import attrs
 import trio
 
 from meshd.certs.spiffe.svid import utc_text
 from meshd.certs.x509.crypto import describe
+from meshd.config.kinds.fields import grouped
 from meshd.config.model.mesh import Mesh
 from meshd.control.api.context import ApiContext
 from meshd.control.api.handshakes import RootMismatches
@@ -79,6 +80,11 @@ VAULT_FAULTS: Final = {
 """The description and the fix of each."""
 
 
+class _ProxyProblem(NamedTuple):
+    proxy: str
+    problem: str
+
+
 def check_console(address: Address | None, *, private: bool) -> Iterator[Line]:
     """Yield a warning if other machines can use the console without a credential."""
     if address is not None and not private and not is_loopback(address.host):
@@ -129,11 +135,11 @@ def check_peers(peers: Peers) -> Iterator[Line]:
 
 def check_failed_links(nodes: Iterable[Node], now: float) -> Iterator[Line]:
     """Check whether connected proxies can use all of their control planes. ``now``: trio's clock."""
-    failures: dict[str, list[tuple[str, str]]] = {}
+    failures: dict[str, list[_ProxyProblem]] = {}
     for node in nodes:
         for link in node.failed_links.rows:
             if link.seconds + now - node.registered_at >= RESTART_PERIOD:
-                failures.setdefault(link.address, []).append((node.full_name, link.problem))
+                failures.setdefault(link.address, []).append(_ProxyProblem(node.full_name, link.problem))
     details = (f"{address}: {_summarize(found)}" for address, found in sorted(failures.items()))
     hint = "start it again, and check the firewall; if it was removed on purpose, remove its address from these proxies"
     yield from report(CONTROL, WARNING, "some proxies cannot use one of their control planes", details, hint)
@@ -165,16 +171,16 @@ def check_closed_services(mesh: Mesh) -> Iterator[Line]:
 
 def check_outages(nodes: Iterable[Node]) -> Iterator[Line]:
     """Report the services and the processes that proxies cannot use."""
-    found: dict[str, dict[str, list[tuple[str, str]]]] = {}
-    for node in nodes:
-        for each in node.problems.rows:
-            found.setdefault(each.resource, {}).setdefault(each.problem, []).append((node.full_name, each.problem))
+    rows = grouped(
+        (row.resource, _ProxyProblem(node.full_name, row.problem)) for node in nodes for row in node.problems.rows
+    )
     for resource, (check, state, text, hint) in OUTAGES.items():
-        details = (_summarize(each) for _, each in sorted(found.get(resource, {}).items()))
+        by_problem = grouped((each.problem, each) for each in rows.get(resource, ()))
+        details = (_summarize(each) for _, each in sorted(by_problem.items()))
         yield from label(check, report(PROXIES, state, f"some proxies {text}", details, hint))
 
 
-def _summarize(problems: list[tuple[str, str]]) -> str:
+def _summarize(problems: list[_ProxyProblem]) -> str:
     """Return the problem of one proxy with its name, and the number of the others."""
     name, problem = min(problems)
     return f"{problem} (at {name}{f' and {len(problems) - 1} more' if len(problems) > 1 else ''})"

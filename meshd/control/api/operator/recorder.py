@@ -50,7 +50,7 @@ R = TypeVar("R", SearchResult, TapResult)
 WATCH_TIMEOUT = 2 * SECONDS
 """How long to wait for the proxies. After a poll, a proxy sends the next one within 1.5 s."""
 MAX_OPEN_WATCHES = 8
-"""The highest number of open questions. Source: their headers fit into the smallest limit for a response head, 8
+"""The highest number of open queries. Source: their headers fit into the smallest limit for a response head, 8
 KiB."""
 AUDIT_INTERVAL = 600 * SECONDS
 """How often the audit log records an operator who continues to watch."""
@@ -213,7 +213,7 @@ class RecordedRequestWatch:
         )
 
     def _select(self, names: tuple[str, ...]) -> list[Node]:
-        nodes = self._context.nodes.everywhere
+        nodes = self._context.nodes.local_and_remote
         for name in names:
             if not any(node.is_named(name) for node in nodes):
                 workloads = sorted({f"{node.workload.namespace}/{node.workload.name}" for node in nodes})

@@ -46,6 +46,7 @@ PEER_TIMEOUT: Final = 5 * SECONDS
 """A control plane waits up to 3 s for its proxies."""
 LEND_TIMEOUT: Final = 0.5 * SECONDS
 """Requests may wait for a lease. After this time, the local counters decide."""
+VERSION_RETRY_DELAY: Final = 0.5 * SECONDS
 BAD_REQUEST: Final = 400
 """The status of a request that names something unknown."""
 
@@ -97,14 +98,14 @@ class WholeMesh:
 
     async def lend(self, allowance: Allowance, reports: Sequence[LeaseReport]) -> tuple[Lease, ...]:
         """Get the leases of a proxy from the control plane that counts."""
-        if (counter := self._counter) is not None:
+        if (counter := self._counting_link) is not None:
             with trio.move_on_after(LEND_TIMEOUT), suppress(MeshdError):
                 body = await counter.client.request("POST", LEND_PATH, write(LendRequest(allowance, tuple(reports))))
                 return _parse(LendResponse, body).leases
         return self.context.counters.lend(allowance, reports)
 
     @property
-    def _counter(self) -> Link | None:
+    def _counting_link(self) -> Link | None:
         """The control plane that counts the shared limits; None: this one."""
         local_name = self.context.peers.local().name
         lower = (link for link in self.exchange.links if link.works and link.peer.name < local_name)
@@ -216,7 +217,7 @@ class WholeMesh:
         merged = merge.merge_waits(responses)
         if not merged.done and left:
             # Another control plane responds at once if it lacks the version, and the client repeats its request.
-            await trio.sleep(LEND_TIMEOUT)
+            await trio.sleep(VERSION_RETRY_DELAY)
         return uncached_response(write(merged))
 
     async def _recall(self, request: Request, local_handler: Handler) -> Response:
@@ -231,13 +232,13 @@ class WholeMesh:
         return uncached_response(write(merge.merge_taps([local, *others.read(TapResponse), unknown], limit)))
 
     async def _forget(self, request: Request, local_handler: Handler) -> Response:
-        bodies = await self._everywhere(request, local_handler)
+        bodies = await self._change_everywhere(request, local_handler)
         return uncached_response(write(merge.merge_forgotten([_parse(ForgetResponse, body) for body in bodies])))
 
     async def _reset_quota(self, request: Request, local_handler: Handler) -> Response:
-        return uncached_response((await self._everywhere(request, local_handler))[0])
+        return uncached_response((await self._change_everywhere(request, local_handler))[0])
 
-    async def _everywhere(self, request: Request, local_handler: Handler) -> list[bytes]:
+    async def _change_everywhere(self, request: Request, local_handler: Handler) -> list[bytes]:
         """Make a change at each control plane that knows its subject. Return their responses."""
         try:
             local = (await local_handler(request)).body
@@ -258,7 +259,7 @@ class WholeMesh:
         return list(others.bodies.values())
 
     async def _quotas(self, request: Request, local_handler: Handler) -> Response:
-        response, counter = await local_handler(request), self._counter
+        response, counter = await local_handler(request), self._counting_link
         if counter is None:
             return response
         return uncached_response((await self._forward(request, [counter])).bodies.get(counter, response.body))

@@ -18,12 +18,13 @@ import trio
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.api.requests import JSON, NO_STORE, Refusal, Request, Response, uncached_response
+from meshd.control.audit import AuditWriteError
 from meshd.control.graph.builder import report_interval
 from meshd.control.publisher import PublishedConfig, Publisher
 from meshd.control.registry.proxies import Nodes, TooManyNodes
 from meshd.control.registry.status import Node, NodeKey
 from meshd.control.sources.sidecars.workloads import Workload
-from meshd.errors import ConfigError, IdentityError
+from meshd.errors import ConfigError
 from meshd.net.http.headers import Headers
 from meshd.protocol.messages.certs import CERTIFICATES_HEADER, FileCertificates
 from meshd.protocol.messages.graph import CALLS_HEADER, SIGNALS_HEADER
@@ -156,7 +157,7 @@ class ProxyApi:
         before = self._nodes.get(key)
         if workload.refused and (before is None or before.workload.refused != workload.refused):
             log_fields = {"identity": str(spiffe), "node": key.name, "peer": str(request.caller.peer)}
-            with suppress(IdentityError):
+            with suppress(AuditWriteError):
                 # The event is also in the log. A full disk is no reason to withhold the configuration from the proxy.
                 self._record("endpoint_refused", **log_fields, reason=workload.refused)
         scope = before.scope if before else None

@@ -24,6 +24,7 @@ from meshd.control.api.requests import JSON, NO_STORE, Refusal, Request, Respons
 from meshd.control.audit import AuditLog
 from meshd.control.autosave import load_json, save_json
 from meshd.control.ca.authority import Authority
+from meshd.control.ca.issuer import audit_certificate
 from meshd.control.ca.jwt import JwtAuthority
 from meshd.control.registry.status import AGENT_TIMEOUT, absent_agents
 from meshd.errors import IdentityError
@@ -340,7 +341,7 @@ class NodeAgentApi:
         identities = self._identities()
         if identities is None:
             return None
-        inputs = identities, self._tokens.jwks, self._authority.others.tokens
+        inputs = identities, self._tokens.jwks, self._authority.federated_trust.tokens
         if inputs != self._inputs:
             self._inputs = inputs
             self._encoded.clear()
@@ -368,16 +369,7 @@ class NodeAgentApi:
         try:
             entry = self._entry(node, message.entry)
             issued = self._authority.issue(message.csr, entry.spiffe_id, dns=entry.dns_names)
-            self._audit.write(
-                "certificate_issued",
-                identity=entry.spiffe_id,
-                serial=issued.summary.serial,
-                not_after=issued.summary.not_after,
-                key=issued.summary.pin,
-                by=by,
-                node=node,
-                peer=peer,
-            )
+            audit_certificate(self._audit, entry.spiffe_id, issued, by=by, node=node, peer=peer)
             # A ban of a machine reads the affected certificates from the audit log. Until the log has this certificate,
             # no ban may be missed.
             self._authority.bans.check(entry.spiffe_id, node=node)

@@ -36,6 +36,7 @@ from meshd.certs.x509.ca_keys import CaMaterial, backdate_root, make_root
 from meshd.certs.x509.crypto import describe, load_certificates
 from meshd.certs.x509.roots import split_pem
 from meshd.errors import ConfigError, IdentityError
+from meshd.protocol.snapshot.codec import read_json
 from meshd.text import NotText, read_text
 
 log = logging.getLogger(__name__)
@@ -160,9 +161,9 @@ class Roots:
         """Return the marked roots that no valid certificate depends on any more."""
         now = self._wall_clock()
         names = sorted(Path(each.name).stem for each in os.scandir(self.directory) if each.name.endswith(".retired"))
-        return tuple(name for name in names if (self.until(name) or 0.0) < now)
+        return tuple(name for name in names if (self.last_expiry(name) or 0.0) < now)
 
-    def until(self, name: str) -> float | None:
+    def last_expiry(self, name: str) -> float | None:
         """Return when the last certificate below a root expires; None if this was never stored."""
         try:
             return float(files.read(self._in_use / name) or b"")
@@ -176,7 +177,7 @@ class Roots:
         mark = end + EXPIRY_MARGIN * max(0.0, end - self._wall_clock())
         try:
             with lock_roots(self._state):
-                known = self.until(name) or 0.0
+                known = self.last_expiry(name) or 0.0
                 if known < end:
                     files.write(self._in_use / name, f"{mark:.0f}\n".encode())
                 self._expiries[name] = max(known, mark)
@@ -243,6 +244,12 @@ class Successor:
 
 
 @attrs.frozen
+class _Plan:
+    prepared: float
+    by_itself: bool
+
+
+@attrs.frozen
 class OwnCa:
     """A ``Source``. It has no state in memory; several instances may use the same state directory."""
 
@@ -250,7 +257,7 @@ class OwnCa:
     trust_domain: str
     wall_clock: Callable[[], float]
     kind: str = "own"
-    decided: bool = True
+    distributes_root: bool = True
 
     @property
     def directory(self) -> Path:
@@ -330,20 +337,19 @@ class OwnCa:
         Raises:
             ConfigError, IdentityError, OSError: it cannot be used.
         """
-        plan = files.read(self._next / PLAN)
-        if plan is None:
+        if (data := files.read(self._next_directory / PLAN)) is None:
             return None
-        material = _read_material(self._next)
+        material = _read_material(self._next_directory)
         if material.key_pem == _read_material(self.directory).key_pem:
             # A process was interrupted between its last two steps.
             return None
         try:
-            plain = json.loads(plan)
-            return Successor(material, float(plain["prepared"]), bool(plain["by_itself"]))
-        except (ValueError, TypeError, KeyError) as error:
+            plan = read_json(data, _Plan)
+            return Successor(material, plan.prepared, plan.by_itself)
+        except ConfigError as error:
             raise ConfigError(
                 "the next root cannot be read: remove the directory, and run `meshd ca rotate prepare` again",
-                origin=str(self._next),
+                origin=str(self._next_directory),
             ) from error
 
     def prepare(self, *, by_itself: bool) -> Successor:
@@ -355,7 +361,7 @@ class OwnCa:
         self.remove_successor()
         now = self.wall_clock()
         successor = Successor(make_root(self.trust_domain, now), now, by_itself)
-        _write_material(self._next, successor.material, {PLAN: _encode_plan(successor)})
+        _write_material(self._next_directory, successor.material, {PLAN: _encode_plan(successor)})
         return successor
 
     def continue_rotation(self, successor: Successor) -> None:
@@ -364,7 +370,7 @@ class OwnCa:
         Raises:
             OSError: this cannot be written.
         """
-        files.write(self._next / PLAN, _encode_plan(attrs.evolve(successor, by_itself=True)))
+        files.write(self._next_directory / PLAN, _encode_plan(attrs.evolve(successor, by_itself=True)))
 
     def activate(self, successor: Successor) -> None:
         """Let the successor sign from now on.
@@ -381,18 +387,18 @@ class OwnCa:
         self.remove_successor()
 
     def remove_successor(self) -> None:
-        if self._next.exists():
+        if self._next_directory.exists():
             # Remove the plan first: without it, the remaining files are not used as a successor.
-            files.remove(self._next / PLAN)
-            shutil.rmtree(self._next)
+            files.remove(self._next_directory / PLAN)
+            shutil.rmtree(self._next_directory)
 
     @property
-    def _next(self) -> Path:
+    def _next_directory(self) -> Path:
         return self.state / "next-ca"
 
 
 def _encode_plan(successor: Successor) -> bytes:
-    return json.dumps({"prepared": successor.prepared, "by_itself": successor.by_itself}).encode()
+    return json.dumps(attrs.asdict(_Plan(successor.prepared, successor.by_itself))).encode()
 
 
 def _read_material(directory: Path) -> CaMaterial:

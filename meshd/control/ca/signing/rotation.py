@@ -22,6 +22,7 @@ import os
 from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 import attrs
 from cryptography import x509
@@ -103,6 +104,13 @@ class Report:
     """Its proxies that do not trust all of these roots yet."""
 
 
+class LatestReports(NamedTuple):
+    """The reports of the running control planes; if none runs, those of the stopped ones."""
+
+    reports: tuple[Report, ...]
+    are_running: bool
+
+
 class Reports:
     """The reports in one state directory."""
 
@@ -140,16 +148,13 @@ class Reports:
             then = self._wall_clock() - REPORT_TTL
             os.utime(self._report_file, (then, then))
 
-    def read(self) -> tuple[tuple[Report, ...], bool]:
-        """Return the latest reports, and whether their control planes are running.
-
-        Reports of stopped ones are used only if none runs.
-        """
+    def read(self) -> LatestReports:
+        """Read the reports of all control planes."""
         found = [
             (report, self._is_alive(path)) for path in self._directory.glob("*.json") if (report := _read_report(path))
         ]
         alive = tuple(report for report, is_alive in found if is_alive)
-        return alive or tuple(report for report, _ in found), bool(alive)
+        return LatestReports(alive or tuple(report for report, _ in found), bool(alive))
 
     def _is_alive(self, path: Path) -> bool:
         with contextlib.suppress(OSError):
@@ -219,7 +224,7 @@ class RotationSteps:
             successor = self.own_ca.successor()
             if successor is None:
                 raise RotationRefused("no root is prepared: begin with `meshd ca rotate prepare`")
-            if not force and (proxies := self.lacking(successor.name)):
+            if not force and (proxies := self.proxies_without(successor.name)):
                 raise RotationRefused(
                     f"some proxies do not trust the new root yet: {proxies}. Wait for them, {FORCE_HINT}"
                 )
@@ -228,15 +233,15 @@ class RotationSteps:
                 before = CertificateAuthority(present, self.own_ca.trust_domain, self.own_ca.wall_clock)
                 cross_sign_root(self.roots, before, successor.material.certificate_pem)
             if successor.by_itself:
-                for name in {root_id(present.certificate_pem), *self.old()}:
+                for name in {root_id(present.certificate_pem), *self.old_roots()}:
                     self.roots.retire(name)
             self.own_ca.activate(successor)
-            if not self.reports.read()[1]:
+            if not self.reports.read().are_running:
                 # A running control plane also writes this file when it begins to sign.
                 files.write(self.own_ca.state / SIGNING_ROOT, successor.material.certificate_pem.encode("ascii"))
             return successor
 
-    def lacking(self, name: str) -> ProxiesWithoutRoot:
+    def proxies_without(self, name: str) -> ProxiesWithoutRoot:
         """Return the proxies that do not trust a root yet, as far as it is known."""
         reports, alive = self.reports.read()
         if alive or (reports and all(name in report.roots for report in reports)):
@@ -251,21 +256,21 @@ class RotationSteps:
         if reports:
             return all(report.source == self.own_ca.kind for report in reports)
         try:
-            return self._joining == root_id(self.own_ca.read().certificate_pem)
+            return self._pinned_root == root_id(self.own_ca.read().certificate_pem)
         except MeshdError:
             return False
 
     @property
     def signing(self) -> str:
         """The ID of the signing root. Running control planes follow within seconds."""
-        return root_id(self.own_ca.read().certificate_pem) if self.is_own else self._joining
+        return root_id(self.own_ca.read().certificate_pem) if self.is_own else self._pinned_root
 
     @property
-    def _joining(self) -> str:
+    def _pinned_root(self) -> str:
         """The ID of the root that joining proxies pin."""
         return root_id((files.read(self.own_ca.state / SIGNING_ROOT) or b"").decode("ascii", "replace"))
 
-    def old(self) -> dict[str, str]:
+    def old_roots(self) -> dict[str, str]:
         """Return the former signing roots."""
         successor = self.own_ca.successor()
         keep = {successor.name} if successor else set()
@@ -275,7 +280,7 @@ class RotationSteps:
         if self.is_own:
             return old
         # A root from other files is trusted for some time before it signs.
-        return {name: root for name, root in old.items() if self.roots.until(name) is not None}
+        return {name: root for name, root in old.items() if self.roots.last_expiry(name) is not None}
 
     def forget(self, *, force: bool = False) -> tuple[str, ...]:
         """Stop trusting all former signing roots. Return their IDs.
@@ -284,10 +289,10 @@ class RotationSteps:
             RotationRefused: there is none, or certificates below one are still in use.
         """
         with lock_roots(self.own_ca.state):
-            old = self.old()
+            old = self.old_roots()
             if not old:
                 raise RotationRefused("there is no old root: only the present one has signed certificates")
-            last = max(self.roots.until(name) or 0.0 for name in old)
+            last = max(self.roots.last_expiry(name) or 0.0 for name in old)
             if last > self.own_ca.wall_clock() and not force:
                 raise RotationRefused(
                     f"certificates below the old root may be in use until {utc_text(last)}: wait until then, {FORCE_HINT}"
@@ -343,13 +348,14 @@ class RootRotation:
     problem: str = attrs.field(default="", init=False)
     """Why the last check has failed."""
     _waits_since: float = attrs.field(default=0.0, init=False)
-    _bundle: tuple[str, float] = attrs.field(default=("", math.inf), init=False)
+    _bundle_version: str = attrs.field(default="", init=False)
+    _bundle_since: float = attrs.field(default=math.inf, init=False)
     _removal_due: float = attrs.field(default=math.inf, init=False)
 
     @property
     def outdated(self) -> ProxiesWithoutRoot:
         """The proxies that have not taken the present roots, lists and bans in time."""
-        version, since = self._bundle
+        version, since = self._bundle_version, self._bundle_since
         if version != self._authority.bundle.version or self._authority.wall_clock() < since + PROPAGATION_TIME:
             return ProxiesWithoutRoot()
         return self._without_root(node for node in self._nodes if node.trusts and not node.lost_at)
@@ -385,7 +391,9 @@ class RootRotation:
             if force_reload or self._authority.changed():
                 self._reload()
             successor = self._steps.own_ca.successor() if self._is_own else None
-            missing = self._without_root(self._nodes) if successor or self._authority.coming else ProxiesWithoutRoot()
+            missing = (
+                self._without_root(self._nodes) if successor or self._authority.next_signer else ProxiesWithoutRoot()
+            )
             before, self.report = self.report, self._report(missing)
             self._follow_roots(before)
             self._steps.reports.write(self.report)
@@ -407,8 +415,8 @@ class RootRotation:
         now, version = self._authority.wall_clock(), self._authority.bundle.version
         # The clock may have been set back.
         self._waits_since = min(self._waits_since, now)
-        if version != self._bundle[0] or now < self._bundle[1]:
-            self._bundle = version, now
+        if version != self._bundle_version or now < self._bundle_since:
+            self._bundle_version, self._bundle_since = version, now
         if not set(before.roots) <= set(self.report.roots) or now + PROPAGATION_TIME < self._removal_due < math.inf:
             self._removal_due = now + PROPAGATION_TIME
         elif now >= self._removal_due:
@@ -417,10 +425,10 @@ class RootRotation:
 
     def _reload(self) -> None:
         """Read everything again, and inform every proxy if something has changed."""
-        waited = self._authority.coming
+        pending_before = self._authority.next_signer
         if self._authority.reload():
             self._on_change()
-        if self._authority.coming is not waited:
+        if self._authority.next_signer is not pending_before:
             self._waits_since = self._steps.own_ca.wall_clock()
 
     @property
@@ -452,9 +460,9 @@ class RootRotation:
                 log.info("an old root is no longer trusted", extra={"root": name})
         if self._is_own:
             self._rotate(successor)
-        elif authority.coming is not None:
-            name = root_id(authority.coming.bundle.roots[0])
-            proxies = steps.lacking(name)
+        elif authority.next_signer is not None:
+            name = root_id(authority.next_signer.bundle.roots[0])
+            proxies = steps.proxies_without(name)
             now = steps.own_ca.wall_clock()
             step = external_root_step(now, self._waits_since, self._leaf_life, missing=bool(proxies))
             if step is not Step.NONE:
@@ -469,7 +477,7 @@ class RootRotation:
     def _rotate(self, successor: Successor | None) -> None:
         """Take the next step from our own root to another."""
         steps, facts = self._steps, self._authority.signer.summary
-        proxies = steps.lacking(successor.name) if successor else ProxiesWithoutRoot()
+        proxies = steps.proxies_without(successor.name) if successor else ProxiesWithoutRoot()
         situation = RotationState(
             now=steps.own_ca.wall_clock(),
             begins=facts.not_before,

@@ -22,7 +22,7 @@ class Source(Protocol):
         ...
 
     @property
-    def decided(self) -> bool:
+    def distributes_root(self) -> bool:
         """Whether the operator who changes it makes sure that every proxy trusts the new root."""
         ...
 

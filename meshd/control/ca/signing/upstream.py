@@ -37,6 +37,7 @@ from meshd.net import clock_jumps
 from meshd.net.backoff import Backoff
 from meshd.net.clients.http import ClientContext, ServiceClient
 from meshd.net.clients.service import TEMPORARY_STATUSES, Limits, Service, ServiceError, Trust, UntrustedServerError
+from meshd.net.log_limit import ProblemLog
 from meshd.protocol.snapshot.codec import read_json
 from meshd.text import NotText, read_text
 from meshd.units import HOURS, MINUTES
@@ -100,7 +101,7 @@ class UpstreamCa:
     state: Path
     kind: str
     origin: str
-    decided: bool = False
+    distributes_root: bool = False
 
     def stamp(self) -> tuple[int, ...]:
         return files.stamp(self._path)
@@ -193,20 +194,20 @@ class Renewal:
 
         Another control plane may have done it already.
         """
-        failures, draw = 0, self._rng.uniform(-1, 1)
+        failures, jitter = 0, self._rng.uniform(-1, 1)
         while True:
             # A damaged or missing file counts as an expired intermediate.
             begins = ends = wait = 0.0
             try:
                 with contextlib.suppress(IdentityError):
                     begins, ends = self._validity()
-                    wait = self._rotation.sleep(self._rotation.renew_at(begins, ends, draw), self._wall_clock())
+                    wait = self._rotation.sleep(self._rotation.renew_at(begins, ends, jitter), self._wall_clock())
                 if wait and not self._source.renewal_requested:
                     self.error = None
                     await clock_jumps.sleep(min(wait, CHECK_INTERVAL))
                     continue
                 await self._obtain()
-                failures, draw = 0, self._rng.uniform(-1, 1)
+                failures, jitter = 0, self._rng.uniform(-1, 1)
                 await trio.sleep(self._rotation.min_interval)
             except (MeshdError, OSError) as error:
                 failures += 1
@@ -389,7 +390,7 @@ class Vault:
 
     async def run(self) -> NoReturn:
         """Renew a configured token. With the other methods, each login gives a new token."""
-        problem = ""
+        problems = ProblemLog(log, "the Vault token cannot be renewed")
         while True:
             pause = MAX_TOKEN_RENEWAL_INTERVAL
             if self._settings.login.method == "token":
@@ -397,15 +398,15 @@ class Vault:
                     with contextlib.closing(self._client()) as client:
                         token = await self._token(client)
                         response = await self._post(client, _LoginResponse, "auth/token/renew-self", {}, token)
-                    pause, problem = response.auth.lease_duration / 2, ""
+                    pause = response.auth.lease_duration / 2
+                    problems.set("")
                 except (ServiceError, ConfigError) as error:
                     # Vault rejects the renewal of a non-renewable token with the status 400. Such a token may be valid
                     # forever.
-                    if str(error) != problem and getattr(error, "status", 0) != 400:
-                        log.warning("the Vault token cannot be renewed", extra={"error": str(error)})
+                    problems.set("" if isinstance(error, ServiceError) and error.status == 400 else error)
                     # The token may expire soon, so a server that does not respond is asked again early.
                     temporary = isinstance(error, ServiceError) and error.temporary
-                    pause, problem = MIN_TOKEN_RENEWAL_INTERVAL if temporary else 10 * MINUTES, str(error)
+                    pause = MIN_TOKEN_RENEWAL_INTERVAL if temporary else 10 * MINUTES
             await clock_jumps.sleep(min(max(pause, MIN_TOKEN_RENEWAL_INTERVAL), MAX_TOKEN_RENEWAL_INTERVAL))
 
     def _client(self, limits: Limits = LIMITS) -> ServiceClient:

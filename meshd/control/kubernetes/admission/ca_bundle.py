@@ -15,7 +15,7 @@ import attrs
 import trio
 
 from meshd.control.kubernetes.injection.selection import INJECT, PROXY, STATUS, object_at
-from meshd.control.sources.kubernetes.client import FORBIDDEN, MISSING, ApiServer
+from meshd.control.sources.kubernetes.client import FORBIDDEN, ApiServer, fetch_optional
 from meshd.net.clients.service import ServiceError
 from meshd.net.log_limit import ProblemLog
 from meshd.units import SECONDS
@@ -130,12 +130,8 @@ class WebhookCaBundleUpdater:
     async def _update(self, path: str) -> str:
         """Write the bundle if it is missing. Return when the configuration was created, "" if it does not exist."""
         bundle = base64.b64encode(self.roots().encode()).decode()
-        try:
-            existing = await self.server.exchange("GET", path)
-        except ServiceError as error:
-            if error.status == MISSING:
-                return ""
-            raise
+        if (existing := await fetch_optional(self.server, path)) is None:
+            return ""
         webhooks = [
             each | {"clientConfig": object_at(each, "clientConfig") | {"caBundle": bundle}}
             for each in existing.get("webhooks") or ()

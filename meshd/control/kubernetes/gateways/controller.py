@@ -94,7 +94,7 @@ class GatewayDeployer:
     """The Gateways whose objects cannot be created. Each change replaces the dictionary."""
     _planned: DeploymentPlan = attrs.field(factory=DeploymentPlan, init=False)
     _written: dict[ObjectKey, str] = attrs.field(factory=dict, init=False)
-    _next: float = attrs.field(default=0.0, init=False)
+    _next_resync: float = attrs.field(default=0.0, init=False)
     _failures: int = attrs.field(default=0, init=False)
     _problems: ProblemLog = attrs.field(
         factory=lambda: ProblemLog(log, "the proxies of Gateways cannot be started or updated now"), init=False
@@ -106,23 +106,23 @@ class GatewayDeployer:
             if self.election.elected:
                 plan = await self.plan()
                 is_new = plan != self._planned and not self._failures
-                if is_new or trio.current_time() >= self._next:
-                    await self._round(plan)
+                if is_new or trio.current_time() >= self._next_resync:
+                    await self._try_reconcile(plan)
             if not self.election.elected:
                 # Another control plane may write now, so compare everything after the next election.
-                self._written, self._next = {}, 0.0
-            with trio.move_on_after(max(self._next - trio.current_time(), MIN_RECONCILE_INTERVAL)):
+                self._written, self._next_resync = {}, 0.0
+            with trio.move_on_after(max(self._next_resync - trio.current_time(), MIN_RECONCILE_INTERVAL)):
                 await self.changed()
             await trio.sleep(MIN_RECONCILE_INTERVAL)
 
-    async def _round(self, plan: DeploymentPlan) -> None:
-        self._next = trio.current_time() + RESYNC_INTERVAL
+    async def _try_reconcile(self, plan: DeploymentPlan) -> None:
+        self._next_resync = trio.current_time() + RESYNC_INTERVAL
         try:
             refused = await self._reconcile(plan)
         except ServiceError as error:
             self._failures += 1
             pause = RETRY_BACKOFF.after(self._failures, self.rng.random(), at_least=error.retry_after)
-            self._next = trio.current_time() + pause
+            self._next_resync = trio.current_time() + pause
             self._problems.set(str(error))
         else:
             self._failures = 0
@@ -230,7 +230,7 @@ class GatewayDeployer:
                 return _fault_of(error)
             if error.status != CONFLICT:
                 raise
-            self._next = trio.current_time() + SECONDS
+            self._next_resync = trio.current_time() + SECONDS
             return None
         self._written[wanted.key] = _digest(value, written)
         if is_new:

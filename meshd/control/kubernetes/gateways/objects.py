@@ -36,6 +36,7 @@ from meshd.control.kubernetes.injection.patch import apply_strategic_patch
 from meshd.control.kubernetes.injection.pod import Sidecar, inject
 from meshd.control.kubernetes.injection.resources import override_resources
 from meshd.control.kubernetes.injection.selection import INJECT, PROXY, object_at
+from meshd.control.sources.kubernetes.kinds import collection_path
 from meshd.errors import ConfigError
 
 SERVICE_TYPE: Final = "networking.istio.io/service-type"
@@ -58,8 +59,7 @@ class ObjectKind:
 
     def collection(self, namespace: str = "") -> str:
         """The path of the objects of a namespace, or of all."""
-        group = f"apis/{self.api_version}" if "/" in self.api_version else f"api/{self.api_version}"
-        return f"{group}/{f'namespaces/{namespace}/' if namespace else ''}{self.plural}"
+        return collection_path(self.api_version, namespace, self.plural)
 
 
 SERVICE_ACCOUNT: Final = ObjectKind("serviceAccount", "v1", "ServiceAccount", "serviceaccounts")

@@ -16,14 +16,12 @@ from meshd.config.model.gateway_api.own_proxies import BAD_PARAMETERS, Deploymen
 from meshd.config.model.gateway_api.status.conditions import OWN_CONTROLLER, condition_in_status, decided_own_proxies
 from meshd.config.yaml.document import Document
 from meshd.control.kubernetes.gateways.objects import GatewayObject, ObjectKey, ObjectKind, gateway_objects
-from meshd.control.kubernetes.injection.pod import Sidecar
+from meshd.control.kubernetes.injection.pod import MAX_LABEL_LENGTH, Sidecar
 from meshd.control.kubernetes.injection.users import ProxyUser
 from meshd.errors import ConfigError
 
 REVISION: Final = "istio.io/rev"
 """Label of a Gateway: the revision of the control plane that starts its proxies. Without it, every control plane may."""
-MAX_LABEL_LENGTH: Final = 63
-"""Characters in the value of a label. Source: Kubernetes' "Labels and Selectors"."""
 REPLICAS: Final = "meshd.dev/replicas"
 """Annotation of a Deployment: the number of replicas that a patch has set last."""
 USED_KINDS: Final = frozenset({"GatewayClass", "Gateway", "ListenerSet", "ConfigMap", "Namespace"})
@@ -71,7 +69,7 @@ def deployment_plan(documents: Iterable[Document], sidecar: Sidecar) -> Deployme
     annotations = {each.name: each.annotations for each in kinds.get("Namespace", ())}
     sets = sorted(kinds.get("ListenerSet", ()), key=lambda each: each.age_key)
     plans: list[GatewayPlan] = []
-    done: set[GatewayName] = set()
+    served: set[GatewayName] = set()
     for gateway in kinds.get("Gateway", ()):
         # Istio has a kind with the same name.
         owner = classes.get(getattr(gateway.resource, "gatewayClassName", ""))
@@ -82,13 +80,13 @@ def deployment_plan(documents: Iterable[Document], sidecar: Sidecar) -> Deployme
         if not has_changed_controller and not decided_own_proxies(gateway):
             continue
         if _is_programmed(gateway):
-            done.add((gateway.namespace, gateway.name))
+            served.add((gateway.namespace, gateway.name))
         if not has_changed_controller:
             accepted = merge_listener_sets(gateway, sets, namespaces).accepted
             listeners = [holder.resource.listeners[index] for holder, index in accepted]
             user = ProxyUser.of_namespace(annotations.get(gateway.namespace, {}))
             plans.append(_plan_gateway(gateway, listeners, owner, maps, attrs.evolve(sidecar, user=user)))
-    return DeploymentPlan(tuple(plans), frozenset(done))
+    return DeploymentPlan(tuple(plans), frozenset(served))
 
 
 def _is_programmed(gateway: Document) -> bool:

@@ -246,9 +246,9 @@ def capture_flags(annotations: Annotations) -> list[str]:
             values[flag] = [text] if text == default == "*" else parse(text)
         except ValueError as error:
             raise annotation_error(name, str(error)) from error
-    own_ports = [str(port) for port in (AGENT_PORT, HEALTH_PORT, STATS_PORT)]
+    proxy_ports = [str(port) for port in (AGENT_PORT, HEALTH_PORT, STATS_PORT)]
     # If ports are listed, only these are captured.
-    values["-d"] = [*own_ports, *values["-d"]] if values["-b"] == ["*"] else []
+    values["-d"] = [*proxy_ports, *values["-d"]] if values["-b"] == ["*"] else []
     always = {"-i", "-b", "-d"}
     return [word for flag, value in values.items() if value or flag in always for word in (flag, ",".join(value))]
 

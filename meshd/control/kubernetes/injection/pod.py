@@ -91,6 +91,7 @@ TOKEN_TTL: Final = 12 * 3600
 LOW_PORTS_SYSCTL: Final = {"name": "net.ipv4.ip_unprivileged_port_start", "value": "0"}
 """Lets a proxy that is not root listen at ports below 1024. Pod Security allows it at every level."""
 MAX_LABEL_LENGTH: Final = 63
+"""Characters in the value of a label. Source: Kubernetes' "Labels and Selectors"."""
 _CRON_JOB_SUFFIX: Final = re.compile(r"(?<=.)-[0-9]{8,10}$")
 """The suffix that a CronJob adds to the names of its Jobs: the minute."""
 
@@ -372,14 +373,8 @@ def _proxy_arguments(annotations: Annotations, settings: ProxySettings, sidecar:
     if is_gateway(annotations):
         yield "gateway"
     else:
-        yield from (
-            "sidecar",
-            "--captured",
-            "--inbound",
-            f":{INBOUND_PORT}",
-            "--outbound",
-            f"127.0.0.1:{OUTBOUND_PORT}",
-        )
+        yield from ("sidecar", "--captured")
+        yield from ("--inbound", f":{INBOUND_PORT}", "--outbound", f"127.0.0.1:{OUTBOUND_PORT}")
         # Otherwise the sidecar would find its address with the control plane's name, which a starting cluster cannot
         # resolve yet.
         yield from ("--advertise", "$(POD_IP)")

@@ -65,9 +65,9 @@ def injection_skip_reason(pod: Mapping[str, Any], namespace: str = "", *, ambien
             "it uses the network of its machine (hostNetwork), so a sidecar would also capture connections of "
             "other programs"
         )
-    where = object_at(pod, "metadata", "namespace") or namespace
-    if where in IGNORED_NAMESPACES:
-        return f"the namespace {where} belongs to Kubernetes"
+    pod_namespace = object_at(pod, "metadata", "namespace") or namespace
+    if pod_namespace in IGNORED_NAMESPACES:
+        return f"the namespace {pod_namespace} belongs to Kubernetes"
     # The label is the newer setting and takes precedence.
     setting = object_at(pod, "metadata", "labels", INJECT) or object_at(pod, "metadata", "annotations", INJECT)
     if setting == "false" and not ambient:

@@ -18,7 +18,7 @@ import attrs
 import trio
 
 from meshd.control.kubernetes.injection.selection import object_at
-from meshd.control.sources.kubernetes.client import MISSING, ApiServer
+from meshd.control.sources.kubernetes.client import MISSING, ApiServer, fetch_optional
 from meshd.net.clients.service import ServiceError, suppress_status
 from meshd.net.log_limit import ProblemLog
 from meshd.units import SECONDS
@@ -126,9 +126,9 @@ class VolumeMigration:
         Raises:
             ServiceError: the API server does not respond, or refuses to show the objects.
         """
-        template = await self._get(f"podtemplates/{self.name}")
+        template = await fetch_optional(self.server, self._path(f"podtemplates/{self.name}"))
         name = next(iter(_claims(object_at(template or {}, "template", "spec"))), "")
-        claim = await self._get(f"persistentvolumeclaims/{name}") if name else None
+        claim = await fetch_optional(self.server, self._path(f"persistentvolumeclaims/{name}")) if name else None
         if template is None or claim is None:
             return None
         pods = [
@@ -186,11 +186,6 @@ class VolumeMigration:
 
     def _path(self, path: str) -> str:
         return f"api/v1/namespaces/{self.namespace}/{path}"
-
-    async def _get(self, path: str) -> dict[str, Any] | None:
-        with suppress_status(MISSING):
-            return await self.server.exchange("GET", self._path(path))
-        return None  # type: ignore[unreachable]  # mypy does not see that a contextmanager can suppress
 
     async def _patch(self, path: str, patch: Object) -> None:
         await self.server.exchange("PATCH", self._path(path), patch, "application/strategic-merge-patch+json")

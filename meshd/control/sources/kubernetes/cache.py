@@ -168,9 +168,10 @@ class Objects:
     ) -> SourceSet:
         """Store the user-written content if it has changed. Most changes affect only endpoints."""
         texts = {
-            where: (each.digest, each.written) if each and each.digest else None for (_, where), each in changed.items()
+            location: (each.digest, each.written) if each and each.digest else None
+            for (_, location), each in changed.items()
         }
-        texts = {where: text for where, text in texts.items() if text != self._texts.get(where)}
+        texts = {location: text for location, text in texts.items() if text != self._texts.get(location)}
         if self._are_kept and not texts:
             return source_set
         self._texts, self._are_kept = self._texts.updated(texts), True
@@ -180,13 +181,13 @@ class Objects:
     def make(self, resource: Resource, value: dict[str, Any]) -> tuple[str, ObjectVersion]:
         """Return an object's address and content. If its version is already known, it is not parsed again."""
         metadata = value["metadata"]
-        where = self._address(resource, metadata)
+        location = self._address(resource, metadata)
         version = f"{metadata.get('uid')} {metadata.get('resourceVersion')}"
-        known = self._objects.get(resource.family, {}).get(where)
+        known = self._objects.get(resource.family, {}).get(location)
         if known is not None and known.version == version:
-            return where, known
+            return location, known
         if not is_relevant_object(resource.kind, value):
-            return where, ObjectVersion(version)
+            return location, ObjectVersion(version)
         author = author_of(metadata) if self._last_good is not None else ""
         # Both repeat the object's content, including the content of a Secret.
         metadata.pop("managedFields", None)
@@ -198,11 +199,11 @@ class Objects:
         whole = read | {"apiVersion": resource.api_version, "kind": resource.kind}
         text = json.dumps(whole, ensure_ascii=False)
         if known is not None and known.text == text:
-            return where, attrs.evolve(known, version=version)
-        entries = self._read_entries(resource.group, text, where)
+            return location, attrs.evolve(known, version=version)
+        entries = self._read_entries(resource.group, text, location)
         kept = text if self._cluster or resource.kind in TRIMMERS else ""
         written = text_of(whole) if self._last_good is not None and is_of_mesh(resource.group) else b""
-        return where, ObjectVersion(version, entries, kept, digest_of(written or None), author, written)
+        return location, ObjectVersion(version, entries, kept, digest_of(written or None), author, written)
 
     def freeze(self) -> None:
         """Keep the present version of mesh resources for readers, despite further changes."""
@@ -214,7 +215,7 @@ class Objects:
 
     def authors(self, addresses: Iterable[str]) -> str:
         """Return the programs that last changed these objects."""
-        found = {each.author for address in addresses if (each := self._at(address)) is not None}
+        found = {each.author for address in addresses if (each := self._version_at(address)) is not None}
         return ", ".join(sorted(found - {""}))
 
     def count(self, family: Family) -> int:
@@ -223,14 +224,17 @@ class Objects:
 
     def has_digests(self, digests: Mapping[str, str]) -> bool:
         """Whether the objects at these addresses have arrived with these digests; "": deleted."""
-        return all((each.digest if (each := self._at(where)) else "") == digest for where, digest in digests.items())
+        return all(
+            (each.digest if (each := self._version_at(location)) else "") == digest
+            for location, digest in digests.items()
+        )
 
-    def _at(self, where: str) -> ObjectVersion | None:
-        key = key_at(where)
-        return self._objects.get((key.group, key.kind), {}).get(where)
+    def _version_at(self, location: str) -> ObjectVersion | None:
+        key = key_at(location)
+        return self._objects.get((key.group, key.kind), {}).get(location)
 
-    def _read_entries(self, group: str, text: str, where: str) -> tuple[Entry, ...]:
-        entries = read_entries(self._loader, text, where, self._rank)
+    def _read_entries(self, group: str, text: str, location: str) -> tuple[Entry, ...]:
+        entries = read_entries(self._loader, text, location, self._rank)
         if group in DEFAULTED_GROUPS:
             entries = tuple(map(_without_hints, entries))
         if self._cluster:
@@ -248,13 +252,13 @@ class Objects:
         restored: dict[Family, dict[str, ObjectVersion]] = {}
         for group, kind, text in texts:
             if (group, kind) not in self._objects:
-                where = f"{group} {kind} {len(restored.get((group, kind), ()))}"
+                location = f"{group} {kind} {len(restored.get((group, kind), ()))}"
                 object_version = ObjectVersion(
                     "", self._read_entries(group, text, f"kubernetes://{kind} of {self._cluster}"), text
                 )
-                restored.setdefault((group, kind), {})[where] = object_version
+                restored.setdefault((group, kind), {})[location] = object_version
         self._objects |= restored
-        self._changed.update((family, where) for family, objects in restored.items() for where in objects)
+        self._changed.update((family, location) for family, objects in restored.items() for location in objects)
 
     def _address(self, resource: Resource, metadata: Mapping[str, Any]) -> str:
         return f"{address(resource, metadata)}{f' of {self._cluster}' if self._cluster else ''}"
@@ -263,22 +267,22 @@ class Objects:
         """Replace all objects of a type after a list."""
         self.resources[resource.family] = resource
         self._changed.update(
-            (resource.family, where) for where in changed_keys(self._objects.get(resource.family, {}), objects)
+            (resource.family, location) for location in changed_keys(self._objects.get(resource.family, {}), objects)
         )
         self._objects[resource.family] = objects
 
     def put(self, resource: Resource, value: dict[str, Any]) -> bool:
         """Add or update an object. Return False if there are too many."""
-        where, object_version = self.make(resource, value)
+        location, object_version = self.make(resource, value)
         objects = self._objects.setdefault(resource.family, {})
-        objects[where] = object_version
-        self._changed.add((resource.family, where))
+        objects[location] = object_version
+        self._changed.add((resource.family, location))
         return len(objects) <= MAX_OBJECTS_PER_TYPE
 
     def remove(self, resource: Resource, value: Mapping[str, Any]) -> None:
-        where = self._address(resource, value["metadata"])
-        self._objects.get(resource.family, {}).pop(where, None)
-        self._changed.add((resource.family, where))
+        location = self._address(resource, value["metadata"])
+        self._objects.get(resource.family, {}).pop(location, None)
+        self._changed.add((resource.family, location))
 
     @property
     def families(self) -> frozenset[Family]:
@@ -287,7 +291,7 @@ class Objects:
 
     def forget(self, family: Family) -> None:
         """Remove a type that the server no longer has in any version."""
-        self._changed.update((family, where) for where in self._objects.get(family, ()))
+        self._changed.update((family, location) for location in self._objects.get(family, ()))
         for known in (self._objects, self._problems, self.resources):
             known.pop(family, None)
 

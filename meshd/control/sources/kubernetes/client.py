@@ -35,7 +35,7 @@ from meshd.net.backoff import Backoff
 from meshd.net.clients.http import ClientContext, StreamingServiceClient
 from meshd.net.clients.liveness import MAX_SILENCE, PROBE_INTERVAL, ProbeTimeout, run_probe
 from meshd.net.clients.multiplex import MultiplexedClient
-from meshd.net.clients.service import ResponseTooLargeError, Service, ServiceError
+from meshd.net.clients.service import ResponseTooLargeError, Service, ServiceError, suppress_status
 from meshd.units import SECONDS
 
 T = TypeVar("T")
@@ -323,6 +323,13 @@ class ApiServer:
         return self._client
 
 
+async def fetch_optional(server: ApiServer, path: str) -> dict[str, Any] | None:
+    """Return an object; None if it does not exist. Raises ServiceError."""
+    with suppress_status(MISSING):
+        return await server.exchange("GET", path)
+    return None  # type: ignore[unreachable]  # mypy does not see that a contextmanager can suppress
+
+
 async def list_objects(
     server: ApiServer, resource: Resource, page_size: int = PAGE_SIZE
 ) -> AsyncIterator[dict[str, Any]]:
@@ -390,7 +397,7 @@ class ResourceWatcher:
                     # Its definition, or this version of it, was deleted. The discovery handles this.
                     self.known.set()
                     return
-                await self._failed(error)
+                await self._handle_error(error)
             else:
                 self._failures = 0
                 # Pause before the next request to a server that ends every watch immediately.
@@ -410,7 +417,7 @@ class ResourceWatcher:
         self._verb = "list"
         while True:
             try:
-                version, objects = await self._pages()
+                version, objects = await self._list_pages()
                 break
             except ResponseTooLargeError:
                 if self._page_size == 1:
@@ -423,7 +430,7 @@ class ResourceWatcher:
         self.known.set()
         self.changed()
 
-    async def _pages(self) -> tuple[str, dict[str, ObjectVersion]]:
+    async def _list_pages(self) -> tuple[str, dict[str, ObjectVersion]]:
         """Return the version of a complete list, and its objects."""
         objects: dict[str, ObjectVersion] = {}
         after = ""
@@ -435,7 +442,7 @@ class ResourceWatcher:
                 # Handling a page takes a tenth of a second. Requests of proxies must not wait for all pages.
                 await trio.lowlevel.checkpoint()
             if len(objects) > MAX_OBJECTS_PER_TYPE:
-                raise self._too_many()
+                raise self._too_many_error()
             if not after:
                 return version, objects
 
@@ -444,41 +451,41 @@ class ResourceWatcher:
         await self.server.watch(
             self.resource,
             self._version,
-            self._take,
+            self._apply_event,
             seconds=self.rng.randint(MIN_WATCH_DURATION, MAX_WATCH_DURATION),
-            answered=self._recovered,
+            answered=self._clear_problem,
         )
 
-    def _take(self, event: str, value: dict[str, Any]) -> None:
+    def _apply_event(self, event: str, value: dict[str, Any]) -> None:
         if event == "DELETED":
             self.objects.remove(self.resource, value)
         elif event in {"ADDED", "MODIFIED"} and not self.objects.put(self.resource, value):
-            raise self._too_many()
+            raise self._too_many_error()
         self._version = str(value["metadata"].get("resourceVersion", ""))
         self._failures = 0
         if event != "BOOKMARK":
             self.changed()
 
-    def _recovered(self) -> None:
+    def _clear_problem(self) -> None:
         self._silent_since = self._refused_since = None
         if self.objects.set_problem(self.resource, ""):
             self.changed()
 
-    async def _failed(self, error: ServiceError) -> None:
-        if isinstance(error, TooManyObjectsError) or (error.status == FORBIDDEN and not self._may_be_new()):
-            await self._refused(error)
+    async def _handle_error(self, error: ServiceError) -> None:
+        if isinstance(error, TooManyObjectsError) or (error.status == FORBIDDEN and not self._may_be_starting()):
+            await self._handle_refusal(error)
             return
         if error.status == REFUSED and not self.known.is_set():
             raise error
         if error.status in {GONE, FORBIDDEN}:
             self._version = ""
         else:
-            await self._unreadable(error)
+            await self._handle_unreadable(error)
         self._failures += 1
         pauses = BUSY_BACKOFF if error.status == BUSY or error.status >= 500 else RETRY_BACKOFF
         await trio.sleep(pauses.after(self._failures, self.rng.random(), at_least=error.retry_after))
 
-    def _may_be_new(self) -> bool:
+    def _may_be_starting(self) -> bool:
         """Whether the server may have just started.
 
         For some seconds such a server does not know the rights of any user.
@@ -487,7 +494,7 @@ class ResourceWatcher:
             self._refused_since = trio.current_time()
         return self.known.is_set() and trio.current_time() - self._refused_since < OUTAGE_GRACE_PERIOD
 
-    async def _unreadable(self, error: ServiceError) -> None:
+    async def _handle_unreadable(self, error: ServiceError) -> None:
         """Detect whether the server has failed, or cannot send only this type.
 
         Raises:
@@ -514,7 +521,7 @@ class ResourceWatcher:
     def _never_listed(self) -> bool:
         return self.resource.family not in self.objects.resources
 
-    async def _refused(self, error: ServiceError) -> None:
+    async def _handle_refusal(self, error: ServiceError) -> None:
         """Keep the known objects of this type. The other types are not affected."""
         problem = str(error)
         if error.status == FORBIDDEN:
@@ -533,7 +540,7 @@ class ResourceWatcher:
         self._version = ""
         await trio.sleep(FORBIDDEN_RETRY_INTERVAL)
 
-    def _too_many(self) -> TooManyObjectsError:
+    def _too_many_error(self) -> TooManyObjectsError:
         return TooManyObjectsError(
             str(self.resource),
             f"has more than {MAX_OBJECTS_PER_TYPE} objects, which is the limit; the last known objects stay in force",

@@ -35,7 +35,7 @@ SELECTORS: Final[Mapping[str, str]] = {
 """Filters on the server. They exclude most Secrets of a cluster, including the largest, and completed pods."""
 POLICY_GROUPS: Final = frozenset({SECURITY, MESHD, MIXER})
 """Groups with kinds that deny callers."""
-DECLARE_SERVICES: Final = frozenset({"Service", "EndpointSlice", "ServiceEntry", "WorkloadEntry"})
+SERVICE_KINDS: Final = frozenset({"Service", "EndpointSlice", "ServiceEntry", "WorkloadEntry"})
 """Kinds that declare services and their endpoints."""
 Family = tuple[str, str]
 """A group and a kind."""
@@ -52,10 +52,10 @@ def _is_watched(kind: Kind) -> bool:
 
 WATCHED_KINDS: Final = tuple(kind for kind in (*KINDS, *FOREIGN_KINDS) if _is_watched(kind))
 """The kinds for a cluster that configures the mesh."""
-OF_SERVICES: Final = frozenset(
+REGISTRY_FAMILIES: Final = frozenset(
     {(DISCOVERY, "EndpointSlice"), *((CORE, name) for name in ("Service", "Namespace", "Pod", "Node"))}
 )
-REGISTRY_KINDS: Final = tuple(kind for kind in WATCHED_KINDS if (kind.group, kind.name) in OF_SERVICES)
+REGISTRY_KINDS: Final = tuple(kind for kind in WATCHED_KINDS if (kind.group, kind.name) in REGISTRY_FAMILIES)
 """The kinds for a cluster that only provides services."""
 REMOTE_CLUSTER_KINDS: Final = (
     *REGISTRY_KINDS,
@@ -136,7 +136,7 @@ class Resource:
     @property
     def is_needed(self) -> bool:
         """Whether a mesh without these resources would lose services, or allow callers that they deny."""
-        return self.denies_callers or self.kind in DECLARE_SERVICES
+        return self.denies_callers or self.kind in SERVICE_KINDS
 
     def list_path(self, after: str = "", page_size: int = PAGE_SIZE) -> str:
         """The path of a page with ``page_size`` objects: the first one, or the one after a ``continue`` token."""
@@ -156,8 +156,7 @@ class Resource:
     def _path(self, query: dict[str, str]) -> str:
         selectors = {"fieldSelector": self.fields or SELECTORS.get(self.kind, ""), "labelSelector": self.labels}
         query |= {name: selector for name, selector in selectors.items() if selector}
-        within = f"namespaces/{self.namespace}/" if self.namespace else ""
-        return f"{group_version_path(self.group, self.version)}/{within}{quote(self.name, safe='')}?{urlencode(query)}"
+        return f"{collection_path(self.api_version, self.namespace, self.name)}?{urlencode(query)}"
 
     def __str__(self) -> str:
         return f"{self.name}.{self.group}" if self.group else self.name
@@ -167,6 +166,13 @@ def group_version_path(group: str, version: str) -> str:
     """The path of a version of a group."""
     parts = ("apis", group, version) if group else ("api", version)
     return "/".join(quote(part, safe="") for part in parts)
+
+
+def collection_path(api_version: str, namespace: str, plural: str) -> str:
+    """The path of the objects of one type in a namespace; with "", in the whole cluster."""
+    group, _, version = api_version.rpartition("/")
+    within = f"namespaces/{quote(namespace, safe='')}/" if namespace else ""
+    return f"{group_version_path(group, version)}/{within}{quote(plural, safe='')}"
 
 
 def versions_to_discover(groups: GroupList, watched: Collection[Kind] = WATCHED_KINDS) -> tuple[tuple[str, str], ...]:

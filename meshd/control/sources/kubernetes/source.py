@@ -147,7 +147,7 @@ class KubernetesSource:
     Args:
         service: Returns the API server with its present credential.
         context: The network, resolver and clocks for requests.
-        settled: Adds resources from outside the store, such as a MeshConfig in a file.
+        with_settings: Adds resources from outside the store, such as a MeshConfig in a file.
         name: The name as a source.
         watched: The kinds to read.
         rank, mark, cluster: See ``Objects``.
@@ -160,7 +160,7 @@ class KubernetesSource:
         self,
         service: Callable[[], Service],
         context: ClientContext,
-        settled: Callable[[Store], Store] = lambda store: store,
+        with_settings: Callable[[Store], Store] = lambda store: store,
         *,
         name: str = NAME,
         watched: tuple[Kind, ...] = WATCHED_KINDS,
@@ -181,7 +181,7 @@ class KubernetesSource:
         self._save = None if last_good is None else last_good.save
         self._work = work
         self._files = FileSource(
-            settled(self.objects), lambda: self._changes, run_sync=self._run_sync, after=self._save
+            with_settings(self.objects), lambda: self._changes, run_sync=self._run_sync, after=self._save
         )
         self._frozen_until = 0.0
         self._watchers: _Watchers | None = None

@@ -31,9 +31,9 @@ from meshd.incremental.dataflow import Dataflow, Index, Step
 from meshd.net.address import Address, is_loopback
 
 
-def machine_of(address: str, here: Collection[str]) -> str:
+def machine_of(address: str, local_addresses: Collection[str]) -> str:
     """Return the address; "" for the control plane's machine, which has several."""
-    return "" if is_loopback(address) or address in here else address
+    return "" if is_loopback(address) or address in local_addresses else address
 
 
 def written_addresses(document: Document) -> Collection[str]:
@@ -64,7 +64,7 @@ class BypassSearch:
 
     Args:
         dataflow: Runs the step, after those that call ``add``.
-        here: The addresses of the control plane's machine.
+        local_addresses: The addresses of the control plane's machine.
         history: Learns the endpoints.
         has_sidecar: Returns whether a sidecar runs for the application on a machine at a port.
         on_found: Called by the step with a host, its entries, and the addresses that lack their sidecar now.
@@ -73,12 +73,17 @@ class BypassSearch:
     def __init__(
         self,
         dataflow: Dataflow,
-        here: Collection[str],
+        local_addresses: Collection[str],
         history: SidecarHistory,
         has_sidecar: Callable[[str, int], bool],
         on_found: Callable[[str, list[Document], set[str]], None],
     ) -> None:
-        self._here, self._history, self._has_sidecar, self._on_found = here, history, has_sidecar, on_found
+        self._local_addresses, self._history, self._has_sidecar, self._on_found = (
+            local_addresses,
+            history,
+            has_sidecar,
+            on_found,
+        )
         step = Step(dataflow, self._search)
         # All indexes have a namespace as the first part of their keys.
         self._declared: Index[tuple[str, str], Document] = Index(dataflow, step)
@@ -116,14 +121,14 @@ class BypassSearch:
             return
         known = self._known.get(key, {})
         watched = (*(each.resource.address for each in sidecars), *(each.address for each in known))
-        machines = {machine_of(address, self._here) for address in watched}
+        machines = {machine_of(address, self._local_addresses) for address in watched}
         listed = (
             one for each in declared if each.kind == "Service" for one in self._listed.get((namespace, each.name))
         )
         written = [
             each
             for each in (*declared, *_selected_entries(self._entries, declared), *sidecars)
-            if any(machine_of(address, self._here) in machines for address in written_addresses(each))
+            if any(machine_of(address, self._local_addresses) in machines for address in written_addresses(each))
         ]
         written += listed
         stopped = set()
@@ -137,12 +142,14 @@ class BypassSearch:
         """Record the endpoints that have a sidecar. Return the addresses of those whose sidecar has stopped."""
         namespace, host = key
         protected = {
-            (machine_of(each.host, self._here), each.app_port) for each in backends if each.port != each.app_port
+            (machine_of(each.host, self._local_addresses), each.app_port)
+            for each in backends
+            if each.port != each.app_port
         }
         stopped = set()
         for each in filter(uses_plaintext, backends):
             endpoint = WrittenEndpoint(host, namespace, each.host, each.port)
-            place = (machine_of(each.host, self._here), each.port)
+            place = (machine_of(each.host, self._local_addresses), each.port)
             if place in protected and self._addresses.get((namespace, each.host)):
                 self._history.learn_written(endpoint)
                 self._known.setdefault(key, {})[endpoint] = None

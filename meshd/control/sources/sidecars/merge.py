@@ -48,9 +48,9 @@ def _is_sidecar(document: Document) -> bool:
     return document.kind == "WorkloadEntry" and document.origin == ORIGIN
 
 
-def _host_and_port(document: Document, here: Collection[str], port: str) -> tuple[str, str]:
+def _host_and_port(document: Document, local_addresses: Collection[str], port: str) -> tuple[str, str]:
     """Return the host, and the port in this annotation. The host "" is the control plane's machine."""
-    return machine_of(document.resource.address, here), document.annotations.get(port, "")
+    return machine_of(document.resource.address, local_addresses), document.annotations.get(port, "")
 
 
 def _attach_sidecar(instance: Document, sidecar: Document) -> Document:
@@ -104,24 +104,27 @@ class SidecarMergeCache:
         self._steps: _Steps | None = None
         self._inputs: tuple[Collection[str], int] | None = None
 
-    def of(self, merged: Sequence[Document], here: Collection[str]) -> Sequence[Document]:
+    def of(self, merged: Sequence[Document], local_addresses: Collection[str]) -> Sequence[Document]:
         """Return the resources of a mesh, sorted by key. Instances are reached through their sidecars, or not at all.
 
         Args:
             merged: The resources of all sources, without duplicates.
-            here: The addresses of the control plane's machine. Sidecars on this machine have registered from loopback,
+            local_addresses: The addresses of the control plane's machine. Sidecars on this machine have registered from loopback,
                 and a development agent of a registry also reports only a loopback address.
         """
-        if self._steps is None or self._inputs != (here, self._history.forgotten):
-            self._steps, self._inputs = _Steps(here, self._history), (here, self._history.forgotten)
+        if self._steps is None or self._inputs != (local_addresses, self._history.forgotten):
+            self._steps, self._inputs = (
+                _Steps(local_addresses, self._history),
+                (local_addresses, self._history.forgotten),
+            )
         return self._steps.update(merged)
 
 
 class _Steps:
     """The steps of a ``Dataflow``, in the order in which they run."""
 
-    def __init__(self, here: Collection[str], history: SidecarHistory) -> None:
-        self._here, self._history = here, history
+    def __init__(self, local_addresses: Collection[str], history: SidecarHistory) -> None:
+        self._local_addresses, self._history = local_addresses, history
         history.closed = {}
         self._merged: Sequence[Document] = ()
         self._documents: dict[_Position, Document] = {}
@@ -131,7 +134,7 @@ class _Steps:
         self._others, self._generated = Step(flow, self._add_other), Step(flow, self._add_generated)
         instances, pods = Step(flow, self._join_instances), Step(flow, self._keep_sidecars)
         pods.stale = dict.fromkeys(history.pods)
-        self._bypass = BypassSearch(flow, here, history, self._has_sidecar, self._close_written)
+        self._bypass = BypassSearch(flow, local_addresses, history, self._has_sidecar, self._close_written)
         self._hosts: Index[str, Key] = Index(flow)
         self._groups: Index[tuple[str, str], Document] = Index(flow)
         self._instances: Index[str, Document] = Index(flow, instances)
@@ -194,7 +197,7 @@ class _Steps:
                 document = entry_in_group(document, group.resource)
                 self._replaced.put(at, document)
             for port in (INBOUND_PORT, APP_PORT):
-                self._by_port.put((port, *_host_and_port(document, self._here, port)), document)
+                self._by_port.put((port, *_host_and_port(document, self._local_addresses, port)), document)
             ports = SidecarPorts(int(document.annotations[INBOUND_PORT]), int(document.annotations[APP_PORT]))
             self._by_address.put(
                 (document.namespace, document.resource.address, document.resource.serviceAccount), ports
@@ -202,7 +205,7 @@ class _Steps:
         self._bypass.add(document)
 
     def _sidecar_of(self, instance: Document) -> Document | None:
-        place = _host_and_port(instance, self._here, APP_PORT)
+        place = _host_and_port(instance, self._local_addresses, APP_PORT)
         found = self._by_port.get((APP_PORT, *place)) or self._by_port.get((INBOUND_PORT, *place))
         # The application may have got a new sidecar after a crash.
         return max(found, key=lambda each: (LAST_CHOICE not in each.annotations, SORT_KEY(each.key)), default=None)

@@ -27,7 +27,7 @@ from meshd.config.yaml.document import Key, Origin
 from meshd.control.sources.files import wait_until
 from meshd.control.sources.kubernetes.client import CONFLICT, MISSING, ApiServer
 from meshd.control.sources.kubernetes.conversion import address_of, is_of_mesh, key_at, text_of, user_written_content
-from meshd.control.sources.kubernetes.kinds import PAGE_SIZE, Resource, group_version_path
+from meshd.control.sources.kubernetes.kinds import PAGE_SIZE, Resource, collection_path
 from meshd.control.sources.kubernetes.source import KubernetesSource
 from meshd.control.store.apply import ApplyOptions, DryRunResult
 from meshd.control.store.history import HistoryStorage
@@ -205,8 +205,7 @@ class ObjectClient:
     @property
     def collection(self) -> str:
         """The path of all objects of its kind and namespace."""
-        within = f"namespaces/{quote(self.key.namespace, safe='')}/" if self.key.namespace else ""
-        return f"{group_version_path(self.resource.group, self.resource.version)}/{within}{quote(self.resource.name, safe='')}"
+        return collection_path(self.resource.api_version, self.key.namespace, self.resource.name)
 
     @property
     def _object(self) -> str:
@@ -243,12 +242,12 @@ class ClusterStore:
     _existing: dict[str, Value] = attrs.field(factory=dict, init=False)
 
     @property
-    def held(self) -> StoreContent:
+    def content(self) -> StoreContent:
         """The content at the last read."""
-        return self.recording.held
+        return self.recording.content
 
     def read_text(self, name: str) -> bytes | None:
-        digest = self.held.digests.get(name)
+        digest = self.content.digests.get(name)
         return self.texts.text(digest) if digest else None
 
     def keys_of(self, names: Iterable[str]) -> tuple[Key, ...]:
@@ -275,7 +274,7 @@ class ClusterStore:
 
     async def validate(self, plan: Plan, options: ApplyOptions) -> DryRunResult:
         with closing(self.connect()) as server:
-            tried = await _gather_responses([partial(self._try, server, step, options) for step in plan.steps])
+            tried = await _gather_responses([partial(self._try_step, server, step, options) for step in plan.steps])
         steps = tuple(each.step for each in tried)
         changed = {
             step.name: text_of(step.becomes.value) if step.becomes else None
@@ -302,7 +301,7 @@ class ClusterStore:
             raise ChangeNotPossible("not_found", [reason])
         return ObjectClient(server, resource, key)
 
-    async def _try(self, server: ApiServer, step: Step, options: ApplyOptions) -> DryRunStepResult:
+    async def _try_step(self, server: ApiServer, step: Step, options: ApplyOptions) -> DryRunStepResult:
         if step.action is Action.UNCHANGED:
             return DryRunStepResult(step)
         client, existing = self._client(server, step.key), self._existing.get(step.name)

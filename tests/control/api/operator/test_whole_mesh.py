@@ -12,6 +12,7 @@ from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs.tls.clients import client_context
 from meshd.control.api.operator.roles import Role
 from meshd.control.api.operator.whole_mesh import WholeMesh
+from meshd.control.api.server import ControlApi
 from meshd.control.peers.client import PeerClient
 from meshd.control.peers.directory import DirectoryRoster
 from meshd.control.peers.exchange import GRACE_PERIOD, PeerExchange
@@ -62,7 +63,7 @@ class Replica:
             lambda _: None,
             inline,
         )
-        control.api.include_peers(WholeMesh(context, self.exchange))
+        control.api = ControlApi(context, WholeMesh(context, self.exchange))
 
         async def run():
             with self.scope:

@@ -164,7 +164,7 @@ async def test_another_root_there_signs_when_it_is_trusted(setup: StateAndVault)
     setup.vault.ca = make_ca("company 2", not_after=4e9)
     await renewal._obtain()
     assert authority.reload()
-    assert authority.coming is not None
+    assert authority.next_signer is not None
     assert len(authority.bundle.roots) == 2
     authority.activate()
     assert authority.bundle.roots[0] == setup.vault.ca.pem

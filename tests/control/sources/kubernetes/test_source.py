@@ -224,7 +224,7 @@ async def test_only_secrets_with_certificates_are_kept(cluster: RunningSource, a
 async def test_settings_in_a_file_count_more(tmp_path: Path, nursery: trio.Nursery, autojump_clock: MockClock) -> None:
     file = tmp_path / "mesh.yaml"
     file.write_text("accessLogFile: /dev/stdout\n")
-    cluster = await make_source(nursery, settled=lambda store: with_settings_of(store, MeshFiles(file, None)))
+    cluster = await make_source(nursery, with_settings=lambda store: with_settings_of(store, MeshFiles(file, None)))
     await cluster.start()
     assert [each.resource.mesh.accessLogFile for each in cluster.merged[-1].documents] == ["/dev/stdout"]
     file.write_text("accessLogFile: ''\n")
