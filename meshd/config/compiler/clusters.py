@@ -10,7 +10,7 @@ and ``pilot/pkg/networking/util`` (``MergeSubsetTrafficPolicy``).
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Final
+from typing import Any, Final
 
 import attrs
 
@@ -47,7 +47,9 @@ from meshd.protocol.snapshot.cluster import (
     HashCookie,
     Hashing,
     HashTable,
+    TlsMode,
     Tunnel,
+    UpstreamTls,
     Warmup,
 )
 from meshd.protocol.snapshot.cluster import OutlierDetection as ClusterOutlierDetection
@@ -70,9 +72,9 @@ def connection_limits(
         connect_timeout: The mesh's default.
         budget: Replaces ``maxRetries``.
     """
-    found: dict[str, int | float | None] = {"connect_timeout": connect_timeout}
+    limits: dict[str, int | float | None] = {"connect_timeout": connect_timeout}
     if pool is not None and pool.tcp is not None:
-        found |= {
+        limits |= {
             "max_connections": pool.tcp.maxConnections or None,
             "connect_timeout": pool.tcp.connectTimeout or connect_timeout,
             "max_connection_duration": pool.tcp.maxConnectionDuration,
@@ -81,7 +83,7 @@ def connection_limits(
             "idle_timeout": pool.tcp.idleTimeout,
         }
     if pool is not None and pool.http is not None:
-        found |= {
+        limits |= {
             "max_pending_requests": pool.http.http1MaxPendingRequests or None,
             "max_requests": pool.http.http2MaxRequests or None,
             "max_retries": pool.http.maxRetries or None,
@@ -89,14 +91,19 @@ def connection_limits(
             "max_concurrent_streams": pool.http.maxConcurrentStreams,
         }
         if pool.http.idleTimeout is not None:
-            found["idle_timeout"] = pool.http.idleTimeout
+            limits["idle_timeout"] = pool.http.idleTimeout
     if budget is not None:
-        found |= {
+        limits |= {
             "retry_percent": _DEFAULT_RETRY_BUDGET if budget.percent is None else budget.percent,
             "least_retries": budget.minRetryConcurrency or None,
             "retry_interval": budget.budgetInterval,
         }
-    return ConnectionLimits(**{name: value for name, value in found.items() if value is not None})  # type: ignore[arg-type]
+    return ConnectionLimits(**_without_none(**limits))
+
+
+def _without_none(**fields: object) -> dict[str, Any]:
+    """The fields that are set, so that the others keep their defaults."""
+    return {name: value for name, value in fields.items() if value is not None}
 
 
 def keepalive(pool: ConnectionPoolSettings | None, default: TcpKeepalive | None = None) -> tuple[int, int, int]:
@@ -128,14 +135,14 @@ DEFAULT_LOCAL_ERRORS: Final = 5
 
 def outlier_detection(settings: api.OutlierDetection) -> ClusterOutlierDetection:
     """The settings for the proxy; an empty block means the defaults."""
-    errors, gateway = settings.consecutive5xxErrors, settings.consecutiveGatewayErrors
-    if errors is None and gateway is None:
+    errors, gateway_errors = settings.consecutive5xxErrors, settings.consecutiveGatewayErrors
+    if errors is None and gateway_errors is None:
         # The deprecated field counts only gateway errors.
-        gateway = settings.consecutiveErrors
+        gateway_errors = settings.consecutiveErrors
     split = settings.splitExternalLocalOriginErrors
     return ClusterOutlierDetection(
         consecutive_5xx=DEFAULT_OUTLIER_DETECTION.consecutive_5xx if errors is None else errors,
-        consecutive_gateway_errors=max(0, gateway or 0),
+        consecutive_gateway_errors=max(0, gateway_errors or 0),
         consecutive_local_errors=(settings.consecutiveLocalOriginFailures or DEFAULT_LOCAL_ERRORS) if split else 0,
         error_codes=tuple(sorted(set(settings.outlierDetectionHttpErrorCodes))),
         interval=settings.interval or DEFAULT_OUTLIER_DETECTION.interval,
@@ -152,7 +159,7 @@ DISCOVERY: Final = {
     Source.DNS: Discovery.DNS,
     Source.CLIENT: Discovery.ORIGINAL_DESTINATION,
 }
-_NOT_ON_THE_NODE: Final = (
+_NO_LOCAL_WORKLOAD: Final = (
     "internalTrafficPolicy of its Service is Local, and none of its workloads runs on the caller's node"
 )
 BALANCING: Final = {
@@ -186,6 +193,8 @@ class Client:
     """The interval of DNS queries in seconds, for answers without a TTL; 0.0 means the proxy's default."""
     tls_defaults: TlsDefaults = TlsDefaults()
     ambient: bool = False
+    backend_certificate: str = ""
+    """The certificate that a gateway sends if a BackendTLSPolicy requires TLS (``tls.backend`` of its Gateway)."""
 
 
 @attrs.frozen
@@ -202,83 +211,80 @@ class MergedRules:
 
     policy: TrafficPolicy | None
     subsets: tuple[Subset, ...]
-    selective: bool
+    has_selector: bool
     """Whether they have a workload selector, so that they may name credentials."""
 
 
-def rules_of(found: tuple[NamedResource[DestinationRule], ...]) -> MergedRules:
+def rules_of(rules: tuple[NamedResource[DestinationRule], ...]) -> MergedRules:
     """Merge the DestinationRules of one host."""
     subsets: dict[str, Subset] = {}
-    for rule in found:
+    for rule in rules:
         for subset in rule.resource.subsets:
             subsets.setdefault(subset.name, subset)
-    policies = (rule.resource.trafficPolicy for rule in found if not rule.gateway_api)
+    policies = (rule.resource.trafficPolicy for rule in rules if not rule.gateway_api)
     policy = next((each for each in policies if each is not None), None)
-    return MergedRules(policy, tuple(subsets.values()), bool(found and found[0].resource.workloadSelector))
+    return MergedRules(policy, tuple(subsets.values()), bool(rules and rules[0].resource.workloadSelector))
 
 
 def compile_clusters(
-    service: Service, found: tuple[NamedResource[DestinationRule], ...], client: Client, plaintext_reason: str
+    service: Service, rules: tuple[NamedResource[DestinationRule], ...], client: Client, plaintext_reason: str
 ) -> tuple[Cluster, ...]:
     """All clusters of a service for one client. ``plaintext_reason``: why its workloads cannot accept mTLS, or ""."""
-    rules = rules_of(found)
-    istio_rules = [each for each in found if not each.gateway_api]
-    policy_rule = next(
-        (each for each in istio_rules if each.resource.trafficPolicy is not None),
-        istio_rules[0] if istio_rules else None,
-    )
+    merged = rules_of(rules)
+    istio_rules = [each for each in rules if not each.gateway_api]
+    with_policy = [each for each in istio_rules if each.resource.trafficPolicy is not None]
     tls_client = TlsClientProperties(
         trust_domains=client.trust_domains,
         plaintext_reason=plaintext_reason if client.auto_mtls else AUTO_MTLS_DISABLED,
-        credentials=client.gateway or rules.selective,
-        rule=str(policy_rule) if policy_rule is not None else "",
+        credentials=client.gateway or merged.has_selector,
+        rule=next(map(str, with_policy or istio_rules), ""),
         ambient=client.ambient,
         tls_defaults=client.tls_defaults,
     )
-    builder = _ClusterBuilder(service, client, tls_client, found)
-    return tuple(builder.cluster(*each) for each in _cluster_policies(service, rules))
+    builder = _ClusterBuilder(service, client, tls_client, rules)
+    return tuple(builder.cluster(*each) for each in _cluster_policies(service, merged))
 
 
-def mentions_hash(found: tuple[NamedResource[DestinationRule], ...]) -> bool:
+def mentions_hash(rules: tuple[NamedResource[DestinationRule], ...]) -> bool:
     """Whether any DestinationRule uses a consistent hash."""
-    settings = (each.loadBalancer for each in policies_of(found))
+    settings = (each.loadBalancer for each in policies_of(rules))
     return any(each is not None and each.consistentHash is not None for each in settings)
 
 
-def uses_locality(found: tuple[NamedResource[DestinationRule], ...]) -> bool:
+def uses_locality(rules: tuple[NamedResource[DestinationRule], ...]) -> bool:
     """Whether any DestinationRule depends on the locality of endpoints."""
     return any(
         each.outlierDetection
         or ((balancer := each.loadBalancer) and (balancer.localityLbSetting or balancer.zoneAwareLbSetting))
-        for each in policies_of(found)
+        for each in policies_of(rules)
     )
 
 
-def policies_of(found: Iterable[NamedResource[DestinationRule]]) -> Iterator[TrafficPolicy | PortTrafficPolicy]:
+def policies_of(rules: Iterable[NamedResource[DestinationRule]]) -> Iterator[TrafficPolicy | PortTrafficPolicy]:
     """All traffic policies of DestinationRules, for hosts, ports and subsets."""
-    for rule in found:
+    for rule in rules:
         for policy in (rule.resource.trafficPolicy, *(subset.trafficPolicy for subset in rule.resource.subsets)):
             if policy is not None:
                 yield policy
                 yield from policy.portLevelSettings
 
 
-def hashed_clusters(service: Service, found: tuple[NamedResource[DestinationRule], ...]) -> tuple[str, ...]:
+def hashed_clusters(service: Service, rules: tuple[NamedResource[DestinationRule], ...]) -> tuple[str, ...]:
     """The clusters of a service that use a consistent hash."""
     return tuple(
         name
-        for name, balancer in balancers(service, found)
+        for name, balancer in balancers(service, rules)
         if balancer is not None and balancer.consistentHash is not None
     )
 
 
 def balancers(
-    service: Service, found: tuple[NamedResource[DestinationRule], ...]
+    service: Service, rules: tuple[NamedResource[DestinationRule], ...]
 ) -> tuple[tuple[str, LoadBalancerSettings | None], ...]:
     """The names of a service's clusters, with their load balancer settings."""
     return tuple(
         (names.outbound_cluster(port.number, subset, service.host), policy.loadBalancer)
-        for port, subset, policy in _cluster_policies(service, rules_of(found))
+        for port, subset, policy in _cluster_policies(service, rules_of(rules))
     )
 
 
@@ -291,9 +297,9 @@ def _cluster_policies(service: Service, rules: MergedRules) -> Iterator[tuple[Po
             yield port, subset.name, _subset_policy(base, subset.trafficPolicy, port.number)
 
 
-def connection_pool(found: tuple[NamedResource[DestinationRule], ...], port: int) -> ConnectionPoolSettings | None:
+def connection_pool(rules: tuple[NamedResource[DestinationRule], ...], port: int) -> ConnectionPoolSettings | None:
     """The limits for one port of a service."""
-    return _subset_policy(_NO_POLICY, rules_of(found).policy, port).connectionPool
+    return _subset_policy(_NO_POLICY, rules_of(rules).policy, port).connectionPool
 
 
 def _subset_policy(base: TrafficPolicy, policy: TrafficPolicy | None, port: int) -> TrafficPolicy:
@@ -325,7 +331,7 @@ class _ClusterBuilder:
     service: Service
     client: Client
     tls_client: TlsClientProperties
-    found: tuple[NamedResource[DestinationRule], ...]
+    rules: tuple[NamedResource[DestinationRule], ...]
 
     def cluster(self, port: Port, subset: str, policy: TrafficPolicy) -> Cluster:
         service = self.service
@@ -336,11 +342,8 @@ class _ClusterBuilder:
         # With the original destination as endpoint, there is nothing to balance.
         balances = discovery is not Discovery.ORIGINAL_DESTINATION
         outliers = policy.outlierDetection or self.client.outliers if balances else None
-        tls_settings, tls_client = policy.tls, self.tls_client
-        if tls_settings is None and (wanted := backend_tls(self.found, port.number)) is not None:
-            tls_settings, tls_client = wanted[0], attrs.evolve(tls_client, rule=wanted[1])
-        tls, reason = upstream_tls(service, port.number, subset, tls_settings, tls_client)
-        http2 = port.http2 or self._upgraded(port, pool)
+        tls, reason = self._tls(port.number, subset, policy)
+        http2 = port.http2 or self._upgrades_to_http2(port, pool)
         client_protocol = keeps_protocol(pool) or (self._uses_client_version(port) and not http2)
         return Cluster(
             name=names.outbound_cluster(port.number, subset, service.host),
@@ -370,11 +373,20 @@ class _ClusterBuilder:
             dynamic_dns=service.dynamic and simple is not SimpleLB.PASSTHROUGH,
             dns_refresh=self.client.dns_refresh if service.source is Source.DNS else 0.0,
             tls_reason=reason,
-            rules=tuple(str(rule) for rule in self.found),
-            health_problem=_NOT_ON_THE_NODE if service.same_node else "",
+            rules=tuple(str(rule) for rule in self.rules),
+            health_problem=_NO_LOCAL_WORKLOAD if service.same_node else "",
         )
 
-    def _upgraded(self, port: Port, pool: ConnectionPoolSettings | None) -> bool:
+    def _tls(self, port: int, subset: str, policy: TrafficPolicy) -> tuple[UpstreamTls | None, str]:
+        if policy.tls is not None or (of_backend := backend_tls(self.rules, port)) is None:
+            return upstream_tls(self.service, port, subset, policy.tls, self.tls_client)
+        settings, rule = of_backend
+        tls, reason = upstream_tls(self.service, port, subset, settings, attrs.evolve(self.tls_client, rule=rule))
+        if tls is not None and self.client.backend_certificate:
+            tls = attrs.evolve(tls, mode=TlsMode.MUTUAL, credential=self.client.backend_certificate)
+        return tls, reason
+
+    def _upgrades_to_http2(self, port: Port, pool: ConnectionPoolSettings | None) -> bool:
         """A rule's setting applies to all ports that may be HTTP, the mesh's setting only to ports that declare it."""
         upgrade = pool.http.h2UpgradePolicy if pool is not None and pool.http is not None else H2UpgradePolicy.DEFAULT
         if upgrade is H2UpgradePolicy.DEFAULT:
@@ -396,9 +408,7 @@ def keeps_protocol(pool: ConnectionPoolSettings | None) -> bool:
 
 def _hashing(settings: ConsistentHashLB) -> Hashing:
     cookie = settings.httpCookie
-    size = (
-        settings.ringHash.minimumRingSize if settings.ringHash is not None else settings.minimumRingSize
-    ) or DEFAULT_RING_SIZE
+    size = (settings.ringHash or settings).minimumRingSize or DEFAULT_RING_SIZE
     if settings.maglev is not None:
         size = settings.maglev.tableSize or DEFAULT_MAGLEV_SIZE
     return Hashing(
@@ -422,11 +432,12 @@ def _utilization(settings: LoadBalancerSettings) -> BackendUtilization | None:
     utilization = settings.backendUtilization
     if utilization is None:
         return None
+    interval = utilization.weightUpdatePeriod
     return BackendUtilization(
-        stabilization=10.0 if utilization.weightStabilizationPeriod is None else utilization.weightStabilizationPeriod,
-        expiration=180.0 if utilization.weightExpirationPeriod is None else utilization.weightExpirationPeriod,
-        interval=max(
-            MIN_WEIGHT_UPDATE_PERIOD, 1.0 if utilization.weightUpdatePeriod is None else utilization.weightUpdatePeriod
+        **_without_none(
+            stabilization=utilization.weightStabilizationPeriod,
+            expiration=utilization.weightExpirationPeriod,
+            interval=None if interval is None else max(MIN_WEIGHT_UPDATE_PERIOD, interval),
         ),
         error_penalty=utilization.errorUtilizationPenaltyPercent / 100,
         metrics=utilization.metricNamesForComputingUtilization,
@@ -439,11 +450,7 @@ def _warmup(settings: LoadBalancerSettings) -> Warmup | None:
     if settings.warmup is None:
         return Warmup(settings.warmupDurationSecs) if settings.warmupDurationSecs else None
     warmup = settings.warmup
-    return Warmup(
-        warmup.duration,
-        10.0 if warmup.minimumPercent is None else warmup.minimumPercent,
-        1.0 if warmup.aggression is None else warmup.aggression,
-    )
+    return Warmup(warmup.duration, **_without_none(minimum_percent=warmup.minimumPercent, aggression=warmup.aggression))
 
 
 def _tunnel(settings: TunnelSettings) -> Tunnel:

@@ -37,7 +37,7 @@ _Callers = tuple[SharedView, frozenset[str] | None]
 
 @attrs.frozen
 class StaticOutbound:
-    """An outbound side without these parts."""
+    """An outbound side without the endpoints of services, and without the reasons why a service has none."""
 
     half: SnapshotHalf
     """Its endpoints are only those that patches and providers have added."""
@@ -54,20 +54,22 @@ class StaticOutbound:
     @cached_property
     def _positions(self) -> Mapping[tuple[str, str], list[int]]:
         found: dict[tuple[str, str], list[int]] = {}
-        for at, cluster in enumerate(self.half.snapshot.clusters):
+        for index, cluster in enumerate(self.half.snapshot.clusters):
             if cluster.name not in self.refused:
-                found.setdefault((cluster.service, cluster.service_namespace), []).append(at)
+                found.setdefault((cluster.service, cluster.service_namespace), []).append(index)
         return found
 
     def clusters(self, problems: Mapping[tuple[str, str], str]) -> tuple[Cluster, ...]:
         """The clusters with these reasons. Those whose reason is the same as the last time stay the same objects."""
         plain = self.half.snapshot.clusters
         before, clusters = self._last[0] if self._last else ({}, plain)
-        changed = [(at, key) for key in changed_keys(before, problems) for at in self._positions.get(key, ())]
+        changed = [(index, key) for key in changed_keys(before, problems) for index in self._positions.get(key, ())]
         if changed:
             found = list(clusters)
-            for at, key in changed:
-                found[at] = attrs.evolve(plain[at], health_problem=problems[key]) if key in problems else plain[at]
+            for index, key in changed:
+                found[index] = (
+                    attrs.evolve(plain[index], health_problem=problems[key]) if key in problems else plain[index]
+                )
             clusters = tuple(found)
         self._last[:] = [(problems, clusters)]
         return clusters
@@ -79,8 +81,8 @@ class StaticOutbound:
             return of_services
         found = list(of_services)
         for empty in self._empty:
-            if (at := _position(found, empty.cluster)) is not None:
-                found[at] = empty
+            if (index := _position(found, empty.cluster)) is not None:
+                found[index] = empty
         for group in added:
             if _position(found, group.cluster) is None:
                 insort(found, group, key=_CLUSTER)
@@ -97,14 +99,14 @@ def complete_outbound(mesh: Mesh, outbound: StaticOutbound, flow: MeshDataflow) 
     if routed is None or len(routed) <= MAX_SELECTED_CLUSTERS:
         groups = flow.call(_endpoints, mesh, (outbound.shared_view, routed), flow)
     else:
-        every = flow.call(_endpoints, mesh, (outbound.shared_view, None), flow)
-        groups = tuple([each for each in every if each.cluster in routed])
+        all_groups = flow.call(_endpoints, mesh, (outbound.shared_view, None), flow)
+        groups = tuple([each for each in all_groups if each.cluster in routed])
     return outbound.half.with_destinations(outbound.clusters(mesh.health_problems), outbound.endpoints(groups))
 
 
 def _position(groups: Sequence[EndpointGroup], cluster: str) -> int | None:
-    at = bisect_left(groups, cluster, key=_CLUSTER)
-    return at if at < len(groups) and groups[at].cluster == cluster else None
+    index = bisect_left(groups, cluster, key=_CLUSTER)
+    return index if index < len(groups) and groups[index].cluster == cluster else None
 
 
 def _groups(view: ProxyView, hosts: Iterable[str], routed: frozenset[str] | None) -> Iterator[EndpointGroup]:
@@ -157,7 +159,7 @@ def _move_endpoints(
     if view.sees_all_hosts:
         view = view.with_mesh(excerpt_of(view.mesh, hosts, view.flow))
     new = list(_groups(view, hosts, routed))
-    old = [groups[at] for each in new if (at := _position(groups, each.cluster)) is not None]
+    old = [groups[index] for each in new if (index := _position(groups, each.cluster)) is not None]
     return splice(groups, old, new, _CLUSTER) if len(old) == len(new) else None
 
 

@@ -19,7 +19,7 @@ from meshd.config.compiler.policies.authn import mode_at
 from meshd.config.kinds.fields import Map, grouped
 from meshd.config.kinds.security import MutualTLSMode, PeerAuthentication
 from meshd.config.model.discovery.clusters import backends_in_cluster, view_of_cluster
-from meshd.config.model.discovery.localities import CLUSTER, NETWORK, Parts, format_locality, split_locality
+from meshd.config.model.discovery.localities import CLUSTER, NETWORK, Locality, format_locality, split_locality
 from meshd.config.model.discovery.networks import NetworkGateway, Networks
 from meshd.config.model.discovery.services import Service, Source
 from meshd.config.model.discovery.workloads import Backend, Backends, selects
@@ -44,7 +44,7 @@ def knows_unready_endpoints(scope: ProxyAttributes) -> bool:
 class NetworkAccess:
     """The properties of a proxy that matter for networks."""
 
-    here: str
+    network: str
     """Its own network; "" if it is unknown."""
     networks: Networks
     is_entry: bool = False
@@ -58,10 +58,10 @@ _CLUSTER_FIELDS: Final = ("services", "backends", "serving", "by_host", "cluster
 def with_cluster_and_network(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) -> tuple[Mesh, ProxyAttributes]:
     """The mesh as the proxy's cluster sees it, and the proxy with the labels of its cluster and network."""
     labels = dict(scope.labels)
-    named = labels.get(CLUSTER, "") or mesh.home
-    cluster = "" if named == mesh.home else named
+    cluster_name = labels.get(CLUSTER, "") or mesh.home
+    cluster = "" if cluster_name == mesh.home else cluster_name
     network = mesh.networks.network_of(labels, scope.address, cluster)
-    known = {name: value for name, value in ((CLUSTER, named), (NETWORK, network)) if value}
+    known = {name: value for name, value in ((CLUSTER, cluster_name), (NETWORK, network)) if value}
     if known.items() - labels.items():
         scope = attrs.evolve(scope, labels=(labels | known).items())
     return (flow.view(mesh, _CLUSTER_FIELDS, _cluster_fields, cluster) if mesh.clusters else mesh), scope
@@ -77,10 +77,12 @@ def _find_cluster_fields(mesh: Mesh, cluster: str) -> Fields:
 def _update_cluster_fields(fields: Fields, before: Fields, mesh: Mesh, cluster: str) -> Fields:
     moved = {}
     for key in changed_keys(before["backends"], mesh.backends):
-        moved[key] = whole = mesh.backends[key]
+        moved[key] = all_backends = mesh.backends[key]
         for service in sorted(mesh.by_host[key[0]], key=lambda each: each.age_key):
             if service.namespace == key[1]:
-                moved[key] = backends_in_cluster(cluster, service, whole, mesh.config.serviceSettings) or moved[key]
+                moved[key] = (
+                    backends_in_cluster(cluster, service, all_backends, mesh.config.serviceSettings) or moved[key]
+                )
     backends = fields["backends"].updated(moved)
     return {**fields, "backends": backends, "serving": fields["serving"].moved(backends)}
 
@@ -104,21 +106,21 @@ def replace_remote_endpoints(
     Clients of a headless service connect to its workloads by address, and a gateway has another one. So the result
     contains gateways only if there are no other endpoints.
     """
-    networks, here = network_access.networks, network_access.here
+    networks, proxy_network = network_access.networks, network_access.network
     scale = networks.scale
-    reached: list[tuple[Backend, Endpoint]] = []
+    direct: list[tuple[Backend, Endpoint]] = []
     shares: dict[tuple[str, str, NetworkGateway], _GatewayShare] = {}
     for backend, endpoint in found:
         network = networks.network_of(backend.labels, backend.host, backend.cluster)
-        gateways = networks.gateways_to(network, backend.cluster) if network != here else ()
-        if not gateways or (network_access.is_entry and not here):
-            reached.append((backend, attrs.evolve(endpoint, weight=endpoint.weight * scale) if scale > 1 else endpoint))
+        gateways = networks.gateways_to(network, backend.cluster) if network != proxy_network else ()
+        if not gateways or (network_access.is_entry and not proxy_network):
+            direct.append((backend, attrs.evolve(endpoint, weight=endpoint.weight * scale) if scale > 1 else endpoint))
         elif endpoint.mtls and not network_access.is_entry:
             for gateway in gateways:
                 share = shares.setdefault((network, endpoint.locality, gateway), _GatewayShare())
                 share.weight += endpoint.weight * scale // len(gateways)
                 share.identities.add(endpoint.identity)
-    return reached if headless and reached else reached + list(_gateway_endpoints(shares.items()))
+    return direct if headless and direct else direct + list(_gateway_endpoints(shares.items()))
 
 
 def _gateway_endpoints(
@@ -152,10 +154,10 @@ def _merge_endpoints(duplicates: Sequence[Endpoint]) -> Endpoint:
     )
 
 
-def _common_locality(places: Sequence[Parts]) -> str:
-    same = [len(set(each)) == 1 for each in zip(*places, strict=True)]
+def _common_locality(localities: Sequence[Locality]) -> str:
+    same = [len(set(each)) == 1 for each in zip(*localities, strict=True)]
     known = same.index(False) if False in same else len(same)
-    return format_locality(*(part if at < known else "" for at, part in enumerate(places[0])))
+    return format_locality(*(part if index < known else "" for index, part in enumerate(localities[0])))
 
 
 SubsetLabels = tuple[tuple[str, tuple[tuple[str, str], ...]], ...]
@@ -214,11 +216,7 @@ def compile_endpoints(
                 chosen = replace_remote_endpoints(chosen, network_access, headless=service.headless)
             name = names.outbound_cluster(number, subset, service.host)
             locality = localities.get(name)
-            ordered = (
-                tuple(endpoint for _, endpoint in chosen)
-                if locality is None
-                else prioritize_endpoints(chosen, locality)
-            )
+            ordered = prioritize_endpoints(chosen, locality) if locality else tuple(each for _, each in chosen)
             if network_access is not None:
                 ordered = merge_duplicate_gateways(ordered)
                 unready = replace_remote_endpoints(unready, network_access)

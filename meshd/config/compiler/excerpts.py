@@ -61,8 +61,8 @@ def _hosts_of(field: str, member: Any) -> tuple[str, ...]:
         return (resolve(member.resource.host, member.namespace),)
     if field == GATEWAY_ROUTES:
         is_bound = any(each != MESH for each in gateways_of(member))
-        return tuple(each.lower() for each in full_hosts(member, everything=True)) if is_bound else ()
-    return full_hosts(member, everything=False) if MESH in gateways_of(member) else ()
+        return tuple(each.lower() for each in full_hosts(member, for_gateway=True)) if is_bound else ()
+    return full_hosts(member, for_gateway=False) if MESH in gateways_of(member) else ()
 
 
 def _names_of(field: str, member: Any) -> set[str]:
@@ -112,9 +112,9 @@ class HostLinks:
                 continue
             self.members[field] = after
             removed, added = flow.difference(before, after)
-            gone = set(map(id, removed))
+            removed_ids = set(map(id, removed))
             for key in {key for member in removed for key in _keys_of(field, member)}:
-                self._groups[key] = [each for each in self._groups[key] if id(each) not in gone]
+                self._groups[key] = [each for each in self._groups[key] if id(each) not in removed_ids]
                 if not self._groups[key]:
                     del self._groups[key]
             for member in added:
@@ -188,8 +188,8 @@ class MeshChange:
         self, service_hosts: Collection[str], gateways: frozenset[str], changed: Iterable[str]
     ) -> set[str] | None:
         """The same for some Gateways, of which some have ``changed``; None if a wildcard or an alias is affected."""
-        namesakes = (each for host in service_hosts for each in self.links.get("name", _shortest_name(host)))
-        if any(isinstance(each, Service) and each.alias for each in namesakes):
+        same_name = (each for host in service_hosts for each in self.links.get("name", _shortest_name(host)))
+        if any(isinstance(each, Service) and each.alias for each in same_name):
             return None
         bound = (each for name in changed for each in self.links.get("gateway", name))
         routes = (*self._affected_routes(GATEWAY_ROUTES, service_hosts), *bound)
@@ -233,9 +233,9 @@ class MeshChange:
         # In its own namespace, a service also has the first part of its name.
         names |= {each.lower().partition(".")[0] for each in hosts}
         known = {id(each) for _, each in selected}
-        wide = [pattern for field in fields for pattern in self.wildcards(field)]
+        wildcards = [pattern for field in fields for pattern in self.wildcards(field)]
         return all(id(each) in known for name in names for each in links.get("name", name)) and not any(
-            overlaps(pattern.lower(), host.lower()) for pattern in wide for host in hosts
+            overlaps(pattern.lower(), host.lower()) for pattern in wildcards for host in hosts
         )
 
     def destinations(self, hosts: Collection[str], side: str = ROUTES) -> set[str]:

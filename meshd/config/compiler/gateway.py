@@ -26,7 +26,7 @@ from meshd.config.compiler.nginx import compile_backends, password_secrets, subr
 from meshd.config.compiler.routes.matches import catches_all
 from meshd.config.compiler.routes.tcp import connection_match, tcp_route, tls_routes
 from meshd.config.compiler.servers import GatewayServerOnPort, merge_servers, servers_of
-from meshd.config.compiler.tls import downstream_tls, with_certificate, with_revocation_lists
+from meshd.config.compiler.tls import downstream_tls, with_revocation_lists
 from meshd.config.compiler.view import ProxyView
 from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.networking.proxies import ServerTLSmode
@@ -68,7 +68,7 @@ def tcp_chains(
         common: The settings that all of its chains have.
         taken: As for ``passthrough_chains``.
     """
-    for bound in filter(placed.meets, rules):
+    for bound in filter(placed.shares_host, rules):
         rule = bound.rule
         proxy = tcp_route(view.bind(rule, placed.server.port.number, placed.name))
         if proxy is None:
@@ -77,11 +77,11 @@ def tcp_chains(
             server_names = placed.server_names if common.tls is not None else ()
             yield attrs.evolve(common, match=FilterChainMatch(server_names=server_names), tcp=proxy)
             return
-        wanted = tuple(sorted({name.lower() for name in placed.takes(bound)} - taken))
-        if wanted:
-            taken.update(wanted)
+        sni_hosts = tuple(sorted({name.lower() for name in placed.common_hosts(bound)} - taken))
+        if sni_hosts:
+            taken.update(sni_hosts)
             name = f"{common.name}.{rule.name}.{rule.namespace}"
-            yield attrs.evolve(common, name=name, match=connection_match(wanted, ()), tcp=proxy)
+            yield attrs.evolve(common, name=name, match=connection_match(sni_hosts, ()), tcp=proxy)
 
 
 def passthrough_chains(
@@ -96,16 +96,16 @@ def passthrough_chains(
     ``taken`` are the server names of this address that already have a chain; a match with one of them is omitted
     completely.
     """
-    for bound in filter(placed.meets, rules):
+    for bound in filter(placed.shares_host, rules):
         rule = bound.rule
         routes = tls_routes(view.bind(rule, placed.server.port.number, placed.name))
         for number, (attributes, proxy) in enumerate(routes):
-            wanted = tuple(sorted({name.lower() for name in attributes.sniHosts}))
-            if not taken.isdisjoint(wanted):
+            sni_hosts = tuple(sorted({name.lower() for name in attributes.sniHosts}))
+            if not taken.isdisjoint(sni_hosts):
                 continue
-            taken.update(wanted)
+            taken.update(sni_hosts)
             name = f"{placed.table}.{rule.name}.{rule.namespace}.{number}"
-            yield FilterChain(name, connection_match(wanted, ()), filters=inbound_policies, tcp=proxy)
+            yield FilterChain(name, connection_match(sni_hosts, ()), filters=inbound_policies, tcp=proxy)
 
 
 # Gateways between networks, which forward mesh mTLS by its server name.
@@ -156,7 +156,7 @@ def auto_passthrough_chains(view: ProxyView, placed: GatewayServerOnPort, taken:
             if name not in taken:
                 taken.add(name)
                 match = FilterChainMatch(server_names=(name,), application_protocols=MESH_ALPN)
-                yield FilterChain(name, match, tcp=TcpProxy(((name, 1),)))
+                yield FilterChain(name, match, tcp=TcpProxy.to(name))
 
 
 # The configuration of a gateway: the listeners of its servers, and the VirtualServices for them.
@@ -189,10 +189,10 @@ class BoundRules:
         if gateway_rules is None:
             among = self._candidates.get(placed.name, ())
             bound = virtual_services(self.view.mesh, self.view.scope.namespace, placed.name, among)
-            pairs = ((host, place) for place, each in enumerate(bound) for host in each.hosts)
+            pairs = ((host, index) for index, each in enumerate(bound) for host in each.hosts)
             gateway_rules = self._by_gateway[placed.name] = _GatewayRules(bound, NameIndex(pairs))
-        positions = {place for _, host in placed.hosts for place in gateway_rules.by_host.overlapping(host)}
-        return tuple(gateway_rules.bound[place] for place in sorted(positions))
+        positions = {index for _, host in placed.hosts for index in gateway_rules.by_host.overlapping(host)}
+        return tuple(gateway_rules.bound[index] for index in sorted(positions))
 
 
 @attrs.frozen
@@ -270,8 +270,8 @@ class CompiledGateway:
 
 def compile_gateway(view: ProxyView, targets: tuple[Target, ...], inbound_policies: InboundPolicies) -> CompiledGateway:
     """The complete configuration of a gateway whose workload has these services."""
-    rules, every = BoundRules(view), tuple(servers_of(view.mesh.gateways, view.scope, targets))
-    listeners = compile_listeners(rules, every, inbound_policies, GatewayListeners())
+    rules, all_servers = BoundRules(view), tuple(servers_of(view.mesh.gateways, view.scope, targets))
+    listeners = compile_listeners(rules, all_servers, inbound_policies, GatewayListeners())
     tables = {name: route_table(rules, name, each) for name, each in listeners.tables.items()}
     proxies = (chain.tcp for listener in listeners.listeners for chain in listener.chains if chain.tcp is not None)
     uses = Counter(name for proxy in proxies for name, _ in proxy.clusters)
@@ -293,44 +293,34 @@ def compile_gateway(view: ProxyView, targets: tuple[Target, ...], inbound_polici
 
 def compile_listeners(
     rules: BoundRules,
-    every: Sequence[GatewayServerOnPort],
+    all_servers: Sequence[GatewayServerOnPort],
     inbound_policies: InboundPolicies,
     earlier: GatewayListeners,
 ) -> GatewayListeners:
     """The listeners for all servers of a proxy. A server that is in ``earlier`` keeps its chains."""
     view = rules.view
-    context = _Context(view, inbound_policies, ConnectionSettings.of(view.own_config), every, rules, earlier)
-    by_address = merge_servers(every)
+    context = _Context(view, inbound_policies, ConnectionSettings.of(view.own_config), all_servers, rules, earlier)
+    by_address = merge_servers(all_servers)
     listeners: list[Listener] = []
-    for (anywhere, port), placed in by_address.items():
+    for (address, port), placed in by_address.items():
         binds = {each.server.bind for each in placed}
-        bind = binds.pop() if len(binds) == 1 else anywhere
+        bind = binds.pop() if len(binds) == 1 else address
         chains = _separate_by_transport(_chains(context, placed), placed)
         if chains:
             numbers = tuple(sorted({each.server.port.number for each in placed} - {port}))
-            name = names.listener(bind, port)
-            listeners.append(
-                Listener(
-                    name,
-                    port,
-                    Direction.GATEWAY,
-                    chains,
-                    host=bind,
-                    server_ports=numbers,
-                    proxy_protocol=context.connection_settings.proxy_protocol
-                    or any(map(attrgetter("proxy_protocol"), _server_additions(placed))),
-                )
-            )
+            settings = (context.connection_settings, *_server_additions(placed))
+            proxy_protocol = any(map(attrgetter("proxy_protocol"), settings))
+            listener = Listener(names.listener(bind, port), port, Direction.GATEWAY, chains, host=bind)
+            listeners.append(attrs.evolve(listener, server_ports=numbers, proxy_protocol=proxy_protocol))
     served = [each for placed in by_address.values() for each in placed]
-    return GatewayListeners(tuple(listeners), every, served, context.tables, context.chains)
+    return GatewayListeners(tuple(listeners), all_servers, served, context.tables, context.chains)
 
 
 def routed_clusters(
     view: ProxyView, services: Iterable[Service], used: Collection[str], certificate: str
 ) -> list[Cluster]:
     """The clusters of some services that routes use; a gateway needs no others."""
-    clusters = [each for service in services for each in view.clusters(service) if each.name in used]
-    return [with_certificate(each, certificate) for each in clusters] if certificate else clusters
+    return [each for service in services for each in view.clusters(service, certificate) if each.name in used]
 
 
 def _certificate(placed: Iterable[GatewayServerOnPort]) -> str:
@@ -350,10 +340,10 @@ def _separate_by_transport(
     plain = {each.table for each in placed if each.kind in {servers.HTTP, servers.TCP}}
     if not plain or not any(chain.name in plain for chain in chains):
         return chains
-    secure = FilterChainMatch(transport_protocol="tls")
-    anything = FilterChainMatch()
+    tls_match = FilterChainMatch(transport_protocol="tls")
+    any_connection = FilterChainMatch()
     return tuple(
-        attrs.evolve(each, match=secure) if each.match == anything and each.name not in plain else each
+        attrs.evolve(each, match=tls_match) if each.match == any_connection and each.name not in plain else each
         for each in chains
     )
 
@@ -413,9 +403,9 @@ def _nginx_chain(chain: FilterChain, additions: ServerAdditions, namespace: str)
     return with_server_settings(chain, additions)
 
 
-def _servers_of_controller(context: _Context, secure: GatewayServerOnPort) -> TableServers:
+def _servers_of_controller(context: _Context, https_server: GatewayServerOnPort) -> TableServers:
     """All hosts of a controller have a server for plain HTTP, so these servers also give its routes for HTTPS."""
-    [additions] = _server_additions((secure,))
+    [additions] = _server_additions((https_server,))
     plain = [
         each
         for each in context.placed
@@ -423,7 +413,7 @@ def _servers_of_controller(context: _Context, secure: GatewayServerOnPort) -> Ta
         and (other := each.gateway.server_additions)
         and other.class_name == additions.class_name
     ]
-    return TableServers(plain, secure.server.port.number)
+    return TableServers(plain, https_server.server.port.number)
 
 
 def _server_tls(context: _Context, placed: GatewayServerOnPort) -> DownstreamTls | None:
@@ -456,12 +446,12 @@ class _Host:
     """The port of the first server with it, which is a part of its name."""
     parts: dict[str, tuple[Route, ...]] = attrs.field(factory=dict)
     """The routes of its VirtualServices, each with its Gateway, in order."""
-    secured: bool = False
+    requires_tls: bool = False
 
     @property
     def key(self) -> tuple[tuple[str, ...], bool]:
         """Equal for hosts with the same VirtualServices, which have the same routes."""
-        return tuple(self.parts), self.secured
+        return tuple(self.parts), self.requires_tls
 
 
 def route_table(rules: BoundRules, name: str, table: TableServers) -> RouteTable:
@@ -479,8 +469,8 @@ def virtual_hosts(rules: BoundRules, table: TableServers) -> tuple[VirtualHost, 
         port = table.port or server.server.port.number
         redirected = server.server.tls is not None and server.server.tls.httpsRedirect
         for bound in rules(server):
-            names_here = tuple(dict.fromkeys(host.lower() for host in server.takes(bound)))
-            if not names_here:
+            host_names = tuple(dict.fromkeys(host.lower() for host in server.common_hosts(bound)))
+            if not host_names:
                 continue
             # A VirtualService uses the first server of a Gateway on which it has routes (Istio).
             source = f"{server.name} {bound.rule} {' '.join(bound.hosts)}"
@@ -488,13 +478,13 @@ def virtual_hosts(rules: BoundRules, table: TableServers) -> tuple[VirtualHost, 
                 routes[source] = rules.view.routes(bound.rule, port, server.name)
             if not routes[source] and not _needs_empty_host(bound):
                 continue
-            for name in names_here:
+            for name in host_names:
                 host = hosts.setdefault(name, _Host(port))
                 host.parts.setdefault(source, routes[source])
-                host.secured = host.secured or redirected
+                host.requires_tls = host.requires_tls or redirected
         if redirected:
             for _, name in server.hosts:
-                hosts.setdefault(name.lower(), _Host(port)).secured = True
+                hosts.setdefault(name.lower(), _Host(port)).requires_tls = True
     return tuple(sorted(_merge_hosts(hosts, rules.view.flow), key=lambda host: host.name))
 
 
@@ -509,12 +499,12 @@ def _needs_empty_host(bound: VisibleVirtualService) -> bool:
 
 def _merge_hosts(hosts: dict[str, _Host], flow: MeshDataflow) -> list[VirtualHost]:
     """The virtual hosts. Names with the same routes become one, with the most specific as its name (Istio)."""
-    together = grouped((hosts[name].key, name) for name in sorted(hosts, key=specificity))
+    by_routes = grouped((hosts[name].key, name) for name in sorted(hosts, key=specificity))
     found = []
-    for domains in together.values():
+    for domains in by_routes.values():
         host = hosts[domains[0]]
         empty = VirtualHost(
-            names.virtual_host(domains[0], host.port), tuple(domains), routes=(), require_tls=host.secured
+            names.virtual_host(domains[0], host.port), tuple(domains), routes=(), require_tls=host.requires_tls
         )
         found.append(flow.call(_with_routes, empty, tuple(host.parts.values())))
     return found

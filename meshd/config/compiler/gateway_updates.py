@@ -116,15 +116,15 @@ def _update_listeners(
     # The Gateway API selects proxies by all Gateways with the same name.
     if any(each.gateway_api for each in removed ^ added):
         return None
-    gone = removed - added
-    kept = [each for each in listeners.placed if each.gateway not in gone] if gone else listeners.placed
+    deleted = removed - added
+    kept = [each for each in listeners.placed if each.gateway not in deleted] if deleted else listeners.placed
     new = list(servers_of(list(added - removed), proxy.scope, proxy.targets))
     # The order of Gateways with the same age is only known to the mesh.
     ages = {each.gateway.age_key: each.gateway for each in new}
     if any(ages[each.gateway.age_key] is not each.gateway for each in (*kept, *new) if each.gateway.age_key in ages):
         return None
-    every = sorted((*kept, *new), key=attrgetter("gateway.age_key"))
-    return compile_listeners(BoundRules(view), every, proxy.inbound_policies, listeners)
+    all_servers = sorted((*kept, *new), key=attrgetter("gateway.age_key"))
+    return compile_listeners(BoundRules(view), all_servers, proxy.inbound_policies, listeners)
 
 
 def _update_routes(
@@ -142,9 +142,9 @@ def _update_routes(
         return gateway
     excerpts = change.excerpts(change.destinations(hosts, GATEWAY_ROUTES), hosts, GATEWAY_ROUTES)
     # A VirtualService for a wildcard adds its routes to each covered host that one of its servers lists.
-    wide = change.wildcard_gateways(hosts)
+    wildcard_gateways = change.wildcard_gateways(hosts)
     if not all(map(_is_complete, excerpts)) or any(
-        _lists_any(each, hosts) for each in listeners.placed if each.name in wide
+        _lists_any(each, hosts) for each in listeners.placed if each.name in wildcard_gateways
     ):
         return None
     old, new = map(view.with_mesh, excerpts)

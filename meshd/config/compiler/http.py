@@ -52,8 +52,8 @@ class TlsDefaults:
     @classmethod
     def of(cls, config: MeshConfig) -> TlsDefaults:
         """Read a MeshConfig."""
-        given = config.tlsDefaults
-        return cls() if given is None else cls(given.cipherSuites, known_curves(given.ecdhCurves))
+        defaults = config.tlsDefaults
+        return cls() if defaults is None else cls(defaults.cipherSuites, known_curves(defaults.ecdhCurves))
 
 
 @attrs.frozen
@@ -83,8 +83,8 @@ class ConnectionSettings:
         """Read a MeshConfig."""
         proxies = config.defaultConfig
         topology, headers = proxies.gatewayTopology or Topology(), proxies.proxyHeaders or ProxyHeaders()
-        mesh, others = config.meshMTLS or TLSConfig(), config.tlsDefaults or TLSConfig()
-        known = (domain for each in config.caCertificates for domain in each.trustDomains)
+        mesh, tls_defaults = config.meshMTLS or TLSConfig(), config.tlsDefaults or TLSConfig()
+        ca_domains = (domain for each in config.caCertificates for domain in each.trustDomains)
         return cls(
             trusted_hops=topology.numTrustedProxies,
             gateway_forwarding=FORWARDING.get(topology.forwardClientCertDetails, GATEWAY_FORWARDING),
@@ -96,9 +96,9 @@ class ConnectionSettings:
             inbound_port=config.proxyInboundListenPort,
             mesh_min_version=MIN_TLS_VERSIONS.get(mesh.minProtocolVersion, DEFAULT_MIN_TLS_VERSION),
             mesh_ciphers=mesh.cipherSuites,
-            min_version=MIN_TLS_VERSIONS.get(others.minProtocolVersion, DEFAULT_MIN_TLS_VERSION),
+            min_version=MIN_TLS_VERSIONS.get(tls_defaults.minProtocolVersion, DEFAULT_MIN_TLS_VERSION),
             tls_defaults=TlsDefaults.of(config),
-            other_domains=(*config.trustDomainAliases, *known),
+            other_domains=(*config.trustDomainAliases, *ca_domains),
         )
 
     def trust_domains(self, scope: ProxyAttributes) -> tuple[str, ...]:

@@ -117,7 +117,7 @@ def _service_ports(view: ProxyView, sidecar: Sidecar | None) -> dict[int, Inboun
                 service.host,
                 port.number,
                 # The limits of a DestinationRule also apply on the inbound side (Istio).
-                pool=pool or connection_pool(view.rules_of_own(service), port.number),
+                pool=pool or connection_pool(view.inbound_rules(service), port.number),
                 http2=port.http2,
                 any_version=port.any_version,
             )
@@ -138,7 +138,7 @@ def _ingress_port(listener: IstioIngressListener, sidecar: Sidecar, scope: Proxy
         host,
         app_port,
         service_port=number,
-        bind=listener.bind or _own_address(scope),
+        bind=listener.bind or _workload_address(scope),
         bound=listener.captureMode is CaptureMode.NONE,
         tls=listener.tls,
         pool=listener.connectionPool or sidecar.inboundConnectionPool,
@@ -165,24 +165,24 @@ def _default_endpoint(text: str, scope: ProxyAttributes, number: int) -> tuple[s
     return host or scope.app_host, int(port)
 
 
-def _own_address(scope: ProxyAttributes) -> str:
+def _workload_address(scope: ProxyAttributes) -> str:
     """The address in the names of a Sidecar's listeners: that of the workload, if other workloads can reach it."""
     try:
         address = ipaddress.ip_address(scope.address)
     except ValueError:
         return ANY_ADDRESS
-    private = address.is_loopback or address.is_link_local or address.is_multicast or address.is_unspecified
-    return ANY_ADDRESS if private else scope.address
+    is_local = address.is_loopback or address.is_link_local or address.is_multicast or address.is_unspecified
+    return ANY_ADDRESS if is_local else scope.address
 
 
 def default_destination_port(served: Iterable[InboundPort], app_ports: tuple[int, ...]) -> int:
     """The assumed port of connections without a known original port: the first port of the application."""
-    listed = tuple(each for each in served if not each.bound)
+    captured = tuple(each for each in served if not each.bound)
     for port in app_ports:
-        for each in listed:
+        for each in captured:
             if port in {each.port, each.app_port}:
                 return each.port
-    return app_ports[0] if app_ports else (listed[0].port if listed else 0)
+    return app_ports[0] if app_ports else (captured[0].port if captured else 0)
 
 
 # The filter chains of an inbound port, by protocol and mutual TLS.
@@ -313,7 +313,7 @@ class ChainBuilder:
             manager = attrs.evolve(self.connection_settings.sidecar_http(), route_table=served.cluster, filters=filters)
             return FilterChain(served.http_chain, match, tls=tls, http=manager)
         return FilterChain(
-            served.tcp_chain, match, tls=tls, filters=inbound_policies.tcp, tcp=TcpProxy(((served.cluster, 1),))
+            served.tcp_chain, match, tls=tls, filters=inbound_policies.tcp, tcp=TcpProxy.to(served.cluster)
         )
 
 
@@ -366,7 +366,7 @@ def compile_inbound(
         detection_timeout=connection_settings.detection_timeout,
         default_destination_port=default_destination_port(served, scope.app_ports),
     )
-    bound_listeners = tuple(_own_listener(each, builder) for each in served if each.bound)
+    bound_listeners = tuple(_bound_listener(each, builder) for each in served if each.bound)
     http_ports = [each for each in (*served, PASSTHROUGH_PORT) if each.protocol.may_be_http]
     passthrough = Cluster(names.INBOUND_PASSTHROUGH, discovery=Discovery.ORIGINAL_DESTINATION)
     return SnapshotPart(
@@ -377,7 +377,7 @@ def compile_inbound(
     )
 
 
-def _own_listener(inbound_port: InboundPort, builder: ChainBuilder) -> Listener:
+def _bound_listener(inbound_port: InboundPort, builder: ChainBuilder) -> Listener:
     """A port with a socket of its own (``captureMode: NONE``)."""
     return Listener(
         name=inbound_port.tcp_chain,
@@ -393,7 +393,7 @@ def _own_listener(inbound_port: InboundPort, builder: ChainBuilder) -> Listener:
 def _black_hole_chain(port: int) -> FilterChain:
     """The proxy would forward a connection to the port of this listener to itself, in an endless loop."""
     match = FilterChainMatch(destination_port=port)
-    return FilterChain(names.INBOUND_BLACK_HOLE, match, tcp=TcpProxy(((names.BLACK_HOLE, 1),)))
+    return FilterChain(names.INBOUND_BLACK_HOLE, match, tcp=TcpProxy.to(names.BLACK_HOLE))
 
 
 def _table(inbound_port: InboundPort, retry_policy: HTTPRetry | None) -> RouteTable:

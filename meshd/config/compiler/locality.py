@@ -30,7 +30,7 @@ from meshd.config.model.discovery.localities import (
     REGION,
     SUBZONE,
     ZONE,
-    Parts,
+    Locality,
     TrafficDistribution,
     format_locality,
     matches_locality,
@@ -46,6 +46,8 @@ from meshd.protocol.snapshot.cluster import Cluster, Endpoint, Zones
 DEFAULT_MIN_CLUSTER_SIZE: Final = 6
 """The minimum number of healthy endpoints for zone-aware load balancing (Envoy)."""
 
+_LOCALITY_LEVELS: Final = 5
+"""The number of different results of ``_locality_level``."""
 _NO_BALANCER: Final = LoadBalancerSettings()
 _DISTRIBUTION_SETTINGS: Final = {
     TrafficDistribution.ZONE: LocalityLoadBalancerSetting(failoverPriority=(NETWORK, REGION, ZONE)),
@@ -67,12 +69,12 @@ class LocalityPriorityMode(Enum):
 class ProxyLocalitySettings:
     """The locality settings of one proxy for the endpoints of a cluster."""
 
-    here: Parts
+    locality: Locality
     shares: tuple[tuple[str, int], ...] = ()
     """``distribute``: localities with their percentages; all others get no requests."""
-    wanted: tuple[tuple[str, str], ...] = ()
+    preferred: tuple[tuple[str, str], ...] = ()
     """``failoverPriority``: labels with the preferred values, the most important one first."""
-    by: LocalityPriorityMode = LocalityPriorityMode.NOTHING
+    mode: LocalityPriorityMode = LocalityPriorityMode.NOTHING
     failover_region: str | None = None
     """``failover``: the next region after the proxy's own."""
     weighted: bool = False
@@ -85,9 +87,9 @@ class ProxyLocalitySettings:
 
 @attrs.frozen(cache_hash=True)
 class ProxyLocality:
-    """The properties of a proxy that matter here."""
+    """The properties of a proxy that matter for localities."""
 
-    here: Parts
+    locality: Locality
     labels: Mapping[str, str]
     """Its labels, including those of the locality."""
 
@@ -121,30 +123,30 @@ def locality_settings(
             so localities have priorities only if the service itself or ``zoneAwareLbSetting`` asks for them.
     """
     balancer = balancer or _NO_BALANCER
-    zones, places = balancer.zoneAwareLbSetting, balancer.localityLbSetting
+    zones, setting = balancer.zoneAwareLbSetting, balancer.localityLbSetting
     # With ``backendUtilization``, localities have no shares (Istio).
-    base = ProxyLocalitySettings(viewer.here, priorities_only=balancer.backendUtilization is not None)
-    if zones is None and places is None:
-        places = _DISTRIBUTION_SETTINGS.get(distribution)
-        ejects = ejects or places is not None
-        if places is None:
-            zones, places = config.zoneAwareLbSetting, config.localityLbSetting
+    base = ProxyLocalitySettings(viewer.locality, priorities_only=balancer.backendUtilization is not None)
+    if zones is None and setting is None:
+        setting = _DISTRIBUTION_SETTINGS.get(distribution)
+        ejects = ejects or setting is not None
+        if setting is None:
+            zones, setting = config.zoneAwareLbSetting, config.localityLbSetting
     if zones is not None:
         return _zone_aware_settings(base, viewer, zones) if zones.enabled is not False else None
-    if places is None or places.enabled is False:
+    if setting is None or setting.enabled is False:
         return None
-    if places.distribute:
-        rule = next((each for each in places.distribute if matches_locality(viewer.here, each.from_)), None)
+    if setting.distribute:
+        rule = next((each for each in setting.distribute if matches_locality(viewer.locality, each.from_)), None)
         return attrs.evolve(base, shares=tuple(rule.to.items())) if rule is not None else None
     if not ejects:
         return None
-    wanted = _preferred_labels(viewer, places.failoverPriority)
+    preferred = _preferred_labels(viewer, setting.failoverPriority)
     return attrs.evolve(
         base,
-        wanted=wanted,
-        by=LocalityPriorityMode.NOTHING if wanted and not places.failover else LocalityPriorityMode.LOCALITY,
-        failover_region=_failover_region(viewer, places.failover),
-        weighted=bool(places.failover or wanted),
+        preferred=preferred,
+        mode=LocalityPriorityMode.NOTHING if preferred and not setting.failover else LocalityPriorityMode.LOCALITY,
+        failover_region=_failover_region(viewer, setting.failover),
+        weighted=bool(setting.failover or preferred),
     )
 
 
@@ -154,8 +156,8 @@ def _zone_aware_settings(
     min_cluster_size = DEFAULT_MIN_CLUSTER_SIZE if zones.minClusterSize is None else zones.minClusterSize
     return attrs.evolve(
         base,
-        wanted=_preferred_labels(viewer, zones.failoverPriority),
-        by=LocalityPriorityMode.REGION,
+        preferred=_preferred_labels(viewer, zones.failoverPriority),
+        mode=LocalityPriorityMode.REGION,
         failover_region=_failover_region(viewer, zones.failover),
         min_size=None if base.priorities_only else min_cluster_size,
     )
@@ -168,17 +170,17 @@ def _preferred_labels(viewer: ProxyLocality, priority: Iterable[str]) -> tuple[t
 
 
 def _failover_region(viewer: ProxyLocality, failover: Iterable[Failover]) -> str | None:
-    return next((each.to for each in failover if each.from_ == viewer.here[0]), None)
+    return next((each.to for each in failover if each.from_ == viewer.locality.region), None)
 
 
 CallerKind = tuple[str, str, str]
 """Identifies proxies that call the same service: by app, version and region."""
 
 
-def caller_kind(labels: Mapping[str, str], name: str, namespace: str, locality: Parts) -> CallerKind:
+def caller_kind(labels: Mapping[str, str], name: str, namespace: str, locality: Locality) -> CallerKind:
     """The app, version and region of a workload."""
     peer = peer_of(labels, workload=name, namespace=namespace, principal="")
-    return peer.canonical_service, peer.canonical_revision, locality[0]
+    return peer.canonical_service, peer.canonical_revision, locality.region
 
 
 def count_callers(mesh: Mesh, target: Target) -> Mapping[CallerKind, tuple[tuple[str, int], ...]]:
@@ -195,9 +197,9 @@ def with_zones(
     clusters: tuple[Cluster, ...], zones: Zones, min_sizes: tuple[tuple[str, int], ...]
 ) -> tuple[Cluster, ...]:
     """Clusters with zone-aware load balancing, with the minimum number of healthy endpoints in ``min_sizes``."""
-    wanted = dict(min_sizes)
+    sizes = dict(min_sizes)
     return tuple(
-        attrs.evolve(each, zones=attrs.evolve(zones, min_size=wanted[each.name])) if each.name in wanted else each
+        attrs.evolve(each, zones=attrs.evolve(zones, min_size=sizes[each.name])) if each.name in sizes else each
         for each in clusters
     )
 
@@ -206,47 +208,48 @@ def prioritize_endpoints(
     found: Sequence[tuple[Backend, Endpoint]], settings: ProxyLocalitySettings
 ) -> tuple[Endpoint, ...]:
     """A cluster's endpoints with the priorities and weights of a view; some may get no requests."""
-    located = [_with_proxy_region(backend, endpoint, settings.here) for backend, endpoint in found]
-    places = [split_locality(endpoint.locality) for endpoint in located]
+    located = [_with_proxy_region(backend, endpoint, settings.locality) for backend, endpoint in found]
+    localities = [split_locality(endpoint.locality) for endpoint in located]
     if settings.shares:
-        shared = _distribute(located, places, settings.shares)
+        shared = _distribute(located, localities, settings.shares)
         return tuple(attrs.evolve(each, locality_weight=0) for each in shared) if settings.priorities_only else shared
     levels = [
-        5 * _label_level(with_locality(backend.labels, locality, backend.node), settings.wanted)
+        _LOCALITY_LEVELS * _label_level(with_locality(backend.labels, locality, backend.node), settings.preferred)
         + _locality_level(locality, settings)
-        for (backend, _), locality in zip(found, places, strict=True)
+        for (backend, _), locality in zip(found, localities, strict=True)
     ]
     # Priorities must be 0, 1, 2..., without gaps.
-    order = {level: at for at, level in enumerate(sorted(set(levels)))}
+    order = {level: index for index, level in enumerate(sorted(set(levels)))}
     prioritized = [attrs.evolve(each, priority=order[level]) for each, level in zip(located, levels, strict=True)]
+    has_weights = settings.weighted and not settings.priorities_only
+    return _with_locality_weights(prioritized) if has_weights else tuple(prioritized)
+
+
+def _with_proxy_region(backend: Backend, endpoint: Endpoint, local: Locality) -> Endpoint:
+    """An EndpointSlice has zones but no regions. Both are in the same cluster, so the region is that of the proxy."""
+    region, zone, subzone = split_locality(backend.locality)
     return (
-        _with_locality_weights(prioritized)
-        if settings.weighted and not settings.priorities_only
-        else tuple(prioritized)
+        endpoint
+        if region or not zone
+        else attrs.evolve(endpoint, locality=format_locality(local.region, zone, subzone))
     )
 
 
-def _with_proxy_region(backend: Backend, endpoint: Endpoint, here: Parts) -> Endpoint:
-    """An EndpointSlice has zones but no regions. Both are in the same cluster, so the region is that of the proxy."""
-    region, zone, subzone = split_locality(backend.locality)
-    return endpoint if region or not zone else attrs.evolve(endpoint, locality=format_locality(here[0], zone, subzone))
-
-
 def _distribute(
-    endpoints: Sequence[Endpoint], places: Sequence[Parts], shares: Iterable[tuple[str, int]]
+    endpoints: Sequence[Endpoint], localities: Sequence[Locality], shares: Iterable[tuple[str, int]]
 ) -> tuple[Endpoint, ...]:
     """``distribute``: a share for several localities is divided by the weights of their endpoints."""
-    totals: Counter[Parts] = Counter()
-    for endpoint, locality in zip(endpoints, places, strict=True):
+    totals: Counter[Locality] = Counter()
+    for endpoint, locality in zip(endpoints, localities, strict=True):
         totals[locality] += endpoint.weight
-    weights: dict[Parts, int] = {}
+    weights: dict[Locality, int] = {}
     for rule, percent in shares:
         matching = [locality for locality in totals if locality not in weights and matches_locality(locality, rule)]
         total = sum(totals[locality] for locality in matching)
         weights |= {locality: math.ceil(totals[locality] * percent / total) for locality in matching}
     return tuple(
         attrs.evolve(endpoint, locality_weight=weights[locality])
-        for endpoint, locality in zip(endpoints, places, strict=True)
+        for endpoint, locality in zip(endpoints, localities, strict=True)
         if locality in weights
     )
 
@@ -264,29 +267,29 @@ def _with_locality_weights(endpoints: Sequence[Endpoint]) -> tuple[Endpoint, ...
     )
 
 
-def _label_level(labels: Mapping[str, str], wanted: tuple[tuple[str, str], ...]) -> int:
+def _label_level(labels: Mapping[str, str], preferred: tuple[tuple[str, str], ...]) -> int:
     """0 if all preferred labels match, else higher the earlier the first different label is.
 
     If the network is the first label, another network has a higher value than all other differences, which still
     count.
     """
-    count, beyond = len(wanted), 0
-    for at, (key, value) in enumerate(wanted):
+    count, network_penalty = len(preferred), 0
+    for index, (key, value) in enumerate(preferred):
         if labels.get(key, "") == value:
             continue
-        if at == 0 and key == NETWORK:
-            beyond = count
+        if index == 0 and key == NETWORK:
+            network_penalty = count
             continue
-        return beyond + count - at
-    return beyond
+        return network_penalty + count - index
+    return network_penalty
 
 
-def _locality_level(locality: Parts, settings: ProxyLocalitySettings) -> int:
-    here = settings.here
-    if settings.by is LocalityPriorityMode.NOTHING:
+def _locality_level(locality: Locality, settings: ProxyLocalitySettings) -> int:
+    local = settings.locality
+    if settings.mode is LocalityPriorityMode.NOTHING:
         return 0
-    if locality[0] != here[0]:
-        return 3 if settings.failover_region is None or locality[0] == settings.failover_region else 4
-    if settings.by is LocalityPriorityMode.REGION or locality == here:
+    if locality.region != local.region:
+        return 3 if settings.failover_region is None or locality.region == settings.failover_region else 4
+    if settings.mode is LocalityPriorityMode.REGION or locality == local:
         return 0
-    return 1 if locality[1] == here[1] else 2
+    return 1 if locality.zone == local.zone else 2

@@ -81,8 +81,9 @@ def compile_backends(view: ProxyView, used: Iterable[str]) -> ExtraClusters:
         backend = view.mesh.nginx.backends.get(subset)
         found = None if backend is None else _destination(view, view.aliases.get(host, host), int(port))
         if backend is not None and found is not None:
-            clusters.append(_with_settings(attrs.evolve(found[0], name=name, addresses=()), backend))
-            groups += (attrs.evolve(each, cluster=name) for each in found[1])
+            cluster, endpoints = found
+            clusters.append(_with_settings(attrs.evolve(cluster, name=name, addresses=()), backend))
+            groups += (attrs.evolve(each, cluster=name) for each in endpoints)
     return ExtraClusters(tuple(clusters), tuple(groups))
 
 

@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
 from operator import attrgetter
-from typing import Final
+from typing import Final, NamedTuple
 
 import attrs
 
@@ -67,7 +67,7 @@ SNIFFED_HTTP = FilterChainMatch(transport_protocol=PLAIN, application_protocols=
 
 ANY_CONNECTION = FilterChainMatch()
 
-_BLACK_HOLE: Final = TcpProxy(((names.BLACK_HOLE, 1),))
+_BLACK_HOLE: Final = TcpProxy.to(names.BLACK_HOLE)
 _NOT_FOR_WAYPOINT: Final = "not-served-by-waypoint"
 
 AMBIENT_DETECTION_TIMEOUT: Final = 1.0
@@ -125,8 +125,8 @@ class _Builder:
 
     def listen_for_external_hosts(self) -> None:
         """Requests to hosts that are not services, on the port for which VirtualServices define them."""
-        label = names.listener("", LEGACY_PORT)
-        chain = FilterChain(label, SNIFFED_HTTP, http=self.view.manager(str(LEGACY_PORT)))
+        name = names.listener("", LEGACY_PORT)
+        chain = FilterChain(name, SNIFFED_HTTP, http=self.view.manager(str(LEGACY_PORT)))
         entry = PendingListener("", LEGACY_PORT, bound=False, http=False, sniffed=True, chains={SNIFFED_HTTP: chain})
         self.entries.setdefault(("", LEGACY_PORT), entry)
 
@@ -134,13 +134,13 @@ class _Builder:
         if service.host in self.view.aliases:
             return
         if egress.proxy or port.protocol.http:
-            self._http(egress, port)
+            self._add_http(egress, port)
             if self.view.scope.ambient:
                 self._http_by_address(service, port)
             return
         waypoints = self.view.mesh.waypoints if self.view.scope.ambient else None
         for host, range_ in self._addresses(egress, service, port):
-            self._opaque(egress, service, port, host, range_)
+            self._add_tcp(egress, service, port, host, range_)
             if waypoints is not None and waypoints.has_waypoint(service.host, service.namespace):
                 entry = self.entries[host, port.number]
                 entry.has_waypoint = True
@@ -201,12 +201,12 @@ class _Builder:
             if address:
                 yield (address, "") if is_ip(address) else ("", address)
             else:
-                yield from self._anywhere(service, port)
+                yield from self._workload_destinations(service, port)
 
-    def _anywhere(self, service: Service, port: Port) -> Iterator[tuple[str, str]]:
+    def _workload_destinations(self, service: Service, port: Port) -> Iterator[tuple[str, str]]:
         """The same for a service without an address, whose clients may connect to the addresses of its workloads."""
         if service.headless or (service.source is Source.CLIENT and not service.dynamic):
-            hosts = self._workloads(service, port)
+            hosts = self._workload_addresses(service, port)
             # A ServiceEntry without workloads gets all connections to its port that have no listener of their own.
             if hosts or service.headless or service.selector:
                 # The address of the proxy itself belongs to the inbound side.
@@ -214,29 +214,29 @@ class _Builder:
                 return
         yield "", ""
 
-    def _workloads(self, service: Service, port: Port) -> tuple[str, ...]:
+    def _workload_addresses(self, service: Service, port: Port) -> tuple[str, ...]:
         """The addresses of a service's workloads."""
         backends = dict(backends_of(self.view.mesh, service)).get(port.number, ())
         known = (each for each in backends if not each.unready or knows_unready_endpoints(self.view.scope))
         return tuple(dict.fromkeys(each.host for each in known if is_ip(each.host)))
 
-    def _http(self, egress: Egress, port: Port) -> None:
+    def _add_http(self, egress: Egress, port: Port) -> None:
         host = self._bind(egress)
         entry = self.entries.get((host, port.number))
         if entry is not None and (entry.locked or entry.http or entry.sniffed or entry.server_first):
             return
-        label = names.listener(host, port.number)
+        name = names.listener(host, port.number)
         manager = self.view.manager(str(port.number), route_by_port=egress.proxy)
         manager = attrs.evolve(manager, filters=with_grpc_web(manager.filters, port.protocol))
-        whole = (bool(host) or egress.proxy) and entry is None
-        chain = FilterChain(label, ANY_CONNECTION if whole else SNIFFED_HTTP, http=manager)
+        only_http = (bool(host) or egress.proxy) and entry is None
+        chain = FilterChain(name, ANY_CONNECTION if only_http else SNIFFED_HTTP, http=manager)
         if entry is None:
-            entry = PendingListener(host, port.number, egress.bound, http=whole)
+            entry = PendingListener(host, port.number, egress.bound, http=only_http)
             self.entries[host, port.number] = entry
-        entry.sniffed = not whole
+        entry.sniffed = not only_http
         entry.add((chain,))
 
-    def _opaque(self, egress: Egress, service: Service, port: Port, host: str, range_: str) -> None:
+    def _add_tcp(self, egress: Egress, service: Service, port: Port, host: str, range_: str) -> None:
         entry = self.entries.get((host, port.number))
         if entry is not None and (entry.locked or entry.server_first != port.server_first):
             return
@@ -269,18 +269,18 @@ class _Builder:
         number = port.number if service.port(port.number) else service.only_port or port.number
         cluster = names.outbound_cluster(number, "", service.host)
         positions = sorted(set(self.rules.overlapping(service.host)))
-        rules = tuple(self.view.bind(egress.rules[at].rule, port.number) for at in positions)
+        rules = tuple(self.view.bind(egress.rules[index].rule, port.number) for index in positions)
         ranges = (range_,) if range_ else ()
         # With an address of its own, the service is identified; otherwise only the server name identifies it.
         shared = bool(range_) or not (host or NO_ADDRESS not in service.addresses_at(port.number))
-        own_names = self.view.names_of(service) if shared and by_name else ()
+        server_names = self.view.names_of(service) if shared and by_name else ()
         if port.protocol.tls:
-            return tls_chains(rules, cluster, ranges, own_names)
+            return tls_chains(rules, cluster, ranges, server_names)
         chains = tcp_chains(rules, cluster, ranges)
-        if own_names and port.protocol is Protocol.AUTO and protocol_of(0, port.name).tls:
+        if server_names and port.protocol is Protocol.AUTO and protocol_of(0, port.name).tls:
             # Only the name of the port says TLS, which does not count (Istio); but the service is the only one with
             # this server name.
-            return (*tls_chains((), cluster, ranges, own_names), *chains)
+            return (*tls_chains((), cluster, ranges, server_names), *chains)
         return chains
 
 
@@ -292,8 +292,8 @@ def _has_address(host: str, range_: str) -> bool:
 def _connection_rules(egress: Egress) -> NameIndex[int]:
     """The positions of the VirtualServices with tls or tcp rules, by host."""
     return NameIndex(
-        (host, at)
-        for at, bound in enumerate(egress.rules)
+        (host, index)
+        for index, bound in enumerate(egress.rules)
         if bound.rule.resource.tls or bound.rule.resource.tcp
         for host in bound.hosts
     )
@@ -306,15 +306,15 @@ def compile_listeners(view: ProxyView, scope: SidecarScope) -> tuple[list[Listen
         builder.listen(egress)
     if ("", LEGACY_PORT) not in builder.entries and external_virtual_hosts(view, scope):
         builder.listen_for_external_hosts()
-    rest = FilterChain(names.PASSTHROUGH_CHAIN, tcp=TcpProxy(((egress_cluster(scope.policy), 1),)))
+    fallback = FilterChain(names.PASSTHROUGH_CHAIN, tcp=TcpProxy.to(egress_cluster(scope.policy)))
     refusals = builder.refuse_other_connections(scope.services) if view.scope.ambient else ()
     configured = view.config.protocolDetectionTimeout
     timeout = configured or (AMBIENT_DETECTION_TIMEOUT if view.scope.ambient else 0.0)
     listeners = [
-        view.flow.call(_intern_listener, _listener(entry, rest, configured if entry.has_waypoint else timeout))
+        view.flow.call(_intern_listener, _listener(entry, fallback, configured if entry.has_waypoint else timeout))
         for entry in builder.entries.values()
     ]
-    listeners.append(_virtual_outbound(view, rest, refusals, dynamic=scope.policy.dynamic))
+    listeners.append(_virtual_outbound(view, fallback, refusals, dynamic=scope.policy.dynamic))
     if view.config.proxyHttpPort:
         listeners.append(_http_proxy(view))
     return listeners, builder.sniffed.values()
@@ -325,7 +325,7 @@ def _intern_listener(listener: Listener) -> Listener:
     return listener
 
 
-def _listener(entry: PendingListener, rest: FilterChain, detection_timeout: float) -> Listener:
+def _listener(entry: PendingListener, fallback: FilterChain, detection_timeout: float) -> Listener:
     """Separate the chain without conditions, which gets all remaining connections.
 
     If there is none, the remaining connections are handled like those to unknown hosts.
@@ -335,7 +335,7 @@ def _listener(entry: PendingListener, rest: FilterChain, detection_timeout: floa
     if not chains and default is not None:
         chains, default = {ANY_CONNECTION: default}, None
     elif default is None:
-        default = rest
+        default = fallback
     return Listener(
         name=names.listener(entry.host, entry.port),
         port=entry.port,
@@ -349,7 +349,7 @@ def _listener(entry: PendingListener, rest: FilterChain, detection_timeout: floa
 
 
 def _virtual_outbound(
-    view: ProxyView, rest: FilterChain, refusals: tuple[FilterChain, ...], *, dynamic: bool
+    view: ProxyView, fallback: FilterChain, refusals: tuple[FilterChain, ...], *, dynamic: bool
 ) -> Listener:
     """The listener with a socket: an explicit HTTP proxy, and captured connections to unknown ports.
 
@@ -375,7 +375,7 @@ def _virtual_outbound(
         # The proxy must read captured bytes before it knows whether they are an HTTP request to a host.
         manager = view.manager(names.ALLOW_ANY_DYNAMIC_DNS)
         chains = (*chains, FilterChain(f"{names.OUTBOUND_CATCH_ALL}-http", SNIFFED_HTTP, http=manager))
-    default = attrs.evolve(rest, name=names.OUTBOUND_CATCH_ALL)
+    default = attrs.evolve(fallback, name=names.OUTBOUND_CATCH_ALL)
     return Listener(
         names.VIRTUAL_OUTBOUND,
         port,
@@ -419,8 +419,13 @@ def compile_outbound(mesh: Mesh, shared_view: SharedView, tracing: Tracing | Non
     return SnapshotHalf(snapshot, place=(shared_view, tracing))
 
 
-_Capture = tuple[tuple[Listener, ...], tuple[RouteTable, ...]]
-"""The listeners and route tables, sorted by name. Both depend on all VirtualServices."""
+class _Capture(NamedTuple):
+    """The listeners and route tables, sorted by name. Both depend on all VirtualServices."""
+
+    listeners: tuple[Listener, ...]
+    tables: tuple[RouteTable, ...]
+
+
 _NAME: Final = attrgetter("name")
 
 
@@ -439,7 +444,7 @@ def _capture_of(view: ProxyView) -> _Capture:
     assert view.sidecar is not None, "a gateway has no outbound side"
     listeners, sniffed = compile_listeners(view, view.sidecar)
     tables = compile_tables(view, view.sidecar, sniffed)
-    return tuple(sorted(listeners, key=_NAME)), tuple(sorted(tables, key=_NAME))
+    return _Capture(tuple(sorted(listeners, key=_NAME)), tuple(sorted(tables, key=_NAME)))
 
 
 def _update_capture(
@@ -458,19 +463,19 @@ def _update_capture(
         return None
     if not replacements:
         return captured
-    tables = with_routes(captured[1], replacements, view)
-    return None if tables is None else (captured[0], tables)
+    tables = with_routes(captured.tables, replacements, view)
+    return None if tables is None else _Capture(captured.listeners, tables)
 
 
 _incremental_capture: Final = Updatable(_compile_capture, FOLLOWED, _update_capture)
 
 
 def _listeners(mesh: Mesh, shared_view: SharedView, flow: MeshDataflow) -> tuple[Listener, ...]:
-    return flow.call(_incremental_capture, mesh, shared_view, flow)[0]
+    return flow.call(_incremental_capture, mesh, shared_view, flow).listeners
 
 
 def _tables(mesh: Mesh, shared_view: SharedView, flow: MeshDataflow) -> tuple[RouteTable, ...]:
-    return flow.call(_incremental_capture, mesh, shared_view, flow)[1]
+    return flow.call(_incremental_capture, mesh, shared_view, flow).tables
 
 
 def _compile_clusters(mesh: Mesh, shared_view: SharedView, flow: MeshDataflow) -> tuple[Cluster, ...]:
@@ -570,11 +575,9 @@ def _splice_capture(captured: _Capture, change: MeshChange, view: ProxyView) -> 
     affects_chains = change.changed[SERVICES] or change.moved & routed or any(each.tcp or each.tls for each in rules)
     if affects_chains and any(find_by_name(listeners, each.name, _NAME) != each for each in old_listeners):
         return None
-    all_listeners, all_tables = (
-        splice(listeners, old_listeners, new_listeners, _NAME),
-        _splice_tables(tables, old_tables, new_tables),
-    )
-    return None if all_listeners is None or all_tables is None else (all_listeners, all_tables)
+    all_listeners = splice(listeners, old_listeners, new_listeners, _NAME)
+    all_tables = _splice_tables(tables, old_tables, new_tables)
+    return None if all_listeners is None or all_tables is None else _Capture(all_listeners, all_tables)
 
 
 def _is_complete(excerpt: Mesh) -> bool:
@@ -609,16 +612,13 @@ def with_routes(
     changed = [(old, new) for old, new in replacements if old != new]
     for old, new in changed:
         # If a rule has no routes, another one or none serves its hosts, which may differ by port.
-        if (
-            _matches_port(old)
-            or _matches_port(new)
-            or bool(view.routes(old, LEGACY_PORT)) != bool(view.routes(new, LEGACY_PORT))
-        ):
+        has_port = _matches_port(old) or _matches_port(new)
+        if has_port or bool(view.routes(old, LEGACY_PORT)) != bool(view.routes(new, LEGACY_PORT)):
             return None
-    new_ones = {str(new): new for _, new in changed}
+    new_rules = {str(new): new for _, new in changed}
 
     def routed(host: VirtualHost) -> VirtualHost:
-        new = new_ones.get(host.routes[0].origin.resource) if host.routes else None
+        new = new_rules.get(host.routes[0].origin.resource) if host.routes else None
         return host if new is None else attrs.evolve(host, routes=_routes_of(host, new, view))
 
     def updated(table: RouteTable) -> RouteTable:

@@ -35,14 +35,14 @@ from meshd.config.model.patches.effects import (
     Site,
 )
 from meshd.config.model.patches.neighbours import could_refuse
-from meshd.config.model.patches.patch import ISTIO_FILTERS, ISTIO_NAMES, MANAGER, ROUTER, Patch
+from meshd.config.model.patches.patch import ISTIO_FILTERS, ISTIO_NAMES, Patch
 from meshd.config.model.patches.translation import ROUTE_PARTS, EnvoyFilter, TranslatedPatch
 from meshd.config.model.patches.versions import is_older_copy
 from meshd.config.model.providers import find_service
 from meshd.config.model.unsupported.parts import Chains, Clusters, Routes
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.cluster import Cluster
-from meshd.protocol.snapshot.envoy import EnvoyPatch
+from meshd.protocol.snapshot.envoy import MANAGER, ROUTER, EnvoyPatch
 from meshd.protocol.snapshot.filters import (
     Authorization,
     AuthorizationPolicy,
@@ -67,7 +67,7 @@ _AUTHORIZER: Final = "external-authorization"
 _AFTER_RULES: Final = "after the rules"
 """The position between the rules of CUSTOM policies and their authorizer. Proxies get it as a ``CustomMatch``."""
 _BUILT_IN_PREFIX: Final = "istio:"
-"""Distinguishes these filters from inserted ones with the same name."""
+"""Distinguishes Istio's own filters from inserted ones with the same name."""
 _FILTER_CLASSES: Final = {"AUTHN": "istio_authn", "AUTHZ": "envoy.filters.http.grpc_web", "STATS": "istio.stats"}
 """The filter before which ADD inserts a filter of each ``filterClass``."""
 _OUTBOUND_CLUSTER: Final = re.compile(r"outbound\|[0-9]{1,5}\|[\w.-]{0,63}\|[\w.*-]{1,253}")
@@ -130,10 +130,10 @@ def _with_access_logs(snapshot: Snapshot, patches: Iterable[TranslatedPatch], di
     ]
     if not targets:
         return snapshot
-    both = snapshot.telemetry.access_logs or BothAccessLogs((LogTarget(),), (LogTarget(),))
+    access_logs = snapshot.telemetry.access_logs or BothAccessLogs((LogTarget(),), (LogTarget(),))
     side = "server" if direction is Direction.INBOUND else "client"
-    both = attrs.evolve(both, **{side: (*getattr(both, side), *targets)})
-    return attrs.evolve(snapshot, telemetry=attrs.evolve(snapshot.telemetry, access_logs=both))
+    access_logs = attrs.evolve(access_logs, **{side: (*getattr(access_logs, side), *targets)})
+    return attrs.evolve(snapshot, telemetry=attrs.evolve(snapshot.telemetry, access_logs=access_logs))
 
 
 def _log_targets(snapshot: Snapshot, chains: Chains, log: AddedLog, direction: Direction) -> Iterator[LogTarget]:
@@ -243,20 +243,22 @@ def _insert(entries: list[_InsertedFilter | _BuiltInFilter], new: _InsertedFilte
     last = len(entries) - 1
     if patch.operation == "ADD":
         before = _FILTER_CLASSES.get(patch.filter_class, ROUTER)
-        at = next(at for at, each in enumerate(entries) if isinstance(each, _BuiltInFilter) and each.name == before)
+        index = next(
+            index for index, each in enumerate(entries) if isinstance(each, _BuiltInFilter) and each.name == before
+        )
     elif patch.operation == "INSERT_FIRST" or not patch.http_filter:
-        at = last if patch.operation == "INSERT_AFTER" else 0
+        index = last if patch.operation == "INSERT_AFTER" else 0
     else:
-        at = next((at for at, each in enumerate(entries) if _name(each) == patch.http_filter), -1)
-        at = min(at + 1, last) if at >= 0 and patch.operation == "INSERT_AFTER" else at
-        if at < 0 and new.insertion.translator is None and patch.http_filter not in ISTIO_NAMES:
+        index = next((index for index, each in enumerate(entries) if _name(each) == patch.http_filter), -1)
+        index = min(index + 1, last) if index >= 0 and patch.operation == "INSERT_AFTER" else index
+        if index < 0 and new.insertion.translator is None and patch.http_filter not in ISTIO_NAMES:
             # Istio may have the neighbour, so the routes that enable the unsupported filter must refuse requests.
-            at = last
+            index = last
     if patch.operation == "REPLACE":
-        if patch.http_filter and at >= 0:
-            entries[at] = new
-    elif at >= 0:
-        entries.insert(at, new)
+        if patch.http_filter and index >= 0:
+            entries[index] = new
+    elif index >= 0:
+        entries.insert(index, new)
 
 
 def _is_superseded(entry: _InsertedFilter, other: _InsertedFilter | _BuiltInFilter) -> bool:
@@ -420,7 +422,7 @@ class _Patcher:
             if refusals.matches_route(_routes(each), route):
                 patches.append(each)
                 route = _apply_changes(route, each.effects)
-        for name, patch in _disabled_own_filters(patches) if self._direction is not Direction.OUTBOUND else ():
+        for name, patch in _disabled_builtin_filters(patches) if self._direction is not Direction.OUTBOUND else ():
             self._disabling.setdefault(table, {})[name] = patch
             route = attrs.evolve(route, variants=(*route.variants, (_BUILT_IN_PREFIX + name, DISABLED)))
         for entry, position in inserted:
@@ -527,7 +529,7 @@ def _service_cluster(view: ProxyView, name: str) -> ServiceCluster:
     return found
 
 
-def _disabled_own_filters(patches: list[TranslatedPatch]) -> Iterator[tuple[str, Patch]]:
+def _disabled_builtin_filters(patches: list[TranslatedPatch]) -> Iterator[tuple[str, Patch]]:
     """The filters of CUSTOM policies and RequestAuthentications that the patches of one route disable."""
     found: dict[str, tuple[RouteSetting, Patch]] = {}
     # The most specific part counts, and of its patches the last one.
@@ -567,11 +569,8 @@ def _separate_hosts(
             domain: name for domain in others for port in sorted(ports) if (name := f"{domain}:{port}") in named
         }
         with_port = {domain: name for domain, name in with_port.items() if name != host.name}
-        yield (
-            attrs.evolve(host, domains=tuple(each for each in host.domains if each not in with_port))
-            if with_port
-            else host
-        )
+        remaining = tuple(each for each in host.domains if each not in with_port)
+        yield attrs.evolve(host, domains=remaining) if with_port else host
         yield from (attrs.evolve(host, name=name, domains=(domain,)) for domain, name in with_port.items())
 
 
@@ -581,7 +580,7 @@ def _settings_for(insertion: Insertion, patches: list[TranslatedPatch], part_nam
     found: dict[object, tuple[RouteSetting | RouteValue, str]] = {}
     for each in patches:
         part = each.patch.apply_to
-        part_name = part_names[part] if translator is not None and translator.counts else ""
+        part_name = part_names[part] if translator is not None and translator.has_state else ""
         name = f"{each.patch.resource} {each.patch.index} {part_name}".rstrip()
         for effect in each.effects:
             if isinstance(effect, RouteSetting) and effect.name == insertion.name:

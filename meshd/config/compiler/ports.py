@@ -14,7 +14,7 @@ from meshd.config.model.proxy import PROXY_PORTS
 from meshd.protocol.snapshot.listener import Listener
 
 WILDCARD_ADDRESSES = frozenset({"", "0.0.0.0", "::"})  # noqa: S104 - compared, not bound
-OWN_LISTENERS = frozenset({names.VIRTUAL_INBOUND, names.VIRTUAL_OUTBOUND})
+BUILTIN_LISTENERS = frozenset({names.VIRTUAL_INBOUND, names.VIRTUAL_OUTBOUND})
 """Listeners that stay, whatever other listener has the same address."""
 
 
@@ -22,9 +22,9 @@ def bindable_listeners(listeners: Iterable[Listener]) -> tuple[Listener, ...]:
     """The listeners without those that cannot be bound; of two with the same address, the first one by name stays."""
     kept: list[Listener] = []
     taken: dict[int, set[str]] = {}
-    for listener in sorted(listeners, key=lambda each: (each.name not in OWN_LISTENERS, each.name)):
+    for listener in sorted(listeners, key=lambda each: (each.name not in BUILTIN_LISTENERS, each.name)):
         if listener.bound:
-            is_builtin = listener.name in OWN_LISTENERS
+            is_builtin = listener.name in BUILTIN_LISTENERS
             hosts = taken.setdefault(listener.port, set())
             if not is_builtin and (listener.port in PROXY_PORTS or _has_conflict(listener.host, hosts)):
                 continue

@@ -101,25 +101,25 @@ def _with_request_settings(
 
 
 def _trace_collector(
-    view: ProxyView, named: str, port: int, form: Form, tls: ClientTLSSettings | None = None
+    view: ProxyView, reference: str, port: int, form: Form, tls: ClientTLSSettings | None = None
 ) -> TraceCollectorClusters:
-    found = find_collector_cluster(view, named, port, http2=form is Form.OTLP_GRPC, tls=tls)
+    found = find_collector_cluster(view, reference, port, http2=form is Form.OTLP_GRPC, tls=tls)
     return TraceCollectorClusters(Collector(form, found.cluster, found.host), found.clusters, found.endpoints)
 
 
 def find_collector_cluster(
-    view: ProxyView, named: str, port: int, *, http2: bool, tls: ClientTLSSettings | None = None
+    view: ProxyView, reference: str, port: int, *, http2: bool, tls: ClientTLSSettings | None = None
 ) -> ServiceCluster:
     """The collector at ``[namespace/]host`` and a port.
 
     Args:
         view: Has the services.
-        named: The service as the provider names it.
+        reference: The service as the provider names it.
         port: The port.
         http2: Use HTTP/2 for a collector outside of the mesh; services declare this themselves.
         tls: Use TLS for a collector outside of the mesh.
     """
-    namespace, _, host = named.rpartition("/")
+    namespace, _, host = reference.rpartition("/")
     service = _service(view, host, namespace)
     if service is not None:
         return service_cluster(view, service, port)

@@ -102,15 +102,15 @@ class GatewayServerOnPort:
         names = sorted({host.lower() for _, host in self.hosts})
         return () if "*" in names else tuple(names)
 
-    def takes(self, bound: VisibleVirtualService) -> Iterator[str]:
+    def common_hosts(self, bound: VisibleVirtualService) -> Iterator[str]:
         """The hosts of a VirtualService on this server: the more specific of its hosts and those of the server."""
         for namespace, host in self.hosts:
             if namespace in {"*", bound.rule.namespace}:
                 yield from filter(None, (narrower_host(host, bound_host) for bound_host in bound.hosts))
 
-    def meets(self, bound: VisibleVirtualService) -> bool:
+    def shares_host(self, bound: VisibleVirtualService) -> bool:
         """Whether a VirtualService has any host of this server."""
-        return any(self.takes(bound))
+        return any(self.common_hosts(bound))
 
 
 def servers_of(
@@ -123,8 +123,8 @@ def servers_of(
         scope: The proxy.
         targets: The services of the proxy's workload.
     """
-    known = dict(scope.labels)
-    named = {_gateway_namespace(each) for each in gateways if _label_names_gateway(each, known)}
+    labels = dict(scope.labels)
+    named = {_gateway_namespace(each) for each in gateways if _label_names_gateway(each, labels)}
     namespaces = named & {scope.namespace} or named
     for gateway in gateways:
         service_hosts = gateway.annotations.get(GATEWAY_SERVICE)
@@ -135,11 +135,9 @@ def servers_of(
             for server in gateway.resource.servers:
                 for port in sorted({each.number for each in own_targets if each.port.number == server.port.number}):
                     yield GatewayServerOnPort(gateway, server, port)
-        elif (
-            _gateway_namespace(gateway) in namespaces
-            if _label_names_gateway(gateway, known)
-            else _selects(gateway, known)
-        ):
+            continue
+        is_named = _label_names_gateway(gateway, labels)
+        if _gateway_namespace(gateway) in namespaces if is_named else _selects(gateway, labels):
             for server in gateway.resource.servers:
                 yield GatewayServerOnPort(gateway, server, _target_port(server.port.number, targets))
 
@@ -159,8 +157,8 @@ def _selects(gateway: NamedResource[Gateway], labels: Mapping[str, str]) -> bool
     A proxy with the name of a Gateway serves no other Gateway of the Gateway API. A Gateway for which the control plane
     has started proxies is not served by any other proxy.
     """
-    apart = gateway.gateway_api and (GATEWAY_NAME in labels or OWN_PROXIES in gateway.annotations)
-    return not apart and selects(gateway.resource.selector.items(), labels)
+    is_dedicated = gateway.gateway_api and (GATEWAY_NAME in labels or OWN_PROXIES in gateway.annotations)
+    return not is_dedicated and selects(gateway.resource.selector.items(), labels)
 
 
 def _gateway_namespace(gateway: NamedResource[Gateway]) -> str:
@@ -184,9 +182,9 @@ def merge_servers(placed: Iterable[GatewayServerOnPort]) -> dict[tuple[str, int]
     taken: dict[tuple[str, int], set[tuple[str, str]]] = {}
     tables: set[str] = set()
     for each in placed:
-        at = each.address
+        address = each.address
         if each.server.tls is not None:
-            hosts = taken.setdefault(at, set())
+            hosts = taken.setdefault(address, set())
             if not hosts.isdisjoint(each.hosts):
                 continue
             hosts.update(each.hosts)
@@ -195,11 +193,11 @@ def merge_servers(placed: Iterable[GatewayServerOnPort]) -> dict[tuple[str, int]
                 continue
             tables.add(each.table)
         # After a plain-text server, only HTTP can be added to HTTP.
-        if at in plain and not plain[at].kind == each.kind == HTTP:
+        if address in plain and not plain[address].kind == each.kind == HTTP:
             continue
         if each.kind in {HTTP, TCP}:
-            plain.setdefault(at, each)
-        found.setdefault(at, []).append(each)
+            plain.setdefault(address, each)
+        found.setdefault(address, []).append(each)
     return found
 
 
@@ -213,13 +211,13 @@ def served_gateways(
         services: Its Services, whose load balancers have the addresses that clients use.
         proxies: All running proxies; only gateways count.
     """
-    balanced = {(each.namespace, each.name): balancer_addresses(each) for each in services}
+    balancers = {(each.namespace, each.name): balancer_addresses(each) for each in services}
     found: dict[tuple[str, str], dict[str, None]] = {}
     for scope in proxies:
         if scope.kind != GATEWAY:
             continue
         targets = targets_of(mesh, scope)
-        addresses = _addresses(scope, targets, balanced)
+        addresses = _addresses(scope, targets, balancers)
         for placed in servers_of(mesh.gateways, scope, targets):
             if placed.gateway.gateway_api:
                 key = (_gateway_namespace(placed.gateway), placed.gateway.annotations.get(GATEWAY_NAME, ""))
@@ -228,10 +226,10 @@ def served_gateways(
 
 
 def _addresses(
-    scope: ProxyAttributes, targets: Iterable[Target], balanced: Mapping[tuple[str, str], tuple[str, ...]]
+    scope: ProxyAttributes, targets: Iterable[Target], balancers: Mapping[tuple[str, str], tuple[str, ...]]
 ) -> tuple[str, ...]:
     """The addresses of load balancers for a proxy, else those of its Services, else its own."""
     services = {(each.service.namespace, each.service.name): each.service for each in targets}
-    outside = tuple(address for key in services for address in balanced.get(key, ()))
-    inside = tuple(address for service in services.values() for address in service.addresses)
-    return outside or inside or ((scope.address,) if scope.address else ())
+    external = tuple(address for key in services for address in balancers.get(key, ()))
+    internal = tuple(address for service in services.values() for address in service.addresses)
+    return external or internal or ((scope.address,) if scope.address else ())

@@ -8,7 +8,7 @@ order of documents.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import attrs
 
@@ -66,8 +66,13 @@ if TYPE_CHECKING:
     from meshd.config.model.patches.translation import TranslatedPatch
 
 
-_Changes = tuple[tuple["TranslatedPatch", ...], tuple[CallerCheck, ...], tuple[TrafficRefusal, ...]]
-"""The changes of a sidecar's outbound side that depend on the proxy."""
+class _OutboundChanges(NamedTuple):
+    """The changes of a sidecar's outbound side that depend on the proxy."""
+
+    patches: tuple[TranslatedPatch, ...]
+    checks: tuple[CallerCheck, ...]
+    """The policies of waypoints that the proxy carries out as a caller."""
+    refusals: tuple[TrafficRefusal, ...]
 
 
 @attrs.frozen
@@ -83,12 +88,7 @@ class _OwnPart:
     """The clusters of a gateway, which ``half`` does not have."""
     sending: Tracing | None
     """How the proxy traces the requests that it sends."""
-    checks: tuple[CallerCheck, ...]
-    """The policies of waypoints that the proxy carries out as a caller."""
-    refusals: tuple[TrafficRefusal, ...]
-    """The outbound traffic that the proxy refuses."""
-    patches: tuple[TranslatedPatch, ...] = ()
-    """The patches for the requests that a sidecar sends."""
+    changes: _OutboundChanges
     pod_cluster: str | None = None
     """The cluster whose pods the proxy reaches with mutual TLS at their own addresses."""
 
@@ -124,15 +124,15 @@ def compile_halves(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) -> tu
     proxy_part = flow.call(_compile_own_part, flow.mesh, scope, flow)
     if proxy_part.shared_view is None:
         return proxy_part.half, flow.call(_gateway_destinations, proxy_part.mesh, scope, flow)
-    changes = (proxy_part.patches, proxy_part.checks, proxy_part.refusals)
-    shared = flow.call(_compile_shared, proxy_part.mesh, proxy_part.shared_view, proxy_part.sending, changes, flow)
+    tracing, changes = proxy_part.sending, proxy_part.changes
+    shared = flow.call(_compile_shared, proxy_part.mesh, proxy_part.shared_view, tracing, changes, flow)
     half = proxy_part.half if proxy_part.pod_cluster is None else flow.call(_with_pods, flow.mesh, scope, flow)
     if half.bound_ports.isdisjoint(shared.bound_ports):
         return half, shared
     # The application's own ports and the outbound listeners may conflict, so this must check all sockets together.
-    whole = merge_halves(half.snapshot, shared.snapshot)
-    every = (*proxy_part.half.snapshot.listeners, *shared.snapshot.listeners)
-    return SnapshotHalf(attrs.evolve(whole, listeners=_sort_listeners(bindable_listeners(every)))), None
+    merged = merge_halves(half.snapshot, shared.snapshot)
+    listeners = (*proxy_part.half.snapshot.listeners, *shared.snapshot.listeners)
+    return SnapshotHalf(attrs.evolve(merged, listeners=_sort_listeners(bindable_listeners(listeners)))), None
 
 
 def _with_pods(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) -> SnapshotHalf:
@@ -150,14 +150,14 @@ def _gateway_destinations(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow
 
 
 def _compile_shared(
-    mesh: Mesh, shared_view: SharedView, tracing: Tracing | None, changes: _Changes, flow: MeshDataflow
+    mesh: Mesh, shared_view: SharedView, tracing: Tracing | None, changes: _OutboundChanges, flow: MeshDataflow
 ) -> SnapshotHalf:
     static_outbound = flow.call(_compile_static_outbound, mesh, shared_view, tracing, changes, flow)
     return complete_outbound(ProxyView(mesh, shared_view.scope, flow, shared_view).outbound_mesh, static_outbound, flow)
 
 
 def _compile_static_outbound(
-    mesh: Mesh, shared_view: SharedView, tracing: Tracing | None, changes: _Changes, flow: MeshDataflow
+    mesh: Mesh, shared_view: SharedView, tracing: Tracing | None, changes: _OutboundChanges, flow: MeshDataflow
 ) -> StaticOutbound:
     view = ProxyView(mesh, shared_view.scope, flow, shared_view)
     shared = flow.call(compile_outbound, view.outbound_mesh, shared_view, tracing, flow)
@@ -241,9 +241,7 @@ def _compile_own_part(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) ->
         None if view.is_gateway else view.shared_view,
         static_outbound,
         None if sending is None else sending.specification,
-        checks,
-        outbound,
-        patches,
+        _OutboundChanges(patches, checks, outbound),
         _cluster_of(view) if knows_pod_addresses(view.scope) else None,
     )
 
@@ -276,11 +274,11 @@ def _compile_gateway(view: ProxyView) -> tuple[Snapshot, frozenset[str]]:
 def _compile_port_policies(view: ProxyView) -> tuple[InboundPolicies, CompiledAuthorizers]:
     """The same as ``_compile_policies``, for each port."""
     attached = policies_by_port(view)
-    guards = {each: _compile_policies(view, each) for each in dict.fromkeys(attached.values())}
-    by_port = tuple((port, guards[each][0]) for port, each in attached.items() if each != attached[0])
-    return attrs.evolve(guards[attached[0]][0], by_port=by_port), CompiledAuthorizers(
-        clusters=tuple(one for _, each in guards.values() for one in each.clusters),
-        endpoints=tuple(one for _, each in guards.values() for one in each.endpoints),
+    compiled = {each: _compile_policies(view, each) for each in dict.fromkeys(attached.values())}
+    by_port = tuple((port, compiled[each][0]) for port, each in attached.items() if each != attached[0])
+    return attrs.evolve(compiled[attached[0]][0], by_port=by_port), CompiledAuthorizers(
+        clusters=tuple(one for _, each in compiled.values() for one in each.clusters),
+        endpoints=tuple(one for _, each in compiled.values() for one in each.endpoints),
     )
 
 
@@ -307,7 +305,7 @@ def _compile_policies(
     tokens = compile_tokens(rules, MeshIssuer.of(scope.trust_domain, mesh.jwks), reroute=view.is_gateway)
     verifies = bool(rules) or (bool(mesh.envoy_filters) and _patch_verifies_tokens(view))
     domains = view.trust_domains
-    authorization, opaque = (
+    http_authz, tcp_authz = (
         authz.compile_authorization(
             tuple(as_in_ztunnel(each, tcp=tcp) for each in policies) if scope.ambient else policies,
             domains,
@@ -325,10 +323,10 @@ def _compile_policies(
     mixer = compile_mixer(view)
     policy_filters = sorted(extensions.http if mixer is None else (*extensions.http, mixer), key=_filter_position)
     reroutes = any(getattr(each, "reroute", False) for each in (tokens, *extensions.http))
-    every = dict.fromkeys((*policies, *(one for each in attached for one in each.authorization)))
-    authorizers = compile_external_authorization(view, every, domains, unrouted=reroutes)
-    http = (authorizers.http, tokens, *authorizations(view, authorization, attached, tcp=False), *policy_filters)
-    tcp = (authorizers.tcp, *authorizations(view, opaque, attached, tcp=True), *extensions.tcp)
+    all_policies = dict.fromkeys((*policies, *(one for each in attached for one in each.authorization)))
+    authorizers = compile_external_authorization(view, all_policies, domains, unrouted=reroutes)
+    http = (authorizers.http, tokens, *authorizations(view, http_authz, attached, tcp=False), *policy_filters)
+    tcp = (authorizers.tcp, *authorizations(view, tcp_authz, attached, tcp=True), *extensions.tcp)
     inbound_policies = InboundPolicies(
         policies=view.policies(scope.namespace),
         http=tuple(each for each in http if each is not None),

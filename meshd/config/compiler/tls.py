@@ -32,7 +32,7 @@ from meshd.config.model.gateway_api.annotations import CONFIG_MAP, CREDENTIAL, O
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.secrets import CA_SUFFIX, KUBERNETES_PREFIX, PASSWORD_PREFIXES, secret_at, value_of, version
 from meshd.config.validation.fields import known_curves
-from meshd.protocol.snapshot.cluster import Cluster, TlsMode, UpstreamTls, names_of
+from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls, names_of
 from meshd.protocol.snapshot.listener import DownstreamTls, Listener
 from meshd.protocol.snapshot.matches import single_secrets
 from meshd.protocol.snapshot.root import (
@@ -106,9 +106,8 @@ def plaintext_reason(policies: tuple[Policy, ...], namespace: str, passthrough: 
         listed = [backend for _, found in passthrough for backend in found]
         if not listed or not all(backend.mtls for backend in listed):
             return PLAIN_WORKLOADS
-    if mode_at(tuple(each for each in policies if each.resource.selector is None), namespace, (), 0) is (
-        MutualTLSMode.DISABLE
-    ):
+    without_selector = tuple(each for each in policies if each.resource.selector is None)
+    if mode_at(without_selector, namespace, (), 0) is MutualTLSMode.DISABLE:
         return "a PeerAuthentication for the whole namespace or mesh disables mTLS (DISABLE)"
     return ""
 
@@ -169,8 +168,8 @@ def web_tls(
     mutual = settings.mode is ClientTLSmode.MUTUAL
     # CA certificates are not secret, so all proxies may use a ConfigMap with them.
     public = settings.credentialName.startswith(CONFIG_MAP)
-    named = settings.credentialName if credentials and not public else ""
-    trusted = settings.credentialName if public else credential(named) if named else ""
+    secret = settings.credentialName if credentials and not public else ""
+    ca_secret = settings.credentialName if public else credential(secret) if secret else ""
     return UpstreamTls(
         mode=TlsMode.MUTUAL if mutual else TlsMode.SIMPLE,
         sni=settings.sni,
@@ -178,9 +177,9 @@ def web_tls(
         ca_certificates=settings.caCertificates,
         client_certificate=settings.clientCertificate if mutual else "",
         private_key=settings.privateKey if mutual else "",
-        credential=credential(named) if named and mutual else "",
+        credential=credential(secret) if secret and mutual else "",
         insecure_skip_verify=bool(settings.insecureSkipVerify),
-        validation="" if settings.insecureSkipVerify or not trusted else f"{trusted}{CA_SUFFIX}",
+        validation="" if settings.insecureSkipVerify or not ca_secret else f"{ca_secret}{CA_SUFFIX}",
         revocations="" if settings.insecureSkipVerify else settings.caCrl,
         cipher_suites=defaults.cipher_suites,
         ecdh_curves=defaults.ecdh_curves,
@@ -215,30 +214,30 @@ def downstream_tls(
         http: Whether the connection contains HTTP.
         connection_settings: The mesh's defaults.
     """
-    mesh = connection_settings or ConnectionSettings()
+    defaults = connection_settings or ConnectionSettings()
     alpn = ("h2", "http/1.1") if http else ()
     if settings.mode is ServerTLSmode.ISTIO_MUTUAL:
-        return _istio_mutual_tls(settings, trust_domains, alpn, mesh)
-    clients = settings.mode in CLIENT_MODES
+        return _istio_mutual_tls(settings, trust_domains, alpn, defaults)
+    verifies = settings.mode in CLIENT_MODES
     certificate, *others = _certificates(settings)
-    insecure = clients and bool(settings.insecureSkipVerify)
+    insecure = verifies and bool(settings.insecureSkipVerify)
     # As in Envoy, a restriction by name or hash requires a client certificate.
-    listed = settings.subjectAltNames or settings.verifyCertificateHash or settings.verifyCertificateSpki
-    required = settings.mode is ServerTLSmode.MUTUAL or (clients and bool(listed) and not insecure)
+    restrictions = settings.subjectAltNames or settings.verifyCertificateHash or settings.verifyCertificateSpki
+    required = settings.mode is ServerTLSmode.MUTUAL or (verifies and bool(restrictions) and not insecure)
     return DownstreamTls(
         certificate=certificate,
-        validation=_roots(settings) if clients else "",
+        validation=_roots(settings) if verifies else "",
         require_client_certificate=required,
         alpn=alpn,
-        minimum_version=VERSIONS.get(settings.minProtocolVersion, mesh.min_version),
+        minimum_version=VERSIONS.get(settings.minProtocolVersion, defaults.min_version),
         maximum_version=VERSIONS.get(settings.maxProtocolVersion, "TLSv1_3"),
-        cipher_suites=settings.cipherSuites or mesh.tls_defaults.cipher_suites,
-        ecdh_curves=known_curves(settings.ecdhCurves) or mesh.tls_defaults.ecdh_curves,
-        subject_alt_names=settings.subjectAltNames if clients else (),
+        cipher_suites=settings.cipherSuites or defaults.tls_defaults.cipher_suites,
+        ecdh_curves=known_curves(settings.ecdhCurves) or defaults.tls_defaults.ecdh_curves,
+        subject_alt_names=settings.subjectAltNames if verifies else (),
         certificates=tuple(others),
-        revocations=_revocation_lists(settings) if clients else "",
-        certificate_hashes=_certificate_hashes(settings) if clients else (),
-        key_hashes=_key_hashes(settings) if clients else (),
+        revocations=_revocation_lists(settings) if verifies else "",
+        certificate_hashes=_certificate_hashes(settings) if verifies else (),
+        key_hashes=_key_hashes(settings) if verifies else (),
         trust_anyone=insecure,
     )
 
@@ -278,17 +277,17 @@ def with_revocation_lists(
     if tls.revocations:
         return tls
     found = (secret_at(secrets, name, namespace) for name in single_secrets(tls.validation))
-    listed = any(secret is not None and value_of(secret, "ca.crl", "crl") for secret in found)
-    return attrs.evolve(tls, revocations=tls.validation) if listed else tls
+    has_lists = any(secret is not None and value_of(secret, "ca.crl", "crl") for secret in found)
+    return attrs.evolve(tls, revocations=tls.validation) if has_lists else tls
 
 
 def _certificates(settings: ServerTLSSettings) -> list[str]:
     """The references to the server's certificates; at least one."""
     if settings.credentialName == OWN_CERTIFICATE:
         return [WORKLOAD_CERTIFICATE]
-    named = [credential(name) for name in (settings.credentialName, *settings.credentialNames) if name]
-    given = [certificate_files(each.serverCertificate, each.privateKey) for each in settings.tlsCertificates]
-    return named or given or [certificate_files(settings.serverCertificate, settings.privateKey)]
+    secrets = [credential(name) for name in (settings.credentialName, *settings.credentialNames) if name]
+    files = [certificate_files(each.serverCertificate, each.privateKey) for each in settings.tlsCertificates]
+    return secrets or files or [certificate_files(settings.serverCertificate, settings.privateKey)]
 
 
 def _certificate_hashes(settings: ServerTLSSettings) -> tuple[str, ...]:
@@ -329,26 +328,17 @@ def _roots(settings: ServerTLSSettings) -> str:
 
 # TLS settings from BackendTLSPolicies, for services without TLS settings in a DestinationRule.
 
-_POLICY: Final = "BackendTLSPolicy "
 
-
-def backend_tls(found: Iterable[NamedResource[DestinationRule]], port: int) -> tuple[ClientTLSSettings, str] | None:
+def backend_tls(rules: Iterable[NamedResource[DestinationRule]], port: int) -> tuple[ClientTLSSettings, str] | None:
     """The settings for one port, and their policy. A policy for the port has priority over one for all ports."""
-    whole = None
-    for rule in found:
+    of_all_ports = None
+    for rule in rules:
         policy = rule.resource.trafficPolicy
         if not rule.gateway_api or policy is None:
             continue
         for each in policy.portLevelSettings:
             if each.tls is not None and each.port is not None and each.port.number == port:
                 return each.tls, str(rule)
-        if whole is None and policy.tls is not None:
-            whole = policy.tls, str(rule)
-    return whole
-
-
-def with_certificate(cluster: Cluster, credential: str) -> Cluster:
-    """The same cluster. If a policy requires TLS, the gateway sends this certificate (``tls.backend`` of its Gateway)."""
-    if cluster.tls is None or cluster.tls.mode is not TlsMode.SIMPLE or not cluster.tls_reason.startswith(_POLICY):
-        return cluster
-    return attrs.evolve(cluster, tls=attrs.evolve(cluster.tls, mode=TlsMode.MUTUAL, credential=credential))
+        if of_all_ports is None and policy.tls is not None:
+            of_all_ports = policy.tls, str(rule)
+    return of_all_ports

@@ -98,7 +98,7 @@ class SelectingFields:
     preferred: frozenset[str]
     """Names of labels that set the preference of endpoints."""
     address: bool = False
-    """Whether proxies listen on the proxy's address for others, so that this one must not."""
+    """Whether other proxies have an outbound listener for this proxy's address. It must not have that listener."""
 
 
 @attrs.frozen(cache_hash=True)
@@ -193,7 +193,7 @@ def without_unused_properties(scope: ProxyAttributes, used: SelectingFields) -> 
 
 def reduced_viewer(viewer: ProxyLocality, used: SelectingFields) -> ProxyLocality:
     """The locality data without unused properties."""
-    return ProxyLocality(viewer.here, Map(pair for pair in viewer.labels.items() if pair[0] in used.preferred))
+    return ProxyLocality(viewer.locality, Map(pair for pair in viewer.labels.items() if pair[0] in used.preferred))
 
 
 def targets_of(mesh: Mesh, scope: ProxyAttributes) -> tuple[Target, ...]:
@@ -323,9 +323,9 @@ class ProxyView:
         """
         viewer = self.scope.namespace
         short = (name for name in domains(service.host, viewer) if name not in self.services)
-        also = (name for alias in self.aliases_of(service) for name in domains(alias, viewer))
+        of_aliases = (name for alias in self.aliases_of(service) for name in domains(alias, viewer))
         # Server names have no dot at their end.
-        return (service.host, *(name for name in (*short, *also) if not name.endswith(".")))
+        return (service.host, *(name for name in (*short, *of_aliases) if not name.endswith(".")))
 
     @property
     def config(self) -> MeshConfig:
@@ -375,8 +375,8 @@ class ProxyView:
     @cached_property
     def _destination_cache(self) -> _DestinationCache:
         sidecar = None if self.is_gateway else self.own_sidecar
-        viewer = (self.scope.namespace, self.scope.labels)
-        return self.flow.call(_destination_cache, self.mesh, self.is_gateway, sidecar, viewer, self.flow)
+        namespace, labels = self.scope.namespace, self.scope.labels
+        return self.flow.call(_destination_cache, self.mesh, self.is_gateway, sidecar, (namespace, labels), self.flow)
 
     def _find_destinations(self, rule: NamedResource[VirtualService]) -> Destinations:
         ports: list[tuple[str, int]] = []
@@ -418,7 +418,7 @@ class ProxyView:
             self._destination_rules[service.host] = found
         return found
 
-    def rules_of_own(self, service: Service) -> tuple[NamedResource[DestinationRule], ...]:
+    def inbound_rules(self, service: Service) -> tuple[NamedResource[DestinationRule], ...]:
         """The same for a service that the proxy itself serves. Rules for other workloads do not count."""
         return self.flow.call(_rules_for, self.mesh, service, self.scope.namespace, self.scope.labels, self.flow)
 
@@ -445,9 +445,9 @@ class ProxyView:
             dns_refresh=0.0 if config.dnsRefreshRate == DEFAULT_DNS_REFRESH else config.dnsRefreshRate,
         )
 
-    def clusters(self, service: Service) -> tuple[Cluster, ...]:
-        """All clusters of a service."""
-        found = self._clusters(service)
+    def clusters(self, service: Service, backend_certificate: str = "") -> tuple[Cluster, ...]:
+        """All clusters of a service; ``backend_certificate`` as in ``Client``."""
+        found = self._clusters(service, backend_certificate)
         min_sizes = tuple(
             (name, locality.min_size) for name, locality in self.localities(service) if locality.min_size is not None
         )
@@ -455,10 +455,10 @@ class ProxyView:
             return found
         return self.flow.call(with_zones, found, self._zones, min_sizes)
 
-    def _clusters(self, service: Service) -> tuple[Cluster, ...]:
-        return self.flow.call(
-            compile_clusters, service, self.destination_rules(service), self.client, self._plaintext_reason(service)
-        )
+    def _clusters(self, service: Service, certificate: str = "") -> tuple[Cluster, ...]:
+        client = attrs.evolve(self.client, backend_certificate=certificate) if certificate else self.client
+        rules = self.destination_rules(service)
+        return self.flow.call(compile_clusters, service, rules, client, self._plaintext_reason(service))
 
     def localities(self, service: Service) -> tuple[tuple[str, ProxyLocalitySettings], ...]:
         """The proxy's locality settings for those clusters of a service that have any."""
@@ -494,9 +494,9 @@ class ProxyView:
         if self.shared is not None and self.shared.viewer is not None:
             return self.shared.viewer
         labels = dict(self.scope.labels)
-        locality, node = self.flow.call(_locality_and_node, self.mesh, self.scope.namespace, self.scope.address)
-        here = split_locality(locality_of(labels) or locality)
-        return ProxyLocality(here, with_locality(labels, here, labels.get(NODE, "") or node))
+        declared, node = self.flow.call(_locality_and_node, self.mesh, self.scope.namespace, self.scope.address)
+        locality = split_locality(locality_of(labels) or declared)
+        return ProxyLocality(locality, with_locality(labels, locality, labels.get(NODE, "") or node))
 
     @cached_property
     def _zones(self) -> Zones:
@@ -506,11 +506,10 @@ class ProxyView:
         """
         if self.shared is not None:
             return self.shared.zones or Zones("", ())
-        here, scope, targets = self.viewer.here, self.scope, self.targets
-        known = self.flow.call(count_callers, self.mesh, targets[0]) if targets else {}
-        return Zones(
-            format_locality(*here), known.get(caller_kind(dict(scope.labels), scope.name, scope.namespace, here), ())
-        )
+        locality, scope, targets = self.viewer.locality, self.scope, self.targets
+        callers = self.flow.call(count_callers, self.mesh, targets[0]) if targets else {}
+        kind = caller_kind(dict(scope.labels), scope.name, scope.namespace, locality)
+        return Zones(format_locality(*locality), callers.get(kind, ()))
 
     def _plaintext_reason(self, service: Service) -> str:
         """Why no workload of a service can accept the mesh's mTLS; "" if one can."""
@@ -542,20 +541,9 @@ class ProxyView:
         )
         backends = backends_of(self.mesh, service)
         node = self.viewer.labels.get(NODE, "") if service.same_node else ""
-        return self.flow.call(
-            compile_endpoints,
-            service,
-            backends,
-            subsets,
-            self.policies(service.namespace),
-            Caller(
-                self.scope.trust_domain,
-                self.localities(service),
-                network_access,
-                node,
-                knows_unready_endpoints(self.scope),
-            ),
-        )
+        knows_unready = knows_unready_endpoints(self.scope)
+        caller = Caller(self.scope.trust_domain, self.localities(service), network_access, node, knows_unready)
+        return self.flow.call(compile_endpoints, service, backends, subsets, self.policies(service.namespace), caller)
 
     def policies(self, namespace: str) -> tuple[authn.Policy, ...]:
         """The PeerAuthentications that may apply to a workload of a namespace."""
@@ -579,10 +567,11 @@ def _destination_cache(
     flow: MeshDataflow,
 ) -> _DestinationCache:
     """Computed again whenever one of these changes: everything that ``_find_destinations`` reads is read here."""
+    namespace, _labels = viewer
     if is_gateway:
-        flow.call(services_of_gateway, mesh, viewer[0])
+        flow.call(services_of_gateway, mesh, namespace)
     else:
-        flow.call(services_of_sidecar, mesh, sidecar, viewer[0], flow)
+        flow.call(services_of_sidecar, mesh, sidecar, namespace, flow)
     flow.call(DestinationRules, mesh)
     _ = mesh.config
     return _DestinationCache()

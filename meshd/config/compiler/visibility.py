@@ -57,16 +57,16 @@ def _same_destinations(old: Rule, new: Rule) -> bool:
 
 def with_rules(scope: SidecarScope, replacements: Replacements[Rule]) -> SidecarScope:
     """The same view with the new versions of some rules."""
-    new_ones = {id(old): new for old, new in replacements}
+    new_rules = {id(old): new for old, new in replacements}
 
-    def renewed(bound: VisibleVirtualService) -> VisibleVirtualService:
-        new = new_ones.get(id(bound.rule))
+    def updated_rule(bound: VisibleVirtualService) -> VisibleVirtualService:
+        new = new_rules.get(id(bound.rule))
         return bound if new is None else VisibleVirtualService(new, bound.hosts)
 
-    def listening(egress: Egress) -> Egress:
-        return attrs.evolve(egress, rules=tuple(map(renewed, egress.rules)))
+    def updated_egress(egress: Egress) -> Egress:
+        return attrs.evolve(egress, rules=tuple(map(updated_rule, egress.rules)))
 
-    return attrs.evolve(scope, egress=tuple(map(listening, scope.egress)))
+    return attrs.evolve(scope, egress=tuple(map(updated_egress, scope.egress)))
 
 
 def imported_mesh(mesh: Mesh, sidecar: NamedResource[Sidecar], namespace: str, flow: MeshDataflow) -> Mesh:
@@ -90,7 +90,7 @@ class _IsImported:
     def __call__(self, member: Service | Rule) -> bool:
         if isinstance(member, Service):
             return any(each.service(member) for each in self._imports)
-        bound = VisibleVirtualService(member, full_hosts(member, everything=False))
+        bound = VisibleVirtualService(member, full_hosts(member, for_gateway=False))
         return MESH in gateways_of(member) and any(each.rule(bound) for each in self._imports)
 
 

@@ -5,7 +5,7 @@ then by content). The functions here block: call them in a thread if the storage
 
 - The files are ``*.yaml``, ``*.yml`` and ``*.json`` in any letter case, in all subdirectories that are not hidden.
   A file that was given by name is always read.
-- Another file that looks like configuration causes a warning (``files.why_skipped``).
+- Another file that looks like configuration causes a warning (``files.skipped_reason``).
 - Symbolic links are followed, but each directory is read only once, so that loops
   end.
 - Anything that cannot be read causes a finding, and the previous content
@@ -148,12 +148,12 @@ class DirectoryStore:
         self._wall_clock = wall_clock
         self._limits = limits
         self._last_good = last_good
-        # The paths for the next reading are None if all files must be read.
         self._files: SortedMap[str, _File] = SortedMap()
         self._texts: SortedMap[str, tuple[str, bytes]] = SortedMap()
         self._other_files: Mapping[str, _OtherFile] = {}
         self._scan: _Scan | None = None
         self._expected: Collection[str] | None = None
+        """The paths for the next reading; None if all files must be read."""
         self._entries = ChunkCache[_File, Entry](
             lambda some: chain.from_iterable(each.content.entries for each in some)
         )

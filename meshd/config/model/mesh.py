@@ -65,7 +65,7 @@ class _DocumentIndex:
     """The documents by kind, the oldest first."""
 
     kinds: dict[str, list[Document]] = attrs.field(factory=dict)
-    others: dict[str, list[Document]] = attrs.field(factory=dict)
+    gateway_api: dict[str, list[Document]] = attrs.field(factory=dict)
     """The kinds of the Gateway API, whose Gateway is not Istio's."""
     ingresses: list[Document] = attrs.field(factory=list)
     untyped: list[Document] = attrs.field(factory=list)
@@ -86,7 +86,7 @@ class _DocumentIndex:
         """The documents of a kind that has its own class, or the EnvoyFilters."""
         if (group, name) == ENVOY_FILTER:
             return [each for each in self.untyped if (each.key.group, each.kind) == ENVOY_FILTER]
-        return (self.others if group == GATEWAY_API else self.kinds).get(name, [])
+        return (self.gateway_api if group == GATEWAY_API else self.kinds).get(name, [])
 
     def envoy_filters(self, config: MeshConfig, lists: ListMapper) -> tuple[EnvoyFilter, ...]:
         """The EnvoyFilters in the order in which they apply."""
@@ -122,7 +122,7 @@ def _table_of(document: Document) -> _Table:
         return "ingresses", ""
     if isinstance(document.resource, UntypedResource) and (group, document.kind) != (CORE, "Node"):
         return "untyped", ""
-    return "others" if group == GATEWAY_API else "kinds", document.kind
+    return "gateway_api" if group == GATEWAY_API else "kinds", document.kind
 
 
 @attrs.frozen(eq=False)
@@ -201,22 +201,22 @@ class Mesh:
     @classmethod
     def of_rules(
         cls,
-        found: _DocumentIndex,
+        index: _DocumentIndex,
         config: MeshConfig,
         services: tuple[Service, ...],
         lists: ListMapper,
         nginx: Conversion,
     ) -> Mesh:
         """The fields that do not depend on endpoints."""
-        kinds, others, ingresses = found.kinds, found.others, found.ingresses
+        kinds, gateway_api, ingresses = index.kinds, index.gateway_api, index.ingresses
 
         def resources(kind: str, export_to: tuple[str, ...] = ()) -> tuple[NamedResource[Any], ...]:
             return lists.map(kind, named_resource, kinds.get(kind, ()), export_to)
 
         rules = merge_delegates(resources("VirtualService", config.defaultVirtualServiceExportTo), lists)
-        translated = translate(others, kinds, config, lists)
+        translated = translate(gateway_api, kinds, config, lists)
         ingress_routes, ingress_gateways = ingress.translate(ingresses, services, config, lists)
-        envoy_filters = found.envoy_filters(config, lists)
+        envoy_filters = index.envoy_filters(config, lists)
         return cls(
             config=config,
             services=services,
@@ -230,9 +230,9 @@ class Mesh:
             request_authentications=resources("RequestAuthentication"),
             extensions=tuple(each for kind in POLICY_KINDS for each in resources(kind.name)),
             envoy_filters=envoy_filters,
-            raw_resources=found.raw_resources(config),
-            refusals=found.refusals(config, envoy_filters),
-            waypoints=Waypoints.of(found.kind, config),
+            raw_resources=index.raw_resources(config),
+            refusals=index.refusals(config, envoy_filters),
+            waypoints=Waypoints.of(index.kind, config),
             mixer=Mixer.of({kind: resources(kind) for kind in MIXER_POLICY_KINDS if kind in kinds}),
             workload_identities=resources("WorkloadIdentity"),
             proxy_configs=resources("ProxyConfig"),
@@ -296,7 +296,7 @@ class MeshBuilder:
     def _reset(self) -> None:
         self._documents: Iterable[Document] = ()
         self._definitions: dict[Key, tuple[Document, ...]] = {}
-        self._counted: dict[Key, Document] = {}
+        self._in_force: dict[Key, Document] = {}
         self._tables: dict[_Table, SortedMap[Any, Document]] = {}
         self._clusters: Counter[str] = Counter()
         self._discovery = ServiceDiscovery()
@@ -327,9 +327,9 @@ class MeshBuilder:
         config = config_of(maps) if rules is None else rules.config
         registry = self._discovery.update(config, home, {key: new for key, (_, new) in changed.items()})
         if rules is None or rules.services is not registry.services:
-            found = _DocumentIndex.of(self._tables)
-            nginx = self._convert_nginx(found, registry.services, config)
-            rules = self._rules = Mesh.of_rules(found, config, registry.services, self._lists, nginx)
+            index = _DocumentIndex.of(self._tables)
+            nginx = self._convert_nginx(index, registry.services, config)
+            rules = self._rules = Mesh.of_rules(index, config, registry.services, self._lists, nginx)
         if rules.waypoints is None:
             self._pods = None
         else:
@@ -349,7 +349,7 @@ class MeshBuilder:
             by_host=registry.by_host,
         )
 
-    def _convert_nginx(self, found: _DocumentIndex, services: tuple[Service, ...], config: MeshConfig) -> Conversion:
+    def _convert_nginx(self, index: _DocumentIndex, services: tuple[Service, ...], config: MeshConfig) -> Conversion:
         if config.ingressNginx is None:
             self._nginx = None
             return Conversion()
@@ -357,10 +357,10 @@ class MeshBuilder:
         from meshd.config.model.nginx.groups import NginxConverter
 
         self._nginx = self._nginx or NginxConverter()
-        return self._nginx.convert(found.ingresses, found.kinds, services, config, self._lists)
+        return self._nginx.convert(index.ingresses, index.kinds, services, config, self._lists)
 
     def _update_pods(self, changed: Mapping[Key, tuple[Document | None, Document | None]]) -> None:
-        pairs = [(None, each) for each in self._counted.values()] if self._pods is None else changed.values()
+        pairs = [(None, each) for each in self._in_force.values()] if self._pods is None else changed.values()
         updates = {
             (pod.cluster, pod.namespace, pod.name): new
             for old, new in pairs
@@ -379,14 +379,14 @@ class MeshBuilder:
             definitions[each.key] = (*definitions.get(each.key, ()), each)
         changed = {}
         for key in dict.fromkeys(each.key for each in (*removed, *added)):
-            found, before = definitions[key], self._counted.get(key)
+            found, before = definitions[key], self._in_force.get(key)
             new = min(found, key=_rank) if len(found) > 1 else next(iter(found), None)
             if new is None:
-                del definitions[key], self._counted[key]
+                del definitions[key], self._in_force[key]
             elif before is not None and attrs.evolve(before, origin=new.origin) == new:
                 continue
             else:
-                self._counted[key] = new
+                self._in_force[key] = new
             changed[key] = (before, new)
         return changed
 

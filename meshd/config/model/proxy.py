@@ -176,26 +176,28 @@ def _may_join(group: WorkloadGroup, account: str) -> bool:
 def probe_of(scope: ProxyAttributes, groups: Groups, default: ReadinessProbe | None) -> Probe | None:
     """How a sidecar probes its application: the settings of its group, else those of the mesh (``defaultConfig``)."""
     group = groups.get((scope.namespace, scope.group))
-    wanted = (group.probe if group is not None else None) or default
-    return None if wanted is None or not scope.app_ports else compile_probe(wanted)
+    probe = (group.probe if group is not None else None) or default
+    return None if probe is None or not scope.app_ports else compile_probe(probe)
 
 
 def compile_probe(probe: ReadinessProbe) -> Probe:
     """A probe with all defaults filled in."""
-    plan = Probe(
+    compiled = Probe(
         initial_delay=float(probe.initialDelaySeconds),
         timeout=float(probe.timeoutSeconds or PROBE_TIMEOUT),
         period=float(probe.periodSeconds or PROBE_PERIOD),
         successes=probe.successThreshold or PROBE_SUCCESSES,
         failures=probe.failureThreshold or PROBE_FAILURES,
     )
-    if (get := probe.httpGet) is not None:
-        headers = tuple((header.name, header.value) for header in get.httpHeaders)
-        way = "https" if get.scheme == "HTTPS" else "http"
-        return attrs.evolve(plan, way=way, host=get.host, port=get.port, path=get.path or "/", headers=headers)
+    if (http_get := probe.httpGet) is not None:
+        headers = tuple((header.name, header.value) for header in http_get.httpHeaders)
+        way = "https" if http_get.scheme == "HTTPS" else "http"
+        return attrs.evolve(
+            compiled, way=way, host=http_get.host, port=http_get.port, path=http_get.path or "/", headers=headers
+        )
     if probe.grpc is not None:
-        return attrs.evolve(plan, way="grpc", port=probe.grpc.port, service=probe.grpc.service)
+        return attrs.evolve(compiled, way="grpc", port=probe.grpc.port, service=probe.grpc.service)
     if probe.exec is not None:
-        return attrs.evolve(plan, way="exec", command=probe.exec.command)
+        return attrs.evolve(compiled, way="exec", command=probe.exec.command)
     socket = probe.tcpSocket
-    return plan if socket is None else attrs.evolve(plan, host=socket.host, port=socket.port)
+    return compiled if socket is None else attrs.evolve(compiled, host=socket.host, port=socket.port)

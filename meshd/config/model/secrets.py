@@ -40,7 +40,7 @@ def find_secret(
     secrets: Mapping[tuple[str, str], Secret],
     scope: ProxyAttributes,
     name: str,
-    elsewhere: Collection[tuple[str, str]] = (),
+    granted: Collection[tuple[str, str]] = (),
 ) -> SecretResponse | None:
     """A secret by its name in a snapshot; None if it does not exist, or if the proxy may not have it.
 
@@ -50,14 +50,14 @@ def find_secret(
         name: ``kubernetes://NAME`` in the proxy's own namespace,
             ``kubernetes-gateway://NAMESPACE/NAME``, or ``configmap://NAMESPACE/NAME``, which all proxies may have.
             Names of files on the proxy's machine have no result here.
-        elsewhere: Secrets that proxies of other namespaces may have too (``Mesh.gateway_secrets``).
+        granted: Secrets that proxies of other namespaces may have too (``Mesh.gateway_secrets``).
     """
     if name.startswith(PASSWORD_PREFIXES):
-        secret = secret_at(secrets, name, "") if (scope.namespace, name) in elsewhere else None
+        secret = secret_at(secrets, name, "") if (scope.namespace, name) in granted else None
         return None if secret is None else SecretResponse(name, version(secret), key=_password_file(secret, name))
     roots_only = name.startswith(CONFIG_MAP)
-    if name.startswith(CREDENTIAL) and (scope.namespace, name.removesuffix(CA_SUFFIX)) not in elsewhere:
-        if (scope.namespace, name) not in elsewhere:
+    if name.startswith(CREDENTIAL) and (scope.namespace, name.removesuffix(CA_SUFFIX)) not in granted:
+        if (scope.namespace, name) not in granted:
             return None
         roots_only = True
     secret = secret_at(secrets, name, scope.namespace)
@@ -91,7 +91,7 @@ def secret_at(secrets: Mapping[tuple[str, str], Secret], name: str, namespace: s
 
 
 def available_secret_names(
-    scope: ProxyAttributes, secrets: Mapping[tuple[str, str], Secret], elsewhere: Collection[tuple[str, str]]
+    scope: ProxyAttributes, secrets: Mapping[tuple[str, str], Secret], granted: Collection[tuple[str, str]]
 ) -> Iterator[str]:
     """All names for which a proxy gets a secret; the arguments are those of ``find_secret``."""
     for (namespace, name), secret in secrets.items():
@@ -101,7 +101,7 @@ def available_secret_names(
             yield f"{KUBERNETES_PREFIX}{name}"
             if (namespace, f"{name}{CA_SUFFIX}") not in secrets and value_of(secret, "ca.crt", "cacert"):
                 yield f"{KUBERNETES_PREFIX}{name}{CA_SUFFIX}"
-    for name in sorted(name for namespace, name in elsewhere if namespace == scope.namespace):
+    for name in sorted(name for namespace, name in granted if namespace == scope.namespace):
         names = (
             (name,) if name.endswith(CA_SUFFIX) or name.startswith(PASSWORD_PREFIXES) else (name, f"{name}{CA_SUFFIX}")
         )
@@ -139,14 +139,14 @@ def split_secret_name(name: str, namespace: str) -> tuple[str, str] | None:
     """
     if name.startswith(KUBERNETES_PREFIX):
         # The name may contain the namespace, but proxies may not have Secrets of other namespaces.
-        owner, _, plain = name.removeprefix(KUBERNETES_PREFIX).rpartition("/")
-        return (namespace, plain) if owner in {"", namespace} else None
+        owner, _, short_name = name.removeprefix(KUBERNETES_PREFIX).rpartition("/")
+        return (namespace, short_name) if owner in {"", namespace} else None
     if name.startswith((CREDENTIAL, *PASSWORD_PREFIXES)):
-        owner, _, plain = name.partition("://")[2].partition("/")
-        return owner, plain
+        owner, _, short_name = name.partition("://")[2].partition("/")
+        return owner, short_name
     if name.startswith(CONFIG_MAP):
-        owner, slash, plain = name.removeprefix(CONFIG_MAP).rpartition("/")
-        return owner if slash else namespace, f"{CONFIG_MAP_PREFIX}{plain}"
+        owner, slash, short_name = name.removeprefix(CONFIG_MAP).rpartition("/")
+        return owner if slash else namespace, f"{CONFIG_MAP_PREFIX}{short_name}"
     return None
 
 

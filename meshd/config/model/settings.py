@@ -86,6 +86,6 @@ def _applicable_configs(
     labels = dict(scope.labels)
     configs = [(each.namespace, selector_labels(each.resource), each.resource) for each in proxy_configs]
     for namespace in dict.fromkeys((root, scope.namespace)):
-        yield from islice((each for at, selector, each in configs if at == namespace and not selector), 1)
-    with_selector = ((selector, each) for at, selector, each in configs if at == scope.namespace and selector)
+        yield from islice((each for owner, selector, each in configs if owner == namespace and not selector), 1)
+    with_selector = ((selector, each) for owner, selector, each in configs if owner == scope.namespace and selector)
     yield from islice((each for selector, each in with_selector if selects(selector.items(), labels)), 1)

@@ -60,7 +60,14 @@ from meshd.config.model.gateway_api.listeners import (
     route_kinds,
 )
 from meshd.config.model.gateway_api.routes import is_gateway_parent, is_service_parent
-from meshd.config.model.gateway_api.tls import CIPHER_SUITES, MODES, OPTIONS, OWN_MODES, TERMINATE_MODE, ca_secret_name
+from meshd.config.model.gateway_api.tls import (
+    CIPHER_SUITES,
+    ISTIO_MODES,
+    MODES,
+    OPTIONS,
+    TERMINATE_MODE,
+    ca_secret_name,
+)
 from meshd.config.model.hosts import is_ip
 from meshd.config.validation import fields
 from meshd.config.validation.gateway import CIPHER_SUITES as KNOWN_SUITES
@@ -176,7 +183,7 @@ def _check_tls(listener: Listener, tls: ListenerTLSConfig, path: Path) -> Iterat
         if each.strip() and each.strip() not in KNOWN_SUITES:
             message = f'proxies do not support the cipher suite "{each.strip()}" and ignore it'
             yield warning((*path, "options", CIPHER_SUITES), message)
-    if tls.mode is TLSMode.TERMINATE and not tls.certificateRefs and terminate_mode not in OWN_MODES:
+    if tls.mode is TLSMode.TERMINATE and not tls.certificateRefs and terminate_mode not in ISTIO_MODES:
         report = warning if tls.options else error
         yield report(path, "without certificateRefs the listener has no certificate, so all TLS connections fail")
 

@@ -2,9 +2,35 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import attrs
 
 from meshd.protocol.snapshot.matches import Direction
+
+MANAGER: Final = "envoy.filters.network.http_connection_manager"
+TCP_PROXY: Final = "envoy.filters.network.tcp_proxy"
+ROUTER: Final = "envoy.filters.http.router"
+
+_OLD_NAMES: Final = {
+    "envoy.http_connection_manager": MANAGER,
+    "envoy.tcp_proxy": TCP_PROXY,
+    "envoy.rate_limit": "envoy.filters.http.ratelimit",
+    **{
+        f"envoy.listener.{each}": f"envoy.filters.listener.{each}"
+        for each in ("proxy_protocol", "tls_inspector", "http_inspector")
+    },
+    **{
+        f"envoy.{each}": f"envoy.filters.http.{each}"
+        for each in ("router", "buffer", "cors", "ext_authz", "fault", "grpc_web", "gzip", "lua")
+    },
+}
+"""The names of filters before Envoy 1.14."""
+
+
+def current_name(name: object) -> str:
+    """The name of a filter in today's Envoy."""
+    return _OLD_NAMES.get(str(name), str(name))
 
 
 @attrs.frozen

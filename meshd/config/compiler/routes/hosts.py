@@ -83,11 +83,11 @@ def external_virtual_hosts(view: ProxyView, scope: SidecarScope) -> list[Virtual
     if any(egress.port is not None and egress.port.number == LEGACY_PORT for egress in scope.egress):
         return []
     if view.external_hosts is None:
-        everywhere = [egress for egress in scope.egress if egress.port is None or egress.proxy][:1]
-        rules = (visible for egress in everywhere for visible in egress.rules)
+        for_all_ports = [egress for egress in scope.egress if egress.port is None or egress.proxy][:1]
+        rules = (visible for egress in for_all_ports for visible in egress.rules)
         if all(host.lower() in view.services for visible in rules for host in visible.hosts):
-            everywhere = []
-        found = (deduplicate_domains(_EgressHosts(view, egress).hosts(LEGACY_PORT)) for egress in everywhere)
+            for_all_ports = []
+        found = (deduplicate_domains(_EgressHosts(view, egress).hosts(LEGACY_PORT)) for egress in for_all_ports)
         view.external_hosts = [host for hosts in found for host in _hosts_without_service(view, hosts)]
     return view.external_hosts
 
@@ -160,12 +160,15 @@ class _EgressHosts:
 
     @cached_property
     def _positions(self) -> NameIndex[int]:
-        return NameIndex((host.lower(), at) for at, visible in enumerate(self.egress.rules) for host in visible.hosts)
+        return NameIndex(
+            (host.lower(), index) for index, visible in enumerate(self.egress.rules) for host in visible.hosts
+        )
 
     def _rules_of(self, hosts: Iterable[str]) -> list[VisibleVirtualService]:
         """The rules with a host that overlaps with one of these, in their order."""
         return [
-            self.egress.rules[at] for at in sorted({at for each in hosts for at in self._positions.overlapping(each)})
+            self.egress.rules[index]
+            for index in sorted({index for each in hosts for index in self._positions.overlapping(each)})
         ]
 
     def hosts(self, number: int) -> Iterator[VirtualHost]:
@@ -242,12 +245,12 @@ def service_host(
 
     Clients of a headless service also use the names of its workloads: ``db-0.db``.
     """
-    named = [each for host in (service.host, *aliases) for each in domains(host, viewer)]
+    host_names = [each for host in (service.host, *aliases) for each in domains(host, viewer)]
     if service.headless:
-        named += [f"*.{name}" for name in named]
+        host_names += [f"*.{name}" for name in host_names]
     return VirtualHost(
         name=names.virtual_host(service.host, port),
-        domains=tuple(dict.fromkeys((*named, *address_literals(tuple(filter(None, service.addresses_at(port))))))),
+        domains=tuple(dict.fromkeys((*host_names, *address_literals(tuple(filter(None, service.addresses_at(port))))))),
         routes=routes,
         service=service.host,
     )
@@ -279,20 +282,20 @@ def deduplicate_domains(hosts: Iterable[VirtualHost]) -> Iterator[VirtualHost]:
     A host without remaining domains, or with the name of an earlier one, is omitted.
     """
     listed = list(hosts)
-    full = {host.service.lower() for host in listed if host.service}
+    full_names = {host.service.lower() for host in listed if host.service}
     taken: set[str] = set()
-    named: set[str] = set()
+    host_names: set[str] = set()
     for host in listed:
         service_name = host.service.lower()
         free = tuple(
             domain
             for domain in host.domains
-            if domain not in taken and (not service_name or domain == service_name or domain not in full)
+            if domain not in taken and (not service_name or domain == service_name or domain not in full_names)
         )
-        if not free or host.name in named:
+        if not free or host.name in host_names:
             continue
         taken.update(free)
-        named.add(host.name)
+        host_names.add(host.name)
         yield host if len(free) == len(host.domains) else attrs.evolve(host, domains=free)
 
 

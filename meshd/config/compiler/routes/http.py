@@ -216,7 +216,7 @@ def inbound_retry_policy(retries: HTTPRetry | None, *, grpc: bool = False) -> Re
 
 
 def _retry_policy(retries: HTTPRetry, default: RetryPolicy) -> RetryPolicy | None:
-    """The settings that both have in common; None for no retries, which is also the result for a block without attempts."""
+    """The settings that both directions have; None for no retries, also for a block without attempts."""
     attempts = retries.attempts or 0
     if attempts <= 0:
         return None
@@ -238,7 +238,7 @@ def _retry_conditions(text: str) -> tuple[tuple[str, ...], tuple[int, ...]]:
 
 # Conversion of a VirtualService's http rules to routes.
 
-PER_MILLION = 10_000
+MILLIONTHS_PER_PERCENT = 10_000
 """Millionths in one percent."""
 
 NO_BACKEND_STATUS: Final = 500
@@ -322,21 +322,21 @@ def compile_routes(
     found: list[Route] = []
     for index, http in enumerate(rule.resource.http):
         resource, number = rule.http_origins[index] if rule.http_origins else (str(rule), index)
-        for at, match in enumerate(http.match or (None,)):
+        for match_index, match in enumerate(http.match or (None,)):
             if match is not None and not match_applies(match, rule.namespace, context):
                 continue
             compared = match if rule.accepts_unsupported else enforceable_match(http, match)
             route = _route(http, compared, bound)
             if route is None:
                 continue
-            which = at if http.match else -1
+            origin_match = match_index if http.match else -1
             if rule.gateway_api:
-                which = rule.http_matches[index]
-                route = _without_cluster(route)
+                origin_match = rule.http_matches[index]
+                route = _with_missing_cluster_status(route)
             if rule.http_additions:
                 route = _with_additions(route, rule.http_additions[index])
             prefix = match.statPrefix if match is not None else ""
-            found.append(attrs.evolve(route, origin=Origin(resource, number, which), stat_prefix=prefix))
+            found.append(attrs.evolve(route, origin=Origin(resource, number, origin_match), stat_prefix=prefix))
             if catches_all(route.match):
                 return tuple(found)
         if not http.match:
@@ -362,7 +362,7 @@ def _with_additions(route: Route, additions: RuleAdditions) -> Route:
     return attrs.evolve(route, match=match, action=action, filters=additions.filters, any_upgrade=True)
 
 
-def _without_cluster(route: Route) -> Route:
+def _with_missing_cluster_status(route: Route) -> Route:
     """A route of the Gateway API, which has its own response for destinations that do not exist."""
     if not isinstance(route.action, Forward):
         return route
@@ -374,7 +374,7 @@ def _route(http: HTTPRoute, match: HTTPMatchRequest | None, bound: BoundVirtualS
     if matched is None:
         return None
     name = ".".join(part for part in (http.name, match.name if match else "") if part)
-    changed = compile_header_edits(http.headers)
+    edits = compile_header_edits(http.headers)
     filters: tuple[FilterSpec, ...] = (
         *(() if http.fault is None else _fault(http.fault)),
         *compile_cors(http.corsPolicy),
@@ -388,16 +388,16 @@ def _route(http: HTTPRoute, match: HTTPMatchRequest | None, bound: BoundVirtualS
         if len(http.route) == 1:
             # With a single destination, its headers and host belong to the route and apply after those of the route.
             single = compile_header_edits(http.route[0].headers)
-            changed = HeaderEdits(
-                combine_header_operations(changed.request, single.request),
-                combine_header_operations(changed.response, single.response),
-                changed.host or single.host,
+            edits = HeaderEdits(
+                combine_header_operations(edits.request, single.request),
+                combine_header_operations(edits.response, single.response),
+                edits.host or single.host,
             )
-        rewrite, matched = _rewrite(http, matched, changed.host)
+        rewrite, matched = _rewrite(http, matched, edits.host)
         action = _forward(http, rewrite, bound)
     if action is None:
         return None
-    return Route(name, matched, action, filters, request_headers=changed.request, response_headers=changed.response)
+    return Route(name, matched, action, filters, request_headers=edits.request, response_headers=edits.response)
 
 
 def _forward(http: HTTPRoute, rewrite: Rewrite, bound: BoundVirtualService) -> Forward:
@@ -432,25 +432,25 @@ def _clusters(http: HTTPRoute, bound: BoundVirtualService) -> tuple[WeightedClus
     chosen = routed if http.session is not None else tuple(weighted) or routed
     found = []
     for each in chosen:
-        changed = compile_header_edits(each.headers)
+        edits = compile_header_edits(each.headers)
         cluster = bound.cluster(each.destination)
         weight = each.weight if weighted else 1
-        found.append(WeightedCluster(cluster, weight, changed.request, changed.response, changed.host))
+        found.append(WeightedCluster(cluster, weight, edits.request, edits.response, edits.host))
     return tuple(found)
 
 
 def _mirrors(http: HTTPRoute, bound: BoundVirtualService) -> tuple[Mirror, ...]:
     shares = [(each.destination, to_millionths(each.percentage, absent=100.0)) for each in http.mirrors]
     if http.mirror is not None:
-        older = 100.0 if http.mirrorPercent is None else http.mirrorPercent
-        shares.insert(0, (http.mirror, to_millionths(http.mirrorPercentage, absent=older)))
+        deprecated = 100.0 if http.mirrorPercent is None else http.mirrorPercent
+        shares.insert(0, (http.mirror, to_millionths(http.mirrorPercentage, absent=deprecated)))
     return tuple(Mirror(bound.cluster(destination), share) for destination, share in shares if share.per_million)
 
 
 def to_millionths(percent: ApiPercent | None, *, absent: float) -> Percent:
     """A percentage in millionths; ``absent`` is the default, in percent."""
     value = absent if percent is None else percent.value
-    return Percent(min(1_000_000, max(0, round(value * PER_MILLION))))
+    return Percent(min(1_000_000, max(0, round(value * MILLIONTHS_PER_PERCENT))))
 
 
 def _rewrite(http: HTTPRoute, match: RouteMatch, header_host: str) -> tuple[Rewrite, RouteMatch]:

@@ -59,10 +59,8 @@ def connection_match_applies(match: SourceMatchFields, owner: str, context: Matc
 
 
 def _is_source(match: SourceMatchFields, context: MatchContext) -> bool:
-    return selects(match.sourceLabels.items(), dict(context.labels)) and match.sourceNamespace in {
-        "",
-        context.namespace,
-    }
+    in_namespace = match.sourceNamespace in {"", context.namespace}
+    return in_namespace and selects(match.sourceLabels.items(), dict(context.labels))
 
 
 def string_match(match: ApiMatch, *, ignore_case: bool = False) -> StringMatch:
@@ -124,5 +122,5 @@ def _path_match(match: ApiMatch, *, ignore_case: bool) -> StringMatch | None:
 def catches_all(match: RouteMatch) -> bool:
     """True if the match applies to every request, so that no later rule is ever used."""
     path = match.path or ANY_PATH
-    anything = path.value == (".*" if path.kind is MatchKind.REGEX else "/") and path.kind is not MatchKind.EXACT
-    return anything and attrs.evolve(match, path=None) == RouteMatch()
+    any_path = path.value == (".*" if path.kind is MatchKind.REGEX else "/") and path.kind is not MatchKind.EXACT
+    return any_path and attrs.evolve(match, path=None) == RouteMatch()

@@ -48,11 +48,13 @@ def known_service(
     """
     numbers = tuple(ports)
     routed = tuple(routed)
-    clear = all(_port_number(each) in numbers or (not _port_number(each) and len(numbers) == 1) for each in routed)
-    if clear and not any(each.subset for each in routed):
+    ports_exist = all(
+        _port_number(each) in numbers or (not _port_number(each) and len(numbers) == 1) for each in routed
+    )
+    if ports_exist and not any(each.subset for each in routed):
         return None
     names = tuple(subsets())
-    if clear and all(not each.subset or each.subset in names for each in routed):
+    if ports_exist and all(not each.subset or each.subset in names for each in routed):
         return None
     return KnownService(host, numbers, names)
 
@@ -66,11 +68,7 @@ def missing_reason(known: KnownService, destination: Destination, port: int) -> 
         port: The port that applies. If the destination names none, it is that of the listener.
     """
     if port not in known.ports:
-        only = (
-            f"the service has only {_format_choices('port', known.ports)}"
-            if known.ports
-            else "the service has no ports"
-        )
+        only = "the service has " + (f"only {_format_choices('port', known.ports)}" if known.ports else "no ports")
         if _port_number(destination):
             return (
                 f"{known.host} exists, but the route names port {port}, and {only}: correct the port of the destination"

@@ -51,7 +51,7 @@ def _applies(bound: BoundVirtualService, match: TLSMatchAttributes | L4MatchAttr
 
 
 def tls_chains(
-    rules: tuple[BoundVirtualService, ...], cluster: str, ranges: tuple[str, ...], own_names: tuple[str, ...]
+    rules: tuple[BoundVirtualService, ...], cluster: str, ranges: tuple[str, ...], sni_hosts: tuple[str, ...]
 ) -> tuple[FilterChain, ...]:
     """TLS that a sidecar forwards: by the tls rules of the service's VirtualServices, else to the service.
 
@@ -59,7 +59,7 @@ def tls_chains(
         rules: The VirtualServices whose hosts overlap with the service's, in order.
         cluster: The cluster of the service.
         ranges: Its CIDRs; () if it has addresses or none.
-        own_names: Its server names, if the address alone does not identify it, else ().
+        sni_hosts: Its server names, if the address alone does not identify it, else ().
     """
     found: dict[FilterChainMatch, FilterChain] = {}
     for bound in rules:
@@ -67,7 +67,7 @@ def tls_chains(
             chain_match = connection_match(match.sniHosts, match.destinationSubnets or ranges)
             found.setdefault(chain_match, FilterChain(f"{cluster}-tls-{len(found)}", chain_match, tcp=proxy))
     if not found:
-        return (FilterChain(cluster, connection_match(own_names, ranges), tcp=TcpProxy(((cluster, 1),))),)
+        return (FilterChain(cluster, connection_match(sni_hosts, ranges), tcp=TcpProxy.to(cluster)),)
     return tuple(found.values())
 
 
@@ -76,7 +76,7 @@ def tcp_chains(
 ) -> tuple[FilterChain, ...]:
     """Bytes that a sidecar forwards: by the tcp rules up to the first one for any address, else to the service."""
     found: dict[FilterChainMatch, FilterChain] = {}
-    anywhere = connection_match((), ranges)
+    any_address = connection_match((), ranges)
     for bound in rules:
         for index, tcp in enumerate(bound.rule.resource.tcp):
             matches = [match for match in tcp.match if _applies(bound, match)]
@@ -84,12 +84,12 @@ def tcp_chains(
                 continue
             has_subnets = all(match.destinationSubnets for match in matches)
             subnets = [each for match in matches for each in match.destinationSubnets] if has_subnets else []
-            chain_match = connection_match((), tuple(subnets)) if subnets else anywhere
+            chain_match = connection_match((), tuple(subnets)) if subnets else any_address
             name = f"{cluster}-tcp-{len(found)}" if subnets else cluster
             found.setdefault(chain_match, FilterChain(name, chain_match, tcp=_proxy(bound, tcp.route, "tcp", index)))
-            if chain_match == anywhere:
+            if chain_match == any_address:
                 return tuple(found.values())
-    found.setdefault(anywhere, FilterChain(cluster, anywhere, tcp=TcpProxy(((cluster, 1),))))
+    found.setdefault(any_address, FilterChain(cluster, any_address, tcp=TcpProxy.to(cluster)))
     return tuple(found.values())
 
 

@@ -87,9 +87,9 @@ def resolve_collectors(view: ProxyView, logs: BothAccessLogs | None) -> tuple[Bo
         original = target.collector
         if original is None:
             return target
-        remote = log_service_of(provider_named(original.provider, view.config) or ExtensionProvider())
-        assert remote is not None
-        cluster = found[original.provider] = find_collector_cluster(view, remote.service, remote.port, http2=True)
+        service = log_service_of(provider_named(original.provider, view.config) or ExtensionProvider())
+        assert service is not None
+        cluster = found[original.provider] = find_collector_cluster(view, service.service, service.port, http2=True)
         collector = attrs.evolve(
             original,
             labels=tuple((name, layout_for(form, view.scope.reads)) for name, form in original.labels),
@@ -100,8 +100,8 @@ def resolve_collectors(view: ProxyView, logs: BothAccessLogs | None) -> tuple[Bo
         )
         return attrs.evolve(target, collector=collector)
 
-    both = BothAccessLogs(tuple(map(with_cluster, logs.client)), tuple(map(with_cluster, logs.server)))
-    return both, ExtraClusters(
+    resolved = BothAccessLogs(tuple(map(with_cluster, logs.client)), tuple(map(with_cluster, logs.server)))
+    return resolved, ExtraClusters(
         tuple(one for each in found.values() for one in each.clusters),
         tuple(one for each in found.values() for one in each.endpoints),
     )
@@ -124,8 +124,8 @@ def access_log(config: MeshConfig, snapshot_format: int = FORMAT) -> AccessLog:
 
     If they are not valid, it has Istio's default format, and validation warns about them.
     """
-    wanted = AccessLog(encoding=config.accessLogEncoding.value, layout=config.accessLogFormat)
-    return attrs.evolve(wanted, layout=layout_for(usable_layout(wanted), snapshot_format)) if wanted.layout else wanted
+    log = AccessLog(encoding=config.accessLogEncoding.value, layout=config.accessLogFormat)
+    return attrs.evolve(log, layout=layout_for(usable_layout(log), snapshot_format)) if log.layout else log
 
 
 def compile_access_logs(telemetries: Iterable[NamedResource[Telemetry]], config: MeshConfig) -> BothAccessLogs | None:
@@ -179,8 +179,8 @@ def logger_of(name: str, provider: EnvoyFileAccessLogProvider) -> LogTarget:
     path, form, omit = _log_path(provider.path or DEFAULT_LOG_PATH), provider.logFormat, provider.omitEmptyValues
     if form is None and name == BUILT_IN_PROVIDER and not omit:
         return LogTarget(path)
-    wanted = log_format_of(form)
-    return LogTarget(path, wanted.encoding, usable_layout(wanted), omit)
+    log_format = log_format_of(form)
+    return LogTarget(path, log_format.encoding, usable_layout(log_format), omit)
 
 
 def merge_logs(
@@ -207,11 +207,13 @@ def merge_logs(
         }
         active = {provider.name for entry in entries for provider in entry.providers} or active
     found: dict[str, str | None] = {}
-    named = default
+    provider_names = default
     for entry in (entry for level in levels for entry in level):
-        named = tuple(provider.name for provider in entry.providers) or named
+        provider_names = tuple(provider.name for provider in entry.providers) or provider_names
         if _applies_to_side(entry, side):
-            found |= {name: None if entry.disabled else conditions.get(name, "") for name in named if name in active}
+            found |= {
+                name: None if entry.disabled else conditions.get(name, "") for name in provider_names if name in active
+            }
     return found
 
 

@@ -46,12 +46,12 @@ def _measures(overrides: Iterable[MetricsOverrides], side: WorkloadMode) -> Meas
         match = override.match or MetricSelector()
         if match.mode not in {side, WorkloadMode.CLIENT_AND_SERVER}:
             continue
-        everything = match.customMetric is None and match.metric in {None, IstioMetric.ALL_METRICS}
+        all_metrics = match.customMetric is None and match.metric in {None, IstioMetric.ALL_METRICS}
         # Any other override of a metric enables all metrics again (Istio).
-        disabled = everything and bool(override.disabled)
+        disabled = all_metrics and bool(override.disabled)
         if disabled:
             continue
-        for name in METRIC_NAMES.values() if everything else (name_of(match),):
+        for name in METRIC_NAMES.values() if all_metrics else (name_of(match),):
             if override.disabled is not None:
                 merged[name].disabled = override.disabled
             merged[name].tags.update(override.tagOverrides)
@@ -98,5 +98,5 @@ def compile_measures(telemetries: Iterable[NamedResource[Telemetry]], config: Me
             matching = [override for named, override in overrides if name in named]
             found = BothMeasures(_measures(matching, WorkloadMode.CLIENT), _measures(matching, WorkloadMode.SERVER))
             return None if found == BothMeasures() else found
-    nothing = Measures(disabled=True)
-    return BothMeasures(nothing, nothing)
+    disabled = Measures(disabled=True)
+    return BothMeasures(disabled, disabled)

@@ -30,12 +30,12 @@ from meshd.protocol.snapshot.tracing import Naming, Propagation, Tag, TagKind, T
 
 def with_tracing(listener: Listener, specification: Tracing, operations: tuple[tuple[str, str], ...]) -> Listener:
     """A listener with tracing; ``operations`` are the names of spans, by route table."""
-    known = dict(operations)
+    by_table = dict(operations)
 
     def chain(each: FilterChain) -> FilterChain:
         if each.http is None:
             return each
-        with_operation = attrs.evolve(specification, operation=known.get(each.http.route_table, ""))
+        with_operation = attrs.evolve(specification, operation=by_table.get(each.http.route_table, ""))
         return attrs.evolve(each, http=attrs.evolve(each.http, filters=(with_operation, *each.http.filters)))
 
     return listener.map_chains(chain)
@@ -124,8 +124,8 @@ def merge_tracing(entries: Iterable[TelemetryTracing], *, client: bool) -> Telem
 def _side_from_provider(view: ProxyView, entries: Iterable[TelemetryTracing], *, client: bool) -> SideTracing | None:
     """The settings with a provider and Telemetries."""
     settings = merge_tracing(entries, client=client)
-    named = [each.name for each in settings.providers] or list(view.config.defaultProviders.tracing)
-    provider = provider_named(named[0], view.config) if named and not settings.disableSpanReporting else None
+    names = [each.name for each in settings.providers] or list(view.config.defaultProviders.tracing)
+    provider = provider_named(names[0], view.config) if names and not settings.disableSpanReporting else None
     target = collector_of(view, provider) if provider is not None else None
     if provider is None or target is None:
         return None
@@ -141,10 +141,10 @@ def _side_from_provider(view: ProxyView, entries: Iterable[TelemetryTracing], *,
         istio_tags=settings.enableIstioTags is not False,
     )
     if (zipkin := provider.zipkin) is not None:
-        both = zipkin.traceContextOption is TraceContextOption.USE_B3_WITH_W3C_PROPAGATION
+        with_w3c = zipkin.traceContextOption is TraceContextOption.USE_B3_WITH_W3C_PROPAGATION
         tracing = attrs.evolve(
             tracing,
-            propagation=Propagation.B3_AND_W3C if both else Propagation.B3,
+            propagation=Propagation.B3_AND_W3C if with_w3c else Propagation.B3,
             long_ids=not zipkin.enable64bitTraceId,
             longest_path=zipkin.maxTagLength or tracing.longest_path,
         )
@@ -208,11 +208,8 @@ def _tag(name: str, tag: CustomTag | ProxyTag, metadata: Mapping[str, str], snap
         return Tag(name, TagKind.ENVIRONMENT, variable.name, variable.defaultValue)
     if tag.header is not None:
         return Tag(name, TagKind.HEADER, tag.header.name, tag.header.defaultValue)
-    form = (
-        layout_for(tag.formatter.value, snapshot_format)
-        if isinstance(tag, CustomTag) and tag.formatter is not None
-        else ""
-    )
+    formatter = tag.formatter if isinstance(tag, CustomTag) else None
+    form = "" if formatter is None else layout_for(formatter.value, snapshot_format)
     return Tag(name, TagKind.FORMAT, form) if form and not log_format_error(AccessLog(layout=form)) else None
 
 

@@ -55,10 +55,10 @@ class RestrictedService:
 
     def refusal(self, account: str) -> str:
         """The reason for the rejection, and how to fix it."""
-        (named, source), *_ = sorted(self.accounts.items())
+        (allowed, source), *_ = sorted(self.accounts.items())
         return (
-            f"{account} may not serve {self.service}, because {source} names {named.rpartition('/')[2]};"
-            f" start the sidecar with --service-account {named.rpartition('/')[2]}, or create a WorkloadGroup with the"
+            f"{account} may not serve {self.service}, because {source} names {allowed.rpartition('/')[2]};"
+            f" start the sidecar with --service-account {allowed.rpartition('/')[2]}, or create a WorkloadGroup with the"
             f" service's labels and serviceAccount: {account}"
         )
 
@@ -94,16 +94,15 @@ class AccountRestrictions:
         if not accounts:
             return selected, None
         restriction = RestrictedService(service.host, service.namespace, service.selector, accounts)
-        return [
-            each for each in selected if not each.registered or restriction.admits(each.service_account)
-        ], restriction
+        admitted = [each for each in selected if not each.registered or restriction.admits(each.service_account)]
+        return admitted, restriction
 
     def _allowed_accounts(
         self, service: Service, document: Document, found: Iterable[Workload]
     ) -> Iterator[tuple[str, str]]:
-        where = f"{document.kind} {document.namespace}/{document.name}"
+        resource = f"{document.kind} {document.namespace}/{document.name}"
         for account in _declared_accounts(document):
-            yield account, where
+            yield account, resource
         for group in self._groups.get((service.namespace, *service.selector[0]), ()):
             if selects(service.selector, group.labels):
                 yield f"{service.namespace}/{group.account}", f"WorkloadGroup {service.namespace}/{group.name}"

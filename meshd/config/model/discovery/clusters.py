@@ -44,11 +44,11 @@ def with_location(workload: Workload, networks: Networks, home: str) -> Workload
     """A workload with the labels of its cluster and network. ``home``: the control plane's cluster, "" if it is in none."""
     # The cluster of a pod is known; a sidecar sends its cluster when it registers.
     cluster = workload.cluster or ("" if workload.pod else workload.labels.get(CLUSTER, "")) or home
-    other = "" if cluster == home else cluster
+    remote = "" if cluster == home else cluster
     has_networks = networks.clusters or networks.blocks
-    network = networks.network_of(workload.labels, workload.address, other) if has_networks else ""
-    known = {name: value for name, value in ((CLUSTER, cluster), (NETWORK, network)) if value}
-    return attrs.evolve(workload, labels=Map({**workload.labels, **known}), cluster=other) if known else workload
+    network = networks.network_of(workload.labels, workload.address, remote) if has_networks else ""
+    labels = {name: value for name, value in ((CLUSTER, cluster), (NETWORK, network)) if value}
+    return attrs.evolve(workload, labels=Map({**workload.labels, **labels}), cluster=remote) if labels else workload
 
 
 def is_local(host: str, settings: Iterable[ServiceSettings]) -> bool:
@@ -80,7 +80,7 @@ def view_of_cluster(
     to its port.
     """
     local = {address for each in services for address in each.addresses_in(cluster)}
-    seen = tuple(_with_own_addresses(each, cluster, local) for each in services)
+    seen = tuple(_with_cluster_addresses(each, cluster, local) for each in services)
     visible = {**backends}
     for service in services:
         key = (service.host, service.namespace)
@@ -106,7 +106,7 @@ def _unique_hostnames(listed: tuple[Backend, ...], cluster: str) -> tuple[Backen
     )
 
 
-def _with_own_addresses(service: Service, cluster: str, local: set[str]) -> Service:
+def _with_cluster_addresses(service: Service, cluster: str, local: set[str]) -> Service:
     if not service.cluster_addresses:
         return service
     addresses = service.addresses_in(cluster)

@@ -209,18 +209,18 @@ class _Steps:
     def __init__(self, settings: _Settings, kinds: Mapping[str, Mapping[Key, Document]]) -> None:
         self.settings = settings
         self._kinds = kinds
-        self._servers = AccountRestrictions(settings.groups)
+        self._restrictions = AccountRestrictions(settings.groups)
         self._dataflow = flow = Dataflow()
         self._nodes, self._documents = Step(flow, self._add_node), Step(flow, self._add_document)
-        unite, discover = Step(flow, self._unite), Step(flow, self._discover)
+        merge_sidecars, discover = Step(flow, self._merge_sidecars), Step(flow, self._discover)
         self._localities: Index[str, tuple[str]] = Index(flow)
-        self._at_address: Index[tuple[str, str, str], _RankedWorkload] = Index(flow, unite)
+        self._at_address: Index[tuple[str, str, str], _RankedWorkload] = Index(flow, merge_sidecars)
         """Pods and registrations by namespace, address and service account."""
         self._by_label: Index[tuple[str, str, str], _RankedWorkload] = Index(flow)
         self._pods: Index[tuple[str, str], _RankedWorkload] = Index(flow)
         self._pod_names: Index[str, Key] = Index(flow)
         """The pods by namespace."""
-        self._listed: Index[tuple[str, str], Document] = Index(flow)
+        self._slices: Index[tuple[str, str], Document] = Index(flow)
         """The EndpointSlices and Endpoints by the namespace and name of their Service."""
         self._declared: Index[ServiceKey, tuple[Document, Service]] = Index(flow, discover)
         self._discovered: dict[ServiceKey, _HostServices] = {}
@@ -237,13 +237,8 @@ class _Steps:
             return self._registry
         last, after = self._registry, {key: self._discovered.get(key, _NO_SERVICES) for key in before}
         backends = last.backends.updated({key: each.backends for key, each in after.items()})
-        problems = last.health_problems.updated(
-            {
-                key: each.health_problem
-                for key, each in after.items()
-                if each.health_problem != before[key].health_problem
-            }
-        )
+        changed = (key for key in after if after[key].health_problem != before[key].health_problem)
+        problems = last.health_problems.updated({key: after[key].health_problem for key in changed})
         old, new = ([one for each in some.values() for one in each.restrictions] for some in (before, after))
         found = attrs.evolve(
             last, backends=backends, health_problems=problems, restrictions=last.restrictions.updated(old, new)
@@ -251,8 +246,8 @@ class _Steps:
         if all(each.services is before[key].services for key, each in after.items()):
             self._registry = attrs.evolve(found, serving=last.serving.moved(backends))
         else:
-            gone, added = ([one for each in some.values() for one in each.services] for some in (before, after))
-            services, by_host = _replace_services(last, gone, added)
+            removed, added = ([one for each in some.values() for one in each.services] for some in (before, after))
+            services, by_host = _replace_services(last, removed, added)
             serving = last.serving.moved(backends, services)
             self._registry = attrs.evolve(found, services=services, serving=serving, by_host=by_host)
         return self._registry
@@ -274,9 +269,9 @@ class _Steps:
                 for service in from_service_entry(document, settings.export_to, defaults):
                     self._declared.put((service.host, key.namespace), (document, service))
             case "EndpointSlice":
-                self._listed.put((key.namespace, document.labels.get(SERVICE_NAME, "")), document)
+                self._slices.put((key.namespace, document.labels.get(SERVICE_NAME, "")), document)
             case "Endpoints":
-                self._listed.put((key.namespace, key.name), document)
+                self._slices.put((key.namespace, key.name), document)
             case "Pod":
                 (locality,) = self._localities.one(str(document.resource.get("spec", "nodeName"))) or ("",)
                 self._pod_names.put(key.namespace, key)
@@ -294,9 +289,9 @@ class _Steps:
     def _add_at_address(self, rank: tuple[Any, ...], workload: Workload) -> None:
         self._at_address.put((workload.namespace, workload.address, workload.service_account), (rank, workload))
 
-    def _unite(self, place: tuple[str, str, str]) -> None:
+    def _merge_sidecars(self, key: tuple[str, str, str]) -> None:
         """Add each workload once: a pod and the registration of its sidecar are one workload."""
-        found = sorted(self._at_address.get(place), key=_RANK)
+        found = sorted(self._at_address.get(key), key=_RANK)
         sidecars = [each for each in found if not each[1].pod]
         for rank, pod in (each for each in found if each[1].pod):
             pod_sidecars = [sidecar for _, sidecar in sidecars if runs_in(sidecar, pod)]
@@ -336,19 +331,19 @@ class _Steps:
         host, namespace = key
         parts, restrictions = [], []
         for document, service in declared:
-            selected, restriction = self._servers.of(service, document, self._select(namespace, service.selector))
+            selected, restriction = self._restrictions.of(service, document, self._select(namespace, service.selector))
             restrictions += [] if restriction is None else [restriction]
             if document.kind == "Service":
                 pods = Pods(self._find_pod, self._pod_names.get, self.settings.home)
-                listed = sorted(self._listed.get((namespace, document.name)), key=_AGE)
+                listed = sorted(self._slices.get((namespace, document.name)), key=_AGE)
                 if self.settings.has_nginx and not service.selector:
                     listed = [with_target_ports(service, each) for each in listed]
                 parts.append(_kubernetes_backends(document, service, listed, selected, pods))
             else:
                 parts.append(backends_of_entry(service, document.resource, document, selected))
         backends = merge_backends(parts)
-        if closed := self._select(namespace, ((EXCLUDED_FROM, host),)):
-            backends = without_excluded(backends, closed)
+        if excluded := self._select(namespace, ((EXCLUDED_FROM, host),)):
+            backends = without_excluded(backends, excluded)
         services = merge_services_by_visibility(service for _, service in declared)
         problem = None
         is_served = any(not each.unready for _, listed in backends for each in listed)
@@ -362,32 +357,34 @@ _NO_SERVICES: Final = _HostServices()
 
 
 def _replace_services(
-    last: ServiceRegistry, gone: Sequence[Service], added: Sequence[Service]
+    last: ServiceRegistry, removed: Sequence[Service], added: Sequence[Service]
 ) -> tuple[tuple[Service, ...], dict[str, tuple[Service, ...]]]:
     """All services in their order and by host, after a change."""
-    services = difference(gone, last.services)[1] if gone else list(last.services)
+    services = difference(removed, last.services)[1] if removed else list(last.services)
     for each in sorted(added, key=_SERVICE_ORDER):
         insort(services, each, key=_SERVICE_ORDER)
     by_host = dict(last.by_host)
-    affected = [one for host in {each.host for each in (*gone, *added)} for one in by_host.pop(host, ())]
-    by_host |= index_by_host(sorted((*difference(gone, affected)[1], *added), key=_SERVICE_ORDER))
+    affected = [one for host in {each.host for each in (*removed, *added)} for one in by_host.pop(host, ())]
+    by_host |= index_by_host(sorted((*difference(removed, affected)[1], *added), key=_SERVICE_ORDER))
     return tuple(services), by_host
 
 
 def _kubernetes_backends(
-    document: Document, service: Service, listed: Sequence[Document], selected: Iterable[Workload], pods: Pods
+    document: Document, service: Service, documents: Sequence[Document], selected: Iterable[Workload], pods: Pods
 ) -> Backends:
-    """The endpoints of a service. ``listed``: its endpoints from the cluster, in one or both of their two forms."""
+    """The endpoints of a service. ``documents``: its endpoints from the cluster, in one or both of their two forms."""
     spec = document.resource
     if service.source is Source.DNS:
         return backends_of_names(service, (spec.externalName,))
     # For pods, the cluster decides about endpoints and ports. Without a cluster, the sidecars do.
-    direct = (each for each in selected if not each.pod or (each.inbound_port and not listed))
+    direct = (each for each in selected if not each.pod or (each.inbound_port and not documents))
     parts = [backends_of_workloads(service, direct)]
-    if slices := [each.resource for each in listed if each.kind == "EndpointSlice"]:
+    if slices := [each.resource for each in documents if each.kind == "EndpointSlice"]:
         parts.append(backends_of_slices(service, slices, pods))
-    elif listed:
-        parts.append(backends_of_endpoints(service, listed[0].resource, pods, not_ready=spec.publishNotReadyAddresses))
+    elif documents:
+        parts.append(
+            backends_of_endpoints(service, documents[0].resource, pods, not_ready=spec.publishNotReadyAddresses)
+        )
     return merge_backends(parts)
 
 

@@ -89,8 +89,8 @@ class KnownWorkload:
     @property
     def has_proxy(self) -> bool:
         """Whether the sidecar was injected."""
-        both = (*self.containers, *self.init_containers)
-        return any(each.get("name") == PROXY and each.get("image") for each in both)
+        containers = (*self.containers, *self.init_containers)
+        return any(each.get("name") == PROXY and each.get("image") for each in containers)
 
 
 DEFAULT_GATEWAY: Final = KnownWorkload(
@@ -226,8 +226,8 @@ def node_locality(node: Document) -> str:
     )
 
 
-def from_pod(pod: Document, place: str = "") -> Workload:
-    """The workload of a pod. ``place`` is the locality of its node, which counts if the pod has no locality labels.
+def from_pod(pod: Document, locality: str = "") -> Workload:
+    """The workload of a pod. ``locality`` is the locality of its node, which counts if the pod has no locality labels.
 
     A pod without an address is not an endpoint.
     """
@@ -240,7 +240,7 @@ def from_pod(pod: Document, place: str = "") -> Workload:
         labels=labels,
         service_account=service_account_of(spec),
         mtls=labels.get(TLS_MODE) == "istio",
-        locality=locality_of(labels) or place,
+        locality=locality_of(labels) or locality,
         health_problem=_unhealthy_reason(pod),
         node=str(look_up(spec, "nodeName") or ""),
         pod=pod.name,
@@ -273,8 +273,8 @@ def _unhealthy_reason(pod: Document) -> str:
 
 def _named_ports(spec: Any) -> Map[str, int]:
     """The TCP ports that the containers name. If two have the same name, the first one counts (Kubernetes)."""
-    initial = look_up(spec, "initContainers") or ()
-    sidecars = (each for each in initial if look_up(each, "restartPolicy") == "Always")
+    init_containers = look_up(spec, "initContainers") or ()
+    sidecars = (each for each in init_containers if look_up(each, "restartPolicy") == "Always")
     found: dict[str, int] = {}
     for container in (*(look_up(spec, "containers") or ()), *sidecars):
         for port in look_up(container, "ports") or ():
@@ -375,10 +375,10 @@ def with_target_ports(service: Service, document: Document) -> Document:
         )
         return attrs.evolve(part, ports=tuple(ports))
 
-    listed = document.resource
-    if isinstance(listed, Endpoints):
-        return attrs.evolve(document, resource=attrs.evolve(listed, subsets=tuple(map(completed, listed.subsets))))
-    return attrs.evolve(document, resource=completed(listed))
+    resource = document.resource
+    if isinstance(resource, Endpoints):
+        return attrs.evolve(document, resource=attrs.evolve(resource, subsets=tuple(map(completed, resource.subsets))))
+    return attrs.evolve(document, resource=completed(resource))
 
 
 def _rows_of(service: Service, endpoint_slice: EndpointSlice, pods: Pods) -> Iterator[_EndpointRow]:
@@ -424,10 +424,10 @@ def _single_ip_family(service: Service, rows: list[_EndpointRow]) -> Iterator[_E
     if service.headless:
         yield from rows
         return
-    preferred = ":" in next(iter(service.addresses), "")
-    first = {row.pod.pod for row in rows if row.pod is not None and (":" in row.address) is preferred}
+    prefers_ipv6 = ":" in next(iter(service.addresses), "")
+    preferred_pods = {row.pod.pod for row in rows if row.pod is not None and (":" in row.address) is prefers_ipv6}
     for row in rows:
-        if row.pod is None or row.pod.pod not in first or (":" in row.address) is preferred:
+        if row.pod is None or row.pod.pod not in preferred_pods or (":" in row.address) is prefers_ipv6:
             yield row
 
 
@@ -450,16 +450,16 @@ def _backend(service: Service, row: _EndpointRow, port: int) -> Backend:
     pod = row.pod or Workload("", service.namespace, row.address, labels=row.labels, cluster=row.cluster)
     # Without traffic capture, the sidecar has an inbound port of its own, which serves only one port of the
     # application.
-    has_own_port = pod.inbound_port > 0 and pod.app_port == port
+    has_inbound_port = pod.inbound_port > 0 and pod.app_port == port
     return Backend(
         row.address,
-        pod.inbound_port if has_own_port else port,
+        pod.inbound_port if has_inbound_port else port,
         port,
         name=pod.name,
         namespace=pod.namespace,
         labels=pod.labels,
         service_account=pod.service_account,
-        mtls=pod.mtls or has_own_port,
+        mtls=pod.mtls or has_inbound_port,
         locality=pod.locality or row.locality,
         node=pod.node or row.node,
         # The DNS of Kubernetes has no name for an unready pod.

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import StrEnum
-from typing import Final
+from typing import Final, NamedTuple
 
 REGION: Final = "topology.kubernetes.io/region"
 ZONE: Final = "topology.kubernetes.io/zone"
@@ -25,14 +25,19 @@ _LOCALITY_LABELS: Final = frozenset({REGION, ZONE, SUBZONE, NODE, NETWORK, CLUST
 DISTRIBUTION: Final = "networking.istio.io/traffic-distribution"
 """Annotation of a Service, a ServiceEntry or their namespace, with the same values as ``spec.trafficDistribution``."""
 
-Parts = tuple[str, str, str]
-"""Region, zone, subzone; "" means unknown."""
+
+class Locality(NamedTuple):
+    """The parts of a locality; "" means unknown."""
+
+    region: str
+    zone: str
+    subzone: str
 
 
 class TrafficDistribution(StrEnum):
     """The endpoints that callers of a service prefer (``trafficDistribution``)."""
 
-    ANYBODY = ""
+    ANY = ""
     ZONE = "PreferSameZone"
     NODE = "PreferSameNode"
 
@@ -49,22 +54,21 @@ def traffic_distribution(setting: str, *annotated: Mapping[str, str]) -> Traffic
     if setting.lower() in _DISTRIBUTIONS:
         return _DISTRIBUTIONS[setting.lower()]
     values = (annotations.get(DISTRIBUTION, "") for annotations in annotated)
-    return _DISTRIBUTIONS.get(next((value for value in values if value), "").lower(), TrafficDistribution.ANYBODY)
+    return _DISTRIBUTIONS.get(next((value for value in values if value), "").lower(), TrafficDistribution.ANY)
 
 
 def locality_of(labels: Mapping[str, str]) -> str:
     """The locality in a workload's labels; "" if there is none."""
     parts = [labels.get(name, "") for name in (REGION, ZONE, SUBZONE)]
     if any(parts):
-        return format_locality(parts[0], parts[1], parts[2])
+        return format_locality(*parts)
     label = next((labels[name] for name in FULL_LOCALITY_LABELS if labels.get(name)), "")
     return format_locality(*split_locality(label if "/" in label else label.replace(".", "/")))
 
 
-def split_locality(locality: str) -> Parts:
+def split_locality(locality: str) -> Locality:
     """Region, zone and subzone."""
-    region, zone, subzone = (*locality.split("/", 3), "", "", "")[:3]
-    return region, zone, subzone
+    return Locality(*(*locality.split("/", 3), "", "")[:3])
 
 
 def format_locality(region: str, zone: str, subzone: str) -> str:
@@ -77,13 +81,15 @@ def merge_locality_labels(labels: Mapping[str, str], known: Mapping[str, str]) -
     return {**known, **labels} if labels.keys() <= _LOCALITY_LABELS else labels
 
 
-def matches_locality(locality: Parts, rule: str) -> bool:
+def matches_locality(locality: Locality, rule: str) -> bool:
     """Whether a locality matches that of a rule: ``us-west/*`` and ``us-west`` match all zones of the region."""
     region, zone, subzone = split_locality(rule)
-    return region in {"*", locality[0]} and zone in {"*", "", locality[1]} and subzone in {"*", "", locality[2]}
+    return (
+        region in {"*", locality.region} and zone in {"*", "", locality.zone} and subzone in {"*", "", locality.subzone}
+    )
 
 
-def with_locality(labels: Mapping[str, str], locality: Parts, node: str = "") -> Mapping[str, str]:
+def with_locality(labels: Mapping[str, str], locality: Locality, node: str = "") -> Mapping[str, str]:
     """The labels of a workload, with its locality if that is known."""
     known = zip((REGION, ZONE, SUBZONE, NODE), (*locality, node), strict=True)
     return {**labels, **{name: value for name, value in known if value}}

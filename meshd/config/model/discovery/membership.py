@@ -50,7 +50,7 @@ class ProxyServiceIndex:
 
     _services: tuple[Service, ...]
     _backends: Mapping[tuple[str, str], Backends]
-    _found: _Index | None = attrs.field(default=None, init=False, eq=False, repr=False)
+    _cached_index: _Index | None = attrs.field(default=None, init=False, eq=False, repr=False)
     _targets: dict[ProxyAttributes, tuple[frozenset[tuple[str, str]], tuple[Target, ...]]] = attrs.field(
         factory=dict, init=False, eq=False, repr=False
     )
@@ -104,8 +104,8 @@ class ProxyServiceIndex:
         for service in self.candidates(namespace, (), address):
             for _, listed in self._backends[service.host, namespace]:
                 for each in (each for each in listed if each.host == address):
-                    place = (each.locality if split_locality(each.locality)[0] else "", each.node)
-                    found = place if any(place) else found
+                    location = (each.locality if split_locality(each.locality).region else "", each.node)
+                    found = location if any(location) else found
         return found
 
     def moved(
@@ -113,18 +113,20 @@ class ProxyServiceIndex:
     ) -> ProxyServiceIndex:
         """The same with other endpoints, and with other services if they are given."""
         after = ProxyServiceIndex(self._services if services is None else services, backends)
-        if self._found is None:
+        if self._cached_index is None:
             return after
         gone, appeared = (
             [one for one in some if not one.alias] for some in difference(self._services, after._services)
         )
         keys = {*changed_keys(self._backends, backends), *((each.host, each.namespace) for each in (*gone, *appeared))}
-        by_key = update_groups(self._found.by_key, _index_by_key(gone), _index_by_key(appeared))
-        by_label = update_groups(self._found.by_label, _index_by_label(gone), labelled := _index_by_label(appeared))
-        removed = _index_by_address(self._found.by_key, self._backends, keys)
+        by_key = update_groups(self._cached_index.by_key, _index_by_key(gone), _index_by_key(appeared))
+        by_label = update_groups(
+            self._cached_index.by_label, _index_by_label(gone), labelled := _index_by_label(appeared)
+        )
+        removed = _index_by_address(self._cached_index.by_key, self._backends, keys)
         added = _index_by_address(by_key, backends, keys)
-        after._found = _Index(by_key, by_label, update_groups(self._found.by_address, removed, added))
-        addresses, labels = {at for at, _ in added}, {at for at, _ in labelled}
+        after._cached_index = _Index(by_key, by_label, update_groups(self._cached_index.by_address, removed, added))
+        addresses, labels = {key for key, _ in added}, {key for key, _ in labelled}
         after._targets = {
             scope: known
             for scope, known in self._targets.items()
@@ -135,11 +137,11 @@ class ProxyServiceIndex:
         return after
 
     def _index(self) -> _Index:
-        if self._found is None:
+        if self._cached_index is None:
             empty = ProxyServiceIndex((), {})
-            empty._found = _Index()
-            self._found = empty.moved(self._backends, self._services)._index()
-        return self._found
+            empty._cached_index = _Index()
+            self._cached_index = empty.moved(self._backends, self._services)._index()
+        return self._cached_index
 
 
 def _index_by_key(services: Iterable[Service]) -> list[tuple[tuple[str, ...], Service]]:

@@ -118,7 +118,7 @@ def networks_of(
     """
     networks = settings.networks if settings is not None else Map[str, Any]()
     entries: dict[tuple[str, str], set[NetworkGateway]] = {}
-    named: dict[str, list[_GatewayService]] = {}
+    by_service: dict[str, list[_GatewayService]] = {}
     blocks: list[tuple[str, str]] = []
     clusters: dict[str, str] = {}
     for name, network in networks.items():
@@ -133,16 +133,18 @@ def networks_of(
             elif gateway.registryServiceName:
                 # If the control plane's cluster has no configured name, any registry name can mean it.
                 owners = listed if home else listed and listed | {""}
-                named.setdefault(gateway.registryServiceName, []).append(_GatewayService(name, gateway.port, owners))
+                by_service.setdefault(gateway.registryServiceName, []).append(
+                    _GatewayService(name, gateway.port, owners)
+                )
     clusters |= dict(_networks_from_namespaces(namespaces))
     for service in _documents_of_clusters(services):
-        for network_name, port in _networks_of_service(service, named):
+        for network_name, port in _networks_of_service(service, by_service):
             found = ((address, port) for each in external_addresses(service) for address in _addresses(each, known))
             entries.setdefault((network_name, service.cluster), set()).update(found)
             entries[network_name, service.cluster].update(_node_port_addresses(service, port, nodes))
     for gateway in gateways:
-        for place, port in _listener_addresses(gateway):
-            found = ((address, port) for address in _addresses(place, known))
+        for host, port in _listener_addresses(gateway):
+            found = ((address, port) for address in _addresses(host, known))
             entries.setdefault((gateway.labels[NETWORK], gateway.cluster), set()).update(found)
     return Networks(
         _gateways_by_network(entries),
@@ -181,10 +183,10 @@ def _networks_from_namespaces(namespaces: Iterable[Document]) -> Iterator[tuple[
 def _gateways_by_network(
     entries: Mapping[tuple[str, str], set[NetworkGateway]],
 ) -> tuple[tuple[str, tuple[NetworkGateway, ...]], ...]:
-    together: dict[str, set[NetworkGateway]] = {}
+    by_network: dict[str, set[NetworkGateway]] = {}
     for (network, _), found in entries.items():
-        together.setdefault(network, set()).update(found)
-    return tuple((network, tuple(sorted(found))) for network, found in sorted(together.items()) if found)
+        by_network.setdefault(network, set()).update(found)
+    return tuple((network, tuple(sorted(found))) for network, found in sorted(by_network.items()) if found)
 
 
 def _gateways_by_cluster(
@@ -192,14 +194,16 @@ def _gateways_by_cluster(
 ) -> tuple[tuple[tuple[str, str], tuple[NetworkGateway, ...]], ...]:
     """Only for networks with gateways in several clusters; for others, all gateways are the same."""
     owners = Counter(network for (network, _), found in entries.items() if found)
-    return tuple((at, tuple(sorted(found))) for at, found in sorted(entries.items()) if found and owners[at[0]] > 1)
+    return tuple((key, tuple(sorted(found))) for key, found in sorted(entries.items()) if found and owners[key[0]] > 1)
 
 
-def _networks_of_service(service: Document, named: Mapping[str, list[_GatewayService]]) -> Iterator[tuple[str, int]]:
+def _networks_of_service(
+    service: Document, by_service: Mapping[str, list[_GatewayService]]
+) -> Iterator[tuple[str, int]]:
     """The networks whose gateway a Service is, and its port."""
     label = service.labels.get(NETWORK, "")
     if not label:
-        for each in named.get(f"{service.name}.{service.namespace}.svc.{DOMAIN}", ()):
+        for each in by_service.get(f"{service.name}.{service.namespace}.svc.{DOMAIN}", ()):
             if not each.clusters or service.cluster in each.clusters:
                 yield each.network, each.port
         return
@@ -223,11 +227,11 @@ def external_addresses(service: Document) -> tuple[str, ...]:
 
 def _node_port_addresses(service: Document, port: int, nodes: Iterable[Document]) -> Iterator[NetworkGateway]:
     """The addresses of a Service without a load balancer: the nodes of its cluster that its annotation selects."""
-    wanted = service.annotations.get(NODE_SELECTOR)
+    annotation = service.annotations.get(NODE_SELECTOR)
     number = next((each.nodePort for each in service.resource.ports if each.port == port), 0)
-    if wanted is None or not number or service.resource.type != "NodePort":
+    if annotation is None or not number or service.resource.type != "NodePort":
         return
-    selector = json_object(wanted or "{}")
+    selector = json_object(annotation or "{}")
     for node in nodes:
         if selector is not None and node.cluster == service.cluster and selector.items() <= node.labels.items():
             yield from ((address, number) for address in _node_addresses(node))

@@ -237,7 +237,7 @@ class Service:
     """Its creation time, its name (for a ServiceEntry, the host) and its namespace. In a conflict, the first one counts."""
     translates_ports: bool = True
     """Whether a gateway behind it listens on the target ports instead of the ports of the Gateway."""
-    distribution: TrafficDistribution = TrafficDistribution.ANYBODY
+    distribution: TrafficDistribution = TrafficDistribution.ANY
     """The endpoints that its callers prefer."""
     same_node: bool = False
     """Whether callers use only endpoints on their own node (``internalTrafficPolicy: Local``)."""
@@ -348,8 +348,8 @@ def _export_to(annotations: Map[str, str]) -> tuple[str, ...]:
 def _address(written: str) -> str:
     """An address or a CIDR; a CIDR with only one address becomes this address."""
     host, slash, bits = written.partition("/")
-    whole = "128" if ":" in host else "32"
-    return host if slash and bits == whole else written
+    max_bits = "128" if ":" in host else "32"
+    return host if slash and bits == max_bits else written
 
 
 _SOURCES: Final = {
@@ -432,15 +432,15 @@ def merge_declarations(services: tuple[Service, ...]) -> Service:
     if not others:
         return first
     ports = {port.number: port for service in reversed([first, *others]) for port in service.ports}
-    places: dict[int, dict[str, None]] = {}
+    by_port: dict[int, dict[str, None]] = {}
     for service in (first, *others):
         for port in service.ports:
-            places.setdefault(port.number, {}).update(dict.fromkeys(service.addresses or (NO_ADDRESS,)))
+            by_port.setdefault(port.number, {}).update(dict.fromkeys(service.addresses or (NO_ADDRESS,)))
     addresses = tuple(dict.fromkeys(address for each in (first, *others) for address in each.addresses))
-    same_everywhere = all(set(each) == set(addresses or (NO_ADDRESS,)) for each in places.values())
+    same_everywhere = all(set(each) == set(addresses or (NO_ADDRESS,)) for each in by_port.values())
     return attrs.evolve(
         first,
-        ports=tuple(ports[number] for number in places),
+        ports=tuple(ports[number] for number in by_port),
         addresses=addresses,
-        port_addresses=() if same_everywhere else tuple((number, tuple(each)) for number, each in places.items()),
+        port_addresses=() if same_everywhere else tuple((number, tuple(each)) for number, each in by_port.items()),
     )

@@ -181,13 +181,8 @@ def app_port(service: Service, port: Port, named: Mapping[str, int], app_ports: 
 def backends_of_workloads(service: Service, workloads: Iterable[Workload]) -> Backends:
     """The addresses of each port of a service on these workloads."""
     found: list[tuple[int, tuple[Backend, ...]]] = []
-    listed = [
-        workload
-        for workload in workloads
-        if workload.address
-        and (service.headless or not workload.health_problem)
-        and not workload.address.startswith("unix:")
-    ]
+    reachable = (each for each in workloads if each.address and not each.address.startswith("unix:"))
+    listed = [each for each in reachable if service.headless or not each.health_problem]
     for port in service.ports:
         backends = []
         for workload in listed:
@@ -256,9 +251,9 @@ def uses_plaintext(backend: Backend) -> bool:
     return not backend.mtls and not backend.cluster and backend.labels.get(TLS_MODE) != "disabled"
 
 
-def without_excluded(backends: Backends, closed: Iterable[Workload]) -> Backends:
+def without_excluded(backends: Backends, excluded: Iterable[Workload]) -> Backends:
     """The backends without those that these entries close (``EXCLUDED_FROM``)."""
-    addresses = {(each.address, each.app_port) for each in closed}
+    addresses = {(each.address, each.app_port) for each in excluded}
     return tuple(
         (number, tuple(each for each in listed if not (uses_plaintext(each) and (each.host, each.port) in addresses)))
         for number, listed in backends

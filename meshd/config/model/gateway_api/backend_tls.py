@@ -71,11 +71,11 @@ def resolve_policy_targets(
         if document.annotations.get(IGNORE_ANNOTATION, "").lower() == "true":
             continue
         for index, target in enumerate(document.resource.targetRefs):
-            before = taken.setdefault((document.namespace, target), document)
-            if before is document:
+            oldest = taken.setdefault((document.namespace, target), document)
+            if oldest is document:
                 yield _resolve_target(document, index, target, known)
             else:
-                fault = f"the older {before.kind} {before.namespace}/{before.name} has the same target"
+                fault = f"the older {oldest.kind} {oldest.namespace}/{oldest.name} has the same target"
                 yield ResolvedPolicyTarget(document, index, fault=fault, reason="Conflicted")
 
 
@@ -106,14 +106,14 @@ def _resolve_target(
     if not target.sectionName:
         return ResolvedPolicyTarget(policy, index, hosts)
     ports: Any = found.resource.ports
-    named = [
+    numbers = [
         getattr(each, "number", 0) or getattr(each, "port", 0) for each in ports if each.name == target.sectionName
     ]
-    if not named:
+    if not numbers:
         return ResolvedPolicyTarget(
             policy, index, fault=f'{kind} {found.namespace}/{found.name} has no port "{target.sectionName}"'
         )
-    return ResolvedPolicyTarget(policy, index, hosts, named[0])
+    return ResolvedPolicyTarget(policy, index, hosts, numbers[0])
 
 
 def backend_rules(

@@ -40,10 +40,10 @@ class Grants:
 
 
 def _covers(grant: ReferenceGrant, referrer: Key, target: Key) -> bool:
-    by = any(
+    allows_referrer = any(
         (each.group, each.kind, each.namespace) == (GROUP, referrer.kind, referrer.namespace) for each in grant.from_
     )
-    return by and any(
+    return allows_referrer and any(
         (each.group, each.kind) == (target.group, target.kind) and each.name in {None, "", target.name}
         for each in grant.to
     )

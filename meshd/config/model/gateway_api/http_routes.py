@@ -64,14 +64,14 @@ WHOLE_PATH: Final = "^/.*$"
 
 @attrs.define
 class RouteFilterSettings:
-    """The settings from a list of filters. ``usable`` is False if one of them has an unsupported type."""
+    """The settings from a list of filters. ``is_supported`` is False if one of them has an unknown type."""
 
     headers: Headers | None = None
     redirect: HTTPRedirect | None = None
     rewrite: HTTPRewrite | None = None
     mirrors: tuple[HTTPMirrorPolicy, ...] = ()
     cors: CorsPolicy | None = None
-    usable: bool = True
+    is_supported: bool = True
 
 
 def merge_route_filters(filters: Iterable[HTTPRouteFilter], backends: Backends, referrer: Key) -> RouteFilterSettings:
@@ -90,7 +90,7 @@ def merge_route_filters(filters: Iterable[HTTPRouteFilter], backends: Backends, 
         elif each.cors is not None:
             found.cors = _cors(each.cors)
         elif each.requestMirror is None:
-            found.usable = False
+            found.is_supported = False
         elif mirror := backends.mirror(each.requestMirror, referrer):
             found.mirrors += (mirror,)
     return found
@@ -139,8 +139,8 @@ def _rewrite(settings: HTTPURLRewriteFilter) -> HTTPRewrite:
         return HTTPRewrite(uri=settings.path.replacePrefixMatch or "/", authority=host)
     # The whole path must be replaced, so this uses a pattern. For a prefix match, ``uri`` would only replace the
     # prefix.
-    whole = (settings.path.replaceFullPath or "/").replace("\\", "\\\\")
-    return HTTPRewrite(authority=host, uriRegexRewrite=RegexRewrite(WHOLE_PATH, whole))
+    full_path = (settings.path.replaceFullPath or "/").replace("\\", "\\\\")
+    return HTTPRewrite(authority=host, uriRegexRewrite=RegexRewrite(WHOLE_PATH, full_path))
 
 
 def _cors(settings: HTTPCORSFilter) -> CorsPolicy:
@@ -294,11 +294,13 @@ def rules_of(route: HTTPRoute, referrer: Key, backends: Backends) -> tuple[Rule,
     found: list[Rule] = []
     for index, rule in enumerate(route.rules):
         http = _route(rule, index, referrer, backends)
-        for at, match in enumerate(rule.matches or (HTTPRouteMatch(),)):
+        for match_index, match in enumerate(rule.matches or (HTTPRouteMatch(),)):
             # Without a path, a match of an HTTPRoute means the prefix /; a match of a GRPCRoute has no condition on the
             # path.
             matches = (_match(match, None if referrer.kind == "GRPCRoute" else DEFAULT_PATH),)
-            found.append(Rule(attrs.evolve(http, match=matches), (str(referrer), index), at if rule.matches else -1))
+            found.append(
+                Rule(attrs.evolve(http, match=matches), (str(referrer), index), match_index if rule.matches else -1)
+            )
     return tuple(found)
 
 
@@ -366,7 +368,7 @@ def _route(rule: HTTPRouteRule, index: int, referrer: Key, backends: Backends) -
         headers=settings.headers,
         corsPolicy=settings.cors,
     )
-    if not settings.usable:
+    if not settings.is_supported:
         return attrs.evolve(http, directResponse=NO_DESTINATION)
     if settings.redirect is not None:
         return attrs.evolve(http, redirect=settings.redirect)

@@ -198,8 +198,8 @@ def attachable_listeners(
 def serves_gateway_class(gateway: KubernetesGateway, classes: Mapping[str, GatewayClass]) -> bool:
     """Whether the gateways of this mesh serve the class of a Gateway. They also serve classes that no document declares."""
     known = classes.get(gateway.gatewayClassName)
-    ours = known is None or known.controllerName in {CONTROLLER, OWN_CONTROLLER}
-    return ours and gateway.gatewayClassName not in UNSERVED_CLASSES
+    has_controller = known is None or known.controllerName in {CONTROLLER, OWN_CONTROLLER}
+    return has_controller and gateway.gatewayClassName not in UNSERVED_CLASSES
 
 
 def gateway_of_listener_set(listener_set: Document) -> tuple[str, str] | None:
@@ -249,7 +249,7 @@ def merge_listener_sets(
     conflicts: dict[tuple[Key, int], str] = {}
     for owner in (gateway, *allowed):
         for index, listener in enumerate(owner.resource.listeners):
-            before = (holder.resource.listeners[at] for holder, at in accepted)
+            before = (holder.resource.listeners[position] for holder, position in accepted)
             conflicting = next((each for each in before if listeners_conflict(each, listener)), None)
             if conflicting is None:
                 accepted.append((owner, index))
@@ -277,20 +277,20 @@ def _can_share_port(one: Listener, other: Listener) -> bool:
 
 
 def _gateway_listeners(
-    gateway: Document, written: Sequence[tuple[Document, int]], namespaces: Mapping[str, Labels], grants: Grants
+    gateway: Document, accepted: Sequence[tuple[Document, int]], namespaces: Mapping[str, Labels], grants: Grants
 ) -> Iterator[GatewayListener]:
     certificate = backend_certificate(gateway, grants)
-    listeners: list[Listener] = [owner.resource.listeners[index] for owner, index in written]
-    for at, ((owner, index), listener) in enumerate(zip(written, listeners, strict=True)):
-        secure = listener.protocol in {"HTTPS", "TLS"}
-        if secure and listener.tls is None:
+    listeners: list[Listener] = [owner.resource.listeners[index] for owner, index in accepted]
+    for position, ((owner, index), listener) in enumerate(zip(accepted, listeners, strict=True)):
+        has_tls = listener.protocol in {"HTTPS", "TLS"}
+        if has_tls and listener.tls is None:
             continue
-        tls = tls_of(listener, owner, gateway, grants) if secure else None
-        usable = listener.protocol in ROUTE_KINDS_BY_PROTOCOL and not (secure and tls is None)
+        tls = tls_of(listener, owner, gateway, grants) if has_tls else None
+        usable = listener.protocol in ROUTE_KINDS_BY_PROTOCOL and not (has_tls and tls is None)
         other_hosts = tuple(
             each.hostname or "*"
             for other, each in enumerate(listeners)
-            if other != at and each.port == listener.port and _can_share_port(each, listener)
+            if other != position and each.port == listener.port and _can_share_port(each, listener)
         )
         allowed = _allowed_namespaces(listener.allowedRoutes, owner.namespace, namespaces)
         yield GatewayListener(gateway, owner, index, allowed, tls, other_hosts, certificate, usable)

@@ -77,7 +77,7 @@ class ProxiesStatus:
     running: bool
     addresses: tuple[str, ...]
     programmed: Condition
-    more: tuple[Condition, ...] = ()
+    decisions: tuple[Condition, ...] = ()
     """The condition with the decision, if there is one."""
 
 
@@ -118,29 +118,29 @@ class Proxies:
 
     def of(self, gateway: Document) -> ProxiesStatus:
         """The state of the proxies of one Gateway."""
-        programmed = self._decide(gateway)
-        more = () if programmed is None else (programmed,)
-        if programmed is not None and programmed.holds:
+        decision = self._decide(gateway)
+        decisions = () if decision is None else (decision,)
+        if decision is not None and decision.holds:
             running = (gateway.namespace, gateway.name) in self._deployments.managed
             service = self._services.get((gateway.namespace, infrastructure_name(gateway)))
             addresses = () if service is None else _addresses(gateway, service)
-            return ProxiesStatus(running, addresses, self._own_programmed(gateway, service, addresses), more)
+            return ProxiesStatus(running, addresses, self._own_programmed(gateway, service, addresses), decisions)
         found = self._serving.get((gateway.namespace, gateway.name))
         if unknown := [each for each in gateway_service_hosts(gateway) if each not in self._mesh.by_host]:
             message = f"there is no Service for its address {unknown[0]}"
             unusable = Condition("Programmed", "AddressNotUsable", message, holds=False)
-            return ProxiesStatus(found is not None, found or (), unusable, more)
+            return ProxiesStatus(found is not None, found or (), unusable, decisions)
         if found is not None:
-            return ProxiesStatus(True, found, Condition("Programmed", "Programmed", SERVED_MESSAGE), more)  # noqa: FBT003
+            return ProxiesStatus(True, found, Condition("Programmed", "Programmed", SERVED_MESSAGE), decisions)  # noqa: FBT003
         message = (
             "no gateway of the mesh is running for it: start one with"
             f" --label {GATEWAY_NAME}={gateway.name} in the namespace {gateway.namespace}"
         )
-        return ProxiesStatus(False, (), Condition("Programmed", "NoResources", message, holds=False), more)  # noqa: FBT003
+        return ProxiesStatus(False, (), Condition("Programmed", "NoResources", message, holds=False), decisions)  # noqa: FBT003
 
     def _decide(self, gateway: Document) -> Condition | None:
         """The condition with the decision; None if there is nothing to decide."""
-        before = decided_own_proxies(gateway)
+        has_proxies = decided_own_proxies(gateway)
         key = (gateway.namespace, gateway.name)
         if not condition_in_status(gateway, OWN_PROXIES) and not (self._deployments.enabled and is_deployed(gateway)):
             return None
@@ -148,9 +148,9 @@ class Proxies:
             return Condition(OWN_PROXIES, "OtherAddresses", "its addresses name an existing gateway", holds=False)
         if not self._deployments.enabled and key not in self._deployments.managed:
             return Condition(OWN_PROXIES, "Disabled", "the control plane starts no proxies", holds=False)
-        if before is None:
-            before = key not in self._deployments.others and not self._was_served(gateway)
-        if before:
+        if has_proxies is None:
+            has_proxies = key not in self._deployments.others and not self._was_served(gateway)
+        if has_proxies:
             return Condition(OWN_PROXIES, "Deployed", "the control plane starts proxies only for this Gateway")
         message = "gateways of the operator serve it; delete and create the Gateway again to get its own proxies"
         return Condition(OWN_PROXIES, "NotDeployed", message, holds=False)
@@ -161,10 +161,10 @@ class Proxies:
         if programmed.get("status") == "True" and programmed.get("message") == SERVED_MESSAGE:
             return True
         # Gateways also serve a Gateway whose class does not exist. Then it has no status.
-        owner = self._classes.get(gateway.resource.gatewayClassName)
-        if (gateway.namespace, gateway.name) not in self._serving or owner is None:
+        gateway_class = self._classes.get(gateway.resource.gatewayClassName)
+        if (gateway.namespace, gateway.name) not in self._serving or gateway_class is None:
             return False
-        return _seconds(owner.creation_timestamp) - _seconds(gateway.creation_timestamp) > LATE_CLASS_THRESHOLD
+        return _seconds(gateway_class.creation_timestamp) - _seconds(gateway.creation_timestamp) > LATE_CLASS_THRESHOLD
 
     def _own_programmed(self, gateway: Document, service: Document | None, addresses: tuple[str, ...]) -> Condition:
         key, name = (gateway.namespace, gateway.name), infrastructure_name(gateway)
@@ -192,9 +192,9 @@ def _seconds(timestamp: str) -> float:
 
 
 def _addresses(gateway: Document, service: Document) -> tuple[str, ...]:
-    outside = external_addresses(service)
-    if outside or service.resource.type == "LoadBalancer":
-        return outside
+    external = external_addresses(service)
+    if external or service.resource.type == "LoadBalancer":
+        return external
     if gateway.resource.addresses or gateway.annotations.get(ADDRESS_TYPE) == "IPAddress":
         return service.resource.clusterIPs or tuple(filter(None, (service.resource.clusterIP,)))
     return (service_host(service.name, service.namespace),)

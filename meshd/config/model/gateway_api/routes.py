@@ -85,12 +85,12 @@ def parent_key(route: Document, parent: ParentReference) -> Key:
 def attached_listeners(route: Document, listeners: Iterable[GatewayListener]) -> tuple[GatewayListener, ...]:
     """The listeners that a route is attached to, each once."""
     parents = grouped((parent_key(route, each), each) for each in route.resource.parentRefs)
-    anywhere = route.resource.useDefaultGateways is DefaultScope.ALL
+    uses_defaults = route.resource.useDefaultGateways is DefaultScope.ALL
     return tuple(
         listener
         for listener in listeners
         if any(listener.takes(route, parent) for parent in parents.get(listener.owner.key, ()))
-        or (anywhere and is_default_gateway(listener.owner) and listener.allows(route))
+        or (uses_defaults and is_default_gateway(listener.owner) and listener.allows(route))
     )
 
 
@@ -136,13 +136,13 @@ def _gateway_tcp_service(document: Document, listener: GatewayListener, backends
         hosts = [host for host in found if host is not None]
     if not hosts:
         return None
-    targets = backends.streams(document)
+    destinations = backends.streams(document)
     empty = VirtualService(tuple(hosts), (listener.bound,))
     tls = listener.tls
     if listener.listener.protocol == "TLS" and tls is not None and tls.mode is ServerTLSmode.PASSTHROUGH:
         match = (TLSMatchAttributes(tuple(hosts)),)
-        return attrs.evolve(empty, tls=tuple(TLSRoute(match, each) for each in targets))
-    return attrs.evolve(empty, tcp=tuple(TCPRoute((), each) for each in targets))
+        return attrs.evolve(empty, tls=tuple(TLSRoute(match, each) for each in destinations))
+    return attrs.evolve(empty, tcp=tuple(TCPRoute((), each) for each in destinations))
 
 
 def is_service_parent(parent: ParentReference) -> bool:
@@ -180,10 +180,10 @@ def _service_parents(route: Document, entries: EntryHosts) -> Iterator[tuple[str
 
 
 def _sidecar_tcp_service(document: Document, host: str, port: int, backends: Backends) -> VirtualService:
-    targets = backends.streams(document)
+    destinations = backends.streams(document)
     if document.kind == "TLSRoute":
         names = document.resource.hostnames or (host,)
-        tls = tuple(TLSRoute((TLSMatchAttributes(names, port=port),), each) for each in targets)
+        tls = tuple(TLSRoute((TLSMatchAttributes(names, port=port),), each) for each in destinations)
         return VirtualService((host,), (MESH,), tls=tls)
     match = (L4MatchAttributes(port=port),) if port else ()
-    return VirtualService((host,), (MESH,), tcp=tuple(TCPRoute(match, each) for each in targets))
+    return VirtualService((host,), (MESH,), tcp=tuple(TCPRoute(match, each) for each in destinations))

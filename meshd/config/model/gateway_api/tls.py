@@ -34,13 +34,13 @@ CIPHER_SUITES: Final = "gateway.istio.io/tls-cipher-suites"
 OPTIONS: Final = frozenset({TERMINATE_MODE, CIPHER_SUITES, LISTENER_MODE})
 """The supported ``options`` of a listener."""
 
-OWN_MODES: Final = {"ISTIO_SIMPLE": ServerTLSmode.SIMPLE, "ISTIO_MUTUAL": ServerTLSmode.ISTIO_MUTUAL}
+ISTIO_MODES: Final = {"ISTIO_SIMPLE": ServerTLSmode.SIMPLE, "ISTIO_MUTUAL": ServerTLSmode.ISTIO_MUTUAL}
 """Modes that use the gateway's own mesh certificate, without ``certificateRefs``."""
 MODES: Final = {
     "SIMPLE": ServerTLSmode.SIMPLE,
     "MUTUAL": ServerTLSmode.MUTUAL,
     "OPTIONAL_MUTUAL": ServerTLSmode.OPTIONAL_MUTUAL,
-    **OWN_MODES,
+    **ISTIO_MODES,
 }
 
 
@@ -85,7 +85,7 @@ def tls_of(listener: Listener, owner: Document, gateway: Document, grants: Grant
     if mode is ServerTLSmode.ISTIO_MUTUAL:
         return found
     permitted = filter(None, (secret_name(each, owner, grants) for each in tls.certificateRefs))
-    names = (OWN_CERTIFICATE,) if terminate_mode in OWN_MODES else tuple(permitted)
+    names = (OWN_CERTIFICATE,) if terminate_mode in ISTIO_MODES else tuple(permitted)
     if not names:
         return None
     found = (
@@ -155,7 +155,7 @@ class Fault:
 
     reason: str
     message: str
-    whole: bool = False
+    fatal: bool = False
     """Whether the whole object has no effect, and not only the reference."""
 
 
@@ -174,10 +174,10 @@ def missing_grant(target: Key) -> Fault:
     return Fault(NOT_PERMITTED, f"no ReferenceGrant allows the reference to the {target}")
 
 
-def missing_authority(secret: Secret | None, named: str) -> Fault | None:
+def missing_authority(secret: Secret | None, name: str) -> Fault | None:
     """The fault of a reference to an object without a CA certificate."""
     if secret is None or "BEGIN CERTIFICATE" not in value_of(secret, "ca.crt", "cacert"):
-        return Fault(BAD_AUTHORITY, f"there is no CA certificate in the {named}")
+        return Fault(BAD_AUTHORITY, f"there is no CA certificate in the {name}")
     return None
 
 
@@ -186,7 +186,7 @@ def listener_fault(
 ) -> Fault | None:
     """The reason why the TLS settings of a listener are unusable; None if they are usable or not needed."""
     tls = listener.tls
-    if tls is None or tls.mode is TLSMode.PASSTHROUGH or tls.options.get(TERMINATE_MODE) in OWN_MODES:
+    if tls is None or tls.mode is TLSMode.PASSTHROUGH or tls.options.get(TERMINATE_MODE) in ISTIO_MODES:
         return None
     if len(tls.certificateRefs) > MAX_CERTIFICATES:
         return Fault(BAD_CERTIFICATE, f"it refers to more than {MAX_CERTIFICATES} certificates")
@@ -203,21 +203,21 @@ def _certificate_fault(
     # Without permission for the reference, the message must not reveal whether the Secret exists.
     if not grants.permit(owner.key, target):
         return missing_grant(target)
-    reason = _unusable_reason(reference, target, secrets)
+    reason = _certificate_problem(reference, target, secrets)
     return Fault(BAD_CERTIFICATE, reason) if reason else None
 
 
-def _unusable_reason(reference: SecretObjectReference, target: Key, secrets: Secrets) -> str:
+def _certificate_problem(reference: SecretObjectReference, target: Key, secrets: Secrets) -> str:
     """The error in a certificate with its key; "" if there is none."""
-    named = f"{target.namespace}/{target.name}"
+    name = f"{target.namespace}/{target.name}"
     if (reference.group or "core", reference.kind) != ("core", "Secret"):
-        return f"the {reference.kind} {named} is not a Secret"
+        return f"the {reference.kind} {name} is not a Secret"
     secret = secrets.get((target.namespace, target.name))
     if secret is None:
-        return f"there is no Secret {named}"
+        return f"there is no Secret {name}"
     if "BEGIN CERTIFICATE" in value_of(secret, "tls.crt", "cert") and "BEGIN" in value_of(secret, "tls.key", "key"):
         return ""
-    return f"the Secret {named} has no certificate with its key"
+    return f"the Secret {name} has no certificate with its key"
 
 
 def _authority_fault(port: int, gateway: Document, grants: Grants, secrets: Secrets) -> Fault | None:
@@ -243,6 +243,6 @@ def backend_fault(gateway: Document, grants: Grants, secrets: Secrets) -> Fault 
     if reference is None:
         return None
     target = Key("", "Secret", reference.namespace or gateway.namespace, reference.name)
-    if reason := _unusable_reason(reference, target, secrets):
+    if reason := _certificate_problem(reference, target, secrets):
         return Fault(BAD_CLIENT_CERTIFICATE, reason)
     return None if grants.permit(gateway.key, target) else missing_grant(target)

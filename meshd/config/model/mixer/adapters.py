@@ -108,12 +108,12 @@ def _outputs(template: Template, message: Message) -> Iterator[MixerOutput]:
             if {inner.kind for inner in entry.fields} == {"string"}:
                 yield MixerOutput(each.number, each.name, "map", ValueType.STRING_MAP.value)
             continue
-        holder = each.type.removeprefix(POLICY_TYPE_PREFIX)
-        kind = _SCALARS.get(each.kind) or _WRAPPER_TYPES.get(holder) or _WELL_KNOWN_TYPES.get(each.type)
+        type_name = each.type.removeprefix(POLICY_TYPE_PREFIX)
+        kind = _SCALARS.get(each.kind) or _WRAPPER_TYPES.get(type_name) or _WELL_KNOWN_TYPES.get(each.type)
         if each.kind == "enum":
             kind = ValueType.INT64
         if kind is not None and not each.repeated:
-            written = each.kind if each.kind != "message" else holder.removeprefix(".")
+            written = each.kind if each.kind != "message" else type_name.removeprefix(".")
             yield MixerOutput(each.number, each.name, written, kind.value)
 
 
@@ -132,8 +132,8 @@ def _constant_part(data: bytes) -> MixerPart:
 
 def _quoted_constant(text: str) -> str | None:
     """The constant in quotes; None for an expression."""
-    whole = len(text) > 1 and text[0] == text[-1] and text[0] in "\"'"
-    return text[1:-1] if whole and text[0] not in text[1:-1] else None
+    is_quoted = len(text) > 1 and text[0] == text[-1] and text[0] in "\"'"
+    return text[1:-1] if is_quoted and text[0] not in text[1:-1] else None
 
 
 class _Planner:
@@ -159,13 +159,13 @@ class _Planner:
             self._report(path, f"expected a mapping, found {describe(values)}")
             return
         for key, value in values.items():
-            here = (*path, key)
+            field_path = (*path, key)
             found = message.find(key)
             if found is None:
                 names = [each.name for each in message.fields if each.name != "name"]
-                self._report(here, f"the template has no such field{suggestion(key, names)}")
+                self._report(field_path, f"the template has no such field{suggestion(key, names)}")
             elif value is not None:
-                self._field(found, value, here)
+                self._field(found, value, field_path)
 
     def _report(self, path: Path, reason: str) -> None:
         self.problems.append(error(path, reason))
@@ -175,14 +175,14 @@ class _Planner:
         if message is not None and message.entry:
             self._map(field, message, value, path)
         elif not field.repeated:
-            self._one(field, field.number, value, path)
+            self._single_value(field, field.number, value, path)
         elif not isinstance(value, tuple | list):
             self._report(path, f"expected a list, found {describe(value)}")
         else:
             if field.packed:
                 self.parts.append(MixerPart("open", field.number))
             for index, each in enumerate(value):
-                self._one(field, 0 if field.packed else field.number, each, (*path, index))
+                self._single_value(field, 0 if field.packed else field.number, each, (*path, index))
             if field.packed:
                 self.parts.append(MixerPart("close"))
 
@@ -197,10 +197,10 @@ class _Planner:
         for key, each in sorted(value.items()):
             self.parts.append(MixerPart("open", field.number))
             self.constant(write("string", key_field.number, key))
-            self._one(value_field, value_field.number, each, (*path, key))
+            self._single_value(value_field, value_field.number, each, (*path, key))
             self.parts.append(MixerPart("close"))
 
-    def _one(self, field: Field, number: int, value: Any, path: Path) -> None:
+    def _single_value(self, field: Field, number: int, value: Any, path: Path) -> None:
         """Add one value, or one item of a list."""
         if field.kind == "message" and not field.type.startswith(POLICY_TYPE_PREFIX):
             self.parts.append(MixerPart("open", number))
@@ -220,27 +220,27 @@ class _Planner:
         if isinstance(value, str) and (text is None or kind != "string"):
             self._expression(MixerPart(kind, number), value, (_SCALARS[kind],), path)
             return
-        plain = text if text is not None else value
+        constant = text if text is not None else value
         fits = {
-            ValueType.STRING: isinstance(plain, str),
-            ValueType.BOOL: isinstance(plain, bool),
-            ValueType.DOUBLE: isinstance(plain, int | float) and not isinstance(plain, bool),
-            ValueType.INT64: _is_integer(plain),
+            ValueType.STRING: isinstance(constant, str),
+            ValueType.BOOL: isinstance(constant, bool),
+            ValueType.DOUBLE: isinstance(constant, int | float) and not isinstance(constant, bool),
+            ValueType.INT64: _is_integer(constant),
         }
         if fits[_SCALARS[kind]]:
-            self.constant(write(kind, number, int(plain) if _SCALARS[kind] is ValueType.INT64 else plain))
+            self.constant(write(kind, number, int(constant) if _SCALARS[kind] is ValueType.INT64 else constant))
         else:
             self._report(path, f"expected {kind}, found {describe(value)}")
 
     def _enum(self, field: Field, number: int, value: Any, path: Path) -> None:
         names = self._template.enums.get(field.type, ())
         known: dict[str | int, int] = {**dict(names), **{each: each for _, each in names}}
-        plain = _quoted_constant(value) if isinstance(value, str) else value
-        if plain is None:
+        constant = _quoted_constant(value) if isinstance(value, str) else value
+        if constant is None:
             step = MixerPart("enum", number, names=names)
             self._expression(step, value, (ValueType.STRING, ValueType.INT64), path)
-        elif isinstance(plain, str | int | float) and plain in known:
-            self.constant(write("enum", number, known[plain]))  # type: ignore[index]
+        elif isinstance(constant, str | int | float) and constant in known:
+            self.constant(write("enum", number, known[constant]))  # type: ignore[index]
         else:
             self._report(path, f"expected one of {', '.join(name for name, _ in names)}, found {describe(value)}")
 
@@ -393,8 +393,8 @@ def _templates(documents: Iterable[ResourceLike]) -> Iterator[tuple[Name, Templa
 def _find(known: Mapping[Name, Any], reference: str, kind: str, namespace: str) -> Name | None:
     """The object that a reference ``name``, ``name.namespace`` or ``name.kind.namespace`` means."""
     name, _, rest = reference.partition(".")
-    where = rest.removeprefix(f"{kind}.") if rest != kind else ""
-    found = (where or namespace, name)
+    owner = rest.removeprefix(f"{kind}.") if rest != kind else ""
+    found = (owner or namespace, name)
     return found if found in known else None
 
 

@@ -55,9 +55,9 @@ def buckets_of(metric: PrometheusMetric) -> tuple[float, ...]:
     if (linear := buckets.linearBuckets) is not None:
         steps = range(min(linear.numFiniteBuckets, MAX_BUCKETS) + 1)
         return tuple(linear.offset + linear.width * step for step in steps)
-    if (growing := buckets.exponentialBuckets) is not None:
-        factors = (growing.scale, *[growing.growthFactor] * MAX_BUCKETS)
-        return tuple(accumulate(factors[: max(0, growing.numFiniteBuckets + 1)], mul))
+    if (exponential := buckets.exponentialBuckets) is not None:
+        factors = (exponential.scale, *[exponential.growthFactor] * MAX_BUCKETS)
+        return tuple(accumulate(factors[: max(0, exponential.numFiniteBuckets + 1)], mul))
     return DEFAULT_BUCKETS
 
 

@@ -98,12 +98,8 @@ def read_params(resource: Handler | Instance, path: Path = ("spec", "params")) -
     Returns:
         The settings, or None if they cannot be used; the name of the adapter or template; and all problems.
     """
-    known, name = (
-        (ADAPTERS, resource.compiledAdapter)
-        if isinstance(resource, Handler)
-        else (TEMPLATES, resource.compiledTemplate)
-    )
-    if name not in known:
+    name = resource.compiledAdapter if isinstance(resource, Handler) else resource.compiledTemplate
+    if name not in (ADAPTERS if isinstance(resource, Handler) else TEMPLATES):
         return None, name, ()
     settings, problems = _CONVERTER.structure(thaw(resource.params), MIXER_KINDS[name], path)
     return settings, name, problems
@@ -187,9 +183,9 @@ def find_part(parts: Iterable[HandlerOrInstance], reference: str, namespace: str
     """The part that a rule names as ``name``, ``name.kind``, ``name.namespace`` or ``name.kind.namespace``."""
     name, _, rest = reference.partition(".")
     for part in parts:
-        full = {"", part.kind, f"{part.kind}.{part.namespace}", part.namespace}
-        elsewhere = rest.endswith(part.namespace) and bool(rest)
-        if part.name == name and rest in full and (elsewhere or part.namespace == namespace):
+        suffixes = {"", part.kind, f"{part.kind}.{part.namespace}", part.namespace}
+        names_namespace = rest.endswith(part.namespace) and bool(rest)
+        if part.name == name and rest in suffixes and (names_namespace or part.namespace == namespace):
             return part
     return None
 
@@ -237,8 +233,8 @@ def vocabulary_for(mixer: Mixer, rule: ResourceLike) -> Mapping[str, ValueType]:
     resource: Rule = rule.resource
     for action in resource.actions:
         for _, instance in mixer.instances_of(action, rule.namespace) if action.name else ():
-            given = instance.settings.outputs if isinstance(instance.settings, RemoteInstance) else ()
-            found |= {f"{action.name}.output.{each.name}": ValueType(each.type) for each in given}
+            outputs = instance.settings.outputs if isinstance(instance.settings, RemoteInstance) else ()
+            found |= {f"{action.name}.output.{each.name}": ValueType(each.type) for each in outputs}
     return found
 
 
@@ -246,8 +242,8 @@ def header_values(rule: Rule) -> Iterator[tuple[Path, str]]:
     """The expressions in the header operations of a rule, each with its position."""
     for field in HEADER_OPERATION_FIELDS:
         for index, operation in enumerate(getattr(rule, field)):
-            for place, text in enumerate(operation.values):
-                yield ("spec", field, index, "values", place), text
+            for position, text in enumerate(operation.values):
+                yield ("spec", field, index, "values", position), text
 
 
 def invalid_header_values(mixer: Mixer, rule: ResourceLike) -> Iterator[tuple[Path, str]]:
@@ -279,7 +275,9 @@ def _valid_operations(
 ) -> Iterator[HeaderOperation]:
     for index, each in enumerate(operations):
         values = tuple(
-            text for place, text in enumerate(each.values) if ("spec", field, index, "values", place) not in invalid
+            text
+            for position, text in enumerate(each.values)
+            if ("spec", field, index, "values", position) not in invalid
         )
         # Without a value to replace it, the header stays unchanged.
         if values or each.operation is Operation.REMOVE or not each.values:

@@ -45,10 +45,12 @@ def _read(value: Message) -> Iterator[Effect]:
 
 def _read_http_options(options: Message) -> Iterator[Effect]:
     yield from _read_common_options(options.message("common_http_protocol_options"))
-    follows = options.has("use_downstream_protocol_config")
-    versions = options.message("use_downstream_protocol_config" if follows else "explicit_http_config")
+    uses_client = options.has("use_downstream_protocol_config")
+    versions = options.message("use_downstream_protocol_config" if uses_client else "explicit_http_config")
     if versions.present:
-        yield set_fields(Cluster, http2=not follows and versions.has("http2_protocol_options"), client_protocol=follows)
+        yield set_fields(
+            Cluster, http2=not uses_client and versions.has("http2_protocol_options"), client_protocol=uses_client
+        )
     read_header_case(versions.message("http_protocol_options"))
     yield from _read_http2_options(versions.message("http2_protocol_options"))
 

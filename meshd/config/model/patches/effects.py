@@ -23,8 +23,9 @@ class Site:
     """The place of an inserted filter in one proxy, for some routes."""
 
     resource: str
-    """The EnvoyFilter that inserts the filter, and the next field is the index of its patch."""
+    """The EnvoyFilter that inserts the filter."""
     patch: int
+    """The index of the patch in it."""
     name: str
     identity: str
     """The SPIFFE ID of the proxy; "" for outbound filters."""
@@ -59,7 +60,7 @@ class HttpTranslator:
     """The types in ``typed_per_filter_config``."""
     read_route: Callable[[Message], Hashable] | None = None
     """Returns ``DISABLED`` if the routes do not run the filter."""
-    counts: bool = False
+    has_state: bool = False
     """Whether each route or virtual host with settings has its own state, and therefore its own filters."""
     needs: Callable[[Any], Iterable[tuple[str, ...]]] = lambda _settings: ()
     """The paths of metadata that Istio's own filters may store, but not their counterparts in meshd. A filter of the

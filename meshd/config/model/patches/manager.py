@@ -104,6 +104,7 @@ def _with_limits(http: HttpManager, *limits: tuple[str, Any]) -> HttpManager:
 
 
 def _normalization(config: Message) -> int:
+    """An index into ``_NORMALIZATIONS``."""
     escaped = config.choice("path_with_escaped_slashes_action", ("UNESCAPE_AND_FORWARD",))
     normalizes, merges = config.flag("normalize_path"), config.flag("merge_slashes")
     if escaped and not merges:

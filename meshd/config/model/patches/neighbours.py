@@ -8,12 +8,13 @@ from typing import NamedTuple
 
 from meshd.config.kinds.fields import Map, look_up_map, look_up_text
 from meshd.config.kinds.registry import NETWORKING
-from meshd.config.model.patches.patch import ISTIO_NAMES, Patch, current_name, patches_of
+from meshd.config.model.patches.patch import ISTIO_NAMES, Patch, patches_of
 from meshd.config.model.patches.statistics import is_unnecessary
 from meshd.config.model.patches.values import Message, Untranslatable
 from meshd.config.model.unsupported.envoy_values import field, filter_protection
 from meshd.config.model.unsupported.parts import ALL_DIRECTIONS, Chains, Workloads
 from meshd.config.model.unsupported.targets import Targets
+from meshd.protocol.snapshot.envoy import current_name
 
 
 def neighbour_of(patch: Patch) -> str:
@@ -69,9 +70,8 @@ def without_known_neighbour(targets: Targets) -> frozenset[tuple[str, int]]:
         name = current_name(look_up_text(field(patch.value, "name")))
         for each in waiting.pop(name, ()):
             is_visible = namespace in (root, each.namespace) and patch.directions & each.patch.directions
-            (placed if is_visible and may_overlap(workloads, each.workloads) else waiting.setdefault(name, [])).append(
-                each
-            )
+            has_position = is_visible and may_overlap(workloads, each.workloads)
+            (placed if has_position else waiting.setdefault(name, [])).append(each)
     return frozenset((patch.resource, patch.index) for group in waiting.values() for patch, _, _ in group)
 
 

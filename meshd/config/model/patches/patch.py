@@ -14,13 +14,11 @@ from meshd.config.kinds.fields import look_up, look_up_list, look_up_text
 from meshd.config.model.unsupported.envoy_filters import ADD_OPERATIONS, directions_of, traffic_of
 from meshd.config.model.unsupported.parts import Traffic
 from meshd.config.yaml.document import Document, Path
+from meshd.protocol.snapshot.envoy import ROUTER, current_name
 from meshd.protocol.snapshot.filters import Authorization, ExternalAuthorization, GrpcWeb, TokenRules
 from meshd.protocol.snapshot.matches import Direction
 from meshd.text import printable
 
-MANAGER: Final = "envoy.filters.network.http_connection_manager"
-TCP_PROXY: Final = "envoy.filters.network.tcp_proxy"
-ROUTER: Final = "envoy.filters.http.router"
 ISTIO_FILTERS: Final[tuple[tuple[str, type | None, str], ...]] = (
     ("istio.metadata_exchange", None, "external-authorization"),
     # This filter evaluates the rules of CUSTOM policies.
@@ -40,23 +38,6 @@ ISTIO_FILTERS: Final[tuple[tuple[str, type | None, str], ...]] = (
 """Istio's HTTP filters: the name, the type of meshd's filter (None if Istio always has the filter), and the position
 of a filter that is inserted before it."""
 ISTIO_NAMES: Final = frozenset(name for name, _, _ in ISTIO_FILTERS)
-_OLD_NAMES: Final = {
-    "envoy.http_connection_manager": MANAGER,
-    "envoy.tcp_proxy": TCP_PROXY,
-    "envoy.listener.proxy_protocol": "envoy.filters.listener.proxy_protocol",
-    "envoy.listener.tls_inspector": "envoy.filters.listener.tls_inspector",
-    "envoy.rate_limit": "envoy.filters.http.ratelimit",
-    **{
-        f"envoy.{each}": f"envoy.filters.http.{each}"
-        for each in ("router", "buffer", "cors", "ext_authz", "fault", "grpc_web", "gzip", "lua")
-    },
-}
-"""The names of filters before Envoy 1.14."""
-
-
-def current_name(name: str) -> str:
-    """The name of a filter in today's Envoy."""
-    return _OLD_NAMES.get(name, name)
 
 
 @attrs.frozen(cache_hash=True)

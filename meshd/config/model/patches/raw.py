@@ -202,12 +202,13 @@ def _plugin(name: str, wasm: Any) -> dict[str, Any]:
     from_host = [each for each in variables if look_up(each, "valueFrom") == "HOST"]
     remote = {"http_uri": {"uri": look_up_text(wasm, "url")}, "sha256": look_up_text(wasm, "sha256")}
     config = look_up(wasm, "pluginConfig")
+    configuration = {"@type": f"{_TYPES}google.protobuf.StringValue", "value": _json(config)}
     return {
         "name": name,
         "root_id": look_up_text(wasm, "pluginName"),
         "vm_config": {
             "runtime": "envoy.wasm.runtime.v8",
-            # Envoy would share one machine between plugins with the same code, but their variables may differ.
+            # Envoy would share one VM between plugins with the same code, but their variables may differ.
             "vm_id": name,
             "code": {"remote": remote},
             "environment_variables": {
@@ -220,9 +221,5 @@ def _plugin(name: str, wasm: Any) -> dict[str, Any]:
             },
         },
         "failure_policy": _FAILURE_POLICIES.get(look_up_text(wasm, "failStrategy"), "FAIL_CLOSED"),
-        **(
-            {"configuration": {"@type": f"{_TYPES}google.protobuf.StringValue", "value": _json(config)}}
-            if config
-            else {}
-        ),
+        **({"configuration": configuration} if config else {}),
     }

@@ -75,8 +75,8 @@ def _read_route(value: Message) -> Iterator[Effect]:
     value.message("decorator").ignore("propagate")
     if operation := value.message("decorator").text("operation"):
         yield set_fields(Route, operation=operation)
-    if (answer := _local_action(value)) is not None:
-        yield set_fields(Route, action=answer)
+    if (local_action := _local_action(value)) is not None:
+        yield set_fields(Route, action=local_action)
     action = value.message("route")
     limits = action.message("max_stream_duration")
     for name in ("max_stream_duration", "grpc_timeout_header_max"):
@@ -197,13 +197,13 @@ def _local_action(value: Message) -> DirectResponse | Redirect | None:
 
 def read_new_route(patch: Patch, value: Message) -> Iterator[Effect]:
     """A route with a direct response or a redirect, at the position of its patch."""
-    answer = _local_action(value)
-    if answer is None:
+    local_action = _local_action(value)
+    if local_action is None:
         value.refuse("route", "in a new route")
     route = Route(
         value.text("name"),
         _match(value.message("match")),
-        answer,
+        local_action,
         response_headers=read_header_operations(value, "response_headers_to_add", "response_headers_to_remove"),
         origin=Origin(patch.resource, patch.index, section="configPatches"),
     )

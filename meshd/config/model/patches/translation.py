@@ -19,7 +19,7 @@ from meshd.config.model.patches.effects import (
     RouteSetting,
 )
 from meshd.config.model.patches.neighbours import could_refuse, neighbour_of, without_known_neighbour
-from meshd.config.model.patches.patch import ISTIO_NAMES, MANAGER, TCP_PROXY, Patch, current_name, patches_of, rank
+from meshd.config.model.patches.patch import ISTIO_NAMES, Patch, patches_of, rank
 from meshd.config.model.patches.registry import HTTP_FILTERS, SETTINGS
 from meshd.config.model.patches.routes import read_new_route
 from meshd.config.model.patches.statistics import is_unnecessary
@@ -36,6 +36,7 @@ from meshd.config.model.unsupported.parts import (
 from meshd.config.model.unsupported.targets import Targets, references_of
 from meshd.config.yaml.document import Document
 from meshd.errors import ConfigError
+from meshd.protocol.snapshot.envoy import MANAGER, TCP_PROXY, current_name
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.rbac import RBAC_NAME
 from meshd.text import printable
@@ -43,7 +44,7 @@ from meshd.text import printable
 ROUTE_PARTS: Final = ("HTTP_ROUTE", "VIRTUAL_HOST", "ROUTE_CONFIGURATION")
 """The most specific part comes first."""
 _NETWORK_FILTERS: Final = {MANAGER: "HttpConnectionManager", TCP_PROXY: "TcpProxy"}
-_OWN_FILTERS: Final = frozenset(
+_BUILTIN_FILTERS: Final = frozenset(
     f"envoy.filters.http.{each}" for each in ("rbac", "jwt_authn", "ext_authz", "grpc_web", "fault", "cors", "router")
 )
 """The filters that Istio creates from other resources. Patches cannot remove or replace their counterparts in meshd."""
@@ -232,7 +233,7 @@ def _network_filter_effects(patch: Patch, value: Message) -> Iterable[Effect]:
 
 def _http_filter_effects(patch: Patch, value: Message) -> Iterator[Effect]:
     if not patch.adds:
-        is_builtin = patch.http_filter in _OWN_FILTERS or patch.http_filter.startswith("istio")
+        is_builtin = patch.http_filter in _BUILTIN_FILTERS or patch.http_filter.startswith("istio")
         if is_builtin or patch.operation not in ("REMOVE", "REPLACE"):
             raise Untranslatable((*patch.path, "patch"), f"{patch.operation} for the filter {patch.http_filter}")
         if patch.operation == "REMOVE":

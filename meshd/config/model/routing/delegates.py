@@ -68,11 +68,11 @@ def _merge_virtual_service(root: Rule, delegates: dict[tuple[str, str], Rule]) -
         if delegate is None or not is_visible(delegate.export_to, delegate.namespace, root.namespace):
             continue
         outer = _with_full_names(route, root.namespace)
-        for at, delegate_route in enumerate(delegate.resource.http):
+        for delegate_index, delegate_route in enumerate(delegate.resource.http):
             merged = merge_route(outer, _with_full_names(delegate_route, delegate.namespace))
             if merged is not None:
                 routes.append(merged)
-                origins.append((str(delegate), at))
+                origins.append((str(delegate), delegate_index))
     return attrs.evolve(root, resource=attrs.evolve(root.resource, http=tuple(routes)), http_origins=tuple(origins))
 
 
@@ -149,7 +149,7 @@ def _is_outside_root(root: StringMatch | None, leaf: StringMatch | None) -> bool
 def _with_full_names(route: HTTPRoute, namespace: str) -> HTTPRoute:
     """The route with all names in full, because it moves to a VirtualService of another namespace."""
 
-    def full(destination: Destination) -> Destination:
+    def resolved(destination: Destination) -> Destination:
         return attrs.evolve(destination, host=resolve(destination.host, namespace))
 
     return attrs.evolve(
@@ -158,9 +158,9 @@ def _with_full_names(route: HTTPRoute, namespace: str) -> HTTPRoute:
             attrs.evolve(match, gateways=tuple(gateway_name(name, namespace) for name in match.gateways))
             for match in route.match
         ),
-        route=tuple(attrs.evolve(each, destination=full(each.destination)) for each in route.route),
-        mirror=None if route.mirror is None else full(route.mirror),
-        mirrors=tuple(attrs.evolve(each, destination=full(each.destination)) for each in route.mirrors),
+        route=tuple(attrs.evolve(each, destination=resolved(each.destination)) for each in route.route),
+        mirror=None if route.mirror is None else resolved(route.mirror),
+        mirrors=tuple(attrs.evolve(each, destination=resolved(each.destination)) for each in route.mirrors),
     )
 
 

@@ -153,17 +153,17 @@ def translate(
         lists: With it, the result for an unchanged Ingress stays the same object.
     """
     classes = controllers(each for each in documents if each.kind == "IngressClass")
-    ours = list(filter(None, lists.map("Ingress", _read_ingress, documents, classes, config)))
-    patterns = frozenset({host for each in ours for host in each.patterns})
-    wanted = {host for each in ours for host in each.port_owners}
-    owners = grouped((each.host, each) for each in (services if wanted else ()) if each.host in wanted)
-    with_services = ((each, *[one for host in each.port_owners for one in owners.get(host, ())]) for each in ours)
+    ingresses = list(filter(None, lists.map("Ingress", _read_ingress, documents, classes, config)))
+    patterns = frozenset({host for each in ingresses for host in each.patterns})
+    owner_hosts = {host for each in ingresses for host in each.port_owners}
+    owners = grouped((each.host, each) for each in (services if owner_hosts else ()) if each.host in owner_hosts)
+    with_services = ((each, *[one for host in each.port_owners for one in owners.get(host, ())]) for each in ingresses)
     hosts: dict[str, list[_HostRules]] = {}
     for rules in chain(*lists.map_groups("Ingress rules", _rules_by_host, with_services, patterns)):
         hosts.setdefault(rules.host, []).append(rules)
     groups = [group + hosts.get("*", []) if host.startswith("*.") else group for host, group in hosts.items()]
     found = lists.map_groups("Ingress hosts", _merge_rules, groups, config.defaultVirtualServiceExportTo)
-    return tuple(filter(None, found)), tuple([each.gateway for each in ours])
+    return tuple(filter(None, found)), tuple([each.gateway for each in ingresses])
 
 
 def _read_ingress(document: Document, classes: IngressClasses, config: MeshConfig) -> _Ingress | None:
@@ -181,26 +181,26 @@ def _read_ingress(document: Document, classes: IngressClasses, config: MeshConfi
 def _rules_by_host(patterns: frozenset[str], ingress: _Ingress, *services: Service) -> list[_HostRules]:
     document, found = ingress.document, []
     ports = {(each.host, port.name): port.number for each in services for port in each.ports}
-    reach, refusal = refusal_of(document)
+    scope, refusal = refusal_of(document)
     for index, rule in enumerate(look_up_list(document.resource.get("spec", "rules"))):
-        if look_up(rule, "http") is not None or reach is RefusalScope.HOSTS:
+        if look_up(rule, "http") is not None or scope is RefusalScope.HOSTS:
             rules: list[_Rule] = []
             if refusal is not None:
                 refused = _Rule(document, index, refusal, 0, exact=False)
-                rules += _refusals(refused, rule, reach, patterns=_host(rule) in patterns)
-            if reach in (RefusalScope.NOTHING, RefusalScope.PLAINTEXT):
+                rules += _refusals(refused, rule, scope, patterns=_host(rule) in patterns)
+            if scope in (RefusalScope.NOTHING, RefusalScope.PLAINTEXT):
                 rules += _rules(document, index, rule, ports)
             found.append(_HostRules(document, _host(rule), tuple(rules)))
     return found
 
 
-def _merge_rules(exported: tuple[str, ...], *entries: _HostRules) -> NamedResource[VirtualService] | None:
+def _merge_rules(export_to: tuple[str, ...], *entries: _HostRules) -> NamedResource[VirtualService] | None:
     """The VirtualService for the host of the first entry. Entries for another host are those for all hosts."""
     host = entries[0].host
     ordered = _sort_rules([rule for each in entries if each.host == host for rule in each.rules])
     others = _sort_rules([rule for each in entries if each.host != host for rule in each.rules])
     return (
-        _virtual_service(host, entries[0].document, _host_rules(host, ordered, others), exported) if ordered else None
+        _virtual_service(host, entries[0].document, _host_rules(host, ordered, others), export_to) if ordered else None
     )
 
 
@@ -208,12 +208,12 @@ def _host(rule: Any) -> str:
     return str(look_up(rule, "host") or "*")
 
 
-def _refusals(refused: _Rule, rule: Any, reach: RefusalScope, *, patterns: bool) -> Iterator[_Rule]:
+def _refusals(refused: _Rule, rule: Any, scope: RefusalScope, *, patterns: bool) -> Iterator[_Rule]:
     """The paths of a host whose protection meshd cannot carry out (``unsupported/ingress.py``)."""
-    if reach is RefusalScope.HOSTS:
+    if scope is RefusalScope.HOSTS:
         yield attrs.evolve(refused, length=sys.maxsize)
         return
-    scheme = StringMatch(exact="http") if reach is RefusalScope.PLAINTEXT else None
+    scheme = StringMatch(exact="http") if scope is RefusalScope.PLAINTEXT else None
     for each in look_up_list(rule, "http", "paths"):
         path, kind = str(look_up(each, "path") or ""), look_up(each, "pathType")
         # Requests must not reach a shorter path of another Ingress, whichever controller's reading matches them.
@@ -237,9 +237,9 @@ def _rules(document: Document, index: int, rule: Any, ports: Mapping[tuple[str, 
             continue
         match = _match(str(look_up(path, "path") or ""), look_up(path, "pathType"))
         matches = () if match is None else (HTTPMatchRequest(uri=match),)
-        to = HTTPRouteDestination(Destination(host, port=PortSelector(number)))
+        destination = HTTPRouteDestination(Destination(host, port=PortSelector(number)))
         exact = match is not None and match.exact is not None
-        yield _Rule(document, index, HTTPRoute(match=matches, route=(to,)), _path_length(match), exact)
+        yield _Rule(document, index, HTTPRoute(match=matches, route=(destination,)), _path_length(match), exact)
 
 
 def _match(path: str, kind: Any) -> StringMatch | None:
@@ -289,13 +289,13 @@ def _with_authority(rule: _Rule, regex: str) -> _Rule:
 
 
 def _virtual_service(
-    host: str, first: Document, ordered: list[_Rule], exported: tuple[str, ...]
+    host: str, first: Document, ordered: list[_Rule], export_to: tuple[str, ...]
 ) -> NamedResource[VirtualService]:
     return NamedResource.of(
         first,
         VirtualService((host,), (f"{NAMESPACE}/{_gateway_name(first)}",), http=tuple(rule.http for rule in ordered)),
         age_key=("", f"{host.replace('.', '-')}-{first.name}", first.namespace),
-        export_to=exported,
+        export_to=export_to,
         http_origins=tuple((f"Ingress {each.document.namespace}/{each.document.name}", each.index) for each in ordered),
     )
 

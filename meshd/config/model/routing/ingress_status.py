@@ -96,10 +96,10 @@ def _addresses(kinds: Mapping[str, list[Document]], config: MeshConfig, trusted:
 
     services = kinds.get("Service", [])
     # Every team can create a Service with any address. So the Services of other namespaces come last.
-    near = [each for each in services if each.namespace in trusted]
+    of_operators = [each for each in services if each.namespace in trusted]
     found = (
-        [each for each in near if each.name == config.ingressService]
-        or [each for each in near if selects(selector, each.resource.selector) or selects_gateway(each)]
+        [each for each in of_operators if each.name == config.ingressService]
+        or [each for each in of_operators if selects(selector, each.resource.selector) or selects_gateway(each)]
         or [each for each in services if selects_gateway(each)]
     )
     return {address for each in found for address in _service_addresses(each)} if found else None

@@ -38,10 +38,10 @@ def path_problem(value: str, mode: str, *, prefix: bool = False, ignore_case: bo
         correct = _normalize_path(quote(value, safe=VISIBLE_ASCII), mode)
         return f'clients encode {_describe_character(found[0])} in a path; write "{correct}"'
     # A path that begins with the text may continue with any character.
-    after = "x" if prefix else ""
-    correct = _normalize_path(value + after, mode)
-    same = correct.lower() == (value + after).lower() if ignore_case else correct == value + after
-    return "" if same else f'proxies normalize paths before they compare them; write "{correct.removesuffix(after)}"'
+    suffix = "x" if prefix else ""
+    correct = _normalize_path(value + suffix, mode)
+    same = correct.lower() == (value + suffix).lower() if ignore_case else correct == value + suffix
+    return "" if same else f'proxies normalize paths before they compare them; write "{correct.removesuffix(suffix)}"'
 
 
 def encode_for_path(value: str) -> str:

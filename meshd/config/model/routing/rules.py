@@ -27,16 +27,16 @@ class HostIndex(Generic[Rule]):
 
     def __init__(self, pairs: Iterable[tuple[str, Rule]]) -> None:
         self.exact: dict[str, list[Rule]] = {}
-        wild: dict[str, list[Rule]] = {}
+        wildcards: dict[str, list[Rule]] = {}
         for host, rule in pairs:
-            (wild if is_wildcard(host) else self.exact).setdefault(host, []).append(rule)
-        self._wild = NameIndex(wild.items()) if wild else None
+            (wildcards if is_wildcard(host) else self.exact).setdefault(host, []).append(rule)
+        self._wildcards = NameIndex(wildcards.items()) if wildcards else None
 
     def first(self, host: str) -> tuple[Rule, ...]:
         """The rules of the most specific pattern that covers ``host``."""
-        if host in self.exact or self._wild is None:
+        if host in self.exact or self._wildcards is None:
             return tuple(self.exact.get(host, ()))
-        _, rules = min(self._wild.covering_names(host), key=lambda each: specificity(each[0]), default=("", []))
+        _, rules = min(self._wildcards.covering_names(host), key=lambda each: specificity(each[0]), default=("", []))
         return tuple(rules)
 
 
@@ -151,7 +151,7 @@ def virtual_services(
     (Istio).
     """
     found = [
-        VisibleVirtualService(rule, full_hosts(rule, everything=gateway != MESH))
+        VisibleVirtualService(rule, full_hosts(rule, for_gateway=gateway != MESH))
         for rule in (mesh.virtual_services if among is None else among)
         if gateway in gateways_of(rule) and is_visible(rule.export_to, rule.namespace, viewer)
     ]
@@ -164,7 +164,7 @@ def _visibility_rank(rule: NamedResource[VirtualService], viewer: str) -> int:
     return 0 if rule.namespace == viewer else 1
 
 
-def full_hosts(rule: NamedResource[VirtualService], *, everything: bool) -> tuple[str, ...]:
+def full_hosts(rule: NamedResource[VirtualService], *, for_gateway: bool) -> tuple[str, ...]:
     """The full host names.
 
     ``*`` is only for gateways: in sidecars it would match every service (Istio rejects it there).
@@ -172,7 +172,7 @@ def full_hosts(rule: NamedResource[VirtualService], *, everything: bool) -> tupl
     hosts: Iterable[str] = rule.resource.hosts
     if not rule.gateway_api:
         hosts = (resolve(host, rule.namespace) for host in hosts)
-    return tuple(host for host in hosts if everything or host != "*")
+    return tuple(host for host in hosts if for_gateway or host != "*")
 
 
 def destinations_by_host(rule: NamedResource[VirtualService]) -> tuple[tuple[str, tuple[Destination, ...]], ...]:

@@ -108,14 +108,14 @@ def scope_of(
         rules: The VirtualServices for sidecars that the namespace sees, in order.
         destinations: The full host names of a VirtualService's destinations.
     """
-    seen = tuple(each for each in mesh.services if is_visible(each.export_to, each.namespace, namespace))
+    visible = tuple(each for each in mesh.services if is_visible(each.export_to, each.namespace, namespace))
     if sidecar == AMBIENT_SIDECAR and (waypoints := mesh.waypoints) is not None:
-        hosts = {each.host for each in seen}
+        hosts = {each.host for each in visible}
         hidden = (each for each in mesh.services if each.host not in hosts)
-        seen += tuple(each for each in hidden if waypoints.has_waypoint(each.host, each.namespace))
-    seen = tuple(sorted(seen, key=_priority))
+        visible += tuple(each for each in hidden if waypoints.has_waypoint(each.host, each.namespace))
+    visible = tuple(sorted(visible, key=_priority))
     listeners = sidecar.resource.egress if sidecar is not None else ()
-    egress = tuple(_egress(each, namespace, seen, rules) for each in listeners or (DEFAULT_EGRESS,))
+    egress = tuple(_egress(each, namespace, visible, rules) for each in listeners or (DEFAULT_EGRESS,))
     services: dict[str, Service] = {}
     for listener in egress:
         for service in listener.services:
@@ -167,10 +167,10 @@ def _egress(
         port = Port(
             declared.number, declared.name, Protocol.HTTP if proxy else protocol_of(0, "", protocol), declared.number
         )
-    only = port.number if port is not None and not proxy else 0
+    only_port = port.number if port is not None and not proxy else 0
     imported = (service for service in services if imports.service(service))
     return Egress(
-        services=tuple(_one_of_each_host(_with_port(imported, only), namespace)),
+        services=tuple(_one_of_each_host(_with_port(imported, only_port), namespace)),
         rules=tuple(bound for bound in rules if imports.rule(bound)),
         port=port,
         bind=listener.bind,

@@ -9,23 +9,16 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
+from meshd.protocol.snapshot.envoy import MANAGER, ROUTER, TCP_PROXY
 from meshd.protocol.snapshot.filters import Cors, Fault
 from meshd.proxy.envoy.filters.chain import PER_ROUTE_FILTERS
 from meshd.proxy.envoy.values import Json
 
 HTTP: Final = "envoy.filters.http."
-MANAGER: Final = "envoy.filters.network.http_connection_manager"
-TCP_PROXY: Final = "envoy.filters.network.tcp_proxy"
-ROUTER: Final = f"{HTTP}router"
+
 _MARK: Final = "meshd.placeholder"
 _LOGIN: Final = "meshd.login"
 _RETRY: Final = "again"
-_DEPRECATED_NAMES: Final = {
-    "envoy.http_connection_manager": MANAGER,
-    "envoy.tcp_proxy": TCP_PROXY,
-    **{f"envoy.{name}": HTTP + name for name in ("router", "cors", "fault", "ext_authz", "lua", "grpc_web")},
-    **{f"envoy.listener.{name}": f"envoy.filters.listener.{name}" for name in ("tls_inspector", "http_inspector")},
-}
 _AFTER_CORS: Final = frozenset(
     {
         _LOGIN,
@@ -37,11 +30,6 @@ _AFTER_CORS: Final = frozenset(
         ),
     }
 )
-
-
-def current_name(name: object) -> str:
-    """The name of a filter in today's Envoy."""
-    return _DEPRECATED_NAMES.get(str(name), str(name))
 
 
 def phase_name(phase: str) -> str:

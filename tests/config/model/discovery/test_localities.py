@@ -54,7 +54,7 @@ def test_whom_a_service_prefers() -> None:
     assert traffic_distribution("PreferSameNode", here) is TrafficDistribution.NODE
     assert traffic_distribution("", here, around) is TrafficDistribution.ZONE
     assert traffic_distribution("", {}, around) is TrafficDistribution.NODE
-    assert traffic_distribution("", {DISTRIBUTION: "any"}, around) is TrafficDistribution.ANYBODY
+    assert traffic_distribution("", {DISTRIBUTION: "any"}, around) is TrafficDistribution.ANY
 
 
 def test_a_place_stands_beside_other_labels() -> None:

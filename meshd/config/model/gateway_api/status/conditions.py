@@ -46,7 +46,7 @@ def condition_in_status(document: Document, name: str) -> Mapping[str, Any]:
 
 
 def decided_own_proxies(gateway: Document) -> bool | None:
-    """Whether a Gateway has its own proxies, according to its status (``config/model/gateway_api/own_proxies.py``); None without a decision."""
+    """Whether a Gateway's status says that it has its own proxies (``own_proxies.py``); None without a decision."""
     condition = condition_in_status(gateway, OWN_PROXIES)
     if condition.get("status") == "True":
         return True

@@ -209,23 +209,23 @@ class References:
 
     def _of_rule(self, rule: Any, referrer: Key, enforced: bool) -> Iterator[Fault | None]:  # noqa: FBT001 - goes with the referrer
         """The errors of one rule; those of mirrors count only if its destinations have none."""
-        mirrors: Fault | None = None
+        mirror_fault: Fault | None = None
         for each in getattr(rule, "filters", ()):
             if each.type in UNSUPPORTED_FILTERS:
-                yield Fault(BAD_FILTER, f"meshd has no filter {each.type}", whole=True)
+                yield Fault(BAD_FILTER, f"meshd has no filter {each.type}", fatal=True)
             elif each.requestMirror is not None:
                 found = self._of_reference(each.requestMirror.backendRef, referrer, enforced)
                 if found is not None and referrer.kind == "GRPCRoute":
-                    found = attrs.evolve(found, whole=True)
-                mirrors = found or mirrors
-        yield mirrors
+                    found = attrs.evolve(found, fatal=True)
+                mirror_fault = found or mirror_fault
+        yield mirror_fault
         for each in rule.backendRefs:
             if each.weight:
                 yield self._of_reference(each, referrer, enforced)
                 for one in getattr(each, "filters", ()):
                     if one.type not in HEADER_FILTERS:
                         yield Fault(
-                            BAD_FILTER, f"a filter {one.type} is not possible for a single destination", whole=True
+                            BAD_FILTER, f"a filter {one.type} is not possible for a single destination", fatal=True
                         )
 
     def _of_reference(self, reference: BackendObjectReference, referrer: Key, enforced: bool) -> Fault | None:  # noqa: FBT001
@@ -236,14 +236,14 @@ class References:
             return missing_grant(target)
         if (group, kind) == (NETWORKING, "Hostname"):
             if reference.namespace:
-                return Fault(BAD_DESTINATION, f"the host {reference.name} cannot have a namespace", whole=True)
+                return Fault(BAD_DESTINATION, f"the host {reference.name} cannot have a namespace", fatal=True)
             host = reference.name
         elif (group, kind) in SERVICES:
             host = service_host(reference.name, namespace)
         else:
             return Fault(BAD_KIND, f"the {target} cannot be a destination of requests")
         if reference.port is None:
-            return Fault(BAD_DESTINATION, f"the port of the {target} is missing", whole=True)
+            return Fault(BAD_DESTINATION, f"the port of the {target} is missing", fatal=True)
         return None if host in self.by_host else Fault(BACKEND_NOT_FOUND, f"there is no {target}")
 
 
@@ -252,7 +252,7 @@ def _last_fault(faults: Iterable[Fault | None]) -> Fault | None:
     for fault in faults:
         if fault is not None:
             found = fault
-            if fault.whole:
+            if fault.fatal:
                 break
     return found
 
@@ -282,9 +282,11 @@ def resource_statuses(
         return ()
     for each in kinds.values():
         each.sort(key=lambda document: document.age_key)
-    ours = {each.name for each in classes}
+    class_names = {each.name for each in classes}
     gateways = {
-        (each.namespace, each.name): each for each in kinds.get("Gateway", ()) if each.resource.gatewayClassName in ours
+        (each.namespace, each.name): each
+        for each in kinds.get("Gateway", ())
+        if each.resource.gatewayClassName in class_names
     }
     evaluator = _Evaluator(kinds, others, mesh, gateways, Proxies(serving, deployments, others | kinds, mesh))
     accepted = Condition("Accepted", "Accepted", "meshd serves this class")
@@ -329,17 +331,17 @@ class _Evaluator:
         """The status of a Gateway, with its own listeners."""
         listeners = self._listeners(document, document)
         fault = backend_fault(document, self._grants, self._mesh.secrets)
-        service = self._proxies.of(document)
+        proxies = self._proxies.of(document)
         return ResourceStatus(
             document,
             (
                 self._accepted(document, [each.valid for each in listeners]),
-                service.programmed,
+                proxies.programmed,
                 resolved_refs_condition(fault),
                 *((INSECURE,) if accepts_invalid_certificates(document.resource.tls) else ()),
-                *service.more,
+                *proxies.decisions,
             ),
-            service.addresses,
+            proxies.addresses,
             tuple(each.status for each in listeners),
             listener_sets=sum(self._is_accepted_set(each, document) for each in self._sets),
         )
@@ -362,8 +364,8 @@ class _Evaluator:
         listeners = self._listeners(document, gateway)
         statuses = tuple(each.status for each in listeners)
         if not any(each.valid for each in listeners):
-            refused = _not_served(NOT_VALID, "none of its listeners can be served")
-            return ResourceStatus(document, refused, listeners=statuses)
+            rejected = _not_served(NOT_VALID, "none of its listeners can be served")
+            return ResourceStatus(document, rejected, listeners=statuses)
         accepted = Condition("Accepted", "Accepted", "its Gateway has accepted the listeners")
         return ResourceStatus(document, (accepted, self._proxies.of(gateway).programmed), listeners=statuses)
 
@@ -441,7 +443,7 @@ class _Evaluator:
             conditions = tuple(_policy_conditions(policy, targets.get(policy.key, []), self._mesh.secrets))
             services = (each for each in policy.resource.targetRefs if each.kind == "Service")
             gateways = {gateway for each in services for gateway in callers.get((policy.namespace, each.name), ())}
-            ancestors = tuple((ParentReference(name, namespace=at), conditions) for at, name in sorted(gateways))
+            ancestors = tuple((ParentReference(name, namespace=ns), conditions) for ns, name in sorted(gateways))
             if ancestors or _has_own_entry(policy, "ancestors"):
                 yield ResourceStatus(policy, ancestors=ancestors)
 
@@ -483,9 +485,9 @@ def _policy_conditions(
     references = policy.resource.validation.caCertificateRefs
     faults = [_authority_fault(each, policy.namespace, secrets) for each in references]
     fault = next(filter(None, faults), None)
-    refused = next((each for each in targets if each.fault), None)
-    if refused is not None and all(each.fault for each in targets):
-        yield rejected_condition(refused.reason, refused.fault)
+    rejected = next((each for each in targets if each.fault), None)
+    if rejected is not None and all(each.fault for each in targets):
+        yield rejected_condition(rejected.reason, rejected.fault)
     elif fault is not None and all(faults):
         yield rejected_condition(NO_AUTHORITY, fault.message)
     else:

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.kinds.fields import thaw
+from meshd.config.kinds.fields import grouped, thaw
 from meshd.config.model.patches.effects import DISABLED, HttpTranslator, RouteValue, SettingsTranslator, Site
 from meshd.config.model.patches.values import Message
 from meshd.errors import ConfigError
@@ -92,10 +92,9 @@ def _build(scripts: Scripts, site: Site) -> Iterator[LuaScript]:
             with contextlib.suppress(ConfigError):
                 site.cluster(name)
     entries: list[Any] = [each.value for each in site.route_values]
-    site_scripts = [text for name, text in entries if name == site.name] or [
-        text for name, text in entries if name == NAME
-    ]
-    metadata = json.dumps({key: value for text in site_scripts for key, value in json.loads(text).items()})
+    by_filter: dict[str, list[str]] = grouped(entries)
+    texts = by_filter.get(site.name) or by_filter.get(NAME, [])
+    metadata = json.dumps({key: value for text in texts for key, value in json.loads(text).items()})
     context = scripts.context if route.context == "{}" else route.context
     yield LuaScript(site.resource, code, reroute=scripts.reroute, context=context, metadata=metadata)
 

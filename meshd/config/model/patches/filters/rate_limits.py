@@ -94,7 +94,7 @@ def _rate_limits(message: Message) -> Iterator[tuple[int, tuple[RateLimitAction,
         yield each.integer("stage"), tuple(map(_action, each.messages("actions")))
 
 
-def _own_actions(config: Message) -> Actions:
+def _filter_actions(config: Message) -> Actions:
     return tuple(actions for _, actions in _rate_limits(config))
 
 
@@ -164,7 +164,7 @@ def _read_local(config: Message) -> _LocalSettings:
         tuple(buckets),
         enabled=runtime_percent(config, "filter_enabled", 0),
         enforced=runtime_percent(config, "filter_enforced", 0),
-        actions=_own_actions(config),
+        actions=_filter_actions(config),
         always_default=config.flag("always_consume_default_token_bucket", default=True),
         status=_refusal_status(config, "status"),
         adds_headers=_adds_headers(config),
@@ -200,7 +200,7 @@ LOCAL_RATE_LIMIT: Final = HttpTranslator(
     "token buckets, descriptors with wildcards, shares, status and headers",
     _LOCAL_TYPES,
     _read_local,
-    counts=True,
+    has_state=True,
 )
 
 # Limits of a service.
@@ -239,7 +239,7 @@ def _read_global(config: Message) -> _GlobalSettings:
     )
     limit = GlobalRateLimit(
         service,
-        _own_actions(config),
+        _filter_actions(config),
         status=_refusal_status(config, "rate_limited_status"),
         error_status=http_status(config, "status_on_error", 500),
         marks_refusals=not config.flag("disable_x_envoy_ratelimited_header"),
@@ -250,7 +250,7 @@ def _read_global(config: Message) -> _GlobalSettings:
 
 
 def _read_global_route(config: Message) -> _GlobalRouteSettings:
-    return _GlobalRouteSettings(_host_option(config), _own_actions(config), config.text("domain"))
+    return _GlobalRouteSettings(_host_option(config), _filter_actions(config), config.text("domain"))
 
 
 def _build_global(settings: _GlobalSettings, site: Site) -> Iterator[GlobalRateLimit]:

@@ -21,7 +21,7 @@ from meshd.protocol.snapshot.rbac import RBAC_NAME, RbacAttribute, RbacCondition
 _PERMISSION: Final = ("and_rules", "or_rules", "rules", "not_rule")
 _PRINCIPAL: Final = ("and_ids", "or_ids", "ids", "not_id")
 """The fields that combine conditions: all of a list, one of a list, the list in them, and the opposite."""
-Names = tuple[str, str, str, str]
+_CombiningFields = tuple[str, str, str, str]
 _ADDRESSES: Final = (RbacAttribute.SOURCE_IP, RbacAttribute.DIRECT_REMOTE_IP, RbacAttribute.REMOTE_IP)
 
 
@@ -47,19 +47,19 @@ class _Conditions:
         permissions = self._list(policy, "permissions", _PERMISSION, one_of=True)
         return self._add(RbacCondition(parts=(permissions, self._list(policy, "principals", _PRINCIPAL, one_of=True))))
 
-    def _list(self, message: Message, name: str, names: Names, *, one_of: bool) -> int:
-        parts = tuple(self._one(each, names) for each in message.messages(name))
+    def _list(self, message: Message, name: str, names: _CombiningFields, *, one_of: bool) -> int:
+        parts = tuple(self._condition(each, names) for each in message.messages(name))
         if not parts:
             message.refuse(name, ", which must not be empty")
         return self._add(RbacCondition(parts=parts, one_of=one_of))
 
-    def _one(self, message: Message, names: Names) -> int:
+    def _condition(self, message: Message, names: _CombiningFields) -> int:
         all_of, one_of, items, opposite = names
         for name in (all_of, one_of):
             if message.has(name):
                 return self._list(message.message(name), items, names, one_of=name == one_of)
         if message.has(opposite):
-            return self._add(RbacCondition(parts=(self._one(message.message(opposite), names),), invert=True))
+            return self._add(RbacCondition(parts=(self._condition(message.message(opposite), names),), invert=True))
         return self._add(_comparison(message, of_client=names is _PRINCIPAL))
 
 
