@@ -50,8 +50,8 @@ class ParsedText:
         """The same with correct line numbers in all entries."""
         if not self.has_old_lines:
             return self
-        every = zip(self.entries, self.lines, self.reported, strict=True)
-        entries = tuple(entry if now == then else _shift_entry(entry, now - then) for entry, now, then in every)
+        rows = zip(self.entries, self.lines, self.reported, strict=True)
+        entries = tuple(entry if line == old else _shift_entry(entry, line - old) for entry, line, old in rows)
         return attrs.evolve(self, entries=entries, reported=self.lines)
 
 
@@ -86,9 +86,8 @@ def parse_edited(
     entries = (*before.entries[:first], *middle.entries, *before.entries[last:])
     found = ParsedText(text, entries, lines, reported, is_divisible=True)
     removed, added = ([each.document for each in some] for some in (before.entries[first:last], middle.entries))
-    can_wait = (before.has_old_lines or len(before.lines) - last > MAX_SHIFTED_ENTRIES) and changes_only_endpoints(
-        removed, added
-    )
+    is_costly = before.has_old_lines or len(before.lines) - last > MAX_SHIFTED_ENTRIES
+    can_wait = is_costly and changes_only_endpoints(removed, added)
     return found if can_wait else found.with_present_lines()
 
 

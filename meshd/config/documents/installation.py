@@ -50,10 +50,9 @@ def choose_settings(
     )
     if len(different) > 1:
         first, *others = different
-        named = ", ".join(str(each.origin) for each in others[:MAX_LISTED_OPERATORS]) + (
-            " ..." if others[MAX_LISTED_OPERATORS:] else ""
-        )
-        reason = f"other IstioOperators have different ones ({named}): keep only one, or create the ConfigMap {NAME}"
+        origins = ", ".join(str(each.origin) for each in others[:MAX_LISTED_OPERATORS])
+        origins += " ..." if len(others) > MAX_LISTED_OPERATORS else ""
+        reason = f"other IstioOperators have different ones ({origins}): keep only one, or create the ConfigMap {NAME}"
         return None, (*findings, _unused_finding(first, reason))
     chosen = next((each for each in for_mesh if not each.stands_in), None)
     if chosen is None:

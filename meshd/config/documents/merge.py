@@ -62,7 +62,7 @@ class MergeResult:
 
 
 def apply_source_set(
-    previous: UsableEntries, incoming: SourceSet, read: Container[str] | None = None
+    previous: UsableEntries, incoming: SourceSet, read_files: Container[str] | None = None
 ) -> EffectiveSourceSet:
     """The entries of a source that are in force.
 
@@ -70,7 +70,7 @@ def apply_source_set(
         previous: The entries in force before. At the start of a process, the entries that the source has stored
             replace them.
         incoming: The new set of the source.
-        read: The files that have entries, if ``incoming`` is only a part of the set.
+        read_files: The files that have entries, if ``incoming`` is only a part of the set.
     """
     valid: dict[tuple[Key, str], Entry] = {}
     findings = list(incoming.findings)
@@ -80,32 +80,32 @@ def apply_source_set(
         findings += entry.findings
         if entry.key is None:
             continue
-        place = (entry.key, entry.file)
+        slot = (entry.key, entry.file)
         if entry.document is None:
-            invalid.setdefault(place, entry)
+            invalid.setdefault(slot, entry)
             continue
-        if place in valid:
-            repeated.append((place, valid[place]))
-        valid[place] = entry
-    findings += [_duplicate_finding(entry, valid[place], "comes later in the file") for place, entry in repeated]
+        if slot in valid:
+            repeated.append((slot, valid[slot]))
+        valid[slot] = entry
+    findings += [_duplicate_finding(entry, valid[slot], "comes later in the file") for slot, entry in repeated]
     remembered = {(entry.key, entry.file): entry for entry in incoming.remembered if entry.key is not None}
-    read = {entry.file for entry in incoming.entries} if read is None else read
-    for place, last in (previous or remembered).items():
-        if place in valid:
+    read_files = {entry.file for entry in incoming.entries} if read_files is None else read_files
+    for slot, last in (previous or remembered).items():
+        if slot in valid:
             continue
-        if place in invalid:
+        if slot in invalid:
             if last.document is not None and last.document.stands_in:
                 # The current error may differ from the previous one.
                 continue
-            valid[place] = last
-            findings.append(_last_good_finding(invalid[place], last))
-        elif incoming.is_uncertain(place[1]):
-            valid[place] = last
-            if place[1] in read:
+            valid[slot] = last
+            findings.append(_last_good_finding(invalid[slot], last))
+        elif incoming.is_uncertain(slot[1]):
+            valid[slot] = last
+            if slot[1] in read_files:
                 findings.append(_unreadable_part_finding(last))
-    for place, entry in invalid.items():
-        if place not in valid and entry.stand_in is not None:
-            valid[place] = attrs.evolve(entry, document=entry.stand_in)
+    for slot, entry in invalid.items():
+        if slot not in valid and entry.stand_in is not None:
+            valid[slot] = attrs.evolve(entry, document=entry.stand_in)
             findings.append(_substitute_finding(entry, entry.stand_in))
     return EffectiveSourceSet(valid, tuple(findings), tuple(entry for _, entry in repeated))
 
@@ -131,10 +131,9 @@ def combine_sources(sources: Iterable[EffectiveSourceSet], lists: ListMapper | N
         assert winner.document is not None
         if _is_operator(key):
             operators += (each.document for each in (*losers, winner))
+        others = losers if key.kind in PER_CLUSTER_KINDS else ()
         joined = (
-            tuple(each.document for each in losers if each.rank == REGISTRY_RANK and each.document)
-            if key.kind in PER_CLUSTER_KINDS
-            else ()
+            tuple(each.document for each in others if each.rank == REGISTRY_RANK and each.document) if others else ()
         )
         documents.append(attrs.evolve(winner.document, elsewhere=joined) if joined else winner.document)
         for loser in losers:
@@ -241,6 +240,7 @@ class _Source:
         self.good: dict[Key, tuple[Entry, ...]] = {}
         self._files: Counter[str] = Counter()
         self._irregular: set[Key | None] = set()
+        """The objects whose entries in force differ from those that were read. Each new set checks them again."""
         self._findings_of = ChunkCache[Entry, Finding](lambda some: [one for each in some for one in each.findings])
         self.findings, self.repeated = settled.findings, settled.repeated
         for (key, _), entry in settled.good.items():
@@ -253,9 +253,8 @@ class _Source:
         keys = self._index(incoming.entries) | self._irregular | {None, *(each.key for each in remembered)}
         known = {key for key in keys if key is not None}
         entries = [entry for key in keys for entry in self._by_key.get(key, ())]
-        if len({(each.key, each.file) for each in entries if each.key}) < len(entries) - len(
-            self._by_key.get(None, ())
-        ):
+        slots = [(each.key, each.file) for each in entries if each.key]
+        if len(set(slots)) < len(slots):
             # A file defines an object twice, so the order counts.
             wanted = set(map(id, entries))
             entries = list(compress(incoming.entries, map(wanted.__contains__, map(id, incoming.entries))))
@@ -281,7 +280,7 @@ class _Source:
     def _index(self, entries: Sequence[Entry]) -> set[Key | None]:
         removed, added = difference(self._entries, entries)
         self._entries = entries
-        gone, new = set(map(id, removed)), dict[Key | None, list[Entry]]()
+        removed_ids, new = set(map(id, removed)), dict[Key | None, list[Entry]]()
         for entry in removed:
             new.setdefault(entry.key, [])
             self._files[entry.file] -= 1
@@ -291,7 +290,7 @@ class _Source:
             new.setdefault(entry.key, []).append(entry)
             self._files[entry.file] += 1
         for key, more in new.items():
-            if found := (*(each for each in self._by_key.pop(key, ()) if id(each) not in gone), *more):
+            if found := (*(each for each in self._by_key.pop(key, ()) if id(each) not in removed_ids), *more):
                 self._by_key[key] = found
         return set(new)
 
@@ -308,6 +307,7 @@ class IncrementalMerge:
         self._sources = {name: _Source(each) for name, each in settled.items()}
         self._changed = {key for each in self._sources.values() for key in each.good}
         self._irregular = {SETTINGS_KEY}
+        """The objects that each merge includes, because it may report findings about them."""
         self._lists = ListMapper()
         self._documents: SortedMap[tuple[str, ...], Document] = SortedMap()
         self._findings: tuple[tuple[Finding, ...], tuple[Finding, ...]] = ((), ())
@@ -342,16 +342,17 @@ class IncrementalMerge:
             # The settings of an operator depend on the findings about the ConfigMap.
             parts.append(EffectiveSourceSet(findings=found))
         merged = combine_sources(parts, self._lists)
-        twice = {each.resource for each in merged.findings if each.code == DEFINED_TWICE}
+        duplicates = {each.resource for each in merged.findings if each.code == DEFINED_TWICE}
         self._irregular = {SETTINGS_KEY} | {
             key
             for key in keys
-            if (_is_operator(key) and any(key in each.good for each in sources)) or (twice and str(key) in twice)
+            if (_is_operator(key) and any(key in each.good for each in sources))
+            or (duplicates and str(key) in duplicates)
         }
         changes: dict[tuple[str, ...], Document | None] = dict.fromkeys(map(SORT_KEY, keys))
         changes.update((SORT_KEY(each.key), each) for each in merged.documents)
         self._documents = self._documents.updated(
-            {at: new for at, new in changes.items() if not _is_same(self._documents.get(at), new)}
+            {sort_key: new for sort_key, new in changes.items() if not _is_same(self._documents.get(sort_key), new)}
         )
         found = (*found, *merged.findings)
         if found != self._findings[0]:

@@ -119,13 +119,13 @@ def _merge(entries: Sequence[Entry], findings: Iterable[Finding]) -> LoadedConfi
     """Each resource once, in its newest API version. An invalid version counts only if there is no valid one."""
     merged = combine_sources([apply_source_set({}, SourceSet("offline", tuple(entries), tuple(findings)))])
     valid = {document.key for document in merged.documents if not document.stands_in}
-    refused = {entry.invalid.key: entry.readable or entry.invalid for entry in entries if entry.invalid is not None}
+    rejected = {entry.invalid.key: entry.readable or entry.invalid for entry in entries if entry.invalid is not None}
     invalid = {entry.key for entry in entries if entry.key is not None and entry.document is None}
     return LoadedConfig(
         tuple(merged.documents),
         merged.findings,
-        tuple(refused[key] for key in sorted(refused.keys() - valid, key=str)),
-        frozenset(invalid - valid - refused.keys()),
+        tuple(rejected[key] for key in sorted(rejected.keys() - valid, key=str)),
+        frozenset(invalid - valid - rejected.keys()),
         len({entry.file for entry in entries}),
         frozenset(entry.creates for entry in entries if entry.creates is not None),
     )

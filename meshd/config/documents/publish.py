@@ -154,11 +154,11 @@ def route_resources(
     gateways: dict[str, dict[str, bool]] = {}
     virtual_services = []
     for host, sites in by_host.items():
-        own_name = f"{name}-{_name_part(host)}"
-        gateway = own_name if is_wildcard(host) else name
+        resource_name = f"{name}-{_name_part(host)}"
+        gateway = resource_name if is_wildcard(host) else name
         gateways.setdefault(gateway, {})[host] = bool(sites[0].https)
         spec = {"hosts": [host], "gateways": [gateway], "http": [_rule(site, routes[site]) for site in sites]}
-        virtual_services.append(_resource("VirtualService", own_name, namespace, spec))
+        virtual_services.append(_resource("VirtualService", resource_name, namespace, spec))
     specs = {
         gateway: {"selector": dict(selector), "servers": _servers(hosts, redirect=redirect)}
         for gateway, hosts in gateways.items()
@@ -196,11 +196,11 @@ def _resource(kind: str, name: str, namespace: str, spec: Mapping[str, Any]) -> 
 
 
 def _servers(has_https: Mapping[str, bool], *, redirect: bool) -> list[dict[str, Any]]:
-    secure = [host for host, https in has_https.items() if https]
+    https_hosts = [host for host, https in has_https.items() if https]
     servers = [
         _server(HTTP_PORT, "http", [host for host, https in has_https.items() if not https]),
-        _server(HTTP_PORT, "http-redirect", secure if redirect else []) | {"tls": {"httpsRedirect": True}},
-        _server(HTTPS_PORT, "https", secure) | {"tls": {"mode": "SIMPLE"}},
+        _server(HTTP_PORT, "http-redirect", https_hosts if redirect else []) | {"tls": {"httpsRedirect": True}},
+        _server(HTTPS_PORT, "https", https_hosts) | {"tls": {"mode": "SIMPLE"}},
     ]
     return [server for server in servers if server["hosts"]]
 

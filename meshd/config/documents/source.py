@@ -80,10 +80,10 @@ class SourceSet:
 
     def is_uncertain(self, file: str) -> bool:
         """Whether an object from this file may still exist."""
-        places = self._uncertain
-        if not places:
+        paths = self._uncertain
+        if not paths:
             return False
-        return file in places or any(file[: slash.end()] in places for slash in _SLASH.finditer(file))
+        return file in paths or any(file[: slash.end()] in paths for slash in _SLASH.finditer(file))
 
     @cached_property
     def _uncertain(self) -> frozenset[str]:
@@ -174,7 +174,7 @@ def downgrade_foreign_file_findings(entry: Entry) -> Entry:
 
 
 def uncertain_files(entries: Iterable[Entry]) -> tuple[str, ...]:
-    """Files with a vanished object of unknown name. What has no kind now may have been an object before."""
+    """The files with a part that cannot be read as an object. That part may have been an object before."""
 
     def unknown(entry: Entry) -> bool:
         return any(finding.level is Level.ERROR or not finding.resource for finding in entry.findings)

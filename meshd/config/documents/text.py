@@ -112,7 +112,7 @@ def read_written(
     starts = [line for line, _ in parts]
     indexes = [bisect_right(starts, loaded.origin.line) - 1 for loaded in found]
     counts = Counter(indexes)
-    listed = _ListItemTexts(parts)
+    list_items = _ListItemTexts(parts)
     objects: list[WrittenResource] = []
     others: list[Entry] = []
     for loaded, index in zip(found, indexes, strict=True):
@@ -120,8 +120,12 @@ def read_written(
         if loaded.key is None or loaded.value is None:
             others.append(entry)
             continue
-        alone = counts[index] == 1 and not _is_list_item(loaded, parts[index][1])
-        text = _standalone_text(parts[index][1]) if alone else listed.text_of(loaded, index) or to_yaml(loaded.value)
+        is_alone = counts[index] == 1 and not _is_list_item(loaded, parts[index][1])
+        text = (
+            _standalone_text(parts[index][1])
+            if is_alone
+            else list_items.text_of(loaded, index) or to_yaml(loaded.value)
+        )
         objects.append(WrittenResource(loaded.key, loaded.value, text, loaded.origin, entry))
     return tuple(objects), tuple(others)
 
@@ -140,13 +144,13 @@ class _ListItemTexts:
         if document not in self._lines:
             # Only the lines of one document are needed at a time.
             self._lines = {document: text.split("\n")}
-        lines, at = self._lines[document], item.origin.line - first_line
+        lines, start = self._lines[document], item.origin.line - first_line
         width = item.origin.column - 1
-        if not width or not _FIRST_FIELD.fullmatch(lines[at], 0, width):
+        if not width or not _FIRST_FIELD.fullmatch(lines[start], 0, width):
             return ""
         margin = " " * width
-        found = [lines[at][width:]]
-        for number in range(at + 1, len(lines)):
+        found = [lines[start][width:]]
+        for number in range(start + 1, len(lines)):
             line = lines[number]
             if not line.startswith(margin) and line.strip():
                 break
@@ -317,8 +321,8 @@ def without_secrets(value: Mapping[str, Any], before: Mapping[str, Any] | None =
     metadata = _metadata_of(value)
     annotations = metadata.get("annotations")
     if isinstance(annotations, dict) and LAST_APPLIED in annotations:
-        left = {key: each for key, each in annotations.items() if key != LAST_APPLIED}
-        shown["metadata"] = {**metadata, "annotations": left}
+        others = {key: each for key, each in annotations.items() if key != LAST_APPLIED}
+        shown["metadata"] = {**metadata, "annotations": others}
     return shown
 
 

@@ -50,14 +50,11 @@ def changes_only_endpoints(removed: Iterable[Document | None], added: Iterable[D
     """Whether a change affects only endpoints and line numbers. None stands for an invalid document."""
     before, after = ({each and each.key: each for each in some} for some in (removed, added))
     pairs = ((before.get(key), after.get(key)) for key in before.keys() | after.keys())
-    return (
-        None not in before
-        and None not in after
-        and all(
-            is_endpoint_change(old, new)
-            or (old is not None and new is not None and attrs.evolve(old, origin=new.origin) == new)
-            for old, new in pairs
-        )
+    if None in before or None in after:
+        return False
+    return all(
+        is_endpoint_change(old, new) or (old and new and attrs.evolve(old, origin=new.origin) == new)
+        for old, new in pairs
     )
 
 
@@ -77,9 +74,9 @@ def object_digests(documents: Iterable[Document]) -> dict[str, str]:
     }
 
 
-def version_of(marks: Mapping[str, str]) -> str:
+def version_of(digests: Mapping[str, str]) -> str:
     """The version of a configuration, from the digests of its objects."""
-    lines = "\n".join(map(" ".join, SortedMap.of(marks).items()))
+    lines = "\n".join(map(" ".join, SortedMap.of(digests).items()))
     return hashlib.sha256(lines.encode()).hexdigest()[:VERSION_LENGTH]
 
 
@@ -117,11 +114,11 @@ def compare_documents(before: Sequence[Document], after: Sequence[Document]) -> 
         before: The documents in force until now, each object once.
         after: The documents from now on, each object once; a different order does not count.
     """
-    olds, fresh = difference(before, after)
-    removed = {document.key: document for document in olds}
+    replaced, added = difference(before, after)
+    removed = {document.key: document for document in replaced}
     change = Change.NOTHING if len(before) == len(after) else Change.CONTENT
     unchanged: dict[int, Document] = {}
-    for document in fresh:
+    for document in added:
         old = removed.get(document.key)
         size = Change.CONTENT if old is None else change_between(old, document)
         if old is not None and size is Change.NOTHING:

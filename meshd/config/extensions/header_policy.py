@@ -17,7 +17,7 @@ import attrs
 from meshd.config.extensions.abc import CompiledFilters, Compiler, Extension
 from meshd.config.kinds.fields import Map, PolicyTargetReference, StringMatch, UInt32, WorkloadSelector
 from meshd.config.kinds.networking.virtual_service import Headers, HTTPMatchRequest, HTTPRedirect, HTTPRewrite
-from meshd.config.kinds.problems import Problem, error
+from meshd.config.kinds.problems import Problem, error, with_paths
 from meshd.config.model.resource import NamedResource
 from meshd.config.validation import fields
 from meshd.config.validation.matches import check_headers, check_http_match
@@ -173,12 +173,11 @@ def _check_compression(compression: Compression, path: Path) -> Iterator[Problem
     for index, algorithm in enumerate(compression.algorithms):
         if algorithm in compression.algorithms[:index]:
             yield error((*path, "algorithms", index), f"{algorithm} is here twice")
-    for index, name in enumerate(compression.contentTypes):
-        here = (*path, "contentTypes", index)
+    for name, name_path in with_paths(compression.contentTypes, (*path, "contentTypes")):
         if not CONTENT_TYPE.fullmatch(name):
-            yield error(here, f'"{name}" is not a content type such as application/wasm or text/*')
+            yield error(name_path, f'"{name}" is not a content type such as application/wasm or text/*')
         elif name.lower().startswith("application/grpc"):
-            yield error(here, "proxies do not compress gRPC: its messages have their own compression")
+            yield error(name_path, "proxies do not compress gRPC: its messages have their own compression")
 
 
 def _check_immutable_headers(edits: Headers | None, path: Path) -> Iterator[Problem]:

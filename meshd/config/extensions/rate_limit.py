@@ -14,7 +14,7 @@ import attrs
 from meshd.config.extensions.abc import CompiledFilters, Compiler, Extension
 from meshd.config.kinds.conversion import suggestion
 from meshd.config.kinds.fields import Duration, PolicyTargetReference, UInt32, WorkloadSelector
-from meshd.config.kinds.problems import Problem, error
+from meshd.config.kinds.problems import Problem, error, with_paths
 from meshd.config.kinds.security import Condition, From, Rule, To
 from meshd.config.model.resource import NamedResource
 from meshd.config.validation import fields
@@ -135,10 +135,9 @@ def _validate(document: Document) -> Iterator[Problem]:
     if not policy.limits and policy.service is None:
         yield error(path, "there are no limits: write limits: [{requests: 100, per: minute}]", at_value=False)
     yield from fields.check_count(policy.limits, MAX_LIMITS, (*path, "limits"), "limits")
-    for index, limit in enumerate(policy.limits):
-        here = (*path, "limits", index)
-        yield from _check_limit(limit, here)
-        yield from check_rule_conditions(document, Rule(limit.from_, limit.to, limit.when), here)
+    for limit, limit_path in with_paths(policy.limits, (*path, "limits")):
+        yield from _check_limit(limit, limit_path)
+        yield from check_rule_conditions(document, Rule(limit.from_, limit.to, limit.when), limit_path)
     yield from validate_redis(policy.redis, (*path, "redis"))
     if policy.redis and not policy.shared:
         yield error((*path, "redis"), "Redis is only for shared limits: set shared: true, or remove it")
@@ -182,12 +181,13 @@ def _check_service(document: Document, service: RateLimitService, path: Path) ->
         example = "descriptors: [{entries: [{key: remote_address, by: remote.ip}]}]"
         yield error(path, f"without descriptors the proxy does not call the service: write {example}", at_value=False)
     yield from fields.check_count(service.descriptors, MAX_LIMITS, (*path, "descriptors"), "descriptors")
-    for index, each in enumerate(service.descriptors):
-        here = (*path, "descriptors", index)
-        yield from check_rule_conditions(document, Rule(each.from_, each.to, each.when), here)
+    for each, item_path in with_paths(service.descriptors, (*path, "descriptors")):
+        yield from check_rule_conditions(document, Rule(each.from_, each.to, each.when), item_path)
         if not 0 < len(each.entries) <= MAX_ATTRIBUTES:
-            yield error((*here, "entries"), f"a descriptor must have 1 to {MAX_ATTRIBUTES} entries", at_value=False)
-        yield from fields.check_each(_check_entry, each.entries, (*here, "entries"))
+            yield error(
+                (*item_path, "entries"), f"a descriptor must have 1 to {MAX_ATTRIBUTES} entries", at_value=False
+            )
+        yield from fields.check_each(_check_entry, each.entries, (*item_path, "entries"))
 
 
 def _check_entry(entry: Entry, path: Path) -> Iterator[Problem]:

@@ -14,7 +14,7 @@ import attrs
 
 from meshd.config.extensions.abc import Extension
 from meshd.config.kinds.fields import UInt32
-from meshd.config.kinds.problems import Problem, error
+from meshd.config.kinds.problems import Problem, error, with_paths
 from meshd.config.validation import fields
 from meshd.config.yaml.document import Document, Path
 from meshd.protocol.messages.proxy import CONTROL_ACCOUNT, CONTROL_NAMESPACE, is_name
@@ -84,12 +84,11 @@ def _validate(document: Document) -> Iterator[Problem]:
             yield error((*path, "nodes", index), reason)
     yield from _check_selectors(identity.selectors, (*path, "selectors"))
     yield from fields.check_count(identity.dnsNames, MAX_DNS_NAMES, (*path, "dnsNames"), "names")
-    for index, name in enumerate(identity.dnsNames):
-        here = (*path, "dnsNames", index)
+    for name, name_path in with_paths(identity.dnsNames, (*path, "dnsNames")):
         yield from (
-            [error(here, "the certificate would be valid for every host")]
+            [error(name_path, "the certificate would be valid for every host")]
             if name == "*"
-            else fields.check_wildcard_host(name, here)
+            else fields.check_wildcard_host(name, name_path)
         )
     if len(identity.hint) > MAX_HINT_LENGTH or not identity.hint.isprintable():
         yield error((*path, "hint"), f"a hint must be one line with at most {MAX_HINT_LENGTH} characters")

@@ -5,12 +5,16 @@ A problem does not contain the name of the file. ``meshd.config.model.findings``
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from enum import Enum, StrEnum, auto
+from typing import TypeVar
 
 import attrs
 
 from meshd.config.yaml.document import Path, format_path
 from meshd.text import printable
+
+_Item = TypeVar("_Item")
 
 
 class Level(StrEnum):
@@ -126,6 +130,11 @@ def condense_problems(problems: list[Problem]) -> list[Problem]:
     if errors > MAX_ERRORS:
         kept.append(error((), f"there are {errors - MAX_ERRORS} more mistakes", at_value=False))
     return kept
+
+
+def with_paths(items: Iterable[_Item], path: Path) -> Iterator[tuple[_Item, Path]]:
+    """The items of the list at ``path``, each with its own path."""
+    return ((item, (*path, index)) for index, item in enumerate(items))
 
 
 def any_error(problems: list[Problem]) -> bool:

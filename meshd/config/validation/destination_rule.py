@@ -31,7 +31,7 @@ from meshd.config.kinds.networking.destination_rule import (
     WarmupConfiguration,
     ZoneAwareLoadBalancerSetting,
 )
-from meshd.config.kinds.problems import LARGE_TABLE, SCHEMA_WARNING, Problem, error, no_effect, warning
+from meshd.config.kinds.problems import LARGE_TABLE, SCHEMA_WARNING, Problem, error, no_effect, warning, with_paths
 from meshd.config.model.gateway_api.annotations import CONFIG_MAP
 from meshd.config.model.hosts import is_ip
 from meshd.config.validation import fields, selectors
@@ -70,10 +70,10 @@ def _check_http(http: HTTPSettings, path: Path) -> Iterator[Problem]:
         yield error((*path, "useClientProtocol"), "useClientProtocol contradicts h2UpgradePolicy UPGRADE: choose one")
     if http.http2KeepAlive is not None:
         for name in ("interval", "timeout"):
-            here = (*path, "http2KeepAlive", name)
+            field_path = (*path, "http2KeepAlive", name)
             if getattr(http.http2KeepAlive, name) is None:
                 yield error((*path, "http2KeepAlive"), f"{name} is needed", at_value=False)
-            yield from fields.check_duration(getattr(http.http2KeepAlive, name), here)
+            yield from fields.check_duration(getattr(http.http2KeepAlive, name), field_path)
 
 
 def check_outlier_detection(outlier: OutlierDetection, path: Path) -> Iterator[Problem]:
@@ -209,16 +209,18 @@ def check_load_balancer(settings: LoadBalancerSettings, path: Path, *, ejects: b
 
 
 def _check_backend_utilization(settings: LoadBalancerSettings, path: Path) -> Iterator[Problem]:
-    utilization, here = settings.backendUtilization, (*path, "backendUtilization")
+    utilization, field_path = settings.backendUtilization, (*path, "backendUtilization")
     assert utilization is not None
     for name in ("weightStabilizationPeriod", "weightExpirationPeriod", "weightUpdatePeriod"):
         period = getattr(utilization, name)
         if period is not None and period < 0:
-            yield error((*here, name), "the time must not be negative")
+            yield error((*field_path, name), "the time must not be negative")
     if utilization.weightUpdatePeriod is not None and 0 <= utilization.weightUpdatePeriod < MIN_WEIGHT_UPDATE_PERIOD:
-        yield warning((*here, "weightUpdatePeriod"), "the minimum is 100ms, so proxies use 100ms")
+        yield warning((*field_path, "weightUpdatePeriod"), "the minimum is 100ms, so proxies use 100ms")
     metrics = utilization.metricNamesForComputingUtilization
-    yield from fields.check_not_empty(metrics, (*here, "metricNamesForComputingUtilization"), "name of the metric")
+    yield from fields.check_not_empty(
+        metrics, (*field_path, "metricNamesForComputingUtilization"), "name of the metric"
+    )
     unused = {
         "zoneAwareLbSetting": "zones have no effect with backendUtilization; only failover applies",
         "warmup": "warm-up has no effect with backendUtilization",
@@ -248,10 +250,10 @@ def _check_consistent_hash(settings: ConsistentHashLB, path: Path) -> Iterator[P
     algorithms = fields.given_fields(settings, ("ringHash", "maglev"))
     yield from fields.check_at_most_one(algorithms, path)
     if settings.minimumRingSize:
-        here = (*path, "minimumRingSize")
-        yield warning(here, "minimumRingSize is deprecated: write ringHash: {minimumRingSize: ...}")
+        size_path = (*path, "minimumRingSize")
+        yield warning(size_path, "minimumRingSize is deprecated: write ringHash: {minimumRingSize: ...}")
         if algorithms:
-            yield error(here, f"minimumRingSize and {algorithms[0]} cannot both be given: choose one")
+            yield error(size_path, f"minimumRingSize and {algorithms[0]} cannot both be given: choose one")
     if settings.maglev is not None:
         yield from _check_table(settings.maglev.tableSize or 0, (*path, "maglev", "tableSize"))
     yield from _large_table_warnings(settings, path)
@@ -263,10 +265,10 @@ def _large_table_warnings(settings: ConsistentHashLB, path: Path) -> Iterator[Pr
         ("ringHash", "minimumRingSize"): settings.ringHash.minimumRingSize if settings.ringHash is not None else None,
         ("minimumRingSize",): settings.minimumRingSize,
     }
-    for place, size in sizes.items():
+    for steps, size in sizes.items():
         if size is not None and size > LARGE_TABLE_SIZE:
             yield warning(
-                (*path, *place),
+                (*path, *steps),
                 f"a proxy needs a second or longer to build a table of size {size}, and serves no requests meanwhile: "
                 "65537 is enough for hundreds of endpoints",
                 code=LARGE_TABLE,
@@ -280,11 +282,11 @@ def _check_cookie(cookie: HTTPCookie, path: Path) -> Iterator[Problem]:
         yield error((*path, "ttl"), "the cookie's time to live is negative")
     names = [attribute.name for attribute in cookie.attributes]
     for index, name in enumerate(names):
-        here = (*path, "attributes", index, "name")
+        name_path = (*path, "attributes", index, "name")
         if not name:
-            yield error(here, "the attribute's name is empty")
+            yield error(name_path, "the attribute's name is empty")
         elif name in names[:index]:
-            yield error(here, f'the attribute "{name}" is here twice')
+            yield error(name_path, f'the attribute "{name}" is here twice')
 
 
 def _check_table(size: int, path: Path) -> Iterator[Problem]:
@@ -312,14 +314,14 @@ def check_locality(setting: LocalityLoadBalancerSetting, path: Path, *, ejects: 
                 yield error((*path, "failoverPriority", index), f"{label} cannot be combined with failover: choose one")
     yield from _check_overlaps([each.from_ for each in setting.distribute], (*path, "distribute"))
     for index, share in enumerate(setting.distribute):
-        here = (*path, "distribute", index, "to")
-        for place, weight in share.to.items():
+        shares_path = (*path, "distribute", index, "to")
+        for locality, weight in share.to.items():
             if not 1 <= weight <= 100:
-                yield error((*here, place), f"the weight of a locality must be 1 to 100, not {weight}")
+                yield error((*shares_path, locality), f"the weight of a locality must be 1 to 100, not {weight}")
         total = sum(share.to.values())
         if total != 100:
-            yield error(here, f"the sum of the weights is {total}, not 100", at_value=False)
-        yield from _check_overlaps(list(share.to), here)
+            yield error(shares_path, f"the sum of the weights is {total}, not 100", at_value=False)
+        yield from _check_overlaps(list(share.to), shares_path)
     yield from _check_failover(setting.failover, setting.failoverPriority, path, ejects=ejects)
 
 
@@ -340,15 +342,14 @@ def _check_failover(
     if (failover or priority) and not ejects:
         name = "failover" if failover else "failoverPriority"
         yield warning((*path, name), "failover has no effect without outlierDetection: add it to the same policy")
-    for index, step in enumerate(failover):
-        here = (*path, "failover", index)
+    for step, step_path in with_paths(failover, (*path, "failover")):
         if step.from_ == step.to:
-            yield error(here, "from and to are the same region", at_value=False)
+            yield error(step_path, "from and to are the same region", at_value=False)
         for name, region in (("from", step.from_), ("to", step.to)):
             if "/" in region:
-                yield error((*here, name), f'"{region}" is more than a region: write only the region')
+                yield error((*step_path, name), f'"{region}" is more than a region: write only the region')
             if "*" in region:
-                yield error((*here, name), f'"{region}" has a wildcard: write one region')
+                yield error((*step_path, name), f'"{region}" has a wildcard: write one region')
 
 
 def _check_overlaps(localities: Sequence[str], path: Path) -> Iterator[Problem]:
@@ -401,11 +402,12 @@ def validate(document: Document) -> Iterator[Problem]:
     if rule.trafficPolicy is not None:
         yield from _check_policy(rule.trafficPolicy, (*path, "trafficPolicy"), context)
     seen: set[str] = set()
-    for index, subset in enumerate(rule.subsets):
-        here = (*path, "subsets", index)
-        yield from _check_subset(subset, here, context)
+    for subset, subset_path in with_paths(rule.subsets, (*path, "subsets")):
+        yield from _check_subset(subset, subset_path, context)
         if subset.name in seen:
-            yield error((*here, "name"), f'the subset "{subset.name}" is here twice: use a different name for each')
+            yield error(
+                (*subset_path, "name"), f'the subset "{subset.name}" is here twice: use a different name for each'
+            )
         seen.add(subset.name)
     yield from selectors.check_workload_selector(rule.workloadSelector, (*path, "workloadSelector"))
     yield from selectors.check_export_to(rule.exportTo, (*path, "exportTo"), document.namespace)
@@ -442,22 +444,21 @@ def _check_policy(policy: TrafficPolicy, path: Path, context: _RuleContext) -> I
 def _check_ports(policies: tuple[PortTrafficPolicy, ...], path: Path, context: _RuleContext) -> Iterator[Problem]:
     yield from fields.check_count(policies, MAX_PORTS, path, "ports")
     seen: set[int] = set()
-    for index, settings in enumerate(policies):
-        here = (*path, index)
+    for settings, settings_path in with_paths(policies, path):
         if settings.port is None:
-            yield error(here, 'the field "port.number" is missing', at_value=False)
+            yield error(settings_path, 'the field "port.number" is missing', at_value=False)
         elif not settings.port.number:
-            yield no_effect((*here, "port"), "it has no effect without a port number")
+            yield no_effect((*settings_path, "port"), "it has no effect without a port number")
         else:
-            yield from fields.check_port(settings.port.number, (*here, "port", "number"))
+            yield from fields.check_port(settings.port.number, (*settings_path, "port", "number"))
             if settings.port.number in seen:
                 yield no_effect(
-                    (*here, "port"), f"port {settings.port.number} is here twice: only the first one counts"
+                    (*settings_path, "port"), f"port {settings.port.number} is here twice: only the first one counts"
                 )
             seen.add(settings.port.number)
         if settings == PortTrafficPolicy(port=settings.port):
-            yield error(here, "the policy of the port is empty: it needs at least one field", at_value=False)
-        yield from _soften_warnings(_check_blocks(settings, here, context))
+            yield error(settings_path, "the policy of the port is empty: it needs at least one field", at_value=False)
+        yield from _soften_warnings(_check_blocks(settings, settings_path, context))
 
 
 def _check_blocks(policy: TrafficPolicy | PortTrafficPolicy, path: Path, context: _RuleContext) -> Iterator[Problem]:

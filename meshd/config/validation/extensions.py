@@ -1,7 +1,7 @@
 """Validates EnvoyFilters, WasmPlugins and TrafficExtensions. Pure.
 
-meshd does not carry these resources out (``config/model/unsupported``); the findings are for operators who use them with Istio. The patch
-of an EnvoyFilter is configuration of Envoy, which only Envoy can check.
+The value of a patch is configuration of Envoy, and is not checked here. ``config/model/patches`` translates it, and
+``config/model/unsupported`` reports the parts that meshd cannot carry out.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from meshd.config.kinds.fields import (
     look_up,
     look_up_list,
 )
-from meshd.config.kinds.problems import Problem, error, no_effect, warning
+from meshd.config.kinds.problems import Problem, error, no_effect, warning, with_paths
 from meshd.config.validation import fields, selectors
 from meshd.config.validation.services import check_labels_selector
-from meshd.config.validation.shapes import Anything, Choice, Fields, Items, Shape, Text, Texts, Whole, check_shape
+from meshd.config.validation.shapes import AnyMapping, Choice, Fields, Integer, Items, Shape, Text, Texts, check_shape
 from meshd.config.yaml.document import Document, Path
 
 _SCHEME: Final = re.compile(r"[A-Za-z][-+.A-Za-z0-9]*")
@@ -45,7 +45,7 @@ _TRAFFIC: Final = Items(
     Fields(
         {
             "mode": Choice(("UNDEFINED", "CLIENT", "SERVER", "CLIENT_AND_SERVER")),
-            "ports": Items(Fields({"number": Whole(1, 65535)}, ("number",)), unique="number"),
+            "ports": Items(Fields({"number": Integer(1, 65535)}, ("number",)), unique="number"),
         }
     )
 )
@@ -58,7 +58,7 @@ _WASM: Final[dict[str, Shape]] = {
     "imagePullPolicy": Choice(("UNSPECIFIED_POLICY", "IfNotPresent", "Always")),
     "imagePullSecret": Text(1, 253),
     "verificationKey": Text(),
-    "pluginConfig": Anything(),
+    "pluginConfig": AnyMapping(),
     "pluginName": Text(1, 256),
     "failStrategy": Choice(("FAIL_CLOSE", "FAIL_OPEN", "FAIL_RELOAD")),
     "vmConfig": Fields({"env": Items(_VARIABLE, 256, unique="name")}),
@@ -68,7 +68,7 @@ _ATTACHMENT_FIELDS: Final[dict[str, Shape]] = {
     "selector": SELECTOR,
     "targetRefs": Items(TARGET, 16),
     "match": _TRAFFIC,
-    "priority": Whole(),
+    "priority": Integer(),
 }
 WASM_PLUGIN: Final = Fields(
     {
@@ -138,13 +138,13 @@ def check_selector_or_targets(spec: Any, path: Path) -> Iterator[Problem]:
 
 def check_targets(spec: Any, path: Path) -> Iterator[Problem]:
     """``targetRef`` and ``targetRefs``, in plain data that may have errors."""
-    references = [(look_up(spec, "targetRef"), (*path, "targetRef"))]
-    references += [(each, (*path, "targetRefs", at)) for at, each in enumerate(look_up_list(spec, "targetRefs"))]
-    for reference, here in references:
+    references: list[tuple[Any, Path]] = [(look_up(spec, "targetRef"), (*path, "targetRef"))]
+    references += with_paths(look_up_list(spec, "targetRefs"), (*path, "targetRefs"))
+    for reference, field_path in references:
         if isinstance(reference, Map):
             texts = {name: reference.get(name) or "" for name in ("group", "kind", "name", "namespace")}
             if all(isinstance(text, str) for text in texts.values()):
-                yield from selectors.check_target(PolicyTargetReference(**texts), here)
+                yield from selectors.check_target(PolicyTargetReference(**texts), field_path)
 
 
 def _check_wasm(settings: Any, path: Path) -> Iterator[Problem]:
@@ -154,8 +154,10 @@ def _check_wasm(settings: Any, path: Path) -> Iterator[Problem]:
         yield error((*path, "url"), f'"{url}" is not a valid URL for a module: {reason}')
     for index, each in enumerate(look_up_list(settings, "vmConfig", "env")):
         if look_up(each, "valueFrom") == "HOST" and look_up(each, "value") is not None:
-            here = (*path, "vmConfig", "env", index, "value")
-            yield error(here, "with valueFrom: HOST the value comes from the host: remove this one, or write INLINE")
+            value_path = (*path, "vmConfig", "env", index, "value")
+            yield error(
+                value_path, "with valueFrom: HOST the value comes from the host: remove this one, or write INLINE"
+            )
 
 
 def _url_problem(text: str) -> str:
@@ -174,7 +176,7 @@ def _url_problem(text: str) -> str:
 
 # Validation of a single EnvoyFilter.
 
-_UINT32: Final = Whole(0, 2**32 - 1)
+_UINT32: Final = Integer(0, 2**32 - 1)
 _FILTER: Final = Fields({"name": Text(), "subFilter": Fields({"name": Text()})})
 _LISTENER: Final = Fields(
     {
@@ -206,7 +208,7 @@ _ROUTE_CONFIGURATION: Final = Fields(
     }
 )
 _CLUSTER: Final = Fields({"portNumber": _UINT32, "service": Text(), "subset": Text(), "name": Text()})
-_WAYPOINT: Final = Fields({"portNumber": Whole(1, 65535), "filter": _FILTER, "route": Fields({"name": Text()})})
+_WAYPOINT: Final = Fields({"portNumber": Integer(1, 65535), "filter": _FILTER, "route": Fields({"name": Text()})})
 _MATCH: Final = Fields(
     {
         "context": Choice(("ANY", "SIDECAR_INBOUND", "SIDECAR_OUTBOUND", "GATEWAY", "WAYPOINT")),
@@ -224,7 +226,7 @@ _OPERATIONS: Final = (
 _PATCH: Final = Fields(
     {
         "operation": Choice(_OPERATIONS),
-        "value": Anything(),
+        "value": AnyMapping(),
         "filterClass": Choice(("UNSPECIFIED", "AUTHN", "AUTHZ", "STATS")),
     },
     ("operation",),
@@ -246,7 +248,7 @@ ENVOY_FILTER: Final = Fields(
         "configPatches": Items(
             Fields({"applyTo": Choice(_APPLY_TO), "match": _MATCH, "patch": _PATCH}, ("applyTo", "patch"))
         ),
-        "priority": Whole(),
+        "priority": Integer(),
     }
 )
 
@@ -304,11 +306,11 @@ def _check_match_object(patch: Map[str, Any], match: Map[str, Any], path: Path) 
     yield from fields.check_at_most_one(given, path)
     if waypoint != ("waypoint" in given):
         yield error(path, "waypoint and context: WAYPOINT belong together: set both or neither", at_value=False)
-    wanted = _MATCH_FIELDS.get(str(patch.get("applyTo")))
-    unexpected = [name for name in given if name not in (wanted, "waypoint")]
-    if wanted is not None and unexpected:
+    expected = _MATCH_FIELDS.get(str(patch.get("applyTo")))
+    unexpected = [name for name in given if name not in (expected, "waypoint")]
+    if expected is not None and unexpected:
         yield error(
-            (*path, unexpected[0]), f"applyTo {patch.get('applyTo')} cannot match on {unexpected[0]}: write {wanted}"
+            (*path, unexpected[0]), f"applyTo {patch.get('applyTo')} cannot match on {unexpected[0]}: write {expected}"
         )
 
 
@@ -320,15 +322,15 @@ def _check_listener_filter(apply_to: Any, match: Map[str, Any], path: Path) -> I
         yield warning(path, f"applyTo {apply_to} ignores filters: this match has no effect")
     if not look_up(network_filter, "name"):
         yield error(path, "the name of the filter to match is missing", at_value=False)
-    sub = look_up(network_filter, "subFilter")
-    if sub is None:
+    sub_filter = look_up(network_filter, "subFilter")
+    if sub_filter is None:
         return
-    here = (*path, "subFilter")
+    filter_path = (*path, "subFilter")
     if apply_to != "HTTP_FILTER":
-        yield error(here, "a subFilter needs applyTo HTTP_FILTER", at_value=False)
+        yield error(filter_path, "a subFilter needs applyTo HTTP_FILTER", at_value=False)
     elif look_up(network_filter, "name") not in _CONNECTION_MANAGERS:
-        yield error(here, f"only {_CONNECTION_MANAGERS[0]} has subFilters: match that filter", at_value=False)
-    elif not look_up(sub, "name"):
-        yield error(here, "the name of the subFilter to match is missing", at_value=False)
+        yield error(filter_path, f"only {_CONNECTION_MANAGERS[0]} has subFilters: match that filter", at_value=False)
+    elif not look_up(sub_filter, "name"):
+        yield error(filter_path, "the name of the subFilter to match is missing", at_value=False)
     if look_up(network_filter, "name") == _CONNECTION_MANAGERS[1]:
         yield no_effect((*path, "name"), f"this is the old name of the filter: write {_CONNECTION_MANAGERS[0]}")

@@ -150,9 +150,9 @@ def check_foreign_namespace(name: str, path: Path) -> Iterator[Problem]:
         yield no_effect(path, message, at_value=True)
 
 
-def check_fqdn(name: str, path: Path, *, whole: str = "") -> Iterator[Problem]:
-    """A DNS name without a wildcard. If ``name`` is only a part of the value, ``whole`` is the text for messages."""
-    shown = whole or name
+def check_fqdn(name: str, path: Path, *, full_name: str = "") -> Iterator[Problem]:
+    """A DNS name without a wildcard. If ``name`` is only a part of the value, ``full_name`` is the text for messages."""
+    shown = full_name or name
     plain = name.removesuffix(".")
     if not plain:
         yield error(path, "the host (a domain name) is missing")
@@ -189,7 +189,7 @@ def check_wildcard_host(name: str, path: Path) -> Iterator[Problem]:
     elif len(name) > MAX_NAME_LENGTH:
         yield error(path, f"the domain name is longer than {MAX_NAME_LENGTH}")
     elif rest:
-        yield from check_fqdn(rest, path, whole=name)
+        yield from check_fqdn(rest, path, full_name=name)
     elif name.endswith("."):
         yield error(path, f'"{name}" is not a domain name')
 

@@ -9,7 +9,7 @@ from functools import partial
 import attrs
 
 from meshd.config.kinds.networking.proxies import Gateway, Port, Server, ServerTLSmode, ServerTLSSettings, TLSProtocol
-from meshd.config.kinds.problems import Problem, error, no_effect, not_supported, warning
+from meshd.config.kinds.problems import Problem, error, no_effect, not_supported, warning, with_paths
 from meshd.config.model.hosts import is_ip
 from meshd.config.validation import fields
 from meshd.config.validation.services import UNIX
@@ -18,7 +18,7 @@ from meshd.config.yaml.document import Document, Path
 SERVER_WITHOUT_CERTIFICATE = "MD0147"
 _OLD_VERSIONS = (TLSProtocol.TLSV1_0, TLSProtocol.TLSV1_1)
 _VERSIONS = (*_OLD_VERSIONS, TLSProtocol.TLSV1_2, TLSProtocol.TLSV1_3)
-_OWN_CERTIFICATE = (ServerTLSmode.SIMPLE, ServerTLSmode.MUTUAL, ServerTLSmode.OPTIONAL_MUTUAL)
+_CERTIFICATE_MODES = (ServerTLSmode.SIMPLE, ServerTLSmode.MUTUAL, ServerTLSmode.OPTIONAL_MUTUAL)
 _MUTUAL = (ServerTLSmode.MUTUAL, ServerTLSmode.OPTIONAL_MUTUAL)
 _PASSTHROUGH = (ServerTLSmode.PASSTHROUGH, ServerTLSmode.AUTO_PASSTHROUGH)
 
@@ -52,7 +52,7 @@ _FILE_DESCRIPTIONS = {
     "caCertificates": "CA bundle",
     "caCrl": "revocation list",
 }
-_NAMES = ("credentialName", "credentialNames")
+_CREDENTIAL_FIELDS = ("credentialName", "credentialNames")
 _CLIENT_RESTRICTIONS = ("subjectAltNames", "verifyCertificateSpki", "verifyCertificateHash")
 _HASH = re.compile(r"[0-9A-Fa-f]{64}")
 _KEY_HASH = re.compile(r"[0-9A-Za-z+/]{43}=")
@@ -63,14 +63,14 @@ def check_server_tls(tls: ServerTLSSettings, path: Path) -> Iterator[Problem]:
     yield from _check_versions(tls, path)
     yield from _check_ciphers(tls, path)
     yield from fields.check_ecdh_curves(tls.ecdhCurves, (*path, "ecdhCurves"))
-    if tls.ecdhCurves and tls.mode not in _OWN_CERTIFICATE:
+    if tls.ecdhCurves and tls.mode not in _CERTIFICATE_MODES:
         message = f"it has no effect with {tls.mode}: only servers with their own certificate (SIMPLE, MUTUAL) use it"
         yield no_effect((*path, "ecdhCurves"), message)
     if tls.mode is ServerTLSmode.ISTIO_MUTUAL:
         yield from _check_istio_mutual(tls, path)
     elif tls.mode in _PASSTHROUGH:
         yield from _check_passthrough(tls, path)
-    elif tls.mode in _OWN_CERTIFICATE:
+    elif tls.mode in _CERTIFICATE_MODES:
         yield from _check_certificates(tls, path)
     yield from _check_client_restrictions(tls, path)
 
@@ -127,18 +127,17 @@ def _check_versions(tls: ServerTLSSettings, path: Path) -> Iterator[Problem]:
 
 def _check_ciphers(tls: ServerTLSSettings, path: Path) -> Iterator[Problem]:
     seen: set[str] = set()
-    for index, suite in enumerate(tls.cipherSuites):
-        here = (*path, "cipherSuites", index)
+    for suite, suite_path in with_paths(tls.cipherSuites, (*path, "cipherSuites")):
         # A sign or another operator before a name belongs to BoringSSL's own syntax.
         if suite and suite != "ALL" and suite[0].isalnum() and suite not in CIPHER_SUITES:
-            yield warning(here, f'proxies do not support the cipher suite "{suite}" and ignore it', at_value=True)
+            yield warning(suite_path, f'proxies do not support the cipher suite "{suite}" and ignore it', at_value=True)
         elif suite in seen:
-            yield warning(here, f'"{suite}" is here twice', at_value=True)
+            yield warning(suite_path, f'"{suite}" is here twice', at_value=True)
         seen.add(suite)
 
 
 def _check_istio_mutual(tls: ServerTLSSettings, path: Path) -> Iterator[Problem]:
-    for name in ("serverCertificate", "privateKey", "caCertificates", *_NAMES, "tlsCertificates"):
+    for name in ("serverCertificate", "privateKey", "caCertificates", *_CREDENTIAL_FIELDS, "tlsCertificates"):
         if getattr(tls, name):
             yield error(
                 (*path, name),
@@ -147,7 +146,7 @@ def _check_istio_mutual(tls: ServerTLSSettings, path: Path) -> Iterator[Problem]
 
 
 def _check_passthrough(tls: ServerTLSSettings, path: Path) -> Iterator[Problem]:
-    unused = [name for name in (*_FILE_DESCRIPTIONS, *_NAMES, "tlsCertificates") if getattr(tls, name)]
+    unused = [name for name in (*_FILE_DESCRIPTIONS, *_CREDENTIAL_FIELDS, "tlsCertificates") if getattr(tls, name)]
     if unused:
         yield warning(
             (*path, unused[0]),
@@ -157,7 +156,7 @@ def _check_passthrough(tls: ServerTLSSettings, path: Path) -> Iterator[Problem]:
 
 def _check_certificates(tls: ServerTLSSettings, path: Path) -> Iterator[Problem]:
     """Exactly one complete way to set the certificates."""
-    given = [name for name in (*_NAMES, "tlsCertificates") if getattr(tls, name)]
+    given = [name for name in (*_CREDENTIAL_FIELDS, "tlsCertificates") if getattr(tls, name)]
     if tls.serverCertificate and tls.privateKey:
         given.append("serverCertificate")
     if len(given) > 1:
@@ -209,7 +208,7 @@ def _names_no_certificate(tls: ServerTLSSettings | None) -> bool:
     named = tls is not None and (
         tls.credentialName or tls.credentialNames or tls.tlsCertificates or tls.serverCertificate or tls.privateKey
     )
-    return tls is not None and tls.mode in _OWN_CERTIFICATE and not named
+    return tls is not None and tls.mode in _CERTIFICATE_MODES and not named
 
 
 def missing_certificate_warnings(gateway: Gateway) -> Iterator[Problem]:
@@ -251,14 +250,13 @@ def validate(document: Document) -> Iterator[Problem]:
         yield error(path, "there are no servers: a gateway needs at least one server", at_value=False)
     port_names: set[str] = set()
     names: set[str] = set()
-    for index, server in enumerate(gateway.servers):
-        here = (*path, "servers", index)
-        yield from _check_server(server, here)
+    for server, server_path in with_paths(gateway.servers, (*path, "servers")):
+        yield from _check_server(server, server_path)
         if server.port.name in port_names:
-            yield error((*here, "port", "name"), f'the port name "{server.port.name}" is here twice')
+            yield error((*server_path, "port", "name"), f'the port name "{server.port.name}" is here twice')
         if server.name and server.name in names:
             reason = f'the server name "{server.name}" is here twice: use a different name for each'
-            yield no_effect((*here, "name"), reason)
+            yield no_effect((*server_path, "name"), reason)
         port_names.add(server.port.name)
         names.add(server.name)
     yield from fields.as_warnings(fields.check_labels(gateway.selector, (*path, "selector")))

@@ -49,7 +49,7 @@ from meshd.config.kinds.gateway_api.routes import (
     TLSRoute,
     TLSRouteRule,
 )
-from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, Problem, error, not_supported, warning
+from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, Problem, error, not_supported, warning, with_paths
 from meshd.config.model.discovery.services import TOKEN
 from meshd.config.model.gateway_api.backend_tls import SYSTEM_CERTIFICATES
 from meshd.config.model.gateway_api.listeners import (
@@ -193,32 +193,31 @@ def _check_frontends(tls: GatewayTLSConfig, path: Path) -> Iterator[Problem]:
         return
     yield from _check_frontend(tls.frontend.default, (*path, "default"))
     ports: set[int] = set()
-    for index, each in enumerate(tls.frontend.perPort):
-        here = (*path, "perPort", index)
+    for each, item_path in with_paths(tls.frontend.perPort, (*path, "perPort")):
         if each.port in ports:
-            yield error((*here, "port"), f"there are already settings for port {each.port}: merge the two")
+            yield error((*item_path, "port"), f"there are already settings for port {each.port}: merge the two")
         ports.add(each.port)
-        yield from _check_frontend(each.tls, (*here, "tls"))
+        yield from _check_frontend(each.tls, (*item_path, "tls"))
 
 
 def _check_frontend(tls: FrontendTLS, path: Path) -> Iterator[Problem]:
     if tls.validation is None:
         return
-    here = (*path, "validation")
+    validation_path = (*path, "validation")
     references = tls.validation.caCertificateRefs
     if not references:
         yield error(
-            (*here, "caCertificateRefs"),
+            (*validation_path, "caCertificateRefs"),
             "the certificate authority of the clients is missing: add a ConfigMap",
             at_value=False,
         )
     for index, each in enumerate(references):
         if ca_secret_name(each, "") is None:
             message = f"meshd cannot read CA certificates from a {each.kind} of {each.group or 'v1'}: use a ConfigMap or a Secret"
-            yield warning((*here, "caCertificateRefs", index), message)
+            yield warning((*validation_path, "caCertificateRefs", index), message)
     if tls.validation.mode is FrontendValidationMode.ALLOW_INSECURE_FALLBACK:
         message = "the gateway accepts clients with any certificate or none: the backends must verify the clients"
-        yield warning((*here, "mode"), message)
+        yield warning((*validation_path, "mode"), message)
 
 
 # Validation of a single BackendTLSPolicy.
@@ -263,10 +262,10 @@ def _check_backend_validation(validation: BackendTLSPolicyValidation, path: Path
         message = f"meshd does not know this set of certificate authorities and sends no requests: write {SYSTEM_CERTIFICATES}"
         yield warning((*path, "wellKnownCACertificates"), message, at_value=True)
     for index, each in enumerate(validation.subjectAltNames):
-        wanted, other = ("hostname", "uri") if each.type is SubjectAltNameType.HOSTNAME else ("uri", "hostname")
-        if not getattr(each, wanted) or getattr(each, other):
+        required, other = ("hostname", "uri") if each.type is SubjectAltNameType.HOSTNAME else ("uri", "hostname")
+        if not getattr(each, required) or getattr(each, other):
             yield error(
-                (*path, "subjectAltNames", index), f'a name of type {each.type} may only have the field "{wanted}"'
+                (*path, "subjectAltNames", index), f'a name of type {each.type} may only have the field "{required}"'
             )
         elif each.hostname:
             yield from check_gateway_host(each.hostname, (*path, "subjectAltNames", index, "hostname"))
@@ -274,7 +273,7 @@ def _check_backend_validation(validation: BackendTLSPolicyValidation, path: Path
 
 # Validation of session persistence in rules of the Gateway API.
 
-NAME: Final = "letters, digits and !#$%&'*+-.^_`|~ only"
+_NAME_CHARACTERS: Final = "letters, digits and !#$%&'*+-.^_`|~ only"
 PATH: Final = re.compile(r"/[!-:<-~]{0,1023}")
 """The characters of a cookie's ``Path``: no semicolon, no space."""
 
@@ -282,27 +281,32 @@ PATH: Final = re.compile(r"/[!-:<-~]{0,1023}")
 def check_session_persistence(session: SessionPersistence, path: Path) -> Iterator[Problem]:
     """The rules of the Gateway API's definitions, and names that are valid in headers."""
     if session.type is SessionPersistenceType.HEADER:
-        cookie_fields = fields.given_fields(session, ("cookie", "cookieConfig"))
+        other_fields = fields.given_fields(session, ("cookie", "cookieConfig"))
     else:
-        cookie_fields = ["header"] if session.header is not None else []
-    for name in cookie_fields:
+        other_fields = ["header"] if session.header is not None else []
+    for name in other_fields:
         yield error((*path, name), f"sessions by {session.type.value.lower()} do not have this field: remove it")
     if session.header is not None and not TOKEN.fullmatch(session.header.name):
-        yield error((*path, "header", "name"), f'"{session.header.name}" is not a valid header name: {NAME}')
+        yield error(
+            (*path, "header", "name"), f'"{session.header.name}" is not a valid header name: {_NAME_CHARACTERS}'
+        )
     if session.sessionName and not TOKEN.fullmatch(session.sessionName):
         yield error(
-            (*path, "sessionName"), f'"{session.sessionName}" is not a valid name for a cookie or header: {NAME}'
+            (*path, "sessionName"),
+            f'"{session.sessionName}" is not a valid name for a cookie or header: {_NAME_CHARACTERS}',
         )
     for field, cookie in (("cookie", session.cookie), ("cookieConfig", session.cookieConfig)):
         if cookie is None:
             continue
-        here = (*path, field)
+        cookie_path = (*path, field)
         if cookie.name and not TOKEN.fullmatch(cookie.name):
-            yield error((*here, "name"), f'"{cookie.name}" is not a valid cookie name: {NAME}')
+            yield error((*cookie_path, "name"), f'"{cookie.name}" is not a valid cookie name: {_NAME_CHARACTERS}')
         if cookie.path and not PATH.fullmatch(cookie.path):
-            yield error((*here, "path"), f'"{cookie.path}" is not a valid cookie path: it must begin with a slash')
+            yield error(
+                (*cookie_path, "path"), f'"{cookie.path}" is not a valid cookie path: it must begin with a slash'
+            )
         if cookie.lifetimeType is CookieLifetimeType.PERMANENT and not session.absoluteTimeout:
-            yield error(here, "a permanent cookie needs absoluteTimeout, which is its lifetime", at_value=False)
+            yield error(cookie_path, "a permanent cookie needs absoluteTimeout, which is its lifetime", at_value=False)
 
 
 # Rules of the Gateway API for single documents that its structure cannot express.
@@ -351,15 +355,14 @@ def validate_stream_route(document: Document) -> Iterator[Problem]:
             "there is no host: list the server names (SNI) of the clients, such as '*.example.com'",
             at_value=False,
         )
-    for index, name in enumerate(route.hostnames if isinstance(route, TLSRoute) else ()):
-        here: Path = ("spec", "hostnames", index)
+    for name, name_path in with_paths(route.hostnames if isinstance(route, TLSRoute) else (), ("spec", "hostnames")):
         if is_ip(name):
             yield error(
-                here,
+                name_path,
                 f"TLS clients send no address as server name, so {name} never matches: write a host name, or remove it",
             )
         else:
-            yield from check_gateway_host(name, here)
+            yield from check_gateway_host(name, name_path)
     rules: tuple[TLSRouteRule | TCPRouteRule, ...] = route.rules
     if not rules:
         yield error(
@@ -393,22 +396,21 @@ def _check_parents(parents: Sequence[ParentReference]) -> Iterator[Problem]:
 
 def _check_filters(filters: Sequence[Any], path: Path) -> Iterator[Problem]:
     used: set[str] = set()
-    for index, each in enumerate(filters):
-        here = (*path, index)
+    for each, item_path in with_paths(filters, path):
         given = [name for name in FILTER_FIELDS.values() if getattr(each, name, None) is not None]
-        wanted = FILTER_FIELDS[each.type.value]
-        if wanted not in given:
-            yield error(here, f'a filter of type {each.type.value} needs the field "{wanted}"')
+        required = FILTER_FIELDS[each.type.value]
+        if required not in given:
+            yield error(item_path, f'a filter of type {each.type.value} needs the field "{required}"')
         for name in given:
-            if name != wanted:
+            if name != required:
                 yield error(
-                    (*here, name),
+                    (*item_path, name),
                     f"a filter of type {each.type.value} does not have this field: move it to a filter of its own",
                 )
         if each.type.value in used - REPEATABLE_FILTERS:
-            yield error(here, f"there is already a {each.type.value} filter: merge the two")
+            yield error(item_path, f"there is already a {each.type.value} filter: merge the two")
         used.add(each.type.value)
-        yield from fields.check_optional(_check_mirror, each.requestMirror, (*here, "requestMirror"))
+        yield from fields.check_optional(_check_mirror, each.requestMirror, (*item_path, "requestMirror"))
     if {"RequestRedirect", "URLRewrite"} <= used:
         yield error(path, "a rule can either redirect a request or rewrite its URL: remove one of the two filters")
 
@@ -462,26 +464,21 @@ def _check_http_rule(rule: HTTPRouteRule, path: Path) -> Iterator[Problem]:
                 yield from _check_modifier(found.path, (*path, "filters", index, name, "path"), prefixes=prefixes)
         redirect = each.requestRedirect
         if redirect is not None and redirect.statusCode not in REDIRECT_CODES:
-            here = (*path, "filters", index, "requestRedirect", "statusCode")
+            code_path = (*path, "filters", index, "requestRedirect", "statusCode")
             yield error(
-                here,
+                code_path,
                 f"{redirect.statusCode} is not a redirect status; known: {', '.join(map(str, sorted(REDIRECT_CODES)))}",
             )
     for index, match in enumerate(rule.matches):
         if match.path is None:
             continue
-        here = (*path, "matches", index, "path", "value")
+        value_path = (*path, "matches", index, "path", "value")
         if match.path.type is PathMatchType.REGULAR_EXPRESSION:
-            yield from fields.check_regex(match.path.value, here)
+            yield from fields.check_regex(match.path.value, value_path)
         elif not match.path.value.startswith("/"):
-            yield error(here, "every path begins with a slash, so this never matches")
+            yield error(value_path, "every path begins with a slash, so this never matches")
     timeouts = rule.timeouts
-    if (
-        timeouts is not None
-        and timeouts.request
-        and timeouts.backendRequest
-        and timeouts.backendRequest > timeouts.request
-    ):
+    if timeouts is not None and timeouts.request and (timeouts.backendRequest or timeouts.request) > timeouts.request:
         message = (
             "the timeout of one attempt cannot be longer than that of the request: make it at most timeouts.request"
         )
@@ -490,9 +487,9 @@ def _check_http_rule(rule: HTTPRouteRule, path: Path) -> Iterator[Problem]:
 
 def _check_modifier(modifier: HTTPPathModifier, path: Path, *, prefixes: bool) -> Iterator[Problem]:
     full = modifier.type is PathModifierType.REPLACE_FULL_PATH
-    wanted = "replaceFullPath" if full else "replacePrefixMatch"
-    if getattr(modifier, wanted) is None:
-        yield error(path, f'{modifier.type.value} needs the field "{wanted}"')
+    required = "replaceFullPath" if full else "replacePrefixMatch"
+    if getattr(modifier, required) is None:
+        yield error(path, f'{modifier.type.value} needs the field "{required}"')
     if not full and not prefixes:
         yield error(path, "this needs matches of type PathPrefix only, so that there is a prefix to replace")
 

@@ -38,7 +38,7 @@ from meshd.config.kinds.gateway_api.routes import (
 from meshd.config.kinds.problems import Problem, error, warning
 from meshd.config.model.hosts import is_ip
 from meshd.config.validation import fields
-from meshd.config.validation.shapes import Anything, Choice, Fields, Items, Text, Whole, check_shape
+from meshd.config.validation.shapes import AnyMapping, Choice, Fields, Integer, Items, Text, check_shape
 from meshd.config.yaml.document import Path
 
 _LABEL: Final = r"[a-z0-9](?:[-a-z0-9]*[a-z0-9])?"
@@ -50,13 +50,13 @@ class _Form:
     """The required form of a text, and its description for messages."""
 
     pattern: str
-    words: str
+    description: str
     maximum: int = 253
 
     def check(self, text: str, path: Path) -> Iterator[Problem]:
         """The error in a text."""
         if len(text) > self.maximum or not re.fullmatch(self.pattern, text):
-            yield error(path, f'"{text[:80]}" is not {self.words}, {self.maximum} characters at most')
+            yield error(path, f'"{text[:80]}" is not {self.description}, {self.maximum} characters at most')
 
 
 _DOMAIN: Final = _Form(_NAME, 'a name of lower-case letters, digits, "-" and "."')
@@ -96,7 +96,7 @@ def validate_values(resource: Any, path: Path = ("spec",)) -> Iterator[Problem]:
         yield from class_rule(resource, path)
     for field in resource.__attrs_attrs__:
         value = getattr(resource, field.name)
-        if value is field.default:  # Most values are valid, so this check is fast for them.
+        if value is field.default:  # Most fields have their default, which is valid.
             continue
         name = field.name.removesuffix("_")
         if type(value) is str:
@@ -173,11 +173,11 @@ def _check_header_edits(edits: HTTPHeaderFilter, path: Path) -> Iterator[Problem
 def _check_path(match: HTTPPathMatch, path: Path) -> Iterator[Problem]:
     if match.type is PathMatchType.REGULAR_EXPRESSION or not match.value.startswith("/"):
         return  # The checks of the rule report these.
-    here = (*path, "value")
+    value_path = (*path, "value")
     if not _PATH.fullmatch(match.value):
-        yield error(here, f'"{match.value}" {fields.NEEDS_ENCODING}')
+        yield error(value_path, f'"{match.value}" {fields.NEEDS_ENCODING}')
     elif found := _UNNORMALIZED_PATH.search(match.value):
-        yield error(here, f'normalized paths never contain "{found[0]}", so this never matches')
+        yield error(value_path, f'normalized paths never contain "{found[0]}", so this never matches')
 
 
 def _check_method(match: GRPCMethodMatch, path: Path) -> Iterator[Problem]:
@@ -224,7 +224,7 @@ _HEADERS: Final = Items(Text(1), 64)
 _EXTERNAL_AUTH: Final = Fields(
     {
         "protocol": Choice(("HTTP", "GRPC")),
-        "backendRef": Anything(),
+        "backendRef": AnyMapping(),
         "grpc": Fields({"allowedHeaders": _HEADERS}),
         "http": Fields(
             {
@@ -233,7 +233,7 @@ _EXTERNAL_AUTH: Final = Fields(
                 "allowedResponseHeaders": _HEADERS,
             }
         ),
-        "forwardBody": Fields({"maxSize": Whole(0)}),
+        "forwardBody": Fields({"maxSize": Integer(0)}),
     },
     ("protocol", "backendRef"),
 )

@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 
 from meshd.config.kinds.networking.virtual_service import Headers, HTTPMatchRequest
-from meshd.config.kinds.problems import Level, Problem, error, no_effect, not_supported, warning
+from meshd.config.kinds.problems import Level, Problem, error, no_effect, not_supported, warning, with_paths
 from meshd.config.validation import fields
 from meshd.config.yaml.document import Path
 from meshd.errors import ConfigError
@@ -47,10 +47,10 @@ def check_http_match(match: HTTPMatchRequest, path: Path) -> Iterator[Problem]:
         if value.regex != "*":  # Only here, Istio accepts this form for "is present".
             yield from fields.check_string_match(value, (*path, "withoutHeaders", name))
     for name, value in match.queryParams.items():
-        here = (*path, "queryParams", name)
+        value_path = (*path, "queryParams", name)
         if not name:
-            yield no_effect(here, "the name of the parameter is empty: it never matches")
-        yield from fields.check_string_match(value, here)
+            yield no_effect(value_path, "the name of the parameter is empty: it never matches")
+        yield from fields.check_string_match(value, value_path)
     if match.port:
         yield from fields.check_port(match.port, (*path, "port"))
     yield from fields.check_labels(match.sourceLabels, (*path, "sourceLabels"))
@@ -76,22 +76,21 @@ def _check_match_header_name(name: str, path: Path) -> Iterator[Problem]:
 
 def check_gateway_names(names: Sequence[str], path: Path) -> Iterator[Problem]:
     """``name``, ``namespace/name`` or ``mesh``. The old form ``name.namespace.svc.cluster.local`` causes a warning."""
-    for index, name in enumerate(names):
-        here = (*path, index)
+    for name, name_path in with_paths(names, path):
         namespace, slash, plain = name.partition("/")
         if not slash:
-            yield from fields.check_fqdn(name, here)
+            yield from fields.check_fqdn(name, name_path)
             parts = name.split(".")
             if len(parts) > 1 and all(parts[:2]):
                 yield warning(
-                    here, f'"{name}" is the old form of a gateway name: write {parts[1]}/{parts[0]}', at_value=True
+                    name_path, f'"{name}" is the old form of a gateway name: write {parts[1]}/{parts[0]}', at_value=True
                 )
         elif not namespace or not plain:
-            yield error(here, f'"{name}" is not a gateway: write namespace/name')
+            yield error(name_path, f'"{name}" is not a gateway: write namespace/name')
         else:
-            yield from fields.check_foreign_namespace(namespace, here)
+            yield from fields.check_foreign_namespace(namespace, name_path)
             if not fields.LABEL.fullmatch(plain):
-                yield error(here, f'"{plain}" is not a valid gateway name')
+                yield error(name_path, f'"{plain}" is not a valid gateway name')
 
 
 _HOST_NAMES = (":authority", "host")
@@ -161,6 +160,18 @@ def _check_header_edit(side: str, verb: str, name: str, value: str, path: Path) 
 _OUTSIDE, _NAME, _ARGUMENT, _QUOTE, _TEXT, _COMMA, _CLOSE, _END = range(8)
 """The states of Envoy's parser for header values: between operators; in the name of an operator; after ``(``; before the
 quote of a list; in an argument; after a quoted argument; before ``)``; before the closing ``%``."""
+_TRANSITIONS = {
+    (_NAME, "%"): _OUTSIDE,
+    (_NAME, "("): _ARGUMENT,
+    (_ARGUMENT, "["): _QUOTE,
+    (_QUOTE, '"'): _TEXT,
+    (_TEXT, '"'): _COMMA,
+    (_TEXT, ")"): _END,
+    (_COMMA, ","): _QUOTE,
+    (_COMMA, "]"): _CLOSE,
+    (_CLOSE, ")"): _END,
+    (_END, "%"): _OUTSIDE,
+}
 
 
 def format_problem(value: str) -> str:
@@ -193,25 +204,8 @@ def format_problem(value: str) -> str:
 
 def _next_state(state: int, character: str) -> int | None:
     """The state after a character; None if the character is not allowed."""
-    match state, character:
-        case (2, "["):
-            return _QUOTE
-        case (1, "%") | (7, "%"):
-            return _OUTSIDE
-        case (1, "("):
-            return _ARGUMENT
-        case (3, '"'):
-            return _TEXT
-        case (4, ")") | (6, ")"):
-            return _END
-        case (4, '"'):
-            return _COMMA
-        case (5, ","):
-            return _QUOTE
-        case (5, "]"):
-            return _CLOSE
-        case (0 | 1 | 4, _) | (_, " "):
-            return state
-        case (2, _):
-            return _TEXT
-    return None
+    if (state, character) in _TRANSITIONS:
+        return _TRANSITIONS[state, character]
+    if state in (_OUTSIDE, _NAME, _TEXT) or character == " ":
+        return state
+    return _TEXT if state == _ARGUMENT else None

@@ -18,7 +18,7 @@ from meshd.config.kinds.mesh.proxy_config import PrivateKeyProvider, ProxyConfig
 from meshd.config.kinds.mesh.reader import NAME, NAMESPACE
 from meshd.config.kinds.networking.proxies import ProxyConfig as ProxyConfigResource
 from meshd.config.kinds.networking.virtual_service import HTTPRetry
-from meshd.config.kinds.problems import Problem, any_error, error, no_effect, not_supported, warning
+from meshd.config.kinds.problems import Problem, any_error, error, no_effect, not_supported, warning, with_paths
 from meshd.config.model.hosts import is_ip
 from meshd.config.model.providers import (
     PEER_FILTER_STATES,
@@ -88,9 +88,8 @@ def check_mesh_config(mesh: MeshConfig, path: Path, namespace: str) -> Iterator[
     yield from check_locality(mesh.localityLbSetting, (*path, "localityLbSetting"), ejects=True)
     if mesh.zoneAwareLbSetting is not None:
         yield from check_zone_aware(mesh.zoneAwareLbSetting, (*path, "zoneAwareLbSetting"), ejects=True)
-    for index, settings in enumerate(mesh.serviceSettings):
-        for at, host in enumerate(settings.hosts):
-            yield from fields.check_wildcard_host(host, (*path, "serviceSettings", index, "hosts", at))
+    for settings, settings_path in with_paths(mesh.serviceSettings, (*path, "serviceSettings")):
+        yield from fields.check_each(fields.check_wildcard_host, settings.hosts, (*settings_path, "hosts"))
     yield from _check_trust_domain(mesh.trustDomain, (*path, "trustDomain"))
     yield from fields.check_each(_check_trust_domain, mesh.trustDomainAliases, (*path, "trustDomainAliases"))
     yield from fields.check_each(_check_roots, mesh.caCertificates, (*path, "caCertificates"))
@@ -99,9 +98,11 @@ def check_mesh_config(mesh: MeshConfig, path: Path, namespace: str) -> Iterator[
         yield from selectors.check_export_to(getattr(mesh, name), (*path, name), "", none_allowed=True)
     yield from _check_tls(mesh, path)
     if (policy := mesh.defaultTrafficPolicy) is not None:
-        here = (*path, "defaultTrafficPolicy")
-        yield from fields.check_optional(check_connection_pool, policy.connectionPool, (*here, "connectionPool"))
-        yield from fields.check_optional(check_outlier_detection, policy.outlierDetection, (*here, "outlierDetection"))
+        policy_path = (*path, "defaultTrafficPolicy")
+        yield from fields.check_optional(check_connection_pool, policy.connectionPool, (*policy_path, "connectionPool"))
+        yield from fields.check_optional(
+            check_outlier_detection, policy.outlierDetection, (*policy_path, "outlierDetection")
+        )
     if mesh.defaultInboundHttpRetryPolicy is not None:
         yield from _check_inbound_retries(mesh.defaultInboundHttpRetryPolicy, (*path, "defaultInboundHttpRetryPolicy"))
     yield from _check_providers(mesh.extensionProviders, (*path, "extensionProviders"))
@@ -126,10 +127,16 @@ def _check_roots(roots: CertificateData, path: Path) -> Iterator[Problem]:
         yield error(path, "set pem with the root certificates, or spiffeBundleUrl with their URL")
     elif roots.pem and _CERTIFICATE not in roots.pem:
         yield error((*path, "pem"), f"it contains no certificate: write PEM text with {_CERTIFICATE}")
-    elif roots.spiffeBundleUrl:
-        parts = urlsplit(roots.spiffeBundleUrl)
-        if parts.scheme != "https" or not parts.hostname or parts.username is not None:
-            yield error((*path, "spiffeBundleUrl"), "write https://HOST/PATH, without a user")
+    elif roots.spiffeBundleUrl and not _is_bundle_url(roots.spiffeBundleUrl):
+        yield error((*path, "spiffeBundleUrl"), "write https://HOST/PATH, without a user")
+
+
+def _is_bundle_url(text: str) -> bool:
+    try:
+        parts = urlsplit(text)
+    except ValueError:
+        return False
+    return parts.scheme == "https" and bool(parts.hostname) and parts.username is None
 
 
 def _check_trust_domain(domain: str, path: Path) -> Iterator[Problem]:
@@ -144,11 +151,11 @@ def _check_tls(mesh: MeshConfig, path: Path) -> Iterator[Problem]:
             (*path, "meshMTLS", "ecdhCurves"), "the curves for mTLS within the mesh cannot be changed: remove them"
         )
     if mesh.tlsDefaults is not None:
-        here = (*path, "tlsDefaults", "ecdhCurves")
-        yield from fields.check_ecdh_curves(mesh.tlsDefaults.ecdhCurves, here)
+        curves_path = (*path, "tlsDefaults", "ecdhCurves")
+        yield from fields.check_ecdh_curves(mesh.tlsDefaults.ecdhCurves, curves_path)
         if len(fields.known_curves(mesh.tlsDefaults.ecdhCurves)) > 1:
             yield not_supported(
-                here,
+                curves_path,
                 "for connections to servers outside the mesh, a proxy with Python 3.14 or older uses only the first curve "
                 "that it supports; gateways and proxies with --envoy use all of them",
             )
@@ -227,56 +234,57 @@ def _check_providers(providers: Sequence[ExtensionProvider], path: Path) -> Iter
     """Warnings for providers. An error in a provider affects only policies that name it, and Istio only logs it."""
     seen: set[str] = set()
     kinds = [field.name for field in attrs.fields(ExtensionProvider) if field.name != "name"]
-    for index, provider in enumerate(providers):
-        here = (*path, index)
+    for provider, provider_path in with_paths(providers, path):
         if not provider.name:
-            yield no_effect(here, "the provider has no name, so no policy can use it")
+            yield no_effect(provider_path, "the provider has no name, so no policy can use it")
         elif provider.name in seen:
             effect = (
                 "the later one counts" if authorizer_of(provider) is None else "policies that name it deny all requests"
             )
-            yield no_effect((*here, "name"), f'the provider "{provider.name}" is here twice: {effect}')
+            yield no_effect((*provider_path, "name"), f'the provider "{provider.name}" is here twice: {effect}')
         seen.add(provider.name)
         given = fields.given_fields(provider, kinds)
         if len(given) != 1:
-            yield no_effect(here, f"exactly one kind of provider is needed, not {' and '.join(given) or 'none'}")
+            yield no_effect(
+                provider_path, f"exactly one kind of provider is needed, not {' and '.join(given) or 'none'}"
+            )
         for kind in given:
             if isinstance(remote := getattr(provider, kind), ServiceProvider):
-                yield from _check_provider_service(kind, remote.service, remote.port, here)
+                yield from _check_provider_service(kind, remote.service, remote.port, provider_path)
         if provider.envoyFileAccessLog is not None:
             yield from _check_log_format(
-                log_format_of(provider.envoyFileAccessLog.logFormat), (*here, "envoyFileAccessLog")
+                log_format_of(provider.envoyFileAccessLog.logFormat), (*provider_path, "envoyFileAccessLog")
             )
-        yield from _check_log_service(provider, here)
+        yield from _check_log_service(provider, provider_path)
         authorizer = authorizer_of(provider)
         if authorizer is not None:
             kind = "envoyExtAuthzGrpc" if provider.envoyExtAuthzHttp is None else "envoyExtAuthzHttp"
             for name, reason in authorizer_errors(authorizer):
                 yield no_effect(
-                    (*here, kind, name),
+                    (*provider_path, kind, name),
                     f"{reason}; until you correct it, policies that use this provider deny all requests",
                 )
 
 
 def _check_log_format(log: AccessLog, path: Path, field: str = "logFormat") -> Iterator[Problem]:
-    fault = log_format_error(log)
-    if not fault:
+    problem = log_format_error(log)
+    if not problem:
         return
     effect = "log lines use Istio's default format instead"
     if usable_layout(log):
         effect = f"log lines have - for {', '.join(f'%{name}%' for name in unknown_operators(log.layout))}"
-    yield not_supported((*path, field), f"{fault}; {effect}")
+    yield not_supported((*path, field), f"{problem}; {effect}")
 
 
 def _check_log_service(provider: ExtensionProvider, path: Path) -> Iterator[Problem]:
     """The data for access log services."""
     if (otel := provider.envoyOtelAls) is not None and otel.logFormat is not None:
-        here = (*path, "envoyOtelAls")
-        yield from _check_log_format(AccessLog(layout=otel.logFormat.text or ""), here)
+        otel_path = (*path, "envoyOtelAls")
+        yield from _check_log_format(AccessLog(layout=otel.logFormat.text or ""), otel_path)
         for name, form in attributes_of(otel.logFormat):
-            if fault := log_format_error(AccessLog(layout=form)):
-                reason = f"{fault}; logs do not contain it"
-                yield not_supported((*here, "logFormat", "labels", name), reason)
+            if problem := log_format_error(AccessLog(layout=form)):
+                reason = f"{problem}; logs do not contain it"
+                yield not_supported((*otel_path, "logFormat", "labels", name), reason)
     for kind in ("envoyHttpAls", "envoyTcpAls"):
         service = getattr(provider, kind)
         for index, state in enumerate(service.filterStateObjectsToLog if service is not None else ()):
@@ -288,8 +296,8 @@ def _check_log_service(provider: ExtensionProvider, path: Path) -> Iterator[Prob
 def _check_provider_service(kind: str, service: str, port: int, path: Path) -> Iterator[Problem]:
     """``[namespace/]host`` and a port."""
     namespace, slash, host = service.rpartition("/")
-    named = [] if kind in _COLLECTORS and is_ip(host) else fields.check_fqdn(host, ())
-    found = [*named, *fields.check_port(port, ())]
+    host_problems = [] if kind in _COLLECTORS and is_ip(host) else fields.check_fqdn(host, ())
+    found = [*host_problems, *fields.check_port(port, ())]
     if slash:
         found += fields.check_namespace(namespace, ())
     if found:
@@ -301,15 +309,14 @@ def _check_provider_service(kind: str, service: str, port: int, path: Path) -> I
 def check_mesh_networks(networks: MeshNetworks, path: Path) -> Iterator[Problem]:
     """Istio's rules for MeshNetworks."""
     for name, network in networks.networks.items():
-        here = (*path, "networks", name)
-        for index, endpoints in enumerate(network.endpoints):
-            at = (*here, "endpoints", index)
+        network_path = (*path, "networks", name)
+        for endpoints, item_path in with_paths(network.endpoints, (*network_path, "endpoints")):
             if (endpoints.fromCidr is None) == (endpoints.fromRegistry is None):
-                yield error(at, "either fromCidr or fromRegistry is needed", at_value=False)
-            yield from fields.check_optional(fields.check_subnet, endpoints.fromCidr, (*at, "fromCidr"))
+                yield error(item_path, "either fromCidr or fromRegistry is needed", at_value=False)
+            yield from fields.check_optional(fields.check_subnet, endpoints.fromCidr, (*item_path, "fromCidr"))
             if endpoints.fromRegistry is not None and not fields.LABEL.fullmatch(endpoints.fromRegistry):
-                yield error((*at, "fromRegistry"), f'"{endpoints.fromRegistry}" is not a valid registry name')
-        yield from fields.check_each(_check_gateway, network.gateways, (*here, "gateways"))
+                yield error((*item_path, "fromRegistry"), f'"{endpoints.fromRegistry}" is not a valid registry name')
+        yield from fields.check_each(_check_gateway, network.gateways, (*network_path, "gateways"))
 
 
 def _check_gateway(gateway: IstioNetworkGateway, path: Path) -> Iterator[Problem]:
@@ -331,10 +338,10 @@ def validate_proxy_config(document: Document) -> Iterator[Problem]:
     path: Path = ("spec",)
     yield from selectors.check_workload_selector(config.selector, (*path, "selector"))
     for name, value in config.environmentVariables.items():
-        here = (*path, "environmentVariables", name)
+        value_path = (*path, "environmentVariables", name)
         if not name:
-            yield no_effect(here, "the name of the variable is empty")
+            yield no_effect(value_path, "the name of the variable is empty")
         if len(value) > MAX_VARIABLE_LENGTH:
-            yield error(here, f"the value is longer than {MAX_VARIABLE_LENGTH}")
+            yield error(value_path, f"the value is longer than {MAX_VARIABLE_LENGTH}")
     if config.image is not None and config.image.imageType not in IMAGE_TYPES:
         yield no_effect((*path, "image", "imageType"), f'"{config.image.imageType}" is not one of Istio\'s images')

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from meshd.config.kinds import mixer as api
 from meshd.config.kinds.mixer import Handler, Instance, Rule
-from meshd.config.kinds.problems import Problem, error, not_supported, warning
+from meshd.config.kinds.problems import Problem, error, not_supported, warning, with_paths
 from meshd.config.kinds.telemetry import METRIC_NAMES
 from meshd.config.model.hosts import split_address
 from meshd.config.model.mixer.descriptors import Variety, encode_settings, read_template
@@ -65,8 +65,8 @@ def _check_remote_handler(resource: Handler) -> Iterator[Problem]:
     if authentication is not None and authentication.mutual is not None:
         mutual = authentication.mutual
         if bool(mutual.clientCertificate) is not bool(mutual.privateKey):
-            here = (*SPEC, "connection", "authentication", "mutual")
-            yield error(here, "clientCertificate and privateKey belong together: set both", at_value=False)
+            mutual_path = (*SPEC, "connection", "authentication", "mutual")
+            yield error(mutual_path, "clientCertificate and privateKey belong together: set both", at_value=False)
 
 
 def header_operation_attributes(resource: Rule, text: str) -> Mapping[str, ValueType]:
@@ -120,9 +120,9 @@ def _check_stdio(params: api.Stdio, path: Path) -> Iterator[Problem]:
     levels: list[tuple[Path, int | str]] = [
         (("severityLevels", name), each) for name, each in params.severityLevels.items()
     ]
-    for place, level in (*levels, (("metricLevel",), params.metricLevel), (("outputLevel",), params.outputLevel)):
+    for steps, level in (*levels, (("metricLevel",), params.metricLevel), (("outputLevel",), params.outputLevel)):
         if level not in LEVELS:
-            yield error((*path, *place), f'"{level}" is not a level: write INFO, WARNING or ERROR')
+            yield error((*path, *steps), f'"{level}" is not a level: write INFO, WARNING or ERROR')
 
 
 def _check_fluentd(params: api.Fluentd, path: Path) -> Iterator[Problem]:
@@ -140,14 +140,13 @@ def check_rule(document: Document) -> Iterator[Problem]:
         yield from _check_expression(resource.match, (*SPEC, "match"), {ValueType.BOOL})
     if not (resource.actions or resource.requestHeaderOperations or resource.responseHeaderOperations):
         yield error(SPEC, "it has no effect: set actions, or operations on headers", at_value=False)
-    for index, action in enumerate(resource.actions):
-        here = (*SPEC, "actions", index)
+    for action, action_path in with_paths(resource.actions, (*SPEC, "actions")):
         if not action.handler:
-            yield error(here, "an action needs a handler", at_value=False)
+            yield error(action_path, "an action needs a handler", at_value=False)
         if not action.instances:
-            yield error(here, "an action needs instances for its handler", at_value=False)
-    for here, value in header_values(resource):
-        yield from _check_expression(value, here, vocabulary=header_operation_attributes(resource, value))
+            yield error(action_path, "an action needs instances for its handler", at_value=False)
+    for path, value in header_values(resource):
+        yield from _check_expression(value, path, vocabulary=header_operation_attributes(resource, value))
 
 
 def _check_expression(
@@ -241,20 +240,21 @@ def _check_redisquota(params: api.RedisQuota, path: Path) -> Iterator[Problem]:
         yield error((*path, "redisServerUrl"), reason, at_value=bool(params.redisServerUrl))
     if not params.quotas:
         yield error(path, "it has no quotas", at_value=False)
-    for index, limit in enumerate(params.quotas):
-        here = (*path, "quotas", index)
-        rolls = limit.rateLimitAlgorithm is api.RateLimitAlgorithm.ROLLING_WINDOW
+    for limit, limit_path in with_paths(params.quotas, (*path, "quotas")):
+        is_rolling = limit.rateLimitAlgorithm is api.RateLimitAlgorithm.ROLLING_WINDOW
         if not limit.name:
-            yield error(here, "a quota needs a name: that of an instance, such as requestcount.instance.istio-system")
+            yield error(
+                limit_path, "a quota needs a name: that of an instance, such as requestcount.instance.istio-system"
+            )
         if limit.validDuration <= 0:
-            yield error(here, "a quota needs a validDuration of more than 0s")
-        elif rolls and not 0 < limit.bucketDuration < limit.validDuration:
-            yield error(here, "ROLLING_WINDOW needs a bucketDuration of more than 0s and less than validDuration")
-        for place, other in enumerate(limit.overrides):
-            if other.maxAmount <= 0:
-                yield error((*here, "overrides", place), "an override needs a maxAmount of more than 0")
-            if not other.dimensions:
-                yield error((*here, "overrides", place), "an override needs dimensions, which select the instances")
+            yield error(limit_path, "a quota needs a validDuration of more than 0s")
+        elif is_rolling and not 0 < limit.bucketDuration < limit.validDuration:
+            yield error(limit_path, "ROLLING_WINDOW needs a bucketDuration of more than 0s and less than validDuration")
+        for override, override_path in with_paths(limit.overrides, (*limit_path, "overrides")):
+            if override.maxAmount <= 0:
+                yield error(override_path, "an override needs a maxAmount of more than 0")
+            if not override.dimensions:
+                yield error(override_path, "an override needs dimensions, which select the instances")
 
 
 SETTINGS_CHECKS: Final[Mapping[type, Callable[[Any, Path], Iterator[Problem]]]] = {

@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 import attrs
 
 from meshd.config.kinds.fields import FALSE, TRUE
-from meshd.config.kinds.problems import Problem, error, no_effect, not_supported, warning
+from meshd.config.kinds.problems import Problem, error, no_effect, not_supported, warning, with_paths
 from meshd.config.kinds.security import (
     DRY_RUN,
     Action,
@@ -40,15 +40,15 @@ def validate_peer_authentication(document: Document) -> Iterator[Problem]:
     """Istio's rules for a PeerAuthentication."""
     policy: PeerAuthentication = document.resource
     path: Path = ("spec",)
-    selected = policy.selector is not None and bool(policy.selector.matchLabels)
+    has_selector = policy.selector is not None and bool(policy.selector.matchLabels)
     yield from selectors.check_workload_selector(policy.selector, (*path, "selector"))
-    ports = (*path, "portLevelMtls")
-    if policy.portLevelMtls and not selected:
-        yield error(ports, "portLevelMtls needs a selector", at_value=False)
-    if not policy.portLevelMtls and document.has(ports):
-        yield error(ports, "portLevelMtls is empty: remove it, or set at least one port", at_value=False)
+    ports_path = (*path, "portLevelMtls")
+    if policy.portLevelMtls and not has_selector:
+        yield error(ports_path, "portLevelMtls needs a selector", at_value=False)
+    if not policy.portLevelMtls and document.has(ports_path):
+        yield error(ports_path, "portLevelMtls is empty: remove it, or set at least one port", at_value=False)
     for number in policy.portLevelMtls:
-        yield from fields.check_port_text(number, (*ports, number), at_value=False)
+        yield from fields.check_port_text(number, (*ports_path, number), at_value=False)
 
 
 def validate_request_authentication(document: Document) -> Iterator[Problem]:
@@ -63,16 +63,10 @@ def validate_request_authentication(document: Document) -> Iterator[Problem]:
 
 def _check_shared_locations(rules: Sequence[JWTRule], path: Path) -> Iterator[Problem]:
     """Warnings for rules whose tokens no request can send, because a required rule uses the same places."""
-    locations = [_token_locations(rule) for rule in rules]
-    required = Counter(
-        place
-        for rule, rule_places in zip(rules, locations, strict=True)
-        if rule.presence is Presence.REQUIRED
-        for place in rule_places
-    )
+    required = Counter(key for rule in rules if rule.presence is Presence.REQUIRED for key in _token_locations(rule))
     for index, rule in enumerate(rules):
         itself = int(rule.presence is Presence.REQUIRED)
-        if all(required[place] > itself for place in locations[index]):
+        if all(required[key] > itself for key in _token_locations(rule)):
             reason = (
                 "requests cannot have this token and also the required one of another rule, because both rules use the "
                 "same places: set different fromHeaders, fromParams or fromCookies"
@@ -102,11 +96,10 @@ def _check_jwt_rule(rule: JWTRule, path: Path) -> Iterator[Problem]:
     for index, header in enumerate(rule.fromHeaders):
         if not header.name:
             yield error((*path, "fromHeaders", index, "name"), "the name of the header is empty")
-    for index, output in enumerate(rule.outputClaimToHeaders):
-        here = (*path, "outputClaimToHeaders", index)
+    for output, output_path in with_paths(rule.outputClaimToHeaders, (*path, "outputClaimToHeaders")):
         if not output.claim:
-            yield error((*here, "claim"), "the name of the claim is empty")
-        for problem in fields.check_header_name(output.header, (*here, "header"), plain=True):
+            yield error((*output_path, "claim"), "the name of the claim is empty")
+        for problem in fields.check_header_name(output.header, (*output_path, "header"), plain=True):
             yield error(problem.path, problem.message)
     yield from fields.check_duration(rule.timeout, (*path, "timeout"))
 
@@ -116,13 +109,13 @@ def _check_keys(rule: JWTRule, path: Path) -> Iterator[Problem]:
     if rule.jwks and rule.jwksUri:
         yield error((*path, "jwks"), "only one of jwks or jwksUri can be set", at_value=False)
     if rule.jwksUri:
-        here = (*path, "jwksUri")
+        uri_path = (*path, "jwksUri")
         if len(rule.jwksUri) > MAX_URI_LENGTH:
-            yield error(here, f"the URL is longer than {MAX_URI_LENGTH}")
+            yield error(uri_path, f"the URL is longer than {MAX_URI_LENGTH}")
         elif reason := _url_problem(rule.jwksUri):
-            yield error(here, f'"{rule.jwksUri}" is not a valid URL for keys: {reason}')
+            yield error(uri_path, f'"{rule.jwksUri}" is not a valid URL for keys: {reason}')
         elif rule.jwksUri.startswith("http://"):
-            yield no_effect(here, "an attacker in the network can replace the keys: use https://")
+            yield no_effect(uri_path, "an attacker in the network can replace the keys: use https://")
     if rule.jwks and (reason := _keys_problem(rule.jwks)):
         yield error((*path, "jwks"), f"this is not a set of JSON Web Keys: {reason}")
     elif rule.jwks and any(key["kty"] == "oct" or "d" in key for key in _keys_of(rule.jwks)):
@@ -213,14 +206,13 @@ def validate(document: Document) -> Iterator[Problem]:
     yield from _check_action(document, policy, path)
     yield from _check_dry_run(document, policy)
     yield from fields.check_count(policy.rules, MAX_RULES, (*path, "rules"), "rules")
-    for index, rule in enumerate(policy.rules):
-        here = (*path, "rules", index)
-        yield from check_rule_conditions(document, rule, here)
+    for rule, rule_path in with_paths(policy.rules, (*path, "rules")):
+        yield from check_rule_conditions(document, rule, rule_path)
         if policy.action is Action.CUSTOM:
-            yield from _check_custom_action(rule, here)
+            yield from _check_custom_action(rule, rule_path)
         elif policy.action is Action.DENY and _denies_opaque_ports(rule):
             yield warning(
-                here,
+                rule_path,
                 "a DENY rule with only HTTP attributes denies everything on TCP ports: restrict it to ports (to: operation: ports)",
             )
 
@@ -283,18 +275,16 @@ def check_rule_conditions(document: Document, rule: Rule, path: Path) -> Iterato
         if not entries and document.has((*path, name)):
             yield error((*path, name), f"{name} is empty: remove it to match everything", at_value=False)
         yield from fields.check_count(entries, MAX_RULES, (*path, name), "entries")
-    for index, each in enumerate(rule.from_):
-        here = (*path, "from", index)
+    for each, item_path in with_paths(rule.from_, (*path, "from")):
         if each.source is None:
-            yield error(here, "source is missing", at_value=False)
+            yield error(item_path, "source is missing", at_value=False)
         else:
-            yield from _check_source(each.source, (*here, "source"))
-    for index, entry in enumerate(rule.to):
-        here = (*path, "to", index)
+            yield from _check_source(each.source, (*item_path, "source"))
+    for entry, entry_path in with_paths(rule.to, (*path, "to")):
         if entry.operation is None:
-            yield error(here, "operation is missing", at_value=False)
+            yield error(entry_path, "operation is missing", at_value=False)
         else:
-            yield from _check_operation(entry.operation, (*here, "operation"))
+            yield from _check_operation(entry.operation, (*entry_path, "operation"))
     yield from fields.check_each(_check_condition, rule.when, (*path, "when"))
 
 
@@ -421,14 +411,13 @@ def _check_condition(condition: Condition, path: Path) -> Iterator[Problem]:
     for name in ("values", "notValues"):
         if key == "source.serviceAccount":
             yield from _check_service_accounts(getattr(condition, name), (*path, name))
-        for index, value in enumerate(getattr(condition, name)):
-            here = (*path, name, index)
+        for value, value_path in with_paths(getattr(condition, name), (*path, name)):
             if key in _IP_KEYS:
-                yield from fields.check_subnet(value, here)
+                yield from fields.check_subnet(value, value_path)
             elif key == "destination.port":
-                yield from fields.check_port_text(value, here, minimum=0)
+                yield from fields.check_port_text(value, value_path, minimum=0)
             elif key == "source.trustDomain":
-                yield from _check_one_wildcard(value, here)
+                yield from _check_one_wildcard(value, value_path)
     if key.startswith("experimental."):
         reason = "meshd does not support this attribute: it never matches"
         yield not_supported((*path, "key"), reason)

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Protocol
 
 from meshd.config.kinds.fields import PolicyTargetReference, WorkloadSelector
-from meshd.config.kinds.problems import Problem, error, warning
+from meshd.config.kinds.problems import Problem, error, warning, with_paths
 from meshd.config.kinds.registry import GATEWAY_API
 from meshd.config.validation import fields
 from meshd.config.yaml.document import Path
@@ -101,19 +101,18 @@ def check_export_to(
     """``*``, ``.`` or namespaces. ``~`` (nobody) is only allowed in some fields, and only alone."""
     seen: set[str] = set()
     listed = list(values)
-    for index, value in enumerate(listed):
-        here = (*path, index)
+    for value, value_path in with_paths(listed, path):
         namespace = resource_namespace if value == "." else value
         if namespace in seen:
-            yield error(here, f'"{value}" is here twice')
+            yield error(value_path, f'"{value}" is here twice')
         seen.add(namespace)
         if value == "~":
             if not none_allowed:
-                yield error(here, '"~" is not allowed here; use "." to restrict it to its own namespace')
+                yield error(value_path, '"~" is not allowed here; use "." to restrict it to its own namespace')
             elif len(listed) > 1:
-                yield error(here, '"~" must be the only entry')
+                yield error(value_path, '"~" must be the only entry')
         elif value not in ("*", "."):
-            yield from fields.check_foreign_namespace(value, here)
+            yield from fields.check_foreign_namespace(value, value_path)
     if "*" in seen and len(listed) > 1:
         yield error(path, '"*" means all namespaces: it must be the only entry')
 

@@ -15,7 +15,7 @@ from meshd.config.kinds.networking.entries import (
     WorkloadEntry,
     WorkloadGroup,
 )
-from meshd.config.kinds.problems import Problem, error, no_effect, warning
+from meshd.config.kinds.problems import Problem, error, no_effect, warning, with_paths
 from meshd.config.model.hosts import is_ip
 from meshd.config.validation import fields, selectors
 from meshd.config.yaml.document import Document, Path
@@ -44,13 +44,13 @@ def validate_workload_group(document: Document) -> Iterator[Problem]:
             yield from fields.check_count(
                 getattr(group.metadata, name), _MAX_ITEMS["labels"], (*path, "metadata", name), name
             )
-    here = (*path, "template")
+    template_path = (*path, "template")
     if group.template.address.startswith(UNIX):
-        yield from _check_address(group.template, (*here, "address"), names_allowed=True)
-    yield from _check_workload_fields(group.template, here)
+        yield from _check_address(group.template, (*template_path, "address"), names_allowed=True)
+    yield from _check_workload_fields(group.template, template_path)
     if group.template.labels:
         reason = "the labels of the group belong under metadata.labels, which overrides these"
-        yield no_effect((*here, "labels"), reason)
+        yield no_effect((*template_path, "labels"), reason)
     yield from fields.check_optional(_check_probe, group.probe, (*path, "probe"))
 
 
@@ -82,10 +82,10 @@ def _check_address(entry: WorkloadEntry, path: Path, *, names_allowed: bool) -> 
 def _check_workload_fields(entry: WorkloadEntry, path: Path) -> Iterator[Problem]:
     """All fields except the address."""
     for name, number in entry.ports.items():
-        here = (*path, "ports", name)
-        yield from fields.check_port(number, here)
+        port_path = (*path, "ports", name)
+        yield from fields.check_port(number, port_path)
         if not fields.LABEL.fullmatch(name):
-            yield error(here, f'"{name}" is not a valid port name', at_value=False)
+            yield error(port_path, f'"{name}" is not a valid port name', at_value=False)
     for name, maximum in _MAX_LENGTHS.items():
         if len(getattr(entry, name)) > maximum:
             yield error((*path, name), f"{name} is longer than {maximum}")
@@ -109,13 +109,13 @@ def _check_probe(probe: ReadinessProbe, path: Path) -> Iterator[Problem]:
         yield error(path, f"the type of the probe is missing: {', '.join(_PROBE_TYPES)}", at_value=False)
     yield from fields.check_at_most_one(types, path)
     if probe.httpGet is not None:
-        here = (*path, "httpGet")
-        yield from fields.check_port(probe.httpGet.port, (*here, "port"))
+        http_path = (*path, "httpGet")
+        yield from fields.check_port(probe.httpGet.port, (*http_path, "port"))
         if probe.httpGet.scheme not in ("", "HTTP", "HTTPS"):
-            yield error((*here, "scheme"), f'"{probe.httpGet.scheme}" is not a scheme: HTTP or HTTPS')
+            yield error((*http_path, "scheme"), f'"{probe.httpGet.scheme}" is not a scheme: HTTP or HTTPS')
         for index, header in enumerate(probe.httpGet.httpHeaders):
             if not _HEADER.fullmatch(header.name):
-                yield error((*here, "httpHeaders", index, "name"), f'"{header.name}" is not a valid header name')
+                yield error((*http_path, "httpHeaders", index, "name"), f'"{header.name}" is not a valid header name')
     if probe.tcpSocket is not None:
         yield from fields.check_port(probe.tcpSocket.port, (*path, "tcpSocket", "port"))
     if probe.grpc is not None:
@@ -158,24 +158,25 @@ def _check_hosts(entry: ServiceEntry, path: Path) -> Iterator[Problem]:
     if not entry.hosts:
         yield error(path, "there are no hosts")
     yield from fields.check_count(entry.hosts, MAX_HOSTS, path, "hosts")
-    for index, host in enumerate(entry.hosts):
-        here = (*path, index)
+    for host, host_path in with_paths(entry.hosts, path):
         if host == "*":
-            yield error(here, '"*" is not a service: a host cannot be the full wildcard; write host names')
+            yield error(host_path, '"*" is not a service: a host cannot be the full wildcard; write host names')
             continue
-        yield from fields.check_wildcard_host(host, here)
+        yield from fields.check_wildcard_host(host, host_path)
         if fields.is_partial_wildcard(host) and entry.resolution is not Resolution.DYNAMIC_DNS:
-            yield warning(here, f'not all clients understand the partial wildcard "{host}": write "*." and a domain')
+            yield warning(
+                host_path, f'not all clients understand the partial wildcard "{host}": write "*." and a domain'
+            )
 
 
 def _check_addresses(entry: ServiceEntry, path: Path) -> Iterator[Problem]:
     yield from fields.check_count(entry.addresses, MAX_HOSTS, path, "addresses")
-    for index, address in enumerate(entry.addresses):
-        here = (*path, index)
-        yield from fields.check_subnet(address, here)
+    for address, address_path in with_paths(entry.addresses, path):
+        yield from fields.check_subnet(address, address_path)
         if "/" in address and entry.resolution not in (Resolution.NONE, Resolution.STATIC):
             yield error(
-                here, f"CIDR addresses are allowed with resolution NONE and STATIC only, not with {entry.resolution}"
+                address_path,
+                f"CIDR addresses are allowed with resolution NONE and STATIC only, not with {entry.resolution}",
             )
 
 
@@ -188,19 +189,18 @@ def _check_ports(entry: ServiceEntry, path: Path, *, allocated: bool) -> Iterato
     yield from fields.check_count(entry.ports, MAX_HOSTS, path, "ports")
     numbers: set[int] = set()
     names: set[str] = set()
-    for index, port in enumerate(entry.ports):
-        here = (*path, index)
-        yield from _check_port(port, here)
+    for port, port_path in with_paths(entry.ports, path):
+        yield from _check_port(port, port_path)
         if port.targetPort and entry.resolution is Resolution.NONE:
             reason = "it has no effect with resolution NONE: the proxy uses the port of the client's connection"
-            yield no_effect((*here, "targetPort"), reason)
+            yield no_effect((*port_path, "targetPort"), reason)
         if port.number in numbers:
-            yield error((*here, "number"), f"port {port.number} is here twice")
+            yield error((*port_path, "number"), f"port {port.number} is here twice")
         if port.name in names:
-            yield error((*here, "name"), f'the port name "{port.name}" is here twice')
+            yield error((*port_path, "name"), f'the port name "{port.name}" is here twice')
         if not allocated and not entry.addresses and port.protocol in ("", "TCP"):
             yield warning(
-                here,
+                port_path,
                 f"port {port.number} is TCP and the entry has no addresses and gets none, so it matches every address",
             )
         numbers.add(port.number)
@@ -222,12 +222,12 @@ def _uses_waypoint(document: Document) -> bool:
 
 def _check_resolution(document: Document, entry: ServiceEntry, path: Path) -> Iterator[Problem]:
     """The fields that each type of resolution needs."""
-    selects = entry.workloadSelector is not None and "" not in entry.workloadSelector.labels
-    here = (*path, "workloadSelector")
+    has_selector = entry.workloadSelector is not None and "" not in entry.workloadSelector.labels
+    selector_path = (*path, "workloadSelector")
     match entry.resolution:
-        case Resolution.NONE if selects:
-            yield warning(here, "it has no effect with resolution NONE; write STATIC")
-        case Resolution.STATIC if not entry.endpoints and not selects:
+        case Resolution.NONE if has_selector:
+            yield warning(selector_path, "it has no effect with resolution NONE; write STATIC")
+        case Resolution.STATIC if not entry.endpoints and not has_selector:
             yield no_effect(
                 (*path, "resolution"),
                 "resolution STATIC needs endpoints or a workloadSelector: without them there are no endpoints",
@@ -236,9 +236,9 @@ def _check_resolution(document: Document, entry: ServiceEntry, path: Path) -> It
             yield from _check_dynamic_dns(entry, path, waypoint=_uses_waypoint(document))
         case Resolution.DNS | Resolution.DNS_ROUND_ROBIN:
             yield from _check_dns_resolution(entry, path)
-            if selects:
+            if has_selector:
                 reason = f"a workloadSelector is unusual with resolution {entry.resolution}; write STATIC"
-                yield no_effect(here, reason)
+                yield no_effect(selector_path, reason)
     yield from _check_many_hosts(entry, path)
 
 
@@ -246,9 +246,9 @@ def _check_many_hosts(entry: ServiceEntry, path: Path) -> Iterator[Problem]:
     """Several hosts on one port need a protocol whose requests contain the host."""
     if len(entry.hosts) < 2:
         return
-    known = [fields.parse_protocol_name(port.protocol) for port in entry.ports]
+    protocols = [fields.parse_protocol_name(port.protocol) for port in entry.ports]
     if entry.resolution is not Resolution.NONE:
-        for index, protocol in enumerate(known):
+        for index, protocol in enumerate(protocols):
             if protocol not in _PROTOCOLS_WITH_HOST:
                 yield error(
                     (*path, "ports", index),
@@ -257,11 +257,7 @@ def _check_many_hosts(entry: ServiceEntry, path: Path) -> Iterator[Problem]:
                     at_value=False,
                 )
                 break
-    if (
-        entry.resolution in _DNS_RESOLUTIONS
-        and entry.addresses
-        and any(each in fields.STREAM_PROTOCOLS for each in known)
-    ):
+    if entry.resolution in _DNS_RESOLUTIONS and entry.addresses and not fields.STREAM_PROTOCOLS.isdisjoint(protocols):
         yield warning(
             (*path, "hosts"),
             "several hosts share these addresses on a TCP or TLS port, so that they cannot be distinguished; "
@@ -304,15 +300,14 @@ def _check_endpoints(entry: ServiceEntry, path: Path) -> Iterator[Problem]:
     yield from fields.check_count(entry.endpoints, MAX_ENDPOINTS, path, "endpoints")
     by_name = entry.resolution in _DNS_RESOLUTIONS
     names = {port.name for port in entry.ports}
-    for index, endpoint in enumerate(entry.endpoints):
-        here = (*path, index)
-        yield from check_workload(endpoint, here, names_allowed=by_name)
+    for endpoint, endpoint_path in with_paths(entry.endpoints, path):
+        yield from check_workload(endpoint, endpoint_path, names_allowed=by_name)
         if endpoint.address.startswith(UNIX) and by_name:
-            yield error((*here, "address"), "a Unix socket needs resolution STATIC")
+            yield error((*endpoint_path, "address"), "a Unix socket needs resolution STATIC")
         elif endpoint.address.startswith(UNIX) and len(entry.ports) != 1:
-            yield error((*here, "address"), "a Unix socket needs exactly one port in the entry")
+            yield error((*endpoint_path, "address"), "a Unix socket needs exactly one port in the entry")
         elif by_name and not endpoint.address:
-            yield error(here, f"resolution {entry.resolution} needs an address to resolve", at_value=False)
+            yield error(endpoint_path, f"resolution {entry.resolution} needs an address to resolve", at_value=False)
         for name in endpoint.ports:
             if name not in names:
-                yield error((*here, "ports", name), f'the entry has no port "{name}"', at_value=False)
+                yield error((*endpoint_path, "ports", name), f'the entry has no port "{name}"', at_value=False)

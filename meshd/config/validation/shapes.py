@@ -15,7 +15,7 @@ import attrs
 
 from meshd.config.kinds.conversion import describe, unknown_field
 from meshd.config.kinds.fields import Map
-from meshd.config.kinds.problems import Problem, error
+from meshd.config.kinds.problems import Problem, error, with_paths
 from meshd.config.validation import fields
 from meshd.config.yaml.document import Path
 
@@ -38,7 +38,7 @@ class Choice:
 
 
 @attrs.frozen
-class Whole:
+class Integer:
     """A whole number."""
 
     minimum: int = -(2**31)
@@ -46,7 +46,7 @@ class Whole:
 
 
 @attrs.frozen
-class Anything:
+class AnyMapping:
     """A mapping with any content (protobuf's ``Struct``)."""
 
 
@@ -75,7 +75,7 @@ class Fields:
     required: tuple[str, ...] = ()
 
 
-Shape: TypeAlias = "Text | Choice | Whole | Anything | Items | Texts | Fields"
+Shape: TypeAlias = "Text | Choice | Integer | AnyMapping | Items | Texts | Fields"
 
 
 def check_shape(value: Any, shape: Shape, path: Path) -> Iterator[Problem]:
@@ -86,14 +86,14 @@ def check_shape(value: Any, shape: Shape, path: Path) -> Iterator[Problem]:
         case Choice():
             if value not in shape.words:
                 yield error(path, f"{describe(value)} is not one of {', '.join(shape.words)}")
-        case Whole():
+        case Integer():
             if not isinstance(value, int) or isinstance(value, bool):
                 yield error(path, f"expected a whole number, found {describe(value)}")
             elif not shape.minimum <= value <= shape.maximum:
                 yield error(path, f"{value} is out of range: {shape.minimum} to {shape.maximum}")
         case Items():
             yield from _check_items(value, shape, path)
-        case Anything() | Texts() | Fields() if not isinstance(value, Map):
+        case AnyMapping() | Texts() | Fields() if not isinstance(value, Map):
             yield error(path, f"expected a mapping, found {describe(value)}")
         case Texts():
             yield from fields.check_count(value, shape.maximum, path, "entries")
@@ -120,13 +120,12 @@ def _check_items(value: Any, shape: Items, path: Path) -> Iterator[Problem]:
         return
     yield from fields.check_count(value, shape.maximum, path, "items")
     seen: set[Any] = set()
-    for index, each in enumerate(value):
-        here = (*path, index)
-        yield from check_shape(each, shape.item, here)
+    for each, item_path in with_paths(value, path):
+        yield from check_shape(each, shape.item, item_path)
         if shape.unique and isinstance(each, Map):
             unique_value = each.get(shape.unique)
             if unique_value in seen:
-                yield error((*here, shape.unique), f'"{unique_value}" is here twice')
+                yield error((*item_path, shape.unique), f'"{unique_value}" is here twice')
             seen.add(unique_value)
 
 
@@ -135,8 +134,8 @@ def _check_fields(value: Map[str, Any], shape: Fields, path: Path) -> Iterator[P
         if value.get(name) is None:
             yield error(path, f'the field "{name}" is missing: it needs to be set', at_value=False)
     for name, each in value.items():
-        here = (*path, name)
+        item_path = (*path, name)
         if name not in shape.known:
-            yield unknown_field(here, name, shape.known)
+            yield unknown_field(item_path, name, shape.known)
         elif each is not None:
-            yield from check_shape(each, shape.known[name], here)
+            yield from check_shape(each, shape.known[name], item_path)

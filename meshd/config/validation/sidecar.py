@@ -15,7 +15,7 @@ from meshd.config.kinds.networking.proxies import (
     Sidecar,
     SidecarPort,
 )
-from meshd.config.kinds.problems import Problem, error, not_supported, warning
+from meshd.config.kinds.problems import Problem, error, not_supported, warning, with_paths
 from meshd.config.model.hosts import is_ip
 from meshd.config.model.proxy import PROXY_PORTS
 from meshd.config.validation import fields
@@ -42,11 +42,10 @@ def validate(document: Document) -> Iterator[Problem]:
             at_value=False,
         )
     ports: set[int] = set()
-    for index, ingress in enumerate(sidecar.ingress):
-        here = (*path, "ingress", index)
-        yield from _check_ingress(ingress, here)
+    for ingress, ingress_path in with_paths(sidecar.ingress, (*path, "ingress")):
+        yield from _check_ingress(ingress, ingress_path)
         if ingress.port.number in ports:
-            yield error((*here, "port", "number"), f"port {ingress.port.number} is here twice")
+            yield error((*ingress_path, "port", "number"), f"port {ingress.port.number} is here twice")
         ports.add(ingress.port.number)
     if sidecar.inboundConnectionPool is not None:
         yield from check_connection_pool(sidecar.inboundConnectionPool, (*path, "inboundConnectionPool"))
@@ -80,11 +79,11 @@ def _check_ingress(listener: IstioIngressListener, path: Path) -> Iterator[Probl
             reason = f"{port.protocol or 'a port without a protocol'} has no TLS settings: write protocol HTTPS or TLS"
             yield error((*path, "tls"), reason, at_value=False)
     if listener.connectionPool is not None:
-        here = (*path, "connectionPool")
-        yield from check_connection_pool(listener.connectionPool, here)
+        pool_path = (*path, "connectionPool")
+        yield from check_connection_pool(listener.connectionPool, pool_path)
         if listener.connectionPool.http is not None and fields.parse_protocol_name(port.protocol) not in fields.HTTP:
             yield warning(
-                (*here, "http"),
+                (*pool_path, "http"),
                 f"port {port.number} is not HTTP ({port.protocol or 'no protocol'}): only tcp has an effect",
             )
 
@@ -128,25 +127,25 @@ def _check_tls(tls: ServerTLSSettings, path: Path) -> Iterator[Problem]:
 def _check_egress(listeners: Sequence[IstioEgressListener], path: Path, namespace: str) -> Iterator[Problem]:
     taken: set[int | str] = set()
     for index, listener in enumerate(listeners):
-        here = (*path, index)
+        listener_path = (*path, index)
         if listener.port is None:
             if index != len(listeners) - 1:
                 yield error(
-                    here,
+                    listener_path,
                     "a listener without a port gets the traffic that no other listener matches: move it to the end",
                     at_value=False,
                 )
-            yield from _check_bind(listener.bind, (*here, "bind"))
+            yield from _check_bind(listener.bind, (*listener_path, "bind"))
         else:
-            yield from _check_egress_port(listener, listener.port, here)
+            yield from _check_egress_port(listener, listener.port, listener_path)
             port_or_bind = listener.port.number or listener.bind
             if port_or_bind in taken:
                 yield error(
-                    (*here, "port", "number"),
+                    (*listener_path, "port", "number"),
                     f"two listeners have {f'port {port_or_bind}' if port_or_bind else 'the same socket'}",
                 )
             taken.add(port_or_bind)
-        yield from _check_egress_hosts(listener.hosts, (*here, "hosts"), namespace)
+        yield from _check_egress_hosts(listener.hosts, (*listener_path, "hosts"), namespace)
 
 
 def _check_egress_port(listener: IstioEgressListener, port: SidecarPort, path: Path) -> Iterator[Problem]:
@@ -170,15 +169,14 @@ def _check_egress_hosts(hosts: Sequence[str], path: Path, namespace: str) -> Ite
     if not hosts:
         yield error(path, 'there are no hosts; "*/*" matches all services, "~/*" none')
     seen: dict[str, set[str]] = {}
-    for index, text in enumerate(hosts):
-        here = (*path, index)
-        yield from fields.check_scoped_host(text, here, sidecar=True)
+    for text, item_path in with_paths(hosts, path):
+        yield from fields.check_scoped_host(text, item_path, sidecar=True)
         host_namespace, slash, name = text.partition("/")
         if not slash or host_namespace.startswith("~"):
             continue
         seen_hosts = seen.setdefault(namespace if host_namespace == "." else host_namespace, set())
         if seen_hosts and (name in seen_hosts or "*" in seen_hosts or name == "*"):
-            yield warning(here, f'"{text}" is here twice, or another entry includes it', at_value=True)
+            yield warning(item_path, f'"{text}" is here twice, or another entry includes it', at_value=True)
         seen_hosts.add(name)
     if "*" in seen.get("*", ()) and len(seen) > 1:
         yield warning(path, '"*/*" matches all services: remove the other entries')
@@ -188,12 +186,12 @@ def _check_outbound(policy: OutboundTrafficPolicy, path: Path) -> Iterator[Probl
     proxy = policy.egressProxy
     if proxy is None:
         return
-    here = (*path, "egressProxy")
+    proxy_path = (*path, "egressProxy")
     if policy.mode is not OutboundTrafficPolicyMode.ALLOW_ANY:
-        yield error(here, "an egressProxy needs mode: ALLOW_ANY", at_value=False)
+        yield error(proxy_path, "an egressProxy needs mode: ALLOW_ANY", at_value=False)
         return
-    yield from check_destination(proxy, here)
+    yield from check_destination(proxy, proxy_path)
     if proxy.host.startswith("*"):
-        yield error((*here, "host"), f'"{proxy.host}" is a wildcard: write one host')
+        yield error((*proxy_path, "host"), f'"{proxy.host}" is a wildcard: write one host')
     if proxy.port is None:
-        yield error(here, "the egressProxy needs a port: port: {number: ...}", at_value=False)
+        yield error(proxy_path, "the egressProxy needs a port: port: {number: ...}", at_value=False)

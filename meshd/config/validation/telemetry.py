@@ -51,10 +51,10 @@ def _check_tracing(tracing: Tracing, path: Path) -> Iterator[Problem]:
         yield warning((*path, "providers"), "only one tracing provider has an effect: keep one")
     yield from fields.check_percent(tracing.randomSamplingPercentage, (*path, "randomSamplingPercentage"))
     for name, tag in tracing.customTags.items():
-        here = (*path, "customTags", name)
+        tag_path = (*path, "customTags", name)
         if not name:
-            yield error(here, "the name of the tag is empty", at_value=False)
-        yield from _check_tag(tag, here)
+            yield error(tag_path, "the name of the tag is empty", at_value=False)
+        yield from _check_tag(tag, tag_path)
 
 
 def _check_tag(tag: CustomTag, path: Path) -> Iterator[Problem]:
@@ -65,8 +65,8 @@ def _check_tag(tag: CustomTag, path: Path) -> Iterator[Problem]:
         if not getattr(getattr(tag, kind), field):
             yield error((*path, kind, field), f"the {field} of a {kind} tag is empty")
     layout = tag.formatter.value if tag.formatter is not None else ""
-    if layout and (fault := log_format_error(AccessLog(layout=layout))):
-        reason = f"{fault}; spans do not get this tag"
+    if layout and (problem := log_format_error(AccessLog(layout=layout))):
+        reason = f"{problem}; spans do not get this tag"
         yield not_supported((*path, "formatter", "value"), reason)
 
 
@@ -79,22 +79,22 @@ def _check_metrics(metrics: Metrics, path: Path) -> Iterator[Problem]:
 def _check_override(override: MetricsOverrides, path: Path) -> Iterator[Problem]:
     yield from fields.check_optional(_check_metric_selector, override.match, (*path, "match"))
     for name, tag in override.tagOverrides.items():
-        here = (*path, "tagOverrides", name)
+        tag_path = (*path, "tagOverrides", name)
         if not name:
-            yield warning(here, "the name of the tag is empty")
+            yield warning(tag_path, "the name of the tag is empty")
         if tag.operation is TagOperation.UPSERT and not tag.value:
             yield error(
-                here, "a value must be set when operation is UPSERT; use REMOVE to remove the tag", at_value=False
+                tag_path, "a value must be set when operation is UPSERT; use REMOVE to remove the tag", at_value=False
             )
         elif tag.operation is TagOperation.REMOVE and tag.value:
-            yield error((*here, "value"), "a value must not be set when operation is REMOVE; it is for UPSERT only")
+            yield error((*tag_path, "value"), "a value must not be set when operation is REMOVE; it is for UPSERT only")
         elif tag.value and (reason := syntax_error(tag.value)):
-            yield no_effect((*here, "value"), f'"{tag.value}" is not a CEL expression: {reason}')
+            yield no_effect((*tag_path, "value"), f'"{tag.value}" is not a CEL expression: {reason}')
         elif tag.value and (reason := expression_error(tag.value)):
             message = f"the label is always unknown, because meshd cannot evaluate this: {reason}"
-            yield not_supported((*here, "value"), message)
+            yield not_supported((*tag_path, "value"), message)
         elif tag.operation is TagOperation.REMOVE and name not in LABELS:
-            yield no_effect(here, f"Istio's metrics have no label {name}, so it cannot be removed")
+            yield no_effect(tag_path, f"Istio's metrics have no label {name}, so it cannot be removed")
 
 
 def _check_metric_selector(match: MetricSelector, path: Path) -> Iterator[Problem]:

@@ -28,7 +28,7 @@ from meshd.config.kinds.networking.virtual_service import (
     TLSMatchAttributes,
     VirtualService,
 )
-from meshd.config.kinds.problems import Problem, error, no_effect, warning
+from meshd.config.kinds.problems import Problem, error, no_effect, warning, with_paths
 from meshd.config.model.hosts import MESH, covers, is_ip, overlaps
 from meshd.config.validation import fields, selectors
 from meshd.config.validation.matches import (
@@ -46,10 +46,9 @@ from meshd.units import KIB
 
 def check_destinations(routes: Sequence[HTTPRouteDestination | RouteDestination], path: Path) -> Iterator[Problem]:
     """The destinations of a route and their weights."""
-    for index, route in enumerate(routes):
-        here = (*path, index)
-        yield from check_destination(route.destination, (*here, "destination"))
-        yield from fields.check_not_negative(route.weight, (*here, "weight"))
+    for route, route_path in with_paths(routes, path):
+        yield from check_destination(route.destination, (*route_path, "destination"))
+        yield from fields.check_not_negative(route.weight, (*route_path, "weight"))
     if len(routes) > 1 and sum(route.weight for route in routes) == 0:
         yield error(path, "the sum of the weights is 0, so no destination gets requests", at_value=False)
 
@@ -79,12 +78,11 @@ METHODS = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "OPTIONS"
 
 def check_cors_policy(policy: CorsPolicy, path: Path) -> Iterator[Problem]:
     """Istio's rules for a CorsPolicy."""
-    for index, origin in enumerate(policy.allowOrigins):
-        here = (*path, "allowOrigins", index)
+    for origin, origin_path in with_paths(policy.allowOrigins, (*path, "allowOrigins")):
         if not (origin.exact or origin.prefix or origin.regex):
-            yield error(here, "an origin needs one of exact, prefix or regex with a value")
+            yield error(origin_path, "an origin needs one of exact, prefix or regex with a value")
         else:
-            yield from fields.check_string_match(origin, here)
+            yield from fields.check_string_match(origin, origin_path)
     for index, method in enumerate(policy.allowMethods):
         if method not in METHODS:
             yield error((*path, "allowMethods", index), f'"{method}" is not an HTTP method: {", ".join(METHODS)}')
@@ -235,10 +233,10 @@ def _check_actions(route: HTTPRoute, path: Path, *, delegated: bool) -> Iterator
         yield error(path, "the route has no action: set route, redirect or directResponse", at_value=False)
     elif len(actions) > 1:
         yield error(path, f"{' and '.join(actions)} cannot be combined: choose one", at_value=False)
-    alone = next((name for name in actions if name in ("redirect", "directResponse")), None)
+    local_action = next((name for name in actions if name in ("redirect", "directResponse")), None)
     for name in ("fault", "rewrite"):
-        if alone is not None and getattr(route, name) is not None:
-            yield error((*path, name), f"{name} cannot be combined with {alone}", at_value=False)
+        if local_action is not None and getattr(route, name) is not None:
+            yield error((*path, name), f"{name} cannot be combined with {local_action}", at_value=False)
 
 
 def _check_delegating_route(route: HTTPRoute, path: Path) -> Iterator[Problem]:
@@ -318,12 +316,12 @@ def check_rewrite(rewrite: HTTPRewrite, path: Path, check_path: TextCheck, check
     yield from check_path(rewrite.uri, (*path, "uri"))
     yield from check_host(rewrite.authority, (*path, "authority"))
     if pattern is not None:
-        here = (*path, "uriRegexRewrite")
+        rewrite_path = (*path, "uriRegexRewrite")
         if not pattern.match or not pattern.rewrite:
-            yield error(here, "both match and rewrite are needed", at_value=False)
+            yield error(rewrite_path, "both match and rewrite are needed", at_value=False)
         if pattern.match:
-            yield from fields.check_regex(pattern.match, (*here, "match"), pattern.rewrite)
-        yield from fields.check_uri_path(pattern.rewrite, (*here, "rewrite"))
+            yield from fields.check_regex(pattern.match, (*rewrite_path, "match"), pattern.rewrite)
+        yield from fields.check_uri_path(pattern.rewrite, (*rewrite_path, "rewrite"))
 
 
 def check_retries(policy: HTTPRetry, path: Path) -> Iterator[Problem]:
@@ -333,7 +331,7 @@ def check_retries(policy: HTTPRetry, path: Path) -> Iterator[Problem]:
     yield from fields.check_duration(policy.backoff, (*path, "backoff"))
     others = (policy.perTryTimeout, policy.retryOn or None, policy.retryRemoteLocalities)
     if not policy.attempts and any(other is not None for other in others):
-        given = "0 attempts" if policy.attempts == 0 else "attempts is not set, which means 0, so"
+        given = "0 attempts" if policy.attempts == 0 else "attempts is not set, which means 0, and 0 attempts"
         yield error((*path, "attempts"), f"{given} turn retries off: set attempts, or remove the other fields")
     for token in policy.retryOn.split(","):
         word = token.strip()
@@ -353,10 +351,9 @@ def _check_mirrors(route: HTTPRoute, path: Path) -> Iterator[Problem]:
     elif route.mirrorPercentage is not None or route.mirrorPercent is not None:
         name = "mirrorPercentage" if route.mirrorPercentage is not None else "mirrorPercent"
         yield no_effect((*path, name), "without a mirror it has no effect")
-    for index, policy in enumerate(route.mirrors):
-        here = (*path, "mirrors", index)
-        yield from check_destination(policy.destination, (*here, "destination"))
-        yield from fields.check_percent(policy.percentage, (*here, "percentage", "value"))
+    for policy, policy_path in with_paths(route.mirrors, (*path, "mirrors")):
+        yield from check_destination(policy.destination, (*policy_path, "destination"))
+        yield from fields.check_percent(policy.percentage, (*policy_path, "percentage", "value"))
 
 
 # Validation of a single VirtualService: hosts, gateways, TLS and TCP routes.
@@ -373,24 +370,21 @@ def validate(document: Document) -> Iterator[Problem]:
     yield from check_gateway_names(service.gateways, (*path, "gateways"))
     if not (service.http or service.tls or service.tcp):
         yield error(path, "there are no routes: http, tls or tcp is needed", at_value=False)
-    for index, route in enumerate(service.http):
-        here = (*path, "http", index)
-        yield from check_http_route(route, here, delegated=not service.hosts)
-        yield from check_destinations(route.route, (*here, "route"))
+    for route, route_path in with_paths(service.http, (*path, "http")):
+        yield from check_http_route(route, route_path, delegated=not service.hosts)
+        yield from check_destinations(route.route, (*route_path, "route"))
         if _in_mesh(service):
             reason = "only gateways can match claims: set gateways, without mesh"
-            yield from check_no_claims(route.match, (*here, "match"), reason)
-    for index, tls in enumerate(service.tls):
-        here = (*path, "tls", index)
+            yield from check_no_claims(route.match, (*route_path, "match"), reason)
+    for tls, tls_path in with_paths(service.tls, (*path, "tls")):
         if not tls.match:
-            yield error(here, "a tls route needs a match with sniHosts", at_value=False)
-        for at, attributes in enumerate(tls.match):
-            yield from _check_tls_match(attributes, service, (*here, "match", at))
-        yield from _check_stream_destinations(tls.route, here)
-    for index, tcp in enumerate(service.tcp):
-        here = (*path, "tcp", index)
-        yield from only_errors(fields.check_each(_check_l4_match, tcp.match, (*here, "match")))
-        yield from _check_stream_destinations(tcp.route, here)
+            yield error(tls_path, "a tls route needs a match with sniHosts", at_value=False)
+        for index, attributes in enumerate(tls.match):
+            yield from _check_tls_match(attributes, service, (*tls_path, "match", index))
+        yield from _check_stream_destinations(tls.route, tls_path)
+    for tcp, tcp_path in with_paths(service.tcp, (*path, "tcp")):
+        yield from only_errors(fields.check_each(_check_l4_match, tcp.match, (*tcp_path, "match")))
+        yield from _check_stream_destinations(tcp.route, tcp_path)
     yield from selectors.check_export_to(service.exportTo, (*path, "exportTo"), document.namespace)
 
 
@@ -414,14 +408,14 @@ def _check_hosts(service: VirtualService, path: Path) -> Iterator[Problem]:
     in_mesh = _in_mesh(service)
     sni = not in_mesh and any(match.sniHosts for route in service.tls for match in route.match)
     for index, host in enumerate(service.hosts):
-        here = (*path, index)
+        host_path = (*path, index)
         if not is_ip(host):
-            yield from fields.check_sni_host(host, here) if sni else fields.check_wildcard_host(host, here)
+            yield from fields.check_sni_host(host, host_path) if sni else fields.check_wildcard_host(host, host_path)
         if in_mesh and host == "*":
-            yield error(here, 'the host "*" is not allowed in the mesh: bind it to a gateway, or write host names')
+            yield error(host_path, 'the host "*" is not allowed in the mesh: bind it to a gateway, or write host names')
         for other in service.hosts[:index]:
             if overlaps(host, other):
-                yield error(here, f'"{host}" and "{other}" overlap: it is not clear which one a request matches')
+                yield error(host_path, f'"{host}" and "{other}" overlap: it is not clear which one a request matches')
                 break
 
 
@@ -442,17 +436,20 @@ def _check_stream_destinations(routes: Sequence[RouteDestination], path: Path) -
 def _check_tls_match(match: TLSMatchAttributes, service: VirtualService, path: Path) -> Iterator[Problem]:
     if not match.sniHosts:
         yield error((*path, "sniHosts"), "there are no sniHosts")
-    for index, sni in enumerate(match.sniHosts):
-        here = (*path, "sniHosts", index)
+    for sni, sni_path in with_paths(match.sniHosts, (*path, "sniHosts")):
         if is_ip(sni):
-            yield warning(here, f"{sni} is an IP address: TLS clients do not send one as SNI", at_value=True)
+            yield warning(sni_path, f"{sni} is an IP address: TLS clients do not send one as SNI", at_value=True)
             continue
         yield from (
-            fields.check_wildcard_host(sni, here) if MESH in service.gateways else fields.check_sni_host(sni, here)
+            fields.check_wildcard_host(sni, sni_path)
+            if MESH in service.gateways
+            else fields.check_sni_host(sni, sni_path)
         )
         if service.hosts and not any(covers(host, sni) for host in service.hosts):
             service_hosts = ", ".join(service.hosts)
-            yield error(here, f'the SNI host "{sni}" is not one of the hosts of this VirtualService ({service_hosts})')
+            yield error(
+                sni_path, f'the SNI host "{sni}" is not one of the hosts of this VirtualService ({service_hosts})'
+            )
     yield from _check_l4_match(match, path)
 
 

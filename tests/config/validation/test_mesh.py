@@ -90,6 +90,7 @@ def test_what_services_are_told_is_looked_at() -> None:
         ("caCertificates: [{pem: hello, trustDomains: [a b]}]", '"a b" is not a trust domain'),
         ("caCertificates: [{pem: hello}]", "it contains no certificate"),
         ("caCertificates: [{spiffeBundleUrl: 'http://a/b'}]", "write https://HOST/PATH, without a user"),
+        ("caCertificates: [{spiffeBundleUrl: 'https://[a/b'}]", "write https://HOST/PATH"),
         ("rootNamespace: A", '"A" is not a namespace'),
         ("defaultServiceExportTo: ['*', a]", "it must be the only entry"),
         ("meshMTLS: {ecdhCurves: [P-256]}", "cannot be changed"),

@@ -5,16 +5,16 @@ from __future__ import annotations
 import pytest
 
 from meshd.config.kinds.fields import freeze
-from meshd.config.validation.shapes import Anything, Choice, Fields, Items, Text, Texts, Whole, check_shape
+from meshd.config.validation.shapes import AnyMapping, Choice, Fields, Integer, Items, Text, Texts, check_shape
 
 SHAPE = Fields(
     {
         "name": Text(1, 5, pattern="[a-z]+", form="a word"),
         "mode": Choice(("ON", "OFF")),
-        "number": Whole(1, 9),
+        "number": Integer(1, 9),
         "items": Items(Fields({"name": Text()}), maximum=2, unique="name"),
         "labels": Texts(Text(maximum=3), maximum=2),
-        "config": Anything(),
+        "config": AnyMapping(),
     },
     ("name",),
 )

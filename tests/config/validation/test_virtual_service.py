@@ -151,7 +151,7 @@ def test_good(route: str) -> None:
             "warning MD0005 spec.http[0].match[0].queryParams",
         ),
         (f"{ROUTE}, match: [{{gateways: [a/]}}]", '"a/" is not a gateway'),
-        (f"{ROUTE}, retries: {{retryOn: 5xx}}", "attempts is not set, which means 0, so turn retries off"),
+        (f"{ROUTE}, retries: {{retryOn: 5xx}}", "attempts is not set, which means 0, and 0 attempts turn retries off"),
         (f"{ROUTE}, fault: {{delay: {{exponentialDelay: 1s}}}}", "meshd supports this field"),
         (f"{ROUTE}, fault: {{delay: {{exponentialDelay: 1s, fixedDelay: 1s}}}}", "cannot both be given"),
         (f"{ROUTE}, fault: {{abort: {{http2Error: CANCEL}}}}", "meshd supports this field"),

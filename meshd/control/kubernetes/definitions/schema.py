@@ -17,7 +17,7 @@ import attrs
 from meshd.config.kinds.fields import Duration, IntOrString, Map, Range
 from meshd.config.kinds.gateway_api import gateway, routes
 from meshd.config.kinds.gateway_api.references import DefaultScope, SessionPersistence
-from meshd.config.validation.shapes import Anything, Choice, Fields, Items, Shape, Text, Texts, Whole
+from meshd.config.validation.shapes import AnyMapping, Choice, Fields, Integer, Items, Shape, Text, Texts
 from meshd.durations import DURATION_PATTERN
 
 Schema = dict[str, Any]
@@ -140,9 +140,9 @@ def schema_of_shape(shape: Shape) -> Schema:
             return schema_of(str) | ({"pattern": f"^({shape.pattern})$"} if shape.pattern else {})
         case Choice():
             return schema_of(str) | {"enum": list(shape.words)}
-        case Whole():
+        case Integer():
             return schema_of(int) | _limits(Range(shape.minimum, shape.maximum))
-        case Anything():
+        case AnyMapping():
             return dict(OPEN_OBJECT)
         case Items():
             return {"type": "array", "items": schema_of_shape(shape.item), **ANY}

@@ -133,6 +133,11 @@ def test_filters_of_istio_are_anchors(change, order):
     assert (result.http(), result.problems) == ([*order.split(), "meshd.login", "again", "router"], {})
 
 
+def test_an_inserted_filter_with_an_old_name_is_an_anchor():
+    result = Result(envoy_filter(beside("envoy.router", value={"name": "envoy.buffer"}), beside("envoy.buffer")))
+    assert "login envoy.buffer" in " ".join(result.http())
+
+
 def test_only_a_proxy_with_envoy_gets_patches_and_it_gets_neither_closure_nor_translation():
     text = envoy_filter(login("GATEWAY")) + plugin("a")
     assert compiled(text).listeners == compiled("").listeners
