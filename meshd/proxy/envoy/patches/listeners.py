@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
-from meshd.protocol.snapshot.envoy import EnvoyPatch
+from meshd.protocol.snapshot.envoy import MANAGER, TCP_PROXY, EnvoyPatch, current_name
 from meshd.protocol.snapshot.matches import Direction
 from meshd.proxy.envoy.listeners import HTTP10, SNIFFED
 from meshd.proxy.envoy.patches import anchors
-from meshd.proxy.envoy.patches.anchors import MANAGER, TCP_PROXY, current_name
 from meshd.proxy.envoy.patches.attempt import INSERTIONS, MERGES, PatchAttempt, edit_list, refusal_name, value_of
 from meshd.proxy.envoy.patches.merge import get, key_of, merge, merge_extension, messages, unpack_typed
 from meshd.proxy.envoy.patches.places import ChainPlace, ListenerPlace

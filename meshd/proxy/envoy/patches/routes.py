@@ -7,10 +7,9 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Final
 
-from meshd.protocol.snapshot.envoy import EnvoyPatch, RouteCondition
+from meshd.protocol.snapshot.envoy import TCP_PROXY, EnvoyPatch, RouteCondition, current_name
 from meshd.protocol.snapshot.matches import Direction
 from meshd.proxy.envoy.patches import listeners
-from meshd.proxy.envoy.patches.anchors import TCP_PROXY, current_name
 from meshd.proxy.envoy.patches.attempt import (
     INSERTIONS,
     MERGES,
