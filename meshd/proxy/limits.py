@@ -197,8 +197,8 @@ class ConnectionLimits:
         """``refused`` counts a refused connection with its listener and the reason, ``ended`` the ended idle ones."""
         self._limits = limits
         self._others = others
-        self._refused = refused
-        self._ended = ended
+        self._count_refusal = refused
+        self._count_evictions = ended
         self.on_first: Callable[[], None] = lambda: None
         """Called for a new connection while no other one is open."""
         self.open = 0
@@ -226,12 +226,12 @@ class ConnectionLimits:
         if self._capacity is None:
             from meshd.proxy.downstream.eviction import ConnectionCapacity
 
-            self._capacity = ConnectionCapacity(limits.connection_wait, self._ended)
+            self._capacity = ConnectionCapacity(limits.connection_wait, self._count_evictions)
         has_room = await self._capacity.wait(
             lambda: self.full(acceptor), max_connections, [each.drain_signal for each in acceptors]
         )
         if not has_room:
-            self._refused(acceptor.name, reason)
+            self._count_refusal(acceptor.name, reason)
         return has_room
 
     def enter(self, acceptor: ConnectionAcceptor, client: str | None) -> str | None:
@@ -246,7 +246,7 @@ class ConnectionLimits:
         """
         source = self.sources.enter(client) if client is not None else ""
         if source is None:
-            self._refused(acceptor.name, "source_limit")
+            self._count_refusal(acceptor.name, "source_limit")
             return None
         acceptor.open += 1
         self.open += 1

@@ -97,12 +97,12 @@ class Overload:
         self._memory = memory
         self._timers = timers
         self._connections = connections
-        self._changed = changed
+        self._on_change = changed
         self.active = False
         """Whether requests are refused."""
         self._timer: Timer | None = None
         self._logged_at = -LOG_INTERVAL
-        self._logging = True
+        self._logs_this_overload = True
         self._has_freed = False
 
     def start(self) -> None:
@@ -149,9 +149,9 @@ class Overload:
         now = trio.current_time()
         # Log both the start and the end of an overload, or neither, so that frequent changes do not fill the log.
         if active:
-            self._logging = now - self._logged_at >= LOG_INTERVAL
-        if self._logging:
+            self._logs_this_overload = now - self._logged_at >= LOG_INTERVAL
+        if self._logs_this_overload:
             self._logged_at = now
             message = "not enough memory: the proxy refuses requests" if active else "the proxy accepts requests again"
             _log.warning(message, extra={"memory": used, "limit": self._limit, "connections": self._connections()})
-        self._changed()
+        self._on_change()

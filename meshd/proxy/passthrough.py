@@ -66,10 +66,8 @@ def host_at(
         raise no_healthy_upstream_error(f"only programs on this machine may connect to {address}")
     # A wildcard listener of this proxy receives connections to all addresses of this machine.
     if config.is_own(address) or (inbound and config.is_own(Address("127.0.0.1", address.port))):
-        without = (
-            "" if connection.captured else "; without capture, the proxy does not know the destination of the client"
-        )
-        raise no_healthy_upstream_error(f"{address} is this proxy itself{without}")
+        hint = "" if connection.captured else "; without capture, the proxy does not know the destination of the client"
+        raise no_healthy_upstream_error(f"{address} is this proxy itself{hint}")
     if reason := config.virtual_address_reason(address):
         raise no_healthy_upstream_error(reason)
     return upstream.host_for(address, capture_source(address.host) if inbound else "")
@@ -131,15 +129,15 @@ async def host_for_server_name(
             "the client's TLS handshake has no server name (SNI), which the proxy needs to find the destination"
         )
     cause = "the name has no address"
-    limit = upstream.cluster.limits.connect_timeout
-    with trio.move_on_after(limit) as scope:
+    timeout = upstream.cluster.limits.connect_timeout
+    with trio.move_on_after(timeout) as scope:
         try:
             if addresses := await config.resolver.resolve(name):
                 return resolved_host(upstream, connection, addresses, upstream.cluster.port, config)
         except ConnectionLost as error:
             cause = str(error)
     if scope.cancelled_caught:
-        cause = f"DNS did not answer within {limit:g} s"
+        cause = f"DNS did not answer within {timeout:g} s"
     raise UpstreamError("dns resolution failure", ResponseFlag.DNS_FAILURE, cause=f"{name}: {cause}")
 
 
@@ -182,10 +180,10 @@ async def wait_for_dns_resolution(exchange: ProxyExchange, upstream: Upstream) -
 
 
 async def _resolve(exchange: ProxyExchange, name: str, upstream: PassthroughUpstream) -> tuple[str, ...]:
-    limit = upstream.cluster.limits.connect_timeout
+    timeout = upstream.cluster.limits.connect_timeout
     addresses: tuple[str, ...] = ()
-    cause = f"DNS did not answer within {limit:g} s"
-    with cancelled_with(exchange, limit):
+    cause = f"DNS did not answer within {timeout:g} s"
+    with cancelled_with(exchange, timeout):
         try:
             addresses = await exchange.config.resolver.resolve(name)
             cause = "the name has no address"

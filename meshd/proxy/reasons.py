@@ -93,8 +93,7 @@ def closed_connection_reason(clusters: Iterable[Cluster], info: ConnectionInfo, 
     return _not_registered_reason(info.server_name or str(info.local), "")
 
 
-def _bind_reason(clusters: Iterable[Cluster], host: str, port: int, namespace: str) -> str:
-    clusters = tuple(clusters)
+def _bind_reason(clusters: tuple[Cluster, ...], host: str, port: int, namespace: str) -> str:
     if reason := unreachable_port_reason(clusters, host, port, namespace, external=True):
         return f"{reason}: correct --bind {host}:{port}"
     return (

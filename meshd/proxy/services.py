@@ -4,7 +4,7 @@
 another result, so a change of other services compiles nothing. Otherwise a new object compiles the same parts again before
 the configuration is accepted. So a call never gets an older rule than the confirmed version has.
 
-If a service cannot be read or compiled, its calls are refused, and the problem is reported. A mistake in a service does not
+If a service cannot be read or compiled, its calls are refused, and the problem is reported. A problem in a service does not
 reject the configuration, because each worker has other services in use, and all must accept the same configurations.
 """
 
@@ -157,7 +157,7 @@ class LoadedServices:
         self._limits = None if snapshot.process is None else snapshot.process.limits
         self._namespace = snapshot.telemetry.node.namespace
         self.listeners: dict[str, CompiledListener] = {}
-        self._wanted: dict[str, _UsedListener] = {}
+        self._used_listeners: dict[str, _UsedListener] = {}
         self._finders: dict[str, HostFinder] = {}
         self._destinations: dict[Address, tuple[Listener, ...]] = {}
 
@@ -193,7 +193,7 @@ class LoadedServices:
         Raises:
             ConfigError: see ``_reporting``.
         """
-        wanted: dict[str, _UsedListener] = {}
+        in_use: dict[str, _UsedListener] = {}
         if before is not None:
             # Calls with the old configuration may still mark a part.
             used = before.routes.used
@@ -203,15 +203,15 @@ class LoadedServices:
                 if not sweep or key in used or any(entry.plan.kept for entry in host.entries()):
                     with self._reporting(sweep=sweep):
                         self.routes.load(key, host)
-            for name, was in before._wanted.items():
+            for name, previous in before._used_listeners.items():
                 if not sweep or (name, "") in used:
-                    keys = {key for key in was.keys if not sweep or (name, key) in used}
-                    wanted[name] = _UsedListener(was.host, was.port, keys)
+                    keys = {key for key in previous.keys if not sweep or (name, key) in used}
+                    in_use[name] = _UsedListener(previous.host, previous.port, keys)
         for listener, chain in open_chains:
-            wanted.setdefault(listener.name, _UsedListener(listener.host, listener.port)).keys.update(
+            in_use.setdefault(listener.name, _UsedListener(listener.host, listener.port)).keys.update(
                 chain.match.server_names
             )
-        for name, each in wanted.items():
+        for name, each in in_use.items():
             with self._reporting(sweep=sweep):
                 for listener in self._listeners_at(each.host, each.port):
                     if listener.name == name:
@@ -289,13 +289,13 @@ class LoadedServices:
 
     def add_server_name(self, name: str, server_name: str) -> None:
         """Add the filter chains for a server name to a listener that is ``partial``. Raises as ``listener_for``."""
-        wanted, keys = self._wanted[name], packs.keys_for(server_name.lower())
+        in_use, keys = self._used_listeners[name], packs.keys_for(server_name.lower())
         try:
             key = next((key for key in keys if self.catalog.get(packs.CHAIN, name, key)), "")
             self.routes.used.add((name, key))
-            if key and key not in wanted.keys:
-                listener = next(each for each in self._listeners_at(wanted.host, wanted.port) if each.name == name)
-                self._compile(listener, wanted.keys | {key})
+            if key and key not in in_use.keys:
+                listener = next(each for each in self._listeners_at(in_use.host, in_use.port) if each.name == name)
+                self._compile(listener, in_use.keys | {key})
         except ConfigError as error:
             raise Denied(self.report(error)) from error
 
@@ -313,7 +313,7 @@ class LoadedServices:
         whole = whole if self._limits is None else with_limits(whole, self._limits)
         compiled = compile_listener(whole, self.selector, self.routes.context, self._deps)
         self.listeners[listener.name] = attrs.evolve(compiled, partial=any(map(packs.is_separate, listener.chains)))
-        self._wanted[listener.name] = _UsedListener(listener.host, listener.port, keys)
+        self._used_listeners[listener.name] = _UsedListener(listener.host, listener.port, keys)
 
     # Clusters.
 

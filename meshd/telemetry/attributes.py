@@ -40,16 +40,16 @@ def _text(value: bytes | None) -> str | None:
 class _Fields:
     """Headers as a map of strings."""
 
-    __slots__ = ("_headers", "_others")
+    __slots__ = ("_headers", "_pseudo_headers")
 
     def __init__(self, headers: Headers | None, others: Mapping[str, bytes]) -> None:
         self._headers = headers
-        self._others = others
+        self._pseudo_headers = others
 
     def get(self, name: str) -> str | None:
         name = name.lower()
-        if name in self._others:
-            return _text(self._others[name] or None)
+        if name in self._pseudo_headers:
+            return _text(self._pseudo_headers[name] or None)
         return _text(self._headers.get(name.encode("utf-8", "replace"))) if self._headers is not None else None
 
 
@@ -147,13 +147,13 @@ _OTHERS: Final[Mapping[str, Read]] = {
     },
 }
 _TIMES: Final[Vocabulary] = {
-    "request.time": lambda ended: (
-        datetime.fromtimestamp(ended.wall - ended.now + ended.exchange.started, UTC)
-        if ended.exchange.request.method
+    "request.time": lambda finished: (
+        datetime.fromtimestamp(finished.wall - finished.now + finished.exchange.started, UTC)
+        if finished.exchange.request.method
         else None
     ),
-    "request.duration": lambda ended: (
-        timedelta(seconds=ended.now - ended.exchange.started) if ended.exchange.request.method else None
+    "request.duration": lambda finished: (
+        timedelta(seconds=finished.now - finished.exchange.started) if finished.exchange.request.method else None
     ),
 }
 
@@ -212,7 +212,7 @@ def node_metadata(peer: Peer) -> dict[str, Any]:
 
 
 def _exchange_attribute(read: Read) -> Callable[[FinishedExchange], Any]:
-    return lambda ended: read(ended.exchange)
+    return lambda finished: read(finished.exchange)
 
 
 def vocabulary(node: Peer) -> Vocabulary:

@@ -93,14 +93,14 @@ class Prober:
 
     async def run_probe(self, probe: Probe) -> str:
         """Send one probe within its time limit. Return the problem, "" if the application is healthy."""
-        way = _PROBES.get(probe.way)
-        if way is None:
+        send_probe = _PROBES.get(probe.way)
+        if send_probe is None:
             # A newer control plane may use an unknown type of probe. This does not make the application unhealthy.
             return ""
         reason = f"the application did not respond within {probe.timeout:g} s"
         try:
             with trio.move_on_after(probe.timeout):
-                reason = await way(self, probe)
+                reason = await send_probe(self, probe)
         except (MeshdError, ValueError, OverflowError) as error:
             # The last two errors come from invalid probes, for example with an invalid port or header.
             reason = str(error)
@@ -127,10 +127,10 @@ def describe(probe: Probe, upstream: Address) -> str:
     """Describe a probe in a few words."""
     if probe.way == "exec":
         return f"exec {probe.command[0] if probe.command else ''}"
-    where = f"{probe.way}://{target_of(probe, upstream)}"
+    url = f"{probe.way}://{target_of(probe, upstream)}"
     if probe.way == "grpc":
-        return f"{where}/{probe.service}" if probe.service else where
-    return where if probe.way == "tcp" else where + path_of(probe)
+        return f"{url}/{probe.service}" if probe.service else url
+    return url if probe.way == "tcp" else url + path_of(probe)
 
 
 async def _probe_tcp(prober: Prober, probe: Probe) -> str:

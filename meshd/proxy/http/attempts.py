@@ -36,7 +36,7 @@ from meshd.protocol.snapshot.route import Forward, RetryPolicy
 from meshd.proxy.http.headers import has_login
 from meshd.proxy.http.logins import LoginAttempts
 from meshd.proxy.http.replies import CallTimeout, RouteTimeout, StreamIdle, TryTimeout
-from meshd.proxy.http.request import ProxyExchange
+from meshd.proxy.http.request import ProxyExchange, arriving_body
 from meshd.proxy.http.retries import IDEMPOTENT, MAX_REPEATS, RetryPlan, failed_on_closing_connection
 from meshd.proxy.http.router import RoutePlan, is_final
 from meshd.proxy.http.upload import RequestUpload
@@ -56,18 +56,18 @@ class UpstreamAttempts:
 
     __slots__ = (
         "_is_simple",
+        "attempt_started",
         "avoid",
-        "due",
+        "earlier_hosts",
         "exchange",
         "flags",
+        "grpc_deadline",
         "host",
         "login",
-        "past",
         "plan",
         "repeated",
         "retry",
         "retrying",
-        "since",
         "started",
         "timeout",
         "try_timer",
@@ -99,13 +99,13 @@ class UpstreamAttempts:
             self.login = LoginAttempts(exchange, upstream, config.logins, config.timers)
             self._is_simple = False
         self.avoid: list[Host] = []
-        self.past: list[Host] = []
+        self.earlier_hosts: list[Host] = []
         """The hosts of earlier attempts, when retries must use other localities."""
         self.started = math.inf
         """When the timeout of the route began."""
-        self.due = math.inf
+        self.grpc_deadline = math.inf
         """The deadline of the gRPC client (trio's clock)."""
-        self.since = exchange.started
+        self.attempt_started = exchange.started
         """When the current attempt began."""
         self.repeated = 0
         """The number of attempts that failed because their connections were closing. They do not count as retries."""
@@ -119,11 +119,8 @@ class UpstreamAttempts:
             self._read_grpc_deadline()
         if exchange.nursery is not None:
             exchange.uploaded = None
-            keep = (
-                (exchange.manager.http.buffer_limit or exchange.config.limits.replay_bytes) if retry is not None else 0
-            )
-            body = getattr(exchange, "observed_body", exchange.stream.body)
-            self.upload = RequestUpload(body, exchange.body, keep=keep, done=self._request_complete)
+            keep = (exchange.manager.http.buffer_limit or config.limits.replay_bytes) if retry is not None else 0
+            self.upload = RequestUpload(arriving_body(exchange), exchange.body, keep=keep, done=self._request_complete)
 
     def settle(self) -> None:
         """Remove the exchange from the cluster's concurrent retries, and close a connection that served one login."""
@@ -137,7 +134,7 @@ class UpstreamAttempts:
         """An attempt begins: start the deadlines if the request is complete, and send the remaining time to the server."""
         exchange, retry = self.exchange, self.retry
         exchange.attempts += 1
-        self.since = now = exchange.config.now()
+        self.attempt_started = now = exchange.config.now()
         if self.upstream.usage.recent is not None:
             self.upstream.usage.recent.add(now)
         if self.upload is None:
@@ -145,7 +142,7 @@ class UpstreamAttempts:
             if retry is not None and retry.read_timeout:
                 self._start_read_timeout(retry, now)
         per_try = 0.0 if retry is None else retry.per_try_timeout
-        if not (self.timeout or per_try or self.due < math.inf):
+        if not (self.timeout or per_try or self.grpc_deadline < math.inf):
             return
         headers, expected = exchange.request.headers, self._expected_ms(now, per_try)
         headers.remove(_EXPECTED_TIMEOUT)
@@ -193,7 +190,7 @@ class UpstreamAttempts:
             if not self._should_retry_failure(failure):
                 raise failure from (None if failure is outcome else outcome)
         ended = trio.current_time()
-        exchange.note_try(outcome, ended - self.since)
+        exchange.note_try(outcome, ended - self.attempt_started)
         self.settle()
         await self._before_retry()
         if exchange.trace is not None:
@@ -228,7 +225,7 @@ class UpstreamAttempts:
                 return requested
         if self.login is not None and (host := self.login.preferred_host(self.avoid)) is not None:
             return host
-        if self.past and (host := upstream.pick_elsewhere(self.past)) is not None:
+        if self.earlier_hosts and (host := upstream.pick_elsewhere(self.earlier_hosts)) is not None:
             return host
         if not self.avoid:
             return upstream.only or upstream.pick(self._request_source())
@@ -243,8 +240,8 @@ class UpstreamAttempts:
         forward = exchange.entry.forward if exchange.entry is not None else None
         if forward is None or len(forward.clusters) == 1:
             return RequestSource(exchange, (self.upstream.cluster.hashing,))
-        others = (exchange.config.upstream(each.cluster) for each in forward.clusters if each.weight)
-        hashings = (each.cluster.hashing for each in others if each is not None)
+        upstreams = (exchange.config.upstream(each.cluster) for each in forward.clusters if each.weight)
+        hashings = (each.cluster.hashing for each in upstreams if each is not None)
         return RequestSource(exchange, tuple(each for each in hashings if each is not None))
 
     def _set_cookies(self, response: ResponseHead) -> None:
@@ -257,7 +254,7 @@ class UpstreamAttempts:
             response.headers.append(new_cookies(source.hashed, self.exchange))
 
     def _expected_ms(self, now: float, per_try: float) -> int:
-        left = self.due - now
+        left = self.grpc_deadline - now
         if self.timeout:
             left = min(left, self.timeout - max(0.0, now - self.started))
         if per_try:
@@ -286,13 +283,13 @@ class UpstreamAttempts:
         reused = lease is not None and lease.pooled.client.requests > 1
         if self.repeated >= MAX_REPEATS or exchange.failure is not None:
             return False
-        after = trio.current_time() - self.since
-        if not failed_on_closing_connection(failure, method=exchange.request.method, reused=reused, after=after):
+        elapsed = trio.current_time() - self.attempt_started
+        if not failed_on_closing_connection(failure, method=exchange.request.method, reused=reused, after=elapsed):
             return False
         if self.upload is not None and not self.upload.replayable:
             return False
         self.repeated += 1
-        exchange.note_try(failure, after)
+        exchange.note_try(failure, elapsed)
         return True
 
     def _should_retry_failure(self, error: Exception) -> bool:
@@ -347,7 +344,7 @@ class UpstreamAttempts:
         if failed is not None:
             self._avoid(failed)
         if retry.remote_localities and failed is not None:
-            self.past.append(failed.base or failed)
+            self.earlier_hosts.append(failed.base or failed)
         self.retrying = True
         self.upstream.usage.retries += 1
         config = exchange.config
@@ -373,15 +370,15 @@ class UpstreamAttempts:
     def _start_timeout(self, now: float) -> None:
         if self.timeout and self.started == math.inf:
             self.started = now
-            if now + self.timeout < self.due:
+            if now + self.timeout < self.grpc_deadline:
                 self.exchange.end_at(now + self.timeout, RouteTimeout)
 
     def _read_grpc_deadline(self) -> None:
         """Read the deadline of a gRPC client, which begins with its call."""
         seconds = read_grpc_timeout(self.exchange.request.headers)
         if seconds is not None:
-            self.due = self.exchange.started + seconds
-            self.exchange.end_at(self.due, CallTimeout)
+            self.grpc_deadline = self.exchange.started + seconds
+            self.exchange.end_at(self.grpc_deadline, CallTimeout)
 
     def _start_read_timeout(self, retry: RetryPlan, now: float) -> None:
         """Each attempt gets the whole idle timeout. The last one ends with the error of that timeout."""

@@ -17,11 +17,11 @@ def with_fallback(route: Route, action: Forward, forward: Next) -> Next:
     """The last step of such a route."""
     assert action.fallback is not None
     cluster = action.clusters[-1].cluster
-    other = attrs.evolve(route, action=attrs.evolve(action, clusters=(action.fallback,), fallback=None))
+    fallback_route = attrs.evolve(route, action=attrs.evolve(action, clusters=(action.fallback,), fallback=None))
 
     @lru_cache(maxsize=1)
     def instead_of(entry: RouteEntry) -> RouteEntry:
-        return RouteEntry(VirtualHost(entry.virtual_host, (), (), service=entry.service), other)
+        return RouteEntry(VirtualHost(entry.virtual_host, (), (), service=entry.service), fallback_route)
 
     def send(exchange: Exchange) -> Awaitable[Response]:
         assert isinstance(exchange, ProxyExchange)

@@ -169,14 +169,14 @@ async def make_attempts(attempts: UpstreamAttempts) -> ResponseHead:
             exchange.current = stream = lease.stream
             if exchange.failure is not None:
                 raise exchange.failure
-            head, started = _begin_try(exchange, host, lease.pooled), exchange.config.now()
+            head, started = _begin_attempt(exchange, host, lease.pooled), exchange.config.now()
             if attempts.upload is None:
                 # After a request for another protocol, the stream stays open for that protocol.
                 await stream.send_head(head, exchange.body, end=not head.upgrade and head.method != b"CONNECT")
             else:
                 await attempts.upload.begin(stream, head, exchange)
             outcome = await stream.receive_head(exchange)
-            _end_try(exchange, host, outcome, started)
+            _end_attempt(exchange, host, outcome, started)
         except (MeshdError, OSError) as error:
             outcome = error
         finally:
@@ -209,7 +209,7 @@ _GRPC_UNKNOWN: Final = 2
 """The status that the caller sees when a gRPC call ends without one."""
 
 
-def _begin_try(exchange: ProxyExchange, host: Host, pooled: PooledConnection) -> RequestHead:
+def _begin_attempt(exchange: ProxyExchange, host: Host, pooled: PooledConnection) -> RequestHead:
     """Record the destination of an attempt, and return the head to send there."""
     exchange.upstream_peer = host.endpoint.peer
     exchange.upstream_local = pooled.local
@@ -228,7 +228,7 @@ def _begin_try(exchange: ProxyExchange, host: Host, pooled: PooledConnection) ->
     return head
 
 
-def _end_try(exchange: ProxyExchange, host: Host, response: ResponseHead, started: float) -> None:
+def _end_attempt(exchange: ProxyExchange, host: Host, response: ResponseHead, started: float) -> None:
     """Record that a response head arrived, and after how long."""
     if exchange.idle is not None:
         exchange.touch()
@@ -266,10 +266,8 @@ def _record_grpc_end(exchange: ProxyExchange, host: Host, stream: ClientStream) 
         outcomes.ended(_GRPC_UNKNOWN if status is None else status)
         return
     failure = exchange.failure
-    reason = (
-        NoResponse.CUT if failure is None else None if isinstance(failure, StreamIdle) else no_response_reason(failure)
-    )
-    if reason is not None:
+    reason = NoResponse.CUT if failure is None else no_response_reason(failure)
+    if reason is not None and not isinstance(failure, StreamIdle):
         outcomes.missed(reason)
 
 

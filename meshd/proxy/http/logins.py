@@ -36,6 +36,9 @@ MAX_LOGINS: Final = 32
 CHALLENGE_TIMEOUT: Final = 60.0
 """Seconds in which an unknown client must respond to a challenge."""
 
+ClientKey = tuple[bool, bytes]
+"""Whether the client of a request is known, and what separates it from other clients of its connection."""
+
 _CHALLENGE: Final = re.compile(rb"(?:\A|,)[ \t]*+(?:%b) ++[^ ,]" % LOGIN_SCHEMES.encode(), re.IGNORECASE)
 
 
@@ -51,7 +54,7 @@ class Login:
 
     __slots__ = ("_key", "client", "is_challenged", "timer", "token", "upstream", "view")
 
-    def __init__(self, upstream: Upstream, host: Host, client: tuple[bool, bytes]) -> None:
+    def __init__(self, upstream: Upstream, host: Host, client: ClientKey) -> None:
         """``host`` is the host or view that the request would share with others."""
         self.upstream = upstream
         self.client = client
@@ -93,7 +96,7 @@ class Logins:
         """By the ``id`` of the connection, because two connections can have equal addresses. The entry contains the
         connection, so that no other object gets this ``id``. The most recently used login is the last one."""
 
-    def find(self, connection: ConnectionInfo, client: tuple[bool, bytes]) -> list[Login]:
+    def find(self, connection: ConnectionInfo, client: ClientKey) -> list[Login]:
         """The usable logins of a client, beginning with the most recently used one."""
         entry = self.by_connection.get(id(connection))
         logins = entry[1] if entry is not None else []
@@ -127,8 +130,7 @@ class Logins:
             login.close()
 
 
-def _client_of(exchange: Exchange) -> tuple[bool, bytes]:
-    """Whether the client of a request is known, and what separates it from other clients of its connection."""
+def _client_of(exchange: Exchange) -> ClientKey:
     client_id, connection, headers = exchange.client_id, exchange.connection, exchange.request.headers
     if client_id:
         return True, client_id

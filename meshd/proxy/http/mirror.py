@@ -39,9 +39,9 @@ class CopiedBody:
         "_buffer",
         "_changed",
         "_held",
+        "_is_complete",
         "_max_size",
         "_pieces",
-        "_whole",
         "ended",
         "lost",
         "on_end",
@@ -60,7 +60,7 @@ class CopiedBody:
         a body must never look like the whole."""
         self._pieces: list[bytes] = []
         self._held = 0
-        self._whole = self.ended = source.ended
+        self._is_complete = self.ended = source.ended
         self.lost = False
         """Whether a part of the data is missing."""
         self.trailers: Headers | None = source.trailers
@@ -68,7 +68,7 @@ class CopiedBody:
 
     def add(self, data: bytes, source: Body) -> None:
         """Add a piece that was read. The state of the body is that after this piece."""
-        if self._whole or self.lost:
+        if self._is_complete or self.lost:
             return
         if self._held + len(data) > self._max_size or not self._buffer.take(len(data)):
             self.lose()
@@ -76,15 +76,15 @@ class CopiedBody:
         if data:
             self._pieces.append(data)
             self._held += len(data)
-        self._whole = source.ended
+        self._is_complete = source.ended
         self.trailers = source.trailers
         self._changed.set()
-        if self._whole and self.on_end is not None:
+        if self._is_complete and self.on_end is not None:
             self.on_end()
 
     def lose(self) -> None:
         """No more data will arrive. This has no effect when the body is complete."""
-        if self._whole or self.lost:
+        if self._is_complete or self.lost:
             return
         self.lost = True
         if self.on_loss is not None:
@@ -93,14 +93,14 @@ class CopiedBody:
 
     def forget(self) -> None:
         """The reader has finished: accept no more data, and release the memory."""
-        self._whole = True
+        self._is_complete = True
         self._buffer.held -= self._held
         self._held = 0
         self._pieces.clear()
         self.on_end = self.on_loss = None
 
     async def receive(self) -> bytes:
-        while self.lost or not (self._pieces or self._whole):
+        while self.lost or not (self._pieces or self._is_complete):
             self._changed = trio.Event()
             await self._changed.wait()
         return self.receive_nowait()
@@ -112,7 +112,7 @@ class CopiedBody:
         self._pieces.clear()
         self._buffer.held -= self._held
         self._held = 0
-        self.ended = self._whole
+        self.ended = self._is_complete
         return data
 
 

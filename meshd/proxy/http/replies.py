@@ -48,7 +48,7 @@ _TLS_RECORD = b"\x16\x03"
 """The first bytes of a TLS handshake."""
 _UNPRINTABLE = re.compile(r"[^\x20-\x7e]+")
 _MAX_REASON_LENGTH = 300
-_SLOW_BODY = "request_body_timeout"
+BODY_TIMEOUT = "request_body_timeout"
 REQUEST_TIMEOUT = "request_overall_timeout"
 _HINTS = {
     400: "correct the client",
@@ -100,12 +100,7 @@ class ClientGone(ConnectionLost):
 
 def missing_cluster(status: int, reason: str) -> Reply:
     """The route names a cluster that the snapshot does not have. ``reason``: see ``proxy/reasons.py``."""
-    return Reply(
-        status,
-        flags=(ResponseFlag.NO_CLUSTER,),
-        detail="cluster_not_found",
-        reason=reason,
-    )
+    return Reply(status, flags=(ResponseFlag.NO_CLUSTER,), detail="cluster_not_found", reason=reason)
 
 
 def from_error(error: BaseException, *, attempts: int = 1) -> Reply:
@@ -153,7 +148,7 @@ def _protocol_error_reason(error: ProtocolError) -> str:
     if error.begun.startswith(_TLS_RECORD):
         return "the client sent TLS, but this port expects plain HTTP: use http://"
     hint = _HINTS.get(error.status)
-    if error.detail == _SLOW_BODY:
+    if error.detail == BODY_TIMEOUT:
         hint = "the client must send the body faster, or raise --limit body-timeout"
     elif error.detail == REQUEST_TIMEOUT:
         hint = "the client must send the body faster, or raise request_timeout in the EnvoyFilter"

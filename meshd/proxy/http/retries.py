@@ -17,7 +17,7 @@ from typing import Final
 import attrs
 
 from meshd.errors import DeadlineExceeded, NoResponseError, ResponseFlag, UpstreamError
-from meshd.net.http.headers import ResponseHead
+from meshd.net.http.headers import ResponseHead, read_grpc_status
 from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.proxy.http.replies import reason_flags
 
@@ -28,7 +28,7 @@ IDEMPOTENT: Final = frozenset((b"GET", b"HEAD", b"PUT", b"DELETE", b"OPTIONS", b
 RATE_LIMITED: Final = b"x-envoy-ratelimited"
 
 UNREACHABLE_STATUS: Final = 503
-"""The statuses that a proxy sends when it cannot reach the server."""
+"""The status that a proxy sends when it cannot reach the server."""
 
 MAX_REPEATS: Final = 3
 """Maximum number of attempts that one request may repeat because connections closed by chance."""
@@ -142,8 +142,8 @@ class RetryPlan:
             return True
         if self.connect_failure and head.status == UNREACHABLE_STATUS and _application_unreachable(head, method):
             return True
-        grpc_status = head.headers.get(b"grpc-status") if grpc and self.grpc_statuses else None
-        return grpc_status is not None and grpc_status.isdigit() and self.wants_grpc(int(grpc_status))
+        grpc_status = read_grpc_status(head.headers) if grpc and self.grpc_statuses else None
+        return grpc_status is not None and self.wants_grpc(grpc_status)
 
     def wants_grpc(self, grpc_status: int) -> bool:
         """Whether a gRPC status in response headers is retried.

@@ -209,7 +209,7 @@ class RouteEntry:
                     )
                 self.only = self.targets[0] if len(self.targets) == 1 else None
             case Redirect():
-                self._reply = redirector(route.match, action, f"{_rule(route)} redirects this request")
+                self._reply = redirector(route.match, action, f"{_describe_rule(route)} redirects this request")
             case DirectResponse():
                 self._reply = _direct_responder(action, action.reason or _direct_reason(route))
 
@@ -250,7 +250,7 @@ class RouteEntry:
             target.edit_response(exchange, head)
 
 
-def _rule(route: Route) -> str:
+def _describe_rule(route: Route) -> str:
     """The rule of a route that responds itself, for the reason of its responses."""
     origin = route.origin
     return f"{origin.resource} rule {origin.rule}" if origin.resource else f"the route {route.name or 'without a name'}"
@@ -259,8 +259,10 @@ def _rule(route: Route) -> str:
 def _direct_reason(route: Route) -> str:
     if route.origin.resource.partition(" ")[0] in _WITH_BACKENDS:
         # These kinds have no direct responses.
-        return f"{_rule(route)} has no backend that it may use: add a backend, or correct its name and namespace"
-    return f"{_rule(route)} sends this response itself (directResponse)"
+        return (
+            f"{_describe_rule(route)} has no backend that it may use: add a backend, or correct its name and namespace"
+        )
+    return f"{_describe_rule(route)} sends this response itself (directResponse)"
 
 
 def _direct_responder(action: DirectResponse, reason: str) -> Callable[[Exchange], Reply]:
@@ -307,8 +309,8 @@ class CompiledVirtualHost:
             return _https_reply(request)
         path = request.target.partition(b"?")[0]
         try:
-            for path_holds, rest_holds, entry in self._entries:
-                if (path_holds is None or path_holds(path)) and (rest_holds is None or rest_holds(request)):
+            for matches_path, matches_rest, entry in self._entries:
+                if (matches_path is None or matches_path(path)) and (matches_rest is None or matches_rest(request)):
                     return entry
         except MatchLimitError as error:
             # A later route may lack the protection of this one.
@@ -327,21 +329,21 @@ class CompiledTable:
     virtual hosts have the same domain, the first one gets it.
     """
 
-    __slots__ = ("_default", "_exact", "_prefixes", "_remembered", "_suffixes", "_table", "name", "virtual_hosts")
+    __slots__ = ("_cache", "_default", "_exact", "_prefixes", "_suffixes", "_table", "name", "virtual_hosts")
 
     def __init__(self, table: RouteTable, before: Mapping[str, CompiledVirtualHost] = MappingProxyType({})) -> None:
         self._table = table
         self.name = table.name
         self.virtual_hosts: dict[str, CompiledVirtualHost] = {}
         for virtual_host in reversed(table.virtual_hosts):
-            kept = before.get(virtual_host.name)
-            same = kept is not None and kept.virtual_host == virtual_host
-            self.virtual_hosts[virtual_host.name] = kept if kept and same else CompiledVirtualHost(virtual_host)
+            previous = before.get(virtual_host.name)
+            same = previous is not None and previous.virtual_host == virtual_host
+            self.virtual_hosts[virtual_host.name] = previous if previous and same else CompiledVirtualHost(virtual_host)
         self._exact: dict[bytes, CompiledVirtualHost] = {}
         self._suffixes: dict[int, dict[bytes, CompiledVirtualHost]] = {}
         self._prefixes: dict[int, dict[bytes, CompiledVirtualHost]] = {}
         self._default: CompiledVirtualHost | None = None
-        self._remembered: dict[bytes, CompiledVirtualHost | None] = {}
+        self._cache: dict[bytes, CompiledVirtualHost | None] = {}
         for virtual_host in table.virtual_hosts:
             for domain in virtual_host.domains:
                 self._add_domain(domain.lower().encode(), self.virtual_hosts[virtual_host.name])
@@ -360,7 +362,7 @@ class CompiledTable:
 
     def find(self, authority: bytes) -> CompiledVirtualHost | None:
         """The virtual host for an authority."""
-        remembered = self._remembered
+        remembered = self._cache
         if authority in remembered:
             return remembered[authority]
         found = self._find(host_of(authority))
@@ -393,7 +395,7 @@ class Router:
     def __init__(self, tables: Mapping[str, RouteTable], compiled: Mapping[str, CompiledTable]) -> None:
         self._tables = tables
         self._compiled = compiled
-        self._chosen: dict[bytes, CompiledTable | NoRoute] = {}
+        self._tables_by_authority: dict[bytes, CompiledTable | NoRoute] = {}
 
     @classmethod
     def compile(cls, tables: Iterable[RouteTable], before: Router | None = None) -> Router:
@@ -414,8 +416,8 @@ class Router:
             named[table.name] = table
         compiled: dict[str, CompiledTable] = {}
         for name, table in named.items():
-            kept = before._compiled.get(name) if before is not None else None
-            compiled[name] = CompiledTable(table, kept.virtual_hosts if kept is not None else {})
+            previous = before._compiled.get(name) if before is not None else None
+            compiled[name] = CompiledTable(table, previous.virtual_hosts if previous is not None else {})
         return cls(named, compiled)
 
     def entries(self) -> Iterator[RouteEntry]:
@@ -444,11 +446,11 @@ class Router:
 
     def _select_by_port(self, request: RequestHead) -> RouteEntry | Reply:
         authority = request.authority
-        table = self._chosen.get(authority)
+        table = self._tables_by_authority.get(authority)
         if table is None:
             chosen = select_table(self._tables, _BY_PORT, authority)
             table = chosen if isinstance(chosen, NoRoute) else self._compiled[chosen.name]
-            _remember(self._chosen, authority, table)
+            _remember(self._tables_by_authority, authority, table)
         return not_found(table.reason, has_hint=table.has_hint) if isinstance(table, NoRoute) else table.select(request)
 
 
@@ -460,22 +462,22 @@ def _remember(cache: dict[bytes, T], authority: bytes, value: T) -> None:
 class HostFinder:
     """Selects routes from virtual hosts that are compiled at their first request (``proxy/services.py``)."""
 
-    __slots__ = ("_find", "_remembered")
+    __slots__ = ("_cache", "_find")
 
     def __init__(self, find: Callable[[bytes], CompiledVirtualHost | Reply]) -> None:
         self._find = find
-        self._remembered: dict[bytes, CompiledVirtualHost] = {}
+        self._cache: dict[bytes, CompiledVirtualHost] = {}
 
     def select(self, request: RequestHead) -> RouteEntry | Reply:
         """Find the virtual host, then its route."""
         authority = request.authority
-        known = self._remembered.get(authority)
+        known = self._cache.get(authority)
         if known is not None:
             return known.select(request)
         found = self._find(authority)
         if isinstance(found, Reply):
             return found
-        _remember(self._remembered, authority, found)
+        _remember(self._cache, authority, found)
         return found.select(request)
 
 
@@ -508,8 +510,8 @@ def _https_reply(request: RequestHead) -> Reply:
 def is_shared(listener: Listener, chain: FilterChain) -> bool:
     """Whether the listener has other servers, so that a request could be for one of them."""
     gateway = listener.direction is Direction.GATEWAY
-    others = any(other is not chain and other.match != chain.match for other in listener.every_chain)
-    return gateway and chain.tls is not None and others
+    has_other_servers = any(other is not chain and other.match != chain.match for other in listener.every_chain)
+    return gateway and chain.tls is not None and has_other_servers
 
 
 def reject_misdirected_requests(

@@ -40,7 +40,7 @@ def make_sticky_forwarder(session: Session, wall_clock: Callable[[], float]) -> 
         if not sessions.applies_to(exchange.request):
             return forward(exchange)
         session_host = sessions.host_of(exchange.request)
-        target = entry.only or _with_host(entry, config, session_host)
+        target = entry.only or _target_with_host(entry, config, session_host)
         return forward(exchange, target, partial(_SessionAttempts, sessions=sessions, session_host=session_host))
 
     return send
@@ -93,7 +93,7 @@ class _Sessions:
 class _SessionAttempts(UpstreamAttempts):
     """The attempts of a request that belongs to a session. The first one goes to the host of the session."""
 
-    __slots__ = ("_sessions", "_wanted")
+    __slots__ = ("_session_host", "_sessions")
 
     def __init__(
         self, exchange: ProxyExchange, upstream: Upstream, plan: RoutePlan, sessions: _Sessions, session_host: str
@@ -101,25 +101,25 @@ class _SessionAttempts(UpstreamAttempts):
         super().__init__(exchange, upstream, plan)
         self._is_simple = False
         self._sessions = sessions
-        self._wanted = session_host
+        self._session_host = session_host
 
     async def _choose(self) -> Host:
         # An attempt that failed because its connection was closing says nothing about the host.
-        if self._wanted and self.exchange.attempts - self.repeated == 1:
+        if self._session_host and self.exchange.attempts - self.repeated == 1:
             if not self.upstream.known:
                 await wait_for_dns_resolution(self.exchange, self.upstream)
-            host = _host_at(self.upstream, self._wanted)
+            host = _host_at(self.upstream, self._session_host)
             if host is not None:
                 return host
         return await super()._choose()
 
     def _set_cookies(self, response: ResponseHead) -> None:
         super()._set_cookies(response)
-        if self.host is not None and self.host.name != self._wanted:
+        if self.host is not None and self.host.name != self._session_host:
             self._sessions.set_token(response, self.host.name, tls=self.exchange.connection.tls)
 
 
-def _with_host(entry: RouteEntry, config: CompiledSnapshot, session_host: str) -> Target | None:
+def _target_with_host(entry: RouteEntry, config: CompiledSnapshot, session_host: str) -> Target | None:
     """The destination of the host in a request. A session stays there, whatever the current weights are."""
     if not session_host:
         return None

@@ -28,6 +28,7 @@ import attrs
 import trio
 
 from meshd.errors import DeadlineExceeded, MeshdError, ResponseFlag, strip_traceback
+from meshd.net.address import is_loopback
 from meshd.net.http.abc import Body, ClientStream, ServerStream
 from meshd.net.http.body import EMPTY_BODY
 from meshd.net.http.headers import RequestHead, ResponseHead
@@ -43,7 +44,7 @@ from meshd.proxy.http.forwarder import make_attempts, run_upstream_attempts
 from meshd.proxy.http.headers import FORWARDED_FOR
 from meshd.proxy.http.mirror import CopiedBody, MirrorBuffer, MirroredBody
 from meshd.proxy.http.replies import add_host, from_error
-from meshd.proxy.http.request import ProxyExchange
+from meshd.proxy.http.request import ProxyExchange, arriving_body
 from meshd.proxy.http.retries import failed_on_closing_connection
 from meshd.proxy.http.router import UNPLANNED, RoutePlan
 from meshd.proxy.metrics import ProxyCounters
@@ -120,7 +121,7 @@ def make_mirroring_forwarder(forward: Forward, last: Next, context: FilterContex
             for mirror in chosen:
                 mirror.copy(exchange, None)
             return pending
-        source = getattr(exchange, "observed_body", exchange.stream.body)
+        source = arriving_body(exchange)
         bodies = [CopiedBody(source, mirror.buffer, MAX_COPY_BACKLOG) for mirror in chosen]
         exchange.observed_body = observed_body = MirroredBody(source, bodies)
         exchange.nursery.start_soon(observed_body.watch)
@@ -139,14 +140,14 @@ class _Mirror:
         self._cluster = mirror.cluster
         self._plan = plan
         self.sample = sampler(mirror.percent, context.rng)
-        counted = context.registry.counter(
+        family = context.registry.counter(
             "meshd_mirrored_requests_total",
             "Copies of requests to mirrors, by result: answered, failed, or dropped (limit reached or request aborted).",
             ("cluster", "outcome"),
         )
-        self._answered = counted.labels(mirror.cluster, "answered")
-        self._failed = counted.labels(mirror.cluster, "failed")
-        self._dropped = counted.labels(mirror.cluster, "dropped")
+        self._answered = family.labels(mirror.cluster, "answered")
+        self._failed = family.labels(mirror.cluster, "failed")
+        self._dropped = family.labels(mirror.cluster, "dropped")
         self._bugs = ProxyCounters(context.registry).bugs
         self._running = 0
         self._reported = False
@@ -251,7 +252,7 @@ def _copy_of(exchange: ProxyExchange, body: Body) -> ProxyExchange:
 def _local_address(connection: ConnectionInfo) -> bytes:
     """The address of this machine on the connection. b"" for loopback, where the application of a sidecar is."""
     host = connection.peer.host if connection.direction is Direction.OUTBOUND else connection.local.host
-    return b"" if host.startswith("127.") or host == "::1" else host.encode()
+    return b"" if is_loopback(host) else host.encode()
 
 
 # Requests of filters to services of the mesh.
@@ -294,9 +295,8 @@ def _outage_of(result: SubrequestResult) -> str:
         return result.failure
     if head.status in _UNAVAILABLE:
         return f"the response has the status {head.status}"
-    return (
-        "the response has the gRPC status UNAVAILABLE" if head.headers.get(b"grpc-status") == _GRPC_UNAVAILABLE else ""
-    )
+    is_unavailable = head.headers.get(b"grpc-status") == _GRPC_UNAVAILABLE
+    return "the response has the gRPC status UNAVAILABLE" if is_unavailable else ""
 
 
 async def _send(config: CompiledSnapshot, connection: ConnectionInfo, subrequest: Subrequest) -> SubrequestResult:

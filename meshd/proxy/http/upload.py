@@ -31,7 +31,7 @@ from meshd.net.http.abc import Body, ClientStream
 from meshd.net.http.headers import RequestHead
 from meshd.net.http.relay import MIN_SPLICE_SIZE, splice_body
 from meshd.net.timers import Timer
-from meshd.proxy.http.replies import REQUEST_TIMEOUT, ClientGone, StreamIdle
+from meshd.proxy.http.replies import BODY_TIMEOUT, REQUEST_TIMEOUT, ClientGone, StreamIdle
 from meshd.proxy.http.request import ProxyExchange, WrappedBody, arriving_body
 from meshd.request.exchange import Exchange, Response
 from meshd.telemetry.metrics.istio import MessageCounter
@@ -105,9 +105,7 @@ class UploadMonitor:
         if new_wait > self.timeout / 2 and new_bytes < self.min_rate * new_wait and not expects_continue:
             self._timer = None
             exchange.config.slow_bodies(exchange.connection.listener)
-            exchange.abort(
-                ProtocolError("the request body arrived too slowly", status=408, detail="request_body_timeout")
-            )
+            exchange.abort(ProtocolError("the request body arrived too slowly", status=408, detail=BODY_TIMEOUT))
             return
         self._received, self._waited = received, waited
         self._timer = exchange.config.timers.after(self.timeout, self._check)

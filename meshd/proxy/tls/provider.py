@@ -105,7 +105,7 @@ class MeshTls:
     def __init__(self, make_keys: Callable[[], TlsKeys]) -> None:
         """``make_keys`` is called when TLS is first needed, so that a proxy without TLS does not load these modules."""
         self._make_keys = make_keys
-        # The rest of the state: the open connections with peers of the mesh, and the roots of their handshakes (PEM).
+        # The open connections with peers of the mesh, and the roots of their handshakes (PEM).
         self._connections: set[TlsConnection] = set()
         self._bundles: set[str] = set()
 
@@ -187,14 +187,14 @@ class CertificateCheck:
 
     async def _examine(self, snapshot: Snapshot) -> None:
         found: set[tuple[str, str]] = set()
-        for place, tls in _settings(snapshot):
+        for origin, tls in _settings(snapshot):
             # A gateway may have thousands of certificates, so other tasks must run in between.
             await trio.lowlevel.checkpoint()
-            fault = self._tls.examine(tls)
-            if fault and (place, fault) not in found | self._warned:
-                _log.warning("%s: TLS cannot work: %s", place, fault)
-            if fault:
-                found.add((place, fault))
+            problem = self._tls.examine(tls)
+            if problem and (origin, problem) not in found | self._warned:
+                _log.warning("%s: TLS cannot work: %s", origin, problem)
+            if problem:
+                found.add((origin, problem))
         self._warned = frozenset(found)
 
 

@@ -1,7 +1,7 @@
 """The circuit breakers of a cluster: its current load, and the limits for connections, requests and retries.
 
-``RecentRequests`` counts requests for retry budgets with a ``budgetInterval``. The interval is divided into parts. A
-request counts until the part in which it began is older than the interval. So the number is accurate to a tenth of the
+``RecentRequests`` counts requests for retry budgets with a ``budgetInterval``. The interval is divided into buckets. A
+request counts until the bucket in which it began is older than the interval. So the number is accurate to a tenth of the
 interval. Source: Envoy's ``budget_interval``.
 """
 
@@ -32,30 +32,30 @@ BUCKET_COUNT: Final = 10
 class RecentRequests:
     """The recent requests of one cluster."""
 
-    __slots__ = ("_length", "_parts", "interval")
+    __slots__ = ("_bucket_duration", "_buckets", "interval")
 
     def __init__(self, interval: float) -> None:
         self.interval = interval
-        self._length = interval / BUCKET_COUNT
-        self._parts: deque[tuple[float, int]] = deque()
+        self._bucket_duration = interval / BUCKET_COUNT
+        self._buckets: deque[tuple[float, int]] = deque()
 
     def add(self, now: float) -> None:
         """Count a request."""
-        parts = self._parts
-        if parts and now < parts[-1][0] + self._length:
-            parts[-1] = (parts[-1][0], parts[-1][1] + 1)
+        buckets = self._buckets
+        if buckets and now < buckets[-1][0] + self._bucket_duration:
+            buckets[-1] = (buckets[-1][0], buckets[-1][1] + 1)
         else:
             self._forget(now)
-            parts.append((now, 1))
+            buckets.append((now, 1))
 
     def count(self, now: float) -> int:
         """The number of requests that began within the interval."""
         self._forget(now)
-        return sum(count for _, count in self._parts)
+        return sum(count for _, count in self._buckets)
 
     def _forget(self, now: float) -> None:
-        while self._parts and self._parts[0][0] + self.interval <= now:
-            self._parts.popleft()
+        while self._buckets and self._buckets[0][0] + self.interval <= now:
+            self._buckets.popleft()
 
 
 class Usage:

@@ -277,14 +277,7 @@ UNCAPTURED_PORTS: frozenset[int] = frozenset({15020, 15021, 15090})
 class PassthroughUpstream(Upstream):
     """A cluster that sends each request to its original destination. Hosts are created when needed."""
 
-    def __init__(
-        self,
-        cluster: Cluster,
-        connector: Connector,
-        uniform: Callable[[], float],
-        *,
-        capacity: int,
-    ) -> None:
+    def __init__(self, cluster: Cluster, connector: Connector, uniform: Callable[[], float], *, capacity: int) -> None:
         super().__init__(cluster, connector, uniform)
         self._capacity = capacity
         self._workloads: dict[tuple[str, int], Endpoint] = {}

@@ -75,12 +75,12 @@ class DnsUpstream(Upstream):
         self._default_refresh = refresh
         self._retry = retry
         self._names: tuple[Endpoint, ...] = ()
-        self._known: dict[str, tuple[str, ...]] = {}
-        self._faults: dict[str, str] = {}
+        self._addresses: dict[str, tuple[str, ...]] = {}
+        self._problems: dict[str, str] = {}
         self._scope: trio.CancelScope | None = None
         self._resolved = trio.Event()
         self._turn = 0
-        self._suspected: dict[str, trio.Event] = {}
+        self._failure_events: dict[str, trio.Event] = {}
         """For each name: set by a failure since its last query."""
         self._timeouts = 0
         """The timeouts of all hosts when the last connection was needed."""
@@ -94,8 +94,8 @@ class DnsUpstream(Upstream):
             return
         self._names = tuple(endpoints)
         names = {endpoint.host for endpoint in endpoints}
-        self._known = {name: found for name, found in self._known.items() if name in names}
-        self._faults = {name: reason for name, reason in self._faults.items() if name in names}
+        self._addresses = {name: found for name, found in self._addresses.items() if name in names}
+        self._problems = {name: reason for name, reason in self._problems.items() if name in names}
         self._publish()
         self._restart()
 
@@ -121,7 +121,7 @@ class DnsUpstream(Upstream):
         try:
             return super().pick(source, avoid, tries)
         except UpstreamError:
-            self._suspect(None)
+            self._resolve_soon(None)
             raise
 
     async def lease(self, host: Host, waiter: Waiter) -> StreamHandle:
@@ -129,11 +129,11 @@ class DnsUpstream(Upstream):
         # A hung server still accepts connections.
         before, self._timeouts = self._timeouts, sum(each.outcomes.timeouts for each in self._present)
         if self._timeouts > before:
-            self._suspect(None)
+            self._resolve_soon(None)
         try:
             return await super().lease(host, waiter)
         except BaseException:
-            self._suspect(host)
+            self._resolve_soon(host)
             raise
 
     async def open_tcp(self, host: Host) -> Connection:
@@ -141,13 +141,13 @@ class DnsUpstream(Upstream):
         try:
             return await super().open_tcp(host)
         except BaseException:
-            self._suspect(host)
+            self._resolve_soon(host)
             raise
 
-    def _suspect(self, host: Host | None) -> None:
+    def _resolve_soon(self, host: Host | None) -> None:
         """Resolve the names of a host again soon; None: all names."""
-        for name, event in self._suspected.items():
-            if host is None or host.address.host == name or host.address.host in self._known.get(name, ()):
+        for name, event in self._failure_events.items():
+            if host is None or host.address.host == name or host.address.host in self._addresses.get(name, ()):
                 event.set()
 
     def _restart(self) -> None:
@@ -157,13 +157,13 @@ class DnsUpstream(Upstream):
         if self._scope is not None:
             self._scope.cancel()
         self._scope = trio.CancelScope()
-        self._suspected = {}
+        self._failure_events = {}
         nursery.start_soon(self._run, self._scope)
 
     async def _run(self, scope: trio.CancelScope) -> None:
         """Resolve each name in a task of its own, because a silent DNS server delays a query for up to 30 s."""
         if not self._names:
-            self._settle()
+            self._allow_requests()
         # ``_look_up`` reports expected failures. Any other exception is a bug and ends the process, as in all tasks
         # here.
         with scope:
@@ -177,7 +177,7 @@ class DnsUpstream(Upstream):
             found = await self._look_up(name)
             if is_ip_literal(name):
                 return
-            suspected = self._suspected[name] = trio.Event()
+            failed = self._failure_events[name] = trio.Event()
             refresh = self.cluster.dns_refresh or self._default_refresh
             if found:
                 delay = self._retry
@@ -188,50 +188,50 @@ class DnsUpstream(Upstream):
             started = trio.current_time()
             with trio.move_on_after(wait):
                 await trio.sleep(pause)
-                await suspected.wait()
-            continues = suspected.is_set() and trio.current_time() - started <= 2 * MAX_FAILURE_PAUSE
+                await failed.wait()
+            continues = failed.is_set() and trio.current_time() - started <= 2 * MAX_FAILURE_PAUSE
             pause = min(2 * pause, MAX_FAILURE_PAUSE) if continues else MIN_FAILURE_PAUSE
 
     async def _look_up(self, name: str) -> bool:
         """Resolve a name once and use its addresses immediately. Returns False when there are none."""
         resolver = self._resolver
         try:
-            fresh = resolver.look_up if isinstance(resolver, NameService) else resolver.resolve
-            addresses = await fresh(name)
+            look_up = resolver.look_up if isinstance(resolver, NameService) else resolver.resolve
+            addresses = await look_up(name)
         except ConnectionLost as error:
             self._failed(name, f"{name} cannot be resolved: {error}")
             return False
         if not addresses:
             if not self.cluster.logical_dns:
-                self._known.pop(name, None)
+                self._addresses.pop(name, None)
             self._failed(name, f"{name} has no address")
             return False
-        self._faults.pop(name, None)
+        self._problems.pop(name, None)
         # DNS servers change the order of the addresses with each response.
-        changed = set(addresses) != set(self._known.get(name, ()))
+        changed = set(addresses) != set(self._addresses.get(name, ()))
         if changed:
-            self._known[name] = addresses
+            self._addresses[name] = addresses
         # A connection that was being opened during the last change may also lead to a dropped address.
         if changed or self._outdated():
             self._publish()
-        self._settle()
+        self._allow_requests()
         return True
 
     async def _lifetime(self, name: str) -> float:
         return await self._resolver.lifetime(name) if isinstance(self._resolver, NameService) else 0.0
 
     def _failed(self, name: str, reason: str) -> None:
-        if reason != self._faults.get(name):
+        if reason != self._problems.get(name):
             _log.warning("name not resolved", extra={"cluster": self.cluster.name, "host": name, "reason": reason})
-        self._faults[name] = reason
+        self._problems[name] = reason
         self._publish()
-        if all(endpoint.host in self._faults for endpoint in self._names):
-            self._settle()
+        if all(endpoint.host in self._problems for endpoint in self._names):
+            self._allow_requests()
         self.problem = reason
 
-    def _settle(self) -> None:
+    def _allow_requests(self) -> None:
         """Allow requests with the addresses that are known so far."""
-        self.problem = next(iter(self._faults.values()), "")
+        self.problem = next(iter(self._problems.values()), "")
         if not self.known:
             # Load balancing by hash also needs a table.
             self.known = self.next_balancer is None
@@ -242,28 +242,28 @@ class DnsUpstream(Upstream):
 
     def _outdated(self) -> list[Host]:
         """The hosts with connections to addresses that DNS has dropped."""
-        current = {address for addresses in self._known.values() for address in addresses}
+        current = {address for addresses in self._addresses.values() for address in addresses}
         return [host for host in self._present if not host.fallbacks <= current]
 
     def _publish(self) -> None:
-        known = self._known
+        known = self._addresses
         if self.cluster.logical_dns:
             super().set_endpoints([endpoint for endpoint in self._names if known.get(endpoint.host)])
             for host in self._present:
                 # A removed host may still open connections for its waiting requests, so it keeps its old addresses.
-                host.dial = partial(self._next, known[host.address.host], host.address.port)
+                host.dial = partial(self._next_addresses, known[host.address.host], host.address.port)
             return
         found: dict[HostKey, Endpoint] = {}
         other_family: dict[HostKey, tuple[str, ...]] = {}
         for endpoint in self._names:
             addresses = known.get(endpoint.host, ())
             for address in addresses:
-                one = attrs.evolve(endpoint, host=address)
-                key = Host.key(one)
+                resolved = attrs.evolve(endpoint, host=address)
+                key = Host.key(resolved)
                 if key in found:
                     # Two names have this address, so the host gets the weights of both.
-                    one = attrs.evolve(found[key], weight=max(1, found[key].weight) + max(1, one.weight))
-                found[key] = one
+                    resolved = attrs.evolve(found[key], weight=max(1, found[key].weight) + max(1, resolved.weight))
+                found[key] = resolved
                 other_family[key] = tuple(other for other in addresses if (":" in other) != (":" in address))
         for outdated in self._outdated():
             self.forget_host(outdated)
@@ -272,7 +272,7 @@ class DnsUpstream(Upstream):
             host = self.hosts[key]
             host.dial = partial(_dual_stack_addresses, host.address, others) if others else None
 
-    def _next(self, addresses: Sequence[str], port: int) -> Sequence[Address]:
+    def _next_addresses(self, addresses: Sequence[str], port: int) -> Sequence[Address]:
         """The addresses of a logical host for a new connection.
 
         Its next one comes first, then the others, alternating IPv4 and IPv6.
@@ -303,18 +303,18 @@ class HeadlessUpstream(Upstream):
         """Create a new balancer. The addresses that clients may use change too."""
         super().rebalance()
         hosts = [host for host in self.hosts.values() if host.base is None]
-        self._named = {host.endpoint.hostname: host for host in hosts if host.endpoint.hostname}
+        self._by_name = {host.endpoint.hostname: host for host in hosts if host.endpoint.hostname}
         # When several hosts have one address, the intended one is unknown.
         shared = Counter(host.endpoint.host for host in hosts)
-        self._at = {host.endpoint.host: host for host in hosts if shared[host.endpoint.host] == 1}
+        self._by_address = {host.endpoint.host: host for host in hosts if shared[host.endpoint.host] == 1}
 
     def requested_host(self, client: ConnectionInfo, authority: bytes = b"") -> Host | None:
         if client.direction is not Direction.OUTBOUND:
             return None
         name = workload_name(self.cluster, authority) if authority else ""
-        host = self._named.get(name)
+        host = self._by_name.get(name)
         if host is None and client.captured:
-            host = self._at.get(client.local.host)
+            host = self._by_address.get(client.local.host)
         if host is None and name:
             raise no_healthy_upstream_error(unknown_endpoint_reason(self.cluster, name))
         return host

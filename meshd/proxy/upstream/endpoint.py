@@ -383,7 +383,7 @@ class Ejection:
 
 
 HostKey = tuple[str, int, bool, str]
-"""The address, the port, whether mutual TLS is used, and the identity or source."""
+"""The address, the port, whether mutual TLS is used, and the identity, the source or the label of a view."""
 
 
 class Host:
@@ -435,7 +435,7 @@ class Host:
         self.load: ReportedLoad | None = None
         """The reports of the endpoint about its load, if the cluster uses them."""
         self.healthy = True
-        """Whether the host may get requests. After a change, the cluster's ``review`` must be called."""
+        """Whether the host may get requests. After a change, the cluster's ``rebalance`` must be called."""
         self.ejection: Ejection | None = None
         """Why outlier detection ejected the host."""
         self.since = -math.inf

@@ -104,7 +104,7 @@ class Maglev:
 
 def make_maglev(names: Sequence[str], shares: Sequence[float], size: int) -> TableBuilder:
     """Build a table with ``size`` places. The size is a prime number."""
-    top = max(shares)
+    max_share = max(shares)
     turns = sorted(range(len(names)), key=lambda index: names[index].encode())
     nexts: list[int] = []
     skips: list[int] = []
@@ -127,7 +127,7 @@ def make_maglev(names: Sequence[str], shares: Sequence[float], size: int) -> Tab
                 yield
             if turn * shares[index] < due[index]:
                 continue
-            due[index] += top
+            due[index] += max_share
             slot, skip = nexts[index], skips[index]
             while table[slot] != free:
                 slot = (slot + skip) % size
@@ -199,10 +199,10 @@ class ConsistentHashBalancer(Generic[H]):
                 names, shares = level.key[2:]
                 level.table = yield from make_table(self._hashing.table, names, shares, self._hashing.size)
 
-    def skip(self, left: Collection[H]) -> bool:
+    def skip(self, removed: Collection[H]) -> bool:
         """Skip removed hosts. Returns False when no host remains, so that this balancer cannot be used."""
-        self._removed = left
-        self._remaining = [host for host in self.hosts if host not in left]
+        self._removed = removed
+        self._remaining = [host for host in self.hosts if host not in removed]
         return bool(self._remaining)
 
     def pick(self, source: RequestSource | None = None, again: int = 0, /) -> H:
@@ -245,11 +245,11 @@ class _Level(Generic[H]):
     def __init__(self, share: int, groups: WeightedGroups[H], hashing: Hashing) -> None:
         self.share = share
         self.hosts = tuple(host for _, hosts in groups for host in hosts)
-        every = sum(part for part, _ in groups)
+        total = sum(part for part, _ in groups)
         shares: list[float] = []
         for part, hosts in groups:
             weight = sum(host.weight for host in hosts)
-            shares += [host.weight * (part / every) / weight for host in hosts]
+            shares += [host.weight * (part / total) / weight for host in hosts]
         self.key = (hashing.table, hashing.size, tuple(host.name for host in self.hosts), tuple(shares))
         """All values on which the table depends."""
         self.table: Table | None = _SINGLE_HOST if len(self.hosts) == 1 else None

@@ -57,7 +57,7 @@ class Members:
         self._balancer: Balancer[Host] | None = None
         self._has_levels = False
         """Whether priorities, localities or zones are used."""
-        self._elsewhere: dict[frozenset[int], Balancer[Host] | None] = {}
+        self._retry_balancers: dict[frozenset[int], Balancer[Host] | None] = {}
         """The balancers for requests that have failed at some priorities."""
         self.next_balancer: ConsistentHashBalancer[Host] | None = None
         """The balancer for the current hosts whose tables are still being built."""
@@ -129,11 +129,11 @@ class Members:
 
     def rebalance(self) -> None:
         """Create a new balancer. Called when the hosts or their ``healthy`` have changed."""
-        if self._elsewhere:
-            self._elsewhere.clear()
+        if self._retry_balancers:
+            self._retry_balancers.clear()
         cluster, present = self.cluster, self._present
         if cluster.hashing is not None and present:
-            self._expect(self._hashed())
+            self._use_when_ready(self._hash_balancer())
             return
         self.next_balancer = None
         self._set_ready()
@@ -176,7 +176,7 @@ class Members:
 
     # Hashes: the previous balancer is used until the new tables are ready.
 
-    def _hashed(self) -> ConsistentHashBalancer[Host] | None:
+    def _hash_balancer(self) -> ConsistentHashBalancer[Host] | None:
         from meshd.proxy.upstream.hashing import ConsistentHashBalancer
         from meshd.proxy.upstream.weights import levels_of
 
@@ -186,7 +186,7 @@ class Members:
         known = before if isinstance(before, ConsistentHashBalancer) else None
         return ConsistentHashBalancer(levels, hashing, self._uniform, known) if levels else None
 
-    def _expect(self, next_balancer: ConsistentHashBalancer[Host] | None) -> None:
+    def _use_when_ready(self, next_balancer: ConsistentHashBalancer[Host] | None) -> None:
         """Use a balancer as soon as its tables are ready."""
         if next_balancer is None or next_balancer.ready:
             self.next_balancer = None
@@ -194,11 +194,11 @@ class Members:
             self._set_ready()
             return
         self.next_balancer = next_balancer
-        if not self._serves(self._balancer):
+        if not self._is_still_usable(self._balancer):
             self._use(next_balancer)
         self.make_tables()
 
-    def _serves(self, balancer: Balancer[Host] | None) -> bool:
+    def _is_still_usable(self, balancer: Balancer[Host] | None) -> bool:
         """Whether a balancer with tables for other hosts can be used for now. It skips removed hosts."""
         from meshd.proxy.upstream.hashing import ConsistentHashBalancer
 
@@ -230,7 +230,7 @@ class Members:
         """The tables of a balancer are ready. The hosts may have changed in the meantime."""
         if balancer is self.next_balancer:
             self.next_balancer = None
-        elif not self._serves(balancer):
+        elif not self._is_still_usable(balancer):
             return
         self._use(balancer)
         self._set_ready()
@@ -288,9 +288,9 @@ class Members:
         tried = frozenset(host.endpoint.priority for host in past[: len(past) // 2 * 2])
         if not tried or not self._has_levels or self.cluster.hashing is not None:
             return None
-        if tried not in self._elsewhere:
-            self._elsewhere[tried] = self._by_level(tried)
-        balancer = self._elsewhere[tried]
+        if tried not in self._retry_balancers:
+            self._retry_balancers[tried] = self._by_level(tried)
+        balancer = self._retry_balancers[tried]
         return balancer.pick() if balancer is not None else None
 
 

@@ -51,7 +51,7 @@ SIDECAR_HEADERS_SIZE: Final = 4096
 CHECK_INTERVAL: Final = 5.0
 """Seconds between two checks of busy connections."""
 INBOUND: Final = "inbound|"
-"""Prefixes of clusters that lead to the application of this proxy."""
+"""The prefix of clusters that lead to the application of this proxy."""
 
 ISTIO_H2: Final = ("istio-h2", "istio", "h2")
 ISTIO_HTTP1: Final = ("istio-http/1.1", "istio", "http/1.1")
@@ -304,7 +304,7 @@ class Connections:
         self._serve = serve
         self._divert = divert
         self._share = share
-        self._sweep: Timer | None = None
+        self._sweep_timer: Timer | None = None
         self._idle_timeout = math.inf
         self.has_reuse_limit = False
         """Whether the cluster limits the requests or the age of a connection."""
@@ -341,7 +341,7 @@ class Connections:
     def keep_idle(self, host: Host, pooled: PooledConnection) -> None:
         """Return a free HTTP/1.1 connection so that the next request uses it first."""
         host.pool.idle.append(pooled)
-        if self._sweep is None:
+        if self._sweep_timer is None:
             self._sweep_later()
 
     def is_exhausted(self, pooled: PooledConnection) -> bool:
@@ -373,9 +373,9 @@ class Connections:
 
     def stop_sweeping(self) -> None:
         """The cluster was removed: close connections as they become free."""
-        if self._sweep is not None:
-            self._sweep.cancel()
-            self._sweep = None
+        if self._sweep_timer is not None:
+            self._sweep_timer.cancel()
+            self._sweep_timer = None
 
     def _make_room(self, host: Host) -> bool:
         """At the limit of connections, find the connection that makes room.
@@ -473,16 +473,16 @@ class Connections:
     # Closing idle connections.
 
     def _sweep_later(self) -> None:
-        if self._sweep is None and not self._members.retired:
+        if self._sweep_timer is None and not self._members.retired:
             after = min(self._idle_timeout, self._usage.limits.max_connection_duration or math.inf)
             self._sweep_at(trio.current_time() + after)
 
     def _sweep_at(self, deadline: float) -> None:
         if deadline < math.inf:
-            self._sweep = self._connector.timers.at(deadline, self._sweep_now)
+            self._sweep_timer = self._connector.timers.at(deadline, self._sweep_now)
 
     def _sweep_now(self) -> None:
-        self._sweep = None
+        self._sweep_timer = None
         idle, duration = self._idle_timeout, self._usage.limits.max_connection_duration
         now = trio.current_time()
         members = self._members

@@ -103,11 +103,13 @@ async def open_tunnel(client: ClientConnection, tunnel: Tunnel) -> TunnelledConn
         head = RequestHead(b"POST", b"/", tunnel.target.encode(), length=None)
     try:
         await stream.send_head(head, end=False)
-        answer = await stream.receive_head()
+        response = await stream.receive_head()
     except MeshdError as error:
         raise upstream_connection_error(f"proxy: {error}", "check the log of the server") from error
-    if not 200 <= answer.status < 300:
-        raise upstream_connection_error(f"proxy: it refused the tunnel to {tunnel.target} with status {answer.status}")
+    if not 200 <= response.status < 300:
+        raise upstream_connection_error(
+            f"proxy: it refused the tunnel to {tunnel.target} with status {response.status}"
+        )
     return TunnelledConnection(client, stream)
 
 

@@ -16,13 +16,13 @@ from __future__ import annotations
 
 import json
 import math
+import struct
 from base64 import b64decode
 from collections.abc import Mapping
-from struct import unpack
 from typing import Final
 
 from meshd.net.http.headers import Headers
-from meshd.net.protobuf import BYTES, FIXED64, InvalidMessage, read
+from meshd.net.protobuf import BYTES, FIXED64, InvalidMessage, fields_of, read
 from meshd.protocol.snapshot.cluster import BackendUtilization
 
 HEADER: Final = b"endpoint-load-metrics"
@@ -55,7 +55,7 @@ def read_load_report(headers: Headers) -> Mapping[str, float]:
             # The first versions of the format have a colon.
             pairs = (each.replace(b":", b"=", 1).partition(b"=") for each in rest.split(b","))
             return _finite_metrics({name.strip().decode(): float(number) for name, _, number in pairs})
-    except (ValueError, TypeError, AttributeError, RecursionError, InvalidMessage):
+    except (ValueError, TypeError, AttributeError, OverflowError, RecursionError, struct.error, InvalidMessage):
         pass
     return {}
 
@@ -76,12 +76,12 @@ def _read_message(text: bytes) -> Mapping[str, float]:
     found: dict[str, float] = {}
     for number, form, value in read(b64decode(text + b"=" * (-len(text) % 4), validate=True)):
         if form == FIXED64 and number in _NUMBERS and isinstance(value, bytes):
-            (found[_NUMBERS[number]],) = unpack("<d", value)
+            (found[_NUMBERS[number]],) = struct.unpack("<d", value)
         elif form == BYTES and number in _MAPS and isinstance(value, bytes):
-            entry = {key: each for key, _, each in read(value)}
+            entry = fields_of(value)
             name, amount = entry.get(1, b""), entry.get(2, bytes(8))
             if isinstance(name, bytes) and isinstance(amount, bytes):
-                (found[f"{_MAPS[number]}.{name.decode()}"],) = unpack("<d", amount)
+                (found[f"{_MAPS[number]}.{name.decode()}"],) = struct.unpack("<d", amount)
     return _finite_metrics(found)
 
 
@@ -94,26 +94,26 @@ def weight_of(report: Mapping[str, float], settings: BackendUtilization) -> int 
     rate = report.get("rps_fractional", 0.0)
     if rate <= 0:
         return None
-    used = report.get("application_utilization", 0.0)
-    if used <= 0:
-        used = max((report.get(name, 0.0) for name in settings.metrics), default=0.0)
-    if used <= 0:
-        used = report.get("cpu_utilization", 0.0)
-    used += settings.error_penalty * report.get("eps", 0.0) / rate
-    return max(1, int(min(rate / used, MAX_WEIGHT))) if used > 0 else None
+    utilization = report.get("application_utilization", 0.0)
+    if utilization <= 0:
+        utilization = max((report.get(name, 0.0) for name in settings.metrics), default=0.0)
+    if utilization <= 0:
+        utilization = report.get("cpu_utilization", 0.0)
+    utilization += settings.error_penalty * report.get("eps", 0.0) / rate
+    return max(1, int(min(rate / utilization, MAX_WEIGHT))) if utilization > 0 else None
 
 
 class ReportedLoad:
     """The latest report of one endpoint."""
 
-    __slots__ = ("_first", "_last", "_weight", "settings")
+    __slots__ = ("_first_report_at", "_last_report_at", "_weight", "settings")
 
     def __init__(self, settings: BackendUtilization) -> None:
         self.settings = settings
         self._weight = 0
-        self._first: float | None = None
+        self._first_report_at: float | None = None
         """When the present series of reports began; None before the first report."""
-        self._last = 0.0
+        self._last_report_at = 0.0
 
     def update(self, headers: Headers, now: float) -> None:
         """A response head or trailers have arrived."""
@@ -121,15 +121,15 @@ class ReportedLoad:
             return
         weight = weight_of(read_load_report(headers), self.settings)
         if weight is not None:
-            if self._first is None:
-                self._first = now
-            self._weight, self._last = weight, now
+            if self._first_report_at is None:
+                self._first_report_at = now
+            self._weight, self._last_report_at = weight, now
 
     def weight(self, now: float) -> int | None:
         """The weight, or None if there is no report, if the reports began too recently, or if they have stopped."""
-        if self._first is None:
+        if self._first_report_at is None:
             return None
-        if now - self._last > self.settings.expiration:
-            self._first = None
+        if now - self._last_report_at > self.settings.expiration:
+            self._first_report_at = None
             return None
-        return self._weight if now - self._first >= self.settings.stabilization else None
+        return self._weight if now - self._first_report_at >= self.settings.stabilization else None

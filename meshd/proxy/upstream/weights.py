@@ -18,6 +18,7 @@ Source: Envoy's ``load_balancer_impl.cc`` (``recalculatePerPriorityState``, ``re
 from __future__ import annotations
 
 import heapq
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final, Generic, TypeVar
 
@@ -65,9 +66,8 @@ def priority_shares(priorities: Sequence[tuple[int, int]], cluster: Cluster) -> 
     """
     if all(panic_levels(priorities, cluster)):
         # No host is healthy, so every host gets the same share.
-        return _add_remainder(
-            [100 * present // (sum(every for _, every in priorities) or 1) for _, present in priorities]
-        )
+        total = sum(present for _, present in priorities) or 1
+        return _add_remainder([100 * present // total for _, present in priorities])
     return _distribute_load([priority_health_percent(healthy, present) for healthy, present in priorities])
 
 
@@ -133,13 +133,13 @@ def levels_of(hosts: Iterable[Host], cluster: Cluster, tried: Collection[int] = 
         cluster: The cluster of the hosts.
         tried: Priorities at which a request has already failed; they get no share.
     """
-    found: dict[int, list[Host]] = {}
+    by_priority: dict[int, list[Host]] = {}
     for host in hosts:
-        found.setdefault(host.endpoint.priority, []).append(host)
-    ordered = sorted(found)
-    counts = [(sum(host.healthy for host in found[priority]), len(found[priority])) for priority in ordered]
+        by_priority.setdefault(host.endpoint.priority, []).append(host)
+    ordered = sorted(by_priority)
+    counts = [(sum(host.healthy for host in by_priority[priority]), len(by_priority[priority])) for priority in ordered]
     if tried:
-        shares = retry_shares(counts, {ordered.index(priority) for priority in tried if priority in found})
+        shares = retry_shares(counts, {ordered.index(priority) for priority in tried if priority in by_priority})
     else:
         shares = priority_shares(counts, cluster)
     levels = []
@@ -147,17 +147,17 @@ def levels_of(hosts: Iterable[Host], cluster: Cluster, tried: Collection[int] = 
         if not share:
             continue
         if cluster.hashing is not None:
-            groups = _steady_groups(found[priority], panicking=panicking)
+            groups = _hash_groups(by_priority[priority], panicking=panicking)
         elif panicking:
-            groups = ((1, tuple(found[priority])),)
+            groups = ((1, tuple(by_priority[priority])),)
         else:
             # Envoy uses zones only in the first priority.
-            groups = _groups(found[priority], cluster.zones if priority == ordered[0] else None)
+            groups = _groups(by_priority[priority], cluster.zones if priority == ordered[0] else None)
         levels.append(Level(share, groups))
     return tuple(levels)
 
 
-def _steady_groups(hosts: Sequence[Host], *, panicking: bool) -> Groups:
+def _hash_groups(hosts: Sequence[Host], *, panicking: bool) -> Groups:
     """The hosts of one priority for load balancing by hash.
 
     Unhealthy hosts do not change the share of their locality.
@@ -193,9 +193,7 @@ def _groups(hosts: Sequence[Host], zones: Zones | None) -> Groups:
             return ((1, usable),)
         shares.update(found)
     else:
-        present = dict.fromkeys(weights, 0)
-        for host in hosts:
-            present[host.endpoint.locality] += 1
+        present = Counter(host.endpoint.locality for host in hosts)
         for locality, weight in weights.items():
             shares[locality] = locality_share(weight, len(by_locality[locality]), present[locality])
     groups = tuple(
@@ -272,8 +270,8 @@ class SlowStart(EarliestDeadline[Host]):
         super().__init__(hosts, uniform, by_load=by_load)
         self._warmup = warmup
         self._now = now
-        self._then = then
-        self._warm: Balancer[Host] | None = None
+        self._make_final = then
+        self._final: Balancer[Host] | None = None
         self._until = max(host.since for host in hosts) + warmup.duration
         self._queue = [(uniform() / self._weight(host, now()), index, host) for index, host in enumerate(self.hosts)]
         heapq.heapify(self._queue)
@@ -283,12 +281,12 @@ class SlowStart(EarliestDeadline[Host]):
         return weight / (host.active + 1) if self._by_load else weight
 
     def pick(self, source: RequestSource | None = None, again: int = 0, /) -> Host:
-        if self._warm is not None:
-            return self._warm.pick(source, again)
+        if self._final is not None:
+            return self._final.pick(source, again)
         now = self._now()
         if now >= self._until:
-            self._warm = self._then()
-            return self._warm.pick(source, again)
+            self._final = self._make_final()
+            return self._final.pick(source, again)
         deadline, index, host = self._queue[0]
         heapq.heapreplace(self._queue, (deadline + 1 / self._weight(host, now), index, host))
         return host
@@ -303,16 +301,16 @@ def record_reports(hosts: Iterable[Host], settings: BackendUtilization | None) -
     from meshd.proxy.upstream.utilization import ReportedLoad
 
     for host in hosts:
-        known = (host.base or host).load
+        load = (host.base or host).load
         if settings is None:
-            known = None
-        elif known is None:
-            known = ReportedLoad(settings)
+            load = None
+        elif load is None:
+            load = ReportedLoad(settings)
         else:
-            known.settings = settings
-        host.load = known
+            load.settings = settings
+        host.load = load
         if host.base is not None:
-            host.base.load = known
+            host.base.load = load
 
 
 class UtilizationBalancer(EarliestDeadline[Host]):
@@ -346,10 +344,10 @@ def _set_weights(hosts: Sequence[Host], now: float) -> bool:
     reported = [host.load.weight(now) if host.load is not None else None for host in hosts]
     known = sorted(weight for weight in reported if weight is not None)
     # The median: the middle weight, or the mean of the two middle ones.
-    usual = (known[len(known) // 2] + known[~(len(known) // 2)]) // 2 if known else 1
+    median = (known[len(known) // 2] + known[~(len(known) // 2)]) // 2 if known else 1
     changed = False
     for host, found in zip(hosts, reported, strict=True):
-        weight = usual if found is None else found
+        weight = median if found is None else found
         changed = changed or host.weight != weight
         host.weight = weight
     return changed

@@ -95,8 +95,8 @@ class CallCounter:
         self.names: ComparedNames | None = None
         """What to record of requests; None: nothing is counted."""
         self._kinds: dict[CallKind, _Calls] = {}
-        self._known: dict[tuple[object, ...], Store] = {}
-        self._others: set[tuple[object, ...]] = set()
+        self._stores: dict[tuple[object, ...], Store] = {}
+        self._keys_without_path: set[tuple[object, ...]] = set()
         self._stored = 0
         self._since = wall_clock()
         self._second, self._computed = 0, 0
@@ -140,8 +140,8 @@ class CallCounter:
         self._stored = 0
 
     def _forget(self) -> None:
-        self._known.clear()
-        self._others.clear()
+        self._stores.clear()
+        self._keys_without_path.clear()
 
     def _read(self, proxy: _Proxy, exchanges: Iterator[Exchange], now: float) -> None:
         names = self.names
@@ -153,7 +153,7 @@ class CallCounter:
         if self._stored > MAX_PENDING_DURATIONS:
             self._count()
         headers = [name.encode() for name in names.headers]
-        known, claims = self._known, names.claims
+        stores, claims = self._stores, names.claims
         for exchange in exchanges:
             request, connection = exchange.request, exchange.connection
             key: tuple[object, ...] = (
@@ -164,21 +164,21 @@ class CallCounter:
                 key = (*key, *map(request.headers.get, headers))
             if claims:
                 key = (*key, _claims(request, claims))
-            store = known.get(key) or self._compute(proxy, exchange, names, key)
+            store = stores.get(key) or self._compute(proxy, exchange, names, key)
             store(exchange.ended - exchange.started)
 
     def _compute(self, proxy: _Proxy, exchange: Exchange, names: ComparedNames, key: tuple[object, ...]) -> Store:
         """How to store the duration of a call. It is ignored if there is no time or no space for the kind."""
-        others = key[1:]
-        if self._computed >= MAX_COMPUTED_PER_SECOND and others in self._others:
+        key_without_path = key[1:]
+        if self._computed >= MAX_COMPUTED_PER_SECOND and key_without_path in self._keys_without_path:
             return _IGNORE
         self._computed += 1
-        if len(self._known) >= MAX_CACHED_REQUESTS:
+        if len(self._stores) >= MAX_CACHED_REQUESTS:
             self._forget()
-        self._others.add(others)
+        self._keys_without_path.add(key_without_path)
         kind = kind_of(proxy.node, proxy.served, exchange, names)
         if kind is None:
-            self._known[key] = _IGNORE
+            self._stores[key] = _IGNORE
             return _IGNORE
         found = self._kinds.get(kind)
         if found is None:
@@ -186,7 +186,7 @@ class CallCounter:
                 return _IGNORE
             example = exchange.request_id.decode("ascii", "replace")[:MAX_TEXT_LENGTH]
             found = self._kinds[kind] = _Calls(example if example.isprintable() else "")
-        store = self._known[key] = found.new.append
+        store = self._stores[key] = found.new.append
         return store
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.errors import ConnectionLost, NoResponseError, ResponseFlag, UpstreamError
+from meshd.net.http.headers import Headers, ResponseHead
 from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.proxy.http.replies import TryTimeout
 from meshd.proxy.http.retries import IDEMPOTENT, RetryPlan
@@ -98,3 +99,8 @@ def test_back_off_is_uniform_up_to_a_growing_and_capped_bound():
     assert bounds == [0.025, 0.05, 0.1, 0.2, 0.25, 0.25]
     assert compiled.backoff(3, 0.0) == 0.0
     assert compiled.backoff(10_000, 0.5) == 0.125
+
+
+def test_a_grpc_status_with_too_many_digits_is_not_retried() -> None:
+    head = ResponseHead(200, headers=Headers.of([(b"grpc-status", b"1" * 5000)]))
+    assert not plan("unavailable").wants(head, grpc=True, method=b"POST")

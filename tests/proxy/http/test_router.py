@@ -185,7 +185,7 @@ def test_a_long_host_is_not_remembered() -> None:
     compiled = CompiledTable(table(route("a")))
     for index in range(10):
         assert compiled.find(b"x" * 60_000 + b"%d" % index) is not None
-    assert len(compiled._remembered) == 0
+    assert len(compiled._cache) == 0
 
 
 def test_a_host_that_is_none_is_refused() -> None:

@@ -54,6 +54,8 @@ def test_formats(line: bytes) -> None:
         b"JSON {",
         b"BIN ?",
         b"BIN " + b64encode(b"\x09abc"),
+        b"BIN " + b64encode(b"\x42\x03\x12\x01a"),
+        pytest.param(b'JSON {"eps": %b}' % (b"1" * 400), id="too large for a float"),
         b"XML <a/>",
     ],
 )

@@ -154,12 +154,12 @@ class Detector:
     The owner calls ``eject`` when there are enough consecutive errors, and ``check`` at the time ``due``.
     """
 
-    __slots__ = ("_longest", "_now", "_records", "_started", "ejected", "settings")
+    __slots__ = ("_max_ejection_time", "_now", "_records", "_started", "ejected", "settings")
 
     def __init__(self, settings: OutlierDetection, now: Callable[[], float]) -> None:
         self.settings = settings
         self._now = now
-        self._longest = max(MAX_EJECTION_TIME, settings.base_ejection_time)
+        self._max_ejection_time = max(MAX_EJECTION_TIME, settings.base_ejection_time)
         self._started = now()
         self._records: set[Record] = set()
         self.ejected: set[Record] = set()
@@ -188,9 +188,9 @@ class Detector:
         if 100 * (len(self.ejected) + 1) > settings.max_ejection_percent * len(self._records):
             return False
         base = settings.base_ejection_time
-        if record.times * base < self._longest + base:
+        if record.times * base < self._max_ejection_time + base:
             record.times += 1
-        ends = self._now() + min(record.times * base, self._longest)
+        ends = self._now() + min(record.times * base, self._max_ejection_time)
         record.ejection = Ejection(errors, _error_threshold(errors, settings), self._interval_end(ceil, ends))
         self.ejected.add(record)
         return True

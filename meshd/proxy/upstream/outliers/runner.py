@@ -154,15 +154,15 @@ class Outliers:
 
     def ejection_reason(self) -> str:
         now = trio.current_time()
-        out = [
+        ejections = [
             f"{host.name} after {host.ejection.reason}, for {max(1, ceil(host.ejection.until - now))} s more"
             for host in self._hosts.values()
             if host.ejection is not None
         ]
-        if not out:
+        if not ejections:
             return ""
-        named = "; ".join(out[:MAX_LISTED_HOSTS]) + ("; ..." if len(out) > MAX_LISTED_HOSTS else "")
-        return f"{len(out)} of {len(self._hosts)} hosts are ejected: {named}"
+        named = "; ".join(ejections[:MAX_LISTED_HOSTS]) + ("; ..." if len(ejections) > MAX_LISTED_HOSTS else "")
+        return f"{len(ejections)} of {len(self._hosts)} hosts are ejected: {named}"
 
     def _update_gauge(self) -> None:
         family = self._deps.registry.gauge(
