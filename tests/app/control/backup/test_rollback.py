@@ -185,7 +185,7 @@ def test_only_a_machine_without_a_control_plane_saves_only_settings(
     machine, tmp_path, monkeypatch, state, is_enabled, has_systemd
 ):
     installation = Installation(tmp_path / state, None, tmp_path if has_systemd else None)
-    monkeypatch.setattr(commands.PlaceFlags, "find_installation", lambda _: installation)
+    monkeypatch.setattr(commands.LocationFlags, "find_installation", lambda _: installation)
     monkeypatch.setattr(commands, "ENABLED_UNIT", Mock(is_symlink=lambda: is_enabled))
     monkeypatch.setattr(os, "environ", {})
     (tmp_path / "etc/meshd").mkdir(parents=True)
