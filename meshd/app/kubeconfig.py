@@ -130,9 +130,9 @@ def api_server(access: KubeAccess, limits: Limits) -> Service:
     """
     try:
         token = access.token.read_text().strip() if isinstance(access.token, Path) else access.token
+        credential = Credential(_load_pem(access.certificate), _load_pem(access.key)) if access.certificate else None
     except OSError as error:
-        raise ConfigError(f"{access.token} cannot be read: {error.strerror}") from error
-    credential = Credential(_load_pem(access.certificate), _load_pem(access.key)) if access.certificate else None
+        raise ConfigError(f"{error.filename} cannot be read: {error.strerror}") from error
     return Service(
         f"the API server at {access.server}",
         access.server,

@@ -18,9 +18,9 @@ from meshd.proxy.limits import DnsLimits, ProxyLimits
 from meshd.text import similar_names
 from meshd.units import HOURS, MINUTES, SECONDS
 
-OWN_FLAG: Final = frozenset({"drain_timeout"})
+FIELDS_WITH_FLAG: Final = frozenset({"drain_timeout"})
 """Fields with their own flag."""
-NOT_OF_PROXIES: Final = frozenset({"hostless"})
+SERVER_ONLY_FIELDS: Final = frozenset({"hostless"})
 """Fields that only other servers use."""
 MIN_VALUES: Final = {
     "max_head": 1024,
@@ -90,7 +90,7 @@ class Setting:
 def fields() -> dict[str, attrs.Attribute[Any]]:
     """All fields that ``--limit`` can set, by name."""
     found = (*attrs.fields(HttpLimits), *attrs.fields(ProxyLimits), *attrs.fields(DnsLimits))
-    return {field.name: field for field in found if field.name not in OWN_FLAG | NOT_OF_PROXIES}
+    return {field.name: field for field in found if field.name not in FIELDS_WITH_FLAG | SERVER_ONLY_FIELDS}
 
 
 def parse(text: str) -> Setting:
@@ -106,8 +106,10 @@ def parse(text: str) -> Setting:
         raise ConfigError(f"{text!r} is not a limit: expected NAME=VALUE, as in connections=1000")
     field = known.get(name)
     if field is None:
-        close = similar_names(name, known)
-        hint = f"did you mean {close[0].replace('_', '-')}?" if close else "docs/reference/limits.md lists all limits"
+        similar = similar_names(name, known)
+        hint = (
+            f"did you mean {similar[0].replace('_', '-')}?" if similar else "docs/reference/limits.md lists all limits"
+        )
         raise ConfigError(f"there is no limit {written!r}; {hint}")
     number = _parse_value(field, value.strip().lower())
     minimum, maximum = MIN_VALUES.get(name, 0), MAX_VALUES.get(name, 2**53)

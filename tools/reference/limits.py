@@ -10,7 +10,7 @@ from typing import Any
 
 import attrs
 
-from meshd.app.limits import GATEWAY, NOT_OF_PROXIES, OWN_FLAG, SIDECAR, Limits
+from meshd.app.limits import FIELDS_WITH_FLAG, GATEWAY, SERVER_ONLY_FIELDS, SIDECAR, Limits
 from meshd.config.documents.directory import DirectoryLimits
 from meshd.config.yaml import parser
 from meshd.control.graph.builder import GraphLimits
@@ -172,11 +172,11 @@ def table(title: str, kind: type[Any]) -> str:
     rows = [f"\n## {title}\n", "| name | sidecar | gateway | what it limits |", "|---|---|---|---|"]
     said = notes(kind)
     for field in attrs.fields(kind):
-        if field.name in NOT_OF_PROXIES:
+        if field.name in SERVER_ONLY_FIELDS:
             continue
-        name = "--drain-timeout" if field.name in OWN_FLAG else field.name.replace("_", "-")
+        name = "--drain-timeout" if field.name in FIELDS_WITH_FLAG else field.name.replace("_", "-")
         values = [shown(field, limits, kind) for limits in (SIDECAR, GATEWAY)]
-        if field.name in OWN_FLAG:
+        if field.name in FIELDS_WITH_FLAG:
             values = ["5s", "5s"]
         rows.append(f"| `{name}` | {values[0]} | {values[1]} | {said[field.name]} |")
     return "\n".join(rows) + "\n"

@@ -66,9 +66,9 @@ class _ProxyCheck:
 
     find_problem: Callable[[Row], str]
     """The problem of a proxy, "" if there is none."""
-    good: tuple[str, str] | None
+    success_texts: tuple[str, str] | None
     """The texts when no proxy has the problem, and when no connected one has it. None prints nothing."""
-    bad: str
+    failure_text: str
     """The text after the number of proxies with the problem."""
     hint: str
     state: str = ERROR
@@ -87,9 +87,9 @@ def check_proxies(
         hint = "start one with `meshd sidecar --upstream :8080 --service NAME`"
         yield Line(PROXIES, WARNING, "no proxy is connected", hint=hint)
     for status, what, hint in _DISCONNECTED:
-        away = [f"{row['name']}: {row['absent']}" for row in rows if row["status"] == status]
-        if away:
-            yield Line(PROXIES, ERROR, f"{len(away)} of {len(rows)} {what}", first_details(away), hint)
+        absent_rows = [f"{row['name']}: {row['absent']}" for row in rows if row["status"] == status]
+        if absent_rows:
+            yield Line(PROXIES, ERROR, f"{len(absent_rows)} of {len(rows)} {what}", first_details(absent_rows), hint)
     if expired := [f"{row['name']}: {when}" for row in rows if row["absent"] and (when := _expiry(row, now))]:
         text = f"{len(expired)} of {len(rows)} are not connected, and their mesh certificate has expired"
         hint = "a proxy that has joined with a token must join again; `meshd check` on its machine shows how"
@@ -110,10 +110,14 @@ def check_proxies(
         if problems := [f"{name}: {reason}" for name, reason in lasting or failed]:
             state = each.state if lasting else OK
             yield Line(
-                PROXIES, state, f"{len(problems)} of {len(connected)} {each.bad}", first_details(problems), each.hint
+                PROXIES,
+                state,
+                f"{len(problems)} of {len(connected)} {each.failure_text}",
+                first_details(problems),
+                each.hint,
             )
-        elif each.good:
-            yield Line(PROXIES, OK, each.good[0 if len(running) == len(rows) else 1])
+        elif each.success_texts:
+            yield Line(PROXIES, OK, each.success_texts[0 if len(running) == len(rows) else 1])
     if gone:
         text = f"{format_count(len(gone), 'service')} without any proxy: callers get status 503"
         yield Line(

@@ -151,7 +151,7 @@ class Call:
         found = re.search(pattern, last)
         return found[1] if found else ""
 
-    def passed_on(self) -> Headers:
+    def forwarded_headers(self) -> Headers:
         """The headers to forward with each call."""
         return tuple((name, self.headers[name]) for name in (*FORWARDED_HEADERS, b"end-user") if name in self.headers)
 
@@ -224,7 +224,7 @@ def reviews(version: str, fetch: Fetch) -> App:
         rated = None
         if version in RATINGS_TIMEOUT:
             rated = await fetch_json(
-                fetch, "ratings:9080", f"/ratings/{product}", call.passed_on(), RATINGS_TIMEOUT[version]
+                fetch, "ratings:9080", f"/ratings/{product}", call.forwarded_headers(), RATINGS_TIMEOUT[version]
             )
             hops += (rated or {}).get("hops", [])
         return Response.of_json(reviews_body(version, product, rated) | {"hops": hops})
@@ -314,7 +314,7 @@ class ProductPageApp:
         return None
 
     def _headers(self, call: Call, user: str) -> Headers:
-        passed = tuple(item for item in call.passed_on() if item[0] != b"end-user")
+        passed = tuple(item for item in call.forwarded_headers() if item[0] != b"end-user")
         return (*passed, (b"end-user", user.encode())) if user else passed
 
     def _static(self, name: str) -> Response:

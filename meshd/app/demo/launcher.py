@@ -40,14 +40,14 @@ from meshd.control import discovery
 from meshd.errors import ConfigError, MeshdError, StartError
 
 READY_TIMEOUT = 90.0
-"""Seconds. A machine that needs longer has other problems."""
+"""Seconds."""
 POLL_INTERVAL = 0.05
 VISIT_INTERVAL = 1.0
 
 
 def report(text: str) -> None:
     """Print for the user at the terminal."""
-    print(text, flush=True)  # noqa: T201 - the demo is a conversation
+    print(text, flush=True)  # noqa: T201 - this is the output of the demo
 
 
 def run(settings: DemoSettings) -> int:
@@ -131,12 +131,12 @@ class Demo:
                 for member in self.plan.members():
                     demo_nursery.start_soon(self._supervise, member)
                 await self._wait_ready(visitor)
-                took = trio.current_time() - started
+                start_duration = trio.current_time() - started
                 if settings.check:
-                    code = await tour.run_feature_checks(self.plan, self.children, visitor, report, took)
+                    code = await tour.run_feature_checks(self.plan, self.children, visitor, report, start_duration)
                 else:
                     with advertise_demo(self.plan.runtime, os.environ):
-                        report(_welcome_text(self.plan, took))
+                        report(_welcome_text(self.plan, start_duration))
                         with trio.move_on_after(settings.visits):
                             await generate_traffic(visitor)
                         await trio.sleep_forever()
@@ -152,7 +152,7 @@ class Demo:
 
     async def _supervise(self, member: Member) -> None:
         # A proxy searches for the control plane once, when it starts.
-        while member.waits and discovery.find(self.plan.runtime) is None:
+        while member.needs_control and discovery.find(self.plan.runtime) is None:
             await trio.sleep(POLL_INTERVAL)
         await self.children.supervise(member)
 
@@ -188,7 +188,7 @@ class Demo:
                 try:
                     waiting = await visitor.not_ready()
                     page = None if waiting else await visitor.page()
-                    if page is not None and page.whole:
+                    if page is not None and page.is_complete:
                         return
                     missing = ", ".join(waiting) or "a whole page"
                 except MeshdError as error:
@@ -213,13 +213,13 @@ async def generate_traffic(visitor: Visitor) -> None:
         await trio.sleep(VISIT_INTERVAL)
 
 
-def _welcome_text(plan: Plan, took: float) -> str:
+def _welcome_text(plan: Plan, start_duration: float) -> str:
     count = len(VERSIONS)
     services = len({service for service, _ in VERSIONS})
     store = plan.store
     return f"""
 Bookinfo runs: {services} services in {count} versions with a sidecar each, a gateway and a control plane,
-{len(plan.members())} processes on this machine. Ready after {took:.1f} s.
+{len(plan.members())} processes on this machine. Ready after {start_duration:.1f} s.
 
   page     {plan.url}
   map      {plan.map}

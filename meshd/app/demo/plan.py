@@ -70,11 +70,11 @@ class Workload:
 
 @attrs.frozen
 class Member:
-    """One process. ``waits``: it needs a running control plane when it starts."""
+    """One process. ``needs_control``: it needs a running control plane when it starts."""
 
     name: str
     command: Command
-    waits: bool = False
+    needs_control: bool = False
 
 
 @attrs.frozen
@@ -143,14 +143,16 @@ class Plan:
 
     def _gateway(self) -> Member:
         command = ("meshd", "gateway", "--port", f"8080={self.gateway}")
-        return Member("gateway", command + self._proxy("gateway", self.gateway_admin), waits=True)
+        return Member("gateway", command + self._proxy("gateway", self.gateway_admin), needs_control=True)
 
     def _sidecar(self, workload: Workload) -> Member:
         command: Command = ("meshd", "sidecar", "--upstream", f"{HOST}:{workload.app}")
         command += ("--service", workload.service, "--version", workload.version)
         command += ("--service-account", workload.account)
         command += ("--inbound", f"{HOST}:{workload.inbound}", "--outbound", f"{HOST}:{workload.outbound}")
-        return Member(f"{workload.name}.sidecar", command + self._proxy(workload.name, workload.admin), waits=True)
+        return Member(
+            f"{workload.name}.sidecar", command + self._proxy(workload.name, workload.admin), needs_control=True
+        )
 
     def _proxy(self, name: str, admin: int) -> Command:
         state = self.directory / "state" / name
@@ -160,8 +162,8 @@ class Plan:
 def _app_member(workload: Workload) -> Member:
     modules = ("meshd.app.process.launcher", "meshd.app.demo.service")
     command = (*modules, workload.service, "--version", workload.version)
-    where = ("--listen", f"{HOST}:{workload.app}", "--mesh", f"{HOST}:{workload.outbound}")
-    return Member(workload.name, command + where)
+    addresses = ("--listen", f"{HOST}:{workload.app}", "--mesh", f"{HOST}:{workload.outbound}")
+    return Member(workload.name, command + addresses)
 
 
 def make_plan(directory: Path, gateway: Address, ports: Iterable[int], *, certificate_ttl: str) -> Plan:

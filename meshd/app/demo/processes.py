@@ -145,11 +145,11 @@ class PortReservations:
     other systems the ports are only checked.
     """
 
-    _held: contextlib.ExitStack = attrs.field(factory=contextlib.ExitStack, init=False)
+    _reservations: contextlib.ExitStack = attrs.field(factory=contextlib.ExitStack, init=False)
 
     def close(self) -> None:
         """End the reservations."""
-        self._held.close()
+        self._reservations.close()
 
     def take(self, count: int, rng: random.Random) -> list[int]:
         """Free ports, in any order.
@@ -194,7 +194,7 @@ class PortReservations:
         except OSError:
             claim.close()
             return False
-        self._held.enter_context(claim)
+        self._reservations.enter_context(claim)
         return True
 
 

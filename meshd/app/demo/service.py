@@ -85,19 +85,19 @@ class Service:
         return {"details": bookinfo.details, "ratings": bookinfo.ratings}[self.name](self.version)
 
     async def _serve(self, listener: Listener, handler: Handler, deps: ProcessDependencies) -> None:
-        room = trio.Semaphore(MAX_CONNECTIONS)
+        slots = trio.Semaphore(MAX_CONNECTIONS)
 
-        async def one(connection: Connection) -> None:
+        async def serve_one(connection: Connection) -> None:
             try:
                 await serve_connection(connection, handler, timers=deps.timers, drain=self._drain)
             finally:
-                room.release()
+                slots.release()
 
         # No client can make its connection's task fail. A bug in one ends the process.
         async with trio.open_nursery() as connection_nursery:
             while True:
-                await room.acquire()
-                connection_nursery.start_soon(one, await listener.accept())
+                await slots.acquire()
+                connection_nursery.start_soon(serve_one, await listener.accept())
 
     async def drain(self) -> None:
         """Idle connections are closed at once, others after their response."""

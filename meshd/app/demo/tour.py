@@ -72,7 +72,7 @@ class Page:
     seconds: float
 
     @property
-    def whole(self) -> bool:
+    def is_complete(self) -> bool:
         """Whether details and reviews are both there."""
         return self.status == 200 and "Error fetching" not in self.text and 'id="reviews"' in self.text
 
@@ -174,7 +174,7 @@ class Visitor:
         context.set_alpn_protocols(["istio-http/1.1"])
         shown = b""
 
-        def look(tls: ssl.SSLObject) -> str:
+        def keep_certificate(tls: ssl.SSLObject) -> str:
             nonlocal shown
             shown = tls.getpeercert(binary_form=True) or b""
             return ""
@@ -182,7 +182,7 @@ class Visitor:
         connection = await self.network.connect(Address(HOST, workload.inbound))
         try:
             with trio.move_on_after(PAGE_TIMEOUT):
-                await wrap_client(connection, context, verify=look)
+                await wrap_client(connection, context, verify=keep_certificate)
                 return hashlib.sha256(shown).hexdigest()
         finally:
             connection.close()
@@ -240,7 +240,7 @@ class Tour:
         )
 
     async def mutual_tls(self) -> str:
-        page = await self._until(lambda page: len(page.hops) == 4, "a page of four hops")
+        page = await self._wait_page(lambda page: len(page.hops) == 4, "a page of four hops")
         for hop in page.hops:
             if not (hop.caller and hop.certificate):
                 raise FeatureCheckFailed(f"{hop.service} was called without a certificate")
@@ -266,22 +266,22 @@ class Tour:
 
     async def route(self) -> str:
         with self._in_store("reviews-v3.yaml"):
-            took = await self._live(lambda page: page.reviews == "reviews-v3" and page.stars == "red")
+            took = await self._time_change(lambda page: page.reviews == "reviews-v3" and page.stars == "red")
             return f"red stars for all users after {took}"
 
     async def weights(self) -> str:
         seen: Counter[str] = Counter()
 
-        async def look() -> None:
+        async def count_page() -> None:
             seen[(await self.visitor.page()).reviews] += 1
 
         with self._in_store("reviews-80-20.yaml"):
-            await self._settled(lambda page: page.reviews in {"reviews-v1", "reviews-v2"}, "the weighted route")
+            await self._wait_stable(lambda page: page.reviews in {"reviews-v1", "reviews-v2"}, "the weighted route")
             for _ in range(SAMPLE_PAGES // CONCURRENT_PAGES):
                 # An error of one page fails the step.
                 async with trio.open_nursery() as pages_nursery:
                     for _ in range(CONCURRENT_PAGES):
-                        pages_nursery.start_soon(look)
+                        pages_nursery.start_soon(count_page)
         percent = round(100 * seen["reviews-v2"] / SAMPLE_PAGES)
         if set(seen) != {"reviews-v1", "reviews-v2"} or not MIN_SPLIT_PERCENT <= percent <= MAX_SPLIT_PERCENT:
             raise FeatureCheckFailed(f"of {SAMPLE_PAGES} pages: {dict(seen)}")
@@ -290,29 +290,29 @@ class Tour:
     async def abort(self) -> str:
         async with self._stable_start():
             with self._in_store("ratings-abort.yaml"):
-                took = await self._live(lambda page: page.stars == "unavailable" and page.whole)
+                took = await self._time_change(lambda page: page.stars == "unavailable" and page.is_complete)
                 return f"reviews without ratings after {took}, the rest of the page complete"
 
     async def delay(self) -> str:
         async with self._stable_start():
             with self._in_store("ratings-delay.yaml"):
-                page = await self._until(lambda page: page.seconds >= 1.5, "a slow page")
+                page = await self._wait_page(lambda page: page.seconds >= 1.5, "a slow page")
                 if page.stars != "red":
                     raise FeatureCheckFailed(f"a slow page with stars: {page.stars}")
                 return f"the page took {page.seconds:.1f} s, and came with red stars"
 
     async def deny(self) -> str:
-        shop, reviews = self.plan.workload("productpage-v1"), self.plan.workload("reviews-v3")
+        productpage, reviews = self.plan.workload("productpage-v1"), self.plan.workload("reviews-v3")
 
         async def fetch(caller: Workload) -> tuple[int, str]:
             return await self.visitor.get_as(caller, "ratings:9080", "/ratings/0")
 
         async with self._stable_start():
             # Only reviews calls ratings. Other policies in the store may refuse this request of productpage.
-            usual, _ = await fetch(shop)
+            usual, _ = await fetch(productpage)
             with self._in_store("ratings-deny.yaml"):
-                took = await self._live(lambda page: page.stars == "unavailable")
-                (other, _), (status, text) = await fetch(shop), await fetch(reviews)
+                took = await self._time_change(lambda page: page.stars == "unavailable")
+                (other, _), (status, text) = await fetch(productpage), await fetch(reviews)
         if (other, status) != (usual, 403):
             raise FeatureCheckFailed(f"productpage got {other} (expected {usual}), reviews {status} (expected 403)")
         return f"after {took} reviews gets 403 {text.strip()!r}, productpage {other} as before"
@@ -320,7 +320,7 @@ class Tour:
     async def sidecar(self) -> str:
         async with self._traffic() as traffic:
             old_pid = await self._kill("reviews-v2.sidecar")
-            await self._until(lambda page: page.reviews == "reviews-v2", "an answer of reviews-v2")
+            await self._wait_page(lambda page: page.reviews == "reviews-v2", "an answer of reviews-v2")
         return f"SIGKILL to {old_pid}; reviews-v2 is back; {traffic.verdict()}"
 
     async def control(self) -> str:
@@ -328,20 +328,20 @@ class Tour:
             old_pid = await self._kill("control")
             with self._in_store("reviews-v3.yaml"):
                 started = trio.current_time()
-                await self._settled(lambda page: page.reviews == "reviews-v3", "the change made after its return")
+                await self._wait_stable(lambda page: page.reviews == "reviews-v3", "the change made after its return")
                 took = trio.current_time() - started
         return f"SIGKILL to {old_pid}; a change was live {took:.1f} s after its return; {traffic.verdict()}"
 
     async def rotation(self) -> str:
         # New connections get the new certificate. Existing ones keep the old one.
-        shop = self.plan.workload("productpage-v1")
-        before = now = await self.visitor.certificate(shop)
+        productpage = self.plan.workload("productpage-v1")
+        before = now = await self.visitor.certificate(productpage)
         async with self._traffic() as traffic:
             traffic.pause = SLOW_TRAFFIC_INTERVAL
             with trio.move_on_after(ROTATION_TIMEOUT):
                 while now == before:
                     await trio.sleep(HANDSHAKE_INTERVAL)
-                    now = await self.visitor.certificate(shop)
+                    now = await self.visitor.certificate(productpage)
             traffic.pause, sent_before = TRAFFIC_INTERVAL, traffic.sent
             while traffic.sent < sent_before + MIN_TRAFFIC_REQUESTS // 2:
                 await trio.sleep(TRAFFIC_INTERVAL)
@@ -363,10 +363,12 @@ class Tour:
     async def _stable_start(self) -> AsyncIterator[None]:
         """Wait until all pages come from version 3, without delays and errors, as a start for the next change."""
         with self._in_store("reviews-v3.yaml"):
-            await self._settled(lambda page: page.stars == "red" and page.seconds < 1, "a quiet page with red stars")
+            await self._wait_stable(
+                lambda page: page.stars == "red" and page.seconds < 1, "a quiet page with red stars"
+            )
             yield
 
-    async def _until(self, is_expected: Callable[[Page], bool], what: str) -> Page:
+    async def _wait_page(self, is_expected: Callable[[Page], bool], what: str) -> Page:
         with trio.move_on_after(STEP_TIMEOUT):
             while True:
                 page = await self.visitor.page()
@@ -375,24 +377,24 @@ class Tour:
                 await trio.sleep(POLL_INTERVAL)
         raise FeatureCheckFailed(f"{what} did not come within {STEP_TIMEOUT:.0f} s")
 
-    async def _settled(self, is_expected: Callable[[Page], bool], what: str) -> float:
+    async def _wait_stable(self, is_expected: Callable[[Page], bool], what: str) -> float:
         """The time (trio's clock) of the first of several correct pages in a row."""
-        row, first = 0, 0.0
+        correct_pages, first = 0, 0.0
         with trio.move_on_after(STEP_TIMEOUT):
-            while row < MIN_CORRECT_PAGES:
+            while correct_pages < MIN_CORRECT_PAGES:
                 if is_expected(await self.visitor.page()):
-                    first = first if row else trio.current_time()
-                    row += 1
+                    first = first if correct_pages else trio.current_time()
+                    correct_pages += 1
                 else:
-                    row = 0
+                    correct_pages = 0
                     await trio.sleep(POLL_INTERVAL)
             return first
         raise FeatureCheckFailed(f"{what} did not come within {STEP_TIMEOUT:.0f} s")
 
-    async def _live(self, is_expected: Callable[[Page], bool]) -> str:
+    async def _time_change(self, is_expected: Callable[[Page], bool]) -> str:
         """The time from now until every page is correct, as text."""
         started = trio.current_time()
-        took = max(0.0, await self._settled(is_expected, "the change") - started)
+        took = max(0.0, await self._wait_stable(is_expected, "the change") - started)
         if took > EXPECTED_APPLY_TIME:
             return f"{took:.1f} s (an idle machine needs less than {EXPECTED_APPLY_TIME:.0f} s)"
         return f"{took * 1000:.0f} ms"
@@ -426,7 +428,7 @@ class Tour:
             except MeshdError as error:
                 traffic.failures.append(str(error))
             else:
-                if not page.whole:
+                if not page.is_complete:
                     traffic.failures.append(f"status {page.status}, the page is not complete")
             traffic.sent += 1
             await trio.sleep(traffic.pause)
@@ -453,9 +455,7 @@ async def run_feature_checks(plan: Plan, children: Children, visitor: Visitor, r
     steps = tour.steps()
     with trio.move_on_after(TOUR_TIMEOUT - took):
         for title, step in steps:
-            result, problem = await _run_step(step)
-            failed += bool(problem)
-            report(f"FAIL  {title}: {problem}" if problem else f"ok    {title}: {result}")
+            failed += not await _run_step(title, step, report)
             done += 1
     if done < len(steps):
         failed += 1
@@ -466,15 +466,13 @@ async def run_feature_checks(plan: Plan, children: Children, visitor: Visitor, r
     return 1 if failed else 0
 
 
-async def _run_step(step: Callable[[], Awaitable[str]]) -> tuple[str, str]:
-    """The result of a step, and its problem ("" without one)."""
+async def _run_step(title: str, step: Callable[[], Awaitable[str]], report: Report) -> bool:
+    """Run a step, print its result, and return whether it has passed."""
     try:
-        return await step(), ""
-    except MeshdError as error:
-        return "", str(error)
-    except BaseExceptionGroup as group:
+        report(f"ok    {title}: {await step()}")
+    except* MeshdError as group:
         # A step with requests in the background fails inside a nursery.
-        expected = expected_error(group)
-        if expected is None:
-            raise
-        return "", str(expected)
+        report(f"FAIL  {title}: {expected_error(group)}")
+    else:
+        return True
+    return False

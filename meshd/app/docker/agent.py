@@ -43,6 +43,7 @@ CONNECT_TIMEOUT: Final = 5 * SECONDS
 STOP_TIMEOUT: Final = 8 * SECONDS
 """Docker kills a container after 10 s."""
 POLL_INTERVAL: Final = 0.05 * SECONDS
+REPORT_RETRY_DELAY: Final = REPORT_INTERVAL / 10
 ENGINE_TIMEOUT: Final = 1 * SECONDS
 """At boot, systemd accepts the connections to the engine, but starts it only after the agent."""
 _CONTAINER_ID: Final = re.compile(r"containers/([0-9a-f]{64})/(?:userdata/)?hostname /etc/hostname ")
@@ -166,7 +167,7 @@ class DockerAgent:
                 await (await self._joined_agent()).request(b"PUT", "/v1/node/containers", write(watcher.report))
             except MeshdError:
                 # The node agent logs the problems of its link.
-                pause /= 10
+                pause = REPORT_RETRY_DELAY
             with trio.move_on_after(pause):
                 await changed.wait()
 

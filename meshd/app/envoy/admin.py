@@ -42,7 +42,7 @@ Connections that are still open then are idle, and clients only keep them for la
 """
 
 TRAFFIC_STATISTICS: Final = r"^(listener|http)[.].*[.]downstream_(cx_active|rq_active|rq_total)$"
-_OWN_STATISTICS: Final = re.compile(r"^(listener|http)[.]admin[.]")
+_ADMIN_STATISTICS: Final = re.compile(r"^(listener|http)[.]admin[.]")
 
 
 class EnvoyAdmin:
@@ -135,8 +135,10 @@ def _ejected_endpoints(page: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
 def _ejection(cluster: str, detection: OutlierDetection, stats: Mapping[str, int]) -> Ejection:
     """Envoy does not report the reason for one endpoint. This is the most likely one for its cluster."""
     prefix = f"cluster.{cluster}{EJECTIONS.replace('[.]', '.')}enforced_"
-    row = max(ConsecutiveErrors, key=lambda each: stats.get(f"{prefix}{each}", 0))
-    return Ejection(row, getattr(detection, _THRESHOLD_FIELDS[row]), trio.current_time() + detection.base_ejection_time)
+    cause = max(ConsecutiveErrors, key=lambda each: stats.get(f"{prefix}{each}", 0))
+    return Ejection(
+        cause, getattr(detection, _THRESHOLD_FIELDS[cause]), trio.current_time() + detection.base_ejection_time
+    )
 
 
 def count_activity(stats: Mapping[str, int]) -> tuple[int, int]:
@@ -144,10 +146,10 @@ def count_activity(stats: Mapping[str, int]) -> tuple[int, int]:
     found = dict.fromkeys(("listener.cx_active", "http.cx_active", "http.rq_active", "http.rq_total"), 0)
     for name, value in stats.items():
         key = f"{name.partition('.')[0]}.{name.rpartition('downstream_')[2]}"
-        if key in found and not _OWN_STATISTICS.match(name):
+        if key in found and not _ADMIN_STATISTICS.match(name):
             found[key] += value
-    opaque = max(0, found["listener.cx_active"] - found["http.cx_active"])
-    return found["http.rq_active"] + opaque, found["http.rq_total"]
+    tcp_connections = max(0, found["listener.cx_active"] - found["http.cx_active"])
+    return found["http.rq_active"] + tcp_connections, found["http.rq_total"]
 
 
 async def wait_idle(admin: EnvoyAdmin) -> None:
@@ -156,7 +158,7 @@ async def wait_idle(admin: EnvoyAdmin) -> None:
     while stats := await admin.stats(TRAFFIC_STATISTICS):
         active, total = count_activity(stats)
         if not any(
-            value for name, value in stats.items() if name.endswith("cx_active") and not _OWN_STATISTICS.match(name)
+            value for name, value in stats.items() if name.endswith("cx_active") and not _ADMIN_STATISTICS.match(name)
         ):
             return
         if active or total != before:

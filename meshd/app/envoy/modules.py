@@ -108,7 +108,7 @@ async def _get(client: HttpClient, url: str, max_size: int, token: str = "") -> 
     first = origin_of(url)
     for _ in range(MAX_REDIRECTS + 1):
         origin = origin_of(url)
-        if first[0] == "https" and origin[0] != "https":
+        if first.scheme == "https" and origin.scheme != "https":
             raise ConfigError("the server redirects from HTTPS to HTTP")
         headers = [("accept", f"{_MANIFESTS}, */*")]
         headers += [("authorization", f"Bearer {token}")] if token and origin == first else []

@@ -21,7 +21,7 @@ from meshd.errors import MeshdError, ResponseFlag
 from meshd.net.address import Address
 from meshd.net.http.headers import RequestHead
 from meshd.protocol.messages.graph import TIMES
-from meshd.protocol.snapshot.codec import Codecs
+from meshd.protocol.snapshot.codec import cached_codec
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.admin.server import STATS, Action, Page, Query, json_page, metrics_page
@@ -85,7 +85,7 @@ def counts_since(now: SeriesCounts, before: SeriesCounts) -> SeriesCounts:
     for name, counts in now.buckets.items():
         known = before.buckets.get(name, [0] * len(counts))
         fresh = [count - old for count, old in zip(counts, known, strict=True)]
-        buckets[name] = [fresh[0], *(after - ahead for ahead, after in pairwise(fresh))]
+        buckets[name] = [fresh[0], *(upper - lower for lower, upper in pairwise(fresh))]
     return SeriesCounts(numbers, buckets)
 
 
@@ -222,7 +222,7 @@ class EnvoyAdminPages:
         if page.status != 200 or live is None:
             return page
         assert isinstance(page.body, bytes)
-        plain = Codecs().of(Snapshot).write(live.snapshot)
+        plain = cached_codec(Snapshot).write(live.snapshot)
         dump = {"version": live.snapshot.version, "snapshot": plain, **json.loads(page.body)}
         return json_page(dump)
 

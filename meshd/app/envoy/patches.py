@@ -34,7 +34,7 @@ FIRST_RETRY_DELAY: Final = 1.0
 """Seconds until a failed download is repeated; doubled each time."""
 MAX_OMIT_ATTEMPTS: Final = 32
 """The most resources that are left out one by one. After that, all are left out."""
-_NOISE: Final = re.compile(
+_RESPONSE_DETAILS: Final = re.compile(
     r"^.*? rejected: (?:Protobuf message .*?(?:: message |ARGUMENT: (?!invalid JSON)))?|, near \d+:\d+ \(offset \d+\)|\) has unknown fields$"
 )
 """The parts of Envoy's message that describe the whole response. Without them, a short report has the field's name."""
@@ -109,7 +109,9 @@ class EnvoyPatcher:
     def reject(self, kind: str, reason: str) -> bool:
         """Envoy has rejected the last result of ``apply``. Returns whether the next one is another attempt."""
         if kind not in self._attempts:
-            self._attempts = {kind: self._plan(kind, _NOISE.sub("", " ".join(reason.replace("\\'", "'").split())))}
+            self._attempts = {
+                kind: self._plan(kind, _RESPONSE_DETAILS.sub("", " ".join(reason.replace("\\'", "'").split())))
+            }
         if not self._attempts[kind]:
             return False
         self._rejected = self._attempts[kind].pop(0)
@@ -121,9 +123,11 @@ class EnvoyPatcher:
 
         every = [*dict.fromkeys(each.resource for each in self._patches)]
         of_kind = {each.resource for each in self._patches if each.apply_to in APPLY_TO.get(kind, (each.apply_to,))}
-        suspects = sorted(of_kind - self._problems.keys() or of_kind, key=lambda each: (each not in self._newest, each))
+        candidates = sorted(
+            of_kind - self._problems.keys() or of_kind, key=lambda each: (each not in self._newest, each)
+        )
         before = {each: reason for each, reason in self._rejected_before.items() if each in set(every) - self._newest}
-        singles = [without([each]) for each in suspects[:MAX_OMIT_ATTEMPTS]]
+        singles = [without([each]) for each in candidates[:MAX_OMIT_ATTEMPTS]]
         both = [{**each, **before} for each in (without(()), *singles)] if before else singles
         attempts = [*both, without(of_kind), without(every if of_kind else ())]
         return [each for at, each in enumerate(attempts) if each != self._rejected and each not in attempts[:at]]

@@ -142,7 +142,7 @@ class EnvoyConfiguration:
     secrets: Mapping[Key, Resource]
 
     @property
-    def every(self) -> dict[Key, Resource]:
+    def all_resources(self) -> dict[Key, Resource]:
         """All resources that Envoy may request."""
         return {
             CLUSTERS: discovery_response("clusters", self.resources.clusters.values()),
@@ -179,9 +179,9 @@ class EnvoyManager:
     ending: bool = attrs.field(default=False, init=False)
     _wanted: EnvoyConfiguration | None = attrs.field(default=None, init=False)
     _changed: trio.Event = attrs.field(factory=trio.Event, init=False)
-    _done: int = attrs.field(default=-1, init=False)
+    _applied_serial: int = attrs.field(default=-1, init=False)
     _progress: trio.Event = attrs.field(factory=trio.Event, init=False)
-    _served: bool = attrs.field(default=False, init=False)
+    _has_served: bool = attrs.field(default=False, init=False)
 
     def want(self, resources: Resources, secrets: Mapping[Key, Resource]) -> None:
         """Set the desired configuration."""
@@ -198,7 +198,7 @@ class EnvoyManager:
     async def wait_done(self) -> None:
         """Wait until Envoy runs the desired configuration."""
         serial = self._wanted.serial if self._wanted is not None else -1
-        while self._done < serial:
+        while self._applied_serial < serial:
             await self._progress.wait()
 
     async def run(self, restarted: Callable[[], None]) -> None:
@@ -217,7 +217,7 @@ class EnvoyManager:
                 return
             restarted()
             delay = backoff.record_exit(trio.current_time() - started)
-            if backoff.exhausted and not self._served:
+            if backoff.exhausted and not self._has_served:
                 raise StartError(
                     f"Envoy does not start ({exit_reason}): {' '.join([*self.process.errors][-1:]) or 'it wrote no error'}"
                 )
@@ -226,7 +226,7 @@ class EnvoyManager:
 
     async def _run_once(self) -> str:
         """Run one Envoy until it ends. Returns how it ended."""
-        self.xds, self.process, self._done, self.waiting = XdsServer(), EnvoyProcess(), -1, STARTING
+        self.xds, self.process, self._applied_serial, self.waiting = XdsServer(), EnvoyProcess(), -1, STARTING
         exit_reason = ""
         # Every failure in this nursery is a bug. The end of an Envoy is not a failure.
         async with trio.open_nursery() as process_nursery:
@@ -260,43 +260,43 @@ class EnvoyManager:
                 self.on_rejected()
                 if wanted is not self._wanted:
                     continue
-            self._done = done
+            self._applied_serial = done
             if accepted and self.waiting:
                 await self._wait_for_stats(STARTED_STATISTICS, 1)
-                self.waiting, self._served = "", True
+                self.waiting, self._has_served = "", True
             self._progress.set()
             self._progress = trio.Event()
 
     async def change(self, xds: XdsServer, sent: SentConfiguration, wanted: EnvoyConfiguration) -> bool:
         """Replace the configuration. Returns whether Envoy has accepted it."""
-        every, known = wanted.every, sent.clusters
+        all_resources, known = wanted.all_resources, sent.clusters
         sent.clusters = clusters = {**known, **wanted.resources.clusters}
-        first = {key: each for key, each in every.items() if key[0] in {"endpoints", "secrets"}}
+        first = {key: each for key, each in all_resources.items() if key[0] in {"endpoints", "secrets"}}
         changed = [name for name, each in clusters.items() if known.get(name) != each]
         xds.show(first | {CLUSTERS: discovery_response("clusters", clusters.values())})
-        accepted = await self._settle(xds, [CLUSTERS])
+        accepted = await self._wait_accepted(xds, [CLUSTERS])
         if not accepted:
             # Otherwise each later response would contain the rejected cluster.
             sent.clusters = known
         if changed:
             xds.endpoints.repeat(name for name in changed if name in known)
             await self._wait_warm()
-        xds.show({key: each for key, each in every.items() if key != CLUSTERS})
-        if not await self._settle(xds, [LISTENERS]):
+        xds.show({key: each for key, each in all_resources.items() if key != CLUSTERS})
+        if not await self._wait_accepted(xds, [LISTENERS]):
             # Envoy does not request the routes of rejected listeners.
             return False
-        if sent.listeners != every[LISTENERS].version:
-            sent.listeners = every[LISTENERS].version
+        if sent.listeners != all_resources[LISTENERS].version:
+            sent.listeners = all_resources[LISTENERS].version
             await self._wait_warm()
-        accepted &= await self._settle(xds, [key for key in every if key[0] == "routes"])
+        accepted &= await self._wait_accepted(xds, [key for key in all_resources if key[0] == "routes"])
         if accepted:
             # Otherwise the remaining resources could still lead to removed ones.
             sent.clusters = dict(wanted.resources.clusters)
-            xds.show(every)
-            xds.keep_only(every)
+            xds.show(all_resources)
+            xds.keep_only(all_resources)
         return accepted
 
-    async def _settle(self, xds: XdsServer, keys: list[Key]) -> bool:
+    async def _wait_accepted(self, xds: XdsServer, keys: list[Key]) -> bool:
         """Wait until Envoy has received these resources, but not longer than a limit."""
         with trio.move_on_after(APPLY_TIMEOUT):
             for key in keys:

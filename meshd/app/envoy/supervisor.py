@@ -7,10 +7,10 @@ translates each accepted configuration, and Envoy requests it in parts.
 ::
 
     EnvoyDataPlane
-    ├ XdsServer      answers Envoy's requests for configuration (xds.py)
-    ├ EnvoyManager   starts, configures and restarts Envoy (process.py)
-    ├ EnvoyPatcher   applies EnvoyFilters, and loads Wasm modules (patches.py)
-    └ _watch         translates again when certificates change without a new configuration
+    ├ XdsServer        answers Envoy's requests for configuration (xds.py)
+    ├ EnvoyManager     starts, configures and restarts Envoy (process.py)
+    ├ EnvoyPatcher     applies EnvoyFilters, and loads Wasm modules (patches.py)
+    └ _watch_identity  translates again when certificates change without a new configuration
 """
 
 from __future__ import annotations
@@ -148,7 +148,7 @@ class EnvoyDataPlane:
             packed = self._translate(snapshot, self._engine.addresses)
         if self.count == AUTO:
             self.count = workers_for(snapshot.concurrency, self._max_workers)
-        self._want(snapshot, packed)
+        self._set_resources(snapshot, packed)
 
     def _planned_addresses(self, snapshot: Snapshot) -> dict[str, Address]:
         bindings = self._engine.deps.bindings.plan(snapshot.listeners)
@@ -157,7 +157,7 @@ class EnvoyDataPlane:
     def _translate(self, snapshot: Snapshot, addresses: Mapping[str, Address]) -> Resources:
         return self._translator.translate(snapshot, addresses, self._feed.identity.current)
 
-    def _want(self, snapshot: Snapshot, resources: Resources) -> None:
+    def _set_resources(self, snapshot: Snapshot, resources: Resources) -> None:
         self._snapshot, self._identity = snapshot, self._feed.identity.current
         self._metrics.adopt(snapshot)
         self._unpatched = resources
@@ -212,7 +212,7 @@ class EnvoyDataPlane:
                 envoy_nursery.start_soon(
                     ApiListener(self._manager.handle, self._deps.timers, limits=limits).serve, listener
                 )
-                envoy_nursery.start_soon(self._watch)
+                envoy_nursery.start_soon(self._watch_identity)
                 envoy_nursery.start_soon(self._patcher.run, self._send)
                 envoy_nursery.start_soon(self._send_commands)
                 envoy_nursery.start_soon(self._poll_counters)
@@ -239,7 +239,7 @@ class EnvoyDataPlane:
             await self._metrics.poll()
             if self._snapshot is not None:
                 await self._ejections.poll(self._snapshot)
-            # A page with thousands of series takes some time, but it must not take all of ours.
+            # A page with thousands of series takes long, and must not keep the processor busy.
             await trio.sleep(max(COUNT_INTERVAL, COUNT_PAUSE_FACTOR * (trio.current_time() - started)))
 
     async def _probe(self) -> None:
@@ -254,7 +254,7 @@ class EnvoyDataPlane:
             silent = trio.current_time() - responded_at >= RESTART_PERIOD
             self._engine.deps.on_problem(OWN_PROCESS, "Envoy", "Envoy does not respond" if silent else "")
 
-    async def _watch(self) -> None:
+    async def _watch_identity(self) -> None:
         while True:
             await trio.sleep(WATCH_INTERVAL)
             snapshot = self._snapshot
@@ -262,7 +262,7 @@ class EnvoyDataPlane:
                 continue
             try:
                 # The secrets also contain the banned identities.
-                self._want(snapshot, self._translate(snapshot, self._engine.addresses))
+                self._set_resources(snapshot, self._translate(snapshot, self._engine.addresses))
             except ConfigError as error:
                 logger.error("Envoy keeps its old certificate: %s", error)  # noqa: TRY400 - no bug
                 self._identity = self._feed.identity.current

@@ -131,13 +131,13 @@ class SnapshotTranslator:
 
 
 def secrets_for(
-    snapshot: Snapshot, identity: Identity | None, held: Mapping[str, SecretMaterial]
+    snapshot: Snapshot, identity: Identity | None, materials: Mapping[str, SecretMaterial]
 ) -> dict[Key, Resource]:
     """The secrets of a snapshot, if they are available."""
     found: dict[Key, Resource] = {}
     for name in secrets_of(snapshot):
         try:
-            envoy_secret = secret(name, identity, held, trust_domains=names_of_mesh(snapshot))
+            envoy_secret = secret(name, identity, materials, trust_domains=names_of_mesh(snapshot))
         except (ConfigError, IdentityError) as error:
             logger.warning("a secret is not valid: %s", error, extra={"secret": name})
             envoy_secret = None

@@ -1,6 +1,6 @@
 """``--detach``: the proxy continues in a child process, and the command ends when it serves or has failed.
 
-So `systemctl reload` has the result of a takeover as its own.
+So `systemctl reload` fails if the takeover fails.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def detach() -> Callable[[], None]:
         return report_ready
     os.close(writer)
     if not select.select([reader], [], [], READY_TIMEOUT)[0]:
-        # After SIGTERM, it would sign off the name that the old process still uses.
+        # After SIGTERM, it would unregister the name that the old process still uses.
         os.kill(child, signal.SIGKILL)
         os.waitpid(child, 0)
         raise StartError(f"--detach: the new process was not ready within {READY_TIMEOUT:g} s; its log has the reason")

@@ -74,7 +74,7 @@ class Handover:
         self._node = node
         self._identity = identity
         self._resources = resources
-        self._successor = False
+        self._has_successor = False
 
     async def run(self, directory: Path) -> None:
         """Accept successors until cancelled, or until one has taken over.
@@ -106,11 +106,11 @@ class Handover:
                 admin = str(self._resources.named.get("admin", ""))
                 pid, node = os.getpid(), self._node()
                 greeting = Greeting(
-                    self._identity, PROTOCOL, __version__, pid, self._successor, admin, node, unregisters=True
+                    self._identity, PROTOCOL, __version__, pid, self._has_successor, admin, node, unregisters=True
                 )
                 await channel.send(greeting.write())
                 request = await channel.receive()
-            if request is not None and request.data == TAKE and not self._successor:
+            if request is not None and request.data == TAKE and not self._has_successor:
                 await self._hand_over(channel)
         except ConnectionLost as error:
             logger.debug("a client has disconnected", extra={"reason": str(error)})
@@ -118,7 +118,7 @@ class Handover:
             channel.close()
 
     async def _hand_over(self, channel: Channel) -> None:
-        self._successor = True
+        self._has_successor = True
         logger.info("a successor is starting")
         response = None
         with suppress(ConnectionLost):
@@ -127,7 +127,7 @@ class Handover:
             await channel.send(HandedOverResources(self._resources.named, tuple(locks)).write(), list(locks.values()))
             response = await channel.receive()
         if response is None or response.data not in (READY, RENAMED):
-            self._successor = False
+            self._has_successor = False
             logger.warning("the successor did not start; this process continues")
             return
         self._resources.release()

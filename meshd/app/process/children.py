@@ -77,7 +77,7 @@ async def wait_exit(process: subprocess.Popen[bytes]) -> int:
     try:
         watch = os.pidfd_open(process.pid)
     except (AttributeError, OSError):
-        while (code := process.poll()) is None:  # noqa: ASYNC110 - the kernel tells nobody
+        while (code := process.poll()) is None:  # noqa: ASYNC110 - there is no notification
             await trio.sleep(POLL_INTERVAL)
         return code
     try:

@@ -71,8 +71,8 @@ def _adopt_socket(descriptor: int) -> BoundSocket:
         sock.close()
         raise StartError(f"LISTEN_FDS: {problem}")
     host, port = sock.getsockname()[:2]
-    everywhere = host == "::" and not sock.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY)
-    return BoundSocket(Address("" if everywhere else host, port), sock, lasting=True)
+    is_dual_stack = host == "::" and not sock.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY)
+    return BoundSocket(Address("" if is_dual_stack else host, port), sock, lasting=True)
 
 
 def _socket_problem(sock: socket.socket) -> str:
@@ -124,8 +124,8 @@ class Notifier:
         address, pid, watchdog_timeout = (
             environ.pop(name, "") for name in ("NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC")
         )
-        ours = watchdog_timeout.isdecimal() and pid in {"", str(os.getpid())}
-        return cls(address, int(watchdog_timeout) / 1e6 if ours else 0.0)
+        is_for_this_process = watchdog_timeout.isdecimal() and pid in {"", str(os.getpid())}
+        return cls(address, int(watchdog_timeout) / 1e6 if is_for_this_process else 0.0)
 
     async def keep_alive(self) -> None:
         """Report regularly that the event loop runs (sd_watchdog_enabled(3): after half of the time).

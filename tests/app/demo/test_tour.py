@@ -197,7 +197,7 @@ def test_every_process_has_its_own_ports(tmp_path: Path) -> None:
     assert len({member.name for member in members}) == len(members) == 16
     ports = [port for each in made.workloads for port in (each.app, each.inbound, each.outbound, each.admin)]
     assert len({*ports, made.control, made.console, made.gateway_admin}) == PORTS_NEEDED
-    assert [member.name for member in members if member.waits] == [
+    assert [member.name for member in members if member.needs_control] == [
         *(f"{each.name}.sidecar" for each in made.workloads),
         "gateway",
     ]
