@@ -11,7 +11,6 @@ import trio.testing
 
 from meshd.errors import ConfigError, ConnectionLost, MeshdError
 from meshd.net.address import Address
-from meshd.net.http.headers import RequestHead
 from meshd.net.memory import MemoryNetwork
 from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener
 from meshd.protocol.snapshot.matches import Direction, MatchKind, StringMatch
@@ -31,8 +30,7 @@ from tests.support.builders.snapshots import (
     route,
     table,
 )
-from tests.support.fakes.backends import FakeClient, answer, hang, pieces, read_answer
-from tests.support.fakes.connections import begin_request
+from tests.support.fakes.backends import FakeClient, answer, get_on, hang, pieces
 from tests.support.mesh.engine import RunningProxy, active_requests, with_backend
 
 
@@ -55,9 +53,7 @@ async def test_a_connection_lives_through_a_change_and_its_next_request_by_the_n
     client = await proxy.client.connection(proxy.address())
     for version, expected in (("1", b"one"), ("2", b"two"), ("3", b"three")):
         proxy.apply(gateway(route(DirectResponse(200, expected.decode())), version=version))
-        stream = await begin_request(client, RequestHead(b"GET", b"/", b"x"), end=True)
-        assert (await read_answer(stream)).body == expected
-        stream.finish()
+        assert (await get_on(client)).body == expected
         assert client.is_available()
     assert proxy.engine.config.snapshot.version == "3"
 
@@ -233,20 +229,17 @@ async def test_one_address_of_a_port_and_all_others(nursery, autojump_clock):
     assert await answers() == [b"10.0.0.1", b"any"]
 
 
+def one_chain(listener: str, chain: FilterChain, routes: RouteTable):
+    return assemble((Listener(listener, 80, Direction.GATEWAY, (chain,)),), (routes,), (), None, version="2")
+
+
 async def test_a_renamed_listener_keeps_its_socket(nursery, autojump_clock):
     proxy = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "one"))))
     renamed = proxy.engine.config.snapshot
     listener = renamed.listeners[0]
     chain = FilterChain("other", http=listener.chains[0].http)
     await proxy.get()
-    proxy.apply(
-        assemble(
-            (Listener("renamed", 80, Direction.GATEWAY, (chain,)),),
-            (table(route(DirectResponse(200, "two"))),),
-            (),
-            None,
-        )
-    )
+    proxy.apply(one_chain("renamed", chain, table(route(DirectResponse(200, "two")))))
     assert list(proxy.engine.addresses) == ["renamed"]
     got = await proxy.client.get(proxy.address("renamed"))
     assert got.body in (b"one", b"two")
@@ -260,12 +253,8 @@ async def test_a_connection_whose_chain_is_gone_is_served_once_more_as_before(nu
     client = await proxy.client.connection(proxy.address())
     await trio.testing.wait_all_tasks_blocked()
     chain = FilterChain("other", http=HttpManager(route_table="t"))
-    proxy.apply(
-        assemble((Listener("0.0.0.0_80", 80, Direction.GATEWAY, (chain,)),), (table(name="t"),), (), None, version="2")
-    )
-    stream = await begin_request(client, RequestHead(b"GET", b"/", b"x"), end=True)
-    assert (await read_answer(stream)).body == b"as before"
-    stream.finish()
+    proxy.apply(one_chain("0.0.0.0_80", chain, table(name="t")))
+    assert (await get_on(client)).body == b"as before"
     assert client.is_closed()
     assert (await proxy.get()).status == 404
 
@@ -344,9 +333,7 @@ async def test_handing_over_hurries_nobody(nursery, autojump_clock):
         await trio.sleep(1)
         with pytest.raises(ConnectionLost):
             await proxy.connect()
-        stream = await begin_request(asking, RequestHead(b"GET", b"/", b"example.com", length=0), end=True)
-        assert (await read_answer(stream)).status == 200
-        stream.finish()
+        assert (await get_on(asking)).status == 200
         assert asking.is_closed()
         assert not silent.is_closed()
     assert trio.current_time() - start == 5.0
@@ -362,9 +349,7 @@ async def test_a_connection_does_not_hold_the_configurations_that_it_outlives(nu
     client = await proxy.client.connection(proxy.address())
     before = weakref.ref(proxy.engine.config)
     proxy.apply(gateway(route(DirectResponse(200, "hi")), version="2"))
-    stream = await begin_request(client, RequestHead(b"GET", b"/", b"x"), end=True)
-    await read_answer(stream)
-    stream.finish()
+    await get_on(client)
     gc.collect()
     assert client.is_available()
     assert before() is None

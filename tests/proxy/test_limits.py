@@ -15,7 +15,7 @@ from meshd.net.http.limits import HttpLimits
 from meshd.proxy.limits import ConnectionsByClient, ProxyLimits
 from meshd.request.exchange import client_address_key
 from tests.support.builders.snapshots import HELLO, A, gateway_to
-from tests.support.fakes.backends import answer
+from tests.support.fakes.backends import GRPC, answer
 from tests.support.fakes.connections import receive_until_closed
 from tests.support.mesh.engine import RunningProxy
 
@@ -99,13 +99,7 @@ async def test_a_burst_is_counted_while_it_is_accepted(nursery, autojump_clock):
 @pytest.mark.parametrize("http2", [False, True], ids=["h1", "h2"])
 async def test_an_old_connection_ends_politely(nursery, autojump_clock, http2):
     proxy = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(connection_age=100))
-    release = trio.Event()
-
-    async def slow(stream, received):
-        await release.wait()
-        await answer(200, b"done")(stream, received)
-
-    await proxy.upstream(A, behaviour=slow)
+    await proxy.upstream(A, behaviour=answer(delay=111.5))
     connection = await proxy.client.connection(proxy.address(), http2=http2)
     got: list[int] = []
 
@@ -117,7 +111,6 @@ async def test_an_old_connection_ends_politely(nursery, autojump_clock, http2):
     await trio.sleep(111)
     assert 'connections_aged_total{listener="0.0.0.0_80"} 1' in proxy.metrics()
     assert got == [], "what is under way goes on"
-    release.set()
     await trio.sleep(1)
     assert got == [200]
     assert connection.is_closed()
@@ -228,12 +221,8 @@ async def test_a_slow_backend_is_not_the_clients_fault(nursery, autojump_clock):
 
 async def test_a_stream_of_grpc_may_be_silent(nursery, autojump_clock):
     proxy = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=10), backends=[A])
-    client = await proxy.client.connection(proxy.address(), http2=True)
-    stream = client.open()
-    await stream.send_head(
-        RequestHead(b"POST", b"/s/m", b"h", Headers.of([(b"content-type", b"application/grpc")]), length=None),
-        end=False,
-    )
+    head = RequestHead(b"POST", b"/s/m", b"h", Headers.of([GRPC]), length=None)
+    stream = await proxy.begin(head, end=False, http2=True)
     await trio.sleep(100)
     await stream.send(b"x", end=True)
     assert (await stream.receive_head()).status == 200

@@ -31,6 +31,7 @@ from tests.support.builders.tls import (
     FakeSecret,
     IdentityHolder,
     issue,
+    openssl_hello,
     proxy_tls,
     web_context,
     web_secret,
@@ -38,7 +39,7 @@ from tests.support.builders.tls import (
 from tests.support.fakes.backends import answer
 from tests.support.fakes.connections import cut_connections, receive_all
 from tests.support.mesh.engine import EPOCH, RunningProxy
-from tests.support.mesh.sidecars import SIDECAR, SidecarPair
+from tests.support.mesh.sidecars import SIDECAR, WEB, WEB_TLS, SidecarPair
 
 
 @pytest.mark.parametrize(
@@ -181,15 +182,11 @@ async def test_new_certificates_are_used_by_the_next_handshake(nursery, autojump
     mesh.ratings.current = issue(RATINGS)
     mesh.reviews.current = issue(REVIEWS)
     await mesh.call()
-    assert mesh.app.requests[1].headers.get(b"x-forwarded-client-cert") == mesh.app.requests[0].headers.get(
-        b"x-forwarded-client-cert"
-    ), "the connection is still good"
     cut_connections(mesh.network, 15006)
     await trio.testing.wait_all_tasks_blocked()
     await mesh.call()
-    assert mesh.app.requests[2].headers.get(b"x-forwarded-client-cert") != mesh.app.requests[0].headers.get(
-        b"x-forwarded-client-cert"
-    )
+    first, reused, renewed = (each.headers.get(b"x-forwarded-client-cert") for each in mesh.app.requests)
+    assert first == reused != renewed
 
 
 async def test_without_a_certificate_nobody_is_served_and_the_proxy_says_why(nursery, autojump_clock):
@@ -216,12 +213,8 @@ async def test_a_slow_handshake_is_bounded(nursery, autojump_clock):
 
 async def test_a_client_that_never_ends_its_handshake_is_let_go(nursery, autojump_clock):
     mesh = await SidecarPair().start(nursery)
-    incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-    context = TlsContexts(mesh.reviews, wall_clock=lambda: EPOCH).mesh_client(alpn=("istio",))
-    with suppress(ssl.SSLWantReadError):
-        context.wrap_bio(incoming, outgoing).do_handshake()
     connection = await mesh.network.machine("10.0.0.1").connect(Address("10.0.0.2", 15006))
-    await connection.send(outgoing.read())
+    await connection.send(openssl_hello(alpn=("istio",)))
     start = trio.current_time()
     with suppress(MeshdError):
         await receive_all(connection)
@@ -233,10 +226,13 @@ async def test_a_client_that_never_ends_its_handshake_is_let_go(nursery, autojum
 # Gateways.
 
 
+async def shop_gateway(nursery, tls: DownstreamTls = WEB_TLS) -> RunningProxy:
+    keys = proxy_tls(IdentityHolder(None), {WEB: web_secret("shop.example")})
+    return await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "safe")), tls=tls), tls=keys)
+
+
 async def test_a_gateway_terminates_tls(nursery, autojump_clock):
-    tls = DownstreamTls("kubernetes://web", validation="", require_client_certificate=False)
-    side = proxy_tls(IdentityHolder(None), {"kubernetes://web": web_secret("shop.example")})
-    proxy = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "safe")), tls=tls), tls=side)
+    proxy = await shop_gateway(nursery)
     assert proxy.engine.ready
     got = await proxy.get(context=web_context(), server_name="shop.example")
     assert (got.status, got.body) == (200, b"safe")
@@ -254,9 +250,7 @@ async def test_a_gateway_terminates_tls(nursery, autojump_clock):
     ],
 )
 async def test_who_means_another_protocol_is_not_answered_by_http(nursery, autojump_clock, offered, served):
-    tls = DownstreamTls("kubernetes://web", validation="", require_client_certificate=False)
-    side = proxy_tls(IdentityHolder(None), {"kubernetes://web": web_secret("shop.example")})
-    proxy = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "safe")), tls=tls), tls=side)
+    proxy = await shop_gateway(nursery)
     context = web_context()
     context.set_alpn_protocols(list(offered))
     if served:
@@ -269,9 +263,7 @@ async def test_who_means_another_protocol_is_not_answered_by_http(nursery, autoj
 
 
 async def test_a_mutual_gateway_wants_a_certificate(nursery, autojump_clock):
-    tls = DownstreamTls("kubernetes://web", validation="kubernetes://web")
-    side = proxy_tls(IdentityHolder(None), {"kubernetes://web": web_secret("shop.example")})
-    proxy = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "safe")), tls=tls), tls=side)
+    proxy = await shop_gateway(nursery, DownstreamTls(WEB, validation=WEB))
     with pytest.raises(MeshdError):
         await proxy.get(context=web_context(), server_name="shop.example")
     got = await proxy.get(context=web_context(issue(None, dns=["client"])), server_name="shop.example")
@@ -294,10 +286,7 @@ async def test_what_a_gateway_shows_is_on_its_page_and_no_key(nursery, autojump_
 
 
 async def test_a_gateway_without_its_secret_refuses_and_says_so(nursery, autojump_clock):
-    tls = DownstreamTls("kubernetes://gone", validation="", require_client_certificate=False)
-    proxy = await RunningProxy.start(
-        nursery, gateway(route(DirectResponse(200, "safe")), tls=tls), tls=proxy_tls(IdentityHolder(None))
-    )
+    proxy = await shop_gateway(nursery, attrs.evolve(WEB_TLS, certificate="kubernetes://gone"))
     with pytest.raises(MeshdError):
         await proxy.get(context=web_context(), server_name="shop.example")
     assert 'reason="tls_handshake"} 1' in proxy.metrics()
@@ -309,8 +298,6 @@ async def test_a_gateway_without_its_secret_refuses_and_says_so(nursery, autojum
 async def test_simple_tls_to_a_web_server(nursery, autojump_clock, tmp_path):
     roots = tmp_path / "roots.pem"
     roots.write_text(CA.root_pem)
-    web = issue(None, dns=["api.example"])
-    contexts = TlsContexts(IdentityHolder(None), wall_clock=lambda: EPOCH + trio.current_time())
     named = {"configmap://default/roots-cacert": FakeSecret("", "", CA.root_pem)}
     for sni, trusted, status in (
         ("api.example", {"ca_certificates": str(roots)}, 200),
@@ -322,11 +309,7 @@ async def test_simple_tls_to_a_web_server(nursery, autojump_clock, tmp_path):
         tls = UpstreamTls(TlsMode.SIMPLE, sni=sni, **trusted)
         snapshot = gateway(route(forward("c")), clusters=[cluster("c", tls=tls)], endpoints={"c": ["10.0.0.9:443"]})
         proxy = await RunningProxy.start(nursery, snapshot, tls=proxy_tls(IdentityHolder(None), named))
-        await proxy.upstream(
-            "10.0.0.9:443",
-            behaviour=answer(200, b"api"),
-            context=lambda: gateway_server(contexts, Credential(web.chain_pem, web.key_pem), alpn=("http/1.1",)),
-        )
+        await proxy.upstream("10.0.0.9:443", context=Cdn("api.example").context)
         got = await proxy.get()
         assert got.status == status
 

@@ -94,18 +94,8 @@ CASES = {
 }
 
 
-QUICK = {
-    "large answers, connection cut",
-    "no answer, streams reset",
-    "in line, connection cut",
-    "backend refuses HTTP/1.1",
-}
-
-
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "case", [case if case in QUICK else pytest.param(case, marks=pytest.mark.slow) for case in CASES]
-)
+@pytest.mark.parametrize("case", CASES)
 async def test_nothing_is_left(nursery, autojump_clock, case: str) -> None:
     clients, behaviour, upstream = CASES[case]
     proxy = await RunningProxy.start(nursery, gateway(route(forward("c")), clusters=[upstream], endpoints={"c": [A]}))

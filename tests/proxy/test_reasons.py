@@ -12,12 +12,10 @@ from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.matches import Direction
 from meshd.proxy.reasons import closed_connection_reason
 from meshd.request.exchange import ConnectionInfo
+from tests.support.builders.snapshots import service_cluster
 
 REDIS = "redis.default.svc.cluster.local"
-CLUSTERS = (
-    Cluster("BlackHoleCluster"),
-    Cluster(f"outbound|6380||{REDIS}", service=REDIS, service_name="redis", service_namespace="default", port=6380),
-)
+CLUSTERS = (Cluster("BlackHoleCluster"), service_cluster(REDIS, 6380))
 INFO = ConnectionInfo(Direction.OUTBOUND, Address("127.0.0.1", 5), Address("10.9.9.9", 5432), 5432, captured=True)
 
 

@@ -14,7 +14,6 @@ import trio
 from meshd.errors import ConfigError, ConnectionLost
 from meshd.net.abc import Connection
 from meshd.net.address import Address
-from meshd.net.memory import Wire
 from meshd.protocol.snapshot.addresses import virtual_addresses
 from meshd.protocol.snapshot.listener import HttpOverrides
 from meshd.protocol.snapshot.root import ProcessSettings, Snapshot
@@ -49,17 +48,12 @@ class Sidecar:
     async def start(cls, nursery: trio.Nursery, snapshot: Snapshot) -> Sidecar:
         problems: list[str] = []
         more = {"limits": ProxyLimits(connect=True), "on_problem": lambda *problem: problems.append(problem[2])}
-        proxy = await RunningProxy.start(nursery, snapshot, **more)
-
-        async def answer(address: str, connection: Connection) -> None:
-            await connection.send(address.encode())
+        proxy = await RunningProxy.start(nursery, snapshot, backends=HTTP_SERVERS, **more)
 
         async def serve(address: str, listener) -> None:
             while True:
-                await answer(address, await listener.accept())
+                await (await listener.accept()).send(address.encode())
 
-        for address in HTTP_SERVERS:
-            await proxy.upstream(address)
         for address in TCP_SERVERS:
             nursery.start_soon(serve, address, proxy.network.listen(Address.parse(address)))
         return cls(proxy, problems)
@@ -74,12 +68,7 @@ class Sidecar:
     async def connect(self, destination: str, data: bytes) -> Connection:
         """A captured connection."""
 
-        def mark(wire: Wire) -> None:
-            wire.captured_from = Address.parse(destination)
-
-        self.proxy.network.on_wire = mark
-        connection = await self.proxy.network.connect(OUTBOUND)
-        self.proxy.network.on_wire = None
+        connection = await self.proxy.connect_captured(OUTBOUND, Address.parse(destination))
         await connection.send(data)
         return connection
 

@@ -21,18 +21,13 @@ def serve(nursery: trio.Nursery, timers: Timers) -> Serve:
 
     def begin(handler: Handler, *, limits: HttpLimits | None = None, **options: Any) -> Served:
         client, server = memory_pair()
+        server.tls = options.pop("tls", None)
         served = Served(client, client.wire, options.pop("drain", None) or Drain(), [], trio.Event())
 
         async def run() -> None:
-            await serve_connection(
-                server,
-                handler,
-                timers=timers,
-                limits=limits or HttpLimits(),
-                drain=served.drain,
-                on_bug=served.bugs.append,
-                **options,
-            )
+            given = {"limits": limits or HttpLimits(), "drain": served.drain, "on_bug": served.bugs.append}
+            with served.scope:
+                await serve_connection(server, handler, timers=timers, **given, **options)
             served.done.set()
 
         nursery.start_soon(run)

@@ -19,7 +19,7 @@ from meshd.net.http.server import serve_connection
 from meshd.net.memory import Wire
 from meshd.net.timers import Timers
 from tests.support.fakes.backends import RawUpstream
-from tests.support.fakes.connections import LOOPBACK, receive_all, receive_body
+from tests.support.fakes.connections import LOOPBACK, receive_all, receive_body, receive_exactly
 
 Handler = Callable[[ServerStream], Awaitable[None]]
 GET = b"GET /x HTTP/1.1\r\nHost: h\r\n\r\n"
@@ -84,22 +84,13 @@ class Served:
     drain: Drain
     bugs: list[BaseException]
     done: trio.Event
+    scope: trio.CancelScope = attrs.Factory(trio.CancelScope)
 
     async def send(self, data: bytes) -> None:
         await self.client.send(data)
 
     async def read(self, size: int) -> bytes:
-        """Exactly so many bytes, or what came before the end."""
-        data = b""
-        while len(data) < size:
-            more = await self.client.receive()
-            if not more:
-                break
-            data += more
-            if len(data) > size:
-                self.client.unread(data[size:])
-                data = data[:size]
-        return data
+        return await receive_exactly(self.client, size)
 
     async def read_until(self, end: bytes) -> bytes:
         """Up to and including ``end``, or what came before the end of the stream."""
@@ -157,13 +148,28 @@ async def listen(network: Network, nursery: trio.Nursery, timers: Timers, handle
     return await nursery.start(server.run, network, LOOPBACK)
 
 
+def recording(streams: list[ServerStream], handler: Handler = ok) -> Handler:
+    return lambda stream: streams.append(stream) or handler(stream)
+
+
+async def send_back(stream: ServerStream, convert: Callable[[bytes], bytes] = bytes.upper, last: bytes = b"") -> None:
+    """Send each piece of the body back as it arrives, and end the response."""
+    while not stream.body.ended:
+        if data := await stream.body.receive():
+            await stream.send(convert(data))
+    await stream.send(last, end=True)
+
+
 def responding(head: ResponseHead, body: bytes = b"", *, end: bool = True) -> Handler:
     return lambda stream: stream.respond(head, body, end=end)
 
 
-def ok_after(event: trio.Event) -> Handler:
+def ok_after(event: trio.Event, target: bytes = b"/x") -> Handler:
+    """Requests for this target wait for the event."""
+
     async def handler(stream: ServerStream) -> None:
-        await event.wait()
+        if stream.request.target == target:
+            await event.wait()
         await ok(stream)
 
     return handler

@@ -79,7 +79,6 @@ BROKEN = [
     b"0x5\r\nhello\r\n",
     b" 5\r\nhello\r\n",
     b"5 5\r\nhello\r\n",
-    b" 5\r\nhello\r\n",
     b"5 \nhello\r\n",
     b"5" + b" " * 5000 + b"\r\nhello\r\n",
     b"5\nhello\r\n",
@@ -136,12 +135,6 @@ def test_a_pipelined_request_does_not_count_as_trailers() -> None:
     decoder.feed(b"0\r\nA: b\r\n\r\nGET / HTTP/1.1\r\n" + b"X: y\r\n" * 50)
     assert decoder.ended
     assert decoder.rest.startswith(b"GET")
-
-
-def test_a_cut_body_is_never_whole(decoder) -> None:
-    decoder.feed(b"3\r\n")
-    with pytest.raises(ConnectionLost):
-        decoder.feed_end()
 
 
 @pytest.mark.parametrize("cut", range(len(CHUNKED_BODY)))

@@ -22,7 +22,7 @@ from meshd.net.http.headers import (
     read_grpc_status,
 )
 from meshd.net.timers import Timers
-from tests.net.http.servers import Serve
+from tests.net.http.servers import Serve, send_back
 from tests.support.fakes.connections import begin_request
 
 NAMES = st.sampled_from([b"a", b"b", b"A", b"x-a", b"x-b"])
@@ -164,10 +164,7 @@ async def test_one_form(serve: Serve, nursery: trio.Nursery, timers: Timers, htt
         proof = [] if http2 else [(headers.ACCEPT, ANSWER)]
         await stream.respond(ResponseHead(101, Headers.of([*proof, (b"c", b"d")]), upgrade=b"websocket"), end=False)
         assert not stream.body.ended
-        while not stream.body.ended:
-            if data := await stream.body.receive():
-                await stream.send(data.upper())
-        await stream.send(b"bye", end=True)
+        await send_back(stream, last=b"bye")
 
     client, served = await dial(serve, handler, nursery, timers, http2=http2, upgrades=True)
     stream = await begin_request(client, ASKED, end=False)
@@ -207,10 +204,7 @@ async def test_over_http2_a_refusal_is_never_a_yes(serve: Serve, nursery: trio.N
 
 
 async def test_what_was_not_offered_is_not_asked_for(serve: Serve, nursery: trio.Nursery, timers: Timers) -> None:
-    async def handler(stream: ServerStream) -> None:
-        raise AssertionError("nothing comes")
-
-    client, served = await dial(serve, handler, nursery, timers, http2=True)
+    client, served = await dial(serve, pytest.fail, nursery, timers, http2=True)
     stream = client.open()
     with pytest.raises(UpstreamError, match="RFC 8441"):
         await stream.send_head(ASKED, end=False)

@@ -11,8 +11,8 @@ from meshd.net.http.headers import RequestHead, ResponseHead
 from meshd.net.http.limits import HttpLimits
 from meshd.net.network import SocketNetwork
 from meshd.net.timers import Timers
-from tests.net.http.servers import listen
-from tests.support.fakes.connections import receive_all
+from tests.net.http.servers import listen, send_back
+from tests.support.fakes.connections import receive_all, receive_body
 
 MANY = 3_000_000
 
@@ -20,17 +20,12 @@ MANY = 3_000_000
 async def echo_as_it_comes(stream: ServerStream) -> None:
     """Answers while it is asked: both ways at once."""
     await stream.respond(ResponseHead(200, length=None), end=False)
-    while not stream.body.ended:
-        data = await stream.body.receive()
-        if data:
-            await stream.send(data)
-    await stream.send(b"", end=True)
+    await send_back(stream, bytes)
 
 
 async def both_ways(client: ClientConnection, size: int) -> int:
     """Send and receive at once; how much came back."""
     stream = client.open()
-    received = 0
 
     async def send(stream: ClientStream) -> None:
         await stream.send_head(RequestHead(b"POST", b"/", b"h", length=None), end=False)
@@ -42,8 +37,7 @@ async def both_ways(client: ClientConnection, size: int) -> int:
         while not stream.request_bytes_sent:
             await trio.lowlevel.checkpoint()
         await stream.receive_head()
-        while not stream.body.ended:
-            received += len(await stream.body.receive())
+        received = len(await receive_body(stream))
     stream.finish()
     return received
 

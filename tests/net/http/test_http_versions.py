@@ -8,12 +8,10 @@ import attrs
 import pytest
 import trio
 
-from meshd.net.http.abc import ClientConnection, ServerStream
+from meshd.net.http.abc import ServerStream
 from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.h2.client import connect_h2
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
-from meshd.net.http.server import serve_connection
-from meshd.net.memory import memory_pair
 from meshd.net.timers import Timers
 from tests.net.http.servers import relaying
 from tests.support.fakes.connections import receive_body
@@ -65,19 +63,12 @@ async def send(stream: object, made: Message) -> None:
         await stream.send_trailers(Headers.of(made.trailers))  # type: ignore[attr-defined]
 
 
-class Setup:
-    """One relay in, one between, and a server at the end that answers as it was told."""
+class Server:
+    """Keeps its requests, and responds with ``answer``."""
 
-    def __init__(self, timers: Timers, nursery: trio.Nursery, chunk: int) -> None:
-        self.timers, self.nursery, self.chunk = timers, nursery, chunk
+    def __init__(self) -> None:
         self.seen: list[Message] = []
         self.answer = Message((b"200",), (), 0, b"", ())
-
-    def serve(self, handler: object) -> object:
-        client, server = memory_pair()
-        client.wire.chunk = self.chunk
-        self.nursery.start_soon(lambda: serve_connection(server, handler, timers=self.timers))  # type: ignore[arg-type]
-        return client
 
     async def backend(self, stream: ServerStream) -> None:
         head = stream.request
@@ -92,21 +83,25 @@ class Setup:
         if not whole:
             await send(stream, answer)
 
-    async def chain(self) -> ClientConnection:
-        last = H1ClientConnection(self.serve(self.backend))  # type: ignore[arg-type]
-        middle = await connect_h2(self.serve(relaying(last)), self.nursery, timers=self.timers)  # type: ignore[arg-type]
-        return H1ClientConnection(self.serve(relaying(middle)))  # type: ignore[arg-type]
-
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("chunk", "rounds"), [(64 * 1024, 150), (1000, 40), (7, 3)])
-async def test_messages_survive_the_journey(timers: Timers, nursery: trio.Nursery, chunk: int, rounds: int) -> None:
+async def test_messages_survive_the_journey(
+    serve, timers: Timers, nursery: trio.Nursery, chunk: int, rounds: int
+) -> None:
     rng = Random(chunk)
-    setup = Setup(timers, nursery, chunk)
-    client = await setup.chain()
+    server = Server()
+
+    def connect(handler):
+        served = serve(handler)
+        served.wire.chunk = chunk
+        return served.client
+
+    middle = await connect_h2(connect(relaying(H1ClientConnection(connect(server.backend)))), nursery, timers=timers)
+    client = H1ClientConnection(connect(relaying(middle)))
     for _ in range(rounds):
         asked = message(rng, (rng.choice((b"POST", b"PUT")), rng.choice((b"/", b"/a?b=%20")), b"H.example:80"))
-        setup.answer = message(rng, (rng.choice((b"200", b"404", b"503")),))
+        server.answer = message(rng, (rng.choice((b"200", b"404", b"503")),))
         head = RequestHead(asked.line[0], asked.line[1], asked.line[2], Headers.of(asked.fields), length=asked.length)
         assert client.is_available()
         stream = client.open()
@@ -118,6 +113,6 @@ async def test_messages_survive_the_journey(timers: Timers, nursery: trio.Nurser
         body = await receive_body(stream)
         trailers = tuple(stream.body.trailers.items()) if stream.body.trailers else ()
         stream.finish()
-        assert setup.seen.pop() == asked
+        assert server.seen.pop() == asked
         status = (b"%d" % answer.status,)
-        assert Message(status, tuple(answer.headers.items()), answer.length, body, trailers) == setup.answer
+        assert Message(status, tuple(answer.headers.items()), answer.length, body, trailers) == server.answer

@@ -10,7 +10,7 @@ from meshd.errors import ConnectionLost, DeadlineExceeded
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.headers import ResponseHead
 from meshd.net.http.limits import HttpLimits
-from tests.net.http.servers import GET, Serve, ok, ok_after_body
+from tests.net.http.servers import GET, Serve, ok, ok_after_body, responding
 
 
 async def test_an_idle_connection_is_closed(serve: Serve, autojump_clock: MockClock) -> None:
@@ -87,9 +87,7 @@ async def test_a_body_is_not_idle_while_the_server_sends(serve: Serve, autojump_
 
 async def test_a_client_that_never_reads_is_sent_away(autojump_clock: MockClock, send_to) -> None:
 
-    async def handler(stream: ServerStream) -> None:
-        await stream.respond(ResponseHead(200, length=10_000_000), bytes(10_000_000), end=True)
-
+    handler = responding(ResponseHead(200, length=10_000_000), bytes(10_000_000))
     served = await send_to(handler, GET, limits=HttpLimits(stream_idle_timeout=30))
     await served.done.wait()
     assert trio.current_time() == pytest.approx(30)

@@ -8,11 +8,12 @@ import trio
 from meshd.errors import ConnectionLost
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.h1.client import H1ClientConnection
-from meshd.net.http.headers import Headers, RequestHead, ResponseHead
+from meshd.net.http.headers import Headers, ResponseHead
 from meshd.net.http.relay import relay
 from meshd.net.memory import memory_pair
-from tests.net.http.servers import Serve, relaying, responding
+from tests.net.http.servers import Serve, recording, relaying, responding, send_back
 
+REFUSE = responding(ResponseHead(403, length=2), b"no")
 UPGRADE = b"GET /chat HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Key: k\r\n\r\n"
 SWITCHED = (
     b"HTTP/1.1 101 Switching Protocols\r\nsec-websocket-accept: a\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n"
@@ -26,11 +27,7 @@ async def shout(stream: ServerStream) -> None:
         ResponseHead(101, Headers.of([(b"sec-websocket-accept", b"a")]), upgrade=b"websocket"), end=False
     )
     await stream.send(b"hello")
-    while not stream.body.ended:
-        data = await stream.body.receive()
-        if data:
-            await stream.send(data.upper())
-    await stream.send(b"bye", end=True)
+    await send_back(stream, last=b"bye")
 
 
 @pytest.mark.parametrize("chunk", [1, 10, 1000])
@@ -103,12 +100,10 @@ async def test_nothing_is_read_ahead_of_what_was_sent(autojump_clock: object, se
 
 
 async def test_an_upgrade_that_is_not_made_is_an_ordinary_answer(serve: Serve) -> None:
-    async def no(stream: ServerStream) -> None:
-        await stream.respond(ResponseHead(403, length=2), b"no", end=True)
 
     # What is sent for the other protocol must not be read as HTTP, be it here or yet to come: the connection ends.
     for wire in (UPGRADE, UPGRADE + UPGRADE):
-        served = serve(no)
+        served = serve(REFUSE)
         await served.send(wire)
         answer = b"HTTP/1.1 403 Forbidden\r\ncontent-length: 2\r\nconnection: close\r\n\r\nno"
         assert await served.read_all() == answer
@@ -135,30 +130,20 @@ async def test_connect_is_a_tunnel(send_to) -> None:
 
 
 async def test_what_follows_a_refused_connect_is_no_request(serve: Serve) -> None:
-    seen: list[bytes] = []
-
-    async def handler(stream: ServerStream) -> None:
-        seen.append(stream.request.method)
-        await stream.respond(ResponseHead(403, length=2), b"no", end=True)
-
-    served = serve(handler)
+    streams: list[ServerStream] = []
+    served = serve(recording(streams, REFUSE))
     await served.send(b"CONNECT a:443 HTTP/1.1\r\nHost: a:443\r\n\r\nGET /inside HTTP/1.1\r\nHost: a\r\n\r\n")
     assert await served.read_all() == b"HTTP/1.1 403 Forbidden\r\ncontent-length: 2\r\nconnection: close\r\n\r\nno"
-    assert seen == [b"CONNECT"]
+    assert [each.request.method for each in streams] == [b"CONNECT"]
 
 
 async def test_requests_that_only_look_like_upgrades(serve: Serve) -> None:
-    seen: list[RequestHead] = []
-
-    async def handler(stream: ServerStream) -> None:
-        seen.append(stream.request)
-        await stream.respond(ResponseHead(204), end=True)
-
-    served = serve(handler)
+    streams: list[ServerStream] = []
+    served = serve(recording(streams, responding(ResponseHead(204))))
     await served.send(
         b"GET / HTTP/1.1\r\nHost: h\r\nUpgrade: websocket\r\n\r\n"
         b"GET / HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: h2c\r\n\r\n"
     )
     for _ in range(2):
         await served.read_until(b"\r\n\r\n")
-    assert [head.upgrade for head in seen] == [b"", b""]
+    assert [each.request.upgrade for each in streams] == [b"", b""]

@@ -18,7 +18,7 @@ from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.server import serve_connection
 from meshd.net.memory import memory_pair
 from meshd.net.timers import Timers
-from tests.net.http.servers import GET, Serve, echo, ok, ok_after
+from tests.net.http.servers import GET, Serve, echo, ok, ok_after, recording
 from tests.support.fakes.connections import begin_request
 
 
@@ -44,10 +44,8 @@ async def test_http1_is_refused_where_only_http2_is_spoken(send_to) -> None:
 
 
 @pytest.mark.parametrize(("alpn", "is_h2"), [("h2", True), ("istio-h2", True), ("http/1.1", False), ("", False)])
-async def test_alpn_decides(timers: Timers, nursery: trio.Nursery, alpn: str, is_h2: bool) -> None:
-    client, server = memory_pair()
-    server.tls = TlsInfo("TLSv1.3", "x", alpn, "", "")
-    nursery.start_soon(lambda: serve_connection(server, echo, timers=timers))
+async def test_alpn_decides(serve: Serve, timers: Timers, nursery: trio.Nursery, alpn: str, is_h2: bool) -> None:
+    client = serve(echo, tls=TlsInfo("TLSv1.3", "x", alpn, "", "")).client
     if is_h2:
         connection = await connect_h2(client, nursery, timers=timers)
         stream = await begin_request(connection, RequestHead(b"GET", b"/", b"h"), end=True)
@@ -59,20 +57,13 @@ async def test_alpn_decides(timers: Timers, nursery: trio.Nursery, alpn: str, is
         assert (await client.receive()).startswith(b"HTTP/1.1 200")
 
 
-async def test_tls_makes_the_scheme_https(timers: Timers, nursery: trio.Nursery) -> None:
-    client, server = memory_pair()
-    server.tls = TlsInfo("TLSv1.3", "x", "", "", "")
-    schemes: list[bytes] = []
-
-    async def handler(stream: ServerStream) -> None:
-        schemes.append(stream.request.scheme)
-        await ok(stream)
-
-    nursery.start_soon(lambda: serve_connection(server, handler, timers=timers))
+async def test_tls_makes_the_scheme_https(serve: Serve) -> None:
+    streams: list[ServerStream] = []
+    served = serve(recording(streams), tls=TlsInfo("TLSv1.3", "x", "", "", ""))
     for target in (b"/", b"https://a/"):
-        await client.send(b"GET %b HTTP/1.1\r\nHost: h\r\n\r\n" % target)
-        assert b"200" in await client.receive()
-    assert schemes == [b"https", b"https"]
+        await served.send(b"GET %b HTTP/1.1\r\nHost: h\r\n\r\n" % target)
+        assert b"200" in await served.client.receive()
+    assert [each.request.scheme for each in streams] == [b"https", b"https"]
 
 
 async def test_draining_closes_idle_connections_at_once(serve: Serve) -> None:
@@ -162,53 +153,29 @@ async def test_a_bug_is_logged_unless_somebody_wants_it(
     assert "a handler failed" in caplog.text
 
 
-async def test_cancelling_closes_at_once(timers: Timers, nursery: trio.Nursery) -> None:
-    for begun in (b"", GET[:10], GET):
-        client, server = memory_pair()
-        scope = trio.CancelScope()
-
-        async def forever(stream: ServerStream) -> None:
-            del stream
-            await trio.sleep_forever()
-
-        async def run(server: Connection = server, scope: trio.CancelScope = scope) -> None:
-            with scope:
-                await serve_connection(server, forever, timers=timers)
-
-        nursery.start_soon(run)
-        if begun:
-            await client.send(begun)
-        await trio.testing.wait_all_tasks_blocked()
-        scope.cancel()
-        assert await client.receive() == b""
-        assert server.closed
+@pytest.mark.parametrize("begun", [b"", GET[:10], GET])
+async def test_cancelling_closes_at_once(send_to, begun: bytes) -> None:
+    served = await send_to(ok_after(trio.Event()), begun)
+    await trio.testing.wait_all_tasks_blocked()
+    served.scope.cancel()
+    assert await served.client.receive() == b""
+    assert served.wire.server.closed
 
 
 @pytest.mark.parametrize("ask", [b"GET / HTTP/1.0\r\nHost: h\r\n\r\n", b"CONNECT a:1 HTTP/1.1\r\nHost: a:1\r\n\r\n"])
-async def test_what_was_cancelled_half_way_does_not_look_whole(
-    timers: Timers, nursery: trio.Nursery, ask: bytes
-) -> None:
+async def test_what_was_cancelled_half_way_does_not_look_whole(send_to, ask: bytes) -> None:
     """These bodies end with the connection, so its end must not be an orderly one."""
-    client, server = memory_pair()
-    scope = trio.CancelScope()
 
     async def handler(stream: ServerStream) -> None:
         await stream.respond(ResponseHead(200, length=None), end=False)
         await stream.send(b"half")
         await trio.sleep_forever()
 
-    async def run() -> None:
-        with scope:
-            await serve_connection(server, handler, timers=timers, accept_http_10=True)
-
-    nursery.start_soon(run)
-    await client.send(ask)
-    received = b""
-    while not received.endswith(b"half"):
-        received += await client.receive()
-    scope.cancel()
+    served = await send_to(handler, ask, accept_http_10=True)
+    await served.read_until(b"half")
+    served.scope.cancel()
     with pytest.raises(ConnectionLost):
-        await client.receive()
+        await served.client.receive()
 
 
 @attrs.define

@@ -14,7 +14,7 @@ from meshd.net.http.abc import ServerStream
 from meshd.net.http.h1 import parser
 from meshd.net.http.limits import HttpLimits
 from tests.net.http.heads import request_head
-from tests.net.http.servers import Serve, Served, ok_after_body
+from tests.net.http.servers import Serve, Served, ok_after_body, recording
 from tests.support.fakes.http2 import POST, REQUEST
 
 LIMITS = HttpLimits(header_timeout=10, idle_timeout=10, stream_idle_timeout=10)
@@ -46,13 +46,9 @@ async def fuzz_h1(serve: Serve, seed: int, rounds: int) -> int:
     for _ in range(rounds):
         handled: list[ServerStream] = []
 
-        async def handler(stream: ServerStream, handled: list[ServerStream] = handled) -> None:
-            handled.append(stream)
-            await ok_after_body(stream)
-
         raw = request_head(rng)
         body = rng.choice((b"", b"hello", b"5\r\nhello\r\n0\r\n\r\n", rng.randbytes(30)))
-        served = serve(handler, limits=LIMITS)
+        served = serve(recording(handled, ok_after_body), limits=LIMITS)
         served.wire.chunk = rng.choice((3, 64, 65536))
         answer = await feed(served, raw + body, end=True)
         await served.done.wait()

@@ -13,12 +13,22 @@ from tests.support.mesh.control import Launch, RunningAgent, RunningControl, Wal
 
 
 @pytest.fixture
+def virtual_time(request: pytest.FixtureRequest, autojump_clock: trio.testing.MockClock) -> None:
+    """Lets a fixture request virtual time: pytest-trio itself uses only a clock among the parameters of a test."""
+
+    def run(test, **options):
+        return trio.run(test, **options | {"clock": autojump_clock})
+
+    request.node.add_marker(pytest.mark.trio(run=run), append=False)
+
+
+@pytest.fixture
 def network() -> MemoryNetwork:
     return MemoryNetwork()
 
 
 @pytest.fixture
-async def clock() -> WallClock:
+async def clock(virtual_time: None) -> WallClock:
     return WallClock()
 
 
@@ -33,9 +43,11 @@ async def control(network: MemoryNetwork, clock: WallClock, tmp_path: Path, nurs
 @pytest.fixture
 def launch(network: MemoryNetwork, clock: WallClock, nursery: trio.Nursery) -> Callable[..., RunningAgent]:
     def launch(control: RunningControl | None = None, /, **options: object) -> RunningAgent:
-        """Start an agent; with ``control``, it has a new token and the roots of this control plane."""
+        """Start an agent; with ``control``, it has the roots of this control plane and by default a new token."""
         if control is not None:
-            options |= {"token": control.token(), "trust_bundle": control.authority.bundle.pem}
+            options = {"trust_bundle": control.authority.bundle.pem} | options
+            if "token" not in options:
+                options["token"] = control.token()
         running = make_agent(network, clock, **options)  # type: ignore[arg-type]
         nursery.start_soon(running.run)
         return running

@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 import trio
-from trio.testing import MockClock
 
 from meshd.control.registry.status import Node, NodeKey
 from meshd.control.sources.sidecars.workloads import Workload
@@ -52,11 +51,7 @@ def give(control: RunningControl, encoded: Encoded) -> None:
 
 @pytest.mark.slow
 async def test_what_it_may_do_without_is_left_aside_and_told_once(
-    control: RunningControl,
-    launch: Launch,
-    autojump_clock: MockClock,
-    tmp_path: Path,
-    caplog: pytest.LogCaptureFixture,
+    control: RunningControl, launch: Launch, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     sidecar = launch(control, state_dir=tmp_path / "state")
     await trio.sleep(1)
@@ -70,7 +65,7 @@ async def test_what_it_may_do_without_is_left_aside_and_told_once(
 
 
 async def test_what_it_may_not_do_without_is_refused_and_the_control_plane_hears_why(
-    control: RunningControl, autojump_clock: MockClock, sidecar: RunningAgent
+    control: RunningControl, sidecar: RunningAgent
 ) -> None:
     future = of_the_future(later=1)
     give(control, future)
@@ -93,7 +88,7 @@ async def test_what_it_may_not_do_without_is_refused_and_the_control_plane_hears
 
 @pytest.mark.slow
 async def test_a_control_plane_is_told_what_it_knows(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+    control: RunningControl, launch: Launch, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     new = (Feature("service ports", FORMAT, "Registration.service_port", protects=False),)
     written: list[int] = []
@@ -122,7 +117,7 @@ async def test_a_control_plane_is_told_what_it_knows(
 
 @pytest.mark.slow
 async def test_a_group_is_named_from_the_start_and_only_to_those_who_know_groups(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+    control: RunningControl, launch: Launch, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Policies select by a group's labels: without them more would get through."""
     registration = Registration(service="reviews", app_port=9080, group="vms")

@@ -41,9 +41,7 @@ async def start(control: RunningControl, launch: Launch, proxy: Proxy) -> Runnin
 
 
 @pytest.mark.slow
-async def test_what_it_has_seen_is_told_once(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock
-) -> None:
+async def test_what_it_has_seen_is_told_once(control: RunningControl, launch: Launch) -> None:
     proxy = Proxy()
     await start(control, launch, proxy)
     await trio.sleep(100)
@@ -54,9 +52,7 @@ async def test_what_it_has_seen_is_told_once(
 
 
 @pytest.mark.slow
-async def test_reports_come_as_often_as_they_are_wanted(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock
-) -> None:
+async def test_reports_come_as_often_as_they_are_wanted(control: RunningControl, launch: Launch) -> None:
     proxy = Proxy()
     await start(control, launch, proxy)
     for _ in range(600):
@@ -67,9 +63,7 @@ async def test_reports_come_as_often_as_they_are_wanted(
     assert registrations <= 9, "these come no more often for it"
 
 
-async def test_who_leaves_tells_of_its_last_requests(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock
-) -> None:
+async def test_who_leaves_tells_of_its_last_requests(control: RunningControl, launch: Launch) -> None:
     """They end after it has left, lest others come to be asked."""
     sidecar = await start(control, launch, Proxy(0))
     sidecar.scope.cancel()
@@ -84,9 +78,7 @@ async def test_who_leaves_tells_of_its_last_requests(
 
 
 @pytest.mark.slow
-async def test_much_is_told_in_several_messages(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock
-) -> None:
+async def test_much_is_told_in_several_messages(control: RunningControl, launch: Launch) -> None:
     proxy = Proxy(MAX_REPORT_ROWS + 1, "a" * 200)
     await start(control, launch, proxy)
     await trio.sleep(10)
@@ -96,9 +88,7 @@ async def test_much_is_told_in_several_messages(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("older", [True, False])
-async def test_nothing_is_lost_while_nobody_takes_it(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock, older: bool
-) -> None:
+async def test_nothing_is_lost_while_nobody_takes_it(control: RunningControl, launch: Launch, older: bool) -> None:
     """A control plane of an older release is not asked at all."""
 
     async def interfere(stream: ServerStream) -> bool:
@@ -127,7 +117,7 @@ async def test_nothing_is_lost_while_nobody_takes_it(
 
 @pytest.mark.slow
 async def test_calls_are_counted_before_a_control_plane_responds(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock, tmp_path: Path
+    control: RunningControl, launch: Launch, tmp_path: Path
 ) -> None:
     """After a restart, the proxy serves with its stored configuration. It also has the names that rules compare."""
     names = b'{"headers":["end-user"]}'

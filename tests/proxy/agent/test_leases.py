@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 import trio
-from trio.testing import MockClock
 
 from meshd.errors import MeshdError
 from meshd.protocol.snapshot.filters import Quota, Quotas
@@ -31,9 +30,7 @@ def asked(control: RunningControl) -> int:
 
 
 @pytest.mark.slow
-async def test_what_is_asked_together_goes_together(
-    control: RunningControl, agent: RunningAgent, autojump_clock: MockClock
-) -> None:
+async def test_what_is_asked_together_goes_together(control: RunningControl, agent: RunningAgent) -> None:
     granted: list[int] = []
 
     async def ask(allowance: Allowance, key: str) -> None:
@@ -48,9 +45,7 @@ async def test_what_is_asked_together_goes_together(
 
 
 @pytest.mark.slow
-async def test_a_proxy_asks_no_more_often_than_it_may(
-    control: RunningControl, agent: RunningAgent, autojump_clock: MockClock
-) -> None:
+async def test_a_proxy_asks_no_more_often_than_it_may(control: RunningControl, agent: RunningAgent) -> None:
     began = trio.current_time()
     for _ in range(200):
         await agent.agent.pool.request_leases(
@@ -61,7 +56,7 @@ async def test_a_proxy_asks_no_more_often_than_it_may(
 
 @pytest.mark.slow
 async def test_without_a_control_plane_it_is_told_soon(
-    control: RunningControl, agent: RunningAgent, nursery: trio.Nursery, autojump_clock: MockClock
+    control: RunningControl, agent: RunningAgent, nursery: trio.Nursery
 ) -> None:
     await agent.agent.pool.request_leases(PLANS, [LeaseReport("a", "1", used=7)])
     await trio.sleep(1)
@@ -78,9 +73,7 @@ async def test_without_a_control_plane_it_is_told_soon(
 
 
 @pytest.mark.slow
-async def test_one_who_gives_up_spoils_it_for_nobody(
-    control: RunningControl, agent: RunningAgent, autojump_clock: MockClock
-) -> None:
+async def test_one_who_gives_up_spoils_it_for_nobody(control: RunningControl, agent: RunningAgent) -> None:
     async def ask() -> None:
         assert await agent.agent.pool.request_leases(PLANS, [LeaseReport("a", "1")])
 
@@ -92,8 +85,6 @@ async def test_one_who_gives_up_spoils_it_for_nobody(
 
 
 @pytest.mark.slow
-async def test_what_is_not_ours_is_refused_with_a_reason(
-    control: RunningControl, agent: RunningAgent, autojump_clock: MockClock
-) -> None:
+async def test_what_is_not_ours_is_refused_with_a_reason(control: RunningControl, agent: RunningAgent) -> None:
     with pytest.raises(MeshdError, match="has no shared limit 'Quota other/plans'"):
         await agent.agent.pool.request_leases(Allowance("Quota other/plans", 1, period="day"), [LeaseReport("a", "1")])

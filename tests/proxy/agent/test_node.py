@@ -11,7 +11,6 @@ from random import Random
 import attrs
 import pytest
 import trio
-from trio.testing import MockClock
 
 from meshd.app.control.ca import rotation_steps
 from meshd.certs.authority import Lifetimes, Subject
@@ -25,7 +24,7 @@ from meshd.control.ca.bans import IDENTITY, NODE, Ban
 from meshd.errors import IdentityError, StartError
 from meshd.net import clock_jumps
 from meshd.net.address import Address
-from meshd.net.memory import MemoryNetwork, StaticResolver
+from meshd.net.memory import StaticResolver
 from meshd.net.token_bucket import Rate
 from meshd.protocol.messages.node import Entry, Selectors
 from meshd.proxy.agent import node_svids
@@ -39,30 +38,22 @@ LIFE = 240.0
 PAYMENTS = "spiffe://cluster.local/ns/shop/sa/payments"
 
 
-@pytest.fixture
-def make(network: MemoryNetwork, clock: WallClock, control: RunningControl) -> Callable[..., NodeAgent]:
-    def make(token: str = "", *, file: NodeFile | None = None, **settings: object) -> NodeAgent:
-        settings = {"node": "", "trust_bundle": control.authority.bundle.pem, **settings}
-        config = AgentConfig(control=Address("control", CONTROL.port), token=token, **settings)  # type: ignore[arg-type]
-        resolver = StaticResolver({"control": (CONTROL.host,)})
-        agent = NodeAgent(config, AgentDependencies(network, resolver, Random(3), LocalKeyMaker(), clock), file=file)
-        agent.load()
-        return agent
-
-    return make
+def make_agent(control: RunningControl, token: str = "", *, file=None, **settings: object) -> NodeAgent:
+    settings = {"node": "", "trust_bundle": control.authority.bundle.pem, **settings}
+    config = AgentConfig(control=Address("control", CONTROL.port), token=token, **settings)  # type: ignore[arg-type]
+    resolver = StaticResolver({"control": (CONTROL.host,)})
+    dependencies = AgentDependencies(control.network, resolver, Random(3), LocalKeyMaker(), control.clock)
+    agent = NodeAgent(config, dependencies, file=file)
+    agent.load()
+    return agent
 
 
-@pytest.fixture
-def start(control: RunningControl, make: Callable[..., NodeAgent], nursery: trio.Nursery):
+def start_agent(control: RunningControl, nursery: trio.Nursery, *identities) -> NodeAgent:
     """Publish identities, and run the agent of the machine web-1."""
-
-    def start(*identities) -> NodeAgent:
-        control.publish_identities(*identities)
-        agent = make(control.tokens.create("", "", node="web-1")[1])
-        nursery.start_soon(agent.run)
-        return agent
-
-    return start
+    control.publish_identities(*identities)
+    agent = make_agent(control, control.tokens.create("", "", node="web-1")[1])
+    nursery.start_soon(agent.run)
+    return agent
 
 
 async def until(agent: NodeAgent, holds: Callable[[KeyringSnapshot], bool], seconds: float = 100) -> KeyringSnapshot:
@@ -78,8 +69,8 @@ def has(*names: str) -> Callable[[KeyringSnapshot], bool]:
 
 
 @pytest.mark.slow
-async def test_a_machine_gets_the_keys_of_its_workloads(control: RunningControl, start, autojump_clock) -> None:
-    agent = start(workload_identity("payments"), workload_identity("elsewhere", "db-*"))
+async def test_a_machine_gets_the_keys_of_its_workloads(control: RunningControl, nursery: trio.Nursery) -> None:
+    agent = start_agent(control, nursery, workload_identity("payments"), workload_identity("elsewhere", "db-*"))
     held = await until(agent, has("shop/payments"))
     assert (agent.node, agent.waiting_for(), held.trust_domain) == ("web-1", "", "cluster.local")
     assert held.entries == (Entry("shop/payments", PAYMENTS, Selectors(users=("payments",))),)
@@ -110,19 +101,10 @@ async def test_a_machine_gets_the_keys_of_its_workloads(control: RunningControl,
 
 @pytest.mark.slow
 async def test_keys_are_renewed_and_never_shown_when_expired(
-    network: MemoryNetwork, clock: WallClock, tmp_path: Path, nursery: trio.Nursery, autojump_clock: MockClock
+    clock: WallClock, nursery: trio.Nursery, start_control
 ) -> None:
-    control = RunningControl(network, tmp_path / "short", clock, lifetimes=Lifetimes(default=LIFE))
-    await control.start(nursery)
-    control.publish_identities(workload_identity("payments"))
-    config = AgentConfig(
-        control=CONTROL,
-        node="web-1",
-        token=control.tokens.create("", "", node="web-1")[1],
-        trust_bundle=control.authority.bundle.pem,
-    )
-    agent = NodeAgent(config, AgentDependencies(network, StaticResolver({}), Random(3), LocalKeyMaker(), clock))
-    nursery.start_soon(agent.run)
+    control = await start_control(lifetimes=Lifetimes(default=LIFE))
+    agent = start_agent(control, nursery, workload_identity("payments"))
     first = (await until(agent, has("shop/payments"))).identities["shop/payments"]
     for _ in range(2):
         await trio.sleep(LIFE)
@@ -138,33 +120,27 @@ async def test_keys_are_renewed_and_never_shown_when_expired(
 
 
 @pytest.mark.slow
-async def test_a_restart_needs_no_token(
-    control: RunningControl, make: Callable[..., NodeAgent], nursery: trio.Nursery, tmp_path: Path
-) -> None:
+async def test_a_restart_needs_no_token(control: RunningControl, nursery: trio.Nursery, tmp_path: Path) -> None:
     control.publish_identities(workload_identity("payments"))
-    first = make(control.tokens.create("", "", node="web-1")[1], state_dir=tmp_path / "agent")
+    first = make_agent(control, control.tokens.create("", "", node="web-1")[1], state_dir=tmp_path / "agent")
     async with trio.open_nursery() as life:
         life.start_soon(first.run)
         await until(first, has("shop/payments"))
         life.cancel_scope.cancel()
     first.close()
     assert b"ns/shop" not in b"".join(path.read_bytes() for path in (tmp_path / "agent").rglob("*") if path.is_file())
-    second = make(state_dir=tmp_path / "agent")
+    second = make_agent(control, state_dir=tmp_path / "agent")
     nursery.start_soon(second.run)
     await until(second, has("shop/payments"))
     assert second.node == "web-1"
 
 
 async def test_keys_that_are_kept_outlive_a_restart_without_a_control_plane(
-    control: RunningControl,
-    make: Callable[..., NodeAgent],
-    nursery: trio.Nursery,
-    tmp_path: Path,
-    autojump_clock: MockClock,
+    control: RunningControl, nursery: trio.Nursery, tmp_path: Path
 ) -> None:
     control.publish_identities(workload_identity("payments"))
     file = NodeFile(tmp_path / "keys.json")
-    first = make(control.tokens.create("", "", node="web-1")[1], state_dir=tmp_path / "agent", file=file)
+    first = make_agent(control, control.tokens.create("", "", node="web-1")[1], state_dir=tmp_path / "agent", file=file)
     async with trio.open_nursery() as life:
         life.start_soon(first.run)
         before = await until(first, has("shop/payments"))
@@ -173,13 +149,13 @@ async def test_keys_that_are_kept_outlive_a_restart_without_a_control_plane(
     first.close()
     await control.stop()
     assert stat.S_IMODE((tmp_path / "keys.json").stat().st_mode) == 0o600
-    second = make(state_dir=tmp_path / "agent", file=file)
+    second = make_agent(control, state_dir=tmp_path / "agent", file=file)
     assert second.snapshot.identities == before.identities
     assert (second.snapshot.entries, second.snapshot.jwks, second.waiting_for()) == (before.entries, before.jwks, "")
     second.close()
     # What is no such file, or has ended since, is nothing.
     (tmp_path / "keys.json").write_text("{}")
-    assert make(state_dir=tmp_path / "agent", file=file).snapshot.entries == ()
+    assert make_agent(control, state_dir=tmp_path / "agent", file=file).snapshot.entries == ()
 
 
 @pytest.mark.parametrize(
@@ -190,22 +166,18 @@ async def test_keys_that_are_kept_outlive_a_restart_without_a_control_plane(
         ("", "no proof of its name. Create a token"),
     ],
 )
-async def test_who_cannot_join_is_told_why(
-    control: RunningControl, make: Callable[..., NodeAgent], node: str, words: str
-) -> None:
+async def test_who_cannot_join_is_told_why(control: RunningControl, node: str, words: str) -> None:
     tokens = {"workload": control.token(), "other": control.tokens.create("", "", node="web-2")[1], "": ""}
-    agent = make(tokens[node], node="web-1" if node == "other" else "")
+    agent = make_agent(control, tokens[node], node="web-1" if node == "other" else "")
     with pytest.raises(StartError, match=words):
         await agent.run()
     assert agent.node == ""
 
 
 @pytest.mark.slow
-async def test_tokens(
-    control: RunningControl, make: Callable[..., NodeAgent], nursery: trio.Nursery, autojump_clock: MockClock
-) -> None:
+async def test_tokens(control: RunningControl, nursery: trio.Nursery) -> None:
     control.publish_identities(workload_identity("payments"))
-    agent = make(control.tokens.create("", "", node="web-1")[1])
+    agent = make_agent(control, control.tokens.create("", "", node="web-1")[1])
     entry = Entry("shop/payments", PAYMENTS, Selectors(users=("payments",)))
     with pytest.raises(IdentityError, match="does not exist any more"):
         await agent.token(entry, ("db",))
@@ -231,8 +203,8 @@ async def test_tokens(
         await agent.token(entry, ())
 
 
-async def test_a_banned_machine_has_nothing_to_give(control: RunningControl, autojump_clock: MockClock, start) -> None:
-    agent = start(workload_identity("payments"))
+async def test_a_banned_machine_has_nothing_to_give(control: RunningControl, nursery: trio.Nursery) -> None:
+    agent = start_agent(control, nursery, workload_identity("payments"))
     await until(agent, has("shop/payments"))
     # The log names the machine with each certificate, so that all of them can be taken back.
     assert {each.node for each in unexpired_certificates(control.state / "audit.log", control.clock())} == {"web-1"}
@@ -245,8 +217,8 @@ async def test_a_banned_machine_has_nothing_to_give(control: RunningControl, aut
     await until(agent, has("shop/payments"))
 
 
-async def test_a_banned_identity_is_not_handed_out(control: RunningControl, autojump_clock: MockClock, start) -> None:
-    agent = start(workload_identity("payments"), workload_identity("orders"))
+async def test_a_banned_identity_is_not_handed_out(control: RunningControl, nursery: trio.Nursery) -> None:
+    agent = start_agent(control, nursery, workload_identity("payments"), workload_identity("orders"))
     await until(agent, has("shop/payments", "shop/orders"))
     bans = control.authority.bans
     bans.add(Ban(IDENTITY, PAYMENTS, control.clock()))
@@ -262,9 +234,9 @@ async def test_a_banned_identity_is_not_handed_out(control: RunningControl, auto
 
 
 async def test_keys_of_other_domains_come_with_what_a_machine_may_have(
-    control: RunningControl, autojump_clock: MockClock, start
+    control: RunningControl, nursery: trio.Nursery
 ) -> None:
-    agent = start(workload_identity("payments"))
+    agent = start_agent(control, nursery, workload_identity("payments"))
     await until(agent, has("shop/payments"))
     assert control.authority.set_federated_trust(FederatedTrust(tokens=(("partner.example", '{"keys":[]}'),)))
     control.publisher.wake()
@@ -297,10 +269,10 @@ async def test_roots_of_other_domains_are_handed_on(control: RunningControl) -> 
 
 @pytest.mark.slow
 async def test_one_entry_does_not_use_up_the_tokens_of_a_machine(
-    control: RunningControl, monkeypatch: pytest.MonkeyPatch, start
+    control: RunningControl, monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery
 ) -> None:
     monkeypatch.setattr(node_svids, "TOKEN_RATE", Rate(1.0, 2.0))
-    agent = start(workload_identity("payments"), workload_identity("orders"))
+    agent = start_agent(control, nursery, workload_identity("payments"), workload_identity("orders"))
     orders, payments = (await until(agent, has("shop/orders", "shop/payments"))).entries
     for audience in ("a", "b"):
         await agent.token(payments, (audience,))
@@ -312,9 +284,9 @@ async def test_one_entry_does_not_use_up_the_tokens_of_a_machine(
 
 @pytest.mark.slow
 async def test_workloads_get_new_certificates_when_their_root_is_removed(
-    control: RunningControl, clock: WallClock, start, autojump_clock: MockClock
+    control: RunningControl, clock: WallClock, nursery: trio.Nursery
 ) -> None:
-    agent = start(workload_identity("payments"))
+    agent = start_agent(control, nursery, workload_identity("payments"))
     before = (await until(agent, has("shop/payments"))).identities["shop/payments"]
     steps = rotation_steps(control.state, "cluster.local", clock)
     for step in (steps.prepare, lambda: steps.activate(force=True), lambda: steps.forget(force=True)):
@@ -328,11 +300,7 @@ async def test_workloads_get_new_certificates_when_their_root_is_removed(
     assert accept(found.key_pem, found.chain_pem, found.bundle_pem).serial != before.serial
 
 
-async def test_programs_get_valid_keys_soon_after_a_jump_of_the_clock(
-    network, clock, tmp_path, nursery, autojump_clock
-) -> None:
-    control = RunningControl(network, tmp_path / "jumps", clock)
-    await control.start(nursery)
+async def test_programs_get_valid_keys_soon_after_a_jump_of_the_clock(control, network, clock, nursery) -> None:
     control.publish_identities(workload_identity("payments"))
 
     async def prove(_channel):

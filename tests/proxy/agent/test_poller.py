@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 import trio
-from trio.testing import MockClock
 
 from meshd.certs.authority import Subject
 from meshd.certs.x509.ca_keys import make_root
@@ -81,19 +80,10 @@ GARBAGE = {
 }
 
 
-QUICK = {"truncated JSON", "no end", "no answer", "a redirect", "another mesh's configuration"}
-
-
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "what", [what if what in QUICK else pytest.param(what, marks=pytest.mark.slow) for what in GARBAGE]
-)
+@pytest.mark.parametrize("what", GARBAGE)
 async def test_garbage_is_refused_as_a_whole(
-    what: str,
-    control: RunningControl,
-    autojump_clock: MockClock,
-    caplog: pytest.LogCaptureFixture,
-    sidecar: RunningAgent,
+    what: str, control: RunningControl, caplog: pytest.LogCaptureFixture, sidecar: RunningAgent
 ) -> None:
     control.interfere = at_path("/v1/config", GARBAGE[what])
     # The poll that waits already gets an honest answer; the next ones do not.
@@ -130,7 +120,7 @@ async def test_garbage_is_refused_as_a_whole(
     ],
 )
 async def test_wrong_parts_leave_the_last_good_configuration(
-    parts: Respond, control: RunningControl, launch: Launch, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+    parts: Respond, control: RunningControl, launch: Launch, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Then they do not come with the manifest.
     monkeypatch.setattr("meshd.proxy.agent.poller.MAX_INLINE_SIZE", 0)
@@ -147,9 +137,7 @@ async def test_wrong_parts_leave_the_last_good_configuration(
 
 
 @pytest.mark.slow
-async def test_unchanged_without_waiting_does_not_keep_us_busy(
-    control: RunningControl, autojump_clock: MockClock, sidecar: RunningAgent
-) -> None:
+async def test_unchanged_without_waiting_does_not_keep_us_busy(control: RunningControl, sidecar: RunningAgent) -> None:
     control.interfere = at_path("/v1/config", fixed_response(304, etag=f'"{sidecar.agent.status.version}"'))
     await trio.sleep(40)
     control.requests.clear()
@@ -160,7 +148,7 @@ async def test_unchanged_without_waiting_does_not_keep_us_busy(
 
 
 async def test_an_older_answer_of_the_same_control_plane_is_refused(
-    control: RunningControl, autojump_clock: MockClock, sidecar: RunningAgent
+    control: RunningControl, sidecar: RunningAgent
 ) -> None:
     old = control.publisher.current(next(iter(control.nodes)).scope)
     assert old is not None
@@ -187,7 +175,7 @@ async def test_an_older_answer_of_the_same_control_plane_is_refused(
     ],
 )
 async def test_garbage_for_a_certificate_ends_the_start_with_one_line(
-    reply: bytes, control: RunningControl, launch: Launch, autojump_clock: MockClock
+    reply: bytes, control: RunningControl, launch: Launch
 ) -> None:
     control.interfere = at_path("/v1/certificates", fixed_response(200, reply))
     sidecar = launch(control)
@@ -196,9 +184,7 @@ async def test_garbage_for_a_certificate_ends_the_start_with_one_line(
     assert "\n" not in str(sidecar.failure)
 
 
-async def test_a_certificate_for_another_key_is_refused(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock
-) -> None:
+async def test_a_certificate_for_another_key_is_refused(control: RunningControl, launch: Launch) -> None:
     other = control.authority.make_identity(Subject("spiffe://cluster.local/ns/default/sa/reviews"))
     body = write(CertificateResponse(other.chain_pem, other.bundle_pem, "cluster.local", other.spiffe_id))
     control.interfere = at_path("/v1/certificates", fixed_response(200, body))
@@ -208,7 +194,7 @@ async def test_a_certificate_for_another_key_is_refused(
 
 
 async def test_alien_roots_do_not_replace_ours(
-    control: RunningControl, clock: WallClock, autojump_clock: MockClock, sidecar: RunningAgent
+    control: RunningControl, clock: WallClock, sidecar: RunningAgent
 ) -> None:
     alien = make_root("cluster.local", clock())
     control.interfere = at_path(
@@ -226,9 +212,8 @@ async def test_alien_roots_do_not_replace_ours(
 
 
 @pytest.mark.slow
-@pytest.mark.slow
 async def test_renewal_that_fails_is_tried_again_and_alarms(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+    control: RunningControl, launch: Launch, caplog: pytest.LogCaptureFixture
 ) -> None:
     sidecar = launch(control, certificate_ttl=3600)
     await trio.sleep(1)
@@ -253,12 +238,8 @@ async def test_renewal_that_fails_is_tried_again_and_alarms(
 
 
 @pytest.mark.slow
-async def test_a_local_credential_heals_an_expired_certificate(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock
-) -> None:
-    sidecar = launch(
-        token=LOCAL_SECRET, trust_bundle=control.authority.bundle.pem, service_account="reviews", certificate_ttl=600
-    )
+async def test_a_local_credential_heals_an_expired_certificate(control: RunningControl, launch: Launch) -> None:
+    sidecar = launch(control, token=LOCAL_SECRET, service_account="reviews", certificate_ttl=600)
     await trio.sleep(1)
     assert sidecar.agent.status.ready, sidecar.agent.status
     control.interfere = at_path("/v1/certificates", fixed_response(500))
@@ -271,7 +252,7 @@ async def test_a_local_credential_heals_an_expired_certificate(
 
 @pytest.mark.slow
 async def test_a_renewed_token_file_heals_an_expired_certificate(
-    control: RunningControl, launch: Launch, tmp_path: Path, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, tmp_path: Path
 ) -> None:
     file = tmp_path / "token"
     file.write_text(control.token())
@@ -294,7 +275,7 @@ async def test_a_renewed_token_file_heals_an_expired_certificate(
 
 @pytest.mark.slow
 async def test_a_bug_while_reading_does_not_end_the_proxy(
-    control: RunningControl, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, sidecar: RunningAgent
+    control: RunningControl, monkeypatch: pytest.MonkeyPatch, sidecar: RunningAgent
 ) -> None:
 
     def broken(*_: object) -> object:
@@ -311,10 +292,7 @@ async def test_a_bug_while_reading_does_not_end_the_proxy(
 
 
 @pytest.mark.slow
-@pytest.mark.slow
-async def test_cut_at_any_moment_it_comes_back(
-    control: RunningControl, autojump_clock: MockClock, sidecar: RunningAgent
-) -> None:
+async def test_cut_at_any_moment_it_comes_back(control: RunningControl, sidecar: RunningAgent) -> None:
     """Every connection is cut after a while that grows by one wire's worth each time."""
     for round_ in range(30):
         control.publish(reviews=snapshot(f"v{round_}"))

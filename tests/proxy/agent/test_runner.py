@@ -64,9 +64,7 @@ def state_with(directory: Path, identity) -> Path:
     return directory / "agent"
 
 
-async def test_joins_with_a_token_and_gets_its_configuration(
-    control: RunningControl, autojump_clock: MockClock, sidecar: RunningAgent
-) -> None:
+async def test_joins_with_a_token_and_gets_its_configuration(control: RunningControl, sidecar: RunningAgent) -> None:
     identity = sidecar.agent.identity.current
     assert identity is not None
     assert identity.spiffe_id == "spiffe://cluster.local/ns/default/sa/reviews"
@@ -77,9 +75,7 @@ async def test_joins_with_a_token_and_gets_its_configuration(
     assert status.connected
 
 
-async def test_a_change_is_applied_within_the_waiting_poll(
-    control: RunningControl, autojump_clock: MockClock, sidecar: RunningAgent
-) -> None:
+async def test_a_change_is_applied_within_the_waiting_poll(control: RunningControl, sidecar: RunningAgent) -> None:
     before = trio.current_time()
     control.publish(reviews=snapshot("two"))
     await wait_all_tasks_blocked(0.001)
@@ -90,9 +86,7 @@ async def test_a_change_is_applied_within_the_waiting_poll(
     assert (row.name, row.status, row.applied) == ("reviews-1", "SYNCED", sidecar.applied[1].version)
 
 
-async def test_knows_the_control_plane_by_the_hash_of_its_root(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock
-) -> None:
+async def test_knows_the_control_plane_by_the_hash_of_its_root(control: RunningControl, launch: Launch) -> None:
     sidecar = launch(token=control.token(), ca_hash=control.authority.pin.upper().replace("SHA256", "sha256"))
     await trio.sleep(1)
     assert sidecar.agent.status.ready
@@ -100,7 +94,7 @@ async def test_knows_the_control_plane_by_the_hash_of_its_root(
 
 
 async def test_a_root_with_another_hash_is_refused_before_the_token_is_shown(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch
 ) -> None:
     sidecar = launch(token=control.token(), ca_hash="sha256:" + "0" * 64)
     await sidecar.ended.wait()
@@ -109,18 +103,14 @@ async def test_a_root_with_another_hash_is_refused_before_the_token_is_shown(
     assert control.tokens.list()[0].state(control.clock()) == "valid"
 
 
-async def test_without_a_way_to_know_the_control_plane_nothing_is_sent(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock
-) -> None:
+async def test_without_a_way_to_know_the_control_plane_nothing_is_sent(control: RunningControl, launch: Launch) -> None:
     sidecar = launch(token=control.token())
     await sidecar.ended.wait()
     assert "use --trust-bundle FILE or --ca-hash" in str(sidecar.failure)
     assert control.counted == []
 
 
-async def test_without_a_token_says_how_to_get_one(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock
-) -> None:
+async def test_without_a_token_says_how_to_get_one(control: RunningControl, launch: Launch) -> None:
     sidecar = launch(trust_bundle=control.authority.bundle.pem)
     await sidecar.ended.wait()
     assert isinstance(sidecar.failure, StartError)
@@ -128,37 +118,35 @@ async def test_without_a_token_says_how_to_get_one(
     assert "meshd token create" in str(sidecar.failure)
 
 
-async def test_a_wrong_token_ends_the_start_with_one_line(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock
-) -> None:
+async def test_a_wrong_token_ends_the_start_with_one_line(control: RunningControl, launch: Launch) -> None:
     right = control.token()
-    sidecar = launch(token=right[:-8] + "AAAAAAAA", trust_bundle=control.authority.bundle.pem)
+    sidecar = launch(control, token=right[:-8] + "AAAAAAAA")
     await sidecar.ended.wait()
     assert isinstance(sidecar.failure, StartError)
     assert "the control plane does not know this join token" in str(sidecar.failure)
     assert "\n" not in str(sidecar.failure)
 
 
-async def test_an_expired_token(control: RunningControl, launch: Launch, autojump_clock: MockClock) -> None:
+async def test_an_expired_token(control: RunningControl, launch: Launch) -> None:
     token = control.token(ttl=60.0)
     await trio.sleep(61)
-    sidecar = launch(token=token, trust_bundle=control.authority.bundle.pem)
+    sidecar = launch(control, token=token)
     await sidecar.ended.wait()
     assert "the join token has expired" in str(sidecar.failure)
 
 
-async def test_a_token_works_once(control: RunningControl, launch: Launch, autojump_clock: MockClock) -> None:
+async def test_a_token_works_once(control: RunningControl, launch: Launch) -> None:
     token = control.token()
-    first = launch(token=token, trust_bundle=control.authority.bundle.pem)
+    first = launch(control, token=token)
     await trio.sleep(1)
-    second = launch(token=token, trust_bundle=control.authority.bundle.pem, node="thief")
+    second = launch(control, token=token, node="thief")
     await second.ended.wait()
     assert "has been used already" in str(second.failure)
     assert first.failure is None
     assert first.agent.status.ready
 
 
-async def test_a_token_for_another_node(control: RunningControl, launch: Launch, autojump_clock: MockClock) -> None:
+async def test_a_token_for_another_node(control: RunningControl, launch: Launch) -> None:
     sidecar = launch(token=control.token(node="reviews-2"), trust_bundle=control.authority.bundle.pem)
     await sidecar.ended.wait()
     assert "the join token is only for the node 'reviews-2'" in str(sidecar.failure)
@@ -166,19 +154,19 @@ async def test_a_token_for_another_node(control: RunningControl, launch: Launch,
 
 @pytest.mark.slow
 async def test_a_flag_that_disagrees_with_the_token_is_told_and_the_token_kept(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch
 ) -> None:
     token = control.token()
-    wrong = launch(token=token, trust_bundle=control.authority.bundle.pem, service_account="ratings")
+    wrong = launch(control, token=token, service_account="ratings")
     await wrong.ended.wait()
     assert "the join token is for default/reviews, but --service-account is 'ratings'" in str(wrong.failure)
-    right = launch(token=token, trust_bundle=control.authority.bundle.pem)
+    right = launch(control, token=token)
     await trio.sleep(1)
     assert right.agent.status.ready
 
 
 async def test_a_lost_answer_does_not_cost_the_token(
-    control: RunningControl, launch: Launch, network: MemoryNetwork, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, network: MemoryNetwork
 ) -> None:
     issued = control.issuer.issue
 
@@ -198,7 +186,7 @@ async def test_a_lost_answer_does_not_cost_the_token(
 
 
 async def test_a_control_plane_of_another_ca_is_not_believed(
-    control: RunningControl, launch: Launch, clock: WallClock, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, clock: WallClock
 ) -> None:
     other = make_root("cluster.local", clock())
     sidecar = launch(token=control.token(), trust_bundle=other.certificate_pem)
@@ -214,7 +202,6 @@ async def test_a_workload_cannot_play_the_control_plane(
     network: MemoryNetwork,
     clock: WallClock,
     nursery: trio.Nursery,
-    autojump_clock: MockClock,
     timers: Timers,
 ) -> None:
     """Its certificate is of the right CA, and still not the control plane's."""
@@ -235,7 +222,7 @@ async def test_a_workload_cannot_play_the_control_plane(
 
 
 async def test_a_refused_configuration_is_reported_and_the_old_one_stays(
-    control: RunningControl, autojump_clock: MockClock, sidecar: RunningAgent
+    control: RunningControl, sidecar: RunningAgent
 ) -> None:
     sidecar.refuse = "port 80 is taken"
     control.publish(reviews=snapshot("bad"))
@@ -253,9 +240,7 @@ async def test_a_refused_configuration_is_reported_and_the_old_one_stays(
     assert control.nodes.rows(control.api.polling.version_of)[0].status == "SYNCED"
 
 
-async def test_going_back_to_what_is_applied_clears_the_refusal(
-    control: RunningControl, autojump_clock: MockClock, sidecar: RunningAgent
-) -> None:
+async def test_going_back_to_what_is_applied_clears_the_refusal(control: RunningControl, sidecar: RunningAgent) -> None:
     sidecar.refuse = "no"
     control.publish(reviews=snapshot("bad"))
     await trio.sleep(2)
@@ -266,9 +251,7 @@ async def test_going_back_to_what_is_applied_clears_the_refusal(
     assert sidecar.agent.status.refused == ""
 
 
-async def test_a_bug_while_applying_is_a_refusal_not_an_end(
-    control: RunningControl, autojump_clock: MockClock, sidecar: RunningAgent
-) -> None:
+async def test_a_bug_while_applying_is_a_refusal_not_an_end(control: RunningControl, sidecar: RunningAgent) -> None:
     good, sidecar.applied = sidecar.applied, None  # type: ignore[assignment]
     control.publish(reviews=snapshot("two"))
     await trio.sleep(2)
@@ -277,9 +260,7 @@ async def test_a_bug_while_applying_is_a_refusal_not_an_end(
     assert sidecar.agent.status.version == good[0].version
 
 
-async def test_a_change_for_others_wakes_nobody_else(
-    control: RunningControl, autojump_clock: MockClock, sidecar: RunningAgent
-) -> None:
+async def test_a_change_for_others_wakes_nobody_else(control: RunningControl, sidecar: RunningAgent) -> None:
     before = [path for path, _ in control.counted].count("/v1/config")
     control.publish(reviews=snapshot("one"), ratings=snapshot("other"))
     await trio.sleep(5)
@@ -289,12 +270,7 @@ async def test_a_change_for_others_wakes_nobody_else(
 
 @pytest.mark.parametrize(("taken", "fetched"), [(0, 2), (1 << 18, 0)])
 async def test_only_changed_parts_travel(
-    taken: int,
-    fetched: int,
-    control: RunningControl,
-    launch: Launch,
-    monkeypatch: pytest.MonkeyPatch,
-    autojump_clock: MockClock,
+    taken: int, fetched: int, control: RunningControl, launch: Launch, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With the manifest where the proxy takes them so, else when it asks."""
     monkeypatch.setattr("meshd.proxy.agent.poller.MAX_INLINE_SIZE", taken)
@@ -317,9 +293,7 @@ async def test_only_changed_parts_travel(
 
 
 @pytest.mark.slow
-async def test_rotation_at_half_life_swaps_the_identity(
-    tmp_path: Path, launch: Launch, autojump_clock: MockClock, start_control
-) -> None:
+async def test_rotation_at_half_life_swaps_the_identity(tmp_path: Path, launch: Launch, start_control) -> None:
     control = await start_control(lifetimes=Lifetimes(default=3600.0))
     sidecar = launch(control, state_dir=tmp_path / "agent")
     await trio.sleep(1)
@@ -342,9 +316,7 @@ async def test_rotation_at_half_life_swaps_the_identity(
     assert control.issuer.refused == 0
 
 
-async def test_a_short_certificate_is_not_renewed_at_once(
-    launch: Launch, autojump_clock: MockClock, start_control
-) -> None:
+async def test_a_short_certificate_is_not_renewed_at_once(launch: Launch, start_control) -> None:
     """Its first second is long ago, because the control plane allows for clocks that are wrong."""
     control = await start_control(lifetimes=Lifetimes(default=60.0))
     launch(control)
@@ -356,7 +328,7 @@ async def test_a_short_certificate_is_not_renewed_at_once(
 
 @pytest.mark.slow
 async def test_goes_on_with_what_it_has_while_the_control_plane_is_gone(
-    control: RunningControl, nursery: trio.Nursery, autojump_clock: MockClock, sidecar: RunningAgent
+    control: RunningControl, nursery: trio.Nursery, sidecar: RunningAgent
 ) -> None:
     await control.stop()
     await trio.sleep(600)
@@ -372,7 +344,7 @@ async def test_goes_on_with_what_it_has_while_the_control_plane_is_gone(
 
 
 async def test_starts_from_the_disk_when_no_control_plane_answers(
-    control: RunningControl, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock, saved: Path
+    control: RunningControl, launch: Launch, nursery: trio.Nursery, saved: Path
 ) -> None:
     await control.stop()
     again = launch(state_dir=saved)
@@ -396,7 +368,7 @@ async def test_starts_from_the_disk_when_no_control_plane_answers(
     ids=["unchanged", "changed", "one of two hangs", "both hang"],
 )
 async def test_the_saved_configuration_is_only_for_a_start_without_a_control_plane(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock, current, silent, used, saved: Path
+    control: RunningControl, launch: Launch, current, silent, used, saved: Path
 ) -> None:
     control.publish(reviews=snapshot(current))
     control.network.silent.update(silent)
@@ -417,12 +389,7 @@ async def start_a_day_later(control: RunningControl, clock: WallClock, nursery: 
 
 
 async def test_a_saved_identity_that_has_expired_is_not_used(
-    control: RunningControl,
-    launch: Launch,
-    clock: WallClock,
-    nursery: trio.Nursery,
-    autojump_clock: MockClock,
-    saved: Path,
+    control: RunningControl, launch: Launch, clock: WallClock, nursery: trio.Nursery, saved: Path
 ) -> None:
     await start_a_day_later(control, clock, nursery)
     again = launch(control, state_dir=saved)
@@ -432,7 +399,7 @@ async def test_a_saved_identity_that_has_expired_is_not_used(
 
 
 async def test_a_saved_identity_of_another_mesh_is_left_aside(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock, start_control, saved: Path
+    control: RunningControl, launch: Launch, start_control, saved: Path
 ) -> None:
     await control.stop()
     new = await start_control("another")
@@ -443,7 +410,7 @@ async def test_a_saved_identity_of_another_mesh_is_left_aside(
 
 
 async def test_a_certificate_of_another_ca_is_refused_and_the_agent_says_so(
-    control: RunningControl, launch: Launch, tmp_path: Path, clock: WallClock, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, tmp_path: Path, clock: WallClock
 ) -> None:
     other = open_authority(tmp_path / "other", "cluster.local", clock)
     identity = other.make_identity(Subject("spiffe://cluster.local/ns/default/sa/reviews"))
@@ -459,7 +426,7 @@ async def test_a_certificate_of_another_ca_is_refused_and_the_agent_says_so(
 
 
 async def test_two_processes_do_not_share_a_state_directory(
-    control: RunningControl, launch: Launch, tmp_path: Path, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, tmp_path: Path
 ) -> None:
     launch(control, state_dir=tmp_path / "agent")
     with pytest.raises(ConfigError, match="another process uses this state directory"):
@@ -468,7 +435,7 @@ async def test_two_processes_do_not_share_a_state_directory(
 
 @pytest.mark.slow
 async def test_a_root_that_is_added_reaches_running_agents(
-    control: RunningControl, launch: Launch, tmp_path: Path, clock: WallClock, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, tmp_path: Path, clock: WallClock
 ) -> None:
     sidecar = launch(control, state_dir=tmp_path / "agent")
     await trio.sleep(1)
@@ -499,7 +466,7 @@ async def test_a_root_that_is_added_reaches_running_agents(
 
 
 @pytest.mark.slow
-async def test_registers_renews_and_leaves(control: RunningControl, launch: Launch, autojump_clock: MockClock) -> None:
+async def test_registers_renews_and_leaves(control: RunningControl, launch: Launch) -> None:
     sidecar = launch(control)
     await trio.sleep(300)
     assert len(control.nodes) == 1
@@ -516,7 +483,7 @@ async def test_registers_renews_and_leaves(control: RunningControl, launch: Laun
 
 
 async def test_who_ends_before_the_answer_says_goodbye_all_the_same(
-    control: RunningControl, launch: Launch, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A job may be done in a moment, and would be called silent for ever."""
     register = control.nodes.register
@@ -535,9 +502,7 @@ async def test_who_ends_before_the_answer_says_goodbye_all_the_same(
 
 
 @pytest.mark.slow
-async def test_a_killed_proxy_is_forgotten_soon(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock
-) -> None:
+async def test_a_killed_proxy_is_forgotten_soon(control: RunningControl, launch: Launch) -> None:
     sidecar = launch(control)
     await trio.sleep(5)
     await sidecar.kill()
@@ -552,9 +517,7 @@ def callable_hosts(control: RunningControl) -> list[str]:
 
 
 @pytest.mark.slow
-async def test_an_unwell_application_gets_no_traffic(
-    control: RunningControl, autojump_clock: MockClock, sidecar: RunningAgent
-) -> None:
+async def test_an_unwell_application_gets_no_traffic(control: RunningControl, sidecar: RunningAgent) -> None:
     sidecar.agent.set_health(False, "two\nlines")
     await trio.sleep(1)
     assert callable_hosts(control) == []
@@ -566,7 +529,7 @@ async def test_an_unwell_application_gets_no_traffic(
 
 @pytest.mark.slow
 async def test_registrations_survive_the_control_plane(
-    control: RunningControl, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, nursery: trio.Nursery
 ) -> None:
     launch(control)
     await trio.sleep(3)
@@ -586,7 +549,7 @@ async def test_registrations_survive_the_control_plane(
 
 @pytest.mark.slow
 async def test_secrets_that_are_the_same_are_not_written_again(
-    control: RunningControl, launch: Launch, tmp_path: Path, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, tmp_path: Path
 ) -> None:
     state = tmp_path / "agent"
     launch(control, state_dir=state)
@@ -599,9 +562,7 @@ async def test_secrets_that_are_the_same_are_not_written_again(
 
 
 @pytest.mark.slow
-async def test_secrets_are_fetched_before_they_are_needed(
-    tmp_path: Path, launch: Launch, autojump_clock: MockClock, start_control
-) -> None:
+async def test_secrets_are_fetched_before_they_are_needed(tmp_path: Path, launch: Launch, start_control) -> None:
     stored = {"kubernetes://web": SecretResponse("kubernetes://web", "v1", "CERT", "KEY")}
     control = await start_control("control", secrets=lambda _, name: stored.get(name))
     refs = (SecretRef("kubernetes://web", "v1"), SecretRef("kubernetes://gone", ""), SecretRef("file-root:/x", ""))
@@ -621,7 +582,7 @@ async def test_secrets_are_fetched_before_they_are_needed(
 
 @pytest.mark.long
 async def test_a_hundred_agents_come_back_spread_over_time(
-    control: RunningControl, launch: Launch, nursery: trio.Nursery, network: MemoryNetwork, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, nursery: trio.Nursery, network: MemoryNetwork
 ) -> None:
     """After an outage no second sees more than twice the average rate."""
     for index in range(40):
@@ -646,11 +607,7 @@ async def test_a_hundred_agents_come_back_spread_over_time(
 
 @pytest.mark.slow
 async def test_a_saved_identity_of_another_mesh_heals_with_a_pin_and_a_token(
-    control: RunningControl,
-    launch: Launch,
-    tmp_path: Path,
-    clock: WallClock,
-    autojump_clock: MockClock,
+    control: RunningControl, launch: Launch, tmp_path: Path, clock: WallClock
 ) -> None:
     other = open_authority(tmp_path / "other", "cluster.local", clock)
     state = state_with(tmp_path, other.make_identity(Subject("spiffe://cluster.local/ns/default/sa/ratings")))
@@ -662,11 +619,7 @@ async def test_a_saved_identity_of_another_mesh_heals_with_a_pin_and_a_token(
 
 @pytest.mark.slow
 async def test_a_saved_identity_that_does_not_work_and_nothing_to_heal_it(
-    control: RunningControl,
-    launch: Launch,
-    tmp_path: Path,
-    clock: WallClock,
-    autojump_clock: MockClock,
+    control: RunningControl, launch: Launch, tmp_path: Path, clock: WallClock
 ) -> None:
     other = open_authority(tmp_path / "other", "cluster.local", clock)
     state = state_with(tmp_path, other.make_identity(Subject("spiffe://cluster.local/ns/default/sa/reviews")))
@@ -679,9 +632,7 @@ async def test_a_saved_identity_that_does_not_work_and_nothing_to_heal_it(
 
 
 @pytest.mark.slow
-async def test_parts_on_disk_are_those_in_use(
-    control: RunningControl, launch: Launch, tmp_path: Path, autojump_clock: MockClock
-) -> None:
+async def test_parts_on_disk_are_those_in_use(control: RunningControl, launch: Launch, tmp_path: Path) -> None:
     sidecar = launch(control, state_dir=tmp_path / "agent")
     stray = tmp_path / "agent" / "parts" / ("0" * 64)
     stray.write_bytes(b"x")
@@ -695,7 +646,7 @@ async def test_parts_on_disk_are_those_in_use(
 
 
 async def test_a_full_disk_keeps_the_old_whole_until_there_is_room_for_the_new(
-    control: RunningControl, launch: Launch, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     state = tmp_path / "agent"
     launch(control, state_dir=state)
@@ -722,11 +673,9 @@ async def test_a_full_disk_keeps_the_old_whole_until_there_is_room_for_the_new(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "jump", [3600.0, *(pytest.param(hours * 3600.0, marks=pytest.mark.slow) for hours in (13, 20))]
-)
+@pytest.mark.parametrize("jump", [hours * 3600.0 for hours in (1, 13, 20)])
 async def test_a_clock_that_jumps_ahead_makes_no_storm(
-    jump: float, control: RunningControl, network: MemoryNetwork, nursery: trio.Nursery, autojump_clock: MockClock
+    jump: float, control: RunningControl, network: MemoryNetwork, nursery: trio.Nursery
 ) -> None:
     own = WallClock()
     sidecar = make_agent(network, own, token=control.token(), trust_bundle=control.authority.bundle.pem)
@@ -741,7 +690,7 @@ async def test_a_clock_that_jumps_ahead_makes_no_storm(
 
 @pytest.mark.slow
 async def test_a_clock_that_is_behind_at_the_start_keeps_what_was_saved(
-    control: RunningControl, launch: Launch, clock: WallClock, autojump_clock: MockClock, saved: Path
+    control: RunningControl, launch: Launch, clock: WallClock, saved: Path
 ) -> None:
     clock.skew = -86400.0
     again = launch(state_dir=saved)
@@ -755,12 +704,7 @@ async def test_a_clock_that_is_behind_at_the_start_keeps_what_was_saved(
 
 @pytest.mark.long
 async def test_a_saved_identity_that_expired_and_no_token(
-    control: RunningControl,
-    launch: Launch,
-    clock: WallClock,
-    nursery: trio.Nursery,
-    autojump_clock: MockClock,
-    saved: Path,
+    control: RunningControl, launch: Launch, clock: WallClock, nursery: trio.Nursery, saved: Path
 ) -> None:
     await start_a_day_later(control, clock, nursery)
     again = launch(state_dir=saved)
@@ -770,7 +714,7 @@ async def test_a_saved_identity_that_expired_and_no_token(
 
 @pytest.mark.slow
 async def test_a_saved_configuration_that_is_torn_is_fetched_again(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock, saved: Path
+    control: RunningControl, launch: Launch, saved: Path
 ) -> None:
     part = next((saved / "parts").iterdir())
     part.write_bytes(part.read_bytes()[:-1])
@@ -783,12 +727,7 @@ async def test_a_saved_configuration_that_is_torn_is_fetched_again(
 
 @pytest.mark.slow
 async def test_a_saved_configuration_that_cannot_be_applied_is_left_aside(
-    control: RunningControl,
-    network: MemoryNetwork,
-    clock: WallClock,
-    nursery: trio.Nursery,
-    autojump_clock: MockClock,
-    saved: Path,
+    control: RunningControl, network: MemoryNetwork, clock: WallClock, nursery: trio.Nursery, saved: Path
 ) -> None:
     again = make_agent(network, clock, load=False, state_dir=saved)
     again.refuse = "the port is taken"
@@ -801,9 +740,7 @@ async def test_a_saved_configuration_that_cannot_be_applied_is_left_aside(
 
 
 @pytest.mark.slow
-async def test_leaving_a_control_plane_that_hangs_is_bounded(
-    control: RunningControl, autojump_clock: MockClock, sidecar: RunningAgent
-) -> None:
+async def test_leaving_a_control_plane_that_hangs_is_bounded(control: RunningControl, sidecar: RunningAgent) -> None:
     sidecar.scope.cancel()
     await sidecar.ended.wait()
 
@@ -816,9 +753,7 @@ async def test_leaving_a_control_plane_that_hangs_is_bounded(
     assert trio.current_time() - began <= 2
 
 
-async def test_without_a_token_the_first_cause_is_named(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock
-) -> None:
+async def test_without_a_token_the_first_cause_is_named(control: RunningControl, launch: Launch) -> None:
     reachable, alone = launch(), launch(control=Address("10.0.0.99", 15012))
     await reachable.ended.wait()
     assert str(reachable.failure).startswith("cannot join the mesh at ")
@@ -828,9 +763,7 @@ async def test_without_a_token_the_first_cause_is_named(
     assert "This proxy also has no certificate and no join token. Create a token" in text
 
 
-async def test_a_token_of_this_machine_that_appears_later(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock
-) -> None:
+async def test_a_token_of_this_machine_that_appears_later(control: RunningControl, launch: Launch) -> None:
     """A control plane of the same user publishes one when it starts."""
     sidecar = launch(find_token=control.token, trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
@@ -843,7 +776,7 @@ def eject(ledger: EjectedEndpoints, host: str, seconds: float) -> None:
 
 @pytest.mark.slow
 async def test_an_ejection_is_told_at_once_and_a_flapping_host_makes_no_chatter(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch
 ) -> None:
     sidecar, ledger = launch(control), EjectedEndpoints()
     await trio.sleep(3)

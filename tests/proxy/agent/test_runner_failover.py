@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 import trio
-from trio.testing import MockClock
 
 from meshd.certs.authority import Lifetimes
 from meshd.errors import MeshdError, StartError
@@ -40,7 +39,7 @@ def asked(control: RunningControl, path: str) -> int:
 
 
 async def test_each_knows_the_proxy_and_one_is_polled(
-    control: RunningControl, second: RunningControl, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, second: RunningControl, launch: Launch
 ) -> None:
     sidecar = launch(control, **BOTH)
     await trio.sleep(40)
@@ -54,9 +53,7 @@ async def test_each_knows_the_proxy_and_one_is_polled(
     assert [len(control.nodes), len(second.nodes)] == [0, 0]
 
 
-async def test_each_hears_at_once_what_runs(
-    control: RunningControl, second: RunningControl, launch: Launch, autojump_clock: MockClock
-) -> None:
+async def test_each_hears_at_once_what_runs(control: RunningControl, second: RunningControl, launch: Launch) -> None:
     """Somebody may wait for a change at the control plane that is not polled."""
     sidecar = launch(control, **BOTH)
     await trio.sleep(40)
@@ -69,7 +66,7 @@ async def test_each_hears_at_once_what_runs(
 
 
 async def test_when_one_dies_the_other_is_asked_at_once(
-    control: RunningControl, second: RunningControl, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, second: RunningControl, launch: Launch
 ) -> None:
     sidecar = launch(control, **BOTH)
     await trio.sleep(5)
@@ -84,9 +81,7 @@ async def test_when_one_dies_the_other_is_asked_at_once(
     assert len(other.nodes) == 1
 
 
-async def test_certificates_are_renewed_by_whoever_is_there(
-    tmp_path: Path, launch: Launch, autojump_clock: MockClock, start_control
-) -> None:
+async def test_certificates_are_renewed_by_whoever_is_there(tmp_path: Path, launch: Launch, start_control) -> None:
     lifetimes = Lifetimes(default=600.0)
     first = await start_control(lifetimes=lifetimes)
     copy_authority(first, tmp_path / "other")
@@ -103,9 +98,7 @@ async def test_certificates_are_renewed_by_whoever_is_there(
     assert sidecar.agent.status.certificate == "fresh"
 
 
-async def test_a_token_is_shown_to_each(
-    control: RunningControl, second: RunningControl, launch: Launch, autojump_clock: MockClock
-) -> None:
+async def test_a_token_is_shown_to_each(control: RunningControl, second: RunningControl, launch: Launch) -> None:
     for knows, name in ((control, "a"), (second, "b"), (control, "c"), (second, "d")):
         sidecar = launch(token=knows.token(), trust_bundle=control.authority.bundle.pem, node=name, **BOTH)
         await trio.sleep(5)
@@ -113,7 +106,7 @@ async def test_a_token_is_shown_to_each(
 
 
 async def test_a_token_that_nobody_knows_is_refused(
-    control: RunningControl, second: RunningControl, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, second: RunningControl, launch: Launch
 ) -> None:
     token = f"meshd1.{'0' * 16}.{'x' * 43}"
     sidecar = launch(token=token, trust_bundle=control.authority.bundle.pem, **BOTH)
@@ -121,9 +114,7 @@ async def test_a_token_that_nobody_knows_is_refused(
     assert isinstance(sidecar.failure, StartError)
 
 
-async def test_proxies_share_them_out(
-    control: RunningControl, second: RunningControl, launch: Launch, autojump_clock: MockClock
-) -> None:
+async def test_proxies_share_them_out(control: RunningControl, second: RunningControl, launch: Launch) -> None:
     for at in range(16):
         launch(control, node=f"reviews-{at}", **BOTH)
     await trio.sleep(5)
@@ -131,9 +122,7 @@ async def test_proxies_share_them_out(
     assert control.api.polling.waiting + second.api.polling.waiting == 16
 
 
-async def test_behind_one_name_may_be_another_each_time(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock
-) -> None:
+async def test_behind_one_name_may_be_another_each_time(control: RunningControl, launch: Launch) -> None:
     """A balancer leads the poll to a control plane that was not told: it is told by the same connection."""
     sidecar = launch(control)
     await trio.sleep(5)
@@ -144,9 +133,7 @@ async def test_behind_one_name_may_be_another_each_time(
     assert [mark_of(each) for each in sidecar.applied] == ["one", "two"]
 
 
-async def test_all_count_at_the_same_one(
-    control: RunningControl, second: RunningControl, launch: Launch, autojump_clock: MockClock
-) -> None:
+async def test_all_count_at_the_same_one(control: RunningControl, second: RunningControl, launch: Launch) -> None:
     for at, order in enumerate([BOTH, {"control": SECOND, "others": (CONTROL,)}] * 3):
         sidecar = launch(control, node=f"r-{at}", **order)
         await trio.sleep(2)
@@ -158,7 +145,7 @@ async def test_all_count_at_the_same_one(
 
 
 async def test_who_was_restarted_is_asked_again(
-    control: RunningControl, second: RunningControl, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
+    control: RunningControl, second: RunningControl, launch: Launch, nursery: trio.Nursery
 ) -> None:
     for at in range(8):
         launch(control, node=f"reviews-{at}", **BOTH)

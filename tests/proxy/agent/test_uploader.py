@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 import trio
-from trio.testing import MockClock
 
 from meshd.app.proxy.reports import recorded_requests
 from meshd.control.api.operator.recorder import MAX_OPEN_WATCHES, SEARCH_TIMEOUT, WATCH_TIMEOUT
@@ -28,15 +27,9 @@ async def ask(control: RunningControl, request: str, credential: str = LOCAL_SEC
 
 
 @pytest.mark.slow
-async def test_what_a_proxy_remembers_reaches_who_asks(
-    control: RunningControl, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
-) -> None:
-    agent = launch(control).agent
-    proxy = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "hi"))))
+async def test_what_a_proxy_remembers_reaches_who_asks(control: RunningControl, proxy: RunningProxy) -> None:
     await proxy.get("/reviews/0?token=hush", headers=[(b"cookie", b"hush")])
     (entry,) = entries(proxy.engine.deps.recorder)
-    agent.recall = partial(recorded_requests, None, proxy.engine)
-    await trio.sleep(10)
     began = trio.current_time()
     answer = await ask(control, entry.request_id.decode()[:8])
     assert trio.current_time() - began < 0.1, "the poll that waits is answered at once"
@@ -52,9 +45,7 @@ async def test_what_a_proxy_remembers_reaches_who_asks(
 
 
 @pytest.mark.slow
-async def test_a_proxy_that_does_not_answer_is_counted(
-    control: RunningControl, launch: Launch, autojump_clock: MockClock
-) -> None:
+async def test_a_proxy_that_does_not_answer_is_counted(control: RunningControl, launch: Launch) -> None:
     launch(control)
     await trio.sleep(10)
     before = len(control.requests)
@@ -75,7 +66,7 @@ async def test_only_an_editor_may_ask_and_only_for_an_id(control: RunningControl
 
 @pytest.mark.slow
 async def test_an_answer_that_is_too_long_is_cut(
-    control: RunningControl, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, nursery: trio.Nursery
 ) -> None:
     agent = launch(control).agent
     proxy = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "hi"))))
@@ -97,7 +88,8 @@ async def ask_for_latest(control: RunningControl, credential: str = LOCAL_SECRET
     return await Client(control).ask("POST", "/v1/requests", filters, authorization=f"Bearer {credential}")
 
 
-async def serve(control: RunningControl, launch: Launch, nursery: trio.Nursery) -> RunningProxy:
+@pytest.fixture
+async def proxy(control: RunningControl, launch: Launch, nursery: trio.Nursery) -> RunningProxy:
     """A proxy that has the agent's memory."""
     agent = launch(control).agent
     proxy = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "hi"))))
@@ -111,10 +103,7 @@ def paths(answer: Answer) -> list[str]:
 
 
 @pytest.mark.slow
-async def test_who_watches_sees_what_has_been_since(
-    control: RunningControl, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
-) -> None:
-    proxy = await serve(control, launch, nursery)
+async def test_who_watches_sees_what_has_been_since(control: RunningControl, proxy: RunningProxy) -> None:
     await proxy.get("/long-ago")
     await trio.sleep(100)
     await proxy.get("/a?token=hush", headers=[(b"cookie", b"hush")])
@@ -138,10 +127,7 @@ async def test_who_watches_sees_what_has_been_since(
 
 
 @pytest.mark.slow
-async def test_proxies_apply_the_filters(
-    control: RunningControl, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
-) -> None:
-    proxy = await serve(control, launch, nursery)
+async def test_proxies_apply_the_filters(control: RunningControl, proxy: RunningProxy) -> None:
     for path in ("/api/1", "/api/2", "/other"):
         await proxy.get(path)
     assert paths(await ask_for_latest(control, path="/api")) == ["/api/2", "/api/1"]
@@ -157,9 +143,8 @@ async def test_proxies_apply_the_filters(
 
 @pytest.mark.slow
 async def test_many_requests_are_told_as_far_as_one_message_holds_them(
-    control: RunningControl, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
+    control: RunningControl, proxy: RunningProxy
 ) -> None:
-    proxy = await serve(control, launch, nursery)
     for _ in range(MAX_RECALL_RECORDS + 1):
         await proxy.get("/" + "a" * 2000)
     answer = await ask_for_latest(control)
@@ -169,10 +154,7 @@ async def test_many_requests_are_told_as_far_as_one_message_holds_them(
 
 
 @pytest.mark.slow
-async def test_several_watch_at_once_and_no_more_than_that(
-    control: RunningControl, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
-) -> None:
-    proxy = await serve(control, launch, nursery)
+async def test_several_watch_at_once_and_no_more_than_that(control: RunningControl, proxy: RunningProxy) -> None:
     await proxy.get("/a")
     answers: list[Answer] = []
 
@@ -193,9 +175,7 @@ async def test_several_watch_at_once_and_no_more_than_that(
 
 
 @pytest.mark.slow
-async def test_a_proxy_of_an_older_release_is_not_waited_for_and_a_silent_one_not_long(
-    control: RunningControl, autojump_clock: MockClock
-) -> None:
+async def test_a_proxy_of_an_older_release_is_not_waited_for_and_a_silent_one_not_long(control: RunningControl) -> None:
     client = Client(control, identity_of(control))
     await client.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="old")
     await client.ask("GET", "/v1/config", meshd_node="old")
@@ -210,7 +190,7 @@ async def test_a_proxy_of_an_older_release_is_not_waited_for_and_a_silent_one_no
 
 
 @pytest.mark.slow
-async def test_looking_is_written_down_once_in_a_while(control: RunningControl, autojump_clock: MockClock) -> None:
+async def test_looking_is_written_down_once_in_a_while(control: RunningControl) -> None:
     _, editor = control.operators.add("alice", Role.EDITOR)
 
     def lines() -> list[str]:
@@ -248,7 +228,7 @@ async def test_what_cannot_be_meant_is_refused(control: RunningControl, wrong: M
     assert (answer.status, answer.code) == (400, "bad_request")
 
 
-async def test_the_console_shows_them_to_editors_alone(control: RunningControl, autojump_clock: MockClock) -> None:
+async def test_the_console_shows_them_to_editors_alone(control: RunningControl) -> None:
     _, viewer = control.operators.add("alice", Role.VIEWER)
     _, editor = control.operators.add("bob", Role.EDITOR)
     for credential, status in (("", 403), (viewer, 403), (editor, 200)):

@@ -10,7 +10,6 @@ import pytest
 import trio
 from hypothesis import given
 from hypothesis import strategies as st
-from trio.testing import MockClock
 
 from meshd.certs.spiffe.federation import read_federated_roots
 from meshd.certs.workload_api.identities import KeyringSnapshot
@@ -40,7 +39,7 @@ async def machine(control: RunningControl, clock: WallClock, nursery: trio.Nurse
 
 @pytest.mark.slow
 async def test_joins_without_a_token_and_works_with_the_control_plane(
-    control: RunningControl, launch: Launch, machine: FakeNodeAgent, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, machine: FakeNodeAgent
 ) -> None:
     sidecar = launch(lender=machine.lender, namespace="default", service_account="reviews")
     await trio.sleep(1)
@@ -54,7 +53,7 @@ async def test_joins_without_a_token_and_works_with_the_control_plane(
     assert ("/v1/certificates", 200) not in control.counted
 
 
-async def test_renewals_come_by_themselves(launch: Launch, machine: FakeNodeAgent, autojump_clock: MockClock) -> None:
+async def test_renewals_come_by_themselves(launch: Launch, machine: FakeNodeAgent) -> None:
     sidecar = launch(lender=machine.lender)
     await trio.sleep(1)
     first = sidecar.agent.identity.current
@@ -74,7 +73,7 @@ def logged(caplog: pytest.LogCaptureFixture) -> list[tuple[int, str]]:
 
 @pytest.mark.slow
 async def test_an_agent_that_goes_away_takes_nothing_with_it(
-    launch: Launch, machine: FakeNodeAgent, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+    launch: Launch, machine: FakeNodeAgent, caplog: pytest.LogCaptureFixture
 ) -> None:
     machine.lend(REVIEWS, ttl=1000)
     sidecar = launch(lender=machine.lender)
@@ -82,17 +81,8 @@ async def test_an_agent_that_goes_away_takes_nothing_with_it(
     machine.go()
     await trio.sleep(600)
     assert sidecar.agent.status.ready
-    entries = [(each.levelno, each.message) for each in caplog.records if each.name == "meshd.proxy.agent.workload_api"]
-    assert (
-        entries
-        == [
-            (
-                logging.WARNING,
-                "the node agent of this machine provides no renewals; the present certificate is valid until it expires",
-            )
-        ]
-        * 2
-    )
+    warning = "the node agent of this machine provides no renewals; the present certificate is valid until it expires"
+    assert logged(caplog) == [(logging.WARNING, warning)] * 2
     assert machine.calls < 30
     await trio.sleep(600)
     assert not sidecar.agent.status.ready
@@ -107,9 +97,7 @@ async def test_an_agent_that_goes_away_takes_nothing_with_it(
 
 
 @pytest.mark.slow
-async def test_an_agent_without_an_identity_for_us_is_asked_again(
-    launch: Launch, machine: FakeNodeAgent, autojump_clock: MockClock
-) -> None:
+async def test_an_agent_without_an_identity_for_us_is_asked_again(launch: Launch, machine: FakeNodeAgent) -> None:
     machine.ring.change(entries=())
     sidecar = launch(lender=machine.lender)
     await trio.sleep(60)
@@ -122,7 +110,7 @@ async def test_an_agent_without_an_identity_for_us_is_asked_again(
 @pytest.mark.slow
 @pytest.mark.parametrize("trouble", ["away", "of another name", "of another mesh"])
 async def test_who_can_join_does_so_when_nothing_fitting_is_lent(
-    control: RunningControl, launch: Launch, machine: FakeNodeAgent, autojump_clock: MockClock, trouble: str
+    control: RunningControl, launch: Launch, machine: FakeNodeAgent, trouble: str
 ) -> None:
     if trouble == "away":
         machine.away = True
@@ -134,21 +122,14 @@ async def test_who_can_join_does_so_when_nothing_fitting_is_lent(
             bundles={TRUST_DOMAIN: TrustBundle.of(TRUST_DOMAIN, foreign.pem)},
             identities={name: foreign.issue(name) for name in (RATINGS, REVIEWS)},
         )
-    sidecar = launch(
-        lender=machine.lender,
-        token=control.token(),
-        trust_bundle=control.authority.bundle.pem,
-        service_account="reviews",
-    )
+    sidecar = launch(control, lender=machine.lender, service_account="reviews")
     await trio.sleep(1)
     assert sidecar.agent.status.ready
     assert ("/v1/certificates", 200) in control.counted
 
 
 @pytest.mark.slow
-async def test_another_name_will_do_unless_one_was_asked_for(
-    launch: Launch, machine: FakeNodeAgent, autojump_clock: MockClock
-) -> None:
+async def test_another_name_will_do_unless_one_was_asked_for(launch: Launch, machine: FakeNodeAgent) -> None:
     machine.lend(RATINGS)
     easy = launch(lender=machine.lender, service_account="reviews")
     strict = launch(lender=attrs.evolve(machine.lender, named=True), service_account="reviews", node="reviews-2")
@@ -161,7 +142,7 @@ async def test_another_name_will_do_unless_one_was_asked_for(
 
 @pytest.mark.slow
 async def test_which_of_several_is_taken_when_none_is_expected_is_told(
-    launch: Launch, machine: FakeNodeAgent, caplog: pytest.LogCaptureFixture, autojump_clock: MockClock
+    launch: Launch, machine: FakeNodeAgent, caplog: pytest.LogCaptureFixture
 ) -> None:
     machine.lend(RATINGS, f"{RATINGS}-2")
     sidecar = launch(lender=machine.lender, service_account="reviews")
@@ -172,12 +153,7 @@ async def test_which_of_several_is_taken_when_none_is_expected_is_told(
 
 
 async def test_whom_the_mesh_has_banned_stays_banned(
-    control: RunningControl,
-    launch: Launch,
-    machine: FakeNodeAgent,
-    clock: WallClock,
-    tmp_path: Path,
-    autojump_clock: MockClock,
+    control: RunningControl, launch: Launch, machine: FakeNodeAgent, clock: WallClock, tmp_path: Path
 ) -> None:
     sidecar = launch(lender=machine.lender, service_account="reviews", state_dir=tmp_path / "state")
 

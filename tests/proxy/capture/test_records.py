@@ -23,16 +23,7 @@ from meshd.proxy.capture.records import (
     with_virtual_listeners,
 )
 from meshd.proxy.config import has_shared_tcp_ports
-
-
-def cluster(host: str, port: int = 9080, **more: object) -> Cluster:
-    name, _, rest = host.partition(".")
-    namespace = rest.partition(".svc.")[0] if ".svc." in rest else "default"
-    short = name if ".svc." in rest else host
-    return Cluster(
-        f"outbound|{port}||{host}", service=host, service_name=short, service_namespace=namespace, port=port, **more
-    )
-
+from tests.support.builders.snapshots import service_cluster
 
 REVIEWS = "reviews.default.svc.cluster.local"
 DB = "db.data.svc.cluster.local"
@@ -43,7 +34,9 @@ def names(*clusters: Cluster, namespace: str = "default", endpoints: tuple[Endpo
 
 
 def test_a_service_has_its_short_names() -> None:
-    table = names(cluster(REVIEWS, addresses=("10.0.0.1",)), cluster(DB, addresses=("10.0.0.2", "fd00::2")))
+    table = names(
+        service_cluster(REVIEWS, addresses=("10.0.0.1",)), service_cluster(DB, addresses=("10.0.0.2", "fd00::2"))
+    )
 
     for name in (REVIEWS, "reviews", "reviews.default", "reviews.default.svc"):
         assert table.find(name) == ("10.0.0.1",)
@@ -53,7 +46,7 @@ def test_a_service_has_its_short_names() -> None:
 
 
 def test_what_has_no_address_gets_a_virtual_one() -> None:
-    table = names(cluster(REVIEWS), cluster("api.example.com", 443, discovery=Discovery.DNS))
+    table = names(service_cluster(REVIEWS), service_cluster("api.example.com", 443, discovery=Discovery.DNS))
 
     (virtual,) = table.find("reviews") or ()
     assert virtual.startswith("240.240.")
@@ -63,8 +56,8 @@ def test_what_has_no_address_gets_a_virtual_one() -> None:
 
 def test_what_is_wherever_its_name_says_is_not_ours() -> None:
     table = names(
-        cluster("anywhere.example.com", discovery=Discovery.ORIGINAL_DESTINATION),
-        cluster("*.wild.example.com", discovery=Discovery.DNS),
+        service_cluster("anywhere.example.com", discovery=Discovery.ORIGINAL_DESTINATION),
+        service_cluster("*.wild.example.com", discovery=Discovery.DNS),
     )
 
     assert table.find("anywhere.example.com") is None
@@ -72,7 +65,10 @@ def test_what_is_wherever_its_name_says_is_not_ours() -> None:
 
 
 def test_a_wildcard_with_an_address_is_for_all_its_names() -> None:
-    table = names(cluster("*.example.com", addresses=("10.0.0.7",)), cluster("a.example.com", addresses=("10.0.0.8",)))
+    table = names(
+        service_cluster("*.example.com", addresses=("10.0.0.7",)),
+        service_cluster("a.example.com", addresses=("10.0.0.8",)),
+    )
 
     assert table.find("a.example.com") == ("10.0.0.8",)
     assert table.find("b.example.com") == table.find("c.d.example.com") == ("10.0.0.7",)
@@ -80,7 +76,7 @@ def test_a_wildcard_with_an_address_is_for_all_its_names() -> None:
 
 
 def test_a_headless_service_is_its_endpoints() -> None:
-    one = cluster(REVIEWS, headless=True)
+    one = service_cluster(REVIEWS, headless=True)
     group = EndpointGroup(one.name, (Endpoint("10.0.0.3", 1), Endpoint("10.0.0.4", 1), Endpoint("name", 1)))
 
     assert names(one, endpoints=(group,)).find("reviews") == ("10.0.0.3", "10.0.0.4")
@@ -88,7 +84,7 @@ def test_a_headless_service_is_its_endpoints() -> None:
 
 
 def test_so_are_its_workloads_by_their_own_names() -> None:
-    one = cluster(DB, headless=True)
+    one = service_cluster(DB, headless=True)
     members = (Endpoint("10.0.0.3", 1, hostname="db-0"), Endpoint("10.0.0.4", 1, hostname="db-1"))
     table = names(one, endpoints=(EndpointGroup(one.name, members),))
 
@@ -98,7 +94,7 @@ def test_so_are_its_workloads_by_their_own_names() -> None:
 
 
 def test_subsets_and_other_clusters_are_no_names() -> None:
-    other = attrs.evolve(cluster(REVIEWS), name=f"outbound|9080|v1|{REVIEWS}", subset="v1")
+    other = attrs.evolve(service_cluster(REVIEWS), name=f"outbound|9080|v1|{REVIEWS}", subset="v1")
     assert names(other, Cluster("PassthroughCluster")).names == {}
 
 
@@ -118,7 +114,7 @@ def outbound(port: int, *chains: FilterChain, default: FilterChain | None = None
 
 
 def test_services_that_share_a_port_are_told_apart_by_their_addresses() -> None:
-    one, two = cluster("one.data.svc.cluster.local", 5432), cluster("two.data.svc.cluster.local", 5432)
+    one, two = service_cluster("one.data.svc.cluster.local", 5432), service_cluster("two.data.svc.cluster.local", 5432)
     shared = outbound(5432, FilterChain("first", tcp=TcpProxy(((one.name, 1),), idle_timeout=7)))
     snapshot = Snapshot(clusters=(one, two), listeners=(shared,))
     table = table_of(snapshot, "default")
@@ -139,14 +135,14 @@ def test_services_that_share_a_port_are_told_apart_by_their_addresses() -> None:
 
 def test_http_is_told_apart_by_its_host() -> None:
     http = FilterChain("http", FilterChainMatch(application_protocols=("http/1.1",)), http=HttpManager())
-    snapshot = Snapshot(clusters=(cluster(REVIEWS),), listeners=(outbound(9080, http),))
+    snapshot = Snapshot(clusters=(service_cluster(REVIEWS),), listeners=(outbound(9080, http),))
 
     assert with_virtual_listeners(snapshot, table_of(snapshot, "default")) is snapshot
 
 
 def test_where_both_meet_http_stays_http() -> None:
     http = FilterChain("http", FilterChainMatch(application_protocols=("http/1.1",)), http=HttpManager())
-    one = cluster("one.data.svc.cluster.local", 5432)
+    one = service_cluster("one.data.svc.cluster.local", 5432)
     rest = FilterChain("first", FilterChainMatch(transport_protocol="raw_buffer"), tcp=TcpProxy((("other", 1),)))
     snapshot = Snapshot(clusters=(one,), listeners=(outbound(5432, http, rest),))
     adapted = with_virtual_listeners(snapshot, table_of(snapshot, "default"))
@@ -158,7 +154,7 @@ def test_where_both_meet_http_stays_http() -> None:
 
 
 def test_only_ports_with_several_services_need_more_listeners() -> None:
-    one, two = cluster("one.data.svc.cluster.local", 5432), cluster("two.data.svc.cluster.local", 5432)
+    one, two = service_cluster("one.data.svc.cluster.local", 5432), service_cluster("two.data.svc.cluster.local", 5432)
     shared = outbound(5432, FilterChain("first", tcp=TcpProxy(((one.name, 1),))))
     web = outbound(5432, FilterChain("web", http=HttpManager()))
     both = Snapshot(clusters=(one, two), listeners=(shared,))
@@ -169,8 +165,8 @@ def test_only_ports_with_several_services_need_more_listeners() -> None:
 
 
 def test_tls_rules_apply_before_the_virtual_address() -> None:
-    api, other = cluster("api.example.com", 443), cluster("other.example.com", 443)
-    egress, wild = cluster("egress.internal", 443), cluster("*.example.com", 443)
+    api, other = service_cluster("api.example.com", 443), service_cluster("other.example.com", 443)
+    egress, wild = service_cluster("egress.internal", 443), service_cluster("*.example.com", 443)
 
     def sni(to: Cluster, *names: str) -> FilterChain:
         return FilterChain(to.name, FilterChainMatch(server_names=names), tcp=TcpProxy(((to.name, 1),)))
@@ -273,19 +269,6 @@ def test_what_cannot_be_read_is_told_so() -> None:
     nothing = reply_to(b"x", TABLE)
     assert nothing is not None
     assert nothing.message == b""
-
-
-def service_cluster(service: str, port: int, *, external: bool = False, subset: str = "") -> Cluster:
-    name, _, rest = service.partition(".")
-    return Cluster(
-        f"outbound|{port}|{subset}|{service}",
-        service=service,
-        service_name=name if rest.endswith("svc.cluster.local") else service,
-        service_namespace=rest.partition(".")[0],
-        port=port,
-        subset=subset,
-        external=external,
-    )
 
 
 CLUSTERS = (

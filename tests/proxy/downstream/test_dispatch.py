@@ -12,12 +12,11 @@ import trio.testing
 from meshd.app.proxy.sources.plain import plain_snapshot
 from meshd.errors import ConnectionLost, MeshdError
 from meshd.net.address import Address
-from meshd.net.http.headers import RequestHead
-from meshd.net.memory import MemoryNetwork, Wire
+from meshd.net.memory import Wire
 from meshd.net.proxy_protocol import render
 from meshd.protocol.snapshot.chains import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND, select_listener, server_first_ports
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, EndpointGroup, Peer
-from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule, Source
+from meshd.protocol.snapshot.filters import Authorization, AuthorizationRule, Source
 from meshd.protocol.snapshot.listener import (
     DownstreamTls,
     FilterChain,
@@ -34,10 +33,10 @@ from meshd.proxy.envoy.context import EnvoySockets, TranslationContext
 from meshd.proxy.envoy.values import duration
 from meshd.proxy.limits import ProxyLimits
 from tests.support.builders.compiled import SIDECAR, compiled
-from tests.support.builders.snapshots import A, assemble, forward, gateway, gateway_to, route, table
+from tests.support.builders.snapshots import A, B, assemble, forward, gateway, gateway_to, policy, route, table
 from tests.support.builders.tls import IdentityHolder, openssl_hello, proxy_tls, web_secret
-from tests.support.fakes.backends import RawUpstream, answer, read_answer
-from tests.support.fakes.connections import begin_request, receive_all
+from tests.support.fakes.backends import RawUpstream, answer, get_on
+from tests.support.fakes.connections import receive_all
 from tests.support.mesh.engine import RunningProxy, send_raw, with_backend
 
 PASSTHROUGH = "PassthroughCluster"
@@ -102,13 +101,7 @@ class Programs:
     async def call(self, to: Address, captured_from: str = "") -> str:
         """What the server says; ``to`` is where the kernel leads the connection."""
 
-        def mark(wire: Wire) -> None:
-            if wire.client.peer == to and captured_from:
-                wire.captured_from = Address.parse(captured_from)
-
-        self.network.on_wire = mark
-        connection = await self.network.connect(to)
-        self.network.on_wire = None if not captured_from else mark
+        connection = await self.proxy.connect_captured(to, Address.parse(captured_from) if captured_from else None)
         heard = await receive_all(connection)
         connection.close()
         return heard.decode()
@@ -180,10 +173,9 @@ async def test_the_proxy_itself_is_no_destination(autojump_clock, port, programs
 
 async def test_own_connections_that_come_back_are_refused(nursery, autojump_clock):
     own = OwnConnections()
-    network = MemoryNetwork()
-    proxy = await RunningProxy.start(nursery, SNAPSHOT, network=network, own_connections=own)
-    made = Programs(proxy)
-    await made.serve("93.184.0.1:5432")
+    proxy = await RunningProxy.start(nursery, SNAPSHOT, own_connections=own)
+    network = proxy.network
+    await Programs(proxy).serve("93.184.0.1:5432")
 
     def mark(wire: Wire) -> None:
         if wire.client.peer == OUTBOUND:
@@ -202,10 +194,9 @@ async def test_own_connections_that_come_back_are_refused(nursery, autojump_cloc
 async def test_a_service_may_call_itself(nursery, autojump_clock):
     """Its sidecar's call to the machine's own address is led in again."""
     own = OwnConnections()
-    network = MemoryNetwork()
-    proxy = await RunningProxy.start(nursery, SNAPSHOT, network=network, own_connections=own)
-    made = Programs(proxy)
-    await made.serve("127.0.0.1:8080")
+    proxy = await RunningProxy.start(nursery, SNAPSHOT, own_connections=own)
+    network = proxy.network
+    await Programs(proxy).serve("127.0.0.1:8080")
     here = Address("127.0.0.1", 8080)
 
     def mark(wire: Wire) -> None:
@@ -221,9 +212,7 @@ async def test_a_service_may_call_itself(nursery, autojump_clock):
 
 async def test_a_new_configuration_keeps_captured_connections(autojump_clock, programs):
     listener = programs.network.listen(Address("10.0.0.9", 7))
-    programs.network.on_wire = lambda wire: setattr(wire, "captured_from", Address("10.0.0.9", 7))
-    client = await programs.network.connect(OUTBOUND)
-    programs.network.on_wire = None
+    client = await programs.proxy.connect_captured(OUTBOUND, Address("10.0.0.9", 7))
     server = await listener.accept()
 
     programs.proxy.apply(attrs.evolve(SNAPSHOT, version="2"))
@@ -237,9 +226,7 @@ async def test_a_listener_that_leaves_takes_its_captured_connections_along(autoj
     programs.proxy.apply(
         attrs.evolve(SNAPSHOT, version="2", endpoints=(EndpointGroup("reviews", (Endpoint("10.0.0.4", 1),)),))
     )
-    programs.network.on_wire = lambda wire: setattr(wire, "captured_from", Address("10.9.9.9", 9080))
-    client = await programs.network.connect(OUTBOUND)
-    programs.network.on_wire = None
+    client = await programs.proxy.connect_captured(OUTBOUND, Address("10.9.9.9", 9080))
     await listener.accept()
 
     rest = tuple(each for each in SNAPSHOT.listeners if each.name != "0.0.0.0_9080")
@@ -276,17 +263,23 @@ GRACE = 5.0
 LIMITS = ProxyLimits(drain_timeout=GRACE)
 
 
-def snapshot(chain: FilterChain, version: str):
-    listener = Listener("0.0.0.0_80", 80, Direction.GATEWAY, (chain,))
-    return assemble((listener,), (table(route(forward("a")), name="t"),), ["a"], {"a": [A]}, version=version)
+def snapshot(version: str, *chains: FilterChain):
+    listener = Listener("0.0.0.0_80", 80, Direction.GATEWAY, chains)
+    return assemble((listener,), (table(route(forward("a")), name="t"),), [], {"a": [A], "b": [B]}, version=version)
+
+
+def detecting(version: str, *filters: Authorization):
+    """Two chains with one name, for HTTP and for other bytes."""
+    match, manager = FilterChainMatch(application_protocols=("http/1.1",)), HttpManager("t", filters=filters)
+    return snapshot(version, FilterChain("one", match, http=manager), tcp("one", "b"))
 
 
 def http(name: str, version: str):
-    return snapshot(FilterChain(name, http=HttpManager(route_table="t")), version)
+    return snapshot(version, FilterChain(name, http=HttpManager(route_table="t")))
 
 
 def opaque(name: str, version: str):
-    return snapshot(FilterChain(name, tcp=TcpProxy((("a", 1),))), version)
+    return snapshot(version, FilterChain(name, tcp=TcpProxy((("a", 1),))))
 
 
 async def test_an_idle_connection_is_closed_when_the_time_is_over(nursery, autojump_clock):
@@ -307,9 +300,7 @@ async def test_a_connection_whose_chain_stays_stays(nursery, autojump_clock):
     await trio.testing.wait_all_tasks_blocked()
     proxy.apply(http("one", "2"))
     await trio.sleep(GRACE + 1)
-    stream = await begin_request(client, RequestHead(b"GET", b"/", b"x"), end=True)
-    assert (await read_answer(stream)).body == b"app"
-    stream.finish()
+    assert (await get_on(client)).body == b"app"
     assert not client.is_closed()
 
 
@@ -323,14 +314,7 @@ async def test_a_chain_of_the_same_name_that_treats_connections_otherwise_is_ano
 
 
 async def test_chains_of_one_name_are_told_apart_by_what_they_match(nursery, autojump_clock):
-    chains = (
-        FilterChain("one", FilterChainMatch(application_protocols=("http/1.1",)), http=HttpManager(route_table="t")),
-        FilterChain("one", tcp=TcpProxy((("b", 1),))),
-    )
-    listener = Listener("0.0.0.0_80", 80, Direction.GATEWAY, chains)
-    clusters = {"a": [A], "b": ["10.0.0.2:1"]}
-    whole = assemble((listener,), (table(route(forward("a")), name="t"),), ["a", "b"], clusters, version="1")
-    proxy = await RunningProxy.start(nursery, whole, limits=LIMITS)
+    proxy = await RunningProxy.start(nursery, detecting("1"), limits=LIMITS)
     await proxy.upstream(A, "app")
     assert (await proxy.get()).body == b"app"
 
@@ -338,7 +322,7 @@ async def test_chains_of_one_name_are_told_apart_by_what_they_match(nursery, aut
         await connection.send(b"bytes for " + await connection.receive())
         connection.close()
 
-    await nursery.start(RawUpstream(greet).run, proxy.network, Address("10.0.0.2", 1))
+    await proxy.raw_upstream(B, greet)
     connection = await proxy.connect(b"\x00you")
     assert await connection.receive() == b"bytes for \x00you"
 
@@ -379,17 +363,6 @@ async def test_who_was_shaking_hands_meanwhile_is_not_forgotten(nursery, autojum
 
 
 async def test_a_policy_that_arrives_during_the_handshake_applies_to_the_first_request(nursery, autojump_clock):
-    def detecting(version: str, *filters: Authorization):
-        chains = (
-            FilterChain(
-                "one",
-                FilterChainMatch(application_protocols=("http/1.1",)),
-                http=HttpManager(route_table="t", filters=filters),
-            ),
-            FilterChain("one", tcp=TcpProxy((("a", 1),))),
-        )
-        listener = Listener("0.0.0.0_80", 80, Direction.GATEWAY, chains)
-        return assemble((listener,), (table(route(forward("a")), name="t"),), ["a"], {"a": [A]}, version=version)
 
     proxy = await RunningProxy.start(nursery, detecting("1"), limits=LIMITS)
     await proxy.upstream(A, "app")
@@ -536,9 +509,7 @@ async def test_sources_are_the_clients(nursery, autojump_clock):
     ],
 )
 async def test_policies_tell_the_balancer_from_the_client(nursery, autojump_clock, source, status):
-    allow = Authorization(
-        allow=(AuthorizationPolicy("ns[default]-policy[p]", (AuthorizationRule(sources=(source,)),)),)
-    )
+    allow = Authorization(allow=(policy(AuthorizationRule(sources=(source,))),))
     proxy = await RunningProxy.start(nursery, behind_a_balancer(filters=(allow,)), backends=[A])
     assert (await send_raw(proxy, render("V1", CLIENT, HERE) + GET)).startswith(b"HTTP/1.1 " + status)
 

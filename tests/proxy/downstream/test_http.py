@@ -31,9 +31,10 @@ from tests.support.builders.snapshots import (
     gateway_to,
     outbound,
     route,
+    service_cluster,
 )
 from tests.support.fakes.backends import answer, upper_case
-from tests.support.fakes.connections import begin_request, receive_all, receive_body
+from tests.support.fakes.connections import begin_request, outcome, receive_all, receive_body
 from tests.support.mesh.engine import RunningProxy, send_raw, with_backend
 
 THERE = "192.0.2.1:443"
@@ -49,6 +50,12 @@ async def started(nursery, snapshot=None, **more) -> RunningProxy:
     proxy = await RunningProxy.start(nursery, snapshot or plain(), resolver=names, **more)
     await proxy.raw_upstream(THERE, upper_case(b"220 hello\r\n"))
     return proxy
+
+
+async def with_service(nursery, listener: Listener, service: Cluster) -> RunningProxy:
+    base = plain()
+    parts = (listener, *base.listeners), base.route_tables, (*base.clusters, service)
+    return await started(nursery, assemble(*parts, {service.name: [THERE]}))
 
 
 async def begin_connect(
@@ -87,28 +94,12 @@ async def test_a_tunnel_to_anywhere(nursery, autojump_clock, http2, authority) -
 
 async def test_the_destinations_own_listener_has_it(nursery, autojump_clock) -> None:
     """As for a captured connection: a service's address leads to its cluster."""
-    snapshot = plain()
     own = Listener(
-        "10.0.0.9_5432", 5432, Direction.OUTBOUND, (FilterChain("db", tcp=TcpProxy((("outbound|5432||db", 1),))),),
+        "10.0.0.9_5432", 5432, Direction.OUTBOUND, (FilterChain("db", tcp=TcpProxy((("outbound|5432||db.shop.svc.cluster.local", 1),))),),
         host="10.0.0.9", bound=False,
     )  # fmt: skip
-    database = Cluster(
-        "outbound|5432||db",
-        port=5432,
-        service="db.shop.svc.cluster.local",
-        service_name="db",
-        service_namespace="shop",
-        addresses=("10.0.0.9",),
-    )
-    proxy = await started(
-        nursery,
-        assemble(
-            (own, *snapshot.listeners),
-            snapshot.route_tables,
-            (*snapshot.clusters, database),
-            {"outbound|5432||db": [THERE]},
-        ),
-    )
+    database = service_cluster("db.shop.svc.cluster.local", 5432, addresses=("10.0.0.9",))
+    proxy = await with_service(nursery, own, database)
     for authority in ("10.0.0.9:5432", "db.shop:5432"):
         status, stream = await connect(proxy, authority)
         assert (status, await stream.body.receive()) == (200, b"220 hello\r\n")
@@ -139,9 +130,7 @@ async def test_a_service_is_not_looked_for_outside_at_a_port_that_it_lacks(nurse
     service = Cluster(name, port=5432, service=host, service_name="db", service_namespace="default")
     chain = FilterChain("db", tcp=TcpProxy(((name, 1),)))
     listener = Listener("0.0.0.0_5432", 5432, Direction.OUTBOUND, (chain,), bound=False)
-    base = plain()
-    whole = (*base.listeners, listener), base.route_tables, (*base.clusters, service), {name: [THERE]}
-    proxy = await started(nursery, assemble(*whole))
+    proxy = await with_service(nursery, listener, service)
     status, stream = await connect(proxy, f"{host}:5432")
     assert (status, await stream.body.receive()) == (200, b"220 hello\r\n"), "its own port leads there"
     stream.finish()
@@ -164,14 +153,10 @@ async def test_a_destination_that_is_not_there_resets_the_tunnel(nursery, autoju
 
 async def test_a_client_that_is_lost_does_not_look_done(nursery, autojump_clock) -> None:
     proxy = await RunningProxy.start(nursery, plain())
-    ends: list[str] = []
+    ends: list[type] = []
 
     async def behave(connection, raw) -> None:
-        try:
-            await receive_all(connection)
-            ends.append("whole")
-        except ConnectionLost:
-            ends.append("cut")
+        ends.append(type(await outcome(receive_all(connection))))
 
     await proxy.raw_upstream(THERE, behave)
     _, stream = await connect(proxy, THERE)
@@ -180,7 +165,7 @@ async def test_a_client_that_is_lost_does_not_look_done(nursery, autojump_clock)
     await trio.sleep(60)
     stream.abort(ConnectionLost("gone"))
     await trio.testing.wait_all_tasks_blocked()
-    assert ends == ["cut"]
+    assert ends == [ConnectionLost]
 
 
 async def test_only_where_clients_are_our_own(nursery, autojump_clock) -> None:
@@ -206,22 +191,13 @@ async def test_tunnels_count_as_connections(nursery, autojump_clock) -> None:
     assert (await connect(proxy, THERE))[0] == 200
 
 
+SLOW = answer(200, b"done", delay=1)
 GET = b"GET / HTTP/1.1\r\nHost: h\r\n\r\n"
 POST = b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 2\r\n\r\nhi"
 
 
-async def with_slow_backend(nursery):
-    proxy = await RunningProxy.start(nursery, gateway_to(A))
-
-    async def slow(stream, received):
-        await trio.sleep(1)
-        await answer(200, b"done")(stream, received)
-
-    return proxy, await proxy.upstream(A, behaviour=slow)
-
-
 async def test_a_client_that_has_said_all_gets_its_answers(nursery, autojump_clock):
-    proxy, _ = await with_slow_backend(nursery)
+    proxy, _ = await with_backend(nursery, gateway_to(A), SLOW)
     for size in (1, 2):
         assert (await send_raw(proxy, GET * size, end=True, seconds=30)).count(b"HTTP/1.1 200 OK\r\n") == size
     assert [line["response_code"] for line in await proxy.logs()] == [200, 200, 200]
@@ -229,7 +205,7 @@ async def test_a_client_that_has_said_all_gets_its_answers(nursery, autojump_clo
 
 
 async def test_a_client_that_has_gone_is_not_waited_for(nursery, autojump_clock):
-    proxy, _ = await with_slow_backend(nursery)
+    proxy, _ = await with_backend(nursery, gateway_to(A), SLOW)
     connection = await proxy.connect(GET)
     await trio.sleep(0.5)
     connection.close()
@@ -240,20 +216,20 @@ async def test_a_client_that_has_gone_is_not_waited_for(nursery, autojump_clock)
 
 
 async def test_others_are_not_harmed_by_an_end_behind_a_body(nursery, autojump_clock):
-    proxy, backend = await with_slow_backend(nursery)
+    proxy, backend = await with_backend(nursery, gateway_to(A), SLOW)
     assert (await send_raw(proxy, POST, end=True, seconds=30)).count(b"HTTP/1.1 ") <= 1
     assert (await proxy.get()).status == 200
     assert [request.body for request in backend.requests if request.method == b"POST"] in ([], [b"hi"])
 
 
 async def test_an_unfinished_body_reaches_nobody_as_a_whole_one(nursery, autojump_clock):
-    proxy, backend = await with_slow_backend(nursery)
+    proxy, backend = await with_backend(nursery, gateway_to(A), SLOW)
     assert b"200" not in await send_raw(proxy, POST[:-1], end=True, seconds=30)
     assert not any(request.whole for request in backend.requests)
 
 
 async def test_one_blank_line_before_a_request_is_forgiven_and_more_are_not(nursery, autojump_clock):
-    proxy, _ = await with_slow_backend(nursery)
+    proxy, _ = await with_backend(nursery, gateway_to(A), SLOW)
     assert (await send_raw(proxy, b"\r\n" + GET, end=False, seconds=30)).startswith(b"HTTP/1.1 200")
     assert (await send_raw(proxy, b"\r\n\r\n" + GET, end=False, seconds=30)).startswith(b"HTTP/1.1 400")
 
@@ -326,16 +302,12 @@ async def test_over_http2_only_a_server_that_has_understood_says_yes(nursery, au
 
 async def test_a_lost_client_of_an_upgrade_does_not_look_done(nursery, autojump_clock) -> None:
     proxy = await RunningProxy.start(nursery, gateway_to(A))
-    ends: list[str] = []
+    ends: list[type] = []
 
     async def behave(connection, raw) -> None:
         await raw.read_head(connection)
         await connection.send(SWITCH + b"\r\n")
-        try:
-            await receive_all(connection)
-            ends.append("whole")
-        except ConnectionLost:
-            ends.append("cut")
+        ends.append(type(await outcome(receive_all(connection))))
 
     await proxy.raw_upstream(A, behave)
     connection = await proxy.connect(b"GET / HTTP/1.1\r\nHost: h\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n")
@@ -344,7 +316,7 @@ async def test_a_lost_client_of_an_upgrade_does_not_look_done(nursery, autojump_
     await trio.testing.wait_all_tasks_blocked()
     connection.abort(ConnectionLost("gone"))
     await trio.testing.wait_all_tasks_blocked()
-    assert ends == ["cut"]
+    assert ends == [ConnectionLost]
 
 
 async def test_what_an_http1_client_only_offers_is_ignored(nursery, autojump_clock) -> None:

@@ -13,17 +13,10 @@ from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, Listener
 from meshd.proxy.downstream.reasons import handshake_reason, no_chain_reason
 from tests.support.builders.compiled import compiled
-from tests.support.builders.resources import resource
+from tests.support.builders.resources import app_service, resource
 
 STRICT = resource("PeerAuthentication", "default", "{mtls: {mode: STRICT}}", namespace="istio-system")
-SERVICE = """
-apiVersion: v1
-kind: Service
-metadata: {name: web, namespace: default}
-spec:
-  selector: {app: web}
-  ports: [{name: http, port: 80, targetPort: 8080}]
-"""
+SERVICE = app_service("web", "{name: http, port: 80, targetPort: 8080}")
 GATEWAY = """
 apiVersion: networking.istio.io/v1
 kind: Gateway
@@ -57,11 +50,10 @@ def listener(text: str, kind: str = "sidecar", name: str = "virtualInbound") -> 
 
 
 @pytest.mark.parametrize(
-    ("text", "name", "properties", "parts"),
+    ("text", "properties", "parts"),
     [
         (
-            f"{STRICT}---{SERVICE}",
-            "virtualInbound",
+            STRICT + SERVICE,
             ConnectionProperties(8080),
             (
                 "sent plain text",
@@ -71,33 +63,21 @@ def listener(text: str, kind: str = "sidecar", name: str = "virtualInbound") -> 
         ),
         (
             SERVICE,
-            "virtualInbound",
             ConnectionProperties(8080, "web", "tls", ("h2",)),
             ("TLS that is not that of the mesh",),
         ),
+        (GATEWAY, ConnectionProperties(443), ("sent plain text", "port 443 accepts only TLS: use https://")),
         (
             GATEWAY,
-            "0.0.0.0_443",
-            ConnectionProperties(443),
-            ("sent plain text", "port 443 accepts only TLS: use https://"),
-        ),
-        (
-            GATEWAY,
-            "0.0.0.0_443",
             ConnectionProperties(443, "other.example", "tls"),
             ("'other.example'", "have only the hosts shop.example", "add the host to the Gateway"),
         ),
-        (GATEWAY, "0.0.0.0_443", ConnectionProperties(443, "", "tls"), ("without a server name (SNI)",)),
-        (
-            GATEWAY,
-            "0.0.0.0_9443",
-            ConnectionProperties(9443, "x.example", "tls"),
-            ("'x.example'", "only the hosts db.example"),
-        ),
+        (GATEWAY, ConnectionProperties(443, "", "tls"), ("without a server name (SNI)",)),
+        (GATEWAY, ConnectionProperties(9443, "x.example", "tls"), ("'x.example'", "only the hosts db.example")),
     ],
 )
-def test_no_filter_chain(text: str, name: str, properties: ConnectionProperties, parts: tuple[str, ...]) -> None:
-    found = listener(text, "gateway" if text is GATEWAY else "sidecar", name)
+def test_no_filter_chain(text: str, properties: ConnectionProperties, parts: tuple[str, ...]) -> None:
+    found = listener(text, "gateway", f"0.0.0.0_{properties.destination_port}") if text is GATEWAY else listener(text)
     assert select_chain(found, properties) is None, "the test is about refused connections"
     reason = no_chain_reason(found, properties)
     assert [part for part in parts if part not in reason] == [], reason

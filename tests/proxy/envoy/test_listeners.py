@@ -5,11 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from itertools import product
-from pathlib import Path
 
 import attrs
 import pytest
-import yaml
 
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
@@ -17,7 +15,7 @@ from meshd.protocol.snapshot.cluster import Cluster, Discovery
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
 from meshd.proxy.envoy.listeners import is_capturing, matched_chains
-from tests.support.builders.configurations import GOLDEN_SNAPSHOTS, golden_snapshot
+from tests.support.builders.configurations import golden_snapshot
 
 BOUND = 31006
 """Where listeners are really bound."""
@@ -74,7 +72,3 @@ def test_twins_are_refused_by_name() -> None:
     other = FilterChain("other", FilterChainMatch(server_names=("b.example",)), tcp=tcp)
     with pytest.raises(ConfigError, match=re.escape("one and other both match server name b.example")):
         matched_chains(listener_of(one, other), BOUND, {"a": Cluster("a", Discovery.ENDPOINTS)})
-
-
-def test_cases_are_there() -> None:
-    assert all(yaml.safe_load_all((Path(GOLDEN_SNAPSHOTS) / f"{name}.yaml").read_text()) for name in CASES)

@@ -2,23 +2,19 @@
 
 from __future__ import annotations
 
-import ssl
 import sys
-from pathlib import Path
 
 import pytest
 import trio
 from trio.testing import MockClock
 
 from meshd.net.address import Address
-from meshd.net.http.abc import ServerStream
-from meshd.net.http.headers import Headers, ResponseHead
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
 from meshd.protocol.snapshot.root import Probe
 from meshd.proxy.health.probes import SERVING, Prober, run_command
-from tests.support.builders.pki import make_ca
-from tests.support.fakes.backends import FakeUpstream, Received, answer, hang
+from tests.support.builders.pki import make_ca, tls_server
+from tests.support.fakes.backends import FakeUpstream, RawUpstream, answer, grpc_answer, hang
 
 APP = Address("127.0.0.1", 9080)
 
@@ -62,13 +58,8 @@ async def test_a_way_that_a_later_release_has_says_nothing_against_it(prober: Pr
     assert await prober.run_probe(Probe("telepathy")) == ""
 
 
-async def test_https_believes_anybody(
-    prober: Prober, nursery: trio.Nursery, tmp_path: Path, autojump_clock: MockClock
-) -> None:
-    leaf = make_ca().issue("spiffe://other/ns/a/sa/b")
-    (tmp_path / "pem").write_text(leaf.chain_pem + leaf.key_pem)
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(tmp_path / "pem")
+async def test_https_believes_anybody(prober: Prober, nursery: trio.Nursery, autojump_clock: MockClock) -> None:
+    context = tls_server(make_ca().issue("spiffe://other/ns/a/sa/b"))
     secure = FakeUpstream(context=lambda: context)
     await nursery.start(secure.run, prober.network, Address("127.0.0.1", 9443))
     assert await prober.run_probe(Probe("https", port=9443, timeout=5)) == ""
@@ -87,14 +78,7 @@ async def test_https_believes_anybody(
 async def test_grpc(
     prober: Prober, app: FakeUpstream, message: bytes, code: bytes, why: str, autojump_clock: MockClock
 ) -> None:
-    async def check(stream: ServerStream, received: Received) -> None:
-        while piece := await stream.body.receive():
-            received.body += piece
-        head = ResponseHead(200, Headers.of(((b"content-type", b"application/grpc"),)), length=None)
-        await stream.respond(head, b"\x00" + len(message).to_bytes(4, "big") + message, end=False)
-        await stream.send_trailers(Headers.of(((b"grpc-status", code),)))
-
-    app.script(check)
+    app.script(grpc_answer(message, int(code)))
     problem = await prober.run_probe(Probe("grpc", port=9080, service="s" * 200))
     assert problem == (f"grpc://127.0.0.1:9080/{'s' * 200}: {why}" if why else "")
     (request,) = app.requests
@@ -105,13 +89,10 @@ async def test_grpc(
 async def test_who_speaks_something_else_is_not_well(
     prober: Prober, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
-    listener = prober.network.listen(Address("127.0.0.1", 9))
+    async def hang_up(*_) -> None:
+        """The server closes each connection at once."""
 
-    async def hang_up() -> None:
-        while True:
-            (await listener.accept()).close()
-
-    nursery.start_soon(hang_up)
+    await nursery.start(RawUpstream(hang_up).run, prober.network, Address("127.0.0.1", 9))
     for way in ("http", "grpc", "https"):
         why = await prober.run_probe(Probe(way, port=9))
         assert why.startswith(f"{way}://127.0.0.1:9"), why

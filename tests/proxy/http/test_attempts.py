@@ -145,12 +145,7 @@ async def test_the_callers_deadline_is_its_status(nursery, autojump_clock) -> No
 async def test_a_further_try_has_what_is_left(nursery, autojump_clock) -> None:
     policy = RetryPolicy(attempts=1, on=("unavailable",), base_interval=0.0)
     proxy, backend = await with_backend(nursery, gateway_to(A, retry=policy))
-    unavailable = answer(200, b"", [GRPC, (b"grpc-status", b"14")])
-
-    async def late(stream, received) -> None:
-        await trio.sleep(3)
-        await unavailable(stream, received)
-
+    late = answer(200, b"", [GRPC, (b"grpc-status", b"14")], delay=3)
     backend.script(late, answer(200, b"", [GRPC, (b"grpc-status", b"0")]))
     assert (await call(proxy, b"10S")).header("grpc-status") == "0"
     sent = [seen.headers.get(GRPC_TIMEOUT) for seen in backend.requests]

@@ -40,12 +40,8 @@ RETRY = RetryPolicy(attempts=2, on=("5xx", "connect-failure", "refused-stream"))
 RESET = b"upstream connect error or disconnect/reset before headers. "
 
 
-def simple(**more: object):
-    return gateway(route(forward("c", **more)), endpoints={"c": [A]})
-
-
 async def test_a_request_goes_up_and_its_answer_comes_down(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, simple())
+    proxy = await RunningProxy.start(nursery, gateway_to(A))
     backend = await proxy.upstream(A, "v1", answer(201, b"made", [(b"x-app", b"yes")]))
     got = await proxy.get("/path?q=1", host="example.com:80", headers=[(b"x-custom", b"1")])
     assert (got.status, got.body, got.header("x-app")) == (201, b"made", "yes")
@@ -92,7 +88,7 @@ async def test_an_upload_loses_trailers_that_belong_into_the_head(nursery, autoj
 
 
 async def test_a_response_streams_as_it_is_made(nursery, autojump_clock):
-    proxy, _ = await with_backend(nursery, simple(), pieces([b"a", b"b", b"c"], gap=1.0))
+    proxy, _ = await with_backend(nursery, gateway_to(A), pieces([b"a", b"b", b"c"], gap=1.0))
     stream = await proxy.begin(RequestHead(b"GET", b"/", b"x"), end=True)
     await stream.receive_head()
     times = []
@@ -105,7 +101,7 @@ async def test_a_response_streams_as_it_is_made(nursery, autojump_clock):
 
 
 async def test_a_slow_reader_holds_the_backend_back(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, simple())
+    proxy = await RunningProxy.start(nursery, gateway_to(A))
     sent = 0
 
     async def endless(stream, received):
@@ -148,7 +144,7 @@ async def test_no_endpoint_is_no_healthy_upstream(nursery, autojump_clock):
 
 
 async def test_a_refused_connection_is_503_uf(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, simple())
+    proxy = await RunningProxy.start(nursery, gateway_to(A))
     got = await proxy.get()
     assert (got.status, got.body) == (503, RESET + b"reset reason: remote connection failure")
     (line,) = await proxy.logs()
@@ -170,16 +166,10 @@ async def test_who_waits_long_for_a_connection_goes_where_there_are_some(nursery
     network = MemoryNetwork()
     network.silent.add("10.0.0.2")
     retry = RetryPolicy(ignore_previous_hosts=True)
-    there = {"c": [A, "10.0.0.2:9080"]}
-    proxy = await RunningProxy.start(
-        nursery, gateway(route(forward("c", retry=retry)), endpoints=there), network=network
-    )
-    await proxy.upstream(A)
-    took = []
-    for _ in range(12):
-        start = trio.current_time()
-        assert (await proxy.get()).status == 200
-        took.append(trio.current_time() - start)
+    proxy = await RunningProxy.start(nursery, gateway_to(A, B, retry=retry), network=network, backends=[A])
+    answers = [await proxy.get() for _ in range(12)]
+    assert {each.status for each in answers} == {200}
+    took = [each.took for each in answers]
     # Until the first connection is there, nobody could serve instead.
     assert max(took[2:]) < 1.5
     assert max(took) >= 1
@@ -204,7 +194,7 @@ async def test_a_broken_answer_is_502(nursery, autojump_clock):
         await raw.read_head(connection)
         await connection.send(b"HELLO?\r\n\r\n")
 
-    proxy = await RunningProxy.start(nursery, simple())
+    proxy = await RunningProxy.start(nursery, gateway_to(A))
     await proxy.raw_upstream(A, nonsense)
     got = await proxy.get()
     assert (got.status, got.body) == (502, RESET + b"reset reason: protocol error")
@@ -212,7 +202,7 @@ async def test_a_broken_answer_is_502(nursery, autojump_clock):
 
 
 async def test_a_reset_before_the_answer_is_503_uc(nursery, autojump_clock):
-    proxy, _ = await with_backend(nursery, simple(), reset())
+    proxy, _ = await with_backend(nursery, gateway_to(A), reset())
     got = await proxy.get()
     assert (got.status, got.body) == (503, RESET + b"reset reason: connection termination")
     assert (await proxy.logs())[0]["response_flags"] == "UC"
@@ -232,7 +222,7 @@ async def test_a_cut_answer_never_looks_whole(nursery, autojump_clock, length, d
 
 async def test_what_a_proxy_further_inside_explains_is_not_for_strangers(nursery, autojump_clock):
     behaviour = answer(503, b"", [(b"x-meshd-reason", b"UH; outbound|80||x has no endpoint")])
-    proxy, backend = await with_backend(nursery, simple(), behaviour)
+    proxy, backend = await with_backend(nursery, gateway_to(A), behaviour)
     assert (await proxy.get()).header("x-meshd-reason") == "UH"
     backend.script(answer(403, b"", [(b"x-meshd-reason", b"-; no rule lets it in")]))
     assert (await proxy.get()).header("x-meshd-reason") is None
@@ -259,7 +249,7 @@ async def test_a_retry_goes_to_another_host(nursery, autojump_clock):
 
 
 async def test_retries_end_and_the_last_answer_is_passed_on_with_urx(nursery, autojump_clock):
-    proxy, backend = await with_backend(nursery, simple(retry=RETRY), answer(503, b"no"))
+    proxy, backend = await with_backend(nursery, gateway_to(A, retry=RETRY), answer(503, b"no"))
     got = await proxy.get()
     assert (got.status, got.body) == (503, b"no")
     assert [r.headers.get(b"x-envoy-attempt-count") for r in backend.requests] == [b"1", b"2", b"3"]
@@ -269,7 +259,7 @@ async def test_retries_end_and_the_last_answer_is_passed_on_with_urx(nursery, au
 
 
 async def test_connection_failures_are_retried_and_then_told(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, simple(retry=RETRY))
+    proxy = await RunningProxy.start(nursery, gateway_to(A, retry=RETRY))
     got = await proxy.get()
     assert got.body == RESET + b"retried and the latest reset reason: remote connection failure"
     (line,) = await proxy.logs()
@@ -277,7 +267,7 @@ async def test_connection_failures_are_retried_and_then_told(nursery, autojump_c
 
 
 async def test_a_post_that_may_have_been_executed_is_not_repeated(nursery, autojump_clock):
-    proxy, backend = await with_backend(nursery, simple(retry=RETRY), reset())
+    proxy, backend = await with_backend(nursery, gateway_to(A, retry=RETRY), reset())
     got = await proxy.client.post(proxy.address(), "/", b"order")
     assert got.status == 503
     assert len(backend.requests) == 1
@@ -287,7 +277,7 @@ async def test_a_post_that_may_have_been_executed_is_not_repeated(nursery, autoj
 
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 async def test_a_body_is_replayed(nursery, autojump_clock, down):
-    proxy, backend = await with_backend(nursery, simple(retry=RETRY))
+    proxy, backend = await with_backend(nursery, gateway_to(A, retry=RETRY))
     backend.script(answer(503), answer(503))
     parts = [b"one ", b"two ", b"three"]
     got = await proxy.request("PUT", "/", parts=parts, http2=down)
@@ -296,7 +286,7 @@ async def test_a_body_is_replayed(nursery, autojump_clock, down):
 
 
 async def test_past_the_bound_a_body_is_not_replayed(nursery, autojump_clock):
-    proxy, backend = await with_backend(nursery, simple(retry=RETRY), limits=ProxyLimits(replay_bytes=10))
+    proxy, backend = await with_backend(nursery, gateway_to(A, retry=RETRY), limits=ProxyLimits(replay_bytes=10))
     backend.script(answer(503, b"no"))
     stream = await proxy.begin(RequestHead(b"PUT", b"/", b"x", length=11), b"12345", end=False)
     await trio.sleep(1)
@@ -308,7 +298,7 @@ async def test_past_the_bound_a_body_is_not_replayed(nursery, autojump_clock):
 
 
 async def test_a_try_that_answers_early_leaves_the_rest_of_the_body_to_the_next(nursery, autojump_clock):
-    proxy, backend = await with_backend(nursery, simple(retry=RETRY))
+    proxy, backend = await with_backend(nursery, gateway_to(A, retry=RETRY))
     backend.script(early(503))
     stream = await proxy.begin(RequestHead(b"PUT", b"/", b"x", length=None), b"first ", end=False)
     await trio.sleep(5)
@@ -321,7 +311,7 @@ async def test_a_try_that_answers_early_leaves_the_rest_of_the_body_to_the_next(
 
 async def test_grpc_statuses_in_headers_are_retried(nursery, autojump_clock):
     policy = RetryPolicy()
-    proxy, backend = await with_backend(nursery, simple(retry=policy))
+    proxy, backend = await with_backend(nursery, gateway_to(A, retry=policy))
     backend.script(answer(200, b"", [GRPC, (b"grpc-status", b"14")]), answer(200, b"", [GRPC, (b"grpc-status", b"0")]))
     got = await proxy.client.post(proxy.address(), "/s/m", b"x", headers=[GRPC])
     assert got.header("grpc-status") == "0"
@@ -330,7 +320,7 @@ async def test_grpc_statuses_in_headers_are_retried(nursery, autojump_clock):
 
 @pytest.mark.parametrize(("status", "meaning"), [(200, 2), (404, 12), (503, 14)])
 async def test_a_call_without_a_status_counts_as_its_client_understands_it(nursery, status, meaning):
-    proxy, _ = await with_backend(nursery, simple(), answer(status, b"not gRPC"))
+    proxy, _ = await with_backend(nursery, gateway_to(A), answer(status, b"not gRPC"))
     await proxy.client.post(proxy.address(), "/s/m", b"x", headers=[(b"content-type", b"application/grpc")])
     assert f'grpc_response_status="{meaning}"' in proxy.metrics()
 
@@ -344,7 +334,7 @@ async def test_too_many_concurrent_retries_are_refused(nursery, autojump_clock):
 
 async def test_back_off_lies_between_tries(nursery, autojump_clock):
     policy = RetryPolicy(attempts=3, on=("5xx",), base_interval=10.0, max_interval=1000.0)
-    proxy, backend = await with_backend(nursery, simple(retry=policy), answer(500))
+    proxy, backend = await with_backend(nursery, gateway_to(A, retry=policy), answer(500))
     await proxy.get()
     times = [r.at for r in backend.requests]
     gaps = [b - a for a, b in pairwise(times)]
@@ -356,7 +346,7 @@ async def test_back_off_lies_between_tries(nursery, autojump_clock):
 
 
 async def test_a_route_timeout_is_exact(nursery, autojump_clock):
-    proxy, backend = await with_backend(nursery, simple(timeout=3.0), hang())
+    proxy, backend = await with_backend(nursery, gateway_to(A, timeout=3.0), hang())
     got = await proxy.get()
     assert (got.status, got.body) == (504, b"upstream request timeout")
     assert got.took == 3.0
@@ -368,20 +358,20 @@ async def test_a_route_timeout_is_exact(nursery, autojump_clock):
 
 async def test_a_route_timeout_includes_retries(nursery, autojump_clock):
     policy = RetryPolicy(attempts=100, on=("5xx",), base_interval=0.001, max_interval=0.001)
-    proxy, _ = await with_backend(nursery, simple(timeout=3.0, retry=policy), answer(503, delay=0.7))
+    proxy, _ = await with_backend(nursery, gateway_to(A, timeout=3.0, retry=policy), answer(503, delay=0.7))
     got = await proxy.get()
     assert (got.status, got.took) == (504, 3.0)
 
 
 async def test_a_route_timeout_ends_a_back_off(nursery, autojump_clock):
     policy = RetryPolicy(attempts=5, on=("5xx",), base_interval=1000.0, max_interval=1000.0)
-    proxy, _ = await with_backend(nursery, simple(timeout=3.0, retry=policy), answer(503))
+    proxy, _ = await with_backend(nursery, gateway_to(A, timeout=3.0, retry=policy), answer(503))
     got = await proxy.get()
     assert (got.status, got.took) == (504, 3.0)
 
 
 async def test_a_route_timeout_after_the_head_cuts_the_answer(nursery, autojump_clock):
-    proxy, _ = await with_backend(nursery, simple(timeout=3.0), pieces([b"x"] * 100, gap=1.0))
+    proxy, _ = await with_backend(nursery, gateway_to(A, timeout=3.0), pieces([b"x"] * 100, gap=1.0))
     start = trio.current_time()
     with pytest.raises(MeshdError):
         await proxy.get()
@@ -390,11 +380,9 @@ async def test_a_route_timeout_after_the_head_cuts_the_answer(nursery, autojump_
 
 
 async def test_a_route_timeout_begins_when_the_request_is_complete(nursery, autojump_clock):
-    proxy, _ = await with_backend(nursery, simple(timeout=3.0), hang())
-    client = await proxy.client.connection(proxy.address())
-    stream = client.open()
+    proxy, _ = await with_backend(nursery, gateway_to(A, timeout=3.0), hang())
     start = trio.current_time()
-    await stream.send_head(RequestHead(b"POST", b"/", b"x", length=None), b"a", end=False)
+    stream = await proxy.begin(RequestHead(b"POST", b"/", b"x", length=None), b"a", end=False)
     await trio.sleep(10)
     await stream.send(b"b", end=True)
     got = await read_answer(stream)
@@ -404,7 +392,7 @@ async def test_a_route_timeout_begins_when_the_request_is_complete(nursery, auto
 
 async def test_a_per_try_timeout_leads_to_the_next_try(nursery, autojump_clock):
     policy = RetryPolicy(attempts=2, on=("5xx",), per_try_timeout=2.0)
-    proxy = await RunningProxy.start(nursery, simple(retry=policy))
+    proxy = await RunningProxy.start(nursery, gateway_to(A, retry=policy))
     backend = await proxy.upstream(A, "ok")
     backend.script(hang())
     got = await proxy.get()
@@ -415,7 +403,7 @@ async def test_a_per_try_timeout_leads_to_the_next_try(nursery, autojump_clock):
 
 async def test_the_time_of_a_try_begins_when_the_request_is_complete(nursery, autojump_clock):
     policy = RetryPolicy(attempts=1, on=("5xx",), per_try_timeout=2.0)
-    proxy, backend = await with_backend(nursery, simple(retry=policy), hang())
+    proxy, backend = await with_backend(nursery, gateway_to(A, retry=policy), hang())
     stream = await proxy.begin(RequestHead(b"PUT", b"/", b"x", length=None), b"first ", end=False)
     await trio.sleep(5)
     await stream.send(b"second", end=True)
@@ -428,7 +416,7 @@ async def test_the_time_of_a_try_begins_when_the_request_is_complete(nursery, au
 
 async def test_a_per_try_timeout_of_the_last_try_is_504(nursery, autojump_clock):
     policy = RetryPolicy(attempts=1, on=("5xx",), per_try_timeout=2.0)
-    proxy, backend = await with_backend(nursery, simple(retry=policy), hang())
+    proxy, backend = await with_backend(nursery, gateway_to(A, retry=policy), hang())
     got = await proxy.get()
     assert (got.status, got.body, len(backend.requests)) == (504, b"upstream request timeout", 2)
     assert set(str((await proxy.logs())[0]["response_flags"]).split(",")) == {"URX", "UT"}
@@ -482,7 +470,7 @@ async def test_what_a_backend_says_before_its_answer_is_passed_on(nursery, autoj
 
 
 async def test_a_backend_that_never_comes_to_its_answer_is_given_up(nursery, autojump_clock):
-    proxy, _ = await with_backend(nursery, simple(), hinting([HINTS] * 17))
+    proxy, _ = await with_backend(nursery, gateway_to(A), hinting([HINTS] * 17))
     assert (await proxy.get()).status == 502
 
 
@@ -491,7 +479,7 @@ async def test_a_backend_that_never_comes_to_its_answer_is_given_up(nursery, aut
 
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 async def test_an_early_answer_to_an_upload_arrives(nursery, autojump_clock, down):
-    proxy, _ = await with_backend(nursery, simple(), early(413, b"too much"))
+    proxy, _ = await with_backend(nursery, gateway_to(A), early(413, b"too much"))
     stream = await proxy.begin(RequestHead(b"POST", b"/", b"x", length=None), b"a" * 1000, end=False, http2=down)
     got = await read_answer(stream)
     stream.finish()
@@ -509,7 +497,7 @@ async def test_an_early_answer_ends_an_upload_that_waits_for_its_backend(nursery
         await connection.send(b"HTTP/1.1 413 No\r\ncontent-length: 2\r\n\r\nno")
         await trio.sleep_forever()
 
-    proxy = await RunningProxy.start(nursery, simple())
+    proxy = await RunningProxy.start(nursery, gateway_to(A))
     await proxy.raw_upstream(A, behave)
     stream = await proxy.begin(RequestHead(b"PUT", b"/", b"x", length=9_000_000), end=False, http2=True)
     while trio.current_time() < 1:
@@ -537,7 +525,7 @@ async def test_both_directions_at_once(nursery, autojump_clock):
 
 
 async def test_a_client_that_breaks_off_its_upload_breaks_off_the_backend_s(nursery, autojump_clock):
-    proxy, backend = await with_backend(nursery, simple())
+    proxy, backend = await with_backend(nursery, gateway_to(A))
     client = await proxy.client.connection(proxy.address())
     await begin_request(client, RequestHead(b"POST", b"/", b"x", length=1000), b"a" * 10, end=False)
     await trio.testing.wait_all_tasks_blocked()
@@ -552,7 +540,7 @@ async def test_a_client_that_breaks_off_its_upload_breaks_off_the_backend_s(nurs
 
 @pytest.mark.parametrize("later", [False, True], ids=["at once", "later"])
 async def test_broken_chunks_are_answered_and_reach_no_backend_whole(nursery, autojump_clock, later):
-    proxy, backend = await with_backend(nursery, simple())
+    proxy, backend = await with_backend(nursery, gateway_to(A))
     connection = await proxy.connect()
     head = b"POST / HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n"
     if later:
@@ -592,7 +580,7 @@ async def test_a_client_that_leaves_frees_the_backend(nursery, autojump_clock, d
 
 
 async def test_a_client_that_leaves_while_a_connection_is_made(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, simple())
+    proxy = await RunningProxy.start(nursery, gateway_to(A))
     proxy.network.silent.add("10.0.0.1")
     stream = await proxy.begin(RequestHead(b"GET", b"/", b"x"), end=True)
     await trio.testing.wait_all_tasks_blocked()
@@ -625,7 +613,9 @@ async def test_header_operations_of_cluster_and_route(nursery, autojump_clock):
 
 
 async def test_rewrites(nursery, autojump_clock):
-    proxy, backend = await with_backend(nursery, simple(rewrite=Rewrite(prefix="/new/", host="other")))
+    proxy, backend = await with_backend(
+        nursery, gateway(route(forward("c", rewrite=Rewrite(prefix="/new/", host="other"))), endpoints={"c": [A]})
+    )
     await proxy.get("/path?q=1")
     seen = backend.requests[0]
     assert (seen.target, seen.authority) == (b"/new/path?q=1", b"other")
@@ -710,7 +700,7 @@ async def test_a_websocket_is_a_tunnel(nursery, autojump_clock):
             await connection.send(data.upper())
         await connection.send_eof()
 
-    proxy = await RunningProxy.start(nursery, simple(timeout=5.0))
+    proxy = await RunningProxy.start(nursery, gateway_to(A, timeout=5.0))
     await proxy.raw_upstream(A, shake)
     connection = await proxy.connect(
         b"GET /ws HTTP/1.1\r\nhost: x\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\r\n"
@@ -784,7 +774,7 @@ async def test_a_name_is_looked_up_again_soon_after_a_failure(nursery, autojump_
     [(b"OPTIONS * HTTP/1.1", b"404"), (b"CONNECT example.com:443 HTTP/1.1", b"403"), (b"TRACE / HTTP/1.1", b"200")],
 )
 async def test_unusual_requests_are_answered(nursery, autojump_clock, line, status):
-    proxy = await RunningProxy.start(nursery, simple(), backends=[A])
+    proxy = await RunningProxy.start(nursery, gateway_to(A), backends=[A])
     connection = await proxy.connect(line + b"\r\nhost: example.com:443\r\n\r\n")
     assert (await connection.receive()).split()[1] == status
     assert "meshd_bugs_total 0" in proxy.metrics()
@@ -874,14 +864,14 @@ async def send_after_continue(stream, informed) -> None:
 
 
 async def test_a_client_that_does_not_wait_needs_no_permission(nursery, autojump_clock):
-    proxy, backend = await with_backend(nursery, simple(), answer(201))
+    proxy, backend = await with_backend(nursery, gateway_to(A), answer(201))
     connection = await proxy.connect(WAITING + b"hello")
     assert (await connection.receive()).startswith(b"HTTP/1.1 201 ")
     assert bytes(backend.requests[0].body) == b"hello"
 
 
 async def test_another_attempt_also_leaves_the_decision_to_the_server(nursery, autojump_clock):
-    proxy, backend = await with_backend(nursery, simple(retry=RetryPolicy(attempts=1, on=("5xx",))), answer(201))
+    proxy, backend = await with_backend(nursery, gateway_to(A, retry=RetryPolicy(attempts=1, on=("5xx",))), answer(201))
     backend.script(early(503))
     connection = await proxy.connect(WAITING)
     assert await connection.receive() == b"HTTP/1.1 100 Continue\r\n\r\n"

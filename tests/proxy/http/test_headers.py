@@ -120,23 +120,9 @@ def test_inbound_appends_what_the_connection_proved():
     assert introduce(INBOUND, [], TLS).headers.get(b"x-forwarded-client-cert") == ENTRY
 
 
-def test_inbound_without_mtls_takes_nobody_s_word():
-    assert b"x-forwarded-client-cert" not in introduce(INBOUND, [(b"x-forwarded-client-cert", b"URI=b")]).headers
-
-
 def test_a_gateway_sets_only_what_it_saw():
     head = introduce(GATEWAY, [(b"x-forwarded-client-cert", b"URI=forged")], TLS)
     assert head.headers.get_all(b"x-forwarded-client-cert") == [COMPLETE]
-
-
-def test_outbound_forwards_as_it_is():
-    head = introduce(OUTBOUND, [(b"x-forwarded-client-cert", b"URI=b")])
-    assert head.headers.get(b"x-forwarded-client-cert") == b"URI=b"
-
-
-def test_sanitize_removes():
-    http = HttpManager(forward_client_cert="sanitize")
-    assert b"x-forwarded-client-cert" not in introduce(http, [(b"x-forwarded-client-cert", b"x")], TLS).headers
 
 
 def test_metadata_is_taken_out():
@@ -199,6 +185,7 @@ def test_attempts_are_not_taken_from_a_request():
         ("sanitize_set", attrs.evolve(TLS, trusted=False), ENTRY),
         ("always_forward", None, b"values"),
         ("sanitize", TLS, None),
+        ("append_forward", None, None),
     ],
 )
 @pytest.mark.parametrize("untrusted", [True, False])

@@ -9,19 +9,17 @@ import pytest
 import trio
 
 from meshd.net.address import Address
-from meshd.net.memory import MemoryNetwork
-from meshd.protocol.snapshot.cluster import Balancing, TlsMode, UpstreamTls
+from meshd.protocol.snapshot.cluster import Balancing
 from meshd.protocol.snapshot.matches import Percent
 from meshd.protocol.snapshot.route import Mirror, RetryPolicy
-from meshd.proxy.addresses import Binding, Bindings
 from meshd.proxy.http.logins import CHALLENGE_TIMEOUT, MAX_LOGINS
 from tests.support.builders.pki import RATINGS, REVIEWS
 from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, gateway_to, inbound, outbound, route
-from tests.support.builders.tls import SNI, IdentityHolder, issue, mesh_client, proxy_tls
+from tests.support.builders.tls import issue, mesh_client
 from tests.support.fakes.backends import FakeClient, answer
 from tests.support.fakes.intranet import FROM_PROXY, REFUSED, Intranet, User
 from tests.support.mesh.engine import RunningProxy
-from tests.support.mesh.sidecars import APP, SIDECAR
+from tests.support.mesh.sidecars import APP, MESH_TLS, SIDECAR, SidecarPair
 
 A, B, C = "10.0.1.1:80", "10.0.1.2:80", "10.0.1.3:80"
 ALICE = (200, "alice")
@@ -49,25 +47,17 @@ async def one_gateway(nursery, snapshot=None, addresses=(A,)):
 
 async def two_proxies(nursery, first, second, *, http2):
     """``second`` is ``sidecar`` (with mutual TLS), ``plain sidecar`` or ``gateway``."""
-    network, mtls = MemoryNetwork(), second == "sidecar"
-    tls = UpstreamTls(TlsMode.AUTO, sni=SNI, trust_domains=("cluster.local",))
+    mtls = second == "sidecar"
     to = endpoint("10.0.0.2:80") if second == "gateway" else endpoint(SIDECAR, mtls=mtls, identity=RATINGS)
-    calling = first(route(forward("c")), clusters=[cluster("c", http2=http2, tls=tls)], endpoints={"c": [to]})
+    calling = first(route(forward("c")), clusters=[cluster("c", http2=http2, tls=MESH_TLS)], endpoints={"c": [to]})
     parts = {"endpoints": {"inbound|9080||": [APP]}}
     if second == "gateway":
         called = gateway(route(forward("inbound|9080||")), **parts)
     else:
         called = inbound(route(forward("inbound|9080||")), permissive=True, **parts)
-    caller = await RunningProxy.start(
-        nursery, calling, network=network.machine("10.0.0.1"), tls=proxy_tls(IdentityHolder(issue(REVIEWS)))
-    )
-    callee = await RunningProxy.start(
-        nursery,
-        called,
-        network=network.machine("10.0.0.2"),
-        tls=proxy_tls(IdentityHolder(issue(RATINGS))),
-        bindings=Bindings(names=(("virtualInbound", Binding(Address("", 15006))),)),
-    )
+    pair = SidecarPair()
+    await pair.start_proxies(nursery, calling, called)
+    caller, callee = pair.client_side, pair.server_side
     address = caller.address("0.0.0.0_80" if first is gateway else "virtualOutbound")
     return Setup(nursery, [caller, callee], address, [await callee.upstream(APP, behaviour=Intranet())])
 

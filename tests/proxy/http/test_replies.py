@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import ast
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from pathlib import Path
 
 import attrs
@@ -28,7 +28,7 @@ from meshd.proxy.http.replies import (
     render,
 )
 from meshd.request.exchange import Reply
-from tests.support.builders.snapshots import ALWAYS, PASSTHROUGH, cluster, forward, outbound, route
+from tests.support.builders.snapshots import ALWAYS, PASSTHROUGH, cluster, forward, outbound, route, service_cluster
 from tests.support.fakes.backends import Answer, hang, reset
 from tests.support.mesh.engine import RunningProxy
 
@@ -36,30 +36,23 @@ UF = ResponseFlag.UPSTREAM_CONNECTION_FAILURE
 RESET = b"upstream connect error or disconnect/reset before headers. "
 
 
+def reset_case(reason: str, flag: str, status: int, detail: str, **more: str):
+    error, body = UpstreamError(reason, ResponseFlag(flag), **more), RESET + f"reset reason: {reason}".encode()
+    return error, status, body, flag, f"upstream_reset_before_response_started{{{detail}}}"
+
+
 @pytest.mark.parametrize(
     ("error", "status", "body", "flags", "detail"),
     [
-        (
-            UpstreamError("remote connection failure", UF, cause="connection refused"),
-            503,
-            RESET + b"reset reason: remote connection failure",
+        reset_case(
+            "remote connection failure",
             "UF",
-            "upstream_reset_before_response_started{remote_connection_failure|connection_refused}",
-        ),
-        (
-            UpstreamError("protocol error", ResponseFlag.UPSTREAM_PROTOCOL_ERROR),
-            502,
-            RESET + b"reset reason: protocol error",
-            "UPE",
-            "upstream_reset_before_response_started{protocol_error}",
-        ),
-        (
-            UpstreamError("overflow", ResponseFlag.UPSTREAM_OVERFLOW),
             503,
-            RESET + b"reset reason: overflow",
-            "UO",
-            "upstream_reset_before_response_started{overflow}",
+            "remote_connection_failure|connection_refused",
+            cause="connection refused",
         ),
+        reset_case("protocol error", "UPE", 502, "protocol_error"),
+        reset_case("overflow", "UO", 503, "overflow"),
         (
             UpstreamError("whatever", ResponseFlag.NO_HEALTHY_UPSTREAM),
             503,
@@ -159,12 +152,6 @@ RULE = Origin("VirtualService default/shop", 2)
 DB = "data.default.svc.cluster.local"
 
 
-def service(port: int, **more: object) -> Cluster:
-    return Cluster(
-        f"outbound|{port}||{DB}", service=DB, service_name="data", service_namespace="default", port=port, **more
-    )  # type: ignore[arg-type]
-
-
 def blocking(*clusters: Cluster) -> Snapshot:
     """As the control plane configures it for ``REGISTRY_ONLY``."""
     found = outbound(route(DirectResponse(502)), clusters=clusters)
@@ -173,127 +160,142 @@ def blocking(*clusters: Cluster) -> Snapshot:
     return attrs.evolve(found, route_tables=(attrs.evolve(table, virtual_hosts=hosts),))
 
 
-LEADING = outbound(route(forward("c")), endpoints={"c": [APP]})
-CASES: dict[str, tuple[Snapshot, dict[str, object], int, Sequence[str]]] = {
-    "a missing port": (
+def to(name: str, **parts: object) -> Snapshot:
+    return outbound(route(forward(name)), **parts)
+
+
+def case(snapshot: Snapshot, status: int, *texts: str, **request: object):
+    """The reason must contain all ``texts``."""
+    return snapshot, request, status, texts
+
+
+CASES = {
+    "a missing port": case(
         outbound(route(forward("outbound|81||x", missing=(("outbound|81||x", "x exists, but ..."),)))),
-        {},
         503,
-        ("NC; x exists, but ...",),
+        "NC; x exists, but ...",
     ),
-    "a missing port, from an older control plane": (
-        outbound(route(forward(f"outbound|81||{DB}")), clusters=[service(80)]),
-        {},
+    "a missing port, from an older control plane": case(
+        to(f"outbound|81||{DB}", clusters=[service_cluster(DB, 80)]),
         503,
-        ("NC; ", f"{DB} exists, but it has no port 81; its ports are 80", "correct the port"),
+        "NC; ",
+        f"{DB} exists, but it has no port 81; its ports are 80",
+        "correct the port",
     ),
-    "a missing subset": (
-        outbound(route(forward(f"outbound|80|v9|{DB}")), clusters=[service(80)]),
-        {},
+    "a missing subset": case(
+        to(f"outbound|80|v9|{DB}", clusters=[service_cluster(DB, 80)]),
         503,
-        ("no DestinationRule defines its subset v9", "define the subset"),
+        "no DestinationRule defines its subset v9",
+        "define the subset",
     ),
-    "a missing host": (
-        outbound(route(forward("outbound|80||date.default.svc.cluster.local")), clusters=[service(80)]),
-        {},
+    "a missing host": case(
+        to("outbound|80||date.default.svc.cluster.local", clusters=[service_cluster(DB, 80)]),
         503,
-        ("does not exist", "like it: data.default", "Correct the host"),
+        "does not exist",
+        "like it: data.default",
+        "Correct the host",
     ),
-    "a blocked host": (
+    "a blocked host": case(
         blocking(),
-        {"host": "api.example.com"},
         502,
-        ("-; api.example.com is not a service", "REGISTRY_ONLY", "add a ServiceEntry"),
+        "-; api.example.com is not a service",
+        "REGISTRY_ONLY",
+        "add a ServiceEntry",
+        host="api.example.com",
     ),
-    "a blocked port": (blocking(service(80)), {"host": f"{DB}:81"}, 502, ("without a port 81; its ports are 80",)),
-    "a direct response": (
+    "a blocked port": case(
+        blocking(service_cluster(DB, 80)), 502, "without a port 81; its ports are 80", host=f"{DB}:81"
+    ),
+    "a direct response": case(
         outbound(route(DirectResponse(418), origin=RULE)),
-        {},
         418,
-        ("-; VirtualService default/shop rule 2 sends this response itself",),
+        "-; VirtualService default/shop rule 2 sends this response itself",
     ),
-    "a rule without a backend": (
+    "a rule without a backend": case(
         outbound(route(DirectResponse(500), origin=Origin("HTTPRoute default/shop", 1))),
-        {},
         500,
-        ("-; HTTPRoute default/shop rule 1 has no backend that it may use", "add a backend"),
+        "-; HTTPRoute default/shop rule 1 has no backend that it may use",
+        "add a backend",
     ),
-    "a redirect": (
-        outbound(route(Redirect(301, path="/new"), origin=RULE)),
-        {},
-        301,
-        ("-; VirtualService default/shop rule 2 redirects",),
+    "a redirect": case(
+        outbound(route(Redirect(301, path="/new"), origin=RULE)), 301, "-; VirtualService default/shop rule 2 redirects"
     ),
-    "no route": (
+    "no route": case(
         outbound(route(forward("c"), "/other"), endpoints={"c": [APP]}),
-        {},
         404,
-        ("NR; ", "does not match GET /", "add a route to a VirtualService"),
+        "NR; ",
+        "does not match GET /",
+        "add a route to a VirtualService",
     ),
-    "no endpoint": (outbound(route(forward("c")), clusters=["c"]), {}, 503, ("UH; c has no endpoint",)),
-    "no endpoint of a ServiceEntry": (
-        outbound(route(forward(f"outbound|80||{DB}")), clusters=[service(80, external=True)]),
-        {},
+    "no endpoint": case(to("c", clusters=["c"]), 503, "UH; c has no endpoint"),
+    "no endpoint of a ServiceEntry": case(
+        to(f"outbound|80||{DB}", clusters=[service_cluster(DB, 80, external=True)]),
         503,
-        ("UH; ", "has no endpoints: add `endpoints` to its ServiceEntry"),
+        "UH; ",
+        "has no endpoints: add `endpoints` to its ServiceEntry",
     ),
-    "a limit": (
-        outbound(route(forward("c")), clusters=[cluster("c", max_requests=0)], endpoints={"c": [APP]}),
-        {},
+    "a limit": case(
+        to("c", clusters=[cluster("c", max_requests=0)], endpoints={"c": [APP]}),
         503,
-        ("UO; ", "c is at its limit max_requests=0", "raise http2MaxRequests"),
+        "UO; ",
+        "c is at its limit max_requests=0",
+        "raise http2MaxRequests",
     ),
-    "no answer in time": (
+    "no answer in time": case(
         outbound(route(forward("c", timeout=0.1)), endpoints={"c": [APP]}),
-        {},
         504,
-        ("UT; the server did not respond in time", f"at {APP}", "raise the timeout of the route"),
+        "UT; the server did not respond in time",
+        f"at {APP}",
+        "raise the timeout of the route",
     ),
-    "an unknown name": (
-        outbound(route(forward("PassthroughCluster")), clusters=[PASSTHROUGH]),
-        {"host": "nobody.example"},
+    "an unknown name": case(
+        to("PassthroughCluster", clusters=[PASSTHROUGH]),
         503,
-        ("DF; ", "nobody.example", "correct the name, or add a ServiceEntry"),
+        "DF; ",
+        "nobody.example",
+        "correct the name, or add a ServiceEntry",
+        host="nobody.example",
     ),
-    "a stopped server": (
-        outbound(route(forward("c")), endpoints={"c": ["10.0.0.9:1"]}),
-        {},
+    "a stopped server": case(
+        to("c", endpoints={"c": ["10.0.0.9:1"]}),
         503,
-        ("UF; remote connection failure: connection refused; at 10.0.0.9:1: start the service",),
+        "UF; remote connection failure: connection refused; at 10.0.0.9:1: start the service",
     ),
-    "plain text to a server that may need TLS": (
-        outbound(
-            route(forward("c")),
+    "plain text to a server that may need TLS": case(
+        to(
+            "c",
             clusters=[cluster("c", tls_reason="DestinationRule default/c says DISABLE")],
             endpoints={"c": ["10.0.0.8:1"]},
         ),
-        {},
         503,
-        ("UC; ", "sent plain text, because DestinationRule default/c says DISABLE", "ISTIO_MUTUAL"),
+        "UC; ",
+        "sent plain text, because DestinationRule default/c says DISABLE",
+        "ISTIO_MUTUAL",
     ),
-    "another protocol": (
-        LEADING,
-        {"method": "CONNECT", "host": "shop:80"},
+    "another protocol": case(
+        to("c", endpoints={"c": [APP]}),
         403,
-        ("-; this listener does not allow a change of protocol", "use CONNECT only"),
+        "-; this listener does not allow a change of protocol",
+        "use CONNECT only",
+        method="CONNECT",
+        host="shop:80",
     ),
-    "an injected fault": (
+    "an injected fault": case(
         outbound(route(forward("c"), filters=(Fault(abort=FaultAbort(ALWAYS, http_status=503)),))),
-        {},
         503,
-        ("FI; ", "injects this fault", "remove `fault`"),
+        "FI; ",
+        "injects this fault",
+        "remove `fault`",
     ),
-    "a denied request": (
-        outbound(route(forward("c")), http={"filters": (Authorization(allow=()),)}),
-        {},
-        403,
-        ("-; ", "so all requests are denied"),
+    "a denied request": case(
+        to("c", http={"filters": (Authorization(allow=()),)}), 403, "-; ", "so all requests are denied"
     ),
-    "a preflight request": (
+    "a preflight request": case(
         outbound(route(forward("c"), filters=(Cors((StringMatch(MatchKind.EXACT, "https://a"),)),))),
-        {"method": "OPTIONS", "headers": [(b"origin", b"https://a"), (b"access-control-request-method", b"GET")]},
         200,
-        ("-; the CORS policy of the route allows this preflight request",),
+        "-; the CORS policy of the route allows this preflight request",
+        method="OPTIONS",
+        headers=[(b"origin", b"https://a"), (b"access-control-request-method", b"GET")],
     ),
 }
 

@@ -69,6 +69,13 @@ def cluster(name: str, **more: object) -> Cluster:
     return Cluster(name, limits=ConnectionLimits(**limits), **more)  # type: ignore[arg-type]
 
 
+def service_cluster(host: str, port: int = 9080, subset: str = "", **more: object) -> Cluster:
+    """The cluster of a Service or of another host, with the names that the compiler gives it."""
+    name, namespace = host.split(".")[:2] if ".svc." in host else (host, "default")
+    names = {"service": host, "service_name": name, "service_namespace": namespace}
+    return Cluster(f"outbound|{port}|{subset}|{host}", port=port, subset=subset, **names, **more)
+
+
 def endpoint(address: str, **more: object) -> Endpoint:
     """From ``ip:port``."""
     host, _, port = address.rpartition(":")

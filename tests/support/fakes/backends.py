@@ -32,7 +32,7 @@ from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.server import serve_connection
 from meshd.net.timers import Timers
 from meshd.net.tls.connection import Verify, wrap_client, wrap_server
-from tests.support.fakes.connections import receive_body
+from tests.support.fakes.connections import begin_request, receive_body
 
 GRPC = (b"content-type", b"application/grpc")
 Items = Iterable[tuple[bytes, bytes]]
@@ -377,16 +377,13 @@ class FakeClient:
         length = None if parts is not None or trailers else len(body)
         head = RequestHead(method.encode(), target.encode(), host.encode(), Headers.of(headers), length=length)
         try:
-            if parts is None and not trailers:
-                await stream.send_head(head, body, end=True)
-            else:
-                await stream.send_head(head, body, end=False)
-                for part in parts or ():
-                    await stream.send(part)
-                if trailers:
-                    await stream.send_trailers(Headers.of(trailers))
-                else:
-                    await stream.send(b"", end=True)
+            await stream.send_head(head, body, end=length is not None)
+            for part in parts or ():
+                await stream.send(part)
+            if trailers:
+                await stream.send_trailers(Headers.of(trailers))
+            elif length is None:
+                await stream.send(b"", end=True)
             got = await read_answer(stream)
         finally:
             stream.finish()
@@ -419,6 +416,14 @@ class FakeClient:
             self._clocked = True
             self._nursery.start_soon(self._timers.run)
         return await connect_h2(connection, self._nursery, timers=self._timers)
+
+
+async def get_on(client: ClientConnection, head: RequestHead | None = None) -> Answer:
+    """One request without a body on this connection."""
+    stream = await begin_request(client, head or RequestHead(b"GET", b"/", b"x"), end=True)
+    response = await read_answer(stream)
+    stream.finish()
+    return response
 
 
 async def read_answer(stream: ClientStream) -> Answer:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
-from tests.support.fakes.backends import FakeClient, read_answer
+from tests.support.fakes.backends import FakeClient, get_on
 
 REFUSED = (401, "")
 FROM_PROXY = (
@@ -72,10 +72,7 @@ class User:
         headers = Headers.of(self.headers)
         if token:
             headers.add(self.header.encode(), f"{self.scheme} {token}".encode())
-        stream = self.client.open()
-        await stream.send_head(RequestHead(b"GET", f"/{self.header}".encode(), b"shop.test", headers), end=True)
-        response = await read_answer(stream)
-        stream.finish()
+        response = await get_on(self.client, RequestHead(b"GET", f"/{self.header}".encode(), b"shop.test", headers))
         return response.status, response.body.decode()
 
     async def begin_login(self):

@@ -169,6 +169,12 @@ class RunningProxy:
             await connection.send(data)
         return connection
 
+    async def connect_captured(self, listener: Address, destination: Address | None) -> Connection:
+        """A connection that the kernel has redirected to a listener."""
+        connection = await self.network.connect(listener)
+        connection.wire.captured_from = destination
+        return connection
+
     async def begin(self, head: RequestHead, body: bytes = b"", *, end: bool, http2: bool = False) -> ClientStream:
         """Send the start of a request to the gateway."""
         stream = (await self.client.connection(self.address(), http2=http2)).open()

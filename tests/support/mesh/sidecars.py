@@ -149,6 +149,11 @@ class SidecarPair:
             permissive=permissive,
             filters=filters,
         )
+        await self.start_proxies(nursery, out, into)
+        self.app = await self.server_side.upstream(APP, "app")
+        return self
+
+    async def start_proxies(self, nursery, out: Snapshot, into: Snapshot) -> None:
         self.client_side = await RunningProxy.start(
             nursery, out, network=self.network.machine("10.0.0.1"), tls=proxy_tls(self.reviews)
         )
@@ -159,8 +164,6 @@ class SidecarPair:
             tls=proxy_tls(self.ratings),
             bindings=Bindings(names=(("virtualInbound", Binding(Address("", 15006))),)),
         )
-        self.app = await self.server_side.upstream(APP, "app")
-        return self
 
     async def call(self, **more: object):
         return await self.client_side.client.get(self.client_side.address("virtualOutbound"), "/x", **more)

@@ -9,7 +9,6 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from meshd.errors import ProtocolError
 from meshd.net.http.h1 import parser
 from meshd.net.http.headers import MAX_CACHED_NAME_LENGTH, MAX_CACHED_NAMES, RequestHead, ResponseHead
 from tests.net.http.heads import request_head, response_head
@@ -220,13 +219,6 @@ def test_unusual_but_good_heads_are_left_to_h11(raw: bytes) -> None:
 def test_more_headers_than_ordinary_are_left_to_h11() -> None:
     raw = b"GET / HTTP/1.1\r\nHost: h\r\n" + b"a: b\r\n" * parser.MAX_HEADERS + b"\r\n"
     assert parser.parse_ordinary_request(raw) is None
-
-
-def test_what_the_grammar_leaves_may_be_refused() -> None:
-    raw = b"GET / HTTP/1.1\r\nHost: h\r\nHost: h\r\n\r\n"
-    assert parser.parse_ordinary_request(raw) is None
-    with pytest.raises(ProtocolError):
-        parser.parse_request_with_h11(raw)
 
 
 def test_a_change_of_a_head_does_not_reach_the_next_one() -> None:

@@ -10,10 +10,10 @@ import trio
 from meshd.errors import ConnectionLost, DeadlineExceeded, ProtocolError
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.h1.server import DISCARD_IDLE_TIMEOUT, DISCARD_TIMEOUT
-from meshd.net.http.headers import Headers, RequestHead, ResponseHead
+from meshd.net.http.headers import Headers, ResponseHead
 from meshd.net.http.limits import HttpLimits
 from tests.net.http.heads import REFUSED
-from tests.net.http.servers import GET, Serve, echo, ok, responding
+from tests.net.http.servers import GET, Serve, echo, ok, recording, responding
 
 POST = b"POST /x HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\n\r\nhello"
 CHUNKED = b"POST /c HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nhel\r\n2\r\nlo\r\n0\r\n\r\n"
@@ -400,16 +400,11 @@ async def test_other_connections_get_their_turn(send_to) -> None:
 
 
 async def test_a_request_head_renders_what_it_means(serve: Serve) -> None:
-    seen: list[RequestHead] = []
-
-    async def handler(stream: ServerStream) -> None:
-        seen.append(stream.request)
-        await ok(stream)
-
-    served = serve(handler)
+    streams: list[ServerStream] = []
+    served = serve(recording(streams))
     await served.send(b"GET http://A:80/x HTTP/1.1\r\nHost: b\r\nConnection: x-hop\r\nX-Hop: 1\r\nAccept: y\r\n\r\n")
     await served.read_until(b"ok")
-    head = seen[0]
+    head = streams[0].request
     assert (head.authority, head.target, head.scheme, head.version) == (b"A:80", b"/x", b"http", "HTTP/1.1")
     assert list(head.headers.items()) == [(b"accept", b"y")]
 

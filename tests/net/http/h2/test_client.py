@@ -139,9 +139,7 @@ async def test_the_servers_stream_limit_is_respected(connect) -> None:
 
 async def test_informational_is_dropped_and_bounded(connect, autojump_clock) -> None:
     client, peer = await connect()
-    stream, endless = client.open(), client.open()
-    for each in (stream, endless):
-        await each.send_head(GET, end=True)
+    stream, endless = [await begin_request(client, GET, end=True) for _ in range(2)]
     await peer.wait_for(h2.events.RequestReceived, 3)
     peer.h2.send_headers(1, [(b":status", b"103")])
     for _ in range(17):
@@ -218,9 +216,7 @@ async def test_bad_responses(connect, fields, data: bytes, end: bool) -> None:
 
 async def test_goaway_lets_streams_below_its_mark_finish(connect) -> None:
     client, peer = await connect()
-    below, above = client.open(), client.open()
-    for stream in (below, above):
-        await stream.send_head(GET, end=True)
+    below, above = [await begin_request(client, GET, end=True) for _ in range(2)]
     await peer.wait_for(h2.events.RequestReceived, 3)
     await peer.connection.send(goaway_frame(1, 0))
     with pytest.raises(UpstreamError) as refused:
@@ -274,9 +270,7 @@ async def test_losing_the_connection(connect) -> None:
 
 async def test_abort_resets_one_stream_only(connect) -> None:
     client, peer = await connect()
-    aborted, other = client.open(), client.open()
-    for stream in (aborted, other):
-        await stream.send_head(GET, end=True)
+    aborted, other = [await begin_request(client, GET, end=True) for _ in range(2)]
     async with trio.open_nursery() as nursery:
 
         async def wait() -> None:
@@ -367,7 +361,6 @@ async def test_an_answer_before_all_was_sent_counts_though_the_stream_was_reset(
     stream = client.open()
 
     async def refuse() -> None:
-        await peer.wait_for(h2.events.RequestReceived, 1)
         await answer(peer, 1)
         await peer.reset(1, 0)
 

@@ -43,13 +43,7 @@ def test_a_request_and_its_answer() -> None:
     _, (head,) = exchange(client, server)
     assert isinstance(head, HeadReceived)
     assert head.ended
-    assert pairs(head) == [
-        (b":method", b"GET"),
-        (b":scheme", b"http"),
-        (b":authority", b"h"),
-        (b":path", b"/"),
-        (b"a", b"b"),
-    ]
+    assert pairs(head) == [*REQUEST[:3], (b":path", b"/"), (b"a", b"b")]
     server.send_head(stream_id, listed(b":status: 103\r\n"), end=False)
     server.send_head(stream_id, listed(b":status: 200\r\n"), end=False)
     server.send_data(stream_id, b"hello", end=False)

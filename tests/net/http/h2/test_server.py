@@ -22,7 +22,7 @@ from meshd.net.http.limits import HttpLimits
 from meshd.net.memory import memory_pair
 from meshd.net.timers import Timers
 from meshd.units import KIB
-from tests.net.http.servers import Serve, Served, echo, ok, ok_after, responding, wait_abort
+from tests.net.http.servers import Serve, Served, echo, ok, ok_after, recording, responding, send_back, wait_abort
 from tests.support.fakes.http2 import POST, REQUEST, Peer
 
 
@@ -59,12 +59,7 @@ async def test_exchanges(connect, chunk: int) -> None:
 async def test_streams_run_at_once(connect) -> None:
     release = trio.Event()
 
-    async def handler(stream: ServerStream) -> None:
-        if stream.request.target == b"/x":
-            await release.wait()
-        await ok(stream)
-
-    peer, _ = await connect(handler)
+    peer, _ = await connect(ok_after(release))
     slow = await peer.request()
     await peer.complete_request([*REQUEST[:3], (b":path", b"/quick")])
     assert not [event for event in peer.events if getattr(event, "stream_id", 0) == slow]
@@ -100,14 +95,8 @@ async def test_a_large_body_waits_for_the_window(connect) -> None:
 async def test_heads_of_requests_under_way_are_bounded(connect) -> None:
     """By reference to its table a peer says a large header in one byte, as often as it may have streams."""
     release = trio.Event()
-    begun: list[int] = []
-
-    async def handler(stream: ServerStream) -> None:
-        begun.append(1)
-        await release.wait()
-        await ok(stream)
-
-    peer, _ = await connect(handler, limits=HttpLimits(h2_connection_window=100_000))
+    begun: list[ServerStream] = []
+    peer, _ = await connect(recording(begun, ok_after(release)), limits=HttpLimits(h2_connection_window=100_000))
     large = [*REQUEST, *((b"x-large", b"x" * 3000),) * 10]
     streams = [await peer.request(large) for _ in range(20)]
     await trio.testing.wait_all_tasks_blocked()
@@ -147,9 +136,7 @@ async def test_one_stalled_stream_does_not_hold_up_others(connect) -> None:
 
 
 async def test_settings_open_windows_too(connect) -> None:
-    async def handler(stream: ServerStream) -> None:
-        await stream.respond(ResponseHead(200, length=5000), bytes(5000), end=True)
-
+    handler = responding(ResponseHead(200, length=5000), bytes(5000))
     peer, _ = await connect(handler, settings={"initial_window_size": 10})
     peer.acknowledge = False
     stream_id = await peer.request()
@@ -542,10 +529,7 @@ async def test_a_client_that_never_reads_costs_bounded_memory(connect, autojump_
 
     streams: list[ServerStream] = []
 
-    async def handler(stream: ServerStream) -> None:
-        streams.append(stream)
-        await stream.respond(ResponseHead(200, length=10**6), bytes(10**6), end=True)
-
+    handler = recording(streams, responding(ResponseHead(200, length=10**6), bytes(10**6)))
     peer, served = await connect(handler, reading=False, limits=HttpLimits(stream_idle_timeout=30))
     peer.h2.increment_flow_control_window(2**30)
     for _ in range(20):
@@ -576,10 +560,7 @@ FLOODS = {
 
 @pytest.mark.parametrize("flood", FLOODS.values(), ids=FLOODS.keys())
 async def test_floods_end_the_connection(connect, flood: bytes) -> None:
-    async def handler(stream: ServerStream) -> None:
-        await stream.body.receive()
-
-    peer, served = await connect(handler)
+    peer, served = await connect(lambda stream: stream.body.receive())
     await peer.request(POST, b"", end=False)
     try:
         for _ in range(50):
@@ -594,11 +575,7 @@ async def test_floods_end_the_connection(connect, flood: bytes) -> None:
 async def test_rapid_reset_ends_the_connection(connect, autojump_clock: MockClock) -> None:
     handled: list[ServerStream] = []
 
-    async def handler(stream: ServerStream) -> None:
-        handled.append(stream)
-        await wait_abort(stream)
-
-    peer, served = await connect(handler)
+    peer, served = await connect(recording(handled, wait_abort))
     try:
         for _ in range(1000):
             stream_id = peer.h2.get_next_available_stream_id()
@@ -613,12 +590,7 @@ async def test_rapid_reset_ends_the_connection(connect, autojump_clock: MockCloc
 async def test_resets_among_answers_are_fine(connect) -> None:
     release = trio.Event()
 
-    async def handler(stream: ServerStream) -> None:
-        if stream.request.target == b"/held":
-            await release.wait()
-        await ok(stream)
-
-    peer, _ = await connect(handler, limits=HttpLimits(h2_premature_resets=2))
+    peer, _ = await connect(ok_after(release, b"/held"), limits=HttpLimits(h2_premature_resets=2))
     for _ in range(10):
         await peer.complete_request()
         held = await peer.request([*REQUEST[:3], (b":path", b"/held")])
@@ -630,11 +602,7 @@ async def test_resets_among_answers_are_fine(connect) -> None:
 async def test_connect_is_a_tunnel(connect) -> None:
     async def handler(stream: ServerStream) -> None:
         await stream.respond(ResponseHead(200, Headers()), end=False)
-        while not stream.body.ended:
-            data = await stream.body.receive()
-            if data:
-                await stream.send(data.upper())
-        await stream.send(b"", end=True)
+        await send_back(stream)
 
     peer, served = await connect(handler)
     stream_id = await peer.request([(b":method", b"CONNECT"), (b":authority", b"h:1")], b"abc", end=False)
@@ -660,8 +628,7 @@ async def test_a_client_that_stops_its_upload_at_an_answer_gets_all_of_it(connec
     peer, _ = await connect(handler, lenient=True)
     stream_id = await peer.request([*POST, (b"content-length", b"1000")], b"x", end=False)
     await peer.wait_for(h2.events.DataReceived, stream_id)
-    peer.h2.end_stream(stream_id)
-    await peer.flush()
+    await peer.send(stream_id, b"", end_stream=True)
     await stopped.wait()
     await peer.wait_for(h2.events.StreamEnded, stream_id)
     assert not [event for event in peer.events if isinstance(event, h2.events.StreamReset)]
@@ -675,8 +642,7 @@ async def test_an_unwanted_upload_may_go_on_to_its_end(connect, autojump_clock) 
     for _ in range(40):
         await trio.sleep(DISCARD_IDLE_TIMEOUT / 2)
         await peer.send(stream_id, b"x" * 16_000)
-    peer.h2.end_stream(stream_id)
-    await peer.flush()
+    await peer.send(stream_id, b"", end_stream=True)
     await peer.wait_for(h2.events.WindowUpdated, 0)
     await trio.sleep(1)
     assert not [event for event in peer.events if isinstance(event, h2.events.StreamReset)]
@@ -702,12 +668,9 @@ async def watch(stream: ServerStream) -> None:
     if stream.request.target == b"/x":
         await ok(stream)
         return
-    gone = trio.Event()
-    stream.on_abort = lambda _: gone.set()
     if stream.request.target == b"/watch":
         await stream.respond(ResponseHead(200, length=None), b"event", end=False)
-    await gone.wait()
-    stream.abort(ConnectionLost("gone"))
+    await wait_abort(stream)
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ import attrs
 import pytest
 
 from meshd.errors import ConfigError
-from meshd.protocol.snapshot.cluster import Cluster, HashCookie, Hashing
+from meshd.protocol.snapshot.cluster import HashCookie, Hashing
 from meshd.protocol.snapshot.listener import FilterChain, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction, HeaderMatch, HeaderOperations, MatchKind, Percent, StringMatch
 from meshd.protocol.snapshot.root import Snapshot
@@ -35,6 +35,7 @@ from meshd.proxy.envoy.routes.actions import hash_policy, split_header_operation
 from meshd.proxy.envoy.routes.tables import explicit_proxy, route_configuration, single_virtual_host_configuration
 from meshd.proxy.envoy.values import Json
 from tests.support.builders.routes import exact, route, table
+from tests.support.builders.snapshots import service_cluster
 from tests.support.servers.envoy import fail_if_omitted
 
 
@@ -88,11 +89,7 @@ def test_an_explicit_proxy_says_ports_in_domains() -> None:
 
 def test_a_tunnel_leads_to_the_named_one_of_several_databases() -> None:
     names = {name: f"outbound|3306||{name}.shop.svc.cluster.local" for name in ("orders", "users")}
-    clusters = tuple(Cluster(each, service=each.rpartition("|")[2], port=3306) for each in names.values())
-    clusters = tuple(
-        attrs.evolve(each, service_name=name, service_namespace="shop")
-        for name, each in zip(names, clusters, strict=True)
-    )
+    clusters = tuple(service_cluster(f"{name}.shop.svc.cluster.local", 3306) for name in names)
     first = FilterChain("first", tcp=TcpProxy(((names["orders"], 1),)))
     listener = Listener("0.0.0.0_3306", 3306, Direction.OUTBOUND, (first,), bound=False)
     snapshot = with_shared_tcp_ports(Snapshot(clusters=clusters, listeners=(listener,)))
