@@ -2,26 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
+from contextlib import AbstractContextManager
 from pathlib import Path
 
 from tests.support.servers.envoy import envoy_path
 from tests.support.system.load import under_load
-from tests.support.system.programs import QUIET, Program, answering, running_forked
-
-ONLY_ADMIN = ("--health", "off", "--stats", "off")
+from tests.support.system.programs import QUIET, Program, answering, gateway_port, running_gateway
 
 
-@contextmanager
-def envoy_gateway(home: Path, *flags: str) -> Iterator[tuple[Program, str, str]]:
-    """One that answers ``hello``; where it listens, and where its admin interface is."""
-    config = home / "ingress.yaml"
-    config.write_text(answering(8080).replace("TEXT", "hello"))
-    arguments = ("gateway", "--config", str(config), "--port", "8080=127.0.0.1:0", "--admin", "127.0.0.1:0")
-    with running_forked(home, *arguments, *ONLY_ADMIN, "--envoy", envoy_path(), "--workers", "2", *flags) as program:
-        ready = program.wait_for(r"INFO ready .*listeners=0\.0\.0\.0_8080=(\S+) admin=(\S+)")
-        yield program, ready[1], ready[2]
+def envoy_gateway(home: Path, *flags: str) -> AbstractContextManager[tuple[Program, str, str]]:
+    return running_gateway(home, "--envoy", envoy_path(), "--workers", "2", *flags)
 
 
 ONLY_HEALTH = ("--admin", "off", "--stats", "off")
@@ -29,7 +20,7 @@ ONLY_HEALTH = ("--admin", "off", "--stats", "off")
 
 def gateway_arguments(tmp_path: Path, text: str) -> tuple[str, ...]:
     config = tmp_path / f"{text}.yaml"
-    config.write_text(answering(8080).replace("TEXT", text))
+    config.write_text(answering(8080, text))
     return ("gateway", "--config", str(config), "--port", "8080=127.0.0.1:0", "--health", "127.0.0.1:0", *ONLY_HEALTH)
 
 
@@ -39,10 +30,6 @@ def addresses_of(program: Program) -> tuple[str, str]:
         program.wait_for(r"ready .*listeners=0\.0\.0\.0_8080=(\S+)")[1],
         program.wait_for(r"ready .*health=(\S+)")[1],
     )
-
-
-def port_of(program: Program) -> int:
-    return int(program.wait_for(r"ready .*0\.0\.0\.0_8080=127\.0\.0\.1:(\d+)")[1])
 
 
 def take_over(folder: Path, first: Sequence[str], *followers: Sequence[str], lost: int = 0) -> None:
@@ -55,15 +42,15 @@ def take_over(folder: Path, first: Sequence[str], *followers: Sequence[str], los
         lost: How many connections each change may reset.
     """
     config = folder / "ingress.yaml"
-    config.write_text(answering(8080).replace("TEXT", "hello"))
+    config.write_text(answering(8080, "hello"))
     flags = ("gateway", "--config", str(config), "--port", "8080=127.0.0.1:0", *QUIET)
     programs = [Program(folder, *flags, *first, forked=True)]
     try:
-        port = port_of(programs[0])
+        port = gateway_port(programs[0])
         with under_load(port) as tally:
             for more in followers:
                 programs.append(Program(folder, *flags, "--takeover", *more, forked=True))
-                assert port_of(programs[-1]) == port
+                assert gateway_port(programs[-1]) == port
                 assert programs[-2].wait() == 0, programs[-2].text
                 assert "took over" in programs[-1].text
         resets = [failure for failure in tally.failures if failure.endswith("Connection reset by peer")]
@@ -73,6 +60,4 @@ def take_over(folder: Path, first: Sequence[str], *followers: Sequence[str], los
         assert all("Traceback" not in program.text for program in programs)
     finally:
         for program in programs:
-            if program.process.poll() is None:
-                program.process.kill()
-            program.process.wait()
+            program.kill()

@@ -19,6 +19,7 @@ from pathlib import Path
 import attrs
 import pytest
 
+from tests.support.builders.resources import app_service, resource
 from tests.support.servers.envoy import envoy_path
 from tests.support.system.namespaces import PATH, Namespace, connect, make, reason_against, unmake
 from tests.support.system.paths import ROOT
@@ -30,37 +31,16 @@ CLIENT, SERVERS = "10.77.0.1", "10.77.0.2"
 OUTSIDE = "10.77.0.9"
 PROXY = 1337
 
-MESH = f"""
-apiVersion: v1
-kind: Service
-metadata: {{name: reviews, namespace: default}}
-spec: {{ports: [{{name: http, port: 9080}}]}}
----
-apiVersion: v1
-kind: Endpoints
-metadata: {{name: reviews, namespace: default}}
-subsets: [{{addresses: [{{ip: {SERVERS}}}], ports: [{{name: http, port: 9081}}]}}]
----
-apiVersion: v1
-kind: Service
-metadata: {{name: one, namespace: default}}
-spec: {{ports: [{{name: tcp, port: 5432}}]}}
----
-apiVersion: v1
-kind: Endpoints
-metadata: {{name: one, namespace: default}}
-subsets: [{{addresses: [{{ip: {SERVERS}}}], ports: [{{name: tcp, port: 7001}}]}}]
----
-apiVersion: v1
-kind: Service
-metadata: {{name: two, namespace: default}}
-spec: {{ports: [{{name: tcp, port: 5432}}]}}
----
-apiVersion: v1
-kind: Endpoints
-metadata: {{name: two, namespace: default}}
-subsets: [{{addresses: [{{ip: {SERVERS}}}], ports: [{{name: tcp, port: 7002}}]}}]
-"""
+MESH = "".join(
+    resource("Service", name, {"ports": [{"name": protocol, "port": port}]})
+    + f"apiVersion: v1\nkind: Endpoints\nmetadata: {{name: {name}}}\n"
+    + f"subsets: [{{addresses: [{{ip: {SERVERS}}}], ports: [{{name: {protocol}, port: {target}}}]}}]"
+    for name, protocol, port, target in (
+        ("reviews", "http", 9080, 9081),
+        ("one", "tcp", 5432, 7001),
+        ("two", "tcp", 5432, 7002),
+    )
+)
 
 SERVER = """
 import http.server, os, socketserver, sys, threading
@@ -266,16 +246,12 @@ def test_the_addresses_are_of_this_machine_alone() -> None:
         sock.bind((CLIENT, 0))
 
 
+needs_ipv6 = pytest.mark.skipif(not Path("/proc/net/if_inet6").exists(), reason="this kernel has no IPv6")
 CLIENT_IPV6, SERVERS_IPV6 = "fd77::1", "fd77::2"
 
-SERVICE = """
-apiVersion: v1
-kind: Service
-metadata: {name: app, namespace: default}
-spec:
-  selector: {app: app}
-  ports: [{name: tcp, port: 5432}, {name: tcp-a, port: 6001}, {name: tcp-b, port: 6002}, {name: http, port: 6003}]
-"""
+SERVICE = app_service(
+    "app", "{name: tcp, port: 5432}, {name: tcp-a, port: 6001}, {name: tcp-b, port: 6002}, {name: http, port: 6003}"
+)
 SIDECAR = """
 apiVersion: networking.istio.io/v1
 kind: Sidecar
@@ -352,9 +328,8 @@ def call(machines: Machines, host: str, *ports: int) -> list[str]:
     return machines.client_says(CALL.format(host=host, ports=ports)).splitlines()
 
 
+@needs_ipv6
 def test_the_application_is_called_at_its_own_address(machines: Machines, data_plane: tuple[str, ...]) -> None:
-    if not Path("/proc/net/if_inet6").exists():
-        pytest.skip("this kernel has no IPv6")
     for end, address in ((machines.client, CLIENT_IPV6), (machines.servers, SERVERS_IPV6)):
         end.run("ip", "addr", "add", f"{address}/64", "dev", "mesh0", "nodad")
     machines.start(machines.servers, sys.executable, "-c", APPLICATION, until="up")
@@ -369,9 +344,8 @@ def test_the_application_is_called_at_its_own_address(machines: Machines, data_p
 
 
 @pytest.mark.parametrize("workers", ["1", "2"])
+@needs_ipv6
 def test_with_tproxy_the_application_sees_its_callers(machines: Machines, workers: str) -> None:
-    if not Path("/proc/net/if_inet6").exists():
-        pytest.skip("this kernel has no IPv6")
     machines.servers.run("ip", "addr", "add", f"{SERVERS_IPV6}/64", "dev", "mesh0", "nodad")
     machines.start(machines.servers, sys.executable, "-c", APPLICATION, until="up")
     machines.servers.meshd("capture", "install", "--ipv6", "-m", "TPROXY")
@@ -389,7 +363,7 @@ def test_with_tproxy_the_application_sees_its_callers(machines: Machines, worker
 
 def test_a_running_sidecar_follows_the_interception_mode(machines: Machines) -> None:
     machines.start(machines.servers, sys.executable, "-c", APPLICATION, until="up")
-    start_sidecar(machines, f"{SERVICE}---{SIDECAR}", "--captured")
+    start_sidecar(machines, SERVICE + SIDECAR, "--captured")
 
     for mode, seen in (("TPROXY", CLIENT), ("REDIRECT", "127.0.0.6"), ("TPROXY", CLIENT)):
         machines.servers.meshd("capture", "install", "--no-ipv6", "-m", mode)
@@ -404,7 +378,7 @@ def test_a_running_sidecar_follows_the_interception_mode(machines: Machines) -> 
 def test_a_default_endpoint_reaches_loopback(machines: Machines, data_plane: tuple[str, ...]) -> None:
     machines.start(machines.servers, sys.executable, "-c", APPLICATION, until="up")
     machines.servers.meshd("capture", "install", "--no-ipv6")
-    start_sidecar(machines, f"{SERVICE}---{SIDECAR}", "--captured", *data_plane)
+    start_sidecar(machines, SERVICE + SIDECAR, "--captured", *data_plane)
 
     expected = ["127.0.0.1 to 127.0.0.1", f"127.0.0.6 to {SERVERS}", "unreachable"]
     assert call(machines, SERVERS, 6002, 7100, 6005) == expected
@@ -459,9 +433,8 @@ def test_postgresql_asks_callers_for_the_password(machines: Machines, captured: 
     server.wait()
 
 
+@needs_ipv6
 def test_a_client_with_only_ipv6(machines: Machines, data_plane: tuple[str, ...]) -> None:
-    if not Path("/proc/net/if_inet6").exists():
-        pytest.skip("this kernel has no IPv6")
     client = machines.client
     for end, address in ((client, CLIENT_IPV6), (machines.servers, SERVERS_IPV6)):
         end.run("ip", "addr", "add", f"{address}/64", "dev", "mesh0", "nodad")

@@ -6,29 +6,18 @@ import json
 import re
 import time
 from pathlib import Path
-from urllib.request import urlopen
 
 import pytest
 
 from meshd.units import DAYS
 from tests.support.builders.pki import make_ca
+from tests.support.builders.resources import gateway
+from tests.support.system.http import get
 from tests.support.system.ports import free_port
-from tests.support.system.programs import PATIENCE, Waiting, finished
+from tests.support.system.programs import Waiting, finished, running_control
 from tests.support.system.programs import running_forked as running
 
 pytestmark = pytest.mark.slow
-
-GATEWAY = """
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: door, namespace: istio-system}
-spec:
-  selector: {istio: ingressgateway}
-  servers:
-  - port: {number: PORT, name: https, protocol: HTTPS}
-    hosts: [shop.example.com]
-    tls: TLS
-"""
 
 
 def put(home: Path, kind: str, days: float) -> str:
@@ -55,8 +44,7 @@ def wait_for_check(home: Path, expected: str) -> int:
 
 def expiry(stats: str) -> float:
     """The value of the only served certificate in the metrics of a gateway."""
-    with urlopen(f"http://{stats}/stats/prometheus", timeout=PATIENCE) as page:
-        text = page.read().decode()
+    text = get(f"http://{stats}/stats/prometheus")
     (value,) = re.findall(r"^meshd_served_certificate_expiry_timestamp_seconds\{.*\} (\d+)$", text, re.MULTILINE)
     return float(value)
 
@@ -67,13 +55,11 @@ def test_an_expired_certificate_is_reported_until_it_is_renewed(tmp_path: Path, 
     place = put(tmp_path, kind, days=-1)
     files = f"{{mode: SIMPLE, serverCertificate: {tmp_path}/shop.crt, privateKey: {tmp_path}/shop.key}}"
     tls = files if kind == "file" else "{mode: SIMPLE, credentialName: shop}"
-    (tmp_path / "store" / "gateway.yaml").write_text(GATEWAY.replace("PORT", str(free_port())).replace("TLS", tls))
-    control = ("control", "--store", str(tmp_path / "store"), "--listen", "127.0.0.1:0", "--console", "off")
-    with running(tmp_path, *control) as plane:
-        plane.wait_for("INFO serving")
+    server = f"{{port: {{number: {free_port()}, name: https, protocol: HTTPS}}, hosts: [shop.example.com], tls: {tls}}}"
+    with running_control(tmp_path, config=gateway(server, namespace="istio-system")):
         stats = f"127.0.0.1:{free_port()}"
-        with running(tmp_path, "gateway", "--admin", "off", "--health", "off", "--stats", stats) as gateway:
-            gateway.wait_for("INFO ready")
+        with running(tmp_path, "gateway", "--admin", "off", "--health", "off", "--stats", stats) as proxy:
+            proxy.wait_for("INFO ready")
             assert wait_for_check(tmp_path, "clients outside the mesh refuse 1 of 1 certificate") == 1
             text = finished(tmp_path, "proxy-status")[1]
             assert "".join(place.split()) in "".join(text.split()), "long lines are wrapped"
@@ -82,4 +68,4 @@ def test_an_expired_certificate_is_reported_until_it_is_renewed(tmp_path: Path, 
             put(tmp_path, kind, days=60)
             wait_for_check(tmp_path, "1 certificate for clients outside the mesh is valid")
             assert expiry(stats) > time.time() + 59 * DAYS
-            assert gateway.stop() == 0
+            assert proxy.stop() == 0

@@ -16,9 +16,9 @@ import pytest
 
 from tests.support.builders.pki import DAY, key_to_pem, make_ca
 from tests.support.system.http import application, fetch
-from tests.support.system.machines import ONLY_ADMIN, JoinedMachines, check, expect, expect_green, open_machines
+from tests.support.system.machines import JoinedMachines, check, expect, expect_green, open_machines
 from tests.support.system.ports import free_port
-from tests.support.system.programs import Waiting, answering, finished, running_forked
+from tests.support.system.programs import Waiting, answering, finished, running_gateway, until
 
 pytestmark = pytest.mark.slow
 
@@ -56,9 +56,7 @@ def test_a_ban_and_a_removed_root(machines: JoinedMachines) -> None:
     sidecar.stop()
     expect(machines.joined, "warning", "no proxy of yours runs", "meshd sidecar")
     assert finished(machines.control, "ca", "rotate", "activate", "--force")[0] == 0
-    waiting = Waiting()
-    while finished(machines.control, "ca", "rotate", "forget", "--force")[0]:
-        waiting.pause()
+    until(lambda: finished(machines.control, "ca", "rotate", "forget", "--force")[0] == 0)
     expect(machines.joined, "error", "does not accept spiffe://", "meshd token create")
     machines.join()
     assert [line["state"] for line in check(machines.joined)] == ["warning"]
@@ -132,12 +130,7 @@ def test_an_open_console(machines: JoinedMachines) -> None:
 
 
 def test_a_gateway_with_files_needs_no_control_plane(tmp_path: Path) -> None:
-    config, text = tmp_path / "gateway.yaml", answering(80)
-    config.write_text(text)
-    with running_forked(
-        tmp_path, "gateway", "--config", str(config), "--port", "80=127.0.0.1:0", *ONLY_ADMIN
-    ) as gateway:
-        gateway.wait_for("INFO ready")
+    with running_gateway(tmp_path):
         assert [line for line in check(tmp_path) if line["state"] == "error"] == []
-        config.write_text(text.replace("directResponse", "directRespons"))
+        (tmp_path / "ingress.yaml").write_text(answering(8080).replace("directResponse", "directRespons"))
         expect(tmp_path, "error", "directRespons", "meshd analyze")

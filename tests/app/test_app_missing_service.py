@@ -9,20 +9,13 @@ from typing import Any
 
 import pytest
 
+from tests.support.builders.resources import resource
 from tests.support.system.ports import free_port
-from tests.support.system.programs import Waiting, finished, running
+from tests.support.system.programs import FREE_PORTS, ONLY_ADMIN, Waiting, finished, running, running_control
 
 pytestmark = pytest.mark.slow
 
-SERVERS = ("--health", "off", "--stats", "off")
-GROUP = """
-apiVersion: networking.istio.io/v1
-kind: WorkloadGroup
-metadata: {name: vms}
-spec:
-  template: {}
-  probe: {periodSeconds: 1, failureThreshold: 1, exec: {command: [test, -e, FILE]}}
-"""
+GROUP = "{template: {}, probe: {periodSeconds: 1, failureThreshold: 1, exec: {command: [test, -e, %s]}}}"
 
 
 def wait_for_row(home: Path, healthy: bool, problem: str) -> dict[str, Any]:
@@ -36,23 +29,19 @@ def wait_for_row(home: Path, healthy: bool, problem: str) -> dict[str, Any]:
 
 
 def test_a_service_comes_and_its_command_says_whether_it_is_well(tmp_path: Path) -> None:
-    store, file = tmp_path / "store", tmp_path / "well"
-    store.mkdir()
-    (store / "group.yaml").write_text(GROUP.replace("FILE", str(file)))
-    port = free_port()
-    control = ("control", "--store", str(store), "--listen", "127.0.0.1:0", "--console", "127.0.0.1:0")
-    places = ("--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0", "--admin", "127.0.0.1:0", *SERVERS)
+    file, port = tmp_path / "well", free_port()
     sidecar = ("sidecar", "--upstream", f":{port}", "--service", "reviews", "--group", "vms", "--exec-probes")
-    with running(tmp_path, *control) as program:
-        program.wait_for("INFO serving")
-        with running(tmp_path, *sidecar, *places, "--workers", "2") as proxy:
-            file.touch()
-            proxy.wait_for("INFO ready")
-            row = wait_for_row(tmp_path, healthy=False, problem=f"no application listens at 127.0.0.1:{port}")
-            assert row["health"] == "UNHEALTHY"
-            with socket.create_server(("127.0.0.1", port)):
-                assert wait_for_row(tmp_path, healthy=True, problem="")["health"] == "HEALTHY"
-                file.unlink()
-                wait_for_row(tmp_path, healthy=False, problem="exec test: the exit code was 1")
-            assert proxy.stop() == 0
-            assert "Traceback" not in proxy.text
+    with (
+        running_control(tmp_path, config=resource("WorkloadGroup", "vms", GROUP % file)),
+        running(tmp_path, *sidecar, *FREE_PORTS, *ONLY_ADMIN, "--workers", "2") as proxy,
+    ):
+        file.touch()
+        proxy.wait_for("INFO ready")
+        row = wait_for_row(tmp_path, healthy=False, problem=f"no application listens at 127.0.0.1:{port}")
+        assert row["health"] == "UNHEALTHY"
+        with socket.create_server(("127.0.0.1", port)):
+            assert wait_for_row(tmp_path, healthy=True, problem="")["health"] == "HEALTHY"
+            file.unlink()
+            wait_for_row(tmp_path, healthy=False, problem="exec test: the exit code was 1")
+        assert proxy.stop() == 0
+        assert "Traceback" not in proxy.text

@@ -20,31 +20,26 @@ from meshd.net.address import Address
 from meshd.net.network import open_socket_network
 from meshd.net.timers import Timers
 from tests.support.builders.pki import RATINGS, REVIEWS
+from tests.support.builders.resources import peer_authentication
 from tests.support.mesh.control import FakeNodeAgent, RunningControl, snapshot
 from tests.support.system.http import Handler, ThreadedServer
-from tests.support.system.programs import MAX_SIDECAR_KIB, finished, resident_kib, running
+from tests.support.system.programs import MAX_SIDECAR_KIB, PATIENCE, finished, resident_kib, running
 
 pytestmark = pytest.mark.slow
 
-PATIENCE = 120.0
 LOOPBACK = Address("127.0.0.1", 0)
 OWN_PORTS = [
     part for flag in ("inbound", "outbound", "admin", "health", "stats") for part in (f"--{flag}", "127.0.0.1:0")
 ]
 LENT = "the node agent of this machine has provided the identity"
-STRICT = """
-{apiVersion: security.istio.io/v1, kind: PeerAuthentication, metadata: {name: default, namespace: istio-system},
- spec: {mtls: {mode: STRICT}}}
-"""
+STRICT = peer_authentication("{mtls: {mode: STRICT}}", "istio-system")
 T = TypeVar("T")
 
 
 @pytest.fixture
-async def machine(tmp_path: Path, nursery: trio.Nursery) -> AsyncIterator[FakeNodeAgent]:
+async def machine(tmp_path: Path, timers: Timers) -> AsyncIterator[FakeNodeAgent]:
     """Its agent is where the programs of ``tmp_path`` look for it."""
-    timers = Timers()
     async with open_socket_network() as network, trio.open_nursery() as services:
-        services.start_soon(timers.run)
         control = RunningControl(network, tmp_path / "control", time.time, listen=LOOPBACK, operators=LOOPBACK)
         await control.start(services)
         control.publish(reviews=snapshot("one"))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import signal
 import socket
 import threading
 from collections.abc import Iterator
@@ -16,7 +15,7 @@ import pytest
 from tests.support.builders.packed import filler, resource, route, service
 from tests.support.system.http import ThreadedServer, get, status_and_text
 from tests.support.system.ports import free_port
-from tests.support.system.programs import PATIENCE, finished, needs_linux, running, until
+from tests.support.system.programs import ONLY_ADMIN, PATIENCE, finished, needs_linux, running, running_control, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.long, needs_linux]
 
@@ -56,29 +55,13 @@ def apply_rules(home: Path, value: str) -> None:
 
 @pytest.mark.parametrize("workers", ["1", "2"])
 def test_a_sidecar_calls_services_from_its_packs(tmp_path: Path, application, workers: str) -> None:
-    store, port = tmp_path / "store", free_port()
-    store.mkdir()
+    port = free_port()
     ports = f"{{port: 80, targetPort: {application.server_port}, name: http}}"
     services = "".join(service(name, f"10.96.0.{at}", ports, "127.0.0.1") for at, name in enumerate("abc", 1))
     limit = resource("DestinationRule", "a", "host: a, trafficPolicy: {connectionPool: {http: {http2MaxRequests: 1}}}")
-    (store / "services.yaml").write_text(filler(11) + services + limit)
-    quiet = (
-        "--admin",
-        "127.0.0.1:0",
-        "--health",
-        "off",
-        "--stats",
-        "off",
-        "--access-log",
-        "off",
-        "--drain-timeout",
-        "1",
-    )
+    quiet = (*ONLY_ADMIN, "--access-log", "off", "--drain-timeout", "1")
     sidecar = ("sidecar", "--service", "client", "--outbound", f"127.0.0.1:{port}", "--workers", workers, *quiet)
-    with ExitStack() as stack:
-        where = ("--store", str(store), "--listen", "127.0.0.1:0", "--console", "off")
-        control = stack.enter_context(running(tmp_path, "control", *where))
-        control.wait_for("INFO serving")
+    with running_control(tmp_path, config=filler(11) + services + limit) as control, ExitStack() as stack:
         apply_rules(tmp_path, "old")
         first = stack.enter_context(running(tmp_path, *sidecar, python=("-X", "importtime")))
         first.wait_for("INFO ready")
@@ -108,8 +91,7 @@ def test_a_sidecar_calls_services_from_its_packs(tmp_path: Path, application, wo
         assert first.wait() == 0
         assert call(port, "b") == (200, "new")
 
-        control.signal(signal.SIGKILL)
-        control.wait()
+        control.kill()
         assert second.stop() == 0
         third = stack.enter_context(running(tmp_path, *sidecar))
         third.wait_for("INFO ready")

@@ -6,14 +6,14 @@ import json
 import os
 import signal
 import socket
-import subprocess
 import sys
 from pathlib import Path
 from urllib.error import HTTPError
 
 import pytest
 
-from tests.support.system.http import fetch, get
+from tests.support.builders.resources import static_service
+from tests.support.system.http import application, fetch, get
 from tests.support.system.programs import (
     MAX_SIDECAR_KIB,
     NO_SERVERS,
@@ -23,6 +23,7 @@ from tests.support.system.programs import (
     resident_kib,
     running,
     running_forked,
+    running_gateway,
 )
 
 PLAIN = ("sidecar", "--upstream", ":1", "--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0")
@@ -48,6 +49,13 @@ def taken() -> object:
         yield server.getsockname()[1]
 
 
+def start_error(home: Path, code: int, *arguments: str) -> str:
+    """The only error line of a program that ends with this exit code."""
+    found, text = finished_forked(home, *arguments)
+    assert found == code, text
+    return one_line(text)
+
+
 def one_line(text: str) -> str:
     assert "Traceback" not in text
     lines = [line for line in text.splitlines() if line.startswith("meshd: ")]
@@ -70,20 +78,13 @@ def test_a_plain_sidecar_is_small(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_a_plain_sidecar_says_so_and_lets_through(tmp_path: Path) -> None:
-    serve = "import http.server as h; s = h.HTTPServer(('127.0.0.1', 0), h.SimpleHTTPRequestHandler)"
-    code = f"{serve}; print(s.server_port, flush=True); s.serve_forever()"
-    (tmp_path / "hello").write_text("hello")
-    with subprocess.Popen(
-        [sys.executable, "-c", code], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, cwd=tmp_path
-    ) as app:
-        assert app.stdout is not None
-        port = int(app.stdout.readline())
-        arguments = ("sidecar", "--upstream", f":{port}", "--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0")
-        with running(tmp_path, *arguments, *NO_SERVERS) as program:
-            inbound = program.wait_for(r"virtualInbound=(\S+)")[1]
-            assert program.text.count("this is a plain proxy, without mutual TLS or policies") == 1
-            assert get(f"http://{inbound}/hello") == "hello"
-        app.kill()
+    with (
+        application(text="hello") as app,
+        running(tmp_path, *PLAIN, "--upstream", f":{app.server_port}", *NO_SERVERS) as program,
+    ):
+        inbound = program.wait_for(r"virtualInbound=(\S+)")[1]
+        assert program.text.count("this is a plain proxy, without mutual TLS or policies") == 1
+        assert get(f"http://{inbound}/hello") == "hello"
 
 
 @pytest.mark.slow
@@ -103,9 +104,7 @@ def test_a_sidecar_keeps_the_ports_of_its_offset(tmp_path: Path) -> None:
     with running_forked(tmp_path, *sidecar, ":1") as first:
         ready = first.wait_for("INFO ready.*")[0]
         assert all(f":{port}" in ready for port in (17000, 17001, 17006, 17021, 17090)), ready
-        code, text = finished_forked(tmp_path, *sidecar, ":2")
-        assert code == 78
-        assert "needs its own --port-offset" in one_line(text)
+        assert "needs its own --port-offset" in start_error(tmp_path, 78, *sidecar, ":2")
         with running_forked(tmp_path, *sidecar, ":1", "--takeover") as second:
             assert ":17006" in second.wait_for("INFO ready.*")[0]
             assert first.wait() == 0
@@ -115,9 +114,8 @@ def test_a_sidecar_keeps_the_ports_of_its_offset(tmp_path: Path) -> None:
 @pytest.mark.parametrize("flag", ["--inbound", "--outbound", "--admin", "--health", "--stats"])
 @pytest.mark.slow
 def test_a_port_that_was_asked_for_is_had_or_refused(tmp_path: Path, taken: int, flag: str) -> None:
-    code, text = finished_forked(tmp_path, "sidecar", "--upstream", ":1", flag, f"127.0.0.1:{taken}")
-    assert code == 78
-    assert f"{flag} 127.0.0.1:{taken}: address already in use" in one_line(text)
+    line = start_error(tmp_path, 78, "sidecar", "--upstream", ":1", flag, f"127.0.0.1:{taken}")
+    assert f"{flag} 127.0.0.1:{taken}: address already in use" in line
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
@@ -173,11 +171,7 @@ def test_a_second_signal_stops_it_at_once(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_a_gateway_from_one_file(tmp_path: Path) -> None:
     config = tmp_path / "ingress.yaml"
-    config.write_text(INGRESS.replace("TEXT", "one"))
-    with running_forked(
-        tmp_path, "gateway", "--config", str(config), "--port", "8080=127.0.0.1:0", *NO_SERVERS
-    ) as program:
-        where = program.wait_for(r"listeners=0\.0\.0\.0_8080=(\S+)")[1]
+    with running_gateway(tmp_path, config=answering(8080, "one")) as (program, where, _):
         assert get(f"http://{where}/") == "one"
 
         replace_file(config, INGRESS.replace("TEXT", "two").replace("directResponse", "directRespons"))
@@ -195,30 +189,12 @@ def test_a_gateway_from_one_file(tmp_path: Path) -> None:
         assert program.stop() == 0
 
 
-SERVICE = """
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: hello}
-spec:
-  hosts: [hello.example]
-  location: MESH_EXTERNAL
-  resolution: STATIC
-  ports:
-  - {number: 80, name: http, protocol: HTTP}
-  endpoints:
-  - {address: 127.0.0.1, ports: {http: PORT}}
-"""
-
-
 @pytest.mark.slow
 def test_a_sidecar_from_one_file(tmp_path: Path) -> None:
     """Without a control plane there is no certificate, and it is ready all the same; ``--bind`` has a port of its own."""
     config = tmp_path / "mesh.yaml"
-    (tmp_path / "ingress.yaml").write_text(INGRESS.replace("TEXT", "hello"))
-    gateway = ("gateway", "--config", str(tmp_path / "ingress.yaml"), "--port", "8080=127.0.0.1:0", *NO_SERVERS)
-    with running_forked(tmp_path, *gateway) as backend:
-        port = backend.wait_for(r"listeners=0\.0\.0\.0_8080=127\.0\.0\.1:(\d+)")[1]
-        replace_file(config, SERVICE.replace("PORT", port))
+    with application(text="hello") as backend:
+        config.write_text(static_service("hello.example", target=backend.server_port))
         flags = ("--config", str(config), "--bind", "hello.example:80=127.0.0.1:0")
         with running_forked(tmp_path, *PLAIN, *flags, *NO_SERVERS) as program:
             program.wait_for("INFO ready")
@@ -230,9 +206,7 @@ def test_a_sidecar_from_one_file(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_a_gateway_needs_something_to_do(tmp_path: Path) -> None:
-    code, text = finished_forked(tmp_path, "gateway")
-    assert code == 78
-    assert "needs --config FILE_OR_DIR, --publish HOST=ADDR, --control URL" in one_line(text)
+    assert "needs --config FILE_OR_DIR, --publish HOST=ADDR, --control URL" in start_error(tmp_path, 78, "gateway")
 
 
 @pytest.mark.parametrize(
@@ -272,14 +246,11 @@ def test_a_gateway_port_that_is_taken(tmp_path: Path, taken: int) -> None:
     config = tmp_path / "ingress.yaml"
     config.write_text(INGRESS)
     arguments = ("gateway", "--config", str(config), *NO_SERVERS)
-    code, text = finished_forked(tmp_path, *arguments, "--port", f"8080=127.0.0.1:{taken}")
-    assert code == 78
-    assert f"127.0.0.1:{taken}: address already in use" in one_line(text)
+    line = start_error(tmp_path, 78, *arguments, "--port", f"8080=127.0.0.1:{taken}")
+    assert f"127.0.0.1:{taken}: address already in use" in line
 
     config.write_text(INGRESS.replace("number: 8080", f"number: {taken}"))
-    code, text = finished_forked(tmp_path, *arguments)
-    assert code == 78
-    assert str(taken) in one_line(text)
+    assert str(taken) in start_error(tmp_path, 78, *arguments)
 
 
 @pytest.mark.parametrize(("make", "message"), [(False, "no such directory"), (True, "not a directory")])
@@ -288,25 +259,17 @@ def test_a_store_that_is_none(tmp_path: Path, make: bool, message: str) -> None:
     store = tmp_path / "store"
     if make:
         store.write_text("")
-    code, text = finished_forked(tmp_path, "control", "--store", str(store))
-    assert code == 78
-    assert message in one_line(text)
+    assert message in start_error(tmp_path, 78, "control", "--store", str(store))
 
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="root can read everything")
 def test_a_store_that_cannot_be_read(tmp_path: Path) -> None:
     store = tmp_path / "store"
     store.mkdir(mode=0o000)
-    code, text = finished_forked(tmp_path, "control", "--store", str(store))
-    assert code == 78
-    assert "Permission denied" in one_line(text)
+    assert "Permission denied" in start_error(tmp_path, 78, "control", "--store", str(store))
 
 
 @pytest.mark.slow
 def test_nobody_to_ask(tmp_path: Path) -> None:
-    code, text = finished_forked(tmp_path, "proxy-status")
-    assert code == 69
-    assert "no running control plane on this machine" in one_line(text)
-    code, text = finished_forked(tmp_path, "proxy-status", "--console", "127.0.0.1:1")
-    assert code == 69
-    assert "did not respond" in one_line(text)
+    assert "no running control plane on this machine" in start_error(tmp_path, 69, "proxy-status")
+    assert "did not respond" in start_error(tmp_path, 69, "proxy-status", "--console", "127.0.0.1:1")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import signal
 import socket
 from pathlib import Path
 from typing import Any
@@ -11,11 +10,18 @@ from typing import Any
 import pytest
 
 from tests.support.system.ports import free_port
-from tests.support.system.programs import Program, Waiting, finished, running
+from tests.support.system.programs import (
+    FREE_PORTS,
+    NO_SERVERS,
+    Program,
+    Waiting,
+    control_arguments,
+    finished,
+    running,
+    until,
+)
 
 pytestmark = pytest.mark.slow
-
-SERVERS = ("--admin", "off", "--health", "off", "--stats", "off")
 
 
 def states(home: Path) -> dict[str, tuple[str, bool]]:
@@ -24,26 +30,14 @@ def states(home: Path) -> dict[str, tuple[str, bool]]:
     return {row["service"]: (row["status"], row["healthy"]) for row in rows}
 
 
-def wait_for(home: Path, expected: dict[str, tuple[str, bool]]) -> None:
-    waiting = Waiting()
-    while (found := states(home)) != expected:
-        waiting.pause(f"{expected} did not come: {found}")
-
-
-def control(home: Path) -> tuple[str, ...]:
-    return ("control", "--store", str(home / "store"), "--listen", f"127.0.0.1:{free_port()}", "--console", "off")
-
-
 def sidecar(name: str, application: int) -> tuple[str, ...]:
-    places = ("--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0", *SERVERS)
-    return ("sidecar", "--upstream", f":{application}", "--service", name, *places)
+    return ("sidecar", "--upstream", f":{application}", "--service", name, *FREE_PORTS, *NO_SERVERS)
 
 
 def test_nobody_is_well_who_does_not_run(tmp_path: Path) -> None:
-    (tmp_path / "store").mkdir()
     code, text = finished(tmp_path, "check")
     assert (code, "you have no running control plane on this machine" in text) == (1, True)
-    plane = control(tmp_path)
+    plane = (*control_arguments(tmp_path), "--listen", f"127.0.0.1:{free_port()}")
     with socket.create_server(("127.0.0.1", 0)) as application:
         port = application.getsockname()[1]
         with (
@@ -52,30 +46,25 @@ def test_nobody_is_well_who_does_not_run(tmp_path: Path) -> None:
             running(tmp_path, *sidecar("two", port)) as two,
         ):
             first.wait_for("INFO serving")
-            wait_for(tmp_path, {"one": ("SYNCED", True), "two": ("SYNCED", True)})
+            until(lambda: states(tmp_path) == {"one": ("SYNCED", True), "two": ("SYNCED", True)})
             assert finished(tmp_path, "check")[0] == 0
 
-            two.signal(signal.SIGKILL)
-            two.wait()
+            two.kill()
             # The control plane notices that the connection has ended. After some seconds, the proxy is silent.
-            waiting = Waiting()
-            while states(tmp_path)["two"] not in {("UNKNOWN", False), ("SILENT", False)}:
-                waiting.pause()
+            until(lambda: states(tmp_path)["two"] in {("UNKNOWN", False), ("SILENT", False)})
             code, text = finished(tmp_path, "check")
             assert (code, "the others run their configuration" in text) == (1, True)
 
             assert first.stop() == 0
-            one.signal(signal.SIGKILL)
-            one.wait()
+            one.kill()
         with running(tmp_path, *plane) as second:
             _check_after_restart(tmp_path, second)
 
 
 def _check_after_restart(home: Path, plane: Program) -> None:
     plane.wait_for("INFO serving")
+    until(lambda: states(home).get("one") == ("UNKNOWN", False))
     waiting = Waiting()
-    while states(home).get("one") != ("UNKNOWN", False):
-        waiting.pause()
     # Running proxies need some seconds to connect again.
     while "the control plane has just started" in (result := finished(home, "check"))[1]:
         assert "run their configuration" not in result[1]

@@ -15,16 +15,8 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.loader import Loader
 from meshd.control.sources.files import Store
 from meshd.errors import StartError
-from tests.support.system.programs import finished, running
-
-IN_STORE = """
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: istio, namespace: istio-system}
-data:
-  mesh: |
-    rootNamespace: of-the-store
-"""
+from tests.support.builders.resources import mesh_config
+from tests.support.system.programs import finished, run_until
 
 
 def root(store: Store) -> tuple[str, list[str]]:
@@ -34,7 +26,7 @@ def root(store: Store) -> tuple[str, list[str]]:
 
 def test_a_file_takes_the_place_of_the_store_s_settings(tmp_path: Path) -> None:
     (tmp_path / "store").mkdir()
-    (tmp_path / "store" / "istio.yaml").write_text(IN_STORE)
+    (tmp_path / "store" / "istio.yaml").write_text(mesh_config("rootNamespace: of-the-store"))
     own = tmp_path / "mesh.yaml"
     own.write_text("rootNamespace: mine")
     plain = DirectoryStore([tmp_path / "store"], Loader(), wall_clock=lambda: math.inf)
@@ -71,6 +63,4 @@ def test_control_plane_and_gateway_take_them(tmp_path: Path) -> None:
         code, text = finished(tmp_path, *command, "--mesh-config", "mesh.yaml")
         assert (code, "mesh.yaml:1" in text) == (65, True), text
     (tmp_path / "mesh.yaml").write_text("rootNamespace: mine")
-    with running(tmp_path, "control", "--store", "store", *listen, "--mesh-config", "mesh.yaml") as program:
-        program.wait_for("INFO serving")
-        assert program.stop() == 0
+    run_until(tmp_path, ("control", "--store", "store", *listen, "--mesh-config", "mesh.yaml"), "INFO serving")

@@ -12,7 +12,7 @@ from meshd.control.kubernetes.definitions.resources import DEFINED_KINDS, defini
 from tests.support.builders.resources import manifest
 from tests.support.servers.etcd import Etcd, needs_etcd
 from tests.support.servers.kubernetes import kubernetes, needs_kubernetes
-from tests.support.system.programs import finished_forked, running_forked, until
+from tests.support.system.programs import finished_forked, run_until, running_forked, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -38,9 +38,7 @@ def run(home, *arguments, code=0):
 def create_state(home: Path, name: str) -> None:
     """The state directory of a new mesh with a ban."""
     (home / "empty").mkdir(exist_ok=True)
-    with running_forked(home, "control", "--store", "empty", "--state", name, *QUIET) as control:
-        control.wait_for("INFO serving")
-        assert control.stop() == 0
+    run_until(home, ("control", "--store", "empty", "--state", name, *QUIET), "INFO serving")
     run(home, "cert", "ban", THIEF, "--state", name, code=WITHOUT_CERTIFICATE)
 
 

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import json
-from contextlib import closing
-from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
 
+from tests.support.builders.resources import authorization_policy
 from tests.support.servers.consul import PROGRAM, ConsulAgent, needs_consul
+from tests.support.system.http import fetch
 from tests.support.system.pages import play, read_page, steps
 from tests.support.system.ports import free_port
-from tests.support.system.programs import PATIENCE, finished, running, until
+from tests.support.system.programs import NO_SERVERS, finished, running, running_control, until
 
 pytestmark = pytest.mark.slow
 
@@ -34,28 +34,19 @@ def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:
 
 @needs_consul
 def test_callers_do_not_bypass_a_stopped_sidecar(tmp_path: Path) -> None:
-    (tmp_path / "store").mkdir()
-    (tmp_path / "store/nobody.yaml").write_text(
-        "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: nobody}, spec: {}}"
-    )
     outbound, application = free_port(), free_port()
-    quiet = ("--admin", "off", "--health", "off", "--stats", "off")
-    server = ("--upstream", f":{application}", "--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0", *quiet)
+    server = ("--upstream", f":{application}", "--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0", *NO_SERVERS)
 
     def reason() -> str:
-        connection = HTTPConnection("127.0.0.1", outbound, timeout=PATIENCE)
-        with closing(connection):
-            connection.request("GET", "/", headers={"host": "hello.service.consul"})
-            response = connection.getresponse()
-            return f"{response.status} {response.getheader('x-meshd-reason')}"
+        response = fetch(f"http://127.0.0.1:{outbound}/", host="hello.service.consul")
+        return f"{response.status} {response.headers['x-meshd-reason']}"
 
     with ConsulAgent(tmp_path) as agent:
         agent.register("hello", application)
-        places = ("--listen", "127.0.0.1:0", "--console", "off")
         with (
-            running(tmp_path, "control", "--store", "store", "--registry", agent.url, *places) as control,
+            running_control(tmp_path, "--registry", agent.url, config=authorization_policy("{}")) as control,
             running(
-                tmp_path, "sidecar", "--service", "client", "--outbound", f"127.0.0.1:{outbound}", *quiet
+                tmp_path, "sidecar", "--service", "client", "--outbound", f"127.0.0.1:{outbound}", *NO_SERVERS
             ) as client,
         ):
             with running(tmp_path, "sidecar", "--service", "hello", *server) as sidecar:

@@ -9,7 +9,7 @@ import pytest
 from tests.support.servers.etcd import Etcd, needs_etcd
 from tests.support.system.http import text_or_status
 from tests.support.system.ports import free_port
-from tests.support.system.programs import QUIET, answering, finished, running, until
+from tests.support.system.programs import QUIET, answering, finished, running, running_control, until
 
 pytestmark = pytest.mark.slow
 
@@ -19,13 +19,10 @@ def test_what_is_applied_at_one_is_live_at_the_other(tmp_path: Path) -> None:
     one, other = tmp_path / "one", tmp_path / "other"
     for home in (one, other):
         home.mkdir()
-        (home / "door.yaml").write_text(answering(80).replace("TEXT", f"said at {home.name}"))
+        (home / "door.yaml").write_text(answering(80, f"said at {home.name}"))
     with Etcd(tmp_path / "etcd") as server:
         store = f"etcd://127.0.0.1:{server.port}/shop"
-        control = ("control", "--store", store, "--listen", "127.0.0.1:0", "--console", "off")
-        with running(one, *control) as first, running(other, *control) as second:
-            for each in (first, second):
-                each.wait_for("INFO serving")
+        with running_control(one, "--store", store) as first, running_control(other, "--store", store) as second:
             port = free_port()
             with running(other, "gateway", "--port", f"80=127.0.0.1:{port}", *QUIET) as gateway:
                 gateway.wait_for("INFO ready")
@@ -43,6 +40,4 @@ def test_what_is_applied_at_one_is_live_at_the_other(tmp_path: Path) -> None:
                 server.start()
                 until(lambda: finished(one, "rollback")[0] == 0)
                 assert "rollback to" in finished(other, "history")[1]
-            for each in (first, second):
-                assert each.stop() == 0
-                assert "Traceback" not in each.text
+            assert first.stop() == second.stop() == 0

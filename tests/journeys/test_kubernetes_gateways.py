@@ -14,38 +14,24 @@ from typing import Any
 from urllib.error import HTTPError
 
 import pytest
-import yaml
 
 from tests.support.servers.kubernetes import (
+    GATEWAY_API,
+    GATEWAY_API_DEFAULT,
+    SERVICES,
     Cluster,
+    chart_account,
     conditions,
     gateway_api_object,
-    kubernetes,
     needs_kubernetes,
-    try_create,
 )
-from tests.support.system.paths import ROOT
 from tests.support.system.ports import free_port
-from tests.support.system.programs import QUIET, Program, running, until
+from tests.support.system.programs import QUIET, Program, running, running_control, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400), needs_kubernetes]
 
-API = "/apis/gateway.networking.k8s.io/v1"
-HERE = f"{API}/namespaces/default"
-SERVICES = "/api/v1/namespaces/default/services"
+GATEWAY = f"{GATEWAY_API_DEFAULT}/gateways/web"
 DEPLOYMENTS = "/apis/apps/v1/namespaces/default/deployments"
-INSTALLED = {"Namespace", "ServiceAccount", "ClusterRole", "ClusterRoleBinding", "Role", "RoleBinding"}
-
-
-def install(cluster: Cluster) -> Path:
-    """The accounts and permissions of ``deploy/meshd.yaml``; the control plane's kubeconfig."""
-    cluster.define_kinds("gateway.networking.k8s.io")
-    text = (ROOT / "deploy" / "meshd.yaml").read_text(encoding="utf-8")
-    for document in yaml.load_all(text, yaml.CSafeLoader):
-        if document and document["kind"] in INSTALLED:
-            cluster.apply(document)
-    token = cluster.ask("POST", "/api/v1/namespaces/meshd-system/serviceaccounts/meshd-control/token", {"spec": {}})
-    return cluster.kubeconfig(token["status"]["token"])
 
 
 @contextmanager
@@ -54,9 +40,7 @@ def proxy_of(cluster: Cluster, name: str, api: str, home: Path, ports: tuple[int
     pod = cluster.ask("GET", f"{DEPLOYMENTS}/{name}")["spec"]["template"]["spec"]
     (container,) = pod["containers"]
     account = pod["serviceAccountName"]
-    spec = {"audiences": ["meshd"]}
-    token = cluster.ask("POST", f"/api/v1/namespaces/default/serviceaccounts/{account}/token", {"spec": spec})
-    (home / "token").write_text(token["status"]["token"])
+    (home / "token").write_text(cluster.token(account, "default", audiences=["meshd"]))
     arguments = container["args"]
     # The name of the control plane's Service exists only in the DNS of a cluster.
     arguments[arguments.index("--control") + 1] = api
@@ -83,45 +67,40 @@ def exists(cluster: Cluster, path: str) -> bool:
     return True
 
 
-def test_a_gateway_starts_its_own_proxy(tmp_path: Path) -> None:
-    (tmp_path / "kubernetes").mkdir()
+def test_a_gateway_starts_its_own_proxy(cluster: Cluster, tmp_path: Path) -> None:
     first, second = free_port(), free_port()
-    with kubernetes(tmp_path / "kubernetes") as cluster:
-        store = f"kubernetes://{install(cluster)}"
-        where = ("--listen", "127.0.0.1:0", "--console", "off", "--proxy-image", "meshd:test")
-        with running(tmp_path, "control", "--store", store, "--state", "state", *where) as control:
-            api = control.wait_for(r"api=(https://\S+)")[1]
-            until(lambda: exists(cluster, f"{API}/gatewayclasses/meshd"))
-            listener = {"name": "http", "port": first, "protocol": "HTTP"}
-            gateway = gateway_api_object("Gateway", "web", gatewayClassName="meshd", listeners=[listener])
-            until(lambda: try_create(cluster, f"{HERE}/gateways", gateway))
-            redirect = {"type": "RequestRedirect", "requestRedirect": {"hostname": "localhost", "statusCode": 302}}
-            route = gateway_api_object(
-                "HTTPRoute", "web", parentRefs=[{"name": "web"}], rules=[{"filters": [redirect]}]
-            )
-            until(lambda: try_create(cluster, f"{HERE}/httproutes", route))
-            until(lambda: exists(cluster, f"{DEPLOYMENTS}/web-meshd"))
-            until(lambda: _programmed(cluster) == "False AddressNotAssigned")
-            _has_address(cluster, "web-meshd", "192.0.2.7")
-            until(lambda: _programmed(cluster) == "False Pending")
-            with proxy_of(cluster, "web-meshd", api, tmp_path, (first, second)) as proxy:
-                proxy.wait_for("ready")
-                until(lambda: _programmed(cluster) == "True Programmed")
-                said = cluster.ask("GET", f"{HERE}/gateways/web")
-                assert said["status"]["addresses"] == [{"type": "IPAddress", "value": "192.0.2.7"}]
-                until(lambda: _answers(first) == 302)
-                _follows_the_gateway(cluster, listener, second)
-                until(lambda: _answers(second) == 302)
-                _keeps_foreign_fields(cluster)
-            _is_restricted(cluster)
-            _scales(cluster)
-            _changes_the_class(cluster)
-            assert control.stop() == 0
-        assert "Traceback" not in control.text
+    cluster.define_kinds("gateway.networking.k8s.io")
+    store = f"kubernetes://{chart_account(cluster)}"
+    with running_control(tmp_path, "--store", store, "--proxy-image", "meshd:test") as control:
+        api = control.wait_for(r"api=(https://\S+)")[1]
+        until(lambda: exists(cluster, f"{GATEWAY_API}/gatewayclasses/meshd"))
+        listener = {"name": "http", "port": first, "protocol": "HTTP"}
+        gateway = gateway_api_object("Gateway", "web", gatewayClassName="meshd", listeners=[listener])
+        until(lambda: cluster.apply(gateway), ignoring=HTTPError)
+        redirect = {"type": "RequestRedirect", "requestRedirect": {"hostname": "localhost", "statusCode": 302}}
+        route = gateway_api_object("HTTPRoute", "web", parentRefs=[{"name": "web"}], rules=[{"filters": [redirect]}])
+        until(lambda: cluster.apply(route), ignoring=HTTPError)
+        until(lambda: exists(cluster, f"{DEPLOYMENTS}/web-meshd"))
+        until(lambda: _programmed(cluster) == "False AddressNotAssigned")
+        cluster.set_load_balancer(f"{SERVICES}/web-meshd", {"ip": "192.0.2.7"})
+        until(lambda: _programmed(cluster) == "False Pending")
+        with proxy_of(cluster, "web-meshd", api, tmp_path, (first, second)) as proxy:
+            proxy.wait_for("ready")
+            until(lambda: _programmed(cluster) == "True Programmed")
+            said = cluster.ask("GET", GATEWAY)
+            assert said["status"]["addresses"] == [{"type": "IPAddress", "value": "192.0.2.7"}]
+            until(lambda: _answers(first) == 302)
+            _follows_the_gateway(cluster, listener, second)
+            until(lambda: _answers(second) == 302)
+            _keeps_foreign_fields(cluster)
+        _is_restricted(cluster)
+        _scales(cluster)
+        _changes_the_class(cluster)
+        assert control.stop() == 0
 
 
 def _programmed(cluster: Cluster) -> str:
-    return conditions(cluster.ask("GET", f"{HERE}/gateways/web").get("status", {})).get("Programmed", "")
+    return conditions(cluster.ask("GET", GATEWAY).get("status", {})).get("Programmed", "")
 
 
 def _answers(port: int) -> int:
@@ -136,18 +115,11 @@ def _answers(port: int) -> int:
         connection.close()
 
 
-def _has_address(cluster: Cluster, name: str, address: str) -> None:
-    """What a cloud writes."""
-    service = cluster.ask("GET", f"{SERVICES}/{name}")
-    service["status"] = {"loadBalancer": {"ingress": [{"ip": address}]}}
-    cluster.ask("PUT", f"{SERVICES}/{name}/status", service)
-
-
 def _follows_the_gateway(cluster: Cluster, listener: dict[str, Any], port: int) -> None:
-    there = cluster.ask("GET", f"{HERE}/gateways/web")
+    there = cluster.ask("GET", GATEWAY)
     there["spec"]["listeners"] = [listener, listener | {"name": "more", "port": port}]
     there["spec"]["infrastructure"] = {"labels": {"team": "shop"}}
-    cluster.ask("PUT", f"{HERE}/gateways/web", there)
+    cluster.ask("PUT", GATEWAY, there)
     ports = [15021, listener["port"], port]
     until(lambda: [each["port"] for each in cluster.ask("GET", f"{SERVICES}/web-meshd")["spec"]["ports"]] == ports)
     until(lambda: cluster.ask("GET", f"{DEPLOYMENTS}/web-meshd")["metadata"]["labels"].get("team") == "shop")
@@ -187,7 +159,7 @@ def _scales(cluster: Cluster) -> None:
 
     cluster.create(maps, "web")
     reference = {"group": "", "kind": "ConfigMap", "name": "web"}
-    cluster.ask("PATCH", f"{HERE}/gateways/web", {"spec": {"infrastructure": {"parametersRef": reference}}})
+    cluster.ask("PATCH", GATEWAY, {"spec": {"infrastructure": {"parametersRef": reference}}})
     assert replicas_after(1, replicas=2) == 2
     cluster.ask("PATCH", f"{path}/scale", {"spec": {"replicas": 5}})
     assert replicas_after(2, replicas=2) == 5
@@ -199,10 +171,10 @@ def _changes_the_class(cluster: Cluster) -> None:
     """The old objects stay until the new ones serve the Gateway."""
     controller = "meshd.dev/gateway-controller"
     cluster.apply(gateway_api_object("GatewayClass", "other", controllerName=controller))
-    cluster.ask("PATCH", f"{HERE}/gateways/web", {"spec": {"gatewayClassName": "other"}})
+    cluster.ask("PATCH", GATEWAY, {"spec": {"gatewayClassName": "other"}})
     until(lambda: exists(cluster, f"{DEPLOYMENTS}/web-other"))
     assert exists(cluster, f"{DEPLOYMENTS}/web-meshd")
-    _has_address(cluster, "web-other", "192.0.2.8")
+    cluster.set_load_balancer(f"{SERVICES}/web-other", {"ip": "192.0.2.8"})
     labels = cluster.ask("GET", f"{DEPLOYMENTS}/web-other")["spec"]["template"]["metadata"]["labels"]
     cluster.run_pod("web-other-1", "192.0.2.9", **labels)
     until(lambda: not exists(cluster, f"{DEPLOYMENTS}/web-meshd"))

@@ -6,42 +6,19 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.builders.resources import HTTP_GATEWAY, peer_authentication, route_to
 from tests.support.servers.kubernetes import Cluster, control_account, kubernetes, needs_kubernetes
-from tests.support.system.http import application, source_states, text_or_status
+from tests.support.system.http import application, ready_console, source_states, text_or_status
 from tests.support.system.namespaces import alone_with
-from tests.support.system.ports import free_port
-from tests.support.system.programs import QUIET, finished, running, until
+from tests.support.system.programs import QUIET, finished, running, running_control, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_kubernetes]
 
 PLAIN, MESHED = "10.77.3.1", "10.77.3.2"
-STORE = """
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: door}
-spec:
-  selector: {istio: ingressgateway}
-  servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}]
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: web}
-spec:
-  hosts: ["*"]
-  gateways: [door]
-  http: [{route: [{destination: {host: web}}]}]
----
-apiVersion: security.istio.io/v1
-kind: PeerAuthentication
-metadata: {name: default}
-spec: {mtls: {mode: STRICT}}
-"""
+STORE = HTTP_GATEWAY + route_to("web", "*", "web", gateway="door") + peer_authentication("{mtls: {mode: STRICT}}")
 
 
 def test_pods_are_called_with_and_without_a_sidecar(tmp_path: Path) -> None:
-    (tmp_path / "kubernetes").mkdir()
-    (tmp_path / "mesh").mkdir()
-    (tmp_path / "mesh" / "mesh.yaml").write_text(STORE)
     with (
         alone_with(PLAIN, MESHED),
         # Without a way to elsewhere it does not know what to call itself.
@@ -50,12 +27,8 @@ def test_pods_are_called_with_and_without_a_sidecar(tmp_path: Path) -> None:
         application("127.0.0.1", 9080, "meshed"),
     ):
         registry = f"kubernetes://{control_account(cluster)}"
-        port = free_port()
-        console = f"http://127.0.0.1:{port}"
-        where = ("--listen", "127.0.0.1:0", "--console", f"127.0.0.1:{port}", "--state", "state")
-        with running(tmp_path, "control", "--store", "mesh", "--registry", registry, *where) as control:
-            control.wait_for("INFO serving")
-            until(lambda: text_or_status(f"{console}/ready").startswith("ready"))
+        with running_control(tmp_path, "--registry", registry, config=STORE) as control:
+            console = ready_console(control)
             with running(tmp_path, "gateway", "--port", "80=127.0.0.1:0", *QUIET) as gateway:
                 url = "http://" + gateway.wait_for(r"0\.0\.0\.0_80=(\S+)")[1]
                 _call_pods(tmp_path, cluster, url)
@@ -63,10 +36,9 @@ def test_pods_are_called_with_and_without_a_sidecar(tmp_path: Path) -> None:
                 until(lambda: source_states(console)[registry]["state"] == "failing")
                 assert text_or_status(url) == "plain"
                 cluster.process.start()
-                until(lambda: _lists(cluster))
+                until(lambda: cluster.list_endpoints("web", 9080) is None, ignoring=OSError)
                 until(lambda: text_or_status(url).startswith("status 503"))
             assert source_states(console)[registry]["problem"] == ""
-        assert "Traceback" not in control.text
 
 
 def _call_pods(home: Path, cluster: Cluster, url: str) -> None:
@@ -86,12 +58,3 @@ def _call_pods(home: Path, cluster: Cluster, url: str) -> None:
     cluster.run_pod("plain", PLAIN, node="worker", app="web")
     cluster.list_endpoints("web", 9080, plain=PLAIN)
     until(lambda: text_or_status(url) == "plain")
-
-
-def _lists(cluster: Cluster) -> bool:
-    """Whether a change can be made again: from now on nobody serves."""
-    try:
-        cluster.list_endpoints("web", 9080)
-    except OSError:
-        return False
-    return True

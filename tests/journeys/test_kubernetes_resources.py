@@ -10,22 +10,21 @@ from typing import Any
 from urllib.error import HTTPError
 
 import pytest
+import yaml
 
-from tests.support.builders.resources import direct_response
+from tests.support.builders.resources import HTTP_GATEWAY, direct_response, manifest
 from tests.support.servers.kubernetes import (
-    GATEWAY_API,
     GATEWAY_API_DEFAULT,
     PODS,
     Cluster,
     control_account,
     gateway_api_object,
-    kubernetes,
     needs_kubernetes,
     status,
 )
 from tests.support.system.http import text_or_status
 from tests.support.system.ports import free_port
-from tests.support.system.programs import QUIET, running, until
+from tests.support.system.programs import QUIET, running, running_control, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400), needs_kubernetes]
 
@@ -35,32 +34,21 @@ SERVICES = "/api/v1/namespaces/meshd-system/services"
 POLICIES = "/apis/security.istio.io/v1/namespaces/default/authorizationpolicies"
 
 
-def test_a_control_plane_follows_the_cluster(tmp_path: Path) -> None:
-    (tmp_path / "kubernetes").mkdir()
-    with kubernetes(tmp_path / "kubernetes") as cluster:
-        cluster.define_kinds("networking.istio.io", "security.istio.io", "gateway.networking.k8s.io")
-        store, port = f"kubernetes://{control_account(cluster)}", free_port()
-        where = ("--listen", "127.0.0.1:0", "--console", "off", "--webhooks", f"127.0.0.1:{port}")
-        with running(tmp_path, "control", "--store", store, "--state", "state", *where) as control:
-            control.wait_for("INFO serving")
-            _follows_labels(cluster, tmp_path)
-            _writes_addresses(cluster)
-            _admits_foreign_routes(cluster, port, tmp_path / "state")
-        assert "Traceback" not in control.text
+def test_a_control_plane_follows_the_cluster(cluster: Cluster, tmp_path: Path) -> None:
+    cluster.define_kinds("networking.istio.io", "security.istio.io", "gateway.networking.k8s.io")
+    store, port = f"kubernetes://{control_account(cluster)}", free_port()
+    with running_control(tmp_path, "--store", store, "--webhooks", f"127.0.0.1:{port}"):
+        _follows_labels(cluster, tmp_path)
+        _writes_addresses(cluster)
+        _admits_foreign_routes(cluster, port, tmp_path / "state")
 
 
 def _follows_labels(cluster: Cluster, home: Path) -> None:
     """A gateway's pod gets a label that a DENY policy selects, and loses it again."""
-    servers = [{"port": {"number": 80, "name": "http", "protocol": "HTTP"}, "hosts": ["*"]}]
-    door = {"selector": {"app": "door"}, "servers": servers}
-    cluster.apply(gateway_api_object("Gateway", "door", **door) | {"apiVersion": "networking.istio.io/v1"})
+    cluster.apply(yaml.safe_load(HTTP_GATEWAY.replace("istio: ingressgateway", "app: door")))
     cluster.apply(direct_response("open"))
     deny = {"selector": {"matchLabels": {"role": "closed"}}, "action": "DENY", "rules": [{}]}
-    cluster.ask(
-        "POST",
-        POLICIES,
-        gateway_api_object("AuthorizationPolicy", "deny", **deny) | {"apiVersion": "security.istio.io/v1"},
-    )
+    cluster.ask("POST", POLICIES, manifest("AuthorizationPolicy", "deny", deny))
     # A pod in the network of its node has the node's hostname, as the gateway of this test has.
     spec = {"hostNetwork": True, "nodeName": socket.gethostname().lower(), "containers": [{"name": "a", "image": "a"}]}
     cluster.ask("POST", PODS, {"metadata": {"name": "door", "labels": {"app": "door"}}, "spec": spec})
@@ -83,7 +71,7 @@ def _writes_addresses(cluster: Cluster) -> None:
     cluster.create(SERVICES, "meshd-gateway", spec=spec)
 
     def follows(*entries: dict[str, str]) -> None:
-        cluster.ask("PATCH", f"{SERVICES}/meshd-gateway/status", {"status": {"loadBalancer": {"ingress": entries}}})
+        cluster.set_load_balancer(f"{SERVICES}/meshd-gateway", *entries)
         until(lambda: status(cluster, f"{INGRESSES}/istio")["loadBalancer"].get("ingress", []) == list(entries))
 
     follows({"ip": "192.0.2.7"})
@@ -95,14 +83,8 @@ def _writes_addresses(cluster: Cluster) -> None:
 def _admits_foreign_routes(cluster: Cluster, port: int, state: Path) -> None:
     listeners = [{"name": "http", "port": 8080, "protocol": "HTTP"}]
     for name, controller in (("other", "example.com/other"), ("meshd", "meshd.dev/gateway-controller")):
-        cluster.ask(
-            "POST", f"{GATEWAY_API}/gatewayclasses", gateway_api_object("GatewayClass", name, controllerName=controller)
-        )
-        cluster.ask(
-            "POST",
-            f"{GATEWAY_API_DEFAULT}/gateways",
-            gateway_api_object("Gateway", name, gatewayClassName=name, listeners=listeners),
-        )
+        cluster.apply(gateway_api_object("GatewayClass", name, controllerName=controller))
+        cluster.apply(gateway_api_object("Gateway", name, gatewayClassName=name, listeners=listeners))
     rule = {"operations": ["CREATE"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["httproutes"]}
     roots = base64.b64encode((state / "ca" / "root.pem").read_bytes()).decode()
     webhook = {

@@ -11,13 +11,11 @@ import socket
 import subprocess
 from base64 import b64decode
 from contextlib import ExitStack
-from pathlib import Path
 
 import pytest
-import yaml
 
-from tests.support.servers.kubernetes import kubernetes, needs_kubernetes
-from tests.support.system.http import fetch, text_or_status
+from tests.support.servers.kubernetes import chart_account, kubernetes, needs_kubernetes
+from tests.support.system.http import fetch, ready_console, text_or_status
 from tests.support.system.machines import STATE, ReplicaMachine
 from tests.support.system.ports import free_port
 from tests.support.system.programs import QUIET, environment, finished, running, until
@@ -25,8 +23,6 @@ from tests.support.system.releases import released
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_kubernetes]
 
-MANIFEST = Path(__file__).parents[2] / "deploy" / "meshd.yaml"
-KINDS = ("Namespace", "ServiceAccount", "ClusterRole", "ClusterRoleBinding", "Role", "RoleBinding", "PodTemplate")
 SYSTEM = "/api/v1/namespaces/meshd-system"
 MIRROR = "/apis/apps/v1/namespaces/meshd-system/deployments?fieldSelector=metadata.name=meshd-volume"
 THIEF = "spiffe://cluster.local/ns/default/sa/thief"
@@ -48,10 +44,6 @@ class Pod(ReplicaMachine):
         assert code == 0, text
         return text
 
-    def wait_ready(self):
-        self.program.wait_for("INFO serving")
-        until(lambda: text_or_status(f"http://{self.console}/ready").startswith("ready"))
-
     @property
     def root(self):
         return (self.home / STATE / "signing-root.pem").read_text()
@@ -60,13 +52,7 @@ class Pod(ReplicaMachine):
 class Mesh:
     def __init__(self, directory, cluster, stack):
         self.directory, self.cluster, self.stack = directory, cluster, stack
-        objects = [each for each in yaml.load_all(MANIFEST.read_text(), yaml.CSafeLoader) if each]
-        for kind in (*KINDS, "MutatingWebhookConfiguration"):
-            for each in objects:
-                if each["kind"] == kind:
-                    cluster.apply(each)
-        token = cluster.ask("POST", f"{SYSTEM}/serviceaccounts/meshd-control/token", {"spec": {}})["status"]["token"]
-        self.store = f"kubernetes://{cluster.kubeconfig(token)}"
+        self.store = f"kubernetes://{chart_account(cluster, 'PodTemplate', 'MutatingWebhookConfiguration')}"
 
     def launch(self, name, *flags):
         pod = Pod(self.directory / name, self.store)
@@ -128,7 +114,7 @@ def upgrade_from_the_volume(mesh, cache):
     ]
     with running(old.home, *arguments) as mirror:
         for pod in (one, other):
-            pod.wait_ready()
+            ready_console(pod.program)
             assert pod.root == old.root
         assert "before" in other.run("operator", "list")
         assert (one.ask(used)[0], one.ask(unused)[0], other.ask(unused)[0]) == (403, 200, 403)
@@ -226,7 +212,7 @@ def lose_the_ca(mesh):
     for secret in backup:
         cluster.ask("POST", f"{SYSTEM}/secrets", secret | {"metadata": secret["metadata"] | {"resourceVersion": ""}})
     restored = mesh.launch("restored", "--webhooks", "127.0.0.1:0")
-    restored.wait_ready()
+    ready_console(restored.program)
     assert restored.root == root
     assert THIEF in restored.run("cert", "banned")
     until(lambda: "requests_watched" in (restored.home / STATE / "audit.log").read_text())
@@ -240,14 +226,14 @@ def lose_the_ca(mesh):
         1
     ]
     new = mesh.launch("new", "--abandon-root", lost)
-    new.wait_ready()
+    ready_console(new.program)
     assert new.root != root
 
 
 def test_a_new_mesh_has_one_ca_which_is_never_replaced_silently(mesh):
     one, other = mesh.launch("one", "--webhooks", "127.0.0.1:0"), mesh.launch("other")
     for pod in (one, other):
-        pod.wait_ready()
+        ready_console(pod.program)
     assert one.root == other.root
     start_sidecar(mesh, one, "shop", "--upstream", one.console, "--outbound", "127.0.0.1:0")
     until(lambda: statuses(other) == {"shop": "SYNCED"})

@@ -4,67 +4,43 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
+from urllib.error import HTTPError
 
 import pytest
 import yaml
 
-from tests.support.builders.resources import direct_response
-from tests.support.servers.kubernetes import (
-    MANIFESTS,
-    SERVICES,
-    Cluster,
-    apply_file,
-    control_account,
-    kubernetes,
-    needs_kubernetes,
-    try_create,
-)
-from tests.support.system.http import source_states, text_or_status
-from tests.support.system.ports import free_port
-from tests.support.system.programs import finished, running, until
+from tests.support.builders.resources import HTTP_GATEWAY, direct_response
+from tests.support.servers.kubernetes import MANIFESTS, SERVICES, Cluster, apply_file, control_account, needs_kubernetes
+from tests.support.system.http import ready_console, source_states, text_or_status
+from tests.support.system.programs import QUIET, finished, running, running_control, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_kubernetes]
 
 ISTIO = "/apis/networking.istio.io/v1/namespaces/default"
 
 
-def test_what_is_applied_to_a_cluster_is_live(tmp_path: Path) -> None:
-    (tmp_path / "kubernetes").mkdir()
-    with kubernetes(tmp_path / "kubernetes") as cluster:
-        cluster.define_kinds("istio.io", "meshd.dev")
-        store = f"kubernetes://{control_account(cluster)}"
-        port = free_port()
-        where = ("--listen", "127.0.0.1:0", "--console", f"127.0.0.1:{port}")
-        console = f"http://127.0.0.1:{port}"
-        with running(tmp_path, "control", "--store", store, "--state", "state", *where) as control:
-            control.wait_for("INFO serving")
-            until(lambda: text_or_status(f"{console}/ready").startswith("ready"))
-            quiet = ("--admin", "off", "--health", "off", "--stats", "off", "--access-log", "off")
-            with running(tmp_path, "gateway", "--port", "80=127.0.0.1:0", *quiet) as gateway:
-                servers = [{"port": {"number": 80, "name": "http", "protocol": "HTTP"}, "hosts": ["*"]}]
-                door = {"selector": {"istio": "ingressgateway"}, "servers": servers}
-                kind = {"apiVersion": "networking.istio.io/v1", "kind": "Gateway"}
-                until(
-                    lambda: try_create(
-                        cluster, f"{ISTIO}/gateways", kind | {"metadata": {"name": "door"}, "spec": door}
-                    )
-                )
-                url = "http://" + gateway.wait_for(r"0\.0\.0\.0_80=(\S+)")[1]
-                assert source_states(console)["kubernetes"]["problem"] == "", "it may see all that it looks for"
-                _live(cluster, url)
-                _services(cluster, tmp_path)
-                _operators(cluster, tmp_path, url)
-                cluster.process.kill()
-                until(lambda: source_states(console)["kubernetes"]["state"] == "failing")
-                assert text_or_status(url) == "second"
-                cluster.process.start()
-                # It serves Istio's kinds later than its own.
-                until(lambda: cluster.ask("GET", f"{ISTIO}/virtualservices"), ignoring=OSError)
-                cluster.ask("DELETE", f"{ISTIO}/virtualservices/answer")
-                until(lambda: text_or_status(url) == "status 404")
-                assert source_states(console)["kubernetes"]["state"] == "working"
-            assert control.stop() == 0
-        assert "Traceback" not in control.text
+def test_what_is_applied_to_a_cluster_is_live(cluster: Cluster, tmp_path: Path) -> None:
+    cluster.define_kinds("istio.io", "meshd.dev")
+    store = f"kubernetes://{control_account(cluster)}"
+    with running_control(tmp_path, "--store", store) as control:
+        console = ready_console(control)
+        with running(tmp_path, "gateway", "--port", "80=127.0.0.1:0", *QUIET) as gateway:
+            until(lambda: cluster.apply(yaml.safe_load(HTTP_GATEWAY)), ignoring=HTTPError)
+            url = "http://" + gateway.wait_for(r"0\.0\.0\.0_80=(\S+)")[1]
+            assert source_states(console)["kubernetes"]["problem"] == "", "it may see all that it looks for"
+            _live(cluster, url)
+            _services(cluster, tmp_path)
+            _operators(cluster, tmp_path, url)
+            cluster.process.kill()
+            until(lambda: source_states(console)["kubernetes"]["state"] == "failing")
+            assert text_or_status(url) == "second"
+            cluster.process.start()
+            # It serves Istio's kinds later than its own.
+            until(lambda: cluster.ask("GET", f"{ISTIO}/virtualservices"), ignoring=OSError)
+            cluster.ask("DELETE", f"{ISTIO}/virtualservices/answer")
+            until(lambda: text_or_status(url) == "status 404")
+            assert source_states(console)["kubernetes"]["state"] == "working"
+        assert control.stop() == 0
 
 
 def _live(cluster: Cluster, url: str) -> None:

@@ -19,12 +19,13 @@ import attrs
 import pytest
 import yaml
 
+from tests.support.builders.resources import manifest
 from tests.support.servers.kubernetes import Cluster, kubernetes, needs_kubernetes
 from tests.support.system.http import application, source_states, text_or_status
 from tests.support.system.namespaces import alone_with
 from tests.support.system.paths import ROOT
 from tests.support.system.ports import free_port
-from tests.support.system.programs import QUIET, environment, finished, output_of, running, until
+from tests.support.system.programs import FREE_PORTS, QUIET, environment, finished, output_of, running, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), needs_kubernetes]
 
@@ -55,15 +56,7 @@ class Side:
     def pod(self, name: str, last: int) -> Iterator[None]:
         """One that serves ``hello`` and says its name, with a sidecar where capture would have it."""
         port = free_port()
-        beside = (
-            "sidecar",
-            "--upstream",
-            f":{port}",
-            "--inbound",
-            f"{self.at(last)}:8080",
-            "--outbound",
-            "127.0.0.1:0",
-        )
+        beside = ("sidecar", "--upstream", f":{port}", *FREE_PORTS, "--inbound", f"{self.at(last)}:8080")
         with (
             application("127.0.0.1", port, name),
             running(self.home, *beside, "--service-account", "hello", "--label", "app=hello", *QUIET) as sidecar,
@@ -137,7 +130,7 @@ def controlled(name: str, cluster: Cluster, home: Path) -> Iterator[Side]:
     (home / "cacerts").mkdir(parents=True)
     for file, data in cluster.ask("GET", f"{SYSTEM}/secrets/cacerts")["data"].items():
         (home / "cacerts" / file).write_bytes(base64.b64decode(data))
-    token = cluster.ask("POST", f"{SYSTEM}/serviceaccounts/meshd-control/token", {"spec": {}})["status"]["token"]
+    token = cluster.token("meshd-control")
     port = free_port()
     changed = {
         "--store": f"kubernetes://{cluster.kubeconfig(token)}",
@@ -156,27 +149,13 @@ def controlled(name: str, cluster: Cluster, home: Path) -> Iterator[Side]:
         assert "Traceback" not in control.text
 
 
-def give_address(one: Side) -> None:
-    """What a cloud does with a LoadBalancer."""
-    made = one.cluster.ask("GET", f"{SYSTEM}/services/meshd-eastwest")
-    made["status"] = {"loadBalancer": {"ingress": [{"ip": one.at(GATEWAY)}]}}
-    one.cluster.ask("PUT", f"{SYSTEM}/services/meshd-eastwest/status", made)
-
-
 def fill_token(cluster: Cluster) -> None:
     """What Kubernetes does with a Secret for an account's token."""
     made = cluster.ask("GET", f"{SYSTEM}/secrets/meshd-reader")
-    token = cluster.ask("POST", f"{SYSTEM}/serviceaccounts/meshd-reader/token", {"spec": {}})["status"]["token"]
+    token = cluster.token("meshd-reader")
     data = {"token": token.encode(), "ca.crt": cluster.authority.read_bytes()}
     made["data"] = {name: base64.b64encode(value).decode() for name, value in data.items()}
     cluster.ask("PUT", f"{SYSTEM}/secrets/meshd-reader", made)
-
-
-def near_first(one: Side) -> None:
-    """Callers stay in their region while somebody answers there."""
-    rule = {"host": "hello", "trafficPolicy": {"outlierDetection": {"consecutive5xxErrors": 5}}}
-    head = {"apiVersion": "networking.istio.io/v1", "kind": "DestinationRule", "metadata": {"name": "hello"}}
-    one.cluster.apply({**head, "spec": rule})
 
 
 @contextmanager
@@ -211,7 +190,7 @@ def test_two_clusters_are_one_mesh(tmp_path: Path) -> None:
         shell.run(join)
         shell.run(hello)
         for one in (east, west):
-            give_address(one)
+            one.cluster.set_load_balancer(f"{SYSTEM}/services/meshd-eastwest", {"ip": one.at(GATEWAY)})
         stack.enter_context(west.pod("there", THERE))
         west.cluster.list_endpoints("hello", 8080, there=west.at(THERE))
         call = stack.enter_context(client(east))
@@ -237,11 +216,9 @@ def endpoints(one: Side) -> str:
 
 def _look_after(east: Side, west: Side) -> None:
     """A pod of the west joins the control plane of the east by its own cluster's word, and is where it is."""
-    accounts = "/api/v1/namespaces/default/serviceaccounts"
-    made = west.cluster.ask("POST", f"{accounts}/hello/token", {"spec": {"audiences": ["meshd"]}})
     home = west.home / "guest"
     home.mkdir()
-    (home / "token").write_text(made["status"]["token"])
+    (home / "token").write_text(west.cluster.token("hello", "default", audiences=["meshd"]))
     joins = ("--control", east.api, "--ca-hash", east.pin, "--token-file", "token", "--service-account", "hello")
     with client(
         attrs.evolve(west, home=home), *joins, "--label", "topology.istio.io/cluster=west", "--service", "guest"
@@ -255,7 +232,8 @@ def _look_after(east: Side, west: Side) -> None:
 
 def _fail_over(east: Side, call: Callable[[], str]) -> None:
     """Where a cluster has its own, these are called, and the others when they go."""
-    near_first(east)
+    rule = {"host": "hello", "trafficPolicy": {"outlierDetection": {"consecutive5xxErrors": 5}}}
+    east.cluster.apply(manifest("DestinationRule", "hello", rule))
     with east.pod("here", HERE):
         east.cluster.list_endpoints("hello", 8080, here=east.at(HERE))
         until(lambda: call() == "here")

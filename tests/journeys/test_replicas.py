@@ -7,6 +7,7 @@ import socket
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -20,10 +21,11 @@ from tests.support.system.ports import free_port
 from tests.support.system.programs import QUIET, Program, finished, running, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_etcd]
+Sites = tuple[ReplicaMachine, ReplicaMachine, Etcd]
 
 
 @pytest.fixture
-def sites(tmp_path: Path) -> Iterator[tuple[ReplicaMachine, ReplicaMachine, Etcd]]:
+def sites(tmp_path: Path) -> Iterator[Sites]:
     key = tmp_path / "state.key"
     key.write_text("a2V5IG9mIHRlc3RzLCBhIGtleSBvZiB0ZXN0cywgYSE=\n")
     with Etcd(tmp_path / "etcd") as server:
@@ -40,7 +42,7 @@ def proxy(
     return program
 
 
-def test_one_is_killed_and_nobody_notices(sites: tuple[ReplicaMachine, ReplicaMachine, Etcd], tmp_path: Path) -> None:
+def test_one_is_killed_and_nobody_notices(sites: Sites, tmp_path: Path) -> None:
     one, other, _ = sites
     app_port, inbound, outbound, late = (free_port() for _ in range(4))
     with ExitStack() as stack:
@@ -58,8 +60,7 @@ def test_one_is_killed_and_nobody_notices(sites: tuple[ReplicaMachine, ReplicaMa
         load.wait_for(1)
         load.failed.clear()
         time.sleep(1)
-        first.process.kill()
-        first.wait()
+        first.kill()
         # Who comes now has a certificate of the other one, and is believed by those who have theirs of the first.
         proxy(
             stack, tmp_path / "late", both, other.token("late"), "--service", "late", "--outbound", f"127.0.0.1:{late}"
@@ -113,9 +114,7 @@ class Cable:
             each.close()
 
 
-def test_one_without_the_etcd_loses_nobody_his_certificate(
-    sites: tuple[ReplicaMachine, ReplicaMachine, Etcd], tmp_path: Path
-) -> None:
+def test_one_without_the_etcd_loses_nobody_his_certificate(sites: Sites, tmp_path: Path) -> None:
     one, other, server = sites
     cable = Cable(server.port)
     one.command = tuple(each.replace(f":{server.port}/", f":{cable.port}/") for each in one.command)
@@ -154,17 +153,13 @@ def told_by_owner(site: ReplicaMachine) -> list[str]:
     return [each["event"] for each in events if each.get("by") == "owner"]
 
 
-def test_tokens_and_bans_hold_for_all(sites: tuple[ReplicaMachine, ReplicaMachine, Etcd]) -> None:
+def test_tokens_and_bans_hold_for_all(sites: Sites) -> None:
     one, other, server = sites
     with ExitStack() as stack:
         programs = [site.start(stack) for site in (one, other)]
         token, _ = one.token("web")
-        answers: list[tuple[int, str]] = []
-        threads = [threading.Thread(target=lambda site=site: answers.append(site.ask(token))) for site in (one, other)]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join()
+        with ThreadPoolExecutor() as pool:
+            answers = list(pool.map(lambda site: site.ask(token), (one, other)))
         assert sorted(status for status, _ in answers) == [200, 403]
         assert "has been used already" in max(answers)[1]
         # A ban is known to the other before the command ends, and so are the certificates that go with it.
@@ -192,9 +187,7 @@ def test_tokens_and_bans_hold_for_all(sites: tuple[ReplicaMachine, ReplicaMachin
             assert "Traceback" not in program.text
 
 
-def test_a_state_moves_into_an_etcd_and_out_again(
-    sites: tuple[ReplicaMachine, ReplicaMachine, Etcd], tmp_path: Path
-) -> None:
+def test_a_state_moves_into_an_etcd_and_out_again(sites: Sites, tmp_path: Path) -> None:
     one, other, _ = sites
     store, key = one.command[2], one.command[4]
     access = ("--store", store, "--state-key", key)

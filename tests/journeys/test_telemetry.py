@@ -19,11 +19,12 @@ from meshd.protocol.snapshot.root import AccessLog, Telemetry
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.testing import Mesh
 from tests.support.builders.documents import documents, problem_lines
+from tests.support.builders.resources import mesh_config, resource
 from tests.support.builders.snapshots import gateway, route
 from tests.support.mesh.engine import RunningProxy
 from tests.support.system.http import get
 from tests.support.system.pages import example
-from tests.support.system.programs import answering, needs_linux, running
+from tests.support.system.programs import answering, needs_linux, running_gateway
 
 pytestmark = pytest.mark.slow
 
@@ -34,18 +35,16 @@ FIELDS = example(PAGE, "defaultProviders: {accessLogging: [json]}")
 LOGS = example(PAGE, "name: logs")
 PROVIDERS = example(PAGE, "path: /var/lib/meshd/errors.json")
 COLLECTORS = example(PAGE, "envoyOtelAls")
-TELEMETRY = """
-apiVersion: telemetry.istio.io/v1
-kind: Telemetry
-metadata: {{name: {name}, namespace: {namespace}}}
-spec: {{{spec}}}
-"""
+
+
+def telemetry_resource(name: str, spec: str, namespace: str = "istio-system") -> str:
+    return resource("Telemetry", name, f"{{{spec}}}", namespace=namespace)
 
 
 def overrides(text: str) -> str:
     """A Telemetry of the whole mesh, as the page on metrics has them."""
     spec = f"metrics: [{{providers: [{{name: prometheus}}], overrides: [{text}]}}]"
-    return TELEMETRY.format(name="task", namespace="istio-system", spec=spec)
+    return telemetry_resource("task", spec)
 
 
 async def counted(mesh: Mesh, service: str, name: str = "istio_requests_total") -> list[dict[str, str]]:
@@ -70,16 +69,16 @@ async def test_metrics_are_customised(mesh: Mesh) -> None:
 
 async def test_metrics_that_are_disabled_have_no_series(autojump_clock: object, nursery: trio.Nursery) -> None:
     snapshot = gateway(route(DirectResponse(200)))
-    harness = await RunningProxy.start(nursery, snapshot)
-    await harness.get("/")
-    assert "istio_requests_total{" in harness.metrics()
+    proxy = await RunningProxy.start(nursery, snapshot)
+    await proxy.get("/")
+    assert "istio_requests_total{" in proxy.metrics()
     telemetry = told(overrides("{match: {metric: REQUEST_COUNT}, disabled: true}"))
-    harness.apply(attrs.evolve(snapshot, telemetry=telemetry))
+    proxy.apply(attrs.evolve(snapshot, telemetry=telemetry))
     # What is there already is shown for as long as requests of before may last.
-    await trio.sleep(harness.engine.deps.limits.drain_timeout + 1)
-    await harness.get("/")
-    assert "istio_requests_total{" not in harness.metrics()
-    assert 'istio_request_bytes_count{reporter="source"' in harness.metrics()
+    await trio.sleep(proxy.engine.deps.limits.drain_timeout + 1)
+    await proxy.get("/")
+    assert "istio_requests_total{" not in proxy.metrics()
+    assert 'istio_request_bytes_count{reporter="source"' in proxy.metrics()
 
 
 async def test_the_metrics_of_the_how_to(mesh: Mesh) -> None:
@@ -104,18 +103,16 @@ async def logged(nursery: trio.Nursery, *texts: str, direction: Direction = Dire
     snapshot = gateway(*(route(DirectResponse(code), f"/{code}") for code in (200, 503)))
     listeners = tuple(attrs.evolve(each, direction=direction) for each in snapshot.listeners)
     telemetry = attrs.evolve(told(*texts), access_log=AccessLog(layout="%REQ(:PATH)%"))
-    harness = await RunningProxy.start(nursery, attrs.evolve(snapshot, telemetry=telemetry, listeners=listeners))
+    proxy = await RunningProxy.start(nursery, attrs.evolve(snapshot, telemetry=telemetry, listeners=listeners))
     for target in ("/200", "/503"):
-        await harness.get(target, headers=[(b"user-agent", b"Amazon-Route53-Health-Check-Service")])
-    await harness.log_writer.flush()
-    return harness.sink.data.decode().splitlines()
+        await proxy.get(target, headers=[(b"user-agent", b"Amazon-Route53-Health-Check-Service")])
+    await proxy.log_writer.flush()
+    return proxy.sink.data.decode().splitlines()
 
 
 def logging(name: str, text: str, selector: str = "", namespace: str = "default") -> str:
     """A Telemetry as the page on access logs has them."""
-    return TELEMETRY.format(
-        name=name, namespace=namespace, spec=f"{selector}accessLogging: [{{providers: [{{name: envoy}}], {text}}}]"
-    )
+    return telemetry_resource(name, f"{selector}accessLogging: [{{providers: [{{name: envoy}}], {text}}}]", namespace)
 
 
 CURL = "selector: {matchLabels: {app: curl}}, "
@@ -171,30 +168,14 @@ def test_the_collector_of_the_how_to() -> None:
 def test_several_processes_count_and_log_as_one(tmp_path: Path) -> None:
     log = tmp_path / "all.json"
     provider = f"{{name: file, envoyFileAccessLog: {{path: {log}, logFormat: {{labels: {{path: '%REQ(:PATH)%'}}}}}}}}"
-    settings = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: istio, namespace: istio-system}\n"
-    settings += f'data: {{mesh: "extensionProviders: [{provider}]"}}\n'
+    settings = mesh_config(f"extensionProviders: [{provider}]")
     tags = "metrics: [{overrides: [{match: {metric: REQUEST_COUNT}, tagOverrides: {path: {value: request.path}}}]}]"
-    telemetry = TELEMETRY.format(
-        name="all", namespace="istio-system", spec=f"{tags}, accessLogging: [{{providers: [{{name: file}}]}}]"
-    )
-    (tmp_path / "mesh.yaml").write_text("---\n".join([answering(80), settings, telemetry]))
-    flags = (
-        "--port",
-        "80=127.0.0.1:0",
-        "--workers",
-        "2",
-        "--admin",
-        "127.0.0.1:0",
-        "--health",
-        "off",
-        "--stats",
-        "off",
-    )
-    with running(tmp_path, "gateway", "--config", "mesh.yaml", *flags) as program:
-        ready = program.wait_for(r"INFO ready .*listeners=0\.0\.0\.0_80=(\S+) admin=(\S+)")
+    telemetry = telemetry_resource("all", f"{tags}, accessLogging: [{{providers: [{{name: file}}]}}]")
+    config = answering(8080) + settings + telemetry
+    with running_gateway(tmp_path, "--workers", "2", config=config) as (program, address, admin):
         for number in range(20):
-            get(f"http://{ready[1]}/{number % 2}")
-        page = get(f"http://{ready[2]}/stats/prometheus")
+            get(f"http://{address}/{number % 2}")
+        page = get(f"http://{admin}/stats/prometheus")
         counts = [
             line.rpartition(" ")[2] for line in page.splitlines() if re.match(r'istio_requests_total.*path="/', line)
         ]

@@ -22,7 +22,7 @@ import pytest
 
 from tests.support.builders.pki import make_ca
 from tests.support.system.http import get
-from tests.support.system.programs import QUIET, Program, answering, finished, running, until
+from tests.support.system.programs import QUIET, Program, answering, control_arguments, finished, running, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -90,10 +90,7 @@ def home(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def control(home: Path) -> Iterator[Program]:
-    where = ("--listen", "127.0.0.1:0", "--console", "127.0.0.1:0")
-    with unprivileged(
-        home, "control", "--store", str(home / "store"), "--state", str(home / "state"), *where
-    ) as program:
+    with unprivileged(home, *control_arguments(home)) as program:
         program.wait_for("INFO serving")
         yield program
         assert program.stop() == 0

@@ -16,7 +16,16 @@ import pytest
 
 from meshd.control.ca.tokens import TokenStore
 from tests.support.system.load import under_load
-from tests.support.system.programs import PATIENCE, QUIET, Program, Waiting, answering, replace_file, running_forked
+from tests.support.system.programs import (
+    PATIENCE,
+    QUIET,
+    Program,
+    Waiting,
+    answering,
+    gateway_port,
+    replace_file,
+    running_forked,
+)
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -26,7 +35,7 @@ TROUBLE = re.compile(r"Traceback|ERROR|left aside|cannot be|broken")
 
 def change(store: Path, state: Path, number: int) -> None:
     """Something new for everything that a control plane keeps: the store's last good, tokens, known services."""
-    replace_file(store / "ingress.yaml", answering(8080).replace("TEXT", f"answer {number}"))
+    replace_file(store / "ingress.yaml", answering(8080, f"answer {number}"))
     TokenStore(state / "tokens", time.time).create("default", f"account-{number}")
 
 
@@ -73,7 +82,7 @@ def registrar(api: str, identity: Path) -> Callable[[str], None]:
 def test_deaths_in_the_middle_of_writing(tmp_path: Path) -> None:
     store, state = tmp_path / "store", tmp_path / "control"
     store.mkdir()
-    (store / "ingress.yaml").write_text(answering(8080).replace("TEXT", "first"))
+    (store / "ingress.yaml").write_text(answering(8080, "first"))
     numbers = count()
 
     def control(listen: str = "127.0.0.1:0") -> AbstractContextManager[Program]:
@@ -91,7 +100,7 @@ def test_deaths_in_the_middle_of_writing(tmp_path: Path) -> None:
             pin = components.wait_for(r"ca_hash=(\S+)")[1]
             api = components.wait_for(r"api=https://(127\.0\.0\.1:\d+)")[1]
             gateway = stack.enter_context(running_forked(tmp_path, *door))
-            port = int(gateway.wait_for(r"ready .*0\.0\.0\.0_8080=127\.0\.0\.1:(\d+)")[1])
+            port = gateway_port(gateway)
         register = registrar(api, tmp_path / "gateway" / "identity.json")
         tally = stack.enter_context(under_load(port, keeping=2, fresh=1, http2=1))
         for _ in range(DEATHS):

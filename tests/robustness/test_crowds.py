@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.system.load import Footprint, descriptors, needs_proc, resident, under_load
-from tests.support.system.programs import PATIENCE, QUIET, Program, answering, running
+from tests.support.system.programs import PATIENCE, QUIET, Program, answering, gateway_port, running
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_proc]
 
@@ -27,10 +27,10 @@ LAST = b"GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n"
 
 @contextmanager
 def gateway(home: Path, text: str = "hello") -> Iterator[tuple[Program, int]]:
-    (home / "gateway.yaml").write_text(answering(8080).replace("TEXT", text))
+    (home / "gateway.yaml").write_text(answering(8080, text))
     flags = ("--config", str(home / "gateway.yaml"), "--port", "8080=127.0.0.1:0", *QUIET)
     with running(home, "gateway", *flags) as program:
-        yield program, int(program.wait_for(r"ready .*0\.0\.0\.0_8080=127\.0\.0\.1:(\d+)")[1])
+        yield program, gateway_port(program)
 
 
 def ask(port: int, times: int, failures: list[str]) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from meshd.net.log_limit import BURST
-from tests.support.system.programs import PATIENCE, QUIET, Program, answering, running
+from tests.support.system.programs import PATIENCE, QUIET, Program, answering, gateway_port, running, running_control
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -33,19 +33,17 @@ def lines(program: Program, what: str) -> int:
 
 
 def test_strangers_cannot_fill_the_log(tmp_path: Path) -> None:
-    (tmp_path / "store").mkdir()
-    (tmp_path / "gateway.yaml").write_text(answering(8080).replace("TEXT", "hello"))
-    control = ("control", "--store", str(tmp_path / "store"), "--listen", "127.0.0.1:0", "--console", "off")
+    (tmp_path / "gateway.yaml").write_text(answering(8080, "hello"))
     door = ("gateway", "--config", str(tmp_path / "gateway.yaml"), "--port", "8080=127.0.0.1:0", *QUIET)
-    with running(tmp_path, *control) as components, running(tmp_path, *door) as program:
-        api = int(components.wait_for(r"api=https://127\.0\.0\.1:(\d+)")[1])
-        port = int(program.wait_for(r"ready .*0\.0\.0\.0_8080=127\.0\.0\.1:(\d+)")[1])
+    with running_control(tmp_path) as control, running(tmp_path, *door) as program:
+        api = int(control.wait_for(r"api=https://127\.0\.0\.1:(\d+)")[1])
+        port = gateway_port(program)
         for _ in range(TIMES):
             bother(port, b"no request\r\n\r\n")
             bother(port, b"GET / HTTP/1.1\r\nhost: nobody.example\r\nconnection: close\r\n\r\n")
             bother(port, b"\x16\x03\x01\x00\x05hello")
             bother(api, b"\x16\x03\x01\x00\x05hello")
-        for each, what in (program, "broken request"), (components, "a connection to the API was rejected"):
+        for each, what in (program, "broken request"), (control, "a connection to the API was rejected"):
             # The period may end meanwhile on a slow machine: then as many again, and a line with the count.
             assert 1 <= lines(each, what) <= 3 * (BURST + 1)
             assert len(each.text.splitlines()) < TIMES / 3

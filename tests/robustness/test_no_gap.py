@@ -4,12 +4,22 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
 from tests.support.system.load import Footprint, needs_proc, under_load
-from tests.support.system.programs import QUIET, Program, Waiting, answering, replace_file, running
+from tests.support.system.programs import (
+    QUIET,
+    Program,
+    Waiting,
+    answering,
+    gateway_port,
+    replace_file,
+    running,
+    running_control,
+)
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600), needs_proc]
 
@@ -23,17 +33,13 @@ TAKEOVERS = 3
 
 def configuration(number: int) -> str:
     """Another answer each time, and every other time one listener more."""
-    text = answering(8080).replace("TEXT", f"answer {number}")
+    text = answering(8080, f"answer {number}")
     more = '\n  - port: {number: 8081, name: more, protocol: HTTP}\n    hosts: ["*"]\n---'
     return text.replace("\n---", more, 1) if number % 2 else text
 
 
 def gateway(*flags: str) -> tuple[str, ...]:
     return ("gateway", "--port", "8080=127.0.0.1:0", "--port", "8081=127.0.0.1:0", *QUIET, *flags)
-
-
-def port_of(program: Program) -> int:
-    return int(program.wait_for(r"ready .*0\.0\.0\.0_8080=127\.0\.0\.1:(\d+)")[1])
 
 
 def applied(program: Program) -> int:
@@ -50,65 +56,36 @@ def change(config: Path, program: Program, numbers: Iterator[int]) -> None:
             waiting.pause(program.text[-2000:])
 
 
-def test_reloads_from_files(tmp_path: Path) -> None:
-    config = tmp_path / "ingress.yaml"
-    config.write_text(configuration(0))
-    with running(tmp_path, *gateway("--config", str(config))) as program:
-        with under_load(port_of(program)) as tally:
+@pytest.mark.parametrize("controlled", [False, True], ids=["from files", "through a control plane"])
+def test_reloads(tmp_path: Path, controlled: bool) -> None:
+    config = tmp_path / "store/mesh.yaml"
+    flags = gateway() if controlled else gateway("--config", str(config))
+    with running_control(tmp_path, config=configuration(0)) as plane, running(tmp_path, *flags) as program:
+        with under_load(gateway_port(program)) as tally:
             change(config, program, iter(range(1, WARM + 1)))
-            before = Footprint.of(program)
+            before = [Footprint.of(each) for each in (program, plane)]
             change(config, program, iter(range(WARM + 1, WARM + RELOADS + 1)))
-            before.wait_back(spare=FRESH)
+            for footprint in before:
+                footprint.wait_back(spare=FRESH)
         assert tally.failures == []
         assert tally.statuses == {200}
         assert tally.answered > RELOADS
         assert program.stop() == 0
 
 
-def test_reloads_through_a_control_plane(tmp_path: Path) -> None:
-    store = tmp_path / "store"
-    store.mkdir()
-    config = store / "ingress.yaml"
-    config.write_text(configuration(0))
-    control = ("control", "--store", str(store), "--listen", "127.0.0.1:0", "--console", "off")
-    with running(tmp_path, *control) as plane:
-        plane.wait_for("INFO serving")
-        with running(tmp_path, *gateway()) as program:
-            with under_load(port_of(program)) as tally:
-                change(config, program, iter(range(1, WARM + 1)))
-                before = [Footprint.of(each) for each in (program, plane)]
-                change(config, program, iter(range(WARM + 1, WARM + RELOADS + 1)))
-                for footprint in before:
-                    footprint.wait_back(spare=FRESH)
-            assert tally.failures == []
-            assert tally.statuses == {200}
-            assert program.stop() == 0
-
-
 @pytest.mark.parametrize("controlled", [False, True], ids=["from files", "through a control plane"])
 def test_takeovers(tmp_path: Path, controlled: bool) -> None:
-    store = tmp_path / "store"
-    store.mkdir()
-    (store / "ingress.yaml").write_text(configuration(0))
-    control = ("control", "--store", str(store), "--listen", "127.0.0.1:0", "--console", "off")
-    flags = gateway() if controlled else gateway("--config", str(store))
-    with running(tmp_path, *control) as plane:
-        plane.wait_for("INFO serving")
-        program = Program(tmp_path, *flags)
-        try:
-            port = port_of(program)
-            with under_load(port) as tally:
-                for _ in range(TAKEOVERS):
-                    successor = Program(tmp_path, *flags, "--takeover")
-                    before, program = program, successor
-                    assert port_of(successor) == port
-                    assert before.wait() == 0, before.text
-                    successor.wait_for("took over")
-            assert tally.failures == []
-            assert tally.statuses == {200}
-            assert program.stop() == 0
-        finally:
-            for each in (program, *([before] if "before" in locals() else [])):
-                if each.process.poll() is None:
-                    each.process.kill()
-                each.process.wait()
+    flags = gateway() if controlled else gateway("--config", "store")
+    with running_control(tmp_path, config=configuration(0)), ExitStack() as stack:
+        program = stack.enter_context(running(tmp_path, *flags))
+        port = gateway_port(program)
+        with under_load(port) as tally:
+            for _ in range(TAKEOVERS):
+                successor = stack.enter_context(running(tmp_path, *flags, "--takeover"))
+                before, program = program, successor
+                assert gateway_port(successor) == port
+                assert before.wait() == 0, before.text
+                successor.wait_for("took over")
+        assert tally.failures == []
+        assert tally.statuses == {200}
+        assert program.stop() == 0

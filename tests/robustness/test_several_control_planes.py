@@ -11,7 +11,7 @@ import pytest
 from meshd.control.ca.tokens import TokenStore
 from tests.support.system.http import get
 from tests.support.system.load import under_load
-from tests.support.system.programs import QUIET, Program, answering, running_forked, until
+from tests.support.system.programs import QUIET, Program, answering, gateway_port, replace_file, running_forked, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -26,8 +26,7 @@ def test_each_is_killed_in_its_turn(tmp_path: Path) -> None:
     store.mkdir()
 
     def write(text: str) -> None:
-        (store / ".new").write_text(answering(8080).replace("TEXT", text))
-        (store / ".new").replace(store / "ingress.yaml")
+        replace_file(store / "ingress.yaml", answering(8080, text))
 
     def control(listen: str) -> Program:
         where = ("--store", str(store), "--state", str(state), "--listen", listen, "--console", "off")
@@ -47,12 +46,11 @@ def test_each_is_killed_in_its_turn(tmp_path: Path) -> None:
                 *("--control", ",".join(f"https://{each}" for each in at), "--ca-hash", pins.pop(), "--token", token),
             )
         )
-        port = int(door.wait_for(r"ready .*0\.0\.0\.0_8080=127\.0\.0\.1:(\d+)")[1])
+        port = gateway_port(door)
         with under_load(port, keeping=2, fresh=1, http2=1) as tally:
             for turn in range(4):
                 victim = turn % 2
-                running_now[victim].process.kill()
-                running_now[victim].process.wait()
+                running_now[victim].kill()
                 write(f"turn {turn}")
                 says(port, f"turn {turn}")
                 running_now[victim] = control(at[victim])

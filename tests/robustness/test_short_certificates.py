@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.builders.resources import resource
 from tests.support.system.http import application, fetch
 from tests.support.system.load import under_load
-from tests.support.system.programs import QUIET, Waiting
+from tests.support.system.programs import QUIET, Waiting, running_control
 from tests.support.system.programs import running_forked as running
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
@@ -17,14 +18,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 TTL = 16
 """Seconds that a certificate lives; it is renewed at half of that."""
 RENEWALS = 3
-EACH_ANEW = """
-apiVersion: networking.istio.io/v1
-kind: DestinationRule
-metadata: {name: hello}
-spec:
-  host: hello
-  trafficPolicy: {connectionPool: {http: {maxRequestsPerConnection: 1}}}
-"""
+EACH_ANEW = "{host: hello, trafficPolicy: {connectionPool: {http: {maxRequestsPerConnection: 1}}}}"
 """An open connection outlives its certificates, so every request has one of its own."""
 
 
@@ -49,17 +43,11 @@ def wait_status(port: int, status: int) -> str:
 
 
 def test_renewed_under_requests_and_an_outage_longer_than_a_life(tmp_path: Path, app: int) -> None:
-    (tmp_path / "store").mkdir()
-    (tmp_path / "store" / "hello.yaml").write_text(EACH_ANEW)
-
-    def control(listen: str) -> tuple[str, ...]:
-        where = ("--store", "store", "--state", "state", "--listen", listen, "--console", "off")
-        return ("control", *where, "--certificate-ttl", str(TTL))
-
+    rule, lifetime = resource("DestinationRule", "hello", EACH_ANEW), ("--certificate-ttl", str(TTL))
     sidecar = ("sidecar", "--outbound", "127.0.0.1:0", *QUIET)
     hello = (*sidecar, "--upstream", f":{app}", "--service", "hello", "--inbound", "127.0.0.1:0", "--state", "hello")
-    with running(tmp_path, *control("127.0.0.1:0")) as components:
-        api = components.wait_for(r"api=https://(127\.0\.0\.1:\d+)")[1]
+    with running_control(tmp_path, *lifetime, config=rule) as control:
+        api = control.wait_for(r"api=https://(127\.0\.0\.1:\d+)")[1]
         server = running(tmp_path, *hello)
         client = running(tmp_path, *sidecar, "--service", "client", "--state", "client")
         with server as there, client as here:
@@ -70,12 +58,12 @@ def test_renewed_under_requests_and_an_outage_longer_than_a_life(tmp_path: Path,
                 there.wait_for("(?s)" + ".*".join(["certificate obtained"] * RENEWALS))
             assert tally.failures == []
             assert tally.statuses == {200}
-            components.process.kill()
+            control.process.kill()
             # While only the server's certificate has expired, the client sees a reset and cannot know the reason.
             for each in there, here:
                 each.wait_for("ERROR the certificate has expired and cannot be renewed")
             assert "this proxy's certificate expired" in wait_status(port, 503)
-            with running(tmp_path, *control(api)) as again:
+            with running_control(tmp_path, *lifetime, "--listen", api) as again:
                 wait_status(port, 200)
                 for each in there, here:
                     assert "Traceback" not in each.text

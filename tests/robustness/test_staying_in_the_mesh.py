@@ -12,7 +12,7 @@ from meshd.app.proxy import discovery
 from meshd.app.settings import ControlAccess
 from meshd.app.state import remember_control
 from meshd.errors import StartError
-from tests.support.system.programs import NO_SERVERS, finished
+from tests.support.system.programs import NO_SERVERS, finished, run_until, running_control
 from tests.support.system.programs import running_forked as running
 
 SIDECAR = ("sidecar", "--upstream", ":1", "--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0")
@@ -62,16 +62,10 @@ def test_another_port_is_no_other_proxy(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_a_restart_without_its_control_plane(tmp_path: Path) -> None:
-    (tmp_path / "store").mkdir()
-    control = ("control", "--store", "store", "--state", "control", "--listen", "127.0.0.1:0", "--console", "off")
     sidecar = (*SIDECAR, *NO_SERVERS, "--service", "s", "--state", "sidecar")
-    with running(tmp_path, *control) as components:
-        components.wait_for("INFO serving")
-        with running(tmp_path, *sidecar) as program:
-            program.wait_for("found a control plane on this machine")
-            program.wait_for("INFO ready")
-            assert program.stop() == 0
-        assert components.stop() == 0
+    with running_control(tmp_path) as control:
+        run_until(tmp_path, sidecar, "found a control plane on this machine", "INFO ready")
+        assert control.stop() == 0
     with running(tmp_path, *sidecar) as program:
         program.wait_for("this proxy belongs to one and waits for it")
         program.wait_for("started with the stored configuration")
@@ -83,6 +77,4 @@ def test_a_restart_without_its_control_plane(tmp_path: Path) -> None:
     assert code == 78
     assert "Traceback" not in text
     shutil.rmtree(tmp_path / "sidecar")
-    with running(tmp_path, *sidecar) as program:
-        program.wait_for("a plain proxy")
-        assert program.stop() == 0
+    run_until(tmp_path, sidecar, "a plain proxy")

@@ -11,9 +11,11 @@ import pytest
 
 from meshd.certs.x509.crypto import describe, key_to_pem
 from tests.support.builders.pki import TestCa, make_ca
+from tests.support.builders.resources import resource
 from tests.support.fakes.authorities import FakeVault
 from tests.support.system.http import Handler, Load, ThreadedServer
 from tests.support.system.programs import (
+    FREE_PORTS,
     NO_SERVERS,
     Program,
     ca_hash,
@@ -21,16 +23,12 @@ from tests.support.system.programs import (
     finished,
     outbound_address,
     running,
+    running_control,
 )
 
 pytestmark = pytest.mark.slow
 
-EACH_SHAKES_HANDS = """
-apiVersion: networking.istio.io/v1
-kind: DestinationRule
-metadata: {name: reviews}
-spec: {host: reviews, trafficPolicy: {connectionPool: {http: {maxRequestsPerConnection: 1}}}}
-"""
+ONE_REQUEST = "{host: reviews, trafficPolicy: {connectionPool: {http: {maxRequestsPerConnection: 1}}}}"
 
 
 class VaultHandler(Handler):
@@ -54,15 +52,15 @@ def server() -> Iterator[ThreadedServer]:
 
 
 def sidecar(home: Path, service: str, port: int) -> Program:
-    where = ("--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0")
-    return Program(home, "sidecar", "--upstream", f":{port}", "--service", service, *where, *NO_SERVERS, forked=True)
+    return Program(
+        home, "sidecar", "--upstream", f":{port}", "--service", service, *FREE_PORTS, *NO_SERVERS, forked=True
+    )
 
 
 @pytest.mark.long
 def test_another_root_and_no_request_fails(tmp_path: Path, server: ThreadedServer) -> None:
-    (tmp_path / "store").mkdir()
-    (tmp_path / "store" / "rule.yaml").write_text(EACH_SHAKES_HANDS)
-    with running(tmp_path, *control_arguments(tmp_path), "--certificate-ttl", "30s") as control:
+    rule = resource("DestinationRule", "reviews", ONE_REQUEST)
+    with running_control(tmp_path, "--certificate-ttl", "30s", config=rule) as control:
         old = ca_hash(control)
         reviews, page = (sidecar(tmp_path, name, server.server_port) for name in ("reviews", "page"))
         try:
@@ -93,17 +91,13 @@ def put(directory: Path, ca: TestCa, root: TestCa) -> None:
 
 
 def test_files_of_ones_own_are_replaced(tmp_path: Path, server: ThreadedServer) -> None:
-    for name in ("store", "cacerts"):
-        (tmp_path / name).mkdir()
+    (tmp_path / "cacerts").mkdir()
     first, second = make_ca("first"), make_ca("second")
     put(tmp_path / "cacerts", first.intermediate("mesh"), first)
     # The new root waits for a tenth of this lifetime. With a shorter one, a renewal could bring it to the sidecar.
     with running(tmp_path, *control_arguments(tmp_path), "--ca-dir", "cacerts", "--certificate-ttl", "90s") as control:
         assert ca_hash(control) == describe(first.pem)[0].pin
-        with running(
-            tmp_path, "sidecar", "--upstream", f":{server.server_port}", "--inbound", "127.0.0.1:0",
-            "--outbound", "127.0.0.1:0", *NO_SERVERS,
-        ) as program:  # fmt: skip
+        with running(tmp_path, "sidecar", "--upstream", f":{server.server_port}", *FREE_PORTS, *NO_SERVERS) as program:
             program.wait_for("INFO ready")
             (tmp_path / "cacerts" / "ca-key.pem").write_text("half a fi")
             control.wait_for("the new signing CA cannot be used")
@@ -116,7 +110,6 @@ def test_files_of_ones_own_are_replaced(tmp_path: Path, server: ThreadedServer) 
 
 
 def test_vault(tmp_path: Path, server: ThreadedServer) -> None:
-    (tmp_path / "store").mkdir()
     (tmp_path / "token").write_text("hvs.given\n")
     flags = ("--vault", f"http://127.0.0.1:{server.server_port}/pki", "--vault-login", "token:token")
     server.vault.sealed = True
@@ -129,7 +122,5 @@ def test_vault(tmp_path: Path, server: ThreadedServer) -> None:
         control.wait_for("a new intermediate certificate was signed[^$]*a new intermediate certificate was signed")
         assert control.stop() == 0
     code, text = finished(tmp_path, *control_arguments(tmp_path / "new"), *flags[:2])
-    assert (
-        code,
-        "give a way to log in to Vault: --vault-login HOW, or the environment variable VAULT_TOKEN" in text,
-    ) == (2, True), text
+    assert code == 2, text
+    assert "give a way to log in to Vault: --vault-login HOW, or the environment variable VAULT_TOKEN" in text

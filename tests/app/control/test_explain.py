@@ -22,7 +22,7 @@ from meshd.control.sources.files import inline
 from meshd.errors import ConfigError, StartError
 from tests.support.builders.documents import documents
 from tests.support.system.http import fetch
-from tests.support.system.programs import environment, finished, running, until
+from tests.support.system.programs import environment, finished, running_control, until
 
 T = TypeVar("T")
 
@@ -185,23 +185,15 @@ def test_many_calls_go_in_portions() -> None:
     assert [len(each) for each in remote.batches([{"url": "x"}] * 2_500)] == [1_000, 1_000, 500]
 
 
-def wait_ready(url: str) -> None:
-    until(lambda: fetch(url).status == 200)
-
-
 @pytest.mark.slow
 def test_a_living_control_plane_is_asked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    store = tmp_path / "store"
-    store.mkdir()
-    (store / "mesh.yaml").write_text(MESH)
-    arguments = ("control", "--store", str(store), "--listen", "127.0.0.1:0", "--console", "127.0.0.1:0")
     monkeypatch.setenv("MESHD_RUNTIME_DIR", environment(tmp_path)["MESHD_RUNTIME_DIR"])
     question = ExplainRequest.of(CALL)
     texts = {"verbose": False, "colour": False}
-    with running(tmp_path, *arguments) as control:
+    with running_control(tmp_path, config=MESH) as control:
         console = control.wait_for(r"console=http://(\S+)")[1]
         api = control.wait_for(r"api=(https://\S+)")[1]
-        wait_ready(f"http://{console}/ready")
+        until(lambda: fetch(f"http://{console}/ready").status == 200)
         for place in ("", api, f"http://{console}"):
             (answer,) = remote.fetch_explanations(place, (question,), texts)
             assert answer["explanation"]["endpoints"] == ["10.0.0.3:80"]

@@ -14,6 +14,7 @@ import pytest
 
 from tests.app.demo.visitor import Demo
 from tests.support.system.http import get
+from tests.support.system.programs import until
 
 pytestmark = [
     pytest.mark.slow,
@@ -74,20 +75,13 @@ def named(pid: int) -> dict[str, int]:
     return {name_of(command): child for child, command in children(pid).items()}
 
 
-def saved(folder: Path) -> None:
-    """Wait until the control plane has written down who is there: of its last moment it must be told again."""
-    deadline = time.monotonic() + BACK_WITHIN
-    while sum(len(json.loads(file.read_text())) for file in folder.rglob("nodes.json")) < PROXIES:
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
-
-
 @pytest.mark.long
 def test_every_process_may_die(demo: Demo, url: str) -> None:
     program = demo.program
     victims = named(program.process.pid)
     assert len(victims) == 16
-    saved(demo.directory)
+    # The control plane must have stored all proxies before it is killed.
+    until(lambda: sum(len(json.loads(file.read_text())) for file in demo.directory.rglob("nodes.json")) >= PROXIES)
     for name in sorted(victims):
         os.kill(victims[name], signal.SIGKILL)
         killed = time.monotonic()

@@ -22,12 +22,9 @@ from tests.app.demo.visitor import (
     shows_v2,
     shows_v3,
 )
-from tests.support.system.programs import PATIENCE, running, until
+from tests.support.system.programs import MAX_SIDECAR_KIB, PATIENCE, running, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
-
-MOST_MEMORY = 64 * 1024
-"""KiB of a sidecar."""
 
 
 def test_versions_take_turns(url: str) -> None:
@@ -135,18 +132,8 @@ def test_whoever_is_killed_comes_back(url: str, demo: Demo, store: Path, words: 
     browser.until(shows_v3)
     deaths = demo.program.text.count(f"{name} ended (SIGKILL)")
     os.kill(process_of(demo.directory, *words), signal.SIGKILL)
-    deadline = time.monotonic() + PATIENCE
-    while demo.program.text.count(f"{name} ended (SIGKILL)") == deaths:
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
-    row = 0
-    while row < 10:
-        assert time.monotonic() < deadline, "it does not come back"
-        try:
-            row = row + 1 if shows_v3(browser.look()) else 0
-        except OSError:
-            row = 0
-            time.sleep(0.1)
+    until(lambda: demo.program.text.count(f"{name} ended (SIGKILL)") > deaths)
+    until(lambda: all(shows_v3(browser.look()) for _ in range(10)), "it does not come back", ignoring=OSError)
     # It lives by changes made after its return, too.
     (store / "virtual-service-reviews-v3.yaml").unlink()
     apply(store, "virtual-service-reviews-v2-v3")
@@ -165,7 +152,7 @@ def test_sidecars_are_small(demo: Demo) -> None:
             sizes[" ".join(command[3:9])] = int(status.partition("VmRSS:")[2].split()[0])
     assert len(sizes) == 8
     # Of all together: what one of them once needed for a moment stays in its heap, and a machine pays for the sum.
-    assert sum(sizes.values()) <= len(sizes) * MOST_MEMORY, sizes
+    assert sum(sizes.values()) <= len(sizes) * MAX_SIDECAR_KIB, sizes
 
 
 @pytest.mark.long
@@ -190,12 +177,8 @@ def test_the_console_is_there(demo: Demo) -> None:
 def test_killing_the_demo_kills_its_processes(tmp_path: Path) -> None:
     with running(tmp_path, "demo", "--port", "127.0.0.1:0", "--dir", str(tmp_path / "d")) as program:
         program.wait_for("Ctrl-C ends the demo")
-        program.signal(signal.SIGKILL)
-        program.wait()
-        deadline = time.monotonic() + PATIENCE
-        while processes_in(tmp_path / "d"):
-            assert time.monotonic() < deadline, processes_in(tmp_path / "d")
-            time.sleep(0.1)
+        program.kill()
+        until(lambda: not processes_in(tmp_path / "d"))
 
 
 def test_a_directory_that_cannot_be_made(tmp_path: Path) -> None:

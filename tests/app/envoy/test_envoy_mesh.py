@@ -20,6 +20,7 @@ from tests.support.system.programs import (
     outbound_address,
     replace_file,
     running,
+    running_control,
     until,
 )
 
@@ -60,28 +61,14 @@ def test_a_mesh_with_an_envoy(tmp_path: Path, app: int, carried: str) -> None:
     (store / "strict.yaml").write_text(STRICT + "---" + ONLY_CLIENT)
     (store / "route.yaml").write_text(ROUTE.replace("NUMBER", "1"))
     flags = {"server": (), "client": (), carried: ("--envoy", envoy_path(), "--workers", "1")}
-    hello = (
-        "sidecar",
-        *FREE_PORTS,
-        *QUIET,
-        "--stats",
-        "127.0.0.1:0",
-        "--upstream",
-        f":{app}",
-        "--service",
-        "hello",
-        *flags["server"],
-    )
-    control_flags = ("--listen", "127.0.0.1:0", "--console", "127.0.0.1:0", "--state", str(tmp_path / "state"))
-    control_flags += ("--certificate-ttl", str(TTL))
-    with ExitStack() as mesh:
-        control = mesh.enter_context(running(tmp_path, "control", "--store", str(store), *control_flags))
-        control.wait_for("INFO serving")
+    sidecar = ("sidecar", *FREE_PORTS, *QUIET)
+    hello = (*sidecar, "--stats", "127.0.0.1:0", "--upstream", f":{app}", "--service", "hello", *flags["server"])
+    with running_control(tmp_path, "--certificate-ttl", str(TTL)), ExitStack() as mesh:
         server = mesh.enter_context(running(tmp_path, *hello))
         server.wait_for("INFO ready")
         began = time.monotonic()
         client, stranger = (
-            mesh.enter_context(running(tmp_path, "sidecar", *FREE_PORTS, *QUIET, "--service", name, *flags["client"]))
+            mesh.enter_context(running(tmp_path, *sidecar, "--service", name, *flags["client"]))
             for name in ("client", "stranger")
         )
         proxy, other = outbound_address(client), outbound_address(stranger)

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import hashlib
-import http.client
 import json
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -18,11 +17,11 @@ from tests.support.servers.envoy import envoy_path
 from tests.support.system.http import (
     app,  # noqa: F401
     call_hello,
+    fetch,
     get,
 )
 from tests.support.system.programs import (
     FREE_PORTS,
-    PATIENCE,
     QUIET,
     answering,
     finished,
@@ -30,6 +29,7 @@ from tests.support.system.programs import (
     outbound_address,
     replace_file,
     running,
+    running_control,
     until,
 )
 
@@ -74,9 +74,7 @@ def test_a_gateway_runs_each_resource_completely_or_refuses_its_traffic(tmp_path
     with envoy_gateway(tmp_path) as (_, address, admin):
 
         def state(problem: str) -> tuple[Any, ...]:
-            with closing(http.client.HTTPConnection(address, timeout=PATIENCE)) as connection:
-                connection.request("GET", "/")
-                response = connection.getresponse()
+            response = fetch(f"http://{address}/")
             found = [each for each in json.loads(get(f"http://{admin}/findings")) if each["level"] == "Error"]
             reported = len(found) == 1 and problem in str(found) if problem else not found
             return (response.status, response.headers.get_all("x-plugin", [])), reported
@@ -92,13 +90,9 @@ def test_a_gateway_runs_each_resource_completely_or_refuses_its_traffic(tmp_path
 @pytest.mark.long
 def test_only_the_proxies_with_envoy_get_the_patches_from_a_control_plane(tmp_path: Path, app: int) -> None:  # noqa: F811
     store = tmp_path / "store"
-    store.mkdir()
-    flags = ("--listen", "127.0.0.1:0", "--console", "127.0.0.1:0", "--state", str(tmp_path / "state"))
     sidecar, with_envoy = ("sidecar", *FREE_PORTS, *QUIET), ("--envoy", envoy_path(), "--workers", "1")
     (tmp_path / "plugin.wasm").write_bytes(wasm.plugin())
-    with ExitStack() as mesh:
-        control = mesh.enter_context(running(tmp_path, "control", "--store", str(store), *flags))
-        control.wait_for("INFO serving")
+    with running_control(tmp_path) as control, ExitStack() as mesh:
         hello = ("--service", "hello", "--upstream", f":{app}", "--state", str(tmp_path / "hello"))
         server, client = (
             mesh.enter_context(running(tmp_path, *sidecar, *own))

@@ -14,10 +14,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.app.gateways import ONLY_ADMIN, envoy_gateway
-from tests.support.builders.resources import resource
+from tests.app.gateways import envoy_gateway
+from tests.support.builders.resources import resource, static_service
 from tests.support.system.http import get, until_connected
-from tests.support.system.programs import Program, finished_forked, needs_linux
+from tests.support.system.programs import NO_SERVERS, ONLY_ADMIN, Program, finished_forked, needs_linux
 
 pytestmark = needs_linux
 
@@ -72,7 +72,7 @@ def test_one_that_never_starts_ends_the_proxy(tmp_path: Path) -> None:
     version = "echo 'envoy  version: 9e55/1.40.0/Clean/RELEASE/BoringSSL'"
     broken.write_text(f'#!/bin/sh\n[ "$1" = --version ] && {version} && exit\necho no space left >&2\nexit 3\n')
     broken.chmod(0o755)
-    flags = ("--upstream", ":1", "--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0", "--admin", "off", *ONLY_ADMIN)
+    flags = ("--upstream", ":1", "--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0", *NO_SERVERS)
     code, text = finished_forked(tmp_path, "sidecar", *flags, "--envoy", str(broken))
     assert code != 0
     assert "meshd: Envoy does not start (exit code 3): no space left" in text
@@ -82,24 +82,11 @@ def test_one_that_never_starts_ends_the_proxy(tmp_path: Path) -> None:
 def test_an_envoy_ends_with_its_supervisor(tmp_path: Path) -> None:
     with envoy_gateway(tmp_path) as (program, address, _):
         (one,) = carriers(program)
-        program.signal(signal.SIGKILL)
-        program.wait()
+        program.kill()
         until_connected(
             lambda: not Path(f"/proc/{one}").exists() or "State:\tZ" in Path(f"/proc/{one}/status").read_text()
         )
         until_connected(lambda: refused(address))
-
-
-LEADING = """
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: app, namespace: istio-system}
-spec:
-  hosts: [app.example]
-  resolution: STATIC
-  ports: [{number: 80, name: http, protocol: HTTP}]
-  endpoints: [{address: 127.0.0.1, ports: {http: PORT}}]
-"""
 
 
 def forgetful(server: socket.socket, seen: list[str]) -> None:
@@ -129,7 +116,7 @@ def test_a_request_that_is_lost_by_chance_is_sent_again(tmp_path: Path) -> None:
         threading.Thread(target=forgetful, args=(server, seen), daemon=True).start()
         config = tmp_path / "ingress.yaml"
         text = re.sub(r"directResponse: .*", "route: [{destination: {host: app.example}}]", config.read_text())
-        config.write_text(text + "---" + LEADING.replace("PORT", str(server.getsockname()[1])))
+        config.write_text(text + static_service("app.example", target=server.getsockname()[1]))
         program.signal(signal.SIGHUP)
         until_connected(lambda: get(f"http://{address}/") == "hello" and seen)
         assert [get(f"http://{address}/") for _ in range(6)] == ["hello"] * 6

@@ -5,28 +5,33 @@ from __future__ import annotations
 import os
 import signal
 import socket
+from contextlib import AbstractContextManager
 from pathlib import Path
 
 import pytest
 
 from tests.app.gateways import ONLY_HEALTH, addresses_of, gateway_arguments
 from tests.support.system.http import get
-from tests.support.system.programs import finished_forked, running_forked
+from tests.support.system.programs import Program, finished_forked, running_forked
 
 pytestmark = pytest.mark.slow
 
 
+def gateway(home: Path, text: str, *flags: str) -> AbstractContextManager[Program]:
+    return running_forked(home, *gateway_arguments(home, text), *flags)
+
+
 def test_a_successor_has_the_same_ports(tmp_path: Path) -> None:
-    with running_forked(tmp_path, *gateway_arguments(tmp_path, "one")) as old:
+    with gateway(tmp_path, "one") as old:
         addresses = addresses_of(old)
         assert get(f"http://{addresses[0]}/") == "one"
-        with running_forked(tmp_path, *gateway_arguments(tmp_path, "two"), "--takeover") as new:
+        with gateway(tmp_path, "two", "--takeover") as new:
             assert addresses_of(new) == addresses
             new.wait_for(f"took over .*from={old.process.pid}")
             assert old.wait() == 0
             assert get(f"http://{addresses[0]}/") == "two"
             assert get(f"http://{addresses[1]}/healthz/ready") == "LIVE\n"
-            with running_forked(tmp_path, *gateway_arguments(tmp_path, "three"), "--takeover") as newest:
+            with gateway(tmp_path, "three", "--takeover") as newest:
                 assert addresses_of(newest) == addresses
                 assert new.wait() == 0
                 assert get(f"http://{addresses[0]}/") == "three"
@@ -35,16 +40,16 @@ def test_a_successor_has_the_same_ports(tmp_path: Path) -> None:
 
 
 def test_nobody_to_take_over_from(tmp_path: Path) -> None:
-    with running_forked(tmp_path, *gateway_arguments(tmp_path, "one"), "--takeover") as program:
+    with gateway(tmp_path, "one", "--takeover") as program:
         addresses_of(program)
         assert "there is no process to take over from: starting normally" in program.text
         assert program.stop() == 0
 
 
 def test_another_proxy_is_left_alone(tmp_path: Path) -> None:
-    with running_forked(tmp_path, *gateway_arguments(tmp_path, "one")) as other:
+    with gateway(tmp_path, "one") as other:
         addresses_of(other)
-        with running_forked(tmp_path, *gateway_arguments(tmp_path, "two"), "--name", "second", "--takeover") as program:
+        with gateway(tmp_path, "two", "--name", "second", "--takeover") as program:
             addresses_of(program)
             assert "there is no process to take over from" in program.text
             assert program.stop() == 0
@@ -53,10 +58,7 @@ def test_another_proxy_is_left_alone(tmp_path: Path) -> None:
 
 
 def test_several_of_one_name_are_refused(tmp_path: Path) -> None:
-    with (
-        running_forked(tmp_path, *gateway_arguments(tmp_path, "one")) as one,
-        running_forked(tmp_path, *gateway_arguments(tmp_path, "one")) as other,
-    ):
+    with gateway(tmp_path, "one") as one, gateway(tmp_path, "one") as other:
         addresses_of(one)
         addresses_of(other)
         code, text = finished_forked(tmp_path, *gateway_arguments(tmp_path, "two"), "--takeover")
@@ -66,10 +68,7 @@ def test_several_of_one_name_are_refused(tmp_path: Path) -> None:
 
 
 def test_a_successor_that_cannot_start_changes_nothing(tmp_path: Path) -> None:
-    with (
-        running_forked(tmp_path, *gateway_arguments(tmp_path, "one")) as old,
-        socket.create_server(("127.0.0.1", 0)) as taken,
-    ):
+    with gateway(tmp_path, "one") as old, socket.create_server(("127.0.0.1", 0)) as taken:
         address = addresses_of(old)[0]
         port = taken.getsockname()[1]
         arguments = gateway_arguments(tmp_path, "one")
@@ -84,7 +83,7 @@ def test_a_successor_that_cannot_start_changes_nothing(tmp_path: Path) -> None:
             "(?s)the successor did not start; this process continues.*the successor did not start; this process continues"
         )
         assert get(f"http://{address}/") == "one"
-        with running_forked(tmp_path, *gateway_arguments(tmp_path, "two"), "--takeover") as new:
+        with gateway(tmp_path, "two", "--takeover") as new:
             assert addresses_of(new)[0] == address
             assert old.wait() == 0
             assert get(f"http://{address}/") == "two"
@@ -109,7 +108,7 @@ def test_a_sidecar_is_followed_by_the_one_of_the_same_upstream(tmp_path: Path) -
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs another user")
 def test_another_user_gets_nothing(tmp_path: Path) -> None:
-    with running_forked(tmp_path, *gateway_arguments(tmp_path, "one")) as old:
+    with gateway(tmp_path, "one") as old:
         addresses_of(old)
         (place,) = (tmp_path / "run" / "takeover").iterdir()
         assert place.stat().st_mode & 0o077 == 0

@@ -11,7 +11,7 @@ import pytest
 
 from tests.app.gateways import addresses_of, gateway_arguments
 from tests.support.system.http import get
-from tests.support.system.programs import answering, environment, finished, run_command, running_forked
+from tests.support.system.programs import answering, environment, finished, run_command, running_control, running_forked
 
 pytestmark = pytest.mark.slow
 
@@ -21,7 +21,7 @@ WRONG = answering(8080).replace("status: 200", "state: 200")
 def test_a_gateway_reports_its_files(tmp_path):
     with running_forked(tmp_path, *gateway_arguments(tmp_path, "one")) as program:
         url, reload = f"http://{addresses_of(program)[0]}/", ("reload", str(program.process.pid))
-        (tmp_path / "one.yaml").write_text(answering(8080).replace("TEXT", "two"))
+        (tmp_path / "one.yaml").write_text(answering(8080, "two"))
         assert finished(tmp_path, *reload) == (0, "")
         assert get(url) == "two"
         (tmp_path / "one.yaml").write_text(WRONG)
@@ -37,10 +37,7 @@ def test_a_control_plane_reports_its_store_and_changed_variables(tmp_path):
         command = [sys.executable, "-m", "meshd", "reload", pid]
         return run_command(command, env=variables)
 
-    (tmp_path / "store").mkdir()
-    addresses = ("--listen", "127.0.0.1:0", "--console", "127.0.0.1:0")
-    with running_forked(tmp_path, "control", "--store", "store", *addresses) as program:
-        program.wait_for("INFO serving")
+    with running_control(tmp_path) as program:
         pid = str(program.process.pid)
         assert reload_as_systemd().returncode == 0
         (tmp_path / "store/wrong.yaml").write_text(WRONG)

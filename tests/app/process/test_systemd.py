@@ -22,9 +22,7 @@ from meshd.errors import StartError
 from meshd.net.address import Address
 from meshd.net.handover import TransferableResources
 from tests.support.system.http import get
-from tests.support.system.programs import PATIENCE, answering, environment, run_command
-
-QUIET = ("--admin", "off", "--stats", "off", "--health", "off")
+from tests.support.system.programs import NO_SERVERS, PATIENCE, answering, environment, run_command
 
 
 def unused_descriptor() -> int:
@@ -268,16 +266,22 @@ def test_connections_wait_while_the_service_restarts(tmp_path: Path, listener: s
         port = door.getsockname()[1]
 
         def start(text: str) -> subprocess.Popen[bytes]:
-            (tmp_path / "ingress.yaml").write_text(answering(port).replace("TEXT", text))
+            (tmp_path / "ingress.yaml").write_text(answering(port, text))
             return subprocess.Popen(
-                [sys.executable, "-c", ACTIVATE, str(door.fileno()), "gateway", "--config", "ingress.yaml", *QUIET],
+                [
+                    sys.executable,
+                    "-c",
+                    ACTIVATE,
+                    str(door.fileno()),
+                    "gateway",
+                    "--config",
+                    "ingress.yaml",
+                    *NO_SERVERS,
+                ],
                 pass_fds=[door.fileno()],
                 env=environment(tmp_path) | {"NOTIFY_SOCKET": str(tmp_path / "notify")},
                 cwd=tmp_path,
             )
-
-        def ask() -> bytes:
-            return get(f"http://127.0.0.1:{port}/").encode()
 
         for text in ("one", "two"):
             with socket.create_connection(("127.0.0.1", port), timeout=PATIENCE) as early:
@@ -286,7 +290,7 @@ def test_connections_wait_while_the_service_restarts(tmp_path: Path, listener: s
                 try:
                     assert listener.recv(100) == b"READY=1"
                     assert early.recv(1000).startswith(b"HTTP/1.1 200 ")
-                    assert ask() == text.encode()
+                    assert get(f"http://127.0.0.1:{port}/") == text
                     service.terminate()
                     assert listener.recv(100) == b"STOPPING=1"
                     assert service.wait(PATIENCE) == 0

@@ -21,6 +21,7 @@ from meshd.app.proxy.identity import (
 )
 from meshd.app.settings import ControlAccess, GatewaySettings, SidecarSettings, Workload
 from meshd.app.state import remember_control
+from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.storage import Keystore
 from meshd.cli.join.identity import store_joined_identity
@@ -28,7 +29,7 @@ from meshd.control import discovery
 from meshd.errors import StartError
 from meshd.net.address import Address
 from tests.support.builders.pki import HOUR, make_ca
-from tests.support.system.programs import finished, running
+from tests.support.system.programs import finished, running, running_control
 
 CA = make_ca()
 ACCESS = ControlAccess("https://10.0.0.1:15012", ca_hash="sha256:x", token="t")
@@ -50,14 +51,8 @@ def environ(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
 def join(*identities: Identity) -> None:
     for number, each in enumerate(identities):
         store_joined_identity(ACCESS, each)
-        for file in directory_of_identity(each).iterdir():
+        for file in directory_of(SpiffeId.parse(each.spiffe_id), os.environ).iterdir():
             os.utime(file, (number, number))
-
-
-def directory_of_identity(each: Identity) -> Path:
-    from meshd.certs.spiffe.id import SpiffeId
-
-    return directory_of(SpiffeId.parse(each.spiffe_id), os.environ)
 
 
 def test_a_proxy_needs_no_flags(environ: dict[str, str]) -> None:
@@ -178,10 +173,8 @@ def test_a_proxy_with_the_control_flag_replaces_only_an_expired_certificate(
 @pytest.mark.slow
 def test_joining(tmp_path: Path) -> None:
     here, there = tmp_path / "here", tmp_path / "there"
-    for each in (here, there, here / "store"):
-        each.mkdir()
-    flags = ("--store", str(here / "store"), "--listen", "127.0.0.1:0", "--console", "off")
-    with socket.create_server(("127.0.0.1", 0)) as application, running(here, "control", *flags) as control:
+    there.mkdir()
+    with socket.create_server(("127.0.0.1", 0)) as application, running_control(here) as control:
         api = control.wait_for(r"api=(https://\S+)")[1]
         made = json.loads(finished(here, "token", "create", "--service-account", "reviews", "-o", "json")[1])
         assert made["join"].endswith(f":{api.rpartition(':')[2]}#{made['ca_hash']}")

@@ -16,7 +16,7 @@ from meshd.net.memory import MemoryNetwork
 from meshd.net.timers import Timers
 from tests.support.system.http import fetch
 from tests.support.system.ports import free_port
-from tests.support.system.programs import finished, running, until
+from tests.support.system.programs import finished, running, running_control, until
 
 ADDRESS = Address("127.0.0.1", 15001)
 REQUEST = b"GET / HTTP/1.1\r\nhost: reviews\r\n\r\n"
@@ -43,12 +43,12 @@ class WatchedPorts:
 
 
 @pytest.fixture
-async def harness(nursery: trio.Nursery) -> WatchedPorts:
+async def idle(nursery: trio.Nursery) -> WatchedPorts:
     return WatchedPorts(nursery)
 
 
-async def test_a_request_gets_the_reason_after_a_short_wait(harness: WatchedPorts, autojump_clock: MockClock) -> None:
-    response = await harness.send(REQUEST)
+async def test_a_request_gets_the_reason_after_a_short_wait(idle: WatchedPorts, autojump_clock: MockClock) -> None:
+    response = await idle.send(REQUEST)
     assert trio.current_time() == pytest.approx(START_DELAY, abs=0.1)
     assert response.startswith(b"HTTP/1.1 503")
     assert b"\r\nx-meshd-reason: NC; no control plane\r\n" in response
@@ -56,21 +56,21 @@ async def test_a_request_gets_the_reason_after_a_short_wait(harness: WatchedPort
 
 
 async def test_a_client_that_waits_for_the_server_is_disconnected(
-    harness: WatchedPorts, autojump_clock: MockClock
+    idle: WatchedPorts, autojump_clock: MockClock
 ) -> None:
-    assert await harness.send(b"") == b""
+    assert await idle.send(b"") == b""
     assert trio.current_time() == pytest.approx(START_DELAY + CONNECTION_TIMEOUT)
 
 
 @pytest.mark.parametrize("after", [1, 60])
 async def test_the_engine_gets_the_port_and_its_waiting_connections(
-    harness: WatchedPorts, autojump_clock: MockClock, after: float
+    idle: WatchedPorts, autojump_clock: MockClock, after: float
 ) -> None:
     await trio.sleep(after)
-    early = await harness.network.connect(ADDRESS) if after < START_DELAY else None
-    harness.ports.interrupt()
-    listener = harness.reserved.pop(ADDRESS)
-    client = early or await harness.network.connect(ADDRESS)
+    early = await idle.network.connect(ADDRESS) if after < START_DELAY else None
+    idle.ports.interrupt()
+    listener = idle.reserved.pop(ADDRESS)
+    client = early or await idle.network.connect(ADDRESS)
     await trio.sleep(60)
     assert (await listener.accept()).peer == client.local
 
@@ -83,17 +83,15 @@ def get(port: int, path: str = "/") -> tuple[int, str, str]:
 @pytest.mark.slow
 @pytest.mark.parametrize("workers", ["1", "2"])
 def test_a_sidecar_from_its_start_until_its_application_listens(tmp_path: Path, workers: str) -> None:
-    (tmp_path / "store").mkdir()
     outbound, health, application = free_port(), free_port(), free_port()
     ports = ("--outbound", f"127.0.0.1:{outbound}", "--inbound", "127.0.0.1:0", "--health", f"127.0.0.1:{health}")
     sidecar = ("sidecar", "--service", "hello", "--upstream", f":{application}", "--workers", workers, *ports, *QUIET)
-    place = f"127.0.0.1:{free_port()}"
-    control = ("control", "--store", "store", "--listen", place, "--console", "off")
-    with running(tmp_path, *control) as plane:
+    api = f"127.0.0.1:{free_port()}"
+    with running_control(tmp_path, "--listen", api) as plane:
         ca_hash = plane.wait_for(r"ca_hash=(sha256:\w+)")[1]
         code, token = finished(tmp_path, "token", "create", "--service-account", "hello")
         assert (code, plane.stop()) == (0, 0)
-    access = ("--control", f"https://{place}", "--ca-hash", ca_hash, "--token", token.splitlines()[-1])
+    access = ("--control", f"https://{api}", "--ca-hash", ca_hash, "--token", token.splitlines()[-1])
     with running(tmp_path, *sidecar, *access) as proxy:
         proxy.wait_for("not ready yet")
         status, reason, _ = get(outbound)
@@ -102,7 +100,7 @@ def test_a_sidecar_from_its_start_until_its_application_listens(tmp_path: Path, 
             "NC; the sidecar is not ready: the proxy has not received a certificate",
         )
         assert get(health, "/healthz/application")[0] == 503
-        with running(tmp_path, *control):
+        with running_control(tmp_path, "--listen", api):
             proxy.wait_for("INFO ready")
             assert "not ready" not in get(outbound)[1]
             assert get(health, "/healthz/ready")[0] == 200
@@ -118,14 +116,8 @@ def test_a_sidecar_from_its_start_until_its_application_listens(tmp_path: Path, 
 @pytest.mark.slow
 def test_a_gateway_keeps_the_reason_from_its_clients(tmp_path: Path) -> None:
     port = free_port()
-    access = (
-        "--control",
-        f"https://127.0.0.1:{free_port()}",
-        "--ca-hash",
-        "sha256:" + "0" * 64,
-        "--token",
-        "meshd1.x.y",
-    )
+    control = f"https://127.0.0.1:{free_port()}"
+    access = ("--control", control, "--ca-hash", "sha256:" + "0" * 64, "--token", "meshd1.x.y")
     with running(tmp_path, "gateway", "--port", f"80=127.0.0.1:{port}", "--health", "off", *QUIET, *access) as gateway:
         gateway.wait_for("not ready yet")
         assert get(port) == (503, "NC", "Service Unavailable\n")

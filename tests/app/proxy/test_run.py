@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import os
-import subprocess
 import sys
-from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -18,8 +16,8 @@ import trio.testing
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.proxy.run import ApplicationRunner, environment, shell_exit_code
 from meshd.net.address import Address
+from tests.support.system.programs import FREE_PORTS, NO_SERVERS, eventually, finished, run_command
 from tests.support.system.programs import environment as environment_of_program
-from tests.support.system.programs import finished
 
 OUTBOUND = Address("127.0.0.1", 15001)
 
@@ -48,57 +46,48 @@ class FakeSidecar:
         self.order.append("drain")
 
 
-@pytest.fixture
-def parent() -> Callable[[str], tuple[ApplicationRunner, FakeSidecar]]:
-    def make(code: str) -> tuple[ApplicationRunner, FakeSidecar]:
-        sidecar: Any = FakeSidecar()
-        return ApplicationRunner(sidecar, (sys.executable, "-c", code), 30.0, os.environ, propagation_time=0.0), sidecar
-
-    return make
+def runner_of(code: str) -> tuple[ApplicationRunner, FakeSidecar]:
+    sidecar: Any = FakeSidecar()
+    return ApplicationRunner(sidecar, (sys.executable, "-c", code), 30.0, os.environ, propagation_time=0.0), sidecar
 
 
 DEPS = ProcessDependencies(*[None] * 4)  # type: ignore[arg-type]
 
 
-async def test_the_application_ends_by_itself(parent: Callable[[str], tuple[ApplicationRunner, FakeSidecar]]) -> None:
-    family, sidecar = parent("raise SystemExit(7)")
+async def test_the_application_ends_by_itself() -> None:
+    runner, sidecar = runner_of("raise SystemExit(7)")
     with trio.fail_after(30):
-        await family.run(DEPS)
-    assert (family.code, sidecar.order) == (7, ["drain"])
+        await runner.run(DEPS)
+    assert (runner.code, sidecar.order) == (7, ["drain"])
 
 
-async def test_both_are_told_to_end(
-    parent: Callable[[str], tuple[ApplicationRunner, FakeSidecar]], tmp_path: Path
-) -> None:
+async def test_both_are_told_to_end(tmp_path: Path) -> None:
     started = tmp_path / "started"
-    family, sidecar = parent(
+    runner, sidecar = runner_of(
         f"import pathlib, signal, time; signal.signal(15, lambda *_: exit(3)); pathlib.Path({str(started)!r}).touch();"
         " time.sleep(60)"
     )
     with trio.fail_after(30):
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(family.run, DEPS)
-            while not started.exists():  # noqa: ASYNC110 - another process makes it
-                await trio.sleep(0.01)
-            await family.drain()
+            nursery.start_soon(runner.run, DEPS)
+            await eventually(started.exists)
+            await runner.drain()
             nursery.cancel_scope.cancel()
-    assert (family.code, sidecar.order) == (3, ["leave", "drain"])
+    assert (runner.code, sidecar.order) == (3, ["leave", "drain"])
 
 
-async def test_an_application_that_never_started_has_not_succeeded(
-    parent: Callable[[str], tuple[ApplicationRunner, FakeSidecar]], monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_an_application_that_never_started_has_not_succeeded(monkeypatch: pytest.MonkeyPatch) -> None:
     async def wait_for_mesh(_self: FakeSidecar, _world: ProcessDependencies) -> None:
         await trio.sleep_forever()
 
     monkeypatch.setattr(FakeSidecar, "run", wait_for_mesh)
-    family, sidecar = parent("")
+    runner, sidecar = runner_of("")
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(family.run, DEPS)
+        nursery.start_soon(runner.run, DEPS)
         await trio.testing.wait_all_tasks_blocked()
-        await family.drain()
+        await runner.drain()
         nursery.cancel_scope.cancel()
-    assert (family.code, sidecar.order) == (143, ["drain"])
+    assert (runner.code, sidecar.order) == (143, ["drain"])
 
 
 def test_what_the_application_is_told() -> None:
@@ -117,9 +106,7 @@ def test_what_the_application_is_told() -> None:
 
 @pytest.mark.slow
 def test_the_real_program(tmp_path: Path) -> None:
-    flags = [word for name in ("inbound", "outbound") for word in (f"--{name}", "127.0.0.1:0")]
-    flags += [word for name in ("admin", "health", "stats") for word in (f"--{name}", "off")]
-    run = ("run", "--upstream", "127.0.0.1:1", *flags, "--")
+    run = ("run", "--upstream", "127.0.0.1:1", *FREE_PORTS, *NO_SERVERS, "--")
     code, text = finished(tmp_path, *run, sys.executable, "-c", "import os; print(os.environ['http_proxy']); exit(7)")
     assert (code, "http://127.0.0.1:" in text) == (7, True), text
     assert finished(tmp_path, *run, "/nonexistent/app")[0] == 127
@@ -132,15 +119,7 @@ def test_standard_output_is_only_for_the_application(tmp_path: Path) -> None:
         "import http.client, os; client = http.client.HTTPConnection(os.environ['http_proxy'].partition('//')[2]);"
         " client.request('GET', 'http://127.0.0.1:1/'); print('status', client.getresponse().status)"
     )
-    flags = [word for name in ("inbound", "outbound") for word in (f"--{name}", "127.0.0.1:0")]
-    flags += [word for name in ("admin", "health", "stats") for word in (f"--{name}", "off")]
-    done = subprocess.run(
-        [sys.executable, "-m", "meshd", "run", "--upstream", ":1", *flags, "--", sys.executable, "-c", request],
-        env=environment_of_program(tmp_path),
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=True,
-    )
-    assert done.stdout == "status 503\n"
+    arguments = ("run", "--upstream", ":1", *FREE_PORTS, *NO_SERVERS, "--", sys.executable, "-c", request)
+    done = run_command([sys.executable, "-m", "meshd", *arguments], env=environment_of_program(tmp_path))
+    assert (done.returncode, done.stdout) == (0, "status 503\n")
     assert '"GET / HTTP/1.1" 503' in done.stderr

@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.builders.resources import authorization_policy
 from tests.support.system.http import app, call_hello
-from tests.support.system.programs import finished, needs_linux, outbound_address, running, until
+from tests.support.system.programs import finished, needs_linux, outbound_address, running, running_control, until
 
 __all__ = ["app"]
 
@@ -19,14 +20,7 @@ TTL = 20
 """Seconds that a certificate lives; it is renewed at half of that."""
 QUIET = ("--admin", "off", "--health", "off", "--stats", "off", "--access-log", "off", "--workers", "2")
 
-DENIED = """
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: nobody}
-spec:
-  rules:
-  - from: [{source: {principals: ["cluster.local/ns/default/sa/nobody"]}}]
-"""
+DENIED = authorization_policy("{rules: [{from: [{source: {principals: [cluster.local/ns/default/sa/nobody]}}]}]}")
 
 
 def call(proxy: str) -> tuple[int, str]:
@@ -37,13 +31,10 @@ def call(proxy: str) -> tuple[int, str]:
 @pytest.mark.long
 def test_a_mesh_of_workers(tmp_path: Path, app: int) -> None:
     store = tmp_path / "store"
-    store.mkdir()
-    where = ("--listen", "127.0.0.1:0", "--console", "127.0.0.1:0", "--certificate-ttl", str(TTL))
     sidecar = ("sidecar", "--outbound", "127.0.0.1:0", *QUIET)
     hello = (*sidecar, "--upstream", f":{app}", "--service", "hello", "--inbound", "127.0.0.1:0")
     expected = (200, "Hello, spiffe://cluster.local/ns/default/sa/client!")
-    with running(tmp_path, "control", "--store", str(store), "--state", str(tmp_path / "state"), *where) as control:
-        control.wait_for("INFO serving")
+    with running_control(tmp_path, "--certificate-ttl", str(TTL)) as control:
         with running(tmp_path, *hello) as server, running(tmp_path, *sidecar, "--service", "client") as client:
             server.wait_for("INFO ready")
             began = time.monotonic()
@@ -66,13 +57,9 @@ def test_a_mesh_of_workers(tmp_path: Path, app: int) -> None:
 
 def test_workers_accept_on_loopback_after_the_sidecar_has_joined(tmp_path: Path, app: int) -> None:
     """Without --inbound, the port is reserved on loopback first. The kernel prefers this socket while it is open."""
-    (tmp_path / "store").mkdir()
-    where = ("--listen", "127.0.0.1:0", "--console", "off")
     hello = ("sidecar", "--upstream", f":{app}", "--service", "hello", "--port-offset", "2100", *QUIET)
-    with running(tmp_path, "control", "--store", str(tmp_path / "store"), *where) as control:
-        control.wait_for("INFO serving")
-        with running(tmp_path, *hello) as server:
-            server.wait_for("INFO ready")
-            until(lambda: call("127.0.0.1:17106")[0] == 200)
-            assert {call("127.0.0.1:17106")[0] for _ in range(20)} == {200}
-            assert server.stop() == 0
+    with running_control(tmp_path), running(tmp_path, *hello) as server:
+        server.wait_for("INFO ready")
+        until(lambda: call("127.0.0.1:17106")[0] == 200)
+        assert {call("127.0.0.1:17106")[0] for _ in range(20)} == {200}
+        assert server.stop() == 0

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import http.client
 import itertools
 import os
 import re
@@ -11,30 +10,29 @@ import signal
 import socket
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import pytest
 
 from meshd.app.process.resources import processors
-from tests.support.system.http import Load, get
+from tests.support.builders.resources import http_gateway, resource, route_to, static_service
+from tests.support.system.http import Load, fetch, get
 from tests.support.system.programs import (
+    NO_SERVERS,
     PATIENCE,
     Program,
     answering,
     finished_forked,
     needs_linux,
-    running_forked,
+    running_gateway,
     until,
 )
 
 pytestmark = needs_linux
 
-QUIET = ("--health", "off", "--stats", "off")
-ADMIN = ("--admin", "127.0.0.1:0")
 
-
-HELLO = answering(8080).replace("TEXT", "hello")
+HELLO = answering(8080, "hello")
 
 
 @contextmanager
@@ -42,13 +40,9 @@ def gateway(
     home: Path, *flags: str, workers: int | str = 2, expected: int = 0, text: str = HELLO
 ) -> Iterator[tuple[Program, str, str]]:
     """A gateway that answers ``hello``; where it listens, and where its admin interface is."""
-    config = home / "ingress.yaml"
-    config.write_text(text)
-    arguments = ("gateway", "--config", str(config), "--port", "8080=127.0.0.1:0", "--workers", str(workers))
-    with running_forked(home, *arguments, *ADMIN, *QUIET, *flags) as program:
-        ready = program.wait_for(r"INFO ready .*listeners=0\.0\.0\.0_8080=(\S+) admin=(\S+)")
+    with running_gateway(home, "--workers", str(workers), *flags, config=text) as (program, address, admin):
         assert len(workers_of(program)) == (expected or workers)
-        yield program, ready[1], ready[2]
+        yield program, address, admin
 
 
 def workers_of(program: Program) -> list[int]:
@@ -91,13 +85,9 @@ def test_two_workers_answer_as_one_proxy(tmp_path: Path) -> None:
     assert all(re.fullmatch(r'\[\S+\] "GET / HTTP/1\.1" 200 .* -', line) for line in lines)
 
 
-CONCURRENCY = """
----
-apiVersion: networking.istio.io/v1beta1
-kind: ProxyConfig
-metadata: {name: edge, namespace: istio-system}
-spec: {concurrency: 1}
-"""
+CONCURRENCY = resource(
+    "ProxyConfig", "edge", "{concurrency: 1}", api="networking.istio.io/v1beta1", namespace="istio-system"
+)
 
 
 @pytest.mark.slow
@@ -165,8 +155,7 @@ def busy(address: str) -> Iterator[socket.socket]:
 def test_workers_end_when_their_supervisor_is_killed(tmp_path: Path) -> None:
     with gateway(tmp_path) as (program, _, _):
         pids = workers_of(program)
-        program.signal(signal.SIGKILL)
-        program.wait()
+        program.kill()
         until(lambda: not any(map(alive, pids)), what="no orphans")
         assert program.text.count("WARNING the supervisor has ended: draining") == 2
 
@@ -199,7 +188,7 @@ def test_signals_to_workers_are_the_supervisors_business(tmp_path: Path) -> None
 def test_a_taken_port_is_told_by_the_supervisor(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]
-        flags = ("--inbound", f"127.0.0.1:{port}", "--workers", "2", *QUIET, "--admin", "off")
+        flags = ("--inbound", f"127.0.0.1:{port}", "--workers", "2", *NO_SERVERS)
         code, text = finished_forked(tmp_path, "sidecar", "--upstream", ":1", *flags)
     assert code == 78
     assert f"--inbound 127.0.0.1:{port}: address already in use" in text
@@ -230,48 +219,24 @@ def test_connections_are_limited_together(tmp_path: Path) -> None:
         program.stop()
 
 
-RATE_LIMITED = """
----
-apiVersion: meshd.dev/v1
-kind: RateLimit
-metadata: {name: door, namespace: istio-system}
-spec:
-  limits:
-  - {requests: 10, per: hour}
-"""
+def limited(limit: str) -> str:
+    return HELLO + resource("RateLimit", "door", f"{{limits: [{limit}]}}", namespace="istio-system")
 
 
 @pytest.mark.slow
 def test_requests_are_limited_together(tmp_path: Path) -> None:
-    with gateway(tmp_path, text=HELLO + RATE_LIMITED) as (program, address, admin):
-
-        def ask() -> int:
-            """Each on a connection of its own, so that the kernel gives them to both."""
-            with closing(http.client.HTTPConnection(address, timeout=PATIENCE)) as client:
-                client.request("GET", "/")
-                with client.getresponse() as response:
-                    return response.status
-
-        assert [ask() for _ in range(40)] == [200] * 10 + [429] * 30
+    with gateway(tmp_path, text=limited("{requests: 10, per: hour}")) as (program, address, admin):
+        # Each has its own connection, so that the kernel gives them to both workers.
+        assert [fetch(f"http://{address}/").status for _ in range(40)] == [200] * 10 + [429] * 30
         assert metric(admin, "meshd_rate_limited_requests_total") == 30
         program.stop()
-
-
-EACH_KEY = """
----
-apiVersion: meshd.dev/v1
-kind: RateLimit
-metadata: {name: door, namespace: istio-system}
-spec:
-  limits:
-  - {requests: 60, per: second, burst: 30, by: ["request.headers[x-key]"]}
-"""
 
 
 @pytest.mark.slow
 def test_a_limit_holds_within_two_percent_at_ten_times_the_load(tmp_path: Path) -> None:
     seconds, question = 5.0, b"GET / HTTP/1.1\r\nHost: a\r\nX-Key: ann\r\n\r\n"
-    with gateway(tmp_path, text=HELLO + EACH_KEY) as (program, address, _), ExitStack() as stack:
+    config = limited('{requests: 60, per: second, burst: 30, by: ["request.headers[x-key]"]}')
+    with gateway(tmp_path, text=config) as (program, address, _), ExitStack() as stack:
         host, _, port = address.rpartition(":")
         clients = [stack.enter_context(socket.create_connection((host, int(port)), PATIENCE)) for _ in range(12)]
         statuses: list[bytes] = []
@@ -297,49 +262,13 @@ def test_a_limit_holds_within_two_percent_at_ten_times_the_load(tmp_path: Path) 
         program.stop()
 
 
-LIMITED = """
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: door}
-spec:
-  selector: {istio: ingressgateway}
-  servers:
-  - port: {number: 8080, name: http, protocol: HTTP}
-    hosts: ["*"]
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: silent}
-spec:
-  hosts: ["*"]
-  gateways: [door]
-  http:
-  - route: [{destination: {host: silent.example}}]
----
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: silent}
-spec:
-  hosts: [silent.example]
-  resolution: STATIC
-  ports: [{number: 80, name: http, protocol: HTTP, targetPort: PORT}]
-  endpoints: [{address: 127.0.0.1}]
----
-apiVersion: networking.istio.io/v1
-kind: DestinationRule
-metadata: {name: silent}
-spec:
-  host: silent.example
-  trafficPolicy:
-    connectionPool:
-      http: {http2MaxRequests: 5}
-"""
-
-
 @pytest.mark.slow
 def test_circuit_breakers_are_common(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent, ExitStack() as clients:
-        text = LIMITED.replace("PORT", str(silent.getsockname()[1]))
+        pool = "{host: silent.example, trafficPolicy: {connectionPool: {http: {http2MaxRequests: 5}}}}"
+        text = http_gateway("door", port=8080) + route_to("silent", "*", "silent.example", gateway="door")
+        text += static_service("silent.example", target=silent.getsockname()[1])
+        text += resource("DestinationRule", "silent", pool)
         with gateway(tmp_path, "--drain-timeout", "0", text=text) as (program, address, admin):
             host, _, port = address.rpartition(":")
             waiting = []

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import http.client
 import json
-import signal
 import threading
 import time
-from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
 
@@ -15,33 +13,27 @@ import attrs
 import pytest
 
 from meshd.control.quotas.counters import QUOTAS_FILE, read_rows
+from tests.support.builders.resources import resource
 from tests.support.system.http import fetch
 from tests.support.system.programs import (
     PATIENCE,
     QUIET,
-    Program,
     Waiting,
     answering,
     finished,
     needs_linux,
     running,
+    running_control,
     until,
 )
 
 pytestmark = [pytest.mark.slow, needs_linux]
 
-LIMITS = """
----
-apiVersion: meshd.dev/v1
-kind: RateLimit
-metadata: {name: door, namespace: istio-system}
-spec: {shared: true, limits: [{requests: 20, per: second}]}
----
-apiVersion: meshd.dev/v1
-kind: Quota
-metadata: {name: plans, namespace: istio-system}
-spec: {amount: 10000, per: month, by: ["request.headers[x-api-key]"]}
-"""
+PLANS = '{amount: 10000, per: month, by: ["request.headers[x-api-key]"]}'
+LIMITS = resource(
+    "RateLimit", "door", "{shared: true, limits: [{requests: 20, per: second}]}", namespace="istio-system"
+)
+LIMITS += resource("Quota", "plans", PLANS, namespace="istio-system")
 LIMIT = 20
 PACE = 4
 """Requests of a client in a second."""
@@ -102,28 +94,13 @@ def test_a_proxy_without_a_control_plane_keeps_its_quotas(tmp_path: Path) -> Non
             address = gateway.wait_for(r"INFO ready .*listeners=0\.0\.0\.0_8080=(\S+)")[1]
             found += [get(address) for _ in range(15)]
             wait_until_stored(tmp_path / "state", found.count(200))
-            gateway.signal(signal.SIGKILL)
-            gateway.wait()
+            gateway.kill()
     assert found == [200] * 20 + [429] * 10
 
 
-@pytest.fixture
-def control(tmp_path: Path) -> Iterator[Program]:
-    (tmp_path / "store").mkdir()
-    (tmp_path / "store" / "mesh.yaml").write_text(answering(8080) + LIMITS)
-    with running(tmp_path, *command(tmp_path)) as program:
-        program.wait_for("INFO serving")
-        yield program
-
-
-def command(home: Path) -> tuple[str, ...]:
-    where = ("--listen", "127.0.0.1:0", "--console", "off")
-    return ("control", "--store", str(home / "store"), "--state", str(home / "state"), *where)
-
-
 @pytest.mark.long
-def test_they_keep_one_limit_and_nothing_is_lost(tmp_path: Path, control: Program) -> None:
-    with ExitStack() as stack:
+def test_they_keep_one_limit_and_nothing_is_lost(tmp_path: Path) -> None:
+    with running_control(tmp_path, config=answering(8080) + LIMITS) as control, ExitStack() as stack:
         doors = []
         for number in range(len(CLIENTS)):
             more = ("--workers", "2") if number == 0 else ()
@@ -136,10 +113,8 @@ def test_they_keep_one_limit_and_nothing_is_lost(tmp_path: Path, control: Progra
         assert LIMIT * 0.95 <= found <= LIMIT * 1.05, second
         assert second.sent > 1.5 * len(second.passed)
         wait_until_stored(tmp_path / "state", len(first.passed + second.passed))
-        control.signal(signal.SIGKILL)
-        control.wait()
-    with running(tmp_path, *command(tmp_path)) as again:
-        again.wait_for("INFO serving")
+        control.kill()
+    with running_control(tmp_path):
         waiting = Waiting()
         # The control plane serves before it has read its store.
         while (asked := finished(tmp_path, "quota", "istio-system/plans", "--consumer", "alice", "-o", "json"))[0]:

@@ -95,6 +95,15 @@ class Cluster:
         base = f"apis/{version}" if "/" in version else f"api/{version}"
         return self.ask("POST", f"/{base}/{within}{plural}", value)
 
+    def token(self, account: str, namespace: str = "meshd-system", **spec: object) -> str:
+        """What the kubelet would project into a pod."""
+        path = f"/api/v1/namespaces/{namespace}/serviceaccounts/{account}/token"
+        return self.ask("POST", path, {"spec": spec})["status"]["token"]
+
+    def set_load_balancer(self, service_path: str, *entries: dict[str, str]) -> None:
+        """What a cloud writes."""
+        self.ask("PATCH", f"{service_path}/status", {"status": {"loadBalancer": {"ingress": entries}}})
+
     def define_kinds(self, *groups: str) -> None:
         """Install the chart's resource definitions of the groups with these endings, and wait until they are served."""
         made = [self.apply(definition(kind)) for kind in DEFINED_KINDS if kind.group.endswith(groups)]
@@ -114,15 +123,9 @@ class Cluster:
 
     def set_running(self, name: str, address: str) -> None:
         """The status of a pod that runs and is ready."""
-        made = self.ask("GET", f"{PODS}/{name}")
         ready = [{"type": "Ready", "status": "True"}]
-        made["status"] = {
-            "phase": "Running",
-            "podIP": address,
-            "podIPs": [{"ip": address}],
-            "conditions": ready,
-        }
-        self.ask("PUT", f"{PODS}/{name}/status", made)
+        status = {"phase": "Running", "podIP": address, "podIPs": [{"ip": address}], "conditions": ready}
+        self.ask("PUT", f"{PODS}/{name}/status", self.ask("GET", f"{PODS}/{name}") | {"status": status})
 
     def list_endpoints(self, service: str, port: int, **pods: str) -> None:
         """The EndpointSlice of a Service of ``default`` with these pods at their addresses, instead of the one before."""
@@ -158,6 +161,7 @@ def kubernetes(directory: Path, *options: str, address: str = "127.0.0.1") -> It
         options: More flags for the API server.
         address: Where the API server listens.
     """
+    directory.mkdir(exist_ok=True)
     store, port = Etcd(directory / "etcd"), free_port()
     output_of(["openssl", "genrsa", "-out", "sa.key", "2048"], cwd=directory)
     output_of(["openssl", "rsa", "-in", "sa.key", "-pubout", "-out", "sa.pub"], cwd=directory)
@@ -183,42 +187,28 @@ def kubernetes(directory: Path, *options: str, address: str = "127.0.0.1") -> It
 
 
 MANIFESTS = ROOT / "examples" / "kubernetes"
-RIGHTS = "/apis/rbac.authorization.k8s.io/v1"
-PLACES = {
-    "CustomResourceDefinition": "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
-    "Namespace": "/api/v1/namespaces",
-    "ServiceAccount": "/api/v1/namespaces/meshd-system/serviceaccounts",
-    "ClusterRole": f"{RIGHTS}/clusterroles",
-    "ClusterRoleBinding": f"{RIGHTS}/clusterrolebindings",
-    "Role": f"{RIGHTS}/namespaces/meshd-system/roles",
-    "RoleBinding": f"{RIGHTS}/namespaces/meshd-system/rolebindings",
-}
 
 SERVICES = "/api/v1/namespaces/default/services"
 
 
-def apply_file(cluster: Cluster, file: Path) -> None:
-    """As ``kubectl apply`` does it in an empty cluster."""
+def apply_file(cluster: Cluster, file: Path, *kinds: str) -> None:
+    """As ``kubectl apply`` does it in an empty cluster. ``kinds`` selects objects."""
     for value in filter(None, yaml.load_all(file.read_text(encoding="utf-8"), yaml.CSafeLoader)):
-        cluster.ask("POST", PLACES[value["kind"]], value)
+        if not kinds or value["kind"] in kinds:
+            cluster.apply(value)
 
 
 def control_account(cluster: Cluster) -> Path:
     """A kubeconfig with no more rights than the manual gives a control plane."""
     apply_file(cluster, MANIFESTS / "access.yaml")
-    made = cluster.ask("POST", f"{PLACES['ServiceAccount']}/control/token", {"spec": {}})
-    return cluster.kubeconfig(made["status"]["token"])
+    return cluster.kubeconfig(cluster.token("control"))
 
 
-def try_create(cluster: Cluster, path: str, value: object) -> bool:
-    """A definition is served a moment after it was made."""
-    try:
-        cluster.ask("POST", path, value)
-    except HTTPError as error:
-        if error.code != 404:
-            raise
-        return False
-    return True
+def chart_account(cluster: Cluster, *kinds: str) -> Path:
+    """A kubeconfig with the rights of the chart's control plane. The chart's objects of ``kinds`` are created, too."""
+    rights = ("Namespace", "ServiceAccount", "ClusterRole", "ClusterRoleBinding", "Role", "RoleBinding")
+    apply_file(cluster, ROOT / "deploy/meshd.yaml", *rights, *kinds)
+    return cluster.kubeconfig(cluster.token("meshd-control"))
 
 
 GATEWAY_API = "/apis/gateway.networking.k8s.io/v1"

@@ -18,7 +18,7 @@ import pytest
 
 from tests.support.system.paths import ROOT
 from tests.support.system.ports import free_port
-from tests.support.system.programs import PATIENCE, until
+from tests.support.system.programs import PATIENCE, Program, until
 
 
 @attrs.frozen
@@ -131,6 +131,13 @@ def call_hello(proxy: str, path: str = "/") -> tuple[int, str, str]:
 def until_connected(condition: Callable[[], object]) -> None:
     """``until`` for a server that may not listen yet."""
     until(condition, ignoring=URLError)
+
+
+def ready_console(control: Program) -> str:
+    """The URL of a control plane's console, when it has read its store."""
+    console = control.wait_for(r"console=(http://\S+)")[1]
+    until(lambda: text_or_status(f"{console}/ready").startswith("ready"))
+    return console
 
 
 def source_states(console: str) -> dict[str, Any]:

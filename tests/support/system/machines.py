@@ -26,12 +26,19 @@ from meshd.certs.x509.crypto import make_key_and_request
 from tests.support.servers.etcd import Etcd
 from tests.support.system.http import status_and_text
 from tests.support.system.namespaces import PATH, Namespace, connect, make, reason_against, unmake
-from tests.support.system.pages import run, start
+from tests.support.system.pages import install_programs, run, start, stop
 from tests.support.system.paths import ROOT
 from tests.support.system.ports import free_port
-from tests.support.system.programs import PATIENCE, Program, Waiting, environment, finished, running, running_forked
-
-ONLY_ADMIN = ("--admin", "127.0.0.1:0", "--health", "off", "--stats", "off")
+from tests.support.system.programs import (
+    ONLY_ADMIN,
+    PATIENCE,
+    Program,
+    Waiting,
+    environment,
+    finished,
+    running,
+    running_forked,
+)
 
 
 def check(home: Path, *flags: str) -> list[dict[str, Any]]:
@@ -255,16 +262,7 @@ class NetworkMachine:
 
     def __init__(self, namespace: Namespace, home: Path) -> None:
         self.namespace, self.home = namespace, home
-        programs = home / "bin"
-        programs.mkdir(parents=True)
-        for name, command in (
-            ("meshd", f"{sys.executable} -m meshd"),
-            ("python", sys.executable),
-            ("python3", sys.executable),
-        ):
-            (programs / name).write_text(f'#!/bin/sh\nexec {command} "$@"\n')
-            (programs / name).chmod(0o755)
-        (home / "examples").symlink_to(ROOT / "examples")
+        programs = install_programs(home, f'#!/bin/sh\nexec {sys.executable} -m meshd "$@"\n')
         self.environment = environment(home) | {"PATH": f"{programs}:{PATH}", "PYTHONPATH": str(ROOT)}
         self._running: list[subprocess.Popen[bytes]] = []
 
@@ -276,10 +274,7 @@ class NetworkMachine:
         run(self._here(command), expected, self.environment, self.home)
 
     def stop(self) -> None:
-        for process in self._running:
-            os.killpg(process.pid, signal.SIGINT)
-        for process in self._running:
-            process.wait(timeout=PATIENCE)
+        stop(self._running)
         for log in sorted(self.home.glob("log-*")):
             print(f"{log}:\n{log.read_text(errors='replace')}")  # noqa: T201 - pytest shows it when the test fails
 

@@ -139,16 +139,21 @@ def with_gateway(text: str) -> str:
     return f"Save this as **gateway.yaml**:\n\n```yaml\n{gateway}```\n\n" + text.replace(GATEWAY_FILE, "gateway.yaml")
 
 
+def install_programs(home: Path, meshd: str) -> Path:
+    """Link the examples, and return a directory for ``PATH`` with this script as `meshd`, and our Python."""
+    (home / "bin").mkdir(parents=True)
+    python = f'#!/bin/sh\nexec {sys.executable} "$@"\n'
+    for name, text in {"meshd": meshd, "python": python, "python3": python}.items():
+        (home / "bin" / name).write_text(text)
+        (home / "bin" / name).chmod(0o755)
+    (home / "examples").symlink_to(ROOT / "examples")
+    return home / "bin"
+
+
 @pytest.fixture
 def place(tmp_path: Path) -> dict[str, str]:
     """An environment of its own, in which `meshd` and `python` are those of this test."""
-    programs = tmp_path / "bin"
-    programs.mkdir()
-    python = f'#!/bin/sh\nexec {sys.executable} "$@"\n'
-    for name, text in {"meshd": script(), "python": python, "python3": python}.items():
-        (programs / name).write_text(text)
-        (programs / name).chmod(0o755)
-    (tmp_path / "examples").symlink_to(ROOT / "examples")
+    programs = install_programs(tmp_path, script())
     kept = {key: value for key, value in os.environ.items() if not key.startswith(("MESHD_", "XDG_"))}
     kept = {key: value for key, value in kept.items() if not key.lower().endswith("_proxy")}
     return kept | {"HOME": str(tmp_path), "PATH": f"{programs}:{os.environ['PATH']}", "PYTHONPATH": str(ROOT)}

@@ -177,6 +177,11 @@ class Program:
     def signal(self, number: int) -> None:
         self.process.send_signal(number)
 
+    def kill(self) -> None:
+        if self.process.poll() is None:
+            self.process.kill()
+        self.process.wait()
+
     def stop(self) -> int:
         self.signal(signal.SIGTERM)
         return self.wait()
@@ -189,9 +194,7 @@ def running(home: Path, *arguments: str, python: tuple[str, ...] = (), forked: b
     try:
         yield program
     finally:
-        if program.process.poll() is None:
-            program.process.kill()
-        program.process.wait()
+        program.kill()
 
 
 running_forked = partial(running, forked=True)
@@ -206,32 +209,32 @@ def finished(home: Path, *arguments: str, forked: bool = False) -> tuple[int, st
 finished_forked = partial(finished, forked=True)
 
 
-def answering(port: int) -> str:
-    """A gateway's whole configuration: whatever comes in at ``port`` is answered with TEXT."""
-    return ANSWERING.replace("PORT", str(port))
-
-
-ANSWERING = """
+def answering(port: int, text: str = "TEXT") -> str:
+    """A gateway's whole configuration: each request at ``port`` gets the text."""
+    return f"""
 apiVersion: networking.istio.io/v1
 kind: Gateway
-metadata: {name: door}
+metadata: {{name: door}}
 spec:
-  selector: {istio: ingressgateway}
+  selector: {{istio: ingressgateway}}
   servers:
-  - port: {number: PORT, name: http, protocol: HTTP}
+  - port: {{number: {port}, name: http, protocol: HTTP}}
     hosts: ["*"]
 ---
 apiVersion: networking.istio.io/v1
 kind: VirtualService
-metadata: {name: answer}
+metadata: {{name: answer}}
 spec:
   hosts: ["*"]
   gateways: [door]
   http:
-  - directResponse: {status: 200, body: {string: "TEXT"}}
+  - directResponse: {{status: 200, body: {{string: "{text}"}}}}
 """
 
-QUIET = ("--admin", "off", "--health", "off", "--stats", "off", "--access-log", "off")
+
+NO_SERVERS = ("--admin", "off", "--health", "off", "--stats", "off")
+ONLY_ADMIN = ("--admin", "127.0.0.1:0", "--health", "off", "--stats", "off")
+QUIET = (*NO_SERVERS, "--access-log", "off")
 FREE_PORTS = ("--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0")
 
 
@@ -247,12 +250,46 @@ def outbound_address(program: Program) -> str:
     return program.wait_for(r"virtualOutbound=(\S+)")[1]
 
 
-NO_SERVERS = ("--admin", "off", "--health", "off", "--stats", "off")
+def control_arguments(home: Path, config: str = "") -> tuple[str, ...]:
+    """Creates the directory ``store``, with ``config`` as ``mesh.yaml``. Later flags replace these."""
+    (home / "store").mkdir(parents=True, exist_ok=True)
+    if config:
+        (home / "store/mesh.yaml").write_text(config)
+    addresses = ("--listen", "127.0.0.1:0", "--console", "127.0.0.1:0")
+    return ("control", "--store", str(home / "store"), "--state", str(home / "state"), *addresses)
 
 
-def control_arguments(home: Path, port: int = 0) -> tuple[str, ...]:
-    where = ("--listen", f"127.0.0.1:{port}", "--console", "127.0.0.1:0")
-    return ("control", "--store", str(home / "store"), "--state", str(home / "state"), *where)
+@contextmanager
+def running_control(home: Path, *flags: str, config: str = "") -> Iterator[Program]:
+    """A control plane that serves, and that must log no traceback."""
+    with running(home, *control_arguments(home, config), *flags) as control:
+        control.wait_for("INFO serving")
+        yield control
+    assert "Traceback" not in control.text
+
+
+@contextmanager
+def running_gateway(
+    home: Path, *flags: str, config: str = answering(8080, "hello")
+) -> Iterator[tuple[Program, str, str]]:
+    """A gateway with the file ``ingress.yaml``, and the addresses of its port 8080 and its admin interface."""
+    (home / "ingress.yaml").write_text(config)
+    arguments = ("gateway", "--config", str(home / "ingress.yaml"), "--port", "8080=127.0.0.1:0", *ONLY_ADMIN)
+    with running_forked(home, *arguments, *flags) as program:
+        yield program, *program.wait_for(r"INFO ready .*listeners=0\.0\.0\.0_8080=(\S+) admin=(\S+)").groups()
+
+
+def gateway_port(program: Program) -> int:
+    return int(program.wait_for(r"ready .*0\.0\.0\.0_8080=127\.0\.0\.1:(\d+)")[1])
+
+
+def run_until(home: Path, arguments: Sequence[str], *patterns: str) -> str:
+    """Stop a program when its output has all patterns. Returns the output."""
+    with running_forked(home, *arguments) as program:
+        for pattern in patterns:
+            program.wait_for(pattern)
+        assert program.stop() == 0
+        return program.text
 
 
 def ca_hash(control: Program) -> str:

@@ -17,11 +17,22 @@ from meshd.app.state import remember_control
 from meshd.certs import files
 from meshd.certs.x509.crypto import describe, key_to_pem
 from tests.support.builders.pki import make_ca
-from tests.support.system.programs import NO_SERVERS, Program, Waiting, ca_hash, control_arguments, finished, until
+from tests.support.system.programs import (
+    NO_SERVERS,
+    Program,
+    Waiting,
+    ca_hash,
+    control_arguments,
+    finished,
+    run_until,
+    running_control,
+    until,
+)
 from tests.support.system.programs import running_forked as running
 
 pytestmark = pytest.mark.slow
 
+OBTAINED = "certificate obtained identity=spiffe://cluster.local/ns/default/sa"
 SIDECAR = ("sidecar", "--upstream", ":1", "--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0", *NO_SERVERS)
 
 
@@ -32,16 +43,17 @@ def home(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def control(home: Path) -> Iterator[Program]:
-    (home / "store").mkdir()
-    with running(home, *control_arguments(home)) as program:
-        program.wait_for("INFO serving")
+    with running_control(home) as program:
         yield program
         assert program.stop() == 0
-        assert "Traceback" not in program.text
 
 
 def url(control: Program) -> str:
     return control.wait_for(r"api=(https://\S+)")[1]
+
+
+def trusting(control: Program) -> tuple[str, ...]:
+    return ("--control", url(control), "--ca-hash", ca_hash(control))
 
 
 def token(home: Path, account: str, *more: str) -> str:
@@ -53,7 +65,7 @@ def token(home: Path, account: str, *more: str) -> str:
 def test_without_a_flag(home: Path, control: Program) -> None:
     with running(home, *SIDECAR, "--service", "plain") as program:
         program.wait_for("found a control plane on this machine")
-        program.wait_for("certificate obtained identity=spiffe://cluster.local/ns/default/sa/plain")
+        program.wait_for(f"{OBTAINED}/plain")
         program.wait_for("INFO ready")
         waiting = Waiting()
         row: dict[str, str] = {}
@@ -74,9 +86,7 @@ def test_without_a_flag(home: Path, control: Program) -> None:
 def test_a_service_that_was_killed_is_remembered_until_it_is_given_up(home: Path) -> None:
     """Its calls must not leave as plain text; and what a killed client leaves behind is no bug of the control plane."""
     home = home / "remembering"
-    (home / "store").mkdir(parents=True)
-    with running(home, *control_arguments(home)) as control:
-        control.wait_for("INFO serving")
+    with running_control(home) as control:
         with running(home, *SIDECAR, "--service", "hello") as program:
             program.wait_for("INFO ready")
             code, text = finished(home, "forget", "hello")
@@ -89,12 +99,10 @@ def test_a_service_that_was_killed_is_remembered_until_it_is_given_up(home: Path
         assert "hello" not in finished(home, "proxy-status")[1]
         assert control.stop() == 0
         assert "ERROR" not in control.text
-        assert "Traceback" not in control.text
 
 
 def test_proxies_may_be_started_before_their_control_plane(tmp_path: Path) -> None:
     """A sidecar beside a service lets everything through until then, one of a client waits, and so does a gateway."""
-    (tmp_path / "store").mkdir()
     client = ("sidecar", "--service", "client", "--outbound", "127.0.0.1:0", *NO_SERVERS)
     door = ("gateway", "--port", "80=127.0.0.1:0", *NO_SERVERS)
     with (
@@ -107,9 +115,9 @@ def test_proxies_may_be_started_before_their_control_plane(tmp_path: Path) -> No
         service.wait_for("INFO ready")
         for program in waiting, gateway:
             program.wait_for("not ready yet: you have no running control plane on this machine yet")
-        with running(tmp_path, *control_arguments(tmp_path)) as control:
+        with running_control(tmp_path) as control:
             for program, name in (service, "hello"), (waiting, "client"):
-                program.wait_for(f"certificate obtained identity=spiffe://cluster.local/ns/default/sa/{name}")
+                program.wait_for(f"{OBTAINED}/{name}")
             waiting.wait_for("INFO ready")
             until(lambda: finished(tmp_path, "proxy-status")[1].count("SYNCED") >= 3)
             assert service.stop() == waiting.stop() == control.stop() == 0
@@ -117,21 +125,18 @@ def test_proxies_may_be_started_before_their_control_plane(tmp_path: Path) -> No
 
 def test_the_inbound_port_opens_when_the_sidecar_joins(tmp_path: Path) -> None:
     """Until then, only this machine can use it. The other loopback addresses stand for other machines."""
-    (tmp_path / "store").mkdir()
     default = ("sidecar", "--upstream", ":1", "--service", "hello", "--outbound", "127.0.0.1:0", *NO_SERVERS)
     with running(tmp_path, *default) as program:
         program.wait_for("WARNING .*it accepts requests only from this machine.*`meshd control`.*`meshd join`")
         port = int(program.wait_for(r"virtualInbound=127\.0\.0\.1:(\d+)")[1])
         assert (accepts("127.0.0.1", port), accepts("127.0.0.2", port)) == (True, False)
-        with running(tmp_path, *control_arguments(tmp_path)) as control:
+        with running_control(tmp_path) as control:
             program.wait_for("configuration applied version=[0-9a-f]{64}")
             assert (accepts("127.0.0.1", port), accepts("127.0.0.2", port)) == (True, True)
             assert program.stop() == control.stop() == 0
     # This machine now belongs to a mesh, so a new service waits.
-    with running(tmp_path, *default, "--service", "new") as program:
-        program.wait_for("this machine has joined a mesh before, so this sidecar waits")
-        program.wait_for("not ready yet")
-        assert program.stop() == 0
+    reason = "this machine has joined a mesh before, so this sidecar waits"
+    run_until(tmp_path, (*default, "--service", "new"), reason, "not ready yet")
     with running(tmp_path, *default, "--service", "new", "--plain") as program:
         port = int(program.wait_for(r"virtualInbound=:(\d+)")[1])
         assert accepts("127.0.0.2", port)
@@ -149,13 +154,12 @@ def accepts(host: str, port: int) -> bool:
 @pytest.mark.parametrize("kind", ["sidecar", "gateway"])
 def test_a_proxy_without_its_first_certificate_starts_again(tmp_path: Path, kind: str) -> None:
     """It was stopped after it had found its control plane. Earlier releases stored the control plane too early."""
-    (tmp_path / "store").mkdir()
     flags = (*SIDECAR, "--service", "s") if kind == "sidecar" else ("gateway", "--port", "80=127.0.0.1:0", *NO_SERVERS)
     state = tmp_path / "proxy"
     remember_control(files.ensure_directory(state), ControlAccess("https://127.0.0.1:15012", trust_bundle="old"))
     with running(tmp_path, *flags, "--state", str(state)) as program:
         program.wait_for("not ready yet: you have no running control plane on this machine yet")
-        with running(tmp_path, *control_arguments(tmp_path)) as control:
+        with running_control(tmp_path) as control:
             program.wait_for("certificate obtained")
             program.wait_for("INFO ready")
             assert program.stop() == control.stop() == 0
@@ -165,12 +169,8 @@ def test_a_store_is_analysed_with_what_has_registered_beside_it(tmp_path: Path) 
     """The quickstart's services are never written; another directory is judged by what it holds."""
     for name in ("store", "elsewhere"):
         shutil.copytree(Path(__file__).parents[4] / "examples" / "quickstart", tmp_path / name)
-    with running(tmp_path, *control_arguments(tmp_path)) as control:
-        control.wait_for("INFO serving")
-        v1, v2 = (
-            (*SIDECAR, "--service", "hello", "--version", "v1"),
-            (*SIDECAR, "--service", "hello", "--version", "v2"),
-        )
+    with running_control(tmp_path):
+        v1, v2 = ((*SIDECAR, "--service", "hello", "--version", each) for each in ("v1", "v2"))
         client = ("sidecar", "--service", "client", "--outbound", "127.0.0.1:0", *NO_SERVERS)
         with running(tmp_path, *v1) as one, running(tmp_path, *v2) as two, running(tmp_path, *client) as three:
             for program in one, two, three:
@@ -186,17 +186,11 @@ def test_a_store_is_analysed_with_what_has_registered_beside_it(tmp_path: Path) 
 def test_by_token(home: Path, control: Program) -> None:
     given = home / "token"
     given.write_text(token(home, "joined") + "\n")
-    flags = ("--control", url(control), "--ca-hash", ca_hash(control), "--token-file", str(given))
-    state = ("--state", str(home / "joined"))
-    with running(home, *SIDECAR, "--service", "joined", *flags, *state) as program:
-        program.wait_for("certificate obtained identity=spiffe://cluster.local/ns/default/sa/joined")
-        program.wait_for("INFO ready")
-        assert program.stop() == 0
-    assert given.read_text().strip() not in program.text, "a token is never logged"
+    flags = (*SIDECAR, "--service", "joined", *trusting(control), "--token-file", str(given), "--state", "joined")
+    text = run_until(home, flags, f"{OBTAINED}/joined", "INFO ready")
+    assert given.read_text().strip() not in text, "a token is never logged"
     # The same proxy starts again from its disk; the token, used by now, is not needed.
-    with running(home, *SIDECAR, "--service", "joined", *flags, *state) as program:
-        program.wait_for("INFO ready")
-        assert program.stop() == 0
+    run_until(home, flags, "INFO ready")
 
 
 def refused(home: Path, *flags: str) -> str:
@@ -209,11 +203,9 @@ def refused(home: Path, *flags: str) -> str:
 
 
 def test_tokens_that_are_no_good(home: Path, control: Program) -> None:
-    access = ("--control", url(control), "--ca-hash", ca_hash(control))
+    access = trusting(control)
     used = token(home, "x")
-    with running(home, *SIDECAR, "--service", "x", *access, "--token", used, "--state", str(home / "used")) as program:
-        program.wait_for("certificate obtained")
-        assert program.stop() == 0
+    run_until(home, (*SIDECAR, "--service", "x", *access, "--token", used, "--state", "used"), "certificate obtained")
     assert "used already" in refused(home, *access, "--token", used)
     assert "does not know this join token" in refused(home, *access, "--token", "meshd1.0123456789abcdef." + "x" * 43)
     assert "not a join token" in refused(home, *access, "--token", "nonsense")
@@ -233,9 +225,7 @@ def test_another_control_plane_is_not_believed(home: Path, control: Program, tmp
 
 def test_a_silent_control_plane_is_waited_for(home: Path) -> None:
     flags = ("--control", "https://127.0.0.1:1", "--ca-hash", "sha256:" + "0" * 64, "--token", "meshd1.x.y")
-    with running(home, *SIDECAR, "--service", "y", "--state", str(home / "silent"), *flags) as program:
-        program.wait_for("not ready yet: ")
-        assert program.stop() == 0
+    run_until(home, (*SIDECAR, "--service", "y", "--state", "silent", *flags), "not ready yet: ")
 
 
 def test_tokens_are_listed_and_revoked(home: Path, control: Program) -> None:
@@ -252,18 +242,12 @@ def test_tokens_are_listed_and_revoked(home: Path, control: Program) -> None:
 
 
 def test_it_serves_from_disk_while_nobody_answers(tmp_path: Path) -> None:
-    (tmp_path / "store").mkdir()
     flags = (*SIDECAR, "--service", "d", "--state", str(tmp_path / "d"))
-    with running(tmp_path, *control_arguments(tmp_path)) as control:
-        where = ("--control", url(control), "--ca-hash", ca_hash(control), "--token", token(tmp_path, "d"))
-        with running(tmp_path, *flags, *where) as program:
-            program.wait_for("INFO ready")
-            assert program.stop() == 0
+    with running_control(tmp_path) as control:
+        where = (*trusting(control), "--token", token(tmp_path, "d"))
+        run_until(tmp_path, (*flags, *where), "INFO ready")
         control.stop()
-    with running(tmp_path, *flags, *where) as program:
-        program.wait_for("started with the stored configuration")
-        program.wait_for("INFO ready")
-        assert program.stop() == 0
+    run_until(tmp_path, (*flags, *where), "started with the stored configuration", "INFO ready")
     shutil.rmtree(tmp_path / "d")
 
 
@@ -279,14 +263,11 @@ def test_a_ca_of_ones_own(tmp_path: Path) -> None:
     below = company.intermediate(name="mesh")
     for name, text in (("ca-cert", below.pem), ("ca-key", key_to_pem(below.key)), ("chain", company.pem)):
         (tmp_path / f"{name}.pem").write_text(text)
-    (tmp_path / "store").mkdir()
     flags = ("--ca-cert", "ca-cert.pem", "--ca-key", "ca-key.pem")
-    with running(tmp_path, *control_arguments(tmp_path), *flags, "--ca-chain", "chain.pem") as control:
+    with running_control(tmp_path, *flags, "--ca-chain", "chain.pem") as control:
         assert ca_hash(control) == describe(company.pem)[0].pin
         join = ("--control", url(control), "--token", token(tmp_path, "reviews"), "--ca-hash", ca_hash(control))
-        with running(tmp_path, *SIDECAR, "--service-account", "reviews", *join) as program:
-            program.wait_for("certificate obtained identity=spiffe://cluster.local/ns/default/sa/reviews")
-            assert program.stop() == 0
+        run_until(tmp_path, (*SIDECAR, "--service-account", "reviews", *join), f"{OBTAINED}/reviews")
         assert control.stop() == 0
     assert not (tmp_path / "state" / "ca").exists()
 
@@ -302,7 +283,6 @@ def test_a_ca_of_ones_own(tmp_path: Path) -> None:
     ],
 )
 def test_a_ca_that_cannot_be_used(tmp_path: Path, flags: tuple[str, ...], code: int, message: str) -> None:
-    (tmp_path / "store").mkdir()
     (tmp_path / "a.pem").write_text("no certificate")
     found, text = finished(tmp_path, *control_arguments(tmp_path), *flags)
     assert (found, message in text) == (code, True), text

@@ -12,7 +12,7 @@ import yaml
 from trio.testing import MockClock
 
 from meshd.app.control.kubernetes.store import read_service
-from meshd.app.process.runtime import open_dependencies
+from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs.tls.clients import client_context
 from meshd.config.documents.text import read_written
 from meshd.config.kinds.aliases import plural
@@ -33,7 +33,7 @@ from meshd.control.store.plan import (
 from tests.control.store.cluster import Cluster, keep, play
 from tests.support.builders.corpus import corpus_path
 from tests.support.servers.kubernetes import Cluster as RealCluster
-from tests.support.servers.kubernetes import kubernetes, needs_kubernetes
+from tests.support.servers.kubernetes import apply_file, kubernetes, needs_kubernetes
 
 GROUP = "apis/networking.istio.io/v1/namespaces/default/virtualservices"
 ROUTES = "apis/gateway.networking.k8s.io/v1/namespaces/default/httproutes"
@@ -243,16 +243,14 @@ async def test_what_a_server_has_really_said(nursery: trio.Nursery, autojump_clo
 
 @pytest.mark.slow
 @needs_kubernetes
-async def test_a_real_server(tmp_path: Path) -> None:
+async def test_a_real_server(deps: ProcessDependencies, tmp_path: Path) -> None:
     with kubernetes(tmp_path) as real:
         _define(real)
-        async with open_dependencies() as context:
-            outside = client_context(context)
-            cluster = Cluster(lambda method, path, value: real.ask(method, f"/{path}", value))
-            viewer = real.ask("POST", "/api/v1/namespaces/meshd-system/serviceaccounts/control/token", {"spec": {}})
-            access = str(real.kubeconfig(viewer["status"]["token"]))
-            await tell_who_may_not(cluster.open(lambda: read_service(access, os.environ), outside))
-            await tell(cluster, cluster.open(lambda: read_service(str(real.kubeconfig()), os.environ), outside))
+        outside = client_context(deps)
+        cluster = Cluster(lambda method, path, value: real.ask(method, f"/{path}", value))
+        access = str(real.kubeconfig(real.token("control")))
+        await tell_who_may_not(cluster.open(lambda: read_service(access, os.environ), outside))
+        await tell(cluster, cluster.open(lambda: read_service(str(real.kubeconfig()), os.environ), outside))
     keep(cluster)
 
 
@@ -263,7 +261,6 @@ def _define(real: RealCluster) -> None:
         corpus_path("gateway-api/config/crd/standard/gateway.networking.k8s.io_httproutes.yaml"),
         Path(__file__).parents[4] / "examples" / "kubernetes" / "access.yaml",
     ):
-        for value in filter(None, yaml.load_all(file.read_text(encoding="utf-8"), yaml.CSafeLoader)):
-            real.apply(value)
+        apply_file(real, file)
     for value in yaml.safe_load_all(POLICY):
         real.ask("POST", f"/apis/{value['apiVersion']}/{plural(value['kind'])}", value)
