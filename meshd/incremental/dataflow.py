@@ -376,8 +376,8 @@ class Step(Generic[K]):
                 outputs[group] = old
             else:
                 group[0].replace(group[1], old, values)
-        for (index, at), old in old_outputs.items():
-            index.replace(at, old, ())
+        for (index, index_key), old in old_outputs.items():
+            index.replace(index_key, old, ())
         if call.reads or outputs:
             self._calls[key] = call
 
@@ -470,7 +470,7 @@ class Index(Generic[K, V]):
         self.invalidate(key)
 
     def invalidate(self, key: K) -> None:
-        """Make the readers of a key stale. An index without values can so stand for data outside the dataflow."""
+        """Make the readers of a key stale. So an index without values can represent data outside the dataflow."""
         if key in self.cells:
             self.cells[key].invalidate()
         if self._step is not None:

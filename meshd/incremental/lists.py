@@ -41,8 +41,8 @@ class ListMapper:
         last = self._last(name, arguments)
         results = list(last.results)
         if len(last.members) == len(members):
-            for at in compress(range(len(members)), map(is_not, last.members, members)):
-                results[at] = function(members[at], *arguments)
+            for index in compress(range(len(members)), map(is_not, last.members, members)):
+                results[index] = function(members[index], *arguments)
         else:
             # Usually a few members are added or removed at one place.
             start, end = equal_ends(last.members, members)
@@ -60,7 +60,9 @@ class ListMapper:
         """``function(*arguments, *group)`` for each group. A new group with the same members is unchanged."""
         last, members = self._last(name, arguments), list(groups)
         known, keys = dict(last.results), [(*map(id, group),) for group in members]
-        results = [known[key] if key in known else function(*arguments, *members[at]) for at, key in enumerate(keys)]
+        results = [
+            known[key] if key in known else function(*arguments, *members[index]) for index, key in enumerate(keys)
+        ]
         self._lists[name] = _MappedList(arguments, members, tuple(zip(keys, results, strict=True)))
         return tuple(results)
 
@@ -79,15 +81,15 @@ class ListMapper:
 
 def find_by_name(items: Sequence[T], name: str, name_of: Callable[[T], str]) -> T | None:
     """The item with a name in a sorted sequence."""
-    at = bisect_left(items, name, key=name_of)
-    return items[at] if at < len(items) and name_of(items[at]) == name else None
+    index = bisect_left(items, name, key=name_of)
+    return items[index] if index < len(items) and name_of(items[index]) == name else None
 
 
 def changed_items(
     before: Iterable[T], after: Iterable[T], name_of: Callable[[T], str]
 ) -> Iterator[tuple[str, T | None, T | None]]:
     """The name, the old and the new version of each item that differs."""
-    old, new = ({name_of(each): each for each in some} for some in (before, after))
+    old, new = ({name_of(each): each for each in items} for items in (before, after))
     return ((name, old.get(name), new.get(name)) for name in old | new if old.get(name) != new.get(name))
 
 
@@ -106,6 +108,6 @@ def splice(
         if present != old:
             return None
         found = list(items) if found is None else found
-        at = bisect_left(found, name, key=name_of)
-        found[at : at + (old is not None)] = () if new is None else (new,)
+        index = bisect_left(found, name, key=name_of)
+        found[index : index + (old is not None)] = () if new is None else (new,)
     return items if found is None else tuple(found)

@@ -151,21 +151,23 @@ class SortedMap(Mapping[K, V]):
         for key, value in changes.items():
             by_chunk.setdefault(min(bisect_left(self._lasts, key), len(self._lasts) - 1), {})[key] = value
         keys, lasts, values = self._keys.copy(), self._lasts.copy(), list(self._values.chunks)
-        for at in sorted(by_chunk, reverse=True):
-            new_keys, new_values = _split({**dict(zip(keys[at], values[at], strict=True)), **by_chunk[at]})
-            keys[at : at + 1], values[at : at + 1] = new_keys, new_values
-            lasts[at : at + 1] = [each[-1] for each in new_keys]
+        for chunk_index in sorted(by_chunk, reverse=True):
+            new_keys, new_values = _split(
+                {**dict(zip(keys[chunk_index], values[chunk_index], strict=True)), **by_chunk[chunk_index]}
+            )
+            keys[chunk_index : chunk_index + 1], values[chunk_index : chunk_index + 1] = new_keys, new_values
+            lasts[chunk_index : chunk_index + 1] = [each[-1] for each in new_keys]
         found: SortedMap[K, V] = SortedMap()
         found._keys, found._lasts, found._values = keys, lasts, Chunks(values)
         return found
 
     def get(self, key: Any, default: Any = None) -> Any:
         """The value of a key, or the default."""
-        at = bisect_left(self._lasts, key)
-        if at == len(self._lasts):
+        chunk = bisect_left(self._lasts, key)
+        if chunk == len(self._lasts):
             return default
-        inner = bisect_left(self._keys[at], key)
-        return self._values.chunks[at][inner] if self._keys[at][inner] == key else default
+        index = bisect_left(self._keys[chunk], key)
+        return self._values.chunks[chunk][index] if self._keys[chunk][index] == key else default
 
     def __getitem__(self, key: K) -> V:
         found: V | None = self.get(key)
@@ -219,7 +221,7 @@ def _split(members: Mapping[Any, Any]) -> tuple[list[tuple[Any, ...]], list[tupl
     """The chunks of the keys, and those of the values."""
     keys = sorted([key for key, value in members.items() if value is not None])
     size = CHUNK_SIZE if len(keys) > 2 * CHUNK_SIZE else 2 * CHUNK_SIZE
-    chunks = [tuple(keys[at : at + size]) for at in range(0, len(keys), size)]
+    chunks = [tuple(keys[start : start + size]) for start in range(0, len(keys), size)]
     return chunks, [tuple(map(members.__getitem__, each)) for each in chunks]
 
 

@@ -62,7 +62,9 @@ def with_bound_services(snapshot: Snapshot, binds: Sequence[ServiceBind], *, sim
             # Many namespaces may have a service with this name.
             others = catalog.get(packs.SHORT, name)
             names += [each for each in others if each.startswith(f"outbound|{bind.port}|")][:1] or others[:1]
-        names += (*catalog.get(packs.LIKE, ""), *catalog.get(packs.LIKE, host[: packs.PREFIX])) if similar else ()
+        names += (
+            (*catalog.get(packs.LIKE, ""), *catalog.get(packs.LIKE, host[: packs.PREFIX_LENGTH])) if similar else ()
+        )
         tables.append(catalog.table(str(bind.port), catalog.hosts_for(host)))
     clusters = catalog.clusters(names)
     rules = (rule for each in clusters for rule in catalog.get(packs.RULE, each.name)[:1])

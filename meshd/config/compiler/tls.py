@@ -34,7 +34,7 @@ from meshd.config.model.secrets import CA_SUFFIX, KUBERNETES_PREFIX, PASSWORD_PR
 from meshd.config.validation.fields import known_curves
 from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls, names_of
 from meshd.protocol.snapshot.listener import DownstreamTls, Listener
-from meshd.protocol.snapshot.matches import single_secrets
+from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD, single_secrets
 from meshd.protocol.snapshot.root import (
     FILE_CERTIFICATE,
     FILE_LISTS,
@@ -188,8 +188,6 @@ def web_tls(
 
 # TLS termination with the settings of a Gateway's server or of a Sidecar's ingress listener.
 
-WORKLOAD_CERTIFICATE: Final = "default"
-MESH_ROOTS: Final = "ROOTCA"
 VERSIONS: Final = {
     TLSProtocol.TLSV1_0: "TLSv1_0",
     TLSProtocol.TLSV1_1: "TLSv1_1",
@@ -249,7 +247,7 @@ def _istio_mutual_tls(
     connection_settings: ConnectionSettings,
 ) -> DownstreamTls:
     return DownstreamTls(
-        WORKLOAD_CERTIFICATE,
+        WORKLOAD,
         MESH_ROOTS,
         alpn=alpn,
         minimum_version=VERSIONS.get(settings.minProtocolVersion, connection_settings.mesh_min_version),
@@ -284,7 +282,7 @@ def with_revocation_lists(
 def _certificates(settings: ServerTLSSettings) -> list[str]:
     """The references to the server's certificates; at least one."""
     if settings.credentialName == OWN_CERTIFICATE:
-        return [WORKLOAD_CERTIFICATE]
+        return [WORKLOAD]
     secrets = [credential(name) for name in (settings.credentialName, *settings.credentialNames) if name]
     files = [certificate_files(each.serverCertificate, each.privateKey) for each in settings.tlsCertificates]
     return secrets or files or [certificate_files(settings.serverCertificate, settings.privateKey)]

@@ -35,9 +35,11 @@ from meshd.config.kinds.problems import (
     MissingKind,
     MissingTarget,
     Problem,
+    any_error,
     error,
     info,
     not_supported,
+    with_paths,
 )
 from meshd.config.yaml.document import Path
 from meshd.durations import parse_duration
@@ -282,7 +284,7 @@ class Converter:
             pass
         problems: list[Problem] = []
         result = shape.check(value, path, problems)
-        if result is _DROP or any(problem.level is Level.ERROR for problem in problems):
+        if result is _DROP or any_error(problems):
             return None, tuple(problems)
         return result, tuple(problems)
 
@@ -389,11 +391,10 @@ class _List:
             problems.append(error(path, f"expected a list, found {describe(value)}{hint}"))
             return _DROP
         found = []
-        for index, each in enumerate(value):
-            here = (*path, index)
+        for each, item_path in with_paths(value, path):
             if each is None and self.nulls:
-                problems.append(info(here, "an empty item matches everything"))
-            found.append(self.item.check({} if each is None and self.nulls else each, here, problems))
+                problems.append(info(item_path, "an empty item matches everything"))
+            found.append(self.item.check({} if each is None and self.nulls else each, item_path, problems))
         return _DROP if any(each is _DROP for each in found) else tuple(found)
 
 
@@ -439,10 +440,10 @@ class _Class:
     fields: dict[str, _Field]
     findings: dict[str, Problem]
     """Findings about fields that are set; the path is added later."""
-    silent: frozenset[str]
+    bookkeeping: frozenset[str]
     old_names: Map[str, str]
     protobuf: bool
-    quick: dict[str, tuple[str, Parse]]
+    plain_fields: dict[str, tuple[str, Parse]]
     """Fields that cause no finding."""
     required: tuple[str, ...]
     """Attributes of the class."""
@@ -472,12 +473,12 @@ class _Class:
     def make(self, value: object) -> Any:
         if type(value) is not dict:
             raise ValueError
-        quick = self.quick
+        plain_fields = self.plain_fields
         found: dict[str, Any] = {}
         for key, each in value.items():
-            known = quick.get(key)
+            known = plain_fields.get(key)
             if known is None:
-                if key in self.silent:
+                if key in self.bookkeeping:
                     continue
                 raise ValueError
             if each is not None:  # As in the JSON of Kubernetes, null means that the field is absent.
@@ -495,18 +496,18 @@ class _Class:
         complete = True
         for key, each in value.items():
             name = self._name(key)
-            here = (*path, key)
+            field_path = (*path, key)
             field = self.fields.get(name)
             if field is None or each is None:
-                self._report_field(name, each, here, problems)
+                self._report_field(name, each, field_path, problems)
                 continue
             start = len(problems)
-            converted = found[field.attribute] = field.shape.check(each, here, problems)
+            converted = found[field.attribute] = field.shape.check(each, field_path, problems)
             complete = complete and converted is not _DROP
             if field.required or converted != field.default:  # A default value changes nothing, so it needs no finding.
-                before: list[Problem] = []
-                self._report_field(name, each, here, before)
-                problems[start:start] = before
+                field_problems: list[Problem] = []
+                self._report_field(name, each, field_path, field_problems)
+                problems[start:start] = field_problems
         for name, field in self.fields.items():
             if field.required and field.attribute not in found:
                 problems.append(error(path, f'the field "{name}" is missing'))
@@ -528,7 +529,7 @@ class _Class:
         if finding is not None:
             if value is not None:
                 problems.append(attrs.evolve(finding, path=path))
-        elif name not in self.fields and name not in self.silent:
+        elif name not in self.fields and name not in self.bookkeeping:
             problems.append(unknown_field(path, name, self.fields.keys() | self.findings.keys()))
 
 

@@ -5,7 +5,7 @@
 ``FOREIGN_KINDS`` configure no proxy of meshd; they are kept as ``UntypedResource``
 for the analyses. Kinds of Istio and the Gateway API among them cause a warning, kinds of Kubernetes an info. Any
 other kind is one of three cases: its group is one of which meshd supports only the listed kinds (a warning), it does
-not concern a mesh (an info), or it is a mistake (an error with a suggestion).
+not concern a mesh (an info), or it is misspelt (an error with a suggestion).
 """
 
 from __future__ import annotations

@@ -59,7 +59,7 @@ def rule_of(conditions: Iterable[Condition]) -> dict[str, Any]:
             _add_field(operation, OPERATION[name], _values(condition), holds=condition.holds)
         else:
             when.append({"key": _key(name), "values" if condition.holds else "notValues": _values(condition)})
-    if "serviceAccounts" in source and any("rincipals" in name or "amespaces" in name for name in source):
+    if "serviceAccounts" in source and any(name.lower().endswith(("principals", "namespaces")) for name in source):
         raise NotConvertible("it uses both the labels and the identity of a caller")
     return written_rule(source, operation, when)
 

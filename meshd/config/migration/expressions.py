@@ -213,19 +213,19 @@ def _function(node: Call, *, wanted: bool) -> Clauses:
         comparison, text = Comparison.PREFIX, text[:-1]
     elif node.name == "match" and text.startswith("*"):
         comparison, text = Comparison.SUFFIX, text[1:]
-    same = {Comparison.PREFIX: str.startswith, Comparison.SUFFIX: str.endswith}.get(comparison, str.__eq__)
+    matches = {Comparison.PREFIX: str.startswith, Comparison.SUFFIX: str.endswith}.get(comparison, str.__eq__)
     if not text and comparison is not Comparison.EQUAL:
         return ALWAYS if wanted else NEVER
     return _compared(
-        target, lambda name: Condition(name, comparison, (text,)), lambda each: bool(same(each, text)), wanted=wanted
+        target, lambda name: Condition(name, comparison, (text,)), lambda each: bool(matches(each, text)), wanted=wanted
     )
 
 
-def _compared(node: Node, compare: Compare, known: Callable[[str], bool], *, wanted: bool) -> Clauses:
+def _compared(node: Node, compare: Compare, compare_constant: Callable[[str], bool], *, wanted: bool) -> Clauses:
     """Compares a value, which may be the first existing one of several."""
     constant = constant_of(node)
     if constant is not None:
-        return ALWAYS if known(constant) is wanted else NEVER
+        return ALWAYS if compare_constant(constant) is wanted else NEVER
     if isinstance(node, Call) and node.name == "|":
         first, rest = node.arguments
         while isinstance(first, Call) and first.name == "|":
@@ -236,12 +236,12 @@ def _compared(node: Node, compare: Compare, known: Callable[[str], bool], *, wan
         if not name:
             raise NotConvertible("its match has a | after an expression that is not an attribute")
         present = Condition(name, Comparison.PRESENT)
-        otherwise = _compared(rest, compare, known, wanted=wanted)
+        otherwise = _compared(rest, compare, compare_constant, wanted=wanted)
         if name in ALWAYS_PRESENT:
             otherwise = NEVER
         absent = conjunction(_all_of(~present), otherwise)
         if wanted:
-            return disjunction(_compared(first, compare, known, wanted=True), absent)
+            return disjunction(_compared(first, compare, compare_constant, wanted=True), absent)
         # An absent attribute is not equal. If the default is not equal either, both cases have the same result.
         if otherwise == ALWAYS:
             return _all_of(~compare(name))

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.kinds.mixer import BoundService, MemQuota, QuotaInstance
+from meshd.config.kinds.mixer import BoundService, MemQuota, QuotaInstance, QuotaOverride
 from meshd.config.migration.conditions import rule_of
 from meshd.config.migration.expressions import Clause, Clauses, Comparison, Condition, attribute_of, constant_of
 from meshd.config.migration.results import NotConvertible
@@ -35,7 +35,7 @@ class Dimension:
     """The value of a dimension at a workload: one value, or an attribute of each request."""
 
     value: str | None = None
-    """"" means an unknown value that is the same for all of its requests."""
+    """An empty text means an unknown value that is the same for all of its requests."""
     by: str = ""
     """The attribute's name in a RateLimit."""
     attribute: str = ""
@@ -186,22 +186,22 @@ def limits_of(
     dimensions = {name: dimension(parse(text), target.selection) for name, text in instance.settings.dimensions.items()}
     by = sorted({each.by for each in dimensions.values() if each.by})
     found = []
-    others: list[Condition] = []
-    for amount, seconds, wanted in _limits(settings, instance):
-        conditions = _request_conditions(dimensions, wanted)
+    not_earlier_limits: list[Condition] = []
+    for quota in _limits(settings, instance):
+        conditions = _request_conditions(dimensions, sorted(quota.dimensions.items()))
         if conditions is None:
             continue
-        if amount % target.charge:
+        if quota.maxAmount % target.charge:
             raise NotConvertible("each request uses several units, and the amount is not a multiple of that")
-        limit = Rate.of(amount // target.charge, seconds).to_spec()
+        limit = Rate.of(quota.maxAmount // target.charge, quota.validDuration).to_spec()
         if by:
             limit["by"] = [*by]
-        found.append({**limit, **rule_of([*sorted(clause, key=str), *conditions, *others])})
+        found.append({**limit, **rule_of([*sorted(clause, key=str), *conditions, *not_earlier_limits])})
         if not conditions:
             return found
         if len(conditions) > 1:
             raise NotConvertible("a limit for two dimensions of requests cannot be separated from the limits after it")
-        others.append(~conditions[0])
+        not_earlier_limits.append(~conditions[0])
     raise NotConvertible(f"it has no limit for {instance.name}")
 
 
@@ -221,11 +221,9 @@ def _request_conditions(
     return conditions
 
 
-def _limits(
-    settings: MemQuota, instance: HandlerOrInstance
-) -> Iterator[tuple[int, float, tuple[tuple[str, str], ...]]]:
+def _limits(settings: MemQuota, instance: HandlerOrInstance) -> Iterator[QuotaOverride]:
+    """The limits of an instance in their order. The default limit has no dimensions."""
     for limit in settings.quotas:
         if limit.name in instance.quota_names:
-            for other in limit.overrides:
-                yield other.maxAmount, other.validDuration, tuple(sorted(other.dimensions.items()))
-            yield limit.maxAmount, limit.validDuration, ()
+            yield from limit.overrides
+            yield QuotaOverride(maxAmount=limit.maxAmount, validDuration=limit.validDuration)

@@ -309,22 +309,22 @@ class RuleConverter:
     ) -> ConvertedResources:
         notes: list[tuple[ConversionEffect, str]] = []
         found = []
-        bounds = quota_targets(self._mixer, instance.name, rule.namespace, self._workloads)
-        if not bounds:
+        targets = quota_targets(self._mixer, instance.name, rule.namespace, self._workloads)
+        if not targets:
             reason = f"no QuotaSpecBinding charges requests for {instance.name}, so it limits nothing"
             return ConvertedResources(notes=((ConversionEffect.NOTE, reason),))
-        for bound in bounds:
-            remaining = narrow_conditions(clauses, bound.selection)
+        for target in targets:
+            remaining = narrow_conditions(clauses, target.selection)
             if not remaining:
                 continue
             if len(remaining) > 1:
                 raise NotConvertible("its match has alternatives, and each would have a separate limit")
-            limits = limits_of(settings, instance, bound, remaining[0])
-            found.append(bound.selection.policy(MESHD, "RateLimit", rule.name, {"limits": limits}))
-            if bound.selection.reason:
-                notes.append((ConversionEffect.DIFFERS, bound.selection.reason))
-        evenly = "the limit recovers continuously, request by request, instead of completely after its duration"
-        return ConvertedResources(tuple(found), (*notes, (ConversionEffect.DIFFERS, evenly)) if found else ())
+            limits = limits_of(settings, instance, target, remaining[0])
+            found.append(target.selection.policy(MESHD, "RateLimit", rule.name, {"limits": limits}))
+            if target.selection.reason:
+                notes.append((ConversionEffect.DIFFERS, target.selection.reason))
+        difference = "the limit recovers continuously, request by request, instead of completely after its duration"
+        return ConvertedResources(tuple(found), (*notes, (ConversionEffect.DIFFERS, difference)) if found else ())
 
     def _headers(self, rule: NamedResource[api.Rule], clauses: Clauses) -> ConvertedResources:
         resource = rule.resource
@@ -339,13 +339,13 @@ class RuleConverter:
             selection, conditions = selected_workloads(sorted(clause, key=str), rule.namespace, self._workloads)
             selections.setdefault(selection, []).append(frozenset(conditions))
         found = []
-        for selection, rest in selections.items():
-            match = matches_of(disjunction(tuple(rest)))
-            rule_of_place = {name: each for name, each in {"match": match, **changes}.items() if each}
-            spec = {"rules": [rule_of_place]}
+        for selection, remaining in selections.items():
+            match = matches_of(disjunction(tuple(remaining)))
+            header_rule = {name: each for name, each in {"match": match, **changes}.items() if each}
+            spec = {"rules": [header_rule]}
             found.append(selection.policy(MESHD, "HeaderPolicy", rule.name, spec))
-        early = "policies see the changed headers; Mixer changed them after all policies"
-        notes = [(ConversionEffect.NOTE, early)] if edits["request"] or changes["rewrite"] else []
+        order_note = "policies see the changed headers; Mixer changed them after all policies"
+        notes = [(ConversionEffect.NOTE, order_note)] if edits["request"] or changes["rewrite"] else []
         if "uriRegexRewrite" in changes["rewrite"]:
             notes.append((ConversionEffect.DIFFERS, "the new path keeps the query of the request"))
         return ConvertedResources(tuple(found), tuple(notes))

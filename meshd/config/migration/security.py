@@ -16,6 +16,7 @@ from typing import Any, Final
 
 import attrs
 
+from meshd.config.kinds.fields import freeze, look_up
 from meshd.config.migration.conditions import SECURITY, exclude_tcp_ports, written_rule
 from meshd.config.migration.results import (
     ConversionEffect,
@@ -160,16 +161,16 @@ class Scope:
 
     everywhere: bool = False
     selections: tuple[SelectedWorkloads, ...] = ()
-    """The listed places. With ``everywhere``, these are the exceptions."""
+    """The listed workloads. With ``everywhere``, these are the exceptions."""
 
     def within(self, selection: SelectedWorkloads) -> Iterator[SelectedWorkloads]:
         """Those of some workloads for which roles are enabled."""
-        near = [each for each in self.selections if each.namespace == selection.namespace]
+        in_namespace = [each for each in self.selections if each.namespace == selection.namespace]
         if self.everywhere:
-            if not any(set(each.labels) <= set(selection.labels) for each in near):
+            if not any(set(each.labels) <= set(selection.labels) for each in in_namespace):
                 yield selection
             return
-        for each in near:
+        for each in in_namespace:
             labels = {**dict(each.labels), **dict(selection.labels)}
             if all(labels[key] == value for key, value in each.labels):
                 yield attrs.evolve(selection, labels=tuple(sorted(labels.items())))
@@ -201,9 +202,9 @@ def deny_callers_without_role(name: str, scope: Scope, workloads: MeshWorkloads)
         )
     for selection in scope.selections:
         suffix = "-".join(value for _, value in selection.labels)
-        what = "no-roles" if scope.everywhere else "roles-only"
+        effect = "no-roles" if scope.everywhere else "roles-only"
         spec: dict[str, Any] = {"rules": [{}]} if scope.everywhere else {}
-        yield selection.policy(SECURITY, "AuthorizationPolicy", "-".join(filter(None, (name, what, suffix))), spec)
+        yield selection.policy(SECURITY, "AuthorizationPolicy", "-".join(filter(None, (name, effect, suffix))), spec)
 
 
 def convert_binding(
@@ -234,9 +235,9 @@ def convert_binding(
             if wanted.reason:
                 notes.append((ConversionEffect.DIFFERS, wanted.reason))
     documents = []
-    for at, (selection, allowed) in enumerate(found.items()):
+    for index, (selection, allowed) in enumerate(found.items()):
         document = selection.policy(
-            SECURITY, "AuthorizationPolicy", name if not at else f"{name}-{at + 1}", {"rules": allowed}
+            SECURITY, "AuthorizationPolicy", name if not index else f"{name}-{index + 1}", {"rules": allowed}
         )
         if spec.get("mode") == "PERMISSIVE":
             document["metadata"]["annotations"] = DRY_RUN
@@ -306,6 +307,9 @@ def _subject(subject: Mapping[str, Any]) -> tuple[dict[str, Any], list[dict[str,
 # Converts the resources of ``authentication.istio.io`` and ``rbac.istio.io``.
 
 RBAC_CONFIG_KINDS: Final = ("ClusterRbacConfig", "RbacConfig")
+MALFORMED: Final = "it does not match the definition of this kind in Istio 1.4"
+MALFORMED_ERRORS: Final = (KeyError, TypeError, AttributeError, ValueError)
+"""No schema checks these kinds, so a field of the wrong type raises one of these."""
 NO_CONFIG: Final = "there is no ClusterRbacConfig, which enables roles: the result assumes that roles are enabled"
 
 
@@ -332,8 +336,8 @@ class SecurityConverter:
         for each in configs:
             try:
                 scope = scope_of(each.spec, self._workloads)
-            except NotConvertible as reason:
-                scope = None
+            except (NotConvertible, *MALFORMED_ERRORS) as error:
+                scope, reason = None, error if isinstance(error, NotConvertible) else MALFORMED
                 self._add_note(each, ConversionEffect.LOST, f"{reason}; roles are omitted, too")
             else:
                 self.documents += deny_callers_without_role(each.name, scope, self._workloads)
@@ -342,8 +346,8 @@ class SecurityConverter:
         for each in self._old:
             if each.kind != "ServiceRoleBinding" or scope is None:
                 continue
-            reference = each.spec.get("roleRef") or {}
-            role = roles.get((each.namespace, str(reference.get("name") or each.spec.get("role"))))
+            role_name = look_up(freeze(each.spec), "roleRef", "name") or each.spec.get("role")
+            role = roles.get((each.namespace, str(role_name)))
             used.add(id(role))
             if not configs:
                 self._add_note(each, ConversionEffect.DIFFERS, NO_CONFIG)
@@ -359,8 +363,8 @@ class SecurityConverter:
             converted = make()
         except NotConvertible as reason:
             self._add_note(old, ConversionEffect.LOST, str(reason))
-        except (KeyError, TypeError, AttributeError, ValueError):
-            self._add_note(old, ConversionEffect.LOST, "it does not match the definition of this kind in Istio 1.4")
+        except MALFORMED_ERRORS:
+            self._add_note(old, ConversionEffect.LOST, MALFORMED)
         else:
             self.documents += converted.documents
             self.notes += (old.note(effect, message) for effect, message in converted.notes)

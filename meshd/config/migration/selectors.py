@@ -102,15 +102,15 @@ def selected_workloads(
             continue
         if len(condition.values) != 1 or condition.comparison is not Comparison.EQUAL or not condition.holds:
             raise NotConvertible(f"a selector cannot express the condition on {condition.attribute}")
-        (only,) = condition.values
+        (value,) = condition.values
         if name == "destination.labels":
-            labels[key[:-1]] = only
-        elif name == "destination.namespace" and namespace in {only, workloads.root_namespace}:
-            namespace = only
+            labels[key[:-1]] = value
+        elif name == "destination.namespace" and namespace in {value, workloads.root_namespace}:
+            namespace = value
         elif name in {"destination.service", "destination.service.host", "destination.service.name"}:
-            parts = only.split(".")
+            parts = value.split(".")
             if len(parts) == 1 and namespace == workloads.root_namespace:
-                raise NotConvertible(f"it refers to service {only} of every namespace")
+                raise NotConvertible(f"it refers to service {value} of every namespace")
             found = workloads.of_service(parts[0], parts[1] if len(parts) > 1 else namespace)
             labels |= dict(found.labels)
             namespace, reason = found.namespace, found.reason
@@ -158,14 +158,14 @@ def _caller_accounts(labelled: list[Condition], workloads: MeshWorkloads) -> Con
     accounts: dict[str, set[bool]] = {}
     for pod in workloads.pods:
         account = pod.spec.get("serviceAccountName")
-        among = all(
-            (pod.labels.get(condition.attribute[14:-1]) in condition.values) is condition.holds
+        matches = all(
+            (pod.labels.get(condition.attribute[len("source.labels[") : -1]) in condition.values) is condition.holds
             for condition in labelled
         )
-        if among and (not account or any(condition.comparison is not Comparison.EQUAL for condition in labelled)):
+        if matches and (not account or any(condition.comparison is not Comparison.EQUAL for condition in labelled)):
             raise NotConvertible(hint)
-        accounts.setdefault(f"{pod.namespace}/{account or 'default'}", set()).add(among)
-    found = tuple(sorted(account for account, among in accounts.items() if True in among))
+        accounts.setdefault(f"{pod.namespace}/{account or 'default'}", set()).add(matches)
+    found = tuple(sorted(account for account, matches in accounts.items() if True in matches))
     shared = [account for account in found if False in accounts[account]]
     if shared:
         raise NotConvertible(f"{hint} (other workloads also have {shared[0]})")

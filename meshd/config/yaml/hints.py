@@ -4,7 +4,7 @@ Word processors, chat programs and web pages insert characters that look like YA
 these characters as part of a text, so the value is not the one that its author sees.
 
 meshd reads the directory of a repository as it is, so most files without resources are there on purpose. A document
-that could be an object with a mistake in it never counts as such a file.
+that could be an object with an error in it never counts as such a file.
 """
 
 from __future__ import annotations
@@ -67,10 +67,10 @@ def lookalike_warnings(value: Any, path: Path) -> Iterator[Problem]:
     """Warnings for characters in keys and values that the author probably did not intend."""
     if isinstance(value, dict):
         for key, each in value.items():
-            here = (*path, key)
-            if found := lookalike_hint(key):
-                yield warning(here, f"this key contains a character that looks like another one; {found}")
-            yield from lookalike_warnings(each, here)
+            key_path = (*path, key)
+            if hint := lookalike_hint(key):
+                yield warning(key_path, f"this key contains a character that looks like another one; {hint}")
+            yield from lookalike_warnings(each, key_path)
     elif isinstance(value, list):
         for index, each in enumerate(value):
             yield from lookalike_warnings(each, (*path, index))
@@ -138,8 +138,8 @@ def object_problems(value: Any) -> tuple[Problem, ...]:
             for name in ("apiVersion", "kind")
             if not value.get(name)
         )
-    changed = kustomization_problem(value) if value.keys() & _KUSTOMIZATION else None
-    return (changed or _not_an_object(value),)
+    ignored_changes = kustomization_problem(value) if value.keys() & _KUSTOMIZATION else None
+    return (ignored_changes or _not_an_object(value),)
 
 
 def _could_be_an_object(value: dict[str, Any]) -> bool:

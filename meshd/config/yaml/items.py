@@ -52,7 +52,7 @@ class SplitList:
     def shortened(self, index: int) -> str:
         """The document with empty lines in place of most items before the one at ``index``.
 
-        The first item and the previous item stay, because the message of a mistake may refer to their lines.
+        The first item and the previous item stay, because the message of an error may refer to their lines.
         """
         if index < 2:
             return self.text
@@ -71,8 +71,8 @@ def split_items(text: str) -> SplitList | None:
     if head is None:
         return None
     width, first = len(head["indentation"]), head.start("indentation")
-    beyond = re.compile(rf"^(?! {{{width}}}[ -]| *(?:#|$))", re.MULTILINE).search(text, first)
-    end = len(text) if beyond is None else beyond.start()
+    next_field = re.compile(rf"^(?! {{{width}}}[ -]| *(?:#|$))", re.MULTILINE).search(text, first)
+    end = len(text) if next_field is None else next_field.start()
     starts = tuple(each.start() for each in re.compile(rf"^ {{{width}}}- ", re.MULTILINE).finditer(text, first, end))
     items_line = text.count("\n", 0, head.start())
     first_line = items_line + text.count("\n", head.start(), first)

@@ -224,7 +224,7 @@ class Loader:
         self._kinds = {(kind.group, kind.name): kind for kind in (*KINDS, *FOREIGN_KINDS)}
 
     def load(self, source: bytes | str, file: str, lines_before: int = 0) -> tuple[LoadResult, ...]:
-        """All objects of a text, and all mistakes in it, in order.
+        """All objects of a text, and all problems in it, in order.
 
         Args:
             source: The text; ``meshd.text`` describes how bytes are decoded.
@@ -256,23 +256,23 @@ class Loader:
         return LoadResult(origin, usable, document.key, str(document.key), tuple(condense_problems(problems)), marks)
 
     def _object(self, value: Any, marks: Positions, origin: Origin, text: _Text) -> LoadResult:
-        def refused(*problems: Problem, named: str = "") -> LoadResult:
+        def rejected(*problems: Problem, named: str = "") -> LoadResult:
             return LoadResult(origin, named=named, problems=problems, marks=marks)
 
         if problems := hints.object_problems(value):
-            return refused(*problems)
+            return rejected(*problems)
         api_version, kind_name = value["apiVersion"], value["kind"]
         for name in ("apiVersion", "kind"):
             if not isinstance(value[name], str):
-                return refused(error((name,), f"expected text, found {describe(value[name])}"))
+                return rejected(error((name,), f"expected text, found {describe(value[name])}"))
         group, _, version = api_version.rpartition("/")
         if (group, kind_name) == INSTALLATION and isinstance(metadata := value.get("metadata") or {}, dict):
             # istioctl needs no name, and uses this one.
             value = {**value, "metadata": {"name": "installed-state", **metadata}}
         kind = self._kinds.get((group, kind_name))
         if kind is None:
-            changed = hints.kustomization_problem(value) if group == hints.KUSTOMIZE else None
-            problem = changed or self._unknown_kind_problem(group, version, kind_name)
+            ignored_changes = hints.kustomization_problem(value) if group == hints.KUSTOMIZE else None
+            problem = ignored_changes or self._unknown_kind_problem(group, version, kind_name)
             if (group, kind_name) in UNSUPPORTED_PROTECTIONS or (
                 is_attached_kind(group, kind_name) and _is_attached(value)
             ):
@@ -411,8 +411,10 @@ class Loader:
         if groups and (not group or "istio" in group or "meshd" in group):
             return error(("apiVersion",), f"{name} does not belong to {group or version}; write {' or '.join(groups)}")
         known_kinds = self._kinds_in(group)
-        is_own = group == MESHD or group.endswith("istio.io") or (group == CORE and closest_name(name, known_kinds))
-        if is_own and known_kinds and name not in known_kinds:
+        is_known_group = (
+            group == MESHD or group.endswith("istio.io") or (group == CORE and closest_name(name, known_kinds))
+        )
+        if is_known_group and known_kinds and name not in known_kinds:
             return error(("kind",), f"unknown kind {name} in {group or 'v1'}{suggestion(name, known_kinds)}")
         return info(("kind",), f"the kind {name} does not concern a mesh: meshd skips it", code=IRRELEVANT_KIND)
 

@@ -12,7 +12,7 @@ because events have positions. The rules:
   against the node limit each time it is used.
 - Bytes, depth and nodes are limited. Every error is returned as a ``SyntaxProblem``, never
   raised as an exception.
-- Each document of a file is parsed alone, so that a mistake in one does not affect the others.
+- Each document of a file is parsed alone, so that an error in one does not affect the others.
 """
 
 from __future__ import annotations
@@ -72,22 +72,22 @@ def _objects(text: str) -> list[tuple[int, str]]:
     """All JSON objects of a text; for any other text, the text itself."""
     decoder = json.JSONDecoder()
     found = []
-    at = _end_of_space(text, 0)
-    while at < len(text):
+    start = _end_of_space(text, 0)
+    while start < len(text):
         try:
-            _, end = decoder.raw_decode(text, at)
+            _, end = decoder.raw_decode(text, start)
         except (ValueError, RecursionError):
             return [(0, text)]
         # Spaces replace the text before the object in its line, so that columns stay correct.
-        column = at - (text.rfind("\n", 0, at) + 1)
-        found.append((text.count("\n", 0, at), " " * column + _join_surrogates(text[at:end])))
-        at = _end_of_space(text, end)
+        column = start - (text.rfind("\n", 0, start) + 1)
+        found.append((text.count("\n", 0, start), " " * column + _join_surrogates(text[start:end])))
+        start = _end_of_space(text, end)
     return found
 
 
 def _end_of_space(text: str, start: int) -> int:
-    namespace = _SPACE.match(text, start)
-    return start if namespace is None else namespace.end()
+    space = _SPACE.match(text, start)
+    return start if space is None else space.end()
 
 
 def _join_surrogates(text: str) -> str:
@@ -181,6 +181,7 @@ class PythonParser(Reader, Scanner, Parser):
 _EventParser: Callable[[str], Any] = getattr(yaml, "CBaseLoader", PythonParser)
 
 Place = tuple[int, int]
+"""A line and a column."""
 
 
 BYTES_PER_VALUE: Final = 4
@@ -237,7 +238,7 @@ class Tree:
 
 @attrs.frozen
 class ParseResult:
-    """The trees and the mistakes of a text, each in order."""
+    """The trees and the errors of a text, each in order."""
 
     trees: tuple[Tree, ...] = ()
     problems: tuple[SyntaxProblem, ...] = ()
@@ -258,7 +259,7 @@ class _InvalidDocument(Exception):
 
 
 class _InvalidWholeDocument(_InvalidDocument):
-    """A mistake that can only be found in a complete document."""
+    """An error that can only be found in a complete document."""
 
 
 def parse(source: bytes | str, limits: Limits = DEFAULT_LIMITS, lines_before: int = 0) -> ParseResult:
@@ -280,8 +281,8 @@ def parse(source: bytes | str, limits: Limits = DEFAULT_LIMITS, lines_before: in
             trees.extend(
                 _read_list(part, first_line, limits, scalars) or _read_document(part, first_line, limits, scalars)
             )
-        except _InvalidDocument as refused:
-            problem = refused.problem
+        except _InvalidDocument as invalid:
+            problem = invalid.problem
             if is_template(part, problem.line - first_line):
                 # All documents of a template fail for the same reason, so it is reported once.
                 if has_template:
@@ -307,7 +308,7 @@ def _read_list(text: str, first_line: int, limits: Limits, scalars: _Scalars) ->
     """A document with many objects, read one by one; None if it is another document, or must be read as a whole.
 
     Raises:
-        _Refused: an object is not valid.
+        _InvalidDocument: an object is not valid.
     """
     split_list = split_items(text) if limits.max_depth > _ITEM_DEPTH else None
     if split_list is None:
@@ -335,13 +336,13 @@ def _read_list(text: str, first_line: int, limits: Limits, scalars: _Scalars) ->
 
 
 def _raise_first_error(text: str, first_line: int, limits: Limits) -> None:
-    """Report the first mistake of a list whose valid items are omitted, so that they are not read again.
+    """Report the first error of a list whose valid items are omitted, so that they are not read again.
 
     Raises:
-        _Refused: the reason. Nothing is raised if it may depend on the omitted items.
+        _InvalidDocument: the reason. Nothing is raised if it may depend on the omitted items.
     """
     try:
-        # A mistake after the end of the first document is not reported here, because that document is valid.
+        # An error after the end of the first document is not reported here, because that document is valid.
         next(_read_document(text, first_line, limits, {}), None)
     except _InvalidWholeDocument:
         return
@@ -437,7 +438,7 @@ class _Builder:
         """Read up to the end of the document.
 
         Raises:
-            _Refused: The document violates a rule of this module.
+            _InvalidDocument: The document violates a rule of this module.
             yaml.YAMLError: The text is not YAML.
         """
         result: Tree | None = None
@@ -518,7 +519,7 @@ class _Builder:
         if len(self._stack) >= self._limits.max_depth:
             raise _InvalidDocument(place, _TOO_DEEP.format(self._limits.max_depth))
         mapping = type(event) is MappingStartEvent
-        self._refuse_as_key(place)
+        self._reject_as_key(place)
         value: dict[str, Any] | list[Any] = {} if mapping else []
         children: dict[str, Node] | list[Node] = {} if mapping else []
         if event.anchor is not None:
@@ -531,13 +532,13 @@ class _Builder:
         anchor = self._anchors[name]
         if anchor is None:
             raise _InvalidWholeDocument(place, f"the alias *{name} is inside its own anchor")
-        self._refuse_as_key(place)
+        self._reject_as_key(place)
         self._count(anchor.nodes, place)
         if len(self._stack) + anchor.height > self._limits.max_depth:
             raise _InvalidDocument(place, _TOO_DEEP.format(self._limits.max_depth))
         return self._add(anchor.value, anchor.node, place, anchor.height)
 
-    def _refuse_as_key(self, place: Place) -> None:
+    def _reject_as_key(self, place: Place) -> None:
         top = self._stack[-1] if self._stack else None
         if top is not None and isinstance(top.value, dict) and top.key is None and not top.merging:
             raise _InvalidDocument(

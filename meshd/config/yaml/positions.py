@@ -42,15 +42,15 @@ class Positions:
     def locate(self, path: Sequence[str | int], *, value: bool = False) -> tuple[int, int]:
         """Line and column of the key at ``path`` (of its value with ``value``), or of its nearest ancestor."""
         node = self.root
-        whole = True
+        exists = True
         for step in path:
             child = _child(node, step)
             if child is None:
-                whole = False
+                exists = False
                 break
             node = child
         key_place, value_place = unpack_mark(node if isinstance(node, int) else node[0])
-        line, column = value_place if value and whole else key_place
+        line, column = value_place if value and exists else key_place
         return line + self.shift if line else 0, column
 
     def has(self, path: Sequence[str | int]) -> bool:

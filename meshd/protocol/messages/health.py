@@ -93,8 +93,8 @@ class HealthResponse:
 
 def first_details(details: Sequence[str]) -> tuple[str, ...]:
     """The first details, and the number of the others."""
-    more = len(details) - MAX_DETAILS
-    return (*details[:MAX_DETAILS], *((f"and {more} more",) if more > 0 else ()))
+    omitted = len(details) - MAX_DETAILS
+    return (*details[:MAX_DETAILS], *((f"and {omitted} more",) if omitted > 0 else ()))
 
 
 def label(check: Check, lines: Iterable[Line]) -> Iterator[Line]:

@@ -6,7 +6,6 @@ release without these messages has no node agents, so they need no format number
 
 from __future__ import annotations
 
-import json
 from typing import Any
 
 import attrs
@@ -17,6 +16,7 @@ from meshd.protocol.messages.validators import (
     at_most,
 )
 from meshd.protocol.snapshot.codec import cached_codec
+from meshd.text import json_object
 
 REPORT_INTERVAL = 10.0
 """A running agent sends a request to each control plane within this number of seconds."""
@@ -140,11 +140,10 @@ def read_entries(data: bytes) -> tuple[EntriesResponse, tuple[str, ...]]:
     """
     if len(data) > MAX_ENTRIES_SIZE:
         raise ConfigError(f"a message of {len(data)} bytes; the limit is {MAX_ENTRIES_SIZE}")
-    try:
-        plain = json.loads(data)
-        listed = plain.pop("entries", [])
-    except (ValueError, RecursionError, AttributeError) as error:
-        raise ConfigError("expected a JSON object") from error
+    plain = json_object(data)
+    if plain is None:
+        raise ConfigError("expected a JSON object")
+    listed = plain.pop("entries", [])
     response: EntriesResponse = cached_codec(EntriesResponse, lenient=True).read(plain, "")
     strict = cached_codec(Entry)
     entries, reasons = [], []

@@ -301,7 +301,7 @@ class WaitResponse:
     waiting: tuple[WaitingProxy, ...] = ()
     more: int = 0
     errors: tuple[str, ...] = ()
-    """The first mistakes for which a part of the store is not in this version."""
+    """The first errors for which a part of the store is not in this version."""
 
     @property
     def is_final(self) -> bool:

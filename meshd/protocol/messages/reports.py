@@ -22,6 +22,7 @@ EJECTED_HEADER: Final = b"meshd-ejected"
 """An ``Ejections`` as JSON in ASCII; absent if no endpoint is ejected."""
 MAX_EJECTED_ENDPOINTS: Final = 32
 """The maximum number of endpoints in a report: about 5 KiB. The head of a request may have 60 KiB."""
+MAX_UNLISTED_ENDPOINTS: Final = 2**25
 MAX_TEXT_LENGTH: Final = 512
 MAX_EJECTION_TIME: Final = 365 * 86400
 """The longest reported time in seconds; longer ejections are reported with this time."""
@@ -44,19 +45,19 @@ class Ejections:
     hosts: tuple[EjectedHost, ...] = attrs.field(
         default=(), validator=list_of_at_most(MAX_EJECTED_ENDPOINTS, "endpoints")
     )
-    more: int = attrs.field(default=0, validator=between(0, MAX_EJECTION_TIME))
+    more: int = attrs.field(default=0, validator=between(0, MAX_UNLISTED_ENDPOINTS))
 
     def __len__(self) -> int:
         return len(self.hosts) + self.more
 
     def after(self, seconds: float) -> Ejections:
         """The ejections that remain after a number of seconds. Those that are not listed remain until the next report."""
-        left = (
+        remaining = (
             attrs.evolve(each, seconds=round(each.seconds - seconds))
             for each in self.hosts
             if each.seconds > seconds + 0.5
         )
-        return attrs.evolve(self, hosts=tuple(left))
+        return attrs.evolve(self, hosts=tuple(remaining))
 
 
 NO_EJECTIONS: Final = Ejections()

@@ -123,13 +123,13 @@ class Catalog:
         """The clusters that an explanation for a host needs: its own, and those of some services with similar names."""
         host = host.lower().rstrip(".")
         cluster_names = (cluster.name for cluster in self.services((host,), namespace))
-        return self.clusters((*cluster_names, *self.get(packs.LIKE, host[: packs.PREFIX])))
+        return self.clusters((*cluster_names, *self.get(packs.LIKE, host[: packs.PREFIX_LENGTH])))
 
     def caller(self, principal: str, host: str) -> Peer | None:
         """The same as ``Callers.find`` for all endpoints of the packs."""
-        every = (peer for _, peer in self.get(packs.WORKLOAD, host))
-        near = tuple(dict.fromkeys(peer for peer in every if peer.principal.removeprefix("spiffe://") == principal))
-        return common_peer(near or self.get(packs.IDENTITY, principal))
+        peers = (peer for _, peer in self.get(packs.WORKLOAD, host))
+        matching = tuple(dict.fromkeys(peer for peer in peers if peer.principal.removeprefix("spiffe://") == principal))
+        return common_peer(matching or self.get(packs.IDENTITY, principal))
 
     # Routes.
 
@@ -207,8 +207,8 @@ class TrackedCatalog(Catalog):
                 # A result is valid for each catalog with this pack, so both versions can add to it.
                 after._read[place] = read
                 continue
-            again = after._read[place] = {key: catalog._find(place, was.kind, key, was) for key, was in read.items()}
-            same = same and all(found.texts == read[key].texts for key, found in again.items())
+            updated = after._read[place] = {key: catalog._find(place, old.kind, key, old) for key, old in read.items()}
+            same = same and all(found.texts == read[key].texts for key, found in updated.items())
         return after, same
 
 

@@ -120,7 +120,7 @@ class Codecs:
         """The codec of ``kind``: a primitive, an enum, an attrs class, a tuple, a mapping, an optional or a union.
 
         Raises:
-            TypeError: for any other type; this is a mistake in the classes of the snapshot.
+            TypeError: for any other type; this is an error in the classes of the snapshot.
         """
         found = self._known.get(kind)
         if found is None:
@@ -202,15 +202,15 @@ _PRIMITIVES: typing.Final = {
 def _enum(kind: type[Enum], codecs: Codecs) -> Codec:
     members = {member.value: member for member in kind}
     parts = {member: f"{kind.__name__}.{member.name}" for member in kind}
-    beyond = {
+    unknown_features = {
         member: feature for member, part in parts.items() if (feature := codecs.unknown_feature(part)) is not None
     }
     marked = {member for member, part in parts.items() if codecs.wire_name(part).endswith(OPTIONAL_MARK)}
 
     def write(value: typing.Any) -> Json:
         member = kind(value)
-        if member in beyond:
-            codecs.leave_out(beyond[member])
+        if member in unknown_features:
+            codecs.leave_out(unknown_features[member])
             raise OmittedValue(member.name)
         return f"{member.value}{OPTIONAL_MARK}" if member in marked else typing.cast("Json", member.value)
 
@@ -297,17 +297,17 @@ def _union(arguments: tuple[typing.Any, ...], codecs: Codecs) -> Codec:
 def _tagged_union(members: list[type], codecs: Codecs) -> Codec:
     # The codec of a member is created with its first value, because most snapshots have few kinds of filters.
     by_name = {member.__name__: member for member in members}
-    spelled = {name: codecs.wire_name(name) for name in by_name}
-    beyond = {name: feature for name in by_name if (feature := codecs.unknown_feature(name)) is not None}
+    wire_names = {name: codecs.wire_name(name) for name in by_name}
+    unknown_features = {name: feature for name in by_name if (feature := codecs.unknown_feature(name)) is not None}
 
     def write(value: typing.Any) -> Json:
         name = type(value).__name__
-        if name in beyond:
-            codecs.leave_out(beyond[name])
+        if name in unknown_features:
+            codecs.leave_out(unknown_features[name])
             raise OmittedValue(name)
         plain = codecs.of(by_name[name]).write(value)
         assert isinstance(plain, dict)
-        plain[TAG] = spelled[name]
+        plain[TAG] = wire_names[name]
         return plain
 
     def read(value: Json, path: str) -> typing.Any:
@@ -381,15 +381,15 @@ def _record_writer(kind: type, fields: Fields, codecs: Codecs) -> Write:
 
     def write(value: typing.Any) -> Json:
         plain: dict[str, Json] = {}
-        for name, _, codec, default, spelled, beyond in planned:
+        for name, _, codec, default, wire_name, unknown_feature in planned:
             each = getattr(value, name)
             if each is default or each == default:
                 continue
-            if beyond is not None:
-                codecs.leave_out(beyond)
+            if unknown_feature is not None:
+                codecs.leave_out(unknown_feature)
                 continue
             try:
-                plain[spelled] = codec.write(each)
+                plain[wire_name] = codec.write(each)
             except OmittedValue:
                 if default is attrs.NOTHING:
                     raise

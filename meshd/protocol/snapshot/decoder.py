@@ -136,11 +136,11 @@ def _read_branch(branch: str, root: str, reader: TreeReader, memo: DecodeMemo) -
     leaves: dict[str, tuple[object, tuple[str, ...]]] = {}
     values: dict[str, Any] = {}
     for name, leaf in listed:
-        held = known.get(leaf)
-        if held is None:
-            held = _read_leaf(memo.codecs, branch, reader.plain(leaf), f"{branch}[{name}]")
-        leaves[leaf] = held
-        values[name] = held[0]
+        known_leaf = known.get(leaf)
+        if known_leaf is None:
+            known_leaf = _read_leaf(memo.codecs, branch, reader.plain(leaf), f"{branch}[{name}]")
+        leaves[leaf] = known_leaf
+        values[name] = known_leaf[0]
     ordered = tuple(value for _, value in sorted(values.items()))
     return Branch(root, leaves, values, ordered, frozenset(name for _, names in leaves.values() for name in names))
 
@@ -226,16 +226,16 @@ def _read_manifest(manifest: bytes, limits: Limits) -> _Manifest:
     )
 
 
-_NONE: Final = Branch("", {}, {}, (), frozenset())
+_EMPTY_BRANCH: Final = Branch("", {}, {}, (), frozenset())
 
 
-def _assemble(top: _Manifest, version: str, found: Mapping[str, Branch], memo: DecodeMemo) -> Snapshot:
+def _assemble(root: _Manifest, version: str, found: Mapping[str, Branch], memo: DecodeMemo) -> Snapshot:
     def every(branch: str) -> tuple[Any, ...]:
-        return found.get(branch, _NONE).ordered
+        return found.get(branch, _EMPTY_BRANCH).ordered
 
     if len(every("telemetry")) > 1:
         raise ConfigError("the snapshot has more than one telemetry")
-    routes, hosts = found.get("routes", _NONE), found.get("virtual_hosts", _NONE)
+    routes, hosts = found.get("routes", _EMPTY_BRANCH), found.get("virtual_hosts", _EMPTY_BRANCH)
     if memo.tables[0] != (routes.root, hosts.root):
         memo.tables = ((routes.root, hosts.root), _tables(routes, hosts))
     return Snapshot(
@@ -246,7 +246,7 @@ def _assemble(top: _Manifest, version: str, found: Mapping[str, Branch], memo: D
         endpoints=every("endpoints"),
         telemetry=next(iter(every("telemetry")), Telemetry()),
         secrets=every("secrets"),
-        trust_domain=top.trust_domain,
+        trust_domain=root.trust_domain,
         envoy=next(iter(every("envoy")), None),
         probe=next(iter(every("probe")), None),
         process=next(iter(every("process")), None),

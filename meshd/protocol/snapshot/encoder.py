@@ -247,7 +247,7 @@ _UPDATED: Final = frozenset({"clusters", "endpoints"})
 class _Branch:
     """One kind of value in a half, in its written form."""
 
-    of: tuple[Any, ...]
+    collection: tuple[Any, ...]
     name: str
     """Its name in a manifest."""
     leaves: Mapping[str, Leaf]
@@ -263,7 +263,7 @@ class _Branch:
         if base is None or base.top is None:
             return self.top, {}
         if not self._last_join or self._last_join[0][0] is not base:
-            self._last_join[:] = [(base, *base.top.joined(_own_leaves(base.leaves, self, kind)))]
+            self._last_join[:] = [(base, *base.top.joined(_proxy_leaves(base.leaves, self, kind)))]
         return self._last_join[0][1:]
 
     def updated(self, collection: tuple[Any, ...], old: Iterable[str], new: Mapping[str, Leaf]) -> _Branch | None:
@@ -275,8 +275,8 @@ class _Branch:
         parts: dict[str, bytes | None] = {self.leaves[name].digest: None for name in new}
         parts |= {leaf.digest: leaf.content for leaf in new.values()}
         top = self.top.updated({name: leaf.digest for name, leaf in new.items()}, parts)
-        leaves, every = SortedMap.of(self.leaves).updated(new), SortedMap.of(self.parts).updated(parts)
-        return _Branch(collection, self.name, leaves, every, self.left_out, top)
+        leaves, all_parts = SortedMap.of(self.leaves).updated(new), SortedMap.of(self.parts).updated(parts)
+        return _Branch(collection, self.name, leaves, all_parts, self.left_out, top)
 
 
 @attrs.frozen(eq=False)
@@ -353,9 +353,9 @@ def _write_branch(
         if collection:
             codecs.leave_out(feature)
         return _Branch(collection, kind, {}, {}, {feature.name} - {""} if collection else (), None)
-    if before is not None and (pairs := find_replacements(before.of, collection)) is not None:
+    if before is not None and (pairs := find_replacements(before.collection, collection)) is not None:
         if not pairs:
-            return before if before.of is collection else attrs.evolve(before, of=collection)
+            return before if before.collection is collection else attrs.evolve(before, collection=collection)
         if len(pairs) <= MAX_REPLACEMENTS and kind in _UPDATED:
             old, new = zip(*pairs, strict=True)
             leaves = _write_leaves(memo, reader, kind, new, known)
@@ -428,7 +428,7 @@ def join(proxy_half: SnapshotHalf, shared: SnapshotHalf | None, memo: EncodeMemo
     return Joined(digest(manifest), manifest, Parts(*maps), left_out, tops=tops)
 
 
-def _own_leaves(names: Collection[str], proxy_branch: _Branch, kind: str) -> Names:
+def _proxy_leaves(names: Collection[str], proxy_branch: _Branch, kind: str) -> Names:
     """The leaves of the proxy's own half that the shared half does not have."""
     found = tuple((name, leaf.digest) for name, leaf in proxy_branch.leaves.items() if name not in names)
     if len(found) < len(proxy_branch.leaves) and kind not in OVERLAPPING:

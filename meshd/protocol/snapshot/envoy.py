@@ -90,7 +90,7 @@ class EnvoyPatch:
     routes: RouteCondition = RouteCondition()
     cluster: ClusterCondition = ClusterCondition()
     phase: str = ""
-    """The place of an added filter: ``AUTHN``, ``AUTHZ``, ``STATS``, or ``LAST_RANK`` for a plugin without a phase."""
+    """The place of an added filter: ``AUTHN``, ``AUTHZ``, ``STATS``, or ``LAST`` for a plugin without a phase."""
     protects: bool = True
     """Whether the proxy refuses the selected traffic if it cannot apply the patch."""
 

@@ -365,7 +365,7 @@ class RateLimitService:
     """Refuse requests if the service does not respond."""
     dry_run: bool = False
     adds_headers: bool = attrs.field(default=False, metadata={"key": "told"})
-    """The same as in ``RateLimit``, both fields."""
+    """This field and ``dry_run`` mean the same as in ``RateLimit``."""
 
 
 @attrs.frozen

@@ -58,6 +58,8 @@ class Request(Protocol):
     def length(self) -> int | None: ...
 
 
+_EXACT: Final = (4, 0)
+"""The rank of a domain without a wildcard."""
 MAX_HOSTS_COMPARED: Final = 64
 MAX_PORTS_SHOWN: Final = 8
 MAX_HOSTS_SHOWN: Final = 3
@@ -168,9 +170,7 @@ def select_virtual_host(table: RouteTable, authority: bytes, record: Recorder | 
         if best is None:
             record(Step("virtual_host", -1, matched=False, because=f"{table.name} has no virtual host for {shown!r}"))
         else:
-            reason = (
-                f"host {shown!r} is {best_domain!r}" if best_rank[0] == 4 else f"host {shown!r} matches {best_domain!r}"
-            )
+            reason = f"host {shown!r} {'is' if best_rank == _EXACT else 'matches'} {best_domain!r}"
             index = table.virtual_hosts.index(best)
             record(Step("virtual_host", index, matched=True, because=reason, name=best.name))
     return best
@@ -184,7 +184,7 @@ def _domain_rank(domain: bytes, host: bytes) -> tuple[int, int]:
         return (3, len(domain))
     if domain.endswith(b"*") and len(host) >= len(domain) and host.startswith(domain[:-1]):
         return (2, len(domain))
-    return (4, 0) if domain == host else (0, 0)
+    return _EXACT if domain == host else (0, 0)
 
 
 def no_virtual_host_reason(table: RouteTable, authority: bytes) -> str:

@@ -66,74 +66,76 @@ class Node:
     The results are cached in the node, because a thousand proxies need the same ones.
     """
 
-    __slots__ = ("__weakref__", "_depth", "_joined", "_leaves", "_since", "content", "inside", "name")
+    __slots__ = ("__weakref__", "_depth", "_joined", "_leaves", "_since", "children", "content", "name")
     name: str
     content: bytes
-    inside: dict[str, Node]
+    children: dict[str, Node]
     """The nodes below it, by the next digit; empty if the node lists leaves."""
 
     def __init__(
         self, leaves: dict[str, str], parts: dict[str, bytes], depth: int = 0, before: Node | None = None
     ) -> None:
         """Add the nodes for these leaves to ``parts``; reuse unchanged nodes of ``before``."""
-        inside: dict[str, Node] = {}
+        children: dict[str, Node] = {}
         if len(leaves) > FANOUT and depth < DIGEST_LENGTH:
-            for shard, some in _shard_leaves(leaves, depth).items():
-                was = before.inside.get(shard) if before is not None else None
-                if was is not None and was._leaves == some:
-                    was._enter(parts)
-                    inside[shard] = was
+            for shard, shard_leaves in _shard_leaves(leaves, depth).items():
+                old_child = before.children.get(shard) if before is not None else None
+                if old_child is not None and old_child._leaves == shard_leaves:
+                    old_child._add_parts_to(parts)
+                    children[shard] = old_child
                 else:
-                    inside[shard] = Node(some, parts, depth + 1, was)
-        self._write(leaves, inside, depth)
+                    children[shard] = Node(shard_leaves, parts, depth + 1, old_child)
+        self._write(leaves, children, depth)
         parts[self.name] = self.content
 
-    def _write(self, leaves: dict[str, str], inside: dict[str, Node], depth: int) -> None:
-        if inside:
-            self.content = b'{"shards":%b}' % write_digests({shard: each.name for shard, each in inside.items()})
+    def _write(self, leaves: dict[str, str], children: dict[str, Node], depth: int) -> None:
+        if children:
+            self.content = b'{"shards":%b}' % write_digests({shard: each.name for shard, each in children.items()})
         else:
             self.content = canonical({"leaves": {**leaves}})
         self.name = digest(self.content)
-        self.inside, self._leaves, self._depth = inside, leaves, depth
+        self.children, self._leaves, self._depth = children, leaves, depth
         self._joined: dict[Names, tuple[Node, dict[str, bytes]]] = {}
         self._since: dict[str, tuple[str, ...]] = {}
 
-    def _enter(self, parts: dict[str, bytes]) -> None:
+    def _add_parts_to(self, parts: dict[str, bytes]) -> None:
         parts[self.name] = self.content
-        for each in self.inside.values():
-            each._enter(parts)
+        for each in self.children.values():
+            each._add_parts_to(parts)
 
-    def joined(self, more: Names) -> tuple[Node, dict[str, bytes]]:
+    def joined(self, added: Names) -> tuple[Node, dict[str, bytes]]:
         """The node with these additional leaves, and its new parts. The node must not contain any of them yet."""
-        found = self._joined.get(more)
+        found = self._joined.get(added)
         if found is None:
             # A node may exist for a long time, while proxies start and stop.
-            found = put_or_reset(self._joined, more, self._join(dict(more)) if more else (self, {}), MAX_CACHED_JOINS)
+            found = put_or_reset(
+                self._joined, added, self._join(dict(added)) if added else (self, {}), MAX_CACHED_JOINS
+            )
         return found
 
-    def _join(self, more: dict[str, str]) -> tuple[Node, dict[str, bytes]]:
+    def _join(self, added: dict[str, str]) -> tuple[Node, dict[str, bytes]]:
         parts: dict[str, bytes] = {}
-        if not self.inside:
-            return Node(self._leaves | more, parts, self._depth), parts
-        inside = dict(self.inside)
-        for shard, leaves in _shard_leaves(more, self._depth).items():
-            if shard in inside:
-                inside[shard], found = inside[shard].joined(tuple(leaves.items()))
+        if not self.children:
+            return Node(self._leaves | added, parts, self._depth), parts
+        children = dict(self.children)
+        for shard, leaves in _shard_leaves(added, self._depth).items():
+            if shard in children:
+                children[shard], found = children[shard].joined(tuple(leaves.items()))
                 parts.update(found)
             else:
-                inside[shard] = Node(leaves, parts, self._depth + 1)
+                children[shard] = Node(leaves, parts, self._depth + 1)
         node = Node.__new__(Node)
-        node._write({}, inside, self._depth)
+        node._write({}, children, self._depth)
         parts[node.name] = node.content
         return node, parts
 
     def updated(self, leaves: dict[str, str], parts: dict[str, bytes | None]) -> Node:
         """The node with other digests for some of its leaves. ``parts`` gets the new nodes, and None for the old ones."""
-        inside = dict(self.inside)
-        for shard, some in _shard_leaves(leaves, self._depth).items() if inside else ():
-            inside[shard] = inside[shard].updated(some, parts)
+        children = dict(self.children)
+        for shard, shard_leaves in _shard_leaves(leaves, self._depth).items() if children else ():
+            children[shard] = children[shard].updated(shard_leaves, parts)
         node = Node.__new__(Node)
-        node._write({} if inside else self._leaves | leaves, inside, self._depth)
+        node._write({} if children else self._leaves | leaves, children, self._depth)
         parts[self.name] = None
         parts[node.name] = node.content
         return node
@@ -149,19 +151,19 @@ class Node:
         return found
 
     def _below_since(self, before: Node | None) -> Iterator[str]:
-        for shard, each in self.inside.items():
+        for shard, each in self.children.items():
             # A node that lists leaves had those of every digit.
-            was = before.inside.get(shard) if before is not None and before.inside else before
-            yield from each.since(was)
-        if not self.inside:
-            had = frozenset(before.leaves()) if before is not None else ()
-            yield from (leaf for leaf in self._leaves.values() if leaf not in had)
+            old_child = before.children.get(shard) if before is not None and before.children else before
+            yield from each.since(old_child)
+        if not self.children:
+            old_leaves = frozenset(before.leaves()) if before is not None else ()
+            yield from (leaf for leaf in self._leaves.values() if leaf not in old_leaves)
 
     def leaves(self) -> Iterator[str]:
         """The names of all leaves below it."""
-        for each in self.inside.values():
+        for each in self.children.values():
             yield from each.leaves()
-        if not self.inside:
+        if not self.children:
             yield from self._leaves.values()
 
 

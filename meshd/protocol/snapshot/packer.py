@@ -54,7 +54,7 @@ class _Summary:
 
     addresses: Mapping[str, str] = attrs.field(factory=dict)
     """The virtual address of each host; "" if it needs none."""
-    like: Mapping[str, tuple[Cluster, ...]] = attrs.field(factory=dict)
+    by_prefix: Mapping[str, tuple[Cluster, ...]] = attrs.field(factory=dict)
     """For each beginning of a name, one cluster of each of the first services."""
 
     def extended(self, clusters: Sequence[Cluster]) -> _Summary | None:
@@ -63,20 +63,20 @@ class _Summary:
         if any(map(self.addresses.__contains__, addresses)):
             return None
         # Several new hosts may have displaced each other.
-        if (
-            allocated
-            and self.addresses
-            and (len(allocated) > 1 or next(iter(allocated.values())) in self.addresses.values())
+        if self.addresses and (
+            len(allocated) > 1 or any(each in self.addresses.values() for each in allocated.values())
         ):
             return None
         candidates: dict[str, list[Cluster]] = defaultdict(list)
         for each in filter(is_service, clusters):
-            for prefix in {each.service_name[:length] for length in range(1 if each.external else packs.PREFIX + 1)}:
+            longest = 0 if each.external else packs.PREFIX_LENGTH
+            for prefix in {each.service_name[:length] for length in range(longest + 1)}:
                 candidates[prefix].append(each)
-        like = {
-            prefix: _first_services(prefix, (*self.like.get(prefix, ()), *new)) for prefix, new in candidates.items()
+        by_prefix = {
+            prefix: _first_services(prefix, (*self.by_prefix.get(prefix, ()), *new))
+            for prefix, new in candidates.items()
         }
-        return _Summary({**self.addresses, **addresses, **allocated}, {**self.like, **like})
+        return _Summary({**self.addresses, **addresses, **allocated}, {**self.by_prefix, **by_prefix})
 
 
 def _first_services(prefix: str, clusters: Iterable[Cluster]) -> tuple[Cluster, ...]:
@@ -124,7 +124,7 @@ class PackedHalf(SnapshotHalf):
 
 
 class Packer:
-    """Packs the shared halves of all sidecars. Its owner turns the memo."""
+    """Packs the shared halves of all sidecars. The owner of the memo removes its unused results."""
 
     def __init__(self, memo: EncodeMemo, min_clusters: int = MIN_PACKED_CLUSTERS) -> None:
         self._memo = memo
@@ -159,20 +159,20 @@ def _differences(before: Sequence[T], after: Sequence[T], name: Callable[[T], Ha
         before, after = [old for old, _ in pairs], [new for _, new in pairs]
     else:
         before, after = difference(before, after)
-    gone, added = {name(each): each for each in before}, []
+    removed, added = {name(each): each for each in before}, []
     for each in after:
-        old = gone.get(name(each))
+        old = removed.get(name(each))
         if old is each or old == each:
-            del gone[name(each)]
+            del removed[name(each)]
         else:
             added.append(each)
-    return list(gone.values()), added
+    return list(removed.values()), added
 
 
 def _pairs(before: Sequence[T], after: Sequence[T]) -> Iterator[tuple[T | None, T | None]]:
     """The old and the new version of each changed value with a name."""
-    gone, added = _differences(before, after, _NAME)
-    old = {_NAME(each): each for each in gone}
+    removed, added = _differences(before, after, _NAME)
+    old = {_NAME(each): each for each in removed}
     for each in added:
         yield old.pop(_NAME(each), None), each
     yield from ((each, None) for each in old.values())
@@ -214,10 +214,12 @@ class _Change:
         before, old = self._before, self._before.whole
         summary = self._change_clusters(whole.clusters)
         workloads = self._change_endpoints(whole.endpoints)
-        for was, table in _pairs(old.route_tables, whole.route_tables):
-            gone, added = _differences(was.virtual_hosts if was else (), table.virtual_hosts if table else (), _NAME)
-            self._replace(self._table(was, gone), self._table(table, added))
-            self._filtered += sum(map(_has_filters, added)) - sum(map(_has_filters, gone))
+        for previous, table in _pairs(old.route_tables, whole.route_tables):
+            removed, added = _differences(
+                previous.virtual_hosts if previous else (), table.virtual_hosts if table else (), _NAME
+            )
+            self._replace(self._table(previous, removed), self._table(table, added))
+            self._filtered += sum(map(_has_filters, added)) - sum(map(_has_filters, removed))
         listeners = self._change_listeners(whole.listeners)
         mark = self._entries(packs.FILTERS, value=True, names=("",))
         self._replace(mark if before.filtered else (), mark if self._filtered else ())
@@ -233,13 +235,13 @@ class _Change:
         return Packed(whole, rest, tuple(places), workloads, summary, self._filtered)
 
     def _replace(self, old: Iterable[Entry], new: Iterable[Entry]) -> None:
-        gone = set(old)
+        removed = set(old)
         for entry in set(new):
-            if entry in gone:
-                gone.remove(entry)
+            if entry in removed:
+                removed.remove(entry)
             else:
                 self._added[entry[0]].append(entry[1])
-        for place, line in gone:
+        for place, line in removed:
             self._removed[place].append(line)
 
     def _rewrite(self, pack: Pack | None, removed: list[bytes], added: list[bytes]) -> Pack | None:
@@ -265,16 +267,19 @@ class _Change:
     # Clusters and endpoints.
 
     def _change_clusters(self, clusters: tuple[Cluster, ...]) -> _Summary:
-        gone, added = _differences(self._before.whole.clusters, clusters, _NAME)
-        self._replace(self._clusters(gone), self._clusters(added))
-        before, old, new = self._before.summary, _signatures(gone), _signatures(added)
+        removed, added = _differences(self._before.whole.clusters, clusters, _NAME)
+        self._replace(self._clusters(removed), self._clusters(added))
+        before, old, new = self._before.summary, _signatures(removed), _signatures(added)
         if old == new:
             return before
-        names = set(map(_NAME, gone))
+        names = set(map(_NAME, removed))
         after = before.extended([each for each in added if each.name not in names]) if old <= new else None
         after = after or _Summary().extended(clusters)
         assert after is not None
-        hosts, prefixes = changed_keys(before.addresses, after.addresses), changed_keys(before.like, after.like)
+        hosts, prefixes = (
+            changed_keys(before.addresses, after.addresses),
+            changed_keys(before.by_prefix, after.by_prefix),
+        )
         self._replace(self._summary(before, hosts, prefixes), self._summary(after, hosts, prefixes))
         return after
 
@@ -292,14 +297,14 @@ class _Change:
                 yield from self._entries(packs.ADDRESS, address, (host,))
                 yield from self._entries(packs.OWNER, host, (address,))
         for prefix in prefixes:
-            for each in summary.like.get(prefix, ()):
+            for each in summary.by_prefix.get(prefix, ()):
                 yield from self._entries(packs.LIKE, each.name, (prefix,))
 
     def _change_endpoints(self, groups: tuple[EndpointGroup, ...]) -> Workloads:
-        gone, added = _differences(self._before.whole.endpoints, groups, attrgetter("cluster"))
-        self._replace(self._groups(gone), self._groups(added))
+        removed, added = _differences(self._before.whole.endpoints, groups, attrgetter("cluster"))
+        self._replace(self._groups(removed), self._groups(added))
         counts = Counter(endpoint.peer for group in added for endpoint in group.endpoints)
-        counts.subtract(endpoint.peer for group in gone for endpoint in group.endpoints)
+        counts.subtract(endpoint.peer for group in removed for endpoint in group.endpoints)
         before, changed = self._before.workloads, dict[str, Counter[Peer]]()
         for peer, count in counts.items():
             if count and (identity := peer.principal.removeprefix("spiffe://")):
@@ -309,9 +314,9 @@ class _Change:
                 if not changed[identity][peer]:
                     del changed[identity][peer]
         for identity, peers in changed.items():
-            was = before.get(identity, Counter())
-            if was.keys() != peers.keys():
-                self._replace(self._identity(identity, was), self._identity(identity, peers))
+            previous = before.get(identity, Counter())
+            if previous.keys() != peers.keys():
+                self._replace(self._identity(identity, previous), self._identity(identity, peers))
         return SortedMap.of(before).updated({name: peers or None for name, peers in changed.items()})
 
     def _groups(self, groups: Iterable[EndpointGroup]) -> Iterator[Entry]:
@@ -344,13 +349,15 @@ class _Change:
         """Returns the listeners that are not in packs."""
         rest = self._before.rest.listeners
         for old, new in _pairs(self._before.whole.listeners, listeners):
-            was, now = (each if each is not None and _is_packed(each) else None for each in (old, new))
-            gone, added = _differences(was.chains if was else (), now.chains if now else (), attrgetter("match"))
-            self._replace(self._listener(was, gone), self._listener(now, added))
-            self._filtered += _has_filters(now) - _has_filters(was)
-            if old is not None and was is None:
+            previous, current = (each if each is not None and _is_packed(each) else None for each in (old, new))
+            removed, added = _differences(
+                previous.chains if previous else (), current.chains if current else (), attrgetter("match")
+            )
+            self._replace(self._listener(previous, removed), self._listener(current, added))
+            self._filtered += _has_filters(current) - _has_filters(previous)
+            if old is not None and previous is None:
                 rest = tuple(each for each in rest if each.name != old.name)
-            if new is not None and now is None:
+            if new is not None and current is None:
                 rest = (*rest, new)
         return rest if rest is self._before.rest.listeners else tuple(sorted(rest, key=_NAME))
 
@@ -368,7 +375,7 @@ class _Change:
             destinations = (packs.destination_key(name) for name, _ in chain.tcp.clusters)
             yield from self._entries(packs.CHAIN, chain, (*chain.match.server_names, *destinations), listener.name)
         for chain in rest.every_chain:
-            if chain.name.startswith("outbound|") and chain.tcp not in (None, TcpProxy(((chain.name, 1),))):
+            if chain.name.startswith("outbound|") and chain.tcp not in (None, TcpProxy.to(chain.name)):
                 yield from self._entries(packs.RULE, (listener.name, chain), (chain.name,))
 
 

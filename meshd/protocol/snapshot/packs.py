@@ -1,6 +1,6 @@
 """The format of packs, which contain the services of a large mesh for sidecars that read only what they use. Pure.
 
-* An *entry* is one line: a key, a tab, and a value in JSON. The key is a ``EntryType`` and one or more names. Several entries
+* An *entry* is one line: a key, a tab, and a value in JSON. The key is an ``EntryType`` and one or more names. Several entries
   may have the same key.
 * A *pack* has the sorted entries whose keys have the same ``place``. The SHA-256 of these lines is its name. It is sent
   and stored in zlib's format. Versions of zlib compress differently, so the name does not depend on the result.
@@ -38,9 +38,9 @@ MAX_WILDCARD_LABELS: Final = 16
 """The labels of a wildcard that has a key of its own. This limits the searches that one name of a client causes."""
 OTHER_DOMAINS: Final = "*"
 """The key of all other wildcards. It is searched for every host."""
-PREFIX: Final = 3
+PREFIX_LENGTH: Final = 3
 """The number of first letters that similar services have in common."""
-LENGTH: Final = 4
+LENGTH_BYTES: Final = 4
 """The bytes of the number before each pack in a message."""
 
 
@@ -173,14 +173,14 @@ def digest_of(compressed: bytes) -> str:
 
 def join_packs(packs: Iterable[bytes]) -> bytes:
     """Compressed packs as one message. Each one follows its length."""
-    return b"".join(piece for pack in packs for piece in (len(pack).to_bytes(LENGTH), pack))
+    return b"".join(piece for pack in packs for piece in (len(pack).to_bytes(LENGTH_BYTES), pack))
 
 
 def split_packs(message: bytes) -> Iterator[bytes]:
     """The compressed packs of a message. The caller checks each one."""
     offset = 0
     while offset < len(message):
-        start = offset + LENGTH
+        start = offset + LENGTH_BYTES
         offset = start + int.from_bytes(message[offset:start])
         yield message[start:offset]
 

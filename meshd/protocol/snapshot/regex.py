@@ -36,10 +36,10 @@ def full_match(pattern: str) -> Callable[[bytes], object]:
     compiled = _compile(pattern, captures=False)
     if compiled.programsize > _LARGE_PROGRAM:
         return compiled.fullmatch  # type: ignore[no-any-return]
-    chosen = re2.Set.FullMatchSet(_options(captures=False))
-    chosen.Add(encoded)
-    chosen.Compile()
-    return chosen.Match  # type: ignore[no-any-return]
+    pattern_set = re2.Set.FullMatchSet(_options(captures=False))
+    pattern_set.Add(encoded)
+    pattern_set.Compile()
+    return pattern_set.Match  # type: ignore[no-any-return]
 
 
 def search(pattern: str) -> Callable[[bytes], object]:

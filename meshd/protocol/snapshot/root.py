@@ -256,15 +256,14 @@ class Snapshot:
     packs: tuple[tuple[str, tuple[str, ...]], ...] = ()
     """For a sidecar in a large mesh: numbered lists of the packs that contain the services (``packs.py``). The other
     collections then have only the rest."""
+    envoy: EnvoyPatches | None = None
+    """Only a proxy that runs Envoy gets the patches. Others get their translations, or refusals."""
 
     def drain_timeout(self, default: float, *, stopping: bool) -> float:
         """Seconds for running exchanges, when the proxy stops or when a listener or the process is replaced."""
         process = self.process or ProcessSettings()
         configured = process.termination_drain if stopping else process.drain
         return default if configured is None else configured
-
-    envoy: EnvoyPatches | None = None
-    """Only a proxy that runs Envoy gets them, instead of their translations and closures."""
 
     @property
     def served_certificates(self) -> tuple[str, ...]:

@@ -30,20 +30,20 @@ def zone_shares(zones: Zones, hosts: Mapping[str, int]) -> Mapping[str, int] | N
         Shares by locality; None if localities must be ignored.
     """
     callers = dict(zones.callers)
-    every, healthy = sum(callers.values()), sum(hosts.values())
-    if len(hosts) < 2 or len(callers) < 2 or not callers.get(zones.here) or healthy < max(1, zones.min_size):
+    caller_count, host_count = sum(callers.values()), sum(hosts.values())
+    if len(hosts) < 2 or len(callers) < 2 or not callers.get(zones.here) or host_count < max(1, zones.min_size):
         return None
-    calling = {zone: TOTAL_SHARES * callers.get(zone, 0) // every for zone in hosts}
-    serving = {zone: TOTAL_SHARES * count // healthy for zone, count in hosts.items()}
+    calling = {zone: TOTAL_SHARES * callers.get(zone, 0) // caller_count for zone in hosts}
+    serving = {zone: TOTAL_SHARES * count // host_count for zone, count in hosts.items()}
     local_capacity, needed = serving.get(zones.here, 0), calling.get(zones.here, 0)
     if local_capacity and local_capacity >= needed:
         return {zones.here: 1}
-    stay = TOTAL_SHARES * local_capacity // needed if needed else 0
-    room = {zone: max(0, serving[zone] - calling[zone]) for zone in hosts if zone != zones.here}
-    if not any(room.values()):
+    local_share = TOTAL_SHARES * local_capacity // needed if needed else 0
+    spare_capacity = {zone: max(0, serving[zone] - calling[zone]) for zone in hosts if zone != zones.here}
+    if not any(spare_capacity.values()):
         # After rounding, no locality may have free capacity.
-        room = dict.fromkeys(hosts, 1)
-    spare = sum(room.values())
-    shares = {zone: (TOTAL_SHARES - stay) * share for zone, share in room.items()}
-    shares[zones.here] = shares.get(zones.here, 0) + stay * spare
+        spare_capacity = dict.fromkeys(hosts, 1)
+    spare = sum(spare_capacity.values())
+    shares = {zone: (TOTAL_SHARES - local_share) * share for zone, share in spare_capacity.items()}
+    shares[zones.here] = shares.get(zones.here, 0) + local_share * spare
     return {zone: share for zone, share in shares.items() if share}

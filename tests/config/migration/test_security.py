@@ -95,6 +95,8 @@ async def test_authentication(mesh: Mesh) -> None:
     [
         ("methods: [GET]", "methods: [GET], grpc: yes", "does not support grpc"),
         ("name: viewer}", "name: nobody}", "its role does not exist"),
+        ("{kind: ServiceRole, name: viewer}", "viewer", "its role does not exist"),
+        ("{namespaces: [default]}", "[default]", "does not match the definition"),
         ('"*"', '"rev*"', "by a pattern"),
         ("subjects: [{user", "subjects: [7, {user", "does not match the definition"),
     ],

@@ -56,6 +56,7 @@ from meshd.errors import ConfigError
 from meshd.policy.headers.edits import check_operations
 from meshd.protocol.snapshot.filters import Cors, Fault, FaultAbort, FaultDelay, FilterSpec
 from meshd.protocol.snapshot.matches import HeaderOperations, MatchKind, Percent, StringMatch
+from meshd.protocol.snapshot.names import is_editable_header
 from meshd.protocol.snapshot.route import (
     DirectResponse,
     Forward,
@@ -93,7 +94,7 @@ def _operations(operations: ApiOperations | None) -> HeaderOperations:
     if operations is None:
         return HeaderOperations()
     return HeaderOperations(
-        remove=tuple(name.lower() for name in operations.remove if _is_editable(name)),
+        remove=tuple(name.lower() for name in operations.remove if is_editable_header(name)),
         set=_pairs(operations.set.items()),
         add=_pairs(operations.add.items()),
     )
@@ -102,7 +103,9 @@ def _operations(operations: ApiOperations | None) -> HeaderOperations:
 def _pairs(items: Iterable[tuple[str, str]]) -> tuple[tuple[str, str], ...]:
     return tuple(
         sorted(
-            (name.lower(), value) for name, value in items if _is_editable(name) and _is_supported_value(name, value)
+            (name.lower(), value)
+            for name, value in items
+            if is_editable_header(name) and _is_supported_value(name, value)
         )
     )
 
@@ -119,11 +122,6 @@ def _is_supported_value(name: str, value: str) -> bool:
     except ConfigError:
         return False
     return True
-
-
-def _is_editable(name: str) -> bool:
-    """Whether a route can change this header. It cannot change the request line, and ``set`` of Host is a rewrite."""
-    return not name.startswith(":") and name.lower() != "host"
 
 
 def _host_rewrite(operations: ApiOperations | None) -> str:
