@@ -190,12 +190,7 @@ def _equality(node: Call, *, wanted: bool) -> Clauses:
     if isinstance(right, Constant) and right.type is ValueType.BOOL and not attribute_of(left):
         return _clauses(left, wanted=wanted is right.value)
     if value == "":
-        return _compared(
-            left,
-            lambda name: Condition(name, Comparison.PRESENT, holds=False),
-            lambda text: text == "",
-            wanted=wanted,
-        )
+        return _compared(left, lambda name: ~Condition(name, Comparison.PRESENT), lambda text: not text, wanted=wanted)
     return _compared(
         left, lambda name: Condition(name, Comparison.EQUAL, (value,)), lambda text: text == value, wanted=wanted
     )

@@ -354,11 +354,7 @@ class RuleConverter:
 def _is_inbound(clause: Clause) -> bool:
     """Whether it can be true at the server, where meshd applies the rules."""
     kinds = [condition for condition in clause if condition.attribute == "context.reporter.kind"]
-    return all(
-        ("inbound" in condition.values) is condition.holds
-        for condition in kinds
-        if condition.comparison is Comparison.EQUAL
-    )
+    return all(("inbound" in each.values) is each.holds for each in kinds if each.comparison is Comparison.EQUAL)
 
 
 def _is_gateway(selection: SelectedWorkloads) -> bool:

@@ -324,10 +324,8 @@ class Loader:
     def _load_known(
         self, kind: Kind, api_version: str, value: dict[str, Any], marks: Positions, origin: Origin
     ) -> LoadResult:
-        problems: list[Problem] = []
         metadata, found = self._converter.structure(value.get("metadata"), Metadata, ("metadata",))
-        problems += found
-        problems += _metadata_problems(kind, metadata)
+        problems = [*found, *_metadata_problems(kind, metadata)]
         key = key_of(kind, value, self.namespace)
         body, path = body_of(kind, value)
         problems += self._unknown_top_fields(kind, value)
@@ -384,10 +382,8 @@ class Loader:
         """Errors for fields beside ``metadata`` that do not belong to the kind."""
         if not kind.in_spec:
             return
-        for name in value:
-            if name not in ENVELOPE and name != "spec":
-                known = {*ENVELOPE, "spec"}
-                yield unknown_field((name,), name, known)
+        known = {*ENVELOPE, "spec"}
+        yield from (unknown_field((name,), name, known) for name in value if name not in known)
 
     def _kinds_in(self, group: str) -> set[str]:
         """The names that a misspelt kind of this group may mean."""

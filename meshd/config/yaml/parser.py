@@ -266,11 +266,11 @@ def parse(source: bytes | str, limits: Limits = DEFAULT_LIMITS, lines_before: in
     """Read all documents of a text. Empty documents are skipped. ``lines_before``: in the file, if the text is a part."""
     size = len(source)
     if size > limits.max_bytes:
-        return _error_result(too_large_error(size, limits.max_bytes))
+        return ParseResult(problems=(too_large_error(size, limits.max_bytes),))
     try:
         text = read_text(source)
     except NotText as error:
-        return _error_result(SyntaxProblem(*error.position, error.message, error.hint))
+        return ParseResult(problems=(SyntaxProblem(*error.position, error.message, error.hint),))
     trees: list[Tree] = []
     problems: list[SyntaxProblem] = []
     has_template = False
@@ -300,10 +300,6 @@ def too_large_error(size: int, limit: int) -> SyntaxProblem:
     return SyntaxProblem(1, 1, f"the file has {size} bytes, but the limit is {limit}", "split it into several files")
 
 
-def _error_result(problem: SyntaxProblem) -> ParseResult:
-    return ParseResult((), (problem,))
-
-
 def _read_list(text: str, first_line: int, limits: Limits, scalars: _Scalars) -> tuple[Tree] | None:
     """A document with many objects, read one by one; None if it is another document, or must be read as a whole.
 
@@ -328,11 +324,9 @@ def _read_list(text: str, first_line: int, limits: Limits, scalars: _Scalars) ->
     except _InvalidDocument:
         _raise_first_error(split_list.shortened(len(items)), first_line, limits)
         return None
-    return (
-        None
-        if nodes > limits.nodes_of(text)
-        else _join_fields([*before, _items_field(split_list, first_line, items), *after])
-    )
+    if nodes > limits.nodes_of(text):
+        return None
+    return _join_fields([*before, _items_field(split_list, first_line, items), *after])
 
 
 def _raise_first_error(text: str, first_line: int, limits: Limits) -> None:

@@ -22,7 +22,7 @@ EJECTED_HEADER: Final = b"meshd-ejected"
 """An ``Ejections`` as JSON in ASCII; absent if no endpoint is ejected."""
 MAX_EJECTED_ENDPOINTS: Final = 32
 """The maximum number of endpoints in a report: about 5 KiB. The head of a request may have 60 KiB."""
-MAX_UNLISTED_ENDPOINTS: Final = 2**25
+MAX_UNLISTED_ENDPOINTS: Final = 31_536_000
 MAX_TEXT_LENGTH: Final = 512
 MAX_EJECTION_TIME: Final = 365 * 86400
 """The longest reported time in seconds; longer ejections are reported with this time."""

@@ -105,12 +105,14 @@ def decode(
         ConfigError: a part is missing, has the wrong digest, is too large, or contains an invalid value.
     """
     memo = memo or DecodeMemo()
-    top = _read_manifest(manifest, limits)
+    parsed_manifest = _read_manifest(manifest, limits)
     reader = TreeReader(get_part, limits, known=memo.listed.get)
-    found = {branch: _read_branch(branch, root, reader, memo) for branch, root in top.branches.items()}
-    snapshot = _assemble(top, digest(manifest), found, memo)
+    found = {branch: _read_branch(branch, root, reader, memo) for branch, root in parsed_manifest.branches.items()}
+    snapshot = _assemble(parsed_manifest, digest(manifest), found, memo)
     memo.listed, memo.branches = reader.listed, found
-    memo.ignored = tuple(sorted({*top.ignored, *(name for each in found.values() for name in each.ignored)}))
+    memo.ignored = tuple(
+        sorted({*parsed_manifest.ignored, *(name for each in found.values() for name in each.ignored)})
+    )
     return snapshot
 
 
@@ -229,7 +231,7 @@ def _read_manifest(manifest: bytes, limits: Limits) -> _Manifest:
 _EMPTY_BRANCH: Final = Branch("", {}, {}, (), frozenset())
 
 
-def _assemble(root: _Manifest, version: str, found: Mapping[str, Branch], memo: DecodeMemo) -> Snapshot:
+def _assemble(manifest: _Manifest, version: str, found: Mapping[str, Branch], memo: DecodeMemo) -> Snapshot:
     def every(branch: str) -> tuple[Any, ...]:
         return found.get(branch, _EMPTY_BRANCH).ordered
 
@@ -246,7 +248,7 @@ def _assemble(root: _Manifest, version: str, found: Mapping[str, Branch], memo: 
         endpoints=every("endpoints"),
         telemetry=next(iter(every("telemetry")), Telemetry()),
         secrets=every("secrets"),
-        trust_domain=root.trust_domain,
+        trust_domain=manifest.trust_domain,
         envoy=next(iter(every("envoy")), None),
         probe=next(iter(every("probe")), None),
         process=next(iter(every("process")), None),

@@ -108,9 +108,8 @@ class Node:
         found = self._joined.get(added)
         if found is None:
             # A node may exist for a long time, while proxies start and stop.
-            found = put_or_reset(
-                self._joined, added, self._join(dict(added)) if added else (self, {}), MAX_CACHED_JOINS
-            )
+            found = self._join(dict(added)) if added else (self, {})
+            put_or_reset(self._joined, added, found, MAX_CACHED_JOINS)
         return found
 
     def _join(self, added: dict[str, str]) -> tuple[Node, dict[str, bytes]]:

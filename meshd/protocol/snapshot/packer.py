@@ -63,9 +63,8 @@ class _Summary:
         if any(map(self.addresses.__contains__, addresses)):
             return None
         # Several new hosts may have displaced each other.
-        if self.addresses and (
-            len(allocated) > 1 or any(each in self.addresses.values() for each in allocated.values())
-        ):
+        taken = self.addresses.values()
+        if taken and (len(allocated) > 1 or any(each in taken for each in allocated.values())):
             return None
         candidates: dict[str, list[Cluster]] = defaultdict(list)
         for each in filter(is_service, clusters):
@@ -215,9 +214,8 @@ class _Change:
         summary = self._change_clusters(whole.clusters)
         workloads = self._change_endpoints(whole.endpoints)
         for previous, table in _pairs(old.route_tables, whole.route_tables):
-            removed, added = _differences(
-                previous.virtual_hosts if previous else (), table.virtual_hosts if table else (), _NAME
-            )
+            old_hosts, hosts = (each.virtual_hosts if each else () for each in (previous, table))
+            removed, added = _differences(old_hosts, hosts, _NAME)
             self._replace(self._table(previous, removed), self._table(table, added))
             self._filtered += sum(map(_has_filters, added)) - sum(map(_has_filters, removed))
         listeners = self._change_listeners(whole.listeners)
@@ -276,10 +274,8 @@ class _Change:
         after = before.extended([each for each in added if each.name not in names]) if old <= new else None
         after = after or _Summary().extended(clusters)
         assert after is not None
-        hosts, prefixes = (
-            changed_keys(before.addresses, after.addresses),
-            changed_keys(before.by_prefix, after.by_prefix),
-        )
+        hosts = changed_keys(before.addresses, after.addresses)
+        prefixes = changed_keys(before.by_prefix, after.by_prefix)
         self._replace(self._summary(before, hosts, prefixes), self._summary(after, hosts, prefixes))
         return after
 
@@ -350,9 +346,8 @@ class _Change:
         rest = self._before.rest.listeners
         for old, new in _pairs(self._before.whole.listeners, listeners):
             previous, current = (each if each is not None and _is_packed(each) else None for each in (old, new))
-            removed, added = _differences(
-                previous.chains if previous else (), current.chains if current else (), attrgetter("match")
-            )
+            old_chains, chains = (each.chains if each else () for each in (previous, current))
+            removed, added = _differences(old_chains, chains, attrgetter("match"))
             self._replace(self._listener(previous, removed), self._listener(current, added))
             self._filtered += _has_filters(current) - _has_filters(previous)
             if old is not None and previous is None:
