@@ -209,7 +209,8 @@ class SharedCounts(trio.abc.Instrument):
         self._local_row = rows.pop(place.index)
         self._others = rows
         self._slots: Mapping[str, int] = {}
-        self._taken: dict[str, int | None] = {}
+        self._cluster_slots: dict[str, int | None] = {}
+        """The first slot of each cluster, assigned or taken. A cache, because each request needs it."""
         self._watched: Mapping[str, Upstream] = {}
         self._watched_count = 0
         self._engine: Engine | None = None
@@ -228,11 +229,9 @@ class SharedCounts(trio.abc.Instrument):
         return self._sum_of_others(slot + THRESHOLDS.index(threshold)) if slot is not None else 0
 
     def _cluster_slot(self, cluster: str) -> int | None:
-        if slot := self._slots.get(f"cluster {cluster}"):
-            return slot
-        if cluster not in self._taken:
-            self._taken[cluster] = self._take(cluster)
-        return self._taken[cluster]
+        if cluster not in self._cluster_slots:
+            self._cluster_slots[cluster] = self._slots.get(f"cluster {cluster}") or self._take(cluster)
+        return self._cluster_slots[cluster]
 
     def _take(self, cluster: str) -> int | None:
         """The slot that the first worker with this cluster has taken. It is never freed, because others may use it."""
@@ -251,6 +250,8 @@ class SharedCounts(trio.abc.Instrument):
 
     def watch(self, engine: Engine, slots: Mapping[str, int]) -> None:
         """Write the counters of the engine's current listeners and clusters from now on."""
+        if slots != self._slots:
+            self._cluster_slots.clear()
         self._engine, self._slots = engine, slots
         self._acceptors = tuple(
             (slots[name], each) for each in engine.acceptors if (name := f"listener {each.name}") in slots
