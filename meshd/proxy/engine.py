@@ -83,7 +83,7 @@ class Engine:
         self.deps = deps
         counters = ProxyCounters(deps.registry)
         counters.follow_pipes(deps.pipes)
-        self._request_ids = RequestIds(deps.rng)
+        self._request_ids = RequestIds(deps.rng.getrandbits)
         # These parts contain the state. The engine itself only stores whether it drains.
         self._active = ActiveConfiguration(counters)
         self._admission = ConnectionLimits(

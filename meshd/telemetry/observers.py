@@ -48,13 +48,13 @@ class Backlog:
     """The unprocessed exchanges of one proxy. Its ``run`` is in the engine's nursery.
 
     Args:
-        expect: Called when the first exchange waits again, so that its readers know about it.
+        on_first: Called when the first exchange waits again, so that its readers know about it.
     """
 
-    __slots__ = ("_exchanges", "_expect", "_full", "_read", "_wait_scope")
+    __slots__ = ("_exchanges", "_full", "_on_first", "_read", "_wait_scope")
 
-    def __init__(self, expect: Callable[[], None] = lambda: None) -> None:
-        self._expect = expect
+    def __init__(self, on_first: Callable[[], None] = lambda: None) -> None:
+        self._on_first = on_first
         self._exchanges: list[Exchange] = []
         self._read: ReadBatch | None = None
         self._full = trio.Event()
@@ -73,7 +73,7 @@ class Backlog:
                 # Nothing waits, or only exchanges of another configuration.
                 self.catch_up()
                 self._read = read
-                self._expect()
+                self._on_first()
             append(exchange)
             if not len(exchanges) % BATCH or exchange.trace is not None:
                 self._schedule()

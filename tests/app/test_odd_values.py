@@ -70,7 +70,7 @@ def missed_mistakes(configuration, scope, deps, tried):
             mesh = mesh_builder.build(filter(None, (*valid[:at], document, *valid[at + 1 :])))
             snapshot = compile_snapshot(mesh, scope, flow)
             try:
-                compile_config(snapshot, deps, RequestIds(deps.rng), FilterStateStore().claim())
+                compile_config(snapshot, deps, RequestIds(deps.rng.getrandbits), FilterStateStore().claim())
             except ConfigError as error:
                 yield f"{'.'.join(path)} = {odd!r}: {error}"
 

@@ -49,6 +49,7 @@ from meshd.proxy.agent.client import (
     ControlPlaneConnectionStatus,
     ControlPlaneRequest,
     Unreachable,
+    requested_delay,
 )
 from meshd.proxy.agent.enrolment import trust_of, with_trust_of
 from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
@@ -114,7 +115,7 @@ class NodeKeys:
             bundles |= {
                 name: TrustBundle.of(name, roots) for name, roots in read_federated_roots(identity.foreign_pem).items()
             }
-        identities = {name: self._trusted(each) for name, each in self._valid_identities(local_bundle).items()}
+        identities = {name: self._with_node_trust(each) for name, each in self._valid_identities(local_bundle).items()}
         lost_root = before is not None and not set(split_pem(before.bundle_pem)) <= set(local_bundle.roots)
         for name in self.snapshot.identities.keys() - (() if lost_root else identities.keys()):
             # The certificate is replaced soon: after a change of the mesh, the end of a ban, or the removal of a root.
@@ -139,10 +140,10 @@ class NodeKeys:
             if each.spiffe_id not in banned.identities and int(each.serial, 16) not in banned.serials
         }
 
-    def set_entries(self, entries: tuple[Entry, ...], jwks: str, others: tuple[tuple[str, str], ...] = ()) -> None:
+    def set_entries(self, entries: tuple[Entry, ...], jwks: str, other_jwks: tuple[tuple[str, str], ...] = ()) -> None:
         """Use the entries that the control plane has sent for this machine.
 
-        ``others``: key sets of other trust domains.
+        ``other_jwks``: key sets of other trust domains.
         """
         snapshot = self.snapshot
         present = {entry.name: entry for entry in entries}
@@ -157,7 +158,7 @@ class NodeKeys:
             name: self._plans[name] if name in kept and _certificate_fields(entry) in before else _RenewalPlan()
             for name, entry in present.items()
         }
-        keys = {**dict(others), snapshot.trust_domain: jwks}
+        keys = {**dict(other_jwks), snapshot.trust_domain: jwks}
         self._replace(attrs.evolve(snapshot, has_entries=True, entries=entries, identities=kept, jwks=keys))
 
     def restore(self, entries: tuple[Entry, ...], identities: Mapping[str, Identity], jwks: str) -> None:
@@ -172,7 +173,7 @@ class NodeKeys:
             if not local_roots.isdisjoint(split_pem(roots))
         }
         valid = {
-            entry.name: self._trusted(found)
+            entry.name: self._with_node_trust(found)
             for entry in entries
             if (found := identities.get(entry.name)) is not None
             and found.not_after > now
@@ -191,12 +192,12 @@ class NodeKeys:
             nursery.start_soon(self._expire)
             while True:
                 now = self._deps.wall_clock()
-                if due := self._due(now)[:MAX_CERTIFICATE_BATCH]:
-                    await self._get(channel, due)
+                if due := self._due_entries(now)[:MAX_CERTIFICATE_BATCH]:
+                    await self._fetch_certificates(channel, due)
                 else:
                     await self._wait_until([plan.due for plan in self._plans.values()], now)
 
-    def _due(self, now: float) -> list[Entry]:
+    def _due_entries(self, now: float) -> list[Entry]:
         return [entry for entry in self.snapshot.entries if self._plans[entry.name].is_due(now)]
 
     async def _expire(self) -> NoReturn:
@@ -216,7 +217,7 @@ class NodeKeys:
         with clock_jumps.move_on_after(self._config.rotation.sleep(min(times, default=math.inf), now)):
             await self.wait_change(seen)
 
-    async def _get(self, channel: Channel, entries: list[Entry]) -> None:
+    async def _fetch_certificates(self, channel: Channel, entries: list[Entry]) -> None:
         try:
             async with self._deps.key_maker.session() as keys:
                 new_keys = [await keys.make() for _ in entries]
@@ -237,7 +238,7 @@ class NodeKeys:
             self._failures += 1
             self._contact.failed(FETCH_ACTIVITY, error, self._failures)
             # The same error would affect the other entries now.
-            for entry in self._due(self._deps.wall_clock()):
+            for entry in self._due_entries(self._deps.wall_clock()):
                 self._postpone(entry, error)
         else:
             self._failures = 0
@@ -277,7 +278,7 @@ class NodeKeys:
             raise IdentityError(
                 "the certificate is not valid at this time: compare the clocks of this machine and the control plane"
             )
-        return self._trusted(certificate.identity(response.chain, key.key_pem))
+        return self._with_node_trust(certificate.identity(response.chain, key.key_pem))
 
     def _store(self, identities: Mapping[Entry, Identity]) -> None:
         """Store all of them together, because the sockets' tasks handle each change."""
@@ -309,10 +310,10 @@ class NodeKeys:
         remaining = identity.not_after - now if identity is not None and identity.not_before <= now else 0.0
         pause = rotation.retry_after(plan.failures, remaining, self._deps.rng.random())
         plan.not_before = now
-        plan.due = now + max(pause, error.retry_after if isinstance(error, ControlError) else 0.0)
+        plan.due = now + max(pause, requested_delay(error))
         return plan.failures
 
-    def _trusted(self, identity: Identity) -> Identity:
+    def _with_node_trust(self, identity: Identity) -> Identity:
         """Return the identity with the roots and lists of the machine's own one."""
         node_identity = self._node_identity
         assert node_identity is not None, "the machine has its own certificate before it gets keys for workloads"
@@ -332,12 +333,13 @@ def _certificate_fields(entry: Entry) -> tuple[str, str, tuple[str, ...]]:
 MAX_CACHED_TOKENS = 4096
 """Maximum number of cached tokens. One needs about 700 bytes."""
 MIN_TOKEN_LIFETIME = 10.0
-"""The fewest remaining seconds of a token that is returned when there is no newer one."""
+"""The minimum remaining seconds of a token that is returned when there is no newer one."""
 
 TOKEN_RATE = Rate(10.0, 100.0)
 """The rate of new tokens. A program that requests many different audiences must not use up the limit of its machine."""
 
-_Key = tuple[str, str, tuple[str, ...]]
+_TokenKey = tuple[str, str, tuple[str, ...]]
+"""The name of an entry, its SPIFFE ID, and the sorted audiences."""
 
 
 class NodeTokens:
@@ -347,7 +349,7 @@ class NodeTokens:
         self._channel = channel
         self._wall_clock = wall_clock
         # The last used token is at the end. The lock exists because a channel sends one request at a time.
-        self._tokens: dict[_Key, JwtIdentity] = {}
+        self._tokens: dict[_TokenKey, JwtIdentity] = {}
         self._lock = trio.Lock()
         self._rate_limit = Buckets(TOKEN_RATE)
 
@@ -372,7 +374,7 @@ class NodeTokens:
         """Close the channel."""
         self._channel.close()
 
-    def _cached(self, key: _Key) -> JwtIdentity | None:
+    def _cached(self, key: _TokenKey) -> JwtIdentity | None:
         found = self._tokens.get(key)
         if found is None or abs(self._wall_clock() - found.issued_at) >= (found.expires_at - found.issued_at) / 2:
             return None
@@ -418,24 +420,24 @@ class NodeFile:
     def __init__(self, path: Path) -> None:
         self._path = path
         # A full disk causes only one log line.
-        self._works = True
+        self._is_writable = True
 
     def save(self, snapshot: KeyringSnapshot, version: str) -> None:
         """Write the keys. A failed write has no immediate effect."""
-        kept = SavedWorkloadSvids(
+        saved = SavedWorkloadSvids(
             version, snapshot.entries, tuple(snapshot.identities.items()), snapshot.jwks.get(snapshot.trust_domain, "")
         )
         try:
-            files.write(self._path, json.dumps(cached_codec(SavedWorkloadSvids).write(kept)).encode())
+            files.write(self._path, json.dumps(cached_codec(SavedWorkloadSvids).write(saved)).encode())
         except OSError as error:
-            if self._works:
+            if self._is_writable:
                 log.warning(
                     "the keys of workloads cannot be stored on disk",
                     extra={"file": str(self._path), "error": error.strerror},
                 )
-            self._works = False
+            self._is_writable = False
         else:
-            self._works = True
+            self._is_writable = True
 
     def load(self) -> SavedWorkloadSvids | None:
         """Read the file; None if there is no valid one."""

@@ -14,7 +14,7 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Callable
-from typing import Final, Protocol
+from typing import Final
 
 from meshd.net.abc import TlsInfo
 from meshd.net.address import Address, is_ip_literal
@@ -290,19 +290,11 @@ _UNIQUE_DIGITS: Final = 12
 """Number of hexadecimal digits that differ within a batch. The other digits are the same for the whole batch."""
 
 
-class RandomBits(Protocol):
-    """The part of ``random.Random`` that this module needs."""
-
-    def getrandbits(self, k: int, /) -> int:
-        """``k`` random bits."""
-        ...
-
-
 class RequestIds:
     """Creates random UUIDs for x-request-id, in batches."""
 
-    def __init__(self, rng: RandomBits) -> None:
-        self._rng = rng
+    def __init__(self, random_bits: Callable[[int], int]) -> None:
+        self._random_bits = random_bits
         self._ready: list[bytes] = []
 
     def take(self) -> bytes:
@@ -315,7 +307,7 @@ class RequestIds:
         # 48 random bits differ within a batch, and 74 are shared. One in 2**33 batches has two equal ids. The 48 bits
         # come first because samplers use the first digits of an id.
         size = _UNIQUE_DIGITS * _ID_BATCH_SIZE
-        digits = b"%0*x" % (size + 32, self._rng.getrandbits(4 * (size + 32)))
+        digits = b"%0*x" % (size + 32, self._random_bits(4 * (size + 32)))
         batch = digits[size:]
         rest = b"-4%b-%c%b-%b" % (batch[:3], b"89ab"[int(batch[3:4], 16) & 3], batch[4:7], batch[7:19])
         self._ready = [

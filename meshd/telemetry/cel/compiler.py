@@ -46,19 +46,19 @@ def _kind(value: Any) -> type:
     return float if found is int else found
 
 
-def find_member(within: Any, key: Any) -> Any:
+def find_member(container: Any, key: Any) -> Any:
     """A member of a map or a list; None if it does not exist."""
-    if isinstance(within, list):
-        return within[key] if type(key) is int and 0 <= key < len(within) else None
-    get = getattr(within, "get", None)
+    if isinstance(container, list):
+        return container[key] if type(key) is int and 0 <= key < len(container) else None
+    get = getattr(container, "get", None)
     if get is None or not isinstance(key, str):
         raise NoValue("only maps and lists have members")
     return get(key)
 
 
-def member(within: Any, key: Any) -> Any:
+def member(container: Any, key: Any) -> Any:
     """A member of a map or a list that must exist."""
-    value = find_member(within, key)
+    value = find_member(container, key)
     if value is None:
         raise NoValue(f"there is no member {key}")
     return value
@@ -68,10 +68,10 @@ def _equal(one: Any, other: Any) -> bool:
     return _kind(one) is _kind(other) and bool(one == other)
 
 
-def _contains(value: Any, within: Any) -> bool:
-    if isinstance(within, list):
-        return any(_equal(value, each) for each in within)
-    return find_member(within, value) is not None
+def _contains(value: Any, container: Any) -> bool:
+    if isinstance(container, list):
+        return any(_equal(value, each) for each in container)
+    return find_member(container, value) is not None
 
 
 _ORDERED: Final = (float, str, bytes, bool, datetime, timedelta)
@@ -271,10 +271,10 @@ class _Compiler:
             case "name" | "field":
                 return self._attribute(node)
             case "?:":
-                which, yes, no = map(self.run, node.parts)
-                return lambda subject: yes(subject) if require_boolean(which(subject)) else no(subject)
+                condition, if_true, if_false = map(self.run, node.parts)
+                return lambda subject: if_true(subject) if require_boolean(condition(subject)) else if_false(subject)
             case "&&" | "||":
-                return _compile_logical(tuple(map(self.run, node.parts)), by=node.kind == "||")
+                return _compile_logical(tuple(map(self.run, node.parts)), decided_by=node.kind == "||")
             case "call" | "method":
                 return self._compile_function(node)
             case "list":
@@ -333,9 +333,9 @@ class _Compiler:
             return lambda subject: read(subject) is not None
         if node.kind == "field" and _path(node.parts[0]) in self._groups:
             raise CelError(self._unknown(_path(node)))
-        within = self.run(node.parts[0])
+        container = self.run(node.parts[0])
         key = self.run(node.parts[1]) if node.kind == "[]" else lambda _: node.value
-        return _compile_call(lambda one, other: find_member(one, other) is not None, (within, key))
+        return _compile_call(lambda one, other: find_member(one, other) is not None, (container, key))
 
 
 def _path(node: Node) -> str:
@@ -356,7 +356,7 @@ def _compile_call(function: Callable[..., Any], parts: tuple[Run, ...]) -> Run:
     return lambda subject: reduce(function, [part(subject) for part in parts])
 
 
-def _compile_logical(parts: tuple[Run, ...], *, by: bool) -> Run:
+def _compile_logical(parts: tuple[Run, ...], *, decided_by: bool) -> Run:
     """``||`` (decided by True) or ``&&`` (by False).
 
     If one side decides the result, errors of the other side are ignored.
@@ -366,12 +366,12 @@ def _compile_logical(parts: tuple[Run, ...], *, by: bool) -> Run:
         failed: NoValue | None = None
         for part in parts:
             try:
-                if require_boolean(part(subject)) is by:
-                    return by
+                if require_boolean(part(subject)) is decided_by:
+                    return decided_by
             except NoValue as error:
                 failed = error
         if failed is not None:
             raise failed
-        return not by
+        return not decided_by
 
     return run

@@ -247,13 +247,13 @@ def otlp_batches(collector: LogCollector, node: Peer) -> MakeRequest:
     return lambda items: export_request(collector.cluster, collector.host, OTLP_METHOD, encode_batch(resource, items))
 
 
-def record_of(collector: LogCollector, body: Renderer, *, whole: bool) -> Renderer:
+def record_of(collector: LogCollector, body: Renderer, *, line_feed: bool) -> Renderer:
     """The function that creates the log record of an exchange.
 
     Args:
         collector: The settings with the attributes.
         body: Renders the log line.
-        whole: Whether the line feed belongs to the body.
+        line_feed: Whether the line feed belongs to the body.
 
     Raises:
         ConfigError: the format of an attribute is invalid.
@@ -266,7 +266,7 @@ def record_of(collector: LogCollector, body: Renderer, *, whole: bool) -> Render
         line = body(exchange, now, wall)
         parts = [
             fixed64(1, round((wall - now + exchange.started) * 1e6) * 1000),
-            field(5, field(1, line if whole else line[:-1])),
+            field(5, field(1, line if line_feed else line[:-1])),
             *[attribute(6, name, value(exchange, now, wall)) for name, value in attributes],
         ]
         headers = exchange.request.headers
@@ -299,7 +299,7 @@ def export_access_logs(collector: LogCollector, layout: str, context: ObserverCo
     node, otlp = context.telemetry.node, collector.form is LogForm.OTLP
     if otlp:
         render = compile_format(AccessLog(layout=layout))
-        encode, batches = record_of(collector, render, whole=not layout or layout.endswith("\n")), otlp_batches
+        encode, batches = record_of(collector, render, line_feed=not layout or layout.endswith("\n")), otlp_batches
     else:
         encode, batches = entry_of(collector, node), envoy_batches
     make = partial(Sender, batches(collector, node), collector.provider, context.registry, LOGS, otlp=otlp)

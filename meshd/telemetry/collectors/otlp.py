@@ -80,20 +80,20 @@ RETRYABLE_GRPC_CODES: Final = frozenset(
 RETRY_INFO: Final = b"google.rpc.RetryInfo"
 
 
-def pause_before_retry(answer: SubrequestResult, *, grpc: bool) -> float | None:
+def pause_before_retry(result: SubrequestResult, *, grpc: bool) -> float | None:
     """The seconds before the batch is sent again: 0.0 if the collector demands none.
 
     None if the collector has accepted the batch, or would reject it again.
     """
-    if answer.head is None:
+    if result.head is None:
         return 0.0
-    requested = retry_after(answer.head.headers)
+    requested = retry_after(result.head.headers)
     if not grpc:
-        return requested if answer.head.status in RETRYABLE_STATUSES else None
+        return requested if result.head.status in RETRYABLE_STATUSES else None
     try:
-        raise_for_grpc_status(answer.head.status, answer.trailers, answer.head.headers)
+        raise_for_grpc_status(result.head.status, result.trailers, result.head.headers)
     except CallFailed as error:
-        pause = next(filter(None, map(_retry_info, (answer.trailers, answer.head.headers))), 0.0)
+        pause = next(filter(None, map(_retry_info, (result.trailers, result.head.headers))), 0.0)
         if error.code in RETRYABLE_GRPC_CODES or (error.code is Code.RESOURCE_EXHAUSTED and pause):
             return max(pause, requested)
     return None
@@ -165,11 +165,11 @@ def count_rejected(result: SubrequestResult, sent: int, *, grpc: bool, otlp: boo
     return count if 0 <= count <= sent else sent, reason
 
 
-def read_rejection(answer: bytes) -> tuple[int, str]:
+def read_rejection(response: bytes) -> tuple[int, str]:
     """How many spans or logs the collector rejected by its response, and why.
 
     Raises:
         InvalidMessage: the response is invalid.
     """
-    partial = fields_of(b"".join(repeated_field(answer, 1)))
+    partial = fields_of(b"".join(repeated_field(response, 1)))
     return signed_field(partial, 1), bytes_field(partial, 2).decode("utf-8", "replace")

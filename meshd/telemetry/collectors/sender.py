@@ -95,14 +95,14 @@ class Sender:
         self._waiting: list[bytes] = []
         self._bytes = 0
         self._latest: Exchange | None = None
-        self._enough = trio.Event()
+        self._send_now = trio.Event()
         self._running = self._sending = self._finishing = False
         self._ended = trio.Event()
         self._unlogged, self._drop_reason, self._next_log = 0, "", 0.0
-        # Also: since when the collector fails (None: it works), the number of failures since then, and the time before
-        # which it wants no request.
         self._failing_since: float | None = None
-        self._failures, self._not_before = 0, 0.0
+        self._failures = 0
+        self._not_before = 0.0
+        """The earliest time of the next request to a failing collector."""
 
     def add_later(self, encode: Encode, exchange: Exchange, now: float, wall: float) -> None:
         """Send the result of ``encode`` for a finished exchange. It is encoded soon, together with others."""
@@ -115,7 +115,7 @@ class Sender:
                 # The task is busy, and unencoded exchanges need more memory than their encoded form.
                 self._encode()
             else:
-                self._enough.set()
+                self._send_now.set()
 
     def _encode(self) -> None:
         pending, self._pending = self._pending, []
@@ -139,13 +139,13 @@ class Sender:
         if not self._running:
             self._start(exchange)
         elif len(self._waiting) >= MAX_BATCH_ITEMS:
-            self._enough.set()
+            self._send_now.set()
 
     async def finish(self) -> None:
         """The proxy is ending: send everything immediately. Returns when all data is sent or lost."""
         self._finishing = True
         while self._running:
-            self._enough.set()
+            self._send_now.set()
             await self._ended.wait()
 
     def _start(self, exchange: Exchange) -> None:
@@ -157,8 +157,8 @@ class Sender:
             while self._pending or self._waiting:
                 with trio.move_on_after(MAX_BATCH_DELAY):
                     while len(self._waiting) < MAX_BATCH_ITEMS and not self._finishing:
-                        self._enough = trio.Event()
-                        await self._enough.wait()
+                        self._send_now = trio.Event()
+                        await self._send_now.wait()
                         self._encode()
                 self._encode()
                 if self._waiting:
@@ -201,7 +201,7 @@ class Sender:
         """Send a batch, and repeat it after temporary errors. Return the last response."""
         while True:
             await self._wait_until(self._not_before)
-            last = self._finishing
+            is_last_attempt = self._finishing
             exchange = self._latest
             assert exchange is not None
             result = await exchange.send_subrequest(attrs.evolve(subrequest, optional=True))
@@ -218,19 +218,19 @@ class Sender:
                     "a collector does not accept %s; they are sent again for a minute", self._signal.name, extra=fields
                 )
             self._failures += 1
-            late = now - self._failing_since >= RETRY_PERIOD
+            has_expired = now - self._failing_since >= RETRY_PERIOD
             # The fraction of the clock is different in each proxy, so they do not return at the same time.
-            usual = 0.0 if late else RETRY_BACKOFF.after(self._failures, now % 1)
-            self._not_before = now + max(usual, min(pause, MAX_RETRY_AFTER))
-            if late or last:
+            backoff_delay = 0.0 if has_expired else RETRY_BACKOFF.after(self._failures, now % 1)
+            self._not_before = now + max(backoff_delay, min(pause, MAX_RETRY_AFTER))
+            if has_expired or is_last_attempt:
                 return result
 
     async def _wait_until(self, time: float) -> None:
         """Wait, but not while the proxy is ending."""
         with trio.move_on_at(time):
             while not self._finishing and trio.current_time() < time:
-                self._enough = trio.Event()
-                await self._enough.wait()
+                self._send_now = trio.Event()
+                await self._send_now.wait()
 
     def _lose_by_bug(self, count: int) -> None:
         extra = {"provider": self._provider}

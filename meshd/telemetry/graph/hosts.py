@@ -32,9 +32,9 @@ MAX_HOSTS: Final = 20
 """Maximum number of hosts for one row of a report. The calls to all others stay together."""
 
 
-def is_nameless(seen: TrafficRow) -> bool:
+def is_nameless(row: TrafficRow) -> bool:
     """Whether a row is about calls to an unknown service."""
-    return seen.way != SERVER and not seen.workload and seen.service in NO_SERVICE
+    return row.way != SERVER and not row.workload and row.service in NO_SERVICE
 
 
 @attrs.define(eq=False)
@@ -42,54 +42,54 @@ class UnknownHosts:
     """Adds hosts to the reports of one proxy."""
 
     _recorder: Recorder
-    _used: int = attrs.field(default=0, init=False)
+    _last_entry_number: int = attrs.field(default=0, init=False)
 
     def name(self, reports: Sequence[PendingReport]) -> tuple[PendingReport, ...]:
         """Return the rows of a report, those about unknown services divided by host."""
         called: dict[tuple[str, bool], Counter[str]] = {}
-        newest = self._used
+        newest = self._last_entry_number
         for record in self._recorder.newest_first():
             entry = Entry(*record)
-            if entry.number <= self._used:
+            if entry.number <= self._last_entry_number:
                 break
             newest = max(newest, entry.number)
             if entry.connection.direction is Direction.OUTBOUND:
                 label, host = destination_of(entry)
                 if host:
                     called.setdefault((label, not entry.method), Counter())[host] += 1
-        self._used = newest
+        self._last_entry_number = newest
         return tuple(part for each in reports for part in _divide_reports(each, called))
 
 
 def _divide_reports(reports: PendingReport, called: dict[tuple[str, bool], Counter[str]]) -> Iterator[PendingReport]:
-    seen, done = reports
-    hosts = called.get((seen.service, seen.protocol == "tcp")) if is_nameless(seen) else None
+    row, confirm = reports
+    hosts = called.get((row.service, row.protocol == "tcp")) if is_nameless(row) else None
     if not hosts:
         yield reports
         return
-    for host, part in divide(seen, hosts):
-        yield attrs.evolve(part, service=host), done
+    for host, part in divide(row, hosts):
+        yield attrs.evolve(part, service=host), confirm
 
 
-def divide(seen: TrafficRow, hosts: Counter[str]) -> Iterator[tuple[str, TrafficRow]]:
+def divide(row: TrafficRow, hosts: Counter[str]) -> Iterator[tuple[str, TrafficRow]]:
     """Divide the calls of a row between hosts. The parts add up to the row."""
     busiest = hosts.most_common(MAX_HOSTS)
     total, before, begin = hosts.total(), 0, 0.0
     rest = total - sum(count for _, count in busiest)
-    for host, count in (*busiest, *(((seen.service, rest),) if rest else ())):
+    for host, count in (*busiest, *(((row.service, rest),) if rest else ())):
         before += count
         # Only whole requests can be divided. The other numbers follow them. A connection may send bytes for days.
-        end = int(seen.requests * before / total + 0.5) / seen.requests if seen.requests else before / total
+        end = int(row.requests * before / total + 0.5) / row.requests if row.requests else before / total
         if end > begin:
             yield (
                 host,
                 attrs.evolve(
-                    seen,
-                    requests=_part(seen.requests, begin, end),
-                    errors=_part(seen.errors, begin, end),
-                    refused=_part(seen.refused, begin, end),
-                    bytes=_part(seen.bytes, begin, end),
-                    counts=tuple(_part(each, begin, end) for each in seen.counts),
+                    row,
+                    requests=_part(row.requests, begin, end),
+                    errors=_part(row.errors, begin, end),
+                    refused=_part(row.refused, begin, end),
+                    bytes=_part(row.bytes, begin, end),
+                    counts=tuple(_part(each, begin, end) for each in row.counts),
                 ),
             )
         begin = end

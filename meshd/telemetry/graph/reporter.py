@@ -28,7 +28,7 @@ from meshd.protocol.messages.graph import (
 )
 from meshd.request.exchange import namespace_of
 from meshd.telemetry.metrics.labels import REQUEST_LABELS, TCP_LABELS, UNKNOWN
-from meshd.telemetry.metrics.prometheus import OVERFLOW, Counter, Histogram, NamedLabels, Registry
+from meshd.telemetry.metrics.prometheus import OVERFLOW, Counter, Histogram, Labels, Registry
 
 SERIES_PER_STEP: Final = 100
 """Number of series that are checked in one step."""
@@ -53,7 +53,6 @@ _METRICS: Final = (
 own labels."""
 
 
-Labels = tuple[str, ...] | NamedLabels
 Reported = dict[Counter | Histogram, tuple[int, ...]]
 """The values of series at the time of a report."""
 CallKey = tuple[str, str, str, str, str, str, bool]
@@ -107,13 +106,13 @@ class ServiceGraphReporter:
         for name, names, field in _METRICS:
             children: Mapping[Labels, Any] = families[name].children if name in families else {}
             for number, (labels, child) in enumerate(tuple(children.items())):
-                now = child.counts if field == "times" else (int(_total(child)),)
-                before = self._reported.get(child, (0,) * len(now))
-                if now != before:
+                current = child.counts if field == "times" else (int(_total(child)),)
+                before = self._reported.get(child, (0,) * len(current))
+                if current != before:
                     key, outcome = _classify(_known_labels(labels, names))
                     found = sums.setdefault(key, _Sum())
-                    found.add(field, tuple(map(sub, now, before)), outcome)
-                    found.values[child] = now
+                    found.add(field, tuple(map(sub, current, before)), outcome)
+                    found.values[child] = current
                 if number % SERIES_PER_STEP == SERIES_PER_STEP - 1:
                     yield ()
         yield tuple((found.to_row(key), partial(self._reported.update, found.values)) for key, found in sums.items())

@@ -69,7 +69,7 @@ class IstioLine:
         rendered, unchecked = list[Exchange](), list[bytes]()
         try:
             for exchange in exchanges:
-                unchecked.append(self._usual(exchange, epoch))
+                unchecked.append(self._render_fast(exchange, epoch))
                 rendered.append(exchange)
         finally:
             if b"".join(unchecked).translate(None, _SAFE_CHARACTERS) == _LINE_DELIMITERS * len(unchecked):
@@ -82,7 +82,7 @@ class IstioLine:
             is_usual = line.translate(None, _SAFE_CHARACTERS) == _LINE_DELIMITERS
             lines.append(line if is_usual else self._general(exchange, exchange.ended, epoch + exchange.ended))
 
-    def _usual(self, exchange: Exchange, epoch: float) -> bytes:
+    def _render_fast(self, exchange: Exchange, epoch: float) -> bytes:
         """The line of an exchange without escapes."""
         request, route, ended = exchange.request, exchange.route, exchange.ended
         if (
@@ -242,13 +242,13 @@ def _compile_text(form: str, unknown: str = "-") -> Renderer:
 def _finder(values: tuple[Value, ...]) -> Callable[[Exchange, float, float], Sequence[Scalar]]:
     """All values of a line, in order. Plain attributes are read in one call."""
     attributes = [value.path for value in values if isinstance(value, Attribute)]
-    others = tuple(value for value in values if not isinstance(value, Attribute))
+    computed = tuple(value for value in values if not isinstance(value, Attribute))
     if len(attributes) <= 1:
         return lambda exchange, now, wall: [value(exchange, now, wall) for value in values]
     read = attrgetter(*attributes)
     first, second = iter(range(len(attributes))), iter(range(len(attributes), len(values)))
     arrange = itemgetter(*[next(first if isinstance(value, Attribute) else second) for value in values])
-    return lambda exchange, now, wall: arrange([*read(exchange), *[value(exchange, now, wall) for value in others]])
+    return lambda exchange, now, wall: arrange([*read(exchange), *[value(exchange, now, wall) for value in computed]])
 
 
 def escape(value: str) -> str:

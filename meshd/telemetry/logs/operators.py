@@ -88,27 +88,6 @@ Factory = Callable[[str], Value]
 OPERATOR = re.compile(r"%(?:%|([A-Z][A-Z0-9_]*)(?:\((.*?)\))?(?::([0-9]+))?%)")
 """One operator with its name, argument and length, or ``%%``."""
 
-GRPC_STATUS_NAMES = (
-    ("OK", "OK"),
-    ("Canceled", "CANCELLED"),
-    ("Unknown", "UNKNOWN"),
-    ("InvalidArgument", "INVALID_ARGUMENT"),
-    ("DeadlineExceeded", "DEADLINE_EXCEEDED"),
-    ("NotFound", "NOT_FOUND"),
-    ("AlreadyExists", "ALREADY_EXISTS"),
-    ("PermissionDenied", "PERMISSION_DENIED"),
-    ("ResourceExhausted", "RESOURCE_EXHAUSTED"),
-    ("FailedPrecondition", "FAILED_PRECONDITION"),
-    ("Aborted", "ABORTED"),
-    ("OutOfRange", "OUT_OF_RANGE"),
-    ("Unimplemented", "UNIMPLEMENTED"),
-    ("Internal", "INTERNAL"),
-    ("Unavailable", "UNAVAILABLE"),
-    ("DataLoss", "DATA_LOSS"),
-    ("Unauthenticated", "UNAUTHENTICATED"),
-)
-"""(camel, snake) names by number (grpc/doc/statuscodes.md)."""
-
 
 def parse_format(text: str, operators: Mapping[str, Factory]) -> tuple[str | Value, ...]:
     """Split a format into literals and values.
@@ -301,16 +280,19 @@ def _grpc_status(argument: str) -> Value:
     form = argument or "CAMEL_STRING"
     if form not in {"CAMEL_STRING", "SNAKE_STRING", "NUMBER"}:
         raise ConfigError(f"%GRPC_STATUS({argument})% is not supported: expected CAMEL_STRING, SNAKE_STRING or NUMBER")
+    # Loaded here because the default format does not need it.
+    from meshd.net.grpc.wire import Code
+
+    names: dict[int, str] = {code: code.name for code in Code}
+    if form == "CAMEL_STRING":
+        names = {code: name.title().replace("_", "") for code, name in names.items()}
+        names |= {Code.OK: "OK", Code.CANCELLED: "Canceled"}
 
     def value(exchange: Exchange, _now: float, _wall: float) -> Scalar:
         number = exchange.grpc_status
         if number < 0:
             return None
-        if form == "NUMBER":
-            return number
-        if number >= len(GRPC_STATUS_NAMES):
-            return str(number)
-        return GRPC_STATUS_NAMES[number][form == "SNAKE_STRING"]
+        return number if form == "NUMBER" else names.get(number) or str(number)
 
     return value
 

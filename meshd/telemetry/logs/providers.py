@@ -24,7 +24,7 @@ class _Target:
 
     render: Renderer
     append_later: Callable[..., None]
-    holds: Run | None
+    condition: Run | None
     """The condition. None: all exchanges."""
     writer: LogWriter | None = None
     """The writer. None for a collector."""
@@ -46,8 +46,8 @@ def make_configured_log_observer(logs: BothAccessLogs, context: ObserverContext)
         readers = [_reader(side, wall_clock) for side in (client, server)]
 
         def read(exchanges: Iterator[Exchange], now: float) -> None:
-            for inbound, some in groupby(exchanges, is_server_side):
-                readers[inbound](some, now)
+            for inbound, group in groupby(exchanges, is_server_side):
+                readers[inbound](group, now)
 
         return Reader(read)
 
@@ -55,7 +55,7 @@ def make_configured_log_observer(logs: BothAccessLogs, context: ObserverContext)
     def observe(exchange: Exchange, now: float) -> None:
         wall = wall_clock()
         for target in server if is_server_side(exchange) else client:
-            if target.holds is None or _evaluate_condition(target.holds, FinishedExchange(exchange, now, wall)):
+            if target.condition is None or _evaluate_condition(target.condition, FinishedExchange(exchange, now, wall)):
                 target.append_later(target.render, exchange, now, wall)
 
     return observe
@@ -63,7 +63,7 @@ def make_configured_log_observer(logs: BothAccessLogs, context: ObserverContext)
 
 def _reader(targets: tuple[_Target, ...], wall_clock: Callable[[], float]) -> Read:
     """The function that writes the logs of one side."""
-    if len(targets) == 1 and targets[0].holds is None:
+    if len(targets) == 1 and targets[0].condition is None:
         (target,) = targets
         assert target.writer is not None
         return AccessLogger(target.render, target.writer, wall_clock).read
@@ -73,7 +73,9 @@ def _reader(targets: tuple[_Target, ...], wall_clock: Callable[[], float]) -> Re
         for exchange in exchanges:
             ended = FinishedExchange(exchange, exchange.ended, epoch + exchange.ended)
             for target in targets:
-                if target.writer is not None and (target.holds is None or _evaluate_condition(target.holds, ended)):
+                if target.writer is not None and (
+                    target.condition is None or _evaluate_condition(target.condition, ended)
+                ):
                     target.writer.append(target.render(*ended))
 
     return read

@@ -77,20 +77,20 @@ class _Descriptor:
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
         # The number of written bytes of the current batch, and whether the last batch ended inside a line.
-        self._done = 0
+        self._sent_bytes = 0
         self._partial_line = False
 
     async def write(self, data: bytes) -> None:
         if self._partial_line:
             data = b"\n" + data
-        self._done = 0
+        self._sent_bytes = 0
         try:
             self._write_at_once(data)
-            if self._done < len(data):
+            if self._sent_bytes < len(data):
                 await trio.to_thread.run_sync(self._write_blocking, data, abandon_on_cancel=True)
         finally:
-            if self._done:
-                self._partial_line = self._done < len(data) and data[self._done - 1] != _LINE_FEED
+            if self._sent_bytes:
+                self._partial_line = self._sent_bytes < len(data) and data[self._sent_bytes - 1] != _LINE_FEED
 
     def _write_at_once(self, data: bytes) -> None:
         """Write until the descriptor would block."""
@@ -100,9 +100,9 @@ class _Descriptor:
         piece = len(data) if is_file else select.PIPE_BUF
         readiness = select.poll()
         readiness.register(self._descriptor, select.POLLOUT)
-        while self._done < len(data) and readiness.poll(0):
+        while self._sent_bytes < len(data) and readiness.poll(0):
             try:
-                self._done += os.write(self._descriptor, rest[self._done : self._done + piece])
+                self._sent_bytes += os.write(self._descriptor, rest[self._sent_bytes : self._sent_bytes + piece])
             except BlockingIOError:
                 return
 
@@ -111,8 +111,8 @@ class _Descriptor:
         if not _RWF_NOWAIT:
             return False
         try:
-            while self._done < len(data):
-                self._done += os.pwritev(self._descriptor, (data[self._done :],), -1, _RWF_NOWAIT)
+            while self._sent_bytes < len(data):
+                self._sent_bytes += os.pwritev(self._descriptor, (data[self._sent_bytes :],), -1, _RWF_NOWAIT)
         except BlockingIOError:
             pass
         except OSError as error:
@@ -124,9 +124,9 @@ class _Descriptor:
     def _write_blocking(self, data: bytes) -> None:
         """Write all data in a thread, and wait as long as necessary."""
         rest = memoryview(data)
-        while self._done < len(data):
+        while self._sent_bytes < len(data):
             try:
-                self._done += os.write(self._descriptor, rest[self._done :])
+                self._sent_bytes += os.write(self._descriptor, rest[self._sent_bytes :])
             except BlockingIOError:
                 readiness = select.poll()
                 readiness.register(self._descriptor, select.POLLOUT)

@@ -11,15 +11,13 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.telemetry.metrics.prometheus import Counter, Family, Histogram, NamedLabels, Registry
+from meshd.telemetry.metrics.prometheus import Counter, Family, Histogram, Labels, Registry
 from meshd.units import HOURS, MINUTES
 
 SWEEP_INTERVAL: Final = 5 * MINUTES
 """Prometheus must read a target more often than this, so it has seen the last value of a series that did not change."""
 MAX_IDLE_TIME: Final = 1 * HOURS
 SERIES_PER_STEP: Final = 100
-
-Labels = tuple[str, ...] | NamedLabels
 
 
 @attrs.define

@@ -39,7 +39,7 @@ from meshd.telemetry.metrics.labels import (
     PeerLabels,
     intended_cluster,
 )
-from meshd.telemetry.metrics.prometheus import Counter, Family, Histogram, NamedLabels, Registry, SeriesCaches
+from meshd.telemetry.metrics.prometheus import Counter, Family, Histogram, Labels, Registry, SeriesCaches
 from meshd.telemetry.observers import ObserverContext, Reader
 
 if TYPE_CHECKING:
@@ -70,7 +70,7 @@ def keep_series(
 
 
 def _forget(reporter: str, names: tuple[str, ...] | None, family: Family[Counter] | Family[Histogram]) -> None:
-    def matches(labels: tuple[str, ...] | NamedLabels) -> bool:
+    def matches(labels: Labels) -> bool:
         named = dict(each for each in labels if isinstance(each, tuple))
         if names is None:
             return bool(labels) and labels[0] == reporter
@@ -81,7 +81,7 @@ def _forget(reporter: str, names: tuple[str, ...] | None, family: Family[Counter
 
 # Counts the messages in a gRPC call.
 
-_PREFIX: Final = 5
+_MESSAGE_PREFIX_SIZE: Final = 5
 """Bytes before each message: one for flags, and four for the length."""
 _read_length: Final[Callable[[bytes, int], tuple[int]]] = Struct(">xI").unpack_from
 
@@ -89,22 +89,22 @@ _read_length: Final[Callable[[bytes, int], tuple[int]]] = Struct(">xI").unpack_f
 class MessageCounter:
     """Counts the messages of one direction by their prefixes."""
 
-    __slots__ = ("_head", "_left", "_series", "count")
+    __slots__ = ("_left", "_partial_prefix", "_series", "count")
 
     def __init__(self) -> None:
         self.count = 0
         self._series: Counter | None = None
         self._left = 0
-        self._head = b""
+        self._partial_prefix = b""
 
     def pass_on(self, data: bytes) -> bytes:
         """Count the messages in a piece of the body. Returns the piece unchanged."""
-        buffer = self._head + data if self._head else data
+        buffer = self._partial_prefix + data if self._partial_prefix else data
         offset, end, count = self._left, len(buffer), 0
-        while offset + _PREFIX <= end:
-            offset += _PREFIX + _read_length(buffer, offset)[0]
+        while offset + _MESSAGE_PREFIX_SIZE <= end:
+            offset += _MESSAGE_PREFIX_SIZE + _read_length(buffer, offset)[0]
             count += 1
-        self._head = buffer[offset:] if offset < end else b""
+        self._partial_prefix = buffer[offset:] if offset < end else b""
         self._left = max(0, offset - end)
         self.count += count
         if count and self._series is not None:
@@ -167,7 +167,7 @@ def _count_with_overrides(context: ObserverContext, measures: BothMeasures, requ
         for shape in (*side.shapes, *Side(each, connections, node).shapes):
             if shape is not None:
                 keep_series(context.kept, shape.family, reporter if shape.has_reporter else "", shape.names)
-        chosen = requests.read if side.usual else OverriddenRequests(side, requests.labels, context).read
+        chosen = requests.read if side.is_default else OverriddenRequests(side, requests.labels, context).read
         sides.append(None if each.disabled else chosen)
     return dispatch_by_side(*sides)
 
@@ -326,9 +326,9 @@ class _LiveCounters:
         if telemetry.measures is not None:
             from meshd.telemetry.metrics.overrides import Side
 
-            usual = [(family, TCP_LABELS) for family in self._families]
+            defaults = [(family, TCP_LABELS) for family in self._families]
             for inbound, measures in ((False, telemetry.measures.client), (True, telemetry.measures.server)):
-                self._sides[inbound] = Side(measures, usual, telemetry.node)
+                self._sides[inbound] = Side(measures, defaults, telemetry.node)
 
     def children(self, exchange: Exchange, protocol: str) -> tuple[Counter, ...]:
         labels = (*self._peer_labels.labels(exchange), protocol, _flags(exchange), self._peer_labels.security(exchange))
@@ -380,7 +380,7 @@ class MessageMetrics:
         self, registry: Registry, telemetry: Telemetry, clusters: Iterable[Cluster], packed: PackedPeers | None = None
     ) -> None:
         self._counters = _LiveCounters(message_families, registry, telemetry, clusters, packed)
-        self._usual = telemetry.measures is None
+        self._has_default_labels = telemetry.measures is None
         self._series: dict[tuple[object, ...], tuple[Counter, ...]] = {}
         self._last_key: tuple[object, ...] = ()
         self._last: list[tuple[Counter, ...]] = []
@@ -388,7 +388,7 @@ class MessageMetrics:
 
     def series(self, exchange: Exchange) -> tuple[Counter, ...]:
         """The metrics for a call whose server is known: for request and response messages."""
-        if not self._usual:
+        if not self._has_default_labels:
             return self._counters.children(exchange, "grpc")
         connection = exchange.connection
         key: tuple[object, ...] = (

@@ -30,7 +30,7 @@ class Callers:
     def __init__(self, endpoints: Iterable[EndpointGroup], packed: PackedPeers | None = None) -> None:
         self._endpoints = endpoints
         self._packed = packed
-        self._known: dict[str, dict[tuple[str, Peer], None]] | None = None
+        self._workloads: dict[str, dict[tuple[str, Peer], None]] | None = None
 
     def find(self, principal: str, host: str) -> Peer | None:
         """The workload with this identity. If there are several, their common properties.
@@ -46,20 +46,19 @@ class Callers:
             return None
         if self._packed is not None and (found := self._packed.caller(principal, host)) is not None:
             return found
-        if self._known is None:
-            self._known = self._by_identity()
-        endpoints = self._known.get(principal, {})
-        near = dict.fromkeys(peer for address, peer in endpoints if address == host)
-        return common_peer(tuple(near or dict.fromkeys(peer for _, peer in endpoints)))
+        if self._workloads is None:
+            self._workloads = self._by_identity()
+        endpoints = self._workloads.get(principal, {})
+        at_address = dict.fromkeys(peer for address, peer in endpoints if address == host)
+        return common_peer(tuple(at_address or dict.fromkeys(peer for _, peer in endpoints)))
 
     def _by_identity(self) -> dict[str, dict[tuple[str, Peer], None]]:
         found: dict[str, dict[tuple[str, Peer], None]] = {}
         for group in self._endpoints:
             for endpoint in group.endpoints:
                 if endpoint.peer.principal:
-                    found.setdefault(endpoint.peer.principal.removeprefix("spiffe://"), {})[
-                        endpoint.host, endpoint.peer
-                    ] = None
+                    principal = endpoint.peer.principal.removeprefix("spiffe://")
+                    found.setdefault(principal, {})[endpoint.host, endpoint.peer] = None
         return found
 
 

@@ -19,7 +19,7 @@ import attrs
 
 from meshd.errors import ConfigError
 from meshd.telemetry.metrics.expiry import total_of
-from meshd.telemetry.metrics.prometheus import Counter, Family, Gauge, Histogram, NamedLabels, Registry
+from meshd.telemetry.metrics.prometheus import Counter, Family, Gauge, Histogram, Labels, Registry
 
 SLICE_SERIES: Final = 100
 """Number of series that are checked in one step: this takes a millisecond when all of them are new, and a thirtieth of
@@ -36,14 +36,14 @@ gauges."""
 
 
 @attrs.frozen
-class _Rows:
+class _Report:
     """A report that is being created."""
 
     families: list[tuple[str, str, str, tuple[str, ...], tuple[float, ...], tuple[float, ...], bool]] = attrs.field(
         factory=list
     )
     """Kind, name, help, label names, buckets, hidden buckets, and whether a configuration defines the family."""
-    series: list[tuple[int, tuple[str, ...] | NamedLabels]] = attrs.field(factory=list)
+    series: list[tuple[int, Labels]] = attrs.field(factory=list)
     """The number of the family, and the label values, or names and values."""
     numbers: list[tuple[int, float]] = attrs.field(factory=list)
     """The number of the series; the increase of a counter, or the value of a gauge."""
@@ -74,19 +74,19 @@ class WorkerMetrics:
         """Release the series that have nothing to report and no user, in steps as ``reports``."""
         families: list[Family[Any]] = [family for family in self._registry.families if family.kind != "gauge"]
         self._registry.clear_caches()
-        yield _Rows(released=self._release_removed(families)).encode()
+        yield _Report(released=self._release_removed(families)).encode()
         for family in families:
             keys = list(family.children)
             for start in range(0, len(keys), SLICE_SERIES):
                 numbers = [self._release(family, labels) for labels in keys[start : start + SLICE_SERIES]]
-                yield _Rows(released=[number for number in numbers if number is not None]).encode()
+                yield _Report(released=[number for number in numbers if number is not None]).encode()
 
     def _release_removed(self, families: list[Family[Any]]) -> list[int]:
         """A new configuration may have removed series or whole families."""
         removed = set(self._series).difference(self._gauges, *(family.children.values() for family in families))
         return [self._series.pop(child) for child in removed]
 
-    def _release(self, family: Family[Any], labels: tuple[str, ...] | NamedLabels) -> int | None:
+    def _release(self, family: Family[Any], labels: Labels) -> int | None:
         children = family.children
         if children.get(labels) not in self._series or total_of(children[labels]):
             return None
@@ -98,10 +98,10 @@ class WorkerMetrics:
 
     def reports(self) -> Iterator[bytes]:
         """The changes, in steps between which other tasks can run. A step may be empty."""
-        rows = _Rows()
+        report = _Report()
         checked = 0
         for family in self._registry.families:
-            children: Mapping[tuple[str, ...] | NamedLabels, Counter | Histogram] = family.children
+            children: Mapping[Labels, Counter | Histogram] = family.children
             for values, child in list(children.items()):
                 number = self._series.get(child)
                 if number is None:
@@ -109,29 +109,29 @@ class WorkerMetrics:
                     if family not in self._families:
                         self._families[family] = len(self._families)
                         bounds, finer = (child.bounds, child.finer) if isinstance(child, Histogram) else ((), ())
-                        what = (family.kind, family.name, family.help, family.label_names)
-                        rows.families.append((*what, bounds, finer, family.configured is not None))
+                        definition = (family.kind, family.name, family.help, family.label_names)
+                        report.families.append((*definition, bounds, finer, family.configured is not None))
                     number = self._series[child] = next(self._numbers)
-                    rows.series.append((self._families[family], values))
-                self._add_changes(number, child, rows)
+                    report.series.append((self._families[family], values))
+                self._add_changes(number, child, report)
                 checked += 1
                 if checked % SLICE_SERIES == 0:
-                    yield rows.encode()
-                    rows = _Rows()
-        yield rows.encode()
+                    yield report.encode()
+                    report = _Report()
+        yield report.encode()
 
-    def _add_changes(self, number: int, child: Counter | Histogram, rows: _Rows) -> None:
+    def _add_changes(self, number: int, child: Counter | Histogram, report: _Report) -> None:
         if isinstance(child, Histogram):
             increase = child.take()
             if increase is not None:
-                rows.buckets.append((number, *increase))
+                report.buckets.append((number, *increase))
         elif isinstance(child, Gauge):
             value = child.read()
             if value != self._gauges.get(child):
                 self._gauges[child] = value
-                rows.numbers.append((number, value))
+                report.numbers.append((number, value))
         elif more := child.take():
-            rows.numbers.append((number, more))
+            report.numbers.append((number, more))
 
 
 @attrs.frozen
@@ -150,7 +150,7 @@ class Totals:
         self._registry = registry
         self._names: dict[int, _Names] = {}
         self._gauges: dict[Counter, dict[int, float]] = {}
-        self._highest: set[Counter] = set()
+        self._maximum_gauges: set[Counter] = set()
 
     def add(self, process: int, report: bytes) -> None:
         """Add a report.
@@ -168,7 +168,7 @@ class Totals:
             families, series, numbers, buckets, *released = json.loads(report)
             names.families.extend(self._family(*each) for each in families)
             for family, values in series:
-                self._name(names, family, values)
+                self._add_series(names, family, values)
             for number, value in numbers:
                 self._count(process, names.series[number], value)
             for number, counts, total in buckets:
@@ -199,7 +199,7 @@ class Totals:
                 return registry.histogram(name, text, tuple(labels), buckets=buckets, finer=finer)
         raise ValueError(kind)
 
-    def _name(self, names: _Names, family: int, values: list[Any]) -> None:
+    def _add_series(self, names: _Names, family: int, values: list[Any]) -> None:
         found = names.families[family]
         has_label_names = len(values) != len(found.label_names) or isinstance(next(iter(values), ""), list)
         child = (
@@ -209,7 +209,7 @@ class Totals:
         )
         names.series[next(names.numbers)] = child
         if found.name in MAXIMUM_GAUGES:
-            self._highest.add(child)
+            self._maximum_gauges.add(child)
 
     def _count(self, process: int, child: Counter | Histogram, value: float) -> None:
         if isinstance(child, Gauge):
@@ -223,7 +223,7 @@ class Totals:
 
     def _set_gauge(self, gauge: Counter, values: dict[int, float]) -> None:
         assert isinstance(gauge, Gauge)
-        gauge.set(max(values.values(), default=0) if gauge in self._highest else sum(values.values()))
+        gauge.set(max(values.values(), default=0) if gauge in self._maximum_gauges else sum(values.values()))
 
 
 def _histogram(child: Counter | Histogram) -> Histogram:

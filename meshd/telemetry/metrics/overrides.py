@@ -45,7 +45,7 @@ class Shape:
     """The labels of one metric."""
 
     family: Family[Counter] | Family[Histogram]
-    usual: tuple[str, ...]
+    defaults: tuple[str, ...]
     """The label names without a Telemetry resource."""
     tags: tuple[tuple[str, int | None], ...] | None
     """The changed labels by name: the number of an expression, or None for a removed label. None: no changes."""
@@ -56,8 +56,8 @@ class Shape:
         if self.tags is None:
             return None
         changed = dict(self.tags)
-        kept = [name for name in self.usual if changed.get(name, 0) is not None]
-        return (*kept, *(name for name, number in self.tags if name not in self.usual and number is not None))
+        kept = [name for name in self.defaults if changed.get(name, 0) is not None]
+        return (*kept, *(name for name, number in self.tags if name not in self.defaults and number is not None))
 
     @property
     def has_reporter(self) -> bool:
@@ -68,13 +68,13 @@ class Shape:
         """The series for the usual labels and the values of all expressions."""
         if self.tags is None:
             return self.family.labels(*labels)
-        found: dict[str, str] = dict(zip(self.usual, labels, strict=True))
+        by_name: dict[str, str] = dict(zip(self.defaults, labels, strict=True))
         for name, number in self.tags:
             if number is None:
-                found.pop(name, None)
+                by_name.pop(name, None)
             else:
-                found[name] = values[number]
-        return self.family.named(tuple(found.items()))
+                by_name[name] = values[number]
+        return self.family.named(tuple(by_name.items()))
 
 
 class Side:
@@ -86,21 +86,21 @@ class Side:
         families: Iterable[tuple[Family[Counter] | Family[Histogram], tuple[str, ...]]],
         node: Peer,
     ) -> None:
-        known = vocabulary(node)
+        attributes = vocabulary(node)
         numbers: dict[str, int] = {}
         changes = {change.metric: change for change in measures.changes}
         self.shapes: list[Shape | None] = []
-        for family, usual in families:
+        for family, defaults in families:
             change = changes.get(family.name)
             if measures.disabled or (change is not None and change.disabled):
                 self.shapes.append(None)
             else:
                 tags = _number_expressions(change.tags, numbers) if change is not None else None
-                self.shapes.append(Shape(family, usual, tags))
-        self._expressions = tuple(_compile_label(text, known) for text in numbers)
+                self.shapes.append(Shape(family, defaults, tags))
+        self._expressions = tuple(_compile_label(text, attributes) for text in numbers)
 
     @property
-    def usual(self) -> bool:
+    def is_default(self) -> bool:
         """Whether there are no changes."""
         return all(shape is not None and shape.tags is None for shape in self.shapes)
 
@@ -125,9 +125,9 @@ def _number_expressions(tags: Iterable[Tag], numbers: dict[str, int]) -> tuple[t
     )
 
 
-def _compile_label(text: str, known: Vocabulary) -> Callable[[FinishedExchange], str]:
+def _compile_label(text: str, attributes: Vocabulary) -> Callable[[FinishedExchange], str]:
     try:
-        run: Run = compile_cel(text, known)
+        run: Run = compile_cel(text, attributes)
     except CelError:
         # The resource already has a warning.
         return lambda _: UNKNOWN

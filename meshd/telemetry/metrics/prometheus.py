@@ -48,8 +48,8 @@ def bound_text(bound: float) -> str:
 
 def escape_labels(values: tuple[str, ...]) -> tuple[str, ...]:
     """Escaped label values for the page."""
-    together = "".join(values)
-    if "\\" in together or '"' in together or "\n" in together:
+    joined = "".join(values)
+    if "\\" in joined or '"' in joined or "\n" in joined:
         return tuple(value.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n") for value in values)
     return values
 
@@ -70,9 +70,7 @@ _OVERFLOW_KEPT_VALUES: Final = {
 """The labels that are kept. All combinations give at most 72 series."""
 
 
-def overflow_label_values(
-    names: tuple[str, ...], labels: tuple[str, ...] | tuple[tuple[str, str], ...]
-) -> tuple[str, ...]:
+def overflow_label_values(names: tuple[str, ...], labels: Labels) -> tuple[str, ...]:
     """The label values of the overflow series for a series that exceeds the limit.
 
     Args:
@@ -231,18 +229,20 @@ class Histogram:
 
     def samples(self) -> Iterator[tuple[str, str, float]]:
         """(suffix, extra label, value) for each line."""
-        running = 0
+        cumulative = 0
         for text, count in zip(self._bound_texts, self._counts, strict=True):
-            running += count
+            cumulative += count
             if text:
-                yield "_bucket", text, running
+                yield "_bucket", text, cumulative
         yield "_sum", "", self.total
-        yield "_count", "", running
+        yield "_count", "", cumulative
 
 
 Child = TypeVar("Child", Counter, Gauge, Histogram)
 NamedLabels = tuple[tuple[str, str], ...]
 """Labels that differ from those of their family: names and values."""
+Labels = tuple[str, ...] | NamedLabels
+"""The key of a series: its values in the order of the family's label names, or named labels."""
 
 
 class Family(Generic[Child]):
@@ -274,8 +274,8 @@ class Family(Generic[Child]):
         self._make: Callable[[], Child] = make
         self._limit = limit
         self._template = ",".join(f'{name}="%s"' for name in label_names)
-        self._children: dict[tuple[str, ...] | NamedLabels, Child] = {}
-        self._texts: dict[tuple[str, ...] | NamedLabels, str] = {}
+        self._children: dict[Labels, Child] = {}
+        self._texts: dict[Labels, str] = {}
         self._on_overflow: Callable[[], None] | None = None
 
     def labels(self, *values: str) -> Child:
@@ -301,7 +301,7 @@ class Family(Generic[Child]):
                 self._texts[labels] = names % escape_labels(tuple(value for _, value in labels))
         return child
 
-    def forget(self, matches: Callable[[tuple[str, ...] | NamedLabels], bool]) -> None:
+    def forget(self, matches: Callable[[Labels], bool]) -> None:
         """Remove series by their labels. Code that still has such a series has no effect on the page."""
         for labels in [each for each in self._children if matches(each)]:
             del self._children[labels]
@@ -312,7 +312,7 @@ class Family(Generic[Child]):
         """Whether a new series would count as overflow."""
         return len(self._children) >= self._limit
 
-    def release(self, labels: tuple[str, ...] | NamedLabels) -> bool:
+    def release(self, labels: Labels) -> bool:
         """Remove a series unless other code can still count in it, such as an open connection. Return whether it is gone.
 
         Python's count of references decides this, so the users of a series do not have to register.
@@ -329,7 +329,7 @@ class Family(Generic[Child]):
         self._texts.pop(labels, None)
         return True
 
-    def _make_child(self, values: tuple[str, ...] | NamedLabels) -> Child:
+    def _make_child(self, values: Labels) -> Child:
         if self.is_full:
             if self._on_overflow is not None:
                 self._on_overflow()
@@ -340,7 +340,7 @@ class Family(Generic[Child]):
         return child
 
     @property
-    def children(self) -> Mapping[tuple[str, ...] | NamedLabels, Child]:
+    def children(self) -> Mapping[Labels, Child]:
         """The series by label values, or by names and values."""
         return self._children
 

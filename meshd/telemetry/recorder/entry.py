@@ -12,7 +12,7 @@ from meshd.request.exchange import ConnectionInfo
 
 @attrs.frozen(eq=False)
 class Entry:
-    """One record. The recorder stores it as a tuple of all fields except the first, in this order."""
+    """One record. ``Recorder.newest_first`` returns the fields in this order."""
 
     number: int
     """The number of the record, beginning with 1 when the proxy starts."""
@@ -29,10 +29,8 @@ class Entry:
     protocol: str
     secrets: tuple[bytes, ...]
     """The headers that their sender marked as secret (``RequestHead``)."""
-    head: bytes
-    """The request's header lines."""
-    answer: bytes
-    """The response's header lines."""
+    request_headers: bytes
+    response_headers: bytes
     reason: str
     # The other fields are as in ``Exchange``.
     connection: ConnectionInfo

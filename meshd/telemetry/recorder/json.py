@@ -30,20 +30,25 @@ _NOT_SECRET: Final = frozenset({"www-authenticate", "proxy-authenticate", "sec-w
 _SECRET_PARAMETER: Final = re.compile(rf"{_SENSITIVE}|code|sig|key", re.IGNORECASE)
 """Names of secret parameters in a query or a form, where names are shorter."""
 # Clients choose these texts, so the expressions must read each character only a few times (hence ``*+``).
-_MEMBER: Final = re.compile(r"([?&;\s])([^?&;=\s]++)=([^&;#\s\"']++)")
+_PARAMETER: Final = re.compile(r"([?&;\s])([^?&;=\s]++)=([^&;#\s\"']++)")
 _COMPARISON: Final = re.compile(r"(header )([\w-]++)(: [^;]{0,300}?!= )('(?>[^'\\]|\\.)*+'|\"(?>[^\"\\]|\\.)*+\")")
 """Why a rule did not match (``policy/authz/rules.py``)."""
-_PLAIN: Final = (
+_SECRET_PATTERNS: Final = (
     # JSON in base64, above all tokens (RFC 7519).
     (re.compile(r"eyJ[\w.-]{8,}+"), MASK),
     # Credentials of RFC 9110 section 11.4.
     (re.compile(r"\b(Basic|Bearer|Digest|Negotiate) [^\s,;\"']++", re.IGNORECASE), rf"\1 {MASK}"),
     (re.compile(r"(//)[^/@\s]++@"), rf"\1{MASK}@"),
 )
-_LINE: Final = re.compile(rb"([^:\r\n]++):[ \t]*+([^\r\n]*+)\r\n")
+_HEADER_LINE: Final = re.compile(rb"([^:\r\n]++):[ \t]*+([^\r\n]*+)\r\n")
 _POLICY: Final = re.compile(r"ns\[([^\]]*)\]-policy\[([^\]]*)\](?:-rule\[| rule )([0-9]+)")
 """The name of an AuthorizationPolicy and the number of its rule in details and reasons, in Istio's format."""
-_TRACES: Final = (("traceparent", 1, "-"), ("b3", 0, "-"), ("x-b3-traceid", 0, " "), ("x-datadog-trace-id", 0, " "))
+_TRACE_HEADERS: Final = (
+    ("traceparent", 1, "-"),
+    ("b3", 0, "-"),
+    ("x-b3-traceid", 0, " "),
+    ("x-datadog-trace-id", 0, " "),
+)
 """Headers with a trace id: the index of the id, and the separator."""
 MAX_RESPONSE_RECORDS: Final = 1000
 """Maximum number of records in one response."""
@@ -117,13 +122,13 @@ def render_records(recorder: Recorder, selection: RecordFilter, *, now: float, w
 
 def _records(recorder: Recorder, selection: RecordFilter, offset: float) -> Iterator[dict[str, Any]]:
     found = size = 0
-    show = clock()
+    format_time = clock()
     for entry in entries(recorder):
         # The records are in the order of their ends.
         if entry.ended + offset < selection.since or found >= selection.limit or size > MAX_RESPONSE_SIZE:
             return
         if _matches(entry, selection):
-            record = _record(entry, offset, show(entry.started + offset))
+            record = _record(entry, offset, format_time(entry.started + offset))
             if record["id"].startswith(selection.id) or record["trace"].startswith(selection.id):
                 if selection.id and not entry.reason and is_application_error(entry):
                     # Only `meshd why` needs this search.
@@ -142,7 +147,7 @@ def _matches(entry: Entry, selection: RecordFilter) -> bool:
     status = str(entry.status)
     if selection.status and status != selection.status and f"{status[0]}xx" != selection.status:
         return False
-    if selection.id and (key := selection.id.encode()) not in entry.request_id and key not in entry.head:
+    if selection.id and (key := selection.id.encode()) not in entry.request_id and key not in entry.request_headers:
         # Most records do not match, so they need not be converted.
         return False
     path = entry.original_path or entry.target
@@ -151,7 +156,7 @@ def _matches(entry: Entry, selection: RecordFilter) -> bool:
 
 def _record(entry: Entry, offset: float, started: str) -> dict[str, Any]:
     connection, route, peer = entry.connection, entry.route, entry.downstream_peer
-    request = _headers(entry.head, entry.secrets)
+    request = _headers(entry.request_headers, entry.secrets)
     origin = route.origin if route is not None else Origin()
     return {
         "number": entry.number,
@@ -199,7 +204,7 @@ def _record(entry: Entry, offset: float, started: str) -> dict[str, Any]:
         "bytes_sent": entry.bytes_sent,
         "version": entry.version,
         "request_headers": request,
-        "response_headers": _headers(entry.answer, ()),
+        "response_headers": _headers(entry.response_headers, ()),
     }
 
 
@@ -217,9 +222,9 @@ def _policy(rule: str) -> str:
 
 def mask(text: str) -> str:
     """Hide everything in a text that looks like a secret."""
-    for pattern, replacement in _PLAIN:
+    for pattern, replacement in _SECRET_PATTERNS:
         text = pattern.sub(replacement, text)
-    return _COMPARISON.sub(_mask_comparison, _MEMBER.sub(_mask_parameter, text))
+    return _COMPARISON.sub(_mask_comparison, _PARAMETER.sub(_mask_parameter, text))
 
 
 def _mask_parameter(member: re.Match[str]) -> str:
@@ -239,7 +244,7 @@ def is_secret(name: str) -> bool:
 
 def _headers(block: bytes, secrets: tuple[bytes, ...]) -> list[list[str]]:
     named = {decode_text(name).lower() for name in secrets}
-    found = ((decode_text(name).lower(), value) for name, value in _LINE.findall(block))
+    found = ((decode_text(name).lower(), value) for name, value in _HEADER_LINE.findall(block))
     return [
         [name, MASK if name in named or is_secret(name) else mask(decode_text(value.rstrip(b" \t")))]
         for name, value in found
@@ -248,7 +253,7 @@ def _headers(block: bytes, secrets: tuple[bytes, ...]) -> list[list[str]]:
 
 def _trace(headers: list[list[str]]) -> str:
     values = dict(reversed(headers))
-    for name, part, divider in _TRACES:
+    for name, part, divider in _TRACE_HEADERS:
         parts = values.get(name, "").split(divider)
         if len(parts) > part and len(parts[part]) > 1:
             return parts[part]

@@ -40,7 +40,7 @@ FAILURE_SHARE: Final = 0.5
 _DIVIDER: Final = b"\0"
 _TEXT_COUNT: Final = 7
 _Record = tuple[Any, ...]
-"""The size, the number, and the other fields."""
+"""The size, the number, and the other fields in the order of ``_record``. A plain tuple, for speed."""
 
 
 class _Ring:
@@ -147,11 +147,11 @@ class Recorder:
 
 
 def _record(number: int, version: str, exchange: Exchange) -> _Record:
-    request, answer = exchange.request, exchange.response_headers
+    request, response = exchange.request, exchange.response_headers
     reason, remote, secrets = exchange.reason, exchange.remote_host, request.secrets
     texts = _DIVIDER.join((
         request.method, request.target, request.authority, exchange.request_id, exchange.original_path,
-        request.headers.render(), answer.render() if answer is not None else b"",
+        request.headers.render(), response.render() if response is not None else b"",
     ))  # fmt: skip
     size = RECORD_OVERHEAD + len(texts) + len(reason)
     if size > TRUNCATION_THRESHOLD or remote:
@@ -172,9 +172,9 @@ def _record(number: int, version: str, exchange: Exchange) -> _Record:
 
 def _entry_fields(size: int, number: int, texts: bytes, ended: float, version: str, *rest: Any) -> _Record:
     protocol, secrets, reason, connection, started, *others = rest
-    method, target, authority, request_id, original, head, answer = _split(texts)
+    method, target, authority, request_id, original, head, response = _split(texts)
     return (
-        number, size, ended, version, method, target, authority, protocol, secrets, head, answer, reason,
+        number, size, ended, version, method, target, authority, protocol, secrets, head, response, reason,
         connection, started, request_id, original, *others[:12], others[12] or [], *others[13:],
     )  # fmt: skip
 
@@ -187,10 +187,10 @@ def _split(texts: bytes) -> list[bytes]:
 
 def _truncate_texts(texts: bytes) -> bytes:
     """The shortened texts of a long record. The id may be as long as its header."""
-    method, target, authority, request_id, original, head, answer = _split(texts)
+    method, target, authority, request_id, original, head, response = _split(texts)
     return _DIVIDER.join((
         method[:MAX_FIELD_SIZE], target[:MAX_TEXT_SIZE], authority[:MAX_TEXT_SIZE], request_id[:MAX_FIELD_SIZE], original[:MAX_TEXT_SIZE],
-        _truncate_head(head), _truncate_head(answer),
+        _truncate_head(head), _truncate_head(response),
     ))  # fmt: skip
 
 

@@ -14,5 +14,5 @@ from meshd.telemetry.tracing.tracer import IdGenerator, Tracer
 def make_tracer(specification: Tracing, kept: FilterStateClaim, draw: Callable[[], float]) -> Tracer:
     """Create the tracing filter. With the entry in ``kept``, ``make_trace_observer`` finds the tracer."""
     # A separate source with a start value of 106 random bits, so that tracing does not change other random decisions.
-    ids = kept.find((TRACES, specification), lambda: IdGenerator(random.Random(f"{draw()} {draw()}")))
+    ids = kept.find((TRACES, specification), lambda: IdGenerator(random.Random(f"{draw()} {draw()}").getrandbits))
     return Tracer(specification, ids)

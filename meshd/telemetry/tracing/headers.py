@@ -14,10 +14,12 @@ from meshd.net.http.headers import Headers, NameGroups
 
 TRACEPARENT: Final = b"traceparent"
 TRACESTATE: Final = b"tracestate"
-SINGLE: Final = b"b3"
+B3_SINGLE_HEADER: Final = b"b3"
 
 _TRACEPARENT = re.compile(rb"([0-9a-f]{2})-([0-9a-f]{32})-([0-9a-f]{16})-([0-9a-f]{2})(-.*)?")
-_SINGLE = re.compile(rb"([0-9a-f]{32}|[0-9a-f]{16})-([0-9a-f]{16})(?:-([01d])(?:-[0-9a-f]{16})?)?", re.IGNORECASE)
+_B3_SINGLE_VALUE = re.compile(
+    rb"([0-9a-f]{32}|[0-9a-f]{16})-([0-9a-f]{16})(?:-([01d])(?:-[0-9a-f]{16})?)?", re.IGNORECASE
+)
 _DECISION: Final = {b"0": False, b"1": True, b"d": True, b"false": False, b"true": True}
 """Old tracers send ``true`` and ``false``; ``d`` means debug, which includes sampling."""
 _TRACE_ID = re.compile(rb"[0-9a-f]{32}|[0-9a-f]{16}", re.IGNORECASE)
@@ -55,9 +57,9 @@ def read_w3c(headers: Headers) -> PropagatedTraceContext | None:
 
 def read_b3(headers: Headers) -> PropagatedTraceContext | None:
     """Read ``b3``, otherwise ``x-b3-*``."""
-    value = headers.get(SINGLE)
+    value = headers.get(B3_SINGLE_HEADER)
     if value is not None:
-        found = _SINGLE.fullmatch(value)
+        found = _B3_SINGLE_VALUE.fullmatch(value)
         if found is None:
             decision = _DECISION.get(value.lower())
             return None if decision is None else PropagatedTraceContext(b"", b"", decision, b3=True)
@@ -98,7 +100,7 @@ def write_w3c(headers: Headers, trace: bytes, span: bytes, *, sampled: bool, con
 
 def write_b3(headers: Headers, trace: bytes, span: bytes, *, sampled: bool, parent: bytes = b"") -> None:
     """Write B3 headers for the next host: a single one if the request had it, otherwise several."""
-    single = SINGLE in headers
+    single = B3_SINGLE_HEADER in headers
     headers.cut(B3_NAMES)
     if single:
         lines = b"b3: %b-%b-%d%b\r\n" % (trace, span, sampled, b"-" + parent if parent else b"")

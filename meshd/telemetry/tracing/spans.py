@@ -12,12 +12,14 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import Any, Final
 
+from meshd.net.grpc.wire import Code
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.route import Forward, operation_name
 from meshd.protocol.snapshot.tracing import Form, Naming, Tag, TagKind, Tracing
 from meshd.request.exchange import Exchange
 from meshd.telemetry.collectors.sender import SPANS, Sender
-from meshd.telemetry.logs.operators import GRPC_STATUS_NAMES, LOG_OPERATORS, compile_format_parts, parse_format
+from meshd.telemetry.logs.operators import LOG_OPERATORS, compile_format_parts, parse_format
+from meshd.telemetry.metrics.labels import UNKNOWN
 from meshd.telemetry.observers import ObserverContext, Reader
 from meshd.telemetry.tracing.encoding import Batches, Span
 from meshd.telemetry.tracing.headers import TRACESTATE
@@ -25,9 +27,8 @@ from meshd.telemetry.tracing.tracer import RequestTrace, Try
 
 MAX_TAG_LENGTH: Final = 1024
 """Maximum characters of one value, because clients choose many of them."""
-UNKNOWN: Final = "unknown"
 
-Read = Callable[[Exchange, float, float], str]
+ReadTag = Callable[[Exchange, float, float], str]
 """The value of a tag for an exchange; "" for no tag. The numbers are trio's time and the wall clock at its end."""
 
 _RBAC: Final = "envoy.filters.http.rbac"
@@ -52,16 +53,19 @@ class Tags:
 
     def __init__(self, specification: Tracing, node: Peer, environment: Mapping[str, str]) -> None:
         self._specification = specification
-        self._always = {"component": "proxy", "node_id": f"{node.workload or UNKNOWN}.{node.namespace or UNKNOWN}"}
+        self._constant = {
+            "component": "proxy",
+            "node_id": f"{node.workload or UNKNOWN}.{node.namespace or UNKNOWN}",
+        }
         if specification.istio_tags:
-            self._always |= proxy_span_tags(specification, node)
-        self._custom: list[tuple[str, Read]] = []
+            self._constant |= proxy_span_tags(specification, node)
+        self._custom: list[tuple[str, ReadTag]] = []
         for tag in specification.tags:
             fixed = _constant_value(tag, environment)
             if fixed is None:
                 self._custom.append((tag.name, _reader(tag)))
             elif fixed:
-                self._always[tag.name] = fixed[:MAX_TAG_LENGTH]
+                self._constant[tag.name] = fixed[:MAX_TAG_LENGTH]
 
     def of_request(self, exchange: Exchange, now: float, wall: float) -> dict[str, str]:
         """The tags for the span of the whole exchange."""
@@ -69,7 +73,7 @@ class Tags:
         headers = request.headers
         path = _text(exchange.original_path or request.target)[: self._specification.longest_path]
         tags = {
-            **self._always,
+            **self._constant,
             "guid:x-request-id": _text(exchange.request_id),
             "http.url": f"{_text(request.scheme)}://{_text(request.authority)}{path}",
             "http.method": _text(request.method),
@@ -86,9 +90,9 @@ class Tags:
             tags["guid:x-client-trace-id"] = _text(by_client)
         if exchange.grpc:
             tags |= _grpc_tags(exchange, path)
-        found = getattr(exchange, "metadata", None)
-        if found is not None and self._specification.istio_tags:
-            tags |= _dry_run(found.get(_RBAC, {}))
+        metadata = getattr(exchange, "metadata", None)
+        if metadata is not None and self._specification.istio_tags:
+            tags |= _dry_run(metadata.get(_RBAC, {}))
         for name, read in self._custom:
             if value := read(exchange, now, wall):
                 tags[name] = value[:MAX_TAG_LENGTH]
@@ -133,14 +137,14 @@ def _grpc_tags(exchange: Exchange, path: str) -> dict[str, str]:
         tags["grpc.status_code"] = str(status)
     if status > 0:
         tags["error"] = "true"
-        if status < len(GRPC_STATUS_NAMES):
-            tags["grpc.status"] = GRPC_STATUS_NAMES[status][1]
+        if status < len(Code):
+            tags["grpc.status"] = Code(status).name
     return tags
 
 
-def _dry_run(found: Mapping[str, Any]) -> dict[str, str]:
+def _dry_run(metadata: Mapping[str, Any]) -> dict[str, str]:
     """The decisions of policies in dry-run mode."""
-    return {name: str(found[key]) for name, key in DRY_RUN.items() if key in found}
+    return {name: str(metadata[key]) for name, key in DRY_RUN.items() if key in metadata}
 
 
 def _constant_value(tag: Tag, environment: Mapping[str, str]) -> str | None:
@@ -150,7 +154,7 @@ def _constant_value(tag: Tag, environment: Mapping[str, str]) -> str | None:
     return environment.get(tag.value, tag.default) if tag.kind is TagKind.ENVIRONMENT else None
 
 
-def _reader(tag: Tag) -> Read:
+def _reader(tag: Tag) -> ReadTag:
     if tag.kind is TagKind.HEADER:
         return partial(_header, tag.value.lower().encode(), tag.default)
     return compile_format_parts(parse_format(tag.value, LOG_OPERATORS))
@@ -281,7 +285,7 @@ def operation(exchange: Exchange, *, client: bool) -> str:
 
 def resource_of(specification: Tracing, node: Peer, environment: Mapping[str, str]) -> dict[str, str]:
     """The attributes of the proxy, with OpenTelemetry's names."""
-    found = {"service.name": specification.service or _service(specification.naming, node)}
+    attributes = {"service.name": specification.service or _service(specification.naming, node)}
     if specification.environment:
         # Source: OpenTelemetry's "Resource SDK", "Specifying resource information via an environment variable".
         from urllib.parse import unquote
@@ -289,8 +293,8 @@ def resource_of(specification: Tracing, node: Peer, environment: Mapping[str, st
         for pair in environment.get("OTEL_RESOURCE_ATTRIBUTES", "").split(","):
             name, equals, value = pair.partition("=")
             if equals and name.strip():
-                found[unquote(name.strip())] = unquote(value.strip())
-    return found
+                attributes[unquote(name.strip())] = unquote(value.strip())
+    return attributes
 
 
 def _service(naming: Naming, node: Peer) -> str:

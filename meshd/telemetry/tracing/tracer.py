@@ -14,8 +14,9 @@ measured with 1.40; Istio's ``pilot/pkg/networking/core/tracing.go``. The differ
 from __future__ import annotations
 
 from binascii import hexlify
+from collections.abc import Callable
 from itertools import repeat
-from typing import Final, Protocol
+from typing import Final
 
 import attrs
 
@@ -30,26 +31,18 @@ _TRACE_ID_LENGTH: Final = 32
 _DIGITS: Final = 48
 
 
-class RandomBits(Protocol):
-    """The part of ``random.Random`` that this module needs."""
-
-    def getrandbits(self, k: int, /) -> int:
-        """``k`` random bits."""
-        ...
-
-
 class IdGenerator:
-    """Creates the ids."""
+    """Creates random ids of traces and spans, in batches because that is faster."""
 
-    def __init__(self, rng: RandomBits) -> None:
-        self._rng = rng
+    def __init__(self, random_bits: Callable[[int], int]) -> None:
+        self._random_bits = random_bits
         self._ready: list[bytes] = []
 
     def take(self) -> bytes:
         """48 hexadecimal digits: 32 for a trace, and 16 for its first span."""
         if not self._ready:
             size = _DIGITS * _BATCH
-            digits = hexlify(self._rng.getrandbits(4 * size).to_bytes(size // 2, "big"))
+            digits = hexlify(self._random_bits(4 * size).to_bytes(size // 2, "big"))
             self._ready = [digits[offset : offset + _DIGITS] for offset in range(0, size, _DIGITS)]
         return self._ready.pop()
 
@@ -65,7 +58,7 @@ class IdGenerator:
 
     def _digits(self, count: int) -> list[bytes]:
         """Random texts of 16 digits each."""
-        return hexlify(self._rng.getrandbits(64 * count).to_bytes(8 * count, "big"), b" ", 8).split()
+        return hexlify(self._random_bits(64 * count).to_bytes(8 * count, "big"), b" ", 8).split()
 
     def span(self) -> bytes:
         """16 random digits."""
@@ -159,7 +152,7 @@ class Tracer:
         self.specification = specification
         self.ids = ids
         # When all traces are sampled, there is no random decision.
-        self._share = specification.per_ten_thousand if specification.by_request_id else SAMPLING_SCALE
+        self._per_ten_thousand = specification.per_ten_thousand if specification.by_request_id else SAMPLING_SCALE
         self._b3 = specification.propagation is not Propagation.W3C
         self._w3c = specification.propagation is not Propagation.B3
         plain = specification.propagates and specification.long_ids
@@ -175,9 +168,9 @@ class Tracer:
                 self._trace(exchange, incoming)
             return
         # A faster version of the code below for most requests from outside.
-        if self._unsampled and len(request_id) == ID_LENGTH and request_id[14] == _VERSION_4:
+        if self._unsampled and len(request_id) == ID_LENGTH and request_id[_REASON_INDEX] == _VERSION_4:
             try:
-                unwanted = int(request_id[:8], 16) % SAMPLING_SCALE >= self._share
+                unwanted = int(request_id[:8], 16) % SAMPLING_SCALE >= self._per_ten_thousand
             except ValueError:
                 unwanted = False
             if unwanted:
@@ -207,10 +200,10 @@ class Tracer:
             return "sampled: its trace headers say so"
         if is_traced(request_id) or CLIENT_TRACE_ID in headers or FORCE_TRACE in headers:
             return "sampled: a header of the request asks for it"
-        share = f"{self._share * 100 / SAMPLING_SCALE:g} %"
-        if self._share in (0, SAMPLING_SCALE) or len(request_id) != ID_LENGTH:
+        share = f"{self._per_ten_thousand * 100 / SAMPLING_SCALE:g} %"
+        if self._per_ten_thousand in (0, SAMPLING_SCALE) or len(request_id) != ID_LENGTH:
             return f"{share} of the requests without a trace are sampled"
-        reason = reason_for(request_id, headers, self._share)
+        reason = reason_for(request_id, headers, self._per_ten_thousand)
         return f"{'' if reason else 'not '}sampled: its x-request-id is {'' if reason else 'not '}among the {share}"
 
     def _trace(self, exchange: Exchange, incoming: PropagatedTraceContext) -> None:
@@ -221,24 +214,24 @@ class Tracer:
         trusted = self._b3 or exchange.connection.direction is not Direction.GATEWAY
         sampled = True if incoming.sampled and trusted else wanted
         digits = self.ids.take()
-        trace = incoming.trace or digits[: 32 if self.specification.long_ids else 16]
-        found = RequestTrace(self, incoming._replace(trace=trace), digits[32:], exchange.started)
+        trace = incoming.trace or digits[: _TRACE_ID_LENGTH if self.specification.long_ids else _TRACE_ID_LENGTH // 2]
+        request_trace = RequestTrace(self, incoming._replace(trace=trace), digits[_TRACE_ID_LENGTH:], exchange.started)
         if sampled and self.specification.tries:
-            found.upstream = self.ids.span()
-        self.write_headers(exchange.request.headers, found, sampled=sampled)
+            request_trace.upstream = self.ids.span()
+        self.write_headers(exchange.request.headers, request_trace, sampled=sampled)
         if sampled:
-            exchange.trace = found
+            exchange.trace = request_trace
 
-    def write_headers(self, headers: Headers, found: RequestTrace, *, sampled: bool) -> None:
+    def write_headers(self, headers: Headers, request_trace: RequestTrace, *, sampled: bool) -> None:
         """Write the trace headers for the next host."""
         if not self.specification.propagates:
             return
-        incoming, span = found.incoming, found.upstream
+        incoming, span = request_trace.incoming, request_trace.upstream
         if self._w3c:
             continued = bool(incoming.span) and not incoming.b3
             write_w3c(headers, incoming.trace, span, sampled=sampled, continued=continued)
         if self._b3 or incoming.b3:
-            parent = incoming.span if span is found.span else found.span
+            parent = incoming.span if span is request_trace.span else request_trace.span
             write_b3(headers, incoming.trace, span, sampled=sampled, parent=parent)
 
     def _read(self, headers: Headers) -> PropagatedTraceContext:
@@ -251,7 +244,7 @@ class Tracer:
         if is_traced(request_id):
             return True
         headers = exchange.request.headers
-        reason = reason_for(request_id, headers, self._share)
+        reason = reason_for(request_id, headers, self._per_ten_thousand)
         if not reason:
             return False
         exchange.request_id = set_trace_reason(request_id, reason)

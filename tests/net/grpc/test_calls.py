@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from meshd.net.grpc import calls
-from meshd.net.grpc.wire import CallFailed, Code, frame
+from meshd.net.grpc.wire import CallFailed, Code, frame, raise_for_grpc_status
 from meshd.net.http.h2.client import H2ClientConnection, connect_h2
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.http.server import serve_connection
@@ -142,6 +142,11 @@ async def test_messages_come_in_any_pieces_and_both_ways(connection: H2ClientCon
     assert await stream.body.receive() == b""
     assert stream.body.trailers is not None
     assert stream.body.trailers.get(b"grpc-status") == b"13"
+
+
+def test_a_status_with_too_many_digits_is_unknown() -> None:
+    with pytest.raises(CallFailed, match="UNKNOWN"):
+        raise_for_grpc_status(200, Headers.of([(b"grpc-status", b"1" * 5000)]))
 
 
 async def test_what_is_no_grpc_is_told_so(connection: H2ClientConnection) -> None:

@@ -236,7 +236,7 @@ def test_a_trusted_proxy_says_nothing_of_the_mesh():
 
 
 def test_they_are_version_4_uuids_and_never_the_same():
-    ids = RequestIds(random.Random(7))
+    ids = RequestIds(random.Random(7).getrandbits)
     made = [ids.take().decode() for _ in range(1000)]
     assert len(set(made)) == 1000
     for text in made:
@@ -247,7 +247,7 @@ def test_they_are_version_4_uuids_and_never_the_same():
 
 
 def test_the_same_randomness_gives_the_same_ids():
-    one, other = RequestIds(random.Random(7)), RequestIds(random.Random(7))
+    one, other = RequestIds(random.Random(7).getrandbits), RequestIds(random.Random(7).getrandbits)
     assert [one.take() for _ in range(300)] == [other.take() for _ in range(300)]
 
 

@@ -70,8 +70,8 @@ def test_the_fields_of_an_exchange_stand_where_they_belong() -> None:
         entry.authority,
         entry.request_id,
         entry.original_path,
-        entry.head,
-        entry.answer,
+        entry.request_headers,
+        entry.response_headers,
     )
     assert entry.size == RECORD_OVERHEAD + len(b"\0".join(texts))
 
@@ -178,7 +178,7 @@ def test_long_heads_are_cut_at_a_line() -> None:
     (entry,) = entries(recorder)
     assert entry.size < RECORD_OVERHEAD + 4 * MAX_TEXT_SIZE
     assert len(entry.request_id) + len(entry.remote_host) == 2 * MAX_FIELD_SIZE
-    assert entry.head.count(b"\r\n") == entry.head.count(b"x-") == 4
+    assert entry.request_headers.count(b"\r\n") == entry.request_headers.count(b"x-") == 4
 
 
 def test_it_does_not_keep_exchanges() -> None:
