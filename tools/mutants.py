@@ -46,8 +46,6 @@ from mutmut.workers import isolation
 LISTS = tomllib.loads(Path(__file__).with_suffix(".toml").read_text("utf-8"))
 HARMLESS = {change for group in LISTS["harmless"] for change in group["mutants"].splitlines()}
 ONLY_FUNCTIONS = {path: set(names.split()) for path, names in LISTS.get("only_functions", {}).items()}
-MAX_TEST_TIME = 5.0
-"""The seconds of processor time for the tests of one mutant. Thousands of tests call some of the functions."""
 MAX_CHEAP_TEST_TIME = 0.3
 """A test that needs more seconds runs after the others."""
 MAX_IDLE_TIME = 1.5
@@ -217,7 +215,14 @@ class Ways:
             reaching = [test for test in tests if str(changed) in lines.get(test, ())]
         else:
             reaching = [test for test in tests if any(ways[test])] or tests
-        return take_in_turn(take_in_turn(reaching, lambda test: test.partition("[")[0]), ways.get)
+        varied = take_in_turn(take_in_turn(reaching, function_of), ways.get)
+        # Every second test keeps the given order. Otherwise the rows of a near table would wait for all far tests.
+        return list(dict.fromkeys(itertools.chain(*zip(varied, reaching, strict=True))))
+
+
+def function_of(test: str) -> str:
+    """The name of a test without its parameters."""
+    return test.partition("[")[0]
 
 
 def take_in_turn(tests: list[str], group: Callable[[str], object]) -> list[str]:
@@ -276,6 +281,12 @@ class SessionRunner(TestRunner):
             os._exit(CAUGHT)
 
     def list_all_tests(self) -> ListAllTestsResult:
+        if state().old_function_hashes != state().current_function_hashes:
+            # mutmut records only new tests again. But a new function has no tests yet, and a changed one has other lines.
+            state().duration_by_test.clear()
+            state().tests_by_mangled_function_name.clear()
+            for path in self.ways.directory.iterdir():
+                path.unlink()
         return ListAllTestsResult(ids=set(self.items))
 
     def run_stats(self, *, tests: Iterable[str]) -> int:
@@ -302,7 +313,7 @@ class SessionRunner(TestRunner):
         return int(not all(map(self.passes, sorted(used, key=state().duration_by_test.get))))
 
     def run_tests(self, *, mutant_name: str, tests: Iterable[str]) -> int:
-        """Run the tests that called the function, the most promising first, until one fails or the time is over."""
+        """Run the tests that called the function, the most promising first, until one fails."""
         if find_entries(mutant_name):
             return SURVIVED
         function = mutant_name.partition("__mutmut_")[0]
@@ -311,9 +322,11 @@ class SessionRunner(TestRunner):
         *folders, module = function.split(".")[1:-1]
         folder = "/".join(["tests", *folders])
         nearest = f"{folder}/test_{module}"
+        tables = set(map(function_of, killers))
 
         def rank(test: str) -> tuple[bool, ...]:
-            distance = not test.startswith(nearest), folder not in test, "/security/" not in test
+            is_near = test.startswith(nearest) or function_of(test) in tables
+            distance = not is_near, folder not in test, "/security/" not in test
             return state().duration_by_test[test] > MAX_CHEAP_TEST_TIME, test not in killers, *distance
 
         # pytest lists this directory for each test, so it must not collect the directories of all mutants.
@@ -323,8 +336,6 @@ class SessionRunner(TestRunner):
         threading.Thread(target=exit_when_idle, daemon=True).start()
         # The sort is stable, and mutmut passes the fastest tests first.
         for test in self.ways.order(mutant_name, sorted(tests, key=rank)):
-            if time.process_time() > MAX_TEST_TIME:
-                break
             signal.setitimer(signal.ITIMER_PROF, 0.4 + 2 * state().duration_by_test[test])
             self.passes(test)
         return SURVIVED

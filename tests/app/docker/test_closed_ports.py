@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+from meshd.app.docker import syn_queue
 from meshd.app.docker.closed_ports import Neighbours
 from meshd.app.docker.messages import InboundPorts
 from meshd.app.docker.program import inbound_ports
@@ -35,6 +36,10 @@ def test_an_address_without_a_container_waits_for_a_new_one():
     assert verdicts("ended") == [Verdict.WAIT, Verdict.REFUSE, Verdict.WAIT]
     assert verdicts("reused") == 3 * [Verdict.ACCEPT]
     assert verdicts("unknown") == [Verdict.WAIT, Verdict.ACCEPT, Verdict.ACCEPT]
+    for peers, verdict in ((own, Verdict.ACCEPT), (own | {"unknown": own["own"]}, Verdict.WAIT)):
+        neighbours.update(peers, ())
+        neighbours.update(own, ())
+        assert neighbours.decide(Address("unknown", 80), 101) is verdict
 
 
 @pytest.mark.parametrize(("endpoint", "expected"), [("", False), ("127.0.0.1:80", True), (":8080", True)])
@@ -127,3 +132,23 @@ def test_the_kernel_applies_the_verdicts(variant):
     environment = os.environ | {"PATH": PATH}
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False, timeout=180)
     assert done.returncode == 0, done.stderr
+
+
+IPV4_SYN = b"\x46" + 15 * b"\6" + bytes([10, 0, 0, 1]) + (80).to_bytes(8) + bytes(16)
+IPV6_SYN = b"\x60" + 23 * b"\6" + (1).to_bytes(16) + (80).to_bytes(4)
+
+
+@pytest.mark.parametrize(
+    ("packet", "passes", "is_marked"),
+    [
+        (IPV4_SYN, False, False),
+        (IPV6_SYN, True, True),
+        *((other, True, False) for other in (IPV4_SYN[:23], IPV6_SYN[:43], IPV6_SYN.replace(b"\6", b"\0"))),
+    ],
+    ids=["waits", "refused", "short", "short IPv6", "extension header"],
+)
+def test_the_verdict_for_a_packet(packet, passes, is_marked):
+    verdicts = {Address("10.0.0.1", 80): Verdict.WAIT, Address("::1", 80): Verdict.REFUSE}
+    response = syn_queue._answer(syn_queue._message(0x300, {1: b"1234567", 10: packet}), verdicts.__getitem__)
+    mark = {3: syn_queue.REFUSED_MARK.to_bytes(4)} if is_marked else {}
+    assert response == syn_queue._message(0x301, {2: passes.to_bytes(4) + b"1234", **mark})

@@ -92,6 +92,8 @@ async def test_in_a_mesh_the_port_opens_on_all_addresses() -> None:
 async def test_an_envoy_opens_the_port_itself() -> None:
     port = reserve_inbound_port(attrs.evolve(DEFAULT, envoy="envoy"), memory_dependencies())
     assert (port.address, bound(port)) == (EVERYWHERE, [EVERYWHERE, LOCAL])
+    local = attrs.evolve(DEFAULT, envoy="envoy", inbound=ListenAddress(LOCAL))
+    assert bound(reserve_inbound_port(local, memory_dependencies())) == [LOCAL]
 
 
 async def test_a_socket_of_systemd_is_used_on_loopback_first(deps: ProcessDependencies) -> None:
@@ -100,7 +102,7 @@ async def test_a_socket_of_systemd_is_used_on_loopback_first(deps: ProcessDepend
         deps.resources.receive([BoundSocket(address, sock.dup(), lasting=True)])
         deps.resources.assigned = {"inbound": address}
         port = reserve_inbound_port(DEFAULT, deps)
-        assert (port.address, port.taken_over) == (address, False)
+        assert (port.address, bound(port), port.taken_over) == (address, [address], False)
         # The plain proxy uses the same socket, and closes connections from other machines.
         local = deps.network.listen(Address("127.0.0.1", address.port))
         socket.create_connection(("127.0.0.1", address.port)).close()

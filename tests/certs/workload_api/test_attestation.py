@@ -10,6 +10,7 @@ import sys
 import time
 from pathlib import Path
 
+import attrs
 import pytest
 
 from meshd.certs.workload_api import attestation
@@ -29,6 +30,7 @@ from meshd.net.grpc.calls import call_unary
 from meshd.net.grpc.wire import CallFailed, Code
 from meshd.net.log_limit import LogLimit
 from meshd.net.timers import Timers
+from meshd.protocol.messages.node import Entry, Selectors
 from tests.support.fakes.workload_api import ConnectCaller, FakeKeyring, call
 
 STAT = "{pid} (a )b) S 1 " + "0 " * 17 + "{start} 0 0\n"
@@ -251,3 +253,13 @@ def test_what_cannot_be_read_has_none(tmp_path: Path, monkeypatch: pytest.Monkey
     file.write_bytes(b"large")
     monkeypatch.setattr(attestation, "MAX_PROGRAM_SIZE", 4)
     assert known.hash_of(file) is None
+
+
+def test_a_stream_gets_no_identity_of_a_program_that_its_process_starts_later(proc: Proc) -> None:
+    peer, attestor = proc.peer(), Attestor(ProgramHashes(time.time))
+    entries = (Entry("a", "spiffe://a/b", Selectors(sha256=(hashlib.sha256(b"ELF").hexdigest(),))),)
+    assert attestor.attest(peer, entries, peer.read_caller()).entries
+    assert not attestor.attest(peer, entries, attrs.evolve(peer.read_caller(), path="/other")).entries
+    (proc.folder / "exe").unlink()
+    proc.program.rename(proc.folder / "exe")
+    assert not attestor.attest(peer, entries, peer.read_caller()).entries, "both paths are unknown"

@@ -135,7 +135,7 @@ async def test_tokens_for_all_identities_or_for_one(ring: FakeKeyring, client: H
     ("audience", "spiffe_id", "code", "words"),
     [
         ([], "", Code.INVALID_ARGUMENT, "audience must be specified"),
-        ([""], "", Code.INVALID_ARGUMENT, "audience must be specified"),
+        (["shop", ""], "", Code.INVALID_ARGUMENT, "audience must be specified"),
         (list("abcdefghijklmnopqrstuvwxyzABCDEFGHIJ"), "", Code.INVALID_ARGUMENT, "limit is 32"),
         (["shop"], "web", Code.INVALID_ARGUMENT, "invalid requested SPIFFE ID"),
         (["shop"], "spiffe://cluster.local/ns/default/sa/other", Code.PERMISSION_DENIED, "no identity issued"),

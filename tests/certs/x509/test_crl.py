@@ -31,6 +31,8 @@ def test_a_certificate_that_was_taken_back_is_refused_and_no_other() -> None:
     revocations.check(chain(GOOD), time.time())
     with pytest.raises(IdentityError, match="certificate has been revoked"):
         revocations.check(chain(BAD), time.time())
+    with pytest.raises(IdentityError, match="certificate has been revoked"):
+        revocations.check(chain(BAD)[:1], time.time())
 
 
 def test_who_needs_an_authority_that_was_taken_back_is_refused() -> None:
@@ -51,6 +53,8 @@ def test_lists_of_ones_own_must_tell_of_everybody_and_in_time() -> None:
         Revocations(lists, strict=False).check(chain(GOOD), time.time() + DAY)
         with pytest.raises(IdentityError, match="revoked"):
             Revocations(lists, strict=False).check(chain(BAD), time.time())
+    Revocations((*old, *partial)).check(chain(GOOD), time.time())
+    Revocations(partial).check(chain(GOOD)[:2], time.time())
 
 
 @pytest.mark.parametrize("revoked", [GOOD, BAD], ids=["server", "client"])
@@ -74,3 +78,9 @@ async def test_the_mesh_s_lists_count_on_both_sides(revoked: Identity) -> None:
 def test_what_is_no_list_is_told(text: str, why: str) -> None:
     with pytest.raises(IdentityError, match=why):
         read_lists(text)
+
+
+def test_a_list_applies_even_if_a_certificate_spells_its_issuer_differently() -> None:
+    renamed = chain(BAD)[0].replace(b"between", b"BETWEEN")
+    with pytest.raises(IdentityError, match="has been revoked"):
+        Revocations(read_lists(make_crl(BETWEEN, BAD)), strict=False).check([renamed, *chain(BAD)[1:]], time.time())

@@ -233,3 +233,13 @@ spec:
     assert [each.limits.connect_timeout for each in found] == [3.0, 1.0]
     assert [each.limits.breakers() for each in found] == [{"max_pending_requests": 7}, {"max_connections": 5}]
     assert [each.pings for each in found] == [(10.0, 2.0), (0.0, 0.0)]
+
+
+@pytest.mark.parametrize("mode", ["STRICT", "PERMISSIVE", "DISABLE"])
+def test_the_certificate_of_a_port_applies_only_without_mutual_tls(mode: str) -> None:
+    tls = {"mode": "SIMPLE", "serverCertificate": "/site.pem", "privateKey": "/key.pem"}
+    port = {"port": {"number": 8080, "protocol": "HTTPS", "name": "a"}, "defaultEndpoint": "0.0.0.0:80", "tls": tls}
+    text = resource("Sidecar", "a", {"workloadSelector": {"labels": {"app": "web"}}, "ingress": [port]})
+    listeners = compiled(text + peer_authentication(f"{{mtls: {{mode: {mode}}}}}"), WEB_SIDECAR).listeners
+    assert ("/site.pem" in repr(listeners)) == (mode == "DISABLE")
+    assert any(chain.strict for each in listeners for chain in each.every_chain) == (mode == "STRICT")

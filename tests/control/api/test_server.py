@@ -548,9 +548,15 @@ async def test_recorded_calls_at_the_operators_port(tmp_path: Path, nursery: tri
 
 async def test_pages_of_others_ask_nothing_at_the_operators_port(tmp_path: Path, nursery: trio.Nursery) -> None:
     control = await start_control(tmp_path, nursery, explain=explain_backwards)
-    for origin, status in ((b"http://localhost:15014", 200), (b"http://evil.example", 403), (b"null", 403)):
+    for origin, status in (
+        (b"http://localhost:15014", 200),
+        (b"http://evil.example", 403),
+        (b"null", 403),
+        (b"a://b://localhost", 403),
+    ):
         asked = await ask_operators(control, "/debug/explain", method=b"POST", body=b"abc", origin=origin)
         assert asked[0] == status
+    assert (await ask_operators(control, "/metrics", b"192.0.2.1", origin=b"http://192.0.2.1"))[0] == 403
 
 
 async def test_the_console_comes_to_whoever_asks_and_what_it_shows_does_not(
@@ -648,3 +654,10 @@ async def test_no_content_has_no_length(proxy: Client) -> None:
     assert answer.status == 204
     assert answer.headers.get(b"content-length") is None
     assert (await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="n1")).status == 200
+
+
+async def test_a_proxy_that_has_left_can_only_send_its_last_report(proxy: Client) -> None:
+    await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="n1")
+    await proxy.ask("DELETE", "/v1/registration", meshd_node="n1")
+    assert (await proxy.ask("GET", "/v1/config", meshd_node="n1")).code == "unregistered"
+    assert (await proxy.ask("POST", "/v1/signals", {"seconds": 5.0, "seen": []}, meshd_node="n1")).status == 204

@@ -8,6 +8,7 @@ from meshd.control.quotas.leases import Accounts
 from meshd.control.replicas.quotas import QuotaUsageSync
 from meshd.control.replicas.state import Encryption, StateStore
 from meshd.protocol.snapshot.limits import Allowance, LeaseReport
+from tests.control.replicas.nodes import ReplicaNode
 from tests.support.fakes.etcd import FakeClient, FakeEtcd
 
 DAILY = Allowance("Quota default/daily", 100, period="day")
@@ -86,3 +87,17 @@ async def test_what_is_told_late_counts_once(autojump_clock: trio.testing.MockCl
     assert other.accounts.used(DAILY, NOON) == {"alice": 60}
     await other.quota_sync.catch_up()
     assert other.accounts.used(DAILY, NOON) == {"alice": 60}
+
+
+async def test_a_replica_reads_and_follows_the_used_amounts(autojump_clock, nursery, tmp_path) -> None:
+    etcd = FakeEtcd()
+    first, second, node = Counter(etcd, "first"), Counter(etcd, "second"), ReplicaNode(etcd, tmp_path)
+    node.replica.quota_sync, node.clock.skew = second.quota_sync, NOON - node.clock()
+    nursery.start_soon(first.run)
+    await trio.sleep(1)
+    first.use("ann", 30)
+    await trio.sleep(10)
+    await node.start(nursery)
+    first.use("bob", 40)
+    await trio.sleep(10)
+    assert [second.use(key, 0, "other") for key in ("ann", "bob")] == [70, 60]

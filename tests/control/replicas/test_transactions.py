@@ -7,9 +7,11 @@ from pathlib import Path
 
 import pytest
 import trio
+import trio.lowlevel
 from trio.testing import MockClock
 
 from meshd.app.control.ca import rotation_steps
+from meshd.certs import files
 from meshd.control.api.operator.roles import Role
 from meshd.control.audit import AuditLog
 from meshd.control.ca.authority import open_authority
@@ -20,8 +22,9 @@ from meshd.control.replicas import receipts
 from meshd.control.replicas.agreement import SharedStateUnavailable
 from meshd.control.replicas.state import Encryption
 from meshd.errors import ConfigError
+from meshd.net.clients.etcd import WatchBatch
 from tests.control.replicas.nodes import SEAL, WEB, ReplicaNode
-from tests.support.fakes.etcd import FakeEtcd
+from tests.support.fakes.etcd import FakeClient, FakeEtcd
 
 
 @pytest.fixture
@@ -128,9 +131,9 @@ async def test_commands_tell_everybody(two: Pair, autojump_clock: MockClock) -> 
     assert one.log == other.log == 2 * ["banned"]
     assert [each.name for each in other.operators.list()] == ["anna"]
     assert one.operators.remove("anna")
-    asked = receipts.request_replication(one.state)
+    asked = receipts.request_replication(one.state, b'{"event":"removed"}\n')
     await trio.sleep(2)
-    assert not asked.exists()
+    assert (asked.exists(), other.log[2:]) == (False, ["removed"])
     assert other.operators.list() == ()
 
 
@@ -139,6 +142,8 @@ async def test_who_removes_a_directory_lets_nobody_in(
 ) -> None:
     one, other = two
     await one.ban(WEB)
+    shutil.rmtree(one.state / "bans")
+    await one.replica.settle(lambda: None)
     for path in one.state.iterdir():
         shutil.rmtree(path) if path.is_dir() else path.unlink()
     await trio.sleep(6)
@@ -146,9 +151,11 @@ async def test_who_removes_a_directory_lets_nobody_in(
     for node in (one, other):
         await node.assert_banned(WEB)
     assert one.key == other.key
+    one.bans.remove(IDENTITY, WEB)
+    await trio.sleep(6)
+    other.bans.check(WEB)
 
 
-@pytest.mark.slow
 async def test_an_older_backup_lets_nobody_in_again(
     two: Pair, autojump_clock: MockClock, etcd: FakeEtcd, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -258,7 +265,6 @@ async def test_a_copy_begins_without_an_etcd_and_a_first_one_waits(
     await one.assert_banned(f"{WEB}2")
 
 
-@pytest.mark.slow
 async def test_who_meddles_with_the_etcd_lets_nobody_in(
     two: Pair, tmp_path: Path, autojump_clock: MockClock, nursery: trio.Nursery, etcd: FakeEtcd
 ) -> None:
@@ -346,3 +352,90 @@ async def test_all_follow_to_another_root_that_one_has_made(
     await trio.sleep(15)
     assert planes[0].key == planes[1].key != before
     assert authorities[0].root == authorities[1].root
+
+
+@pytest.mark.parametrize("has_conflict", [False, True])
+async def test_a_failed_change_leaves_only_its_bans(two: Pair, autojump_clock, monkeypatch, has_conflict) -> None:
+    async def conflict(*_):
+        return None
+
+    async def fail(*_):
+        raise OSError
+
+    def act():
+        one.tokens.create("default", "web")
+        one.bans.remove(IDENTITY, WEB)
+        one.bans.add(Ban(IDENTITY, f"{WEB}2", 1.0))
+        one.audit.write("token_created")
+        monkeypatch.setattr(FakeClient, "change", conflict if has_conflict else fail)
+        monkeypatch.setattr(FakeClient, "get_some", fail)
+
+    one, _ = two
+    await one.ban(WEB)
+    with pytest.raises(SharedStateUnavailable):
+        await one.replica.settle(act)
+    assert (len(one.tokens.list()), len(one.bans.all), one.log) == (0, 2, [])
+
+
+async def test_the_ban_of_a_command_outlasts_a_conflict(two: Pair, autojump_clock, etcd, monkeypatch) -> None:
+    async def write_first(*_):
+        monkeypatch.undo()
+        await other.replica.settle(lambda: files.write(other.state / "tokens/a.used", b"first"))
+
+    one, other = two
+    await one.create_token()
+    await trio.sleep(1)
+    one.bans.add(Ban(IDENTITY, WEB, 1.0))
+    files.write(one.state / "tokens/a.used", b"second")
+    monkeypatch.setattr(FakeClient, "change", write_first)
+    assert await one.replica.settle(lambda: any("/bans/" in key for key in etcd.items))
+    assert (one.state / "tokens/a.used").read_bytes() == b"first"
+
+
+async def test_a_command_waits_until_its_removal_is_shared(two: Pair, autojump_clock, etcd) -> None:
+    one, _ = two
+    await one.replica.settle(lambda: one.operators.add("anna", Role.ADMIN))
+    await trio.sleep(0.1)
+    # A change in the middle of an interval delays the next check, so the command's request finds the removal first.
+    await one.create_token()
+    one.operators.remove("anna")
+    one.operators.add("bob", Role.VIEWER)
+    receipt = receipts.request_replication(one.state, b'{"event":"removed"}\n')
+    while receipt.exists():  # noqa: ASYNC110 - The command also polls.
+        await trio.sleep(0.01)
+    assert (any("anna" in key for key in etcd.items), one.log) == (False, ["removed"])
+
+
+async def test_cancelled_and_refused_changes_are_not_shared(two: Pair, autojump_clock) -> None:
+    one, other = two
+    with pytest.raises(ZeroDivisionError):
+        await one.replica.settle(lambda: one.audit.write("refused") or 1 / 0)
+    await trio.sleep(1)
+    async with one.replica._lock:
+        await trio.sleep(6)
+        with trio.move_on_after(1):
+            await one.create_token()
+    await trio.sleep(1)
+    assert (one.log, other.log, len(one.tokens.list())) == (["refused"], [], 0)
+
+
+async def test_log_lines_outlast_a_compaction_and_their_certificates(two: Pair, autojump_clock, etcd, monkeypatch):
+    async def compacted(*arguments, wait=FakeClient.wait_events):
+        return WatchBatch(None, (await wait(*arguments)).revision)
+
+    def act():
+        one.audit.write("certificate_issued", identity=WEB, not_after=one.clock() + days * 86400)
+        one.audit.write(f"other {days}")
+
+    one, other = two
+    monkeypatch.setattr(FakeClient, "wait_events", compacted)
+    for days in (1, 8, 30):
+        await one.replica.settle(act)
+        await one.replica.wait_log()
+        assert one.log[-1] == f"other {days}"
+    await trio.sleep(1)
+    assert len(one.log) == len(other.log) == 6
+    await one.replica.copy.store.sweep(one.clock() + 6 * 86400)
+    assert sum("/log/" in key for key in etcd.items) == 3
+    await one.replica.copy.store.sweep(one.clock() + 29 * 86400)
+    assert sum("/log/" in key for key in etcd.items) == 1

@@ -57,7 +57,7 @@ def test_never(literal: str) -> None:
         "::ffff:10.0.0.1",
         "fd00::1",
         "fec0::1",
-        "2001:db8::1",
+        "2001:db8::a9fe:a9fe",
         "2002:a00:1::1",
     ],
 )

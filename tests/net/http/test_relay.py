@@ -8,10 +8,12 @@ import trio
 from meshd.errors import ConnectionLost
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.h1.client import H1ClientConnection
-from meshd.net.http.headers import Headers, ResponseHead
-from meshd.net.http.relay import relay
-from meshd.net.memory import memory_pair
+from meshd.net.http.headers import Headers, RequestHead, ResponseHead
+from meshd.net.http.relay import relay, splice_body
+from meshd.net.memory import MemoryNetwork, memory_pair
+from meshd.net.tcp import Pipes
 from tests.net.http.servers import Serve, recording, relaying, responding, send_back
+from tests.support.fakes.connections import connected_pair, open_sockets
 
 REFUSE = responding(ResponseHead(403, length=2), b"no")
 UPGRADE = b"GET /chat HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Key: k\r\n\r\n"
@@ -147,3 +149,23 @@ async def test_requests_that_only_look_like_upgrades(serve: Serve) -> None:
     for _ in range(2):
         await served.read_until(b"\r\n\r\n")
     assert [each.request.upgrade for each in streams] == [b"", b""]
+
+
+@pytest.mark.parametrize(
+    "case", ["", "source in memory", "sink in memory", "chunked source", "chunked sink", "other sink"]
+)
+async def test_the_kernel_moves_only_bodies_that_need_no_encoding(nursery, case: str) -> None:
+    sockets, pipes = await open_sockets(nursery), Pipes(0)
+    first, second = [
+        await connected_pair(MemoryNetwork() if case == f"{each} in memory" else sockets) for each in ("source", "sink")
+    ]
+    source, sink = H1ClientConnection(first[0]).open(), H1ClientConnection(second[0]).open()
+    await source.send_head(RequestHead(b"GET", b"/", b"h"), end=True)
+    await sink.send_head(RequestHead(b"POST", b"/", b"h", length=None if case == "chunked sink" else 9), end=False)
+    framing = b"transfer-encoding: chunked" if case == "chunked source" else b"content-length: 9"
+    await first[1].send(b"HTTP/1.1 200 OK\r\n%b\r\n\r\n" % framing)
+    await source.receive_head()
+    await splice_body(source.body, object() if case == "other sink" else sink, pipes, lambda: None)
+    for connection in (*first, *second):
+        connection.close()
+    assert pipes.refused == (not case)

@@ -175,3 +175,9 @@ def test_authorities(authority: bytes) -> None:
             check_authority(authority)
     else:
         check_authority(authority)
+
+
+@pytest.mark.parametrize("codings", [(b"gzip",), (b"chunked", b"gzip")])
+def test_other_transfer_codings_are_refused_without_h11(codings: tuple[bytes, ...]) -> None:
+    with pytest.raises(ProtocolError, match="other than chunked"):
+        refuse_request(request(*(b"Transfer-Encoding: " + each for each in codings)))

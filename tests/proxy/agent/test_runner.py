@@ -605,7 +605,6 @@ async def test_a_hundred_agents_come_back_spread_over_time(
     assert len(control.nodes) == 40
 
 
-@pytest.mark.slow
 async def test_a_saved_identity_of_another_mesh_heals_with_a_pin_and_a_token(
     control: RunningControl, launch: Launch, tmp_path: Path, clock: WallClock
 ) -> None:

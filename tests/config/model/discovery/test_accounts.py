@@ -133,3 +133,9 @@ def test_one_who_may_not_serve_has_no_say_in_what_the_service_is() -> None:
     assert stranger.refused
     found = mesh(GROUP, stranger, workload("payments", 2))
     assert {port.number for port in found.services[0].ports} == {80, 9080}
+
+
+def test_a_restriction_needs_all_labels_and_keeps_written_workloads() -> None:
+    service = SERVICE_ENTRY.replace("SAN", "a.example").replace("app: payments", "app: payments, b: c")
+    assert not refusal_of(mesh(service + GROUP), workload("frontend", 2, labels=(("app", "payments"), ("b", "c"))))
+    assert "10.9.9.9" in repr(mesh(PLAIN + GROUP + ENTRY.replace(", serviceAccount: payments", "")).backends)

@@ -43,6 +43,7 @@ def hosts(text: str) -> dict[str, str]:
         (", allowedListeners: {namespaces: {from: Same}}", "shop", True),
         (", allowedListeners: {namespaces: {from: Same}}", "vault", False),
         (", allowedListeners: {namespaces: {from: All}}", "vault", True),
+        (", allowedListeners: {namespaces: {from: Selector}}", "vault", False),
         (", allowedListeners: {namespaces: {from: Selector, selector: {matchLabels: {team: a}}}}", "vault", True),
         (", allowedListeners: {namespaces: {from: Selector, selector: {matchLabels: {team: b}}}}", "vault", False),
     ],

@@ -123,6 +123,10 @@ def test_backends_elsewhere_need_a_grant() -> None:
         ("HTTPRoute", "kind: Secret"),
     ):
         assert served(text + grant(kind, to))["http.80"] == {"*": ["not-permitted"]}
+    several = grant("HTTPRoute", "kind: Service}, {group: a, kind: A")
+    several = several.replace("from: [", "from: [{group: a, kind: A, namespace: a}, ")
+    assert served(text + several)["http.80"] == {"*": ["gold"]}
+    assert served(text + several.replace("shop", "other"))["http.80"] == {"*": ["not-permitted"]}
 
 
 def proxy_of(name: str, namespace: str) -> ProxyAttributes:

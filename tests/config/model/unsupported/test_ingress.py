@@ -45,6 +45,8 @@ NGINX = "nginx.ingress.kubernetes.io"
         (f"{NGINX}/configuration-snippet", 'more_set_headers "a: b; deny {c}";\n', RefusalScope.NOTHING),
         ("alb.ingress.kubernetes.io/scheme", "internet-facing", RefusalScope.NOTHING),
         ("traefik.ingress.kubernetes.io/router.entrypoints", "websecure", RefusalScope.NOTHING),
+        ("kubernetes.io/ingress.allow-http", "true", RefusalScope.NOTHING),
+        (f"{NGINX}/configuration-snippet", "proxy_set_header a b;", RefusalScope.NOTHING),
         ("kubernetes.io/ingress.class", "istio", None),
         ("cert-manager.io/cluster-issuer", "ca", None),
         ("external-dns.alpha.kubernetes.io/hostname", "a.test", None),
@@ -69,3 +71,5 @@ def test_a_pattern_that_re2_lacks_protects_all_paths_that_it_could_match(path: s
 @pytest.mark.parametrize(("path", "prefix"), [("/a+", "/a+"), ("", "/")])
 def test_a_prefix_is_no_pattern(path: str, prefix: str) -> None:
     assert protected_path(path, "Prefix", patterns=False).prefix == prefix
+    kinds = ("Prefix", "ImplementationSpecific")
+    assert [protected_path("/a", kind, patterns=False).segments for kind in kinds] == [True, False]

@@ -9,7 +9,7 @@ import pytest
 
 from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.meshd.unsupported import unenforced
-from meshd.config.model.unsupported.nginx_controller import protecting_keys
+from meshd.config.model.unsupported.nginx_controller import is_read_by_controller, protecting_keys
 from meshd.config.model.unsupported.parts import ACCEPT_UNENFORCED
 from meshd.control.sources.kubernetes.cache import is_relevant_object
 from tests.support.builders.documents import documents
@@ -127,3 +127,7 @@ async def test_an_invalid_configmap_also_closes(mesh) -> None:
     mesh.put(SETTING + ingress() + settings({"enable-modsecurity": True, "hsts": ["no text"]}))
     mesh.service("web")
     assert (await mesh.gateway().call("GET http://a.test/")).status == 403
+
+
+def test_the_config_maps_that_a_controller_reads_without_labels() -> None:
+    assert [is_read_by_controller(each, {}) for each in ("tcp-services", "my-headers", "other")] == [True, True, False]

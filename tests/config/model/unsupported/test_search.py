@@ -63,6 +63,9 @@ PROTECTING = {
     "policy of a route for gRPC": PLAIN.replace("HTTPRoute", "GRPCRoute") + attached("SecurityPolicy", "GRPCRoute", "a"),
     **{kind: PLAIN + attached(kind, "Gateway", "site") for kind in ("ClientTrafficPolicy", "AuthPolicy", "TrafficPolicy")},
     **{f"invalid {kind}": guard("extensions.istio.io/v1alpha1", kind, {"url": "a"}, labels=1) for kind in ("WasmPlugin", "TrafficExtension")},
+    "route of another namespace": PLAIN.replace("{name: a,", "{name: a, namespace: b,").replace("{name: b}", "{name: b, namespace: b}")
+    .replace("[{name: site}]", "[{name: site, namespace: default}]") + attached("SecurityPolicy", "Gateway", "site"),
+    "waypoint of a service in a known namespace": USED_WAYPOINT + waypoint_user("Namespace", {}) + for_target("Gateway", "waypoint"),
     "installation": installation(meshConfig=REGISTRY_ONLY),
     "values of an installation": installation(values={"meshConfig": REGISTRY_ONLY}),
     "invalid attached policy": PLAIN + attached("SecurityPolicy", "HTTPRoute", "a").replace('"guard"', '"guard", "labels": 1'),
@@ -81,6 +84,8 @@ HARMLESS = {
     "class outside the root namespace": USED_WAYPOINT + for_target("GatewayClass", "istio-waypoint"),
     "other kind of target": USED_WAYPOINT + wasm(targetRefs=[{"kind": "HTTPRoute", "name": "a"}]),
     "other waypoint": USED_WAYPOINT + WAYPOINT.replace('"waypoint"', '"b"') + for_target("Gateway", "b"),
+    "route of another controller": PLAIN.replace("Name: istio", "Name: guard") + attached("SecurityPolicy", "HTTPRoute", "a")
+    + guard("gateway.networking.k8s.io/v1", "GatewayClass", {"controllerName": "a.test/other"}),
     "other kind of resource": PLAIN + attached("Deployment", "HTTPRoute", "a", "apps/v1"),
     "installation of a closed mesh": installation(meshConfig=REGISTRY_ONLY) + mesh_config(str(REGISTRY_ONLY)),
     "old rbac, off without quotes": old_rbac(False),

@@ -15,6 +15,7 @@ from meshd.certs.x509.crypto import make_key_and_request
 from meshd.control.api.operator.bans import BanEditor
 from meshd.control.api.proxy.docker import REPORT_TTL
 from meshd.control.ca.bans import IDENTITY, NODE, Ban
+from meshd.control.ca.serials import machine_prefix, prefix_of
 from meshd.control.ca.site_permits import SITES_DIRECTORY, SitePermits
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.net.token_bucket import Buckets, Rate
@@ -118,3 +119,8 @@ async def test_check_shows_a_report_while_it_is_recent(control, autojump_clock):
 async def test_the_tokens_of_a_machine_have_a_limit(control):
     machine, control.docker._rates = client(control, "meshd/node/docker-1"), Buckets(Rate(0.001, 1.0))
     assert [(await machine.ask("POST", TOKENS, SHOP)).status for _ in range(2)] == [200, 429]
+
+
+def test_only_certificates_of_a_machine_have_its_prefix() -> None:
+    assert prefix_of(f"{machine_prefix('a')}12") == machine_prefix("a") != machine_prefix("b")
+    assert machine_prefix("") == prefix_of(40 * "1") == ""

@@ -15,6 +15,7 @@ from meshd.config.extensions.workload_identity import ProcessSelectors, Workload
 from meshd.config.model.resource import NamedResource
 from meshd.control.api.proxy.nodes import Identities
 from meshd.control.ca.bans import IDENTITY, NODE, Ban
+from meshd.net.token_bucket import Buckets, Rate
 from meshd.protocol.messages.node import MAX_CERTIFICATE_BATCH
 from tests.support.mesh.control import RunningControl
 from tests.support.mesh.control_client import Client, audit_lines, machine_client
@@ -107,6 +108,9 @@ async def test_tokens_are_too(control: RunningControl) -> None:
     assert (
         await machine_client(control, "web-1").ask("POST", "/v1/node/jwt", {"entry": "shop/a", "audiences": ["db"]})
     ).status == 403
+    control.workloads._token_rates = Buckets(Rate(0.001, 1))
+    web = machine_client(control, "web-1")
+    assert [(await web.ask("POST", "/v1/node/jwt", asked | {"audiences": ["db"]})).status for _ in "12"] == [403, 429]
 
 
 async def test_thousands_of_machines_are_told_quickly(control: RunningControl) -> None:
@@ -117,3 +121,12 @@ async def test_thousands_of_machines_are_told_quickly(control: RunningControl) -
     control.publish_identities(*(control.identities or ()))
     again = await web.ask("GET", ENTRIES, if_none_match=first.headers.get(b"etag").decode())
     assert again.status == 304
+
+
+async def test_a_machine_that_is_banned_during_its_request_gets_no_certificate(control, monkeypatch) -> None:
+    control.publish_identities(*named("a"))
+    bans, ban = control.authority.bans, Ban(NODE, "web-1", 0.0)
+    monkeypatch.setattr("meshd.control.api.proxy.nodes.audit_certificate", lambda *_, **__: bans.add(ban))
+    requests = [{"entry": "shop/a", "csr": make_key_and_request().csr_pem}]
+    answer = await machine_client(control, "web-1").ask("POST", "/v1/node/certificates", {"requests": requests})
+    assert "banned" in answer.json["certificates"][0]["refused"]
