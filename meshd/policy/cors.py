@@ -109,10 +109,7 @@ class CrossOrigin:
             return self._preflight_headers
         headers = exchange.request.headers
         permission = (
-            (
-                name,
-                value if name not in self._echoed_headers else b",".join(headers.get_all(self._echoed_headers[name])),
-            )
+            (name, b",".join(headers.get_all(self._echoed_headers[name])) if name in self._echoed_headers else value)
             for name, value in self._preflight_headers
         )
         return tuple((name, value) for name, value in permission if value)

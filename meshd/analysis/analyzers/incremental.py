@@ -69,10 +69,8 @@ class _Checks:
         self._read_file = read_file
         self._context = AnalyzerContext((), complete=False, read_file=self._read_recorded_file, first_mesh=mesh)
         self._dataflow = dataflow = self._context.resources.dataflow
-        self._whole_step, self._document_step = (
-            Step(dataflow, self._check_whole),
-            MemberStep(dataflow, self._check_document),
-        )
+        self._whole_step = Step(dataflow, self._check_whole)
+        self._document_step = MemberStep(dataflow, self._check_document)
         self._combine: Step[None] = Step(dataflow, self._combine_findings)
         self._raw_findings: Index[None, Finding] = Index(dataflow, self._combine)
         self._suppressions: Index[str, frozenset[str]] = Index(dataflow)

@@ -48,9 +48,9 @@ MAX_COMPARED_LENGTH = 80
 
 def find_service(config: MeshConfiguration, name: str, namespace: str) -> Service | None:
     """A service by a name that callers in a namespace use for it, or by ``namespace/name``."""
-    viewer, wanted = name.split("/", 1) if "/" in name else (namespace, name)
-    wanted = wanted.lower().removesuffix(".")
-    matching = [host for host in config.mesh.by_host if wanted in service_aliases(host, viewer)]
+    viewer, bare_name = name.split("/", 1) if "/" in name else (namespace, name)
+    bare_name = bare_name.lower().removesuffix(".")
+    matching = [host for host in config.mesh.by_host if bare_name in service_aliases(host, viewer)]
     # A service of the own namespace has priority over an external host that consists of one word.
     found = (config.mesh.service(host, viewer) or config.mesh.by_host[host][0] for host in sorted(matching, key=len))
     return next(found, None)
@@ -58,8 +58,8 @@ def find_service(config: MeshConfiguration, name: str, namespace: str) -> Servic
 
 def find_unique_service(config: MeshConfiguration, name: str) -> Service | None:
     """The only service that callers of its own namespace know by this name."""
-    wanted = name.lower()
-    found = {each.host: each for each in config.mesh.services if wanted in service_aliases(each.host, each.namespace)}
+    alias = name.lower()
+    found = {each.host: each for each in config.mesh.services if alias in service_aliases(each.host, each.namespace)}
     return next(iter(found.values())) if len(found) == 1 else None
 
 
@@ -68,12 +68,12 @@ def find_workload(config: MeshConfiguration, name: str, namespace: str) -> Known
     described = [each for each in config.pods.everything if each.document is not None]
     if (identity := without_spiffe(name)) != name:
         return next((each for each in described if f"{each.namespace}/{account_of(each)}" == identity), None)
-    namespace, wanted = name.split("/", 1) if "/" in name else (namespace, name)
+    namespace, bare_name = name.split("/", 1) if "/" in name else (namespace, name)
     for each in described:
-        if each.namespace == namespace and each.name == wanted:
+        if each.namespace == namespace and each.name == bare_name:
             return each
     for each in described:
-        if (each.namespace == namespace and each.name.startswith(f"{wanted}.")) or _proxy_name(each) == wanted:
+        if (each.namespace == namespace and each.name.startswith(f"{bare_name}.")) or _proxy_name(each) == bare_name:
             return each
     # reviews-v1.default
     return next(
@@ -88,14 +88,14 @@ def _proxy_name(workload: KnownWorkload) -> str:
 
 def find_gateway(config: MeshConfiguration, name: str, namespace: str) -> ProxyAttributes | None:
     """A running gateway, by its own name or its name in ``proxy-status``, in any namespace if the name is unique."""
-    namespace, wanted = name.split("/", 1) if "/" in name else (namespace, name)
+    namespace, bare_name = name.split("/", 1) if "/" in name else (namespace, name)
     candidates = [
         each
         for each in config.proxies
-        if each.kind == GATEWAY and (wanted == each.name or wanted.startswith(f"{each.name}."))
+        if each.kind == GATEWAY and (bare_name == each.name or bare_name.startswith(f"{each.name}."))
     ]
     for each in candidates:
-        if each.namespace == namespace or wanted.endswith(f".{each.namespace}"):
+        if each.namespace == namespace or bare_name.endswith(f".{each.namespace}"):
             return each
     return candidates[0] if "/" not in name and len({each.namespace for each in candidates}) == 1 else None
 
@@ -104,20 +104,20 @@ def unknown_name_error(config: MeshConfiguration, name: str, namespace: str) -> 
     """Why a name is unknown, with similar names or all names."""
     known = dict(_known_names(config))
     bare = name.rpartition("/")[2].partition(".")[0][:MAX_COMPARED_LENGTH]
-    every, whole_name = set(known.values()), name.rpartition("/")[2][:MAX_COMPARED_LENGTH]
+    short_names, whole_name = set(known.values()), name.rpartition("/")[2][:MAX_COMPARED_LENGTH]
     similar = [
-        near
+        each
         for part in (whole_name, bare)
-        for near in similar_names(part, every, limit=MAX_SUGGESTIONS, cutoff=MIN_SIMILARITY)
+        for each in similar_names(part, short_names, limit=MAX_SUGGESTIONS, cutoff=MIN_SIMILARITY)
     ]
-    candidates = [whole for whole, short_name in known.items() if short_name in similar]
-    candidates.sort(key=lambda whole: known[whole] != bare)
+    candidates = [full_name for full_name, short_name in known.items() if short_name in similar]
+    candidates.sort(key=lambda full_name: known[full_name] != bare)
     more = ", ..." if len(known) > MAX_LISTED_NAMES else ""
     hint = f"there are: {', '.join([*known][:MAX_LISTED_NAMES])}{more}" if known else "there is none"
     if candidates:
         hint = f"did you mean {' or '.join(candidates[:MAX_SUGGESTIONS])}?"
-    where = "" if "/" in name or "." in name else f" in the namespace {namespace}"
-    return ConfigError(f"no service or workload has the name {name[:MAX_COMPARED_LENGTH]!r}{where}; {hint}")
+    location = "" if "/" in name or "." in name else f" in the namespace {namespace}"
+    return ConfigError(f"no service or workload has the name {name[:MAX_COMPARED_LENGTH]!r}{location}; {hint}")
 
 
 def _known_names(config: MeshConfiguration) -> Iterator[tuple[str, str]]:
@@ -155,19 +155,19 @@ def describe(
     running = index_proxies(nodes)
     service = find_service(config, name, namespace)
     if service is not None:
-        found = describe_service(config, service, running)
-    elif (known := find_workload(config, name, namespace)) is not None:
-        found = _describe_workload(config, known, running)
+        description = describe_service(config, service, running)
+    elif (workload := find_workload(config, name, namespace)) is not None:
+        description = _describe_workload(config, workload, running)
     elif (gateway := find_gateway(config, name, namespace)) is not None:
-        found = describe_gateway(config, gateway, running)
+        description = describe_gateway(config, gateway, running)
     elif (service := find_unique_service(config, name)) is not None:
-        found = describe_service(config, service, running)
+        description = describe_service(config, service, running)
     elif any(matches_workload_name(name, each.name, each.namespace, each.service) for each in running.values()):
-        calls = f"`meshd proxy-config routes {name}` shows the routes of its calls"
-        raise ConfigError(f"{name} is a proxy that only sends requests and has no service: {calls}")
+        hint = f"`meshd proxy-config routes {name}` shows the routes of its calls"
+        raise ConfigError(f"{name} is a proxy that only sends requests and has no service: {hint}")
     else:
         raise unknown_name_error(config, name, namespace)
-    return attrs.evolve(found, findings=_related_findings(findings, found))
+    return attrs.evolve(description, findings=_related_findings(findings, description))
 
 
 def _related_findings(findings: Iterable[Finding], description: Description) -> tuple[dict[str, str], ...]:
@@ -188,7 +188,7 @@ def describe_service(config: MeshConfiguration, service: Service, nodes: Running
         (PolicySubject("", service.namespace, service.selector),) if service.selector else ()
     )
     proxy_routes = routes_to_service(config, service)
-    found = Description(
+    description = Description(
         kind=kind,
         name=service.host,
         namespace=service.namespace,
@@ -211,7 +211,7 @@ def describe_service(config: MeshConfiguration, service: Service, nodes: Running
         authentications=policies.authentication_lines(config, policy_subjects),
         policies=policies.policies_of(config, policy_subjects),
     )
-    return attrs.evolve(found, surprises=tuple(_service_warnings(config, service, found, subjects)))
+    return attrs.evolve(description, surprises=tuple(_service_warnings(config, service, description, subjects)))
 
 
 def _target_ports_text(config: MeshConfiguration, service: Service, port: Port) -> str:
@@ -255,9 +255,9 @@ def _service_warnings(
             if not subset.workloads and description.workloads:
                 labels = ", ".join(f"{key}={value}" for key, value in subset.labels.items())
                 yield f"the subset {subset.name} of {rule.resource} ({labels}) has no workload: calls to it get 503"
-    without = [each.name for each in description.workloads if not each.sidecar]
-    if without and not service.external and policies.is_strict(description.mutual_tls):
-        yield f"mutual TLS is required, but {', '.join(without)} has no sidecar for it"
+    without_sidecar = [each.name for each in description.workloads if not each.sidecar]
+    if without_sidecar and not service.external and policies.is_strict(description.mutual_tls):
+        yield f"mutual TLS is required, but {', '.join(without_sidecar)} has no sidecar for it"
 
 
 def _denial_warnings(config: MeshConfiguration, subjects: Sequence[PolicySubject]) -> Iterator[str]:
@@ -266,22 +266,22 @@ def _denial_warnings(config: MeshConfiguration, subjects: Sequence[PolicySubject
         yield reason if len(names) == len(subjects) else f"{reason} at {', '.join(dict.fromkeys(names))}"
 
 
-def _describe_workload(config: MeshConfiguration, known: KnownWorkload, nodes: RunningProxies) -> Description:
-    served = service_workload(config, known, nodes)
+def _describe_workload(config: MeshConfiguration, workload: KnownWorkload, nodes: RunningProxies) -> Description:
+    served = service_workload(config, workload, nodes)
     services = [
         each
         for each in config.mesh.services
-        if each.selector and each.namespace == known.namespace and selects(each.selector, known.labels)
+        if each.selector and each.namespace == workload.namespace and selects(each.selector, workload.labels)
     ]
-    app_port = known.annotations.get(APP_PORT, "")
+    app_port = workload.annotations.get(APP_PORT, "")
     targets = {port.target_number for each in services for port in each.ports}
     ports = {int(app_port)} if app_port.isdigit() else targets
     notes = [] if services or not config.complete else ["no service selects it"]
     return Description(
         kind="workload",
-        name=f"{known.namespace}/{served.line.name}",
-        namespace=known.namespace,
-        file=config.places.of(str(known.document.key)) if known.document is not None else "",
+        name=f"{workload.namespace}/{served.line.name}",
+        namespace=workload.namespace,
+        file=config.places.of(str(workload.document.key)) if workload.document is not None else "",
         services=tuple(each.host for each in services),
         surprises=(*notes, *_denial_warnings(config, [served.subject])),
         workloads=(served.line,),

@@ -110,11 +110,11 @@ def _cluster_label(config: MeshConfiguration, name: str) -> str:
 def endpoint_lines(config: MeshConfiguration, service: Service) -> Iterator[EndpointLine]:
     """The endpoints of a service, with the proxies that have ejected them."""
     for backend in backends(config, service):
-        at = _format_address(backend.host, backend.port)
+        endpoint = _format_address(backend.host, backend.port)
         ejected = tuple(
             EndpointEjection(name, ejected_host.reason, ejected_host.seconds)
             for name, ejected_host in _ejections(config)
-            if ejected_host.host == at and ejected_host.cluster.endswith(f"|{service.host}")
+            if ejected_host.host == endpoint and ejected_host.cluster.endswith(f"|{service.host}")
         )
         version = backend.labels.get("version", "")
         address = f"{backend.host}:{backend.port}"
@@ -150,11 +150,11 @@ def _ejections(config: MeshConfiguration) -> Iterator[tuple[str, EjectedHost]]:
 
 def _ejection_text(config: MeshConfiguration, host: str, port: str) -> str:
     """The proxies that have ejected an endpoint, at any port if its port is unknown."""
-    at = _format_address(host, port)
+    endpoint = _format_address(host, port)
     ejections = [
         (name, ejected_host)
         for name, ejected_host in _ejections(config)
-        if at == (ejected_host.host if port else ejected_host.host.rpartition(":")[0])
+        if endpoint == (ejected_host.host if port else ejected_host.host.rpartition(":")[0])
     ]
     if not ejections:
         return ""

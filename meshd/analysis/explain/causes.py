@@ -39,7 +39,7 @@ from meshd.protocol.snapshot.route import VirtualHost
 Origins = tuple[tuple[str, int], ...]
 
 MAX_UNUSED_RESOURCES: Final = 20
-"""The most VirtualServices without effect that are reported."""
+"""The maximum number of reported VirtualServices without effect."""
 
 
 @attrs.frozen
@@ -62,9 +62,9 @@ def omitted_rules(
     """
     present = {(route.origin.resource, route.origin.rule) for route in host.routes}
     # A gateway may listen on another port than its server has. Rules use the server's port.
-    named = host.name.rpartition(":")[2]
-    place = MatchContext(
-        int(named) if named.isdecimal() else port, proxy_gateway_names(config, scope), scope.namespace, scope.labels
+    suffix = host.name.rpartition(":")[2]
+    context = MatchContext(
+        int(suffix) if suffix.isdecimal() else port, proxy_gateway_names(config, scope), scope.namespace, scope.labels
     )
     rules: list[OmittedRule] = []
     unused: list[DecisionStep] = []
@@ -73,13 +73,13 @@ def omitted_rules(
         origins = origins_of(rule)
         if present.intersection(origins):
             winner = winner or str(rule)
-            rules += _omitted_rules_of(rule, origins, present, place)
+            rules += _omitted_rules_of(rule, origins, present, context)
         elif _has_host(rule, host) and len(unused) < MAX_UNUSED_RESOURCES:
             unused.append(
                 DecisionStep("virtual_service", -1, matched=False, because="", name=str(rule), resource=str(rule))
             )
     by_name = {str(rule): rule for rule in config.mesh.virtual_services}
-    explained = (attrs.evolve(each, because=_unused_reason(by_name[each.resource], place, winner)) for each in unused)
+    explained = (attrs.evolve(each, because=_unused_reason(by_name[each.resource], context, winner)) for each in unused)
     return tuple(rules), tuple(explained)
 
 
@@ -98,9 +98,9 @@ def origins_of(rule: NamedResource[VirtualService]) -> Origins:
 
 def _has_host(rule: NamedResource[VirtualService], host: VirtualHost) -> bool:
     """Whether a VirtualService has a host of a virtual host."""
-    wanted = {host.service} if host.service else set(host.domains)
+    names = {host.service} if host.service else set(host.domains)
     hosts = (resolve(each, rule.namespace) for each in rule.resource.hosts)
-    return any(each != "*" and covers(each, name) for each in hosts for name in wanted if name and name != "*")
+    return any(each != "*" and covers(each, name) for each in hosts for name in names if name and name != "*")
 
 
 def _omitted_rules_of(
@@ -114,9 +114,9 @@ def _omitted_rules_of(
             )
 
 
-def _omitted_reason(http: HTTPRoute, owner: str, place: MatchContext) -> str:
-    if _is_for_other_proxies(http, owner, place):
-        return "not for this proxy: " + "; ".join(_mismatches(http.match, place))
+def _omitted_reason(http: HTTPRoute, owner: str, context: MatchContext) -> str:
+    if _is_for_other_proxies(http, owner, context):
+        return "not for this proxy: " + "; ".join(_mismatches(http.match, context))
     return "no request can match it: an earlier rule matches everything, or it has no action"
 
 
@@ -140,18 +140,18 @@ def _mismatches(matches: Iterable[HTTPMatchRequest], context: MatchContext) -> I
             )
 
 
-def _unused_reason(rule: NamedResource[VirtualService], place: MatchContext, winner: str) -> str:
+def _unused_reason(rule: NamedResource[VirtualService], context: MatchContext, winner: str) -> str:
     """Why a VirtualService for these hosts has no routes here."""
     bound = gateways_of(rule)
-    if not set(bound).intersection(place.gateways):
+    if not set(bound).intersection(context.gateways):
         names = ", ".join(gateway_name(each, rule.namespace) for each in bound)
-        here = "a sidecar (mesh)" if place.gateways == (MESH,) else " or ".join(place.gateways) or "no Gateway's"
-        return f"has no effect here: it applies to {names}, but this is {here}"
-    if not is_visible(rule.export_to, rule.namespace, place.namespace):
-        return f"has no effect here: its exportTo does not include namespace {place.namespace}"
+        actual = "a sidecar (mesh)" if context.gateways == (MESH,) else " or ".join(context.gateways) or "no Gateway's"
+        return f"has no effect here: it applies to {names}, but this is {actual}"
+    if not is_visible(rule.export_to, rule.namespace, context.namespace):
+        return f"has no effect here: its exportTo does not include namespace {context.namespace}"
     if rule.resource.http:
-        if all(_is_for_other_proxies(http, rule.namespace, place) for http in rule.resource.http):
-            reasons = dict.fromkeys(_omitted_reason(http, rule.namespace, place) for http in rule.resource.http)
+        if all(_is_for_other_proxies(http, rule.namespace, context) for http in rule.resource.http):
+            reasons = dict.fromkeys(_omitted_reason(http, rule.namespace, context) for http in rule.resource.http)
             return f"has no effect here: {'; '.join(reasons)}"
     elif rule.resource.tls or rule.resource.tcp:
         return "has no effect here: it has no http rules"
@@ -172,21 +172,21 @@ def with_peer_authentication(
 ) -> Decision:
     """Adds to the decision about an incoming call the PeerAuthentication that sets the mode of the server's port."""
     effective = config.mtls_mode(scope.namespace, scope.labels, call.port)
-    takes = f"port {call.port} {MODE_TEXTS.get(effective.mode, effective.mode.value)}"
+    mode_text = f"port {call.port} {MODE_TEXTS.get(effective.mode, effective.mode.value)}"
     if effective.policy is None:
-        reason, resource, file = f"{takes} (PERMISSIVE, Istio's default)", "", ""
+        reason, resource, file = f"{mode_text} (PERMISSIVE, Istio's default)", "", ""
     else:
         resource = str(effective.policy)
-        reason = f"{takes}: {resource} says {effective.mode.value}"
+        reason = f"{mode_text}: {resource} says {effective.mode.value}"
         file = config.places.of(resource, parse_path(effective.path))
     reason += _trust_domain_note(config, scope, call)
-    proved = f" with the identity {call.peer}" if call.peer and decision.mtls.mode == "mutual" else ""
-    both = f"the client uses {TLS_TEXTS[call.tls]}{proved}; {reason}"
-    found = attrs.evolve(decision, mtls=ConnectionSecurity(decision.mtls.mode, both, resource, file))
+    identity = f" with the identity {call.peer}" if call.peer and decision.mtls.mode == "mutual" else ""
+    summary = f"the client uses {TLS_TEXTS[call.tls]}{identity}; {reason}"
+    explained = attrs.evolve(decision, mtls=ConnectionSecurity(decision.mtls.mode, summary, resource, file))
     if decision.verdict is Verdict.RESET and not decision.cluster and effective.mode is MutualTLSMode.STRICT:
-        plain = "the client uses plaintext" if call.tls is Tls.PLAINTEXT else "the client's TLS is not the mesh's"
-        return attrs.evolve(found, reason=f"{plain}, and {reason}")
-    return found
+        mismatch = "the client uses plaintext" if call.tls is Tls.PLAINTEXT else "the client's TLS is not the mesh's"
+        return attrs.evolve(explained, reason=f"{mismatch}, and {reason}")
+    return explained
 
 
 def _trust_domain_note(config: MeshConfiguration, scope: ProxyAttributes, call: Call) -> str:
@@ -239,19 +239,19 @@ def tls_path(rule: DestinationRule, subset: str, port: int) -> Path:
     """The place of the ``tls`` block for a port of a subset. The subset has priority over the host."""
     for index, each in enumerate(rule.subsets):
         if each.name == subset:
-            found = _policy_tls_path(each.trafficPolicy, ("spec", "subsets", index, "trafficPolicy"), port)
-            if found:
-                return found
+            path = _policy_tls_path(each.trafficPolicy, ("spec", "subsets", index, "trafficPolicy"), port)
+            if path:
+                return path
     return _policy_tls_path(rule.trafficPolicy, ("spec", "trafficPolicy"), port) or ("spec",)
 
 
-def _policy_tls_path(policy: TrafficPolicy | None, at: Path, port: int) -> Path:
+def _policy_tls_path(policy: TrafficPolicy | None, path: Path, port: int) -> Path:
     if policy is None:
         return ()
     for index, setting in enumerate(policy.portLevelSettings):
         if setting.port is not None and setting.port.number == port and setting.tls is not None:
-            return (*at, "portLevelSettings", index, "tls")
-    return (*at, "tls") if policy.tls is not None else ()
+            return (*path, "portLevelSettings", index, "tls")
+    return (*path, "tls") if policy.tls is not None else ()
 
 
 def telemetry_steps(config: MeshConfiguration, proxy: DecidingProxy, snapshot: Snapshot) -> Iterator[DecisionStep]:
@@ -261,21 +261,21 @@ def telemetry_steps(config: MeshConfiguration, proxy: DecidingProxy, snapshot: S
     effective = [each for each in telemetries if each.resource.metrics or each.resource.accessLogging]
     for each in effective:
         yield DecisionStep("telemetry", -1, matched=True, because="", name=str(each), resource=str(each))
-    serves, chosen = proxy.mode is Direction.INBOUND, snapshot.telemetry
-    if effective and chosen.access_logs is not None:
-        targets = chosen.access_logs.server if serves else chosen.access_logs.client
+    is_server, telemetry = proxy.mode is Direction.INBOUND, snapshot.telemetry
+    if effective and telemetry.access_logs is not None:
+        targets = telemetry.access_logs.server if is_server else telemetry.access_logs.client
         for reason in [_target_text(target) for target in targets] or ["none"]:
             yield DecisionStep("access log", -1, matched=True, because=reason)
-    if effective and chosen.measures is not None:
-        reason = _metric_changes_text(chosen.measures.server if serves else chosen.measures.client)
+    if effective and telemetry.measures is not None:
+        reason = _metric_changes_text(telemetry.measures.server if is_server else telemetry.measures.client)
         yield DecisionStep("metrics", -1, matched=True, because=reason)
 
 
 def _target_text(target: LogTarget) -> str:
-    place = f"in {target.path}" if target.path else "the proxy's own"
+    location = f"in {target.path}" if target.path else "the proxy's own"
     if target.collector is not None:
-        place = f"sent to {target.collector.provider}"
-    return f"{place}, where {target.condition}" if target.condition else place
+        location = f"sent to {target.collector.provider}"
+    return f"{location}, where {target.condition}" if target.condition else location
 
 
 def _metric_changes_text(measures: Measures) -> str:
@@ -311,12 +311,12 @@ def with_responsible_resources(
     return config.places.locate(decision)
 
 
-def _insert_steps(decision: Decision, at: str, more: tuple[DecisionStep, ...]) -> Decision:
+def _insert_steps(decision: Decision, kind: str, steps: tuple[DecisionStep, ...]) -> Decision:
     """Inserts steps after the last step of a kind."""
-    last = max((index for index, step in enumerate(decision.steps) if step.at == at), default=-1)
-    if not more or last < 0:
+    last = max((index for index, step in enumerate(decision.steps) if step.at == kind), default=-1)
+    if not steps or last < 0:
         return decision
-    return attrs.evolve(decision, steps=(*decision.steps[: last + 1], *more, *decision.steps[last + 1 :]))
+    return attrs.evolve(decision, steps=(*decision.steps[: last + 1], *steps, *decision.steps[last + 1 :]))
 
 
 def _server_steps(
@@ -327,11 +327,11 @@ def _server_steps(
     if listener is None:
         return
     scope = proxy.scope
-    found = merge_servers(servers_of(config.mesh.gateways, scope, targets_of(config.mesh, scope)))
-    placed = found.get((listener.host, listener.port), [])
+    by_address = merge_servers(servers_of(config.mesh.gateways, scope, targets_of(config.mesh, scope)))
+    servers = by_address.get((listener.host, listener.port), [])
     name = call.sni or call.host
-    matching = [each for each in placed if any(covers(host, name) for _, host in each.hosts)]
-    for each in matching or placed:
+    matching = [each for each in servers if any(covers(host, name) for _, host in each.hosts)]
+    for each in matching or servers:
         resource, section = str(each.gateway), "servers"
         index = each.gateway.resource.servers.index(each.server)
         if each.gateway.http_origins:
@@ -373,8 +373,8 @@ def _is_before(config: MeshConfiguration, omitted: OmittedRule, step: DecisionSt
     for rule in config.mesh.virtual_services:
         if str(rule) == omitted.root:
             origins = origins_of(rule)
-            at = (step.resource, step.rule)
-            return at in origins and omitted.position < origins.index(at)
+            origin = (step.resource, step.rule)
+            return origin in origins and omitted.position < origins.index(origin)
     return False
 
 

@@ -29,14 +29,8 @@ def with_unusable_certificates(config: MeshConfiguration, scope: ProxyAttributes
     if reason:
         step = DecisionStep("tls", -1, matched=False, because=reason, name=decision.filter_chain)
         # The handshake comes before everything that the other steps show.
-        before = tuple(each for each in decision.steps if each.at in {"listener", "chain"})
-        return Decision(
-            Verdict.RESET,
-            reason=reason,
-            listener=decision.listener,
-            filter_chain=decision.filter_chain,
-            steps=(*before, step),
-        )
+        earlier_steps = tuple(each for each in decision.steps if each.at in {"listener", "chain"})
+        return decision.reset_at_handshake(reason, (*earlier_steps, step))
     if decision.verdict is not Verdict.ALLOW:
         return decision
     cluster = config.cluster(scope, decision.cluster)
@@ -121,22 +115,23 @@ def _missing_reason(config: MeshConfiguration, scope: ProxyAttributes, name: str
     secret_key = split_secret_name(name, scope.namespace)
     if secret_key is None:
         return ""
-    namespace, plain = secret_key
+    namespace, bare_name = secret_key
     if "/" in namespace:
         # The conversion of the Gateway API writes this for references that can never have a target.
         return f"its CA certificates would be in a {namespace.partition('/')[2]}, but proxies read them only from ConfigMaps"
-    shown = _resource_name(name, scope.namespace)
+    resource = _resource_name(name, scope.namespace)
     if secret_at(config.mesh.secrets, name, scope.namespace) is not None:
         usable = find_secret(config.mesh.secrets, scope, name, config.mesh.gateway_secrets) is not None
-        return "" if usable else f"no ReferenceGrant allows the gateway to use {shown}"
-    kind = "ConfigMap" if plain.startswith(CONFIG_MAP_PREFIX) else "Secret"
-    known = config.complete or any(each.kind == kind and each.namespace == namespace for each in config.documents)
-    return f"there is no {shown}" if known else ""
+        return "" if usable else f"no ReferenceGrant allows the gateway to use {resource}"
+    kind = "ConfigMap" if bare_name.startswith(CONFIG_MAP_PREFIX) else "Secret"
+    is_certain = config.complete or any(each.kind == kind and each.namespace == namespace for each in config.documents)
+    return f"there is no {resource}" if is_certain else ""
 
 
 def _resource_name(name: str, namespace: str) -> str:
     """``Secret default/web``."""
-    found = split_secret_name(name, namespace)
-    assert found is not None
-    kind = "ConfigMap" if found[1].startswith(CONFIG_MAP_PREFIX) else "Secret"
-    return f"{kind} {found[0]}/{found[1].removeprefix(CONFIG_MAP_PREFIX).removesuffix(CA_SUFFIX)}"
+    secret_key = split_secret_name(name, namespace)
+    assert secret_key is not None
+    namespace, name = secret_key
+    kind = "ConfigMap" if name.startswith(CONFIG_MAP_PREFIX) else "Secret"
+    return f"{kind} {namespace}/{name.removeprefix(CONFIG_MAP_PREFIX).removesuffix(CA_SUFFIX)}"

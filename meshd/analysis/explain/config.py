@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from copy import copy
 from typing import Final
 
@@ -43,7 +43,7 @@ POLICY_PATTERN: Final = re.compile(r"ns\[([^\]]*)\]-policy\[([^\]]*)\]")
 """The form of a policy's name in response code details."""
 
 REFUSAL_NAME: Final = re.compile(r"unenforced\[([^/]*)/(.*)\]")
-"""The same for a resource that meshd cannot carry out."""
+"""The form in response code details for a resource that meshd cannot enforce."""
 
 RESOURCE_PATTERN: Final = re.compile(r"([A-Z][A-Za-z]+) ([^\s/]+)/([^\s:,;]+)")
 """The form of a resource's name everywhere else."""
@@ -99,12 +99,12 @@ class ResourcePositions:
     def rule(self, resource: str, rule: int, match: int = -1, section: str = "http") -> str:
         """``file:line`` of a resource's rule, or of a match block in it."""
         kind = resource.partition(" ")[0]
-        at: Path = RULES.get((kind, section), ())
-        if rule < 0 or not at:
+        path: Path = RULES.get((kind, section), ())
+        if rule < 0 or not path:
             return self.of(resource)
-        at = (*at, rule)
+        path = (*path, rule)
         matches = "matches" if kind in GATEWAY_API_KINDS else "match"
-        return self.of(resource, (*at, matches, match), at) if match >= 0 else self.of(resource, at)
+        return self.of(resource, (*path, matches, match), path) if match >= 0 else self.of(resource, path)
 
     def locate(self, decision: Decision) -> Decision:
         """A decision with the place of everything that it names."""
@@ -112,21 +112,21 @@ class ResourcePositions:
         return attrs.evolve(
             decision,
             reason=POLICY_PATTERN.sub(r"AuthorizationPolicy \1/\2", decision.reason),
-            route=None if route is None else self._route(route),
-            mtls=self._mutual(decision.mtls),
-            steps=tuple(self._step(step) for step in decision.steps),
+            route=None if route is None else self._locate_route(route),
+            mtls=self._locate_mtls(decision.mtls),
+            steps=tuple(self._locate_step(step) for step in decision.steps),
         )
 
-    def _route(self, route: RouteTaken) -> RouteTaken:
+    def _locate_route(self, route: RouteTaken) -> RouteTaken:
         return attrs.evolve(route, file=self.rule(route.resource, route.rule, route.match, route.section))
 
-    def _mutual(self, mutual: ConnectionSecurity) -> ConnectionSecurity:
-        if mutual.file:
-            return mutual
-        resource = mutual.resource or first_resource_name(mutual.because)
-        return attrs.evolve(mutual, resource=resource, file=self.of(resource)) if resource else mutual
+    def _locate_mtls(self, mtls: ConnectionSecurity) -> ConnectionSecurity:
+        if mtls.file:
+            return mtls
+        resource = mtls.resource or first_resource_name(mtls.because)
+        return attrs.evolve(mtls, resource=resource, file=self.of(resource)) if resource else mtls
 
-    def _step(self, step: DecisionStep) -> DecisionStep:
+    def _locate_step(self, step: DecisionStep) -> DecisionStep:
         policy = POLICY_PATTERN.fullmatch(step.resource)
         if policy is not None:
             resource = f"AuthorizationPolicy {policy[1]}/{policy[2]}"
@@ -152,14 +152,14 @@ def file_and_line(origin: Origin) -> str:
 
 def first_resource_name(text: str) -> str:
     """The first ``Kind namespace/name`` in a sentence, "" if there is none."""
-    found = RESOURCE_PATTERN.search(text)
-    return f"{found[1]} {found[2]}/{found[3]}" if found else ""
+    match = RESOURCE_PATTERN.search(text)
+    return f"{match[1]} {match[2]}/{match[3]}" if match else ""
 
 
 Labels = tuple[tuple[str, str], ...]
 
 MAX_CACHED_SNAPSHOTS = 64
-"""The most snapshots in the cache. Users may ask for any number of namespaces and labels."""
+"""Users may ask for any number of namespaces and labels."""
 
 
 @attrs.frozen
@@ -207,10 +207,10 @@ class MeshConfiguration:
 
         Files do not contain the resources that a controller creates. ``home``: see ``Mesh``.
         """
-        found = tuple(documents)
+        resources = tuple(documents)
         if not complete:
-            found = (*found, *infrastructure.services(found))
-        return cls(found, Mesh.of(found, home=home), complete)
+            resources = (*resources, *infrastructure.services(resources))
+        return cls(resources, Mesh.of(resources, home=home), complete)
 
     def separate(self) -> MeshConfiguration:
         """A copy that another thread can use at the same time."""
@@ -226,12 +226,12 @@ class MeshConfiguration:
 
     def changed(self, documents: tuple[Document, ...], mesh: Mesh) -> MeshConfiguration:
         """The configuration after a change of the resources. ``mesh`` is the mesh of the new ones."""
-        found = attrs.evolve(self, documents=documents, mesh=mesh)
+        config = attrs.evolve(self, documents=documents, mesh=mesh)
         old, new = ({id(each): each for each in listed} for listed in (self.documents, documents))
-        different = [each for one, other in ((old, new), (new, old)) for at, each in one.items() if at not in other]
+        different = [each for one, other in ((old, new), (new, old)) for key, each in one.items() if key not in other]
         if not any(map(known_workload, different)):
-            found._pods = self.pods
-        return found
+            config._pods = self.pods
+        return config
 
     @property
     def pods(self) -> WorkloadInventory:
@@ -242,17 +242,17 @@ class MeshConfiguration:
 
     def snapshot(self, scope: ProxyAttributes) -> Snapshot:
         """The snapshot of a proxy."""
-        found = self._snapshots.get(scope)
-        if found is None:
+        snapshot = self._snapshots.get(scope)
+        if snapshot is None:
             if len(self._snapshots) >= MAX_CACHED_SNAPSHOTS:
                 self._snapshots.clear()
                 self._flow = MeshDataflow()
-            found = compile_snapshot(self.mesh, scope, self._flow)
+            snapshot = compile_snapshot(self.mesh, scope, self._flow)
             if scope.app_host == CALLED_HOST and not scope.app_ports:
                 # A sidecar with captured traffic makes the same change.
-                found = with_original_destinations(found)
-            self._snapshots[scope] = found
-        return found
+                snapshot = with_original_destinations(snapshot)
+            self._snapshots[scope] = snapshot
+        return snapshot
 
     def cluster(self, scope: ProxyAttributes, name: str) -> Cluster | None:
         """A cluster in the snapshot of a proxy."""
@@ -326,6 +326,14 @@ def address_of(workload: KnownWorkload) -> str:
     return str(document.status.get("podIP") or "") if document.kind == "Pod" else ""
 
 
+def named_ports(workload: KnownWorkload, name: str) -> Iterator[int]:
+    """The numbers of the container ports with this name."""
+    for container in workload.containers:
+        for each in container.get("ports") or ():
+            if each.get("name") == name and isinstance(each.get("containerPort"), int):
+                yield int(each["containerPort"])
+
+
 def no_sidecar_reason(config: MeshConfiguration, workload: KnownWorkload) -> str:
     """Why a workload has no sidecar and will get none; "" if it has one.
 
@@ -355,12 +363,8 @@ def no_sidecar_reason(config: MeshConfiguration, workload: KnownWorkload) -> str
 def _not_injected_reason(workload: KnownWorkload, namespace: Document | None) -> str:
     """The rules of the selectors of the injection webhooks."""
     labels = namespace.labels if namespace is not None else Map[str, str]()
-    if INJECTION_LABEL in labels:
-        return (
-            ""
-            if labels[INJECTION_LABEL] == "enabled"
-            else f"its namespace has {INJECTION_LABEL}={labels[INJECTION_LABEL]}"
-        )
+    if (injection := labels.get(INJECTION_LABEL)) is not None:
+        return "" if injection == "enabled" else f"its namespace has {INJECTION_LABEL}={injection}"
     if REVISION in labels or REVISION in workload.labels or workload.labels.get(INJECT) == "true":
         return ""
     if has_ambient_label(workload.labels, namespace):

@@ -179,6 +179,10 @@ class Decision:
     missing: tuple[tuple[str, str], ...] = ()
     """The reasons for missing destinations, by cluster (``Forward.missing``)."""
 
+    def reset_at_handshake(self, reason: str, steps: tuple[DecisionStep, ...]) -> Decision:
+        """The decision if the TLS handshake fails. Only the listener and the filter chain remain."""
+        return Decision(Verdict.RESET, 0, reason, listener=self.listener, filter_chain=self.filter_chain, steps=steps)
+
     def to_json(self) -> dict[str, Any]:
         """The form for ``-o json``: always with every field."""
         retry = self.retry
@@ -224,10 +228,10 @@ def _session_json(session: Session) -> dict[str, Any]:
 
 
 def _join_headers(headers: tuple[tuple[str, str], ...]) -> Mapping[str, str]:
-    found: dict[str, str] = {}
+    joined: dict[str, str] = {}
     for name, value in headers:
-        found[name] = f"{found[name]},{value}" if name in found else value
-    return found
+        joined[name] = f"{joined[name]},{value}" if name in joined else value
+    return joined
 
 
 def _operations_json(operations: HeaderOperations) -> dict[str, Any]:

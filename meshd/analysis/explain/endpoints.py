@@ -54,13 +54,13 @@ def locality_preferences(cluster: Cluster, endpoints: Sequence[Endpoint]) -> tup
     detection = cluster.outlier_detection
     # With few endpoints, a small maxEjectionPercent never allows an ejection.
     ejects = detection is not None and len(endpoints) * detection.max_ejection_percent >= 100
-    found = []
+    preferences = []
     for (priority, locality), members in sorted(groups.items()):
-        whole = sum(group[0].locality_weight for (other, _), group in groups.items() if other == priority)
+        total = sum(group[0].locality_weight for (other, _), group in groups.items() if other == priority)
         reasons = [_failover_text(priority, _locality_difference(first, locality), ejects=ejects)] if priority else []
         if members[0].locality_weight:
             reasons.append(
-                f"{100 * members[0].locality_weight / whole:.3g} % of the requests {'then' if priority else ''}"
+                f"{100 * members[0].locality_weight / total:.3g} % of the requests {'then' if priority else ''}"
             )
         elif not priority and cluster.zones is not None:
             is_local = locality == cluster.zones.here
@@ -71,8 +71,8 @@ def locality_preferences(cluster: Cluster, endpoints: Sequence[Endpoint]) -> tup
             )
         addresses = tuple(str(Address(each.host, each.port)) for each in members)
         detail = ", ".join(reason.strip() for reason in reasons) or "preferred"
-        found.append(LocalityPreference(addresses, locality, used=not priority, because=detail))
-    return tuple(found)
+        preferences.append(LocalityPreference(addresses, locality, used=not priority, because=detail))
+    return tuple(preferences)
 
 
 def with_excluded_localities(config: MeshConfiguration, scope: ProxyAttributes, decision: Decision) -> Decision:
@@ -86,19 +86,19 @@ def with_excluded_localities(config: MeshConfiguration, scope: ProxyAttributes, 
     if proxy is None or not proxy.shares:
         return decision
     labels = config.subset_labels(service, cluster.subset, scope) or ()
-    found: dict[str, list[str]] = {}
+    by_locality: dict[str, list[str]] = {}
     for backend in dict(config.mesh.backends[service.host, service.namespace]).get(cluster.port, ()):
         address = str(Address(backend.host, backend.port))
         if address not in decision.endpoints and not backend.unready and selects(labels, backend.labels):
-            found.setdefault(backend.locality, []).append(address)
-    left = tuple(
+            by_locality.setdefault(backend.locality, []).append(address)
+    excluded = tuple(
         LocalityPreference(tuple(addresses), locality, used=False, because="no share: distribute has other localities")
-        for locality, addresses in sorted(found.items())
+        for locality, addresses in sorted(by_locality.items())
     )
-    if left and not decision.endpoints:
+    if excluded and not decision.endpoints:
         reason = f"distribute sends all requests to localities where {service.host} has no endpoint"
-        return attrs.evolve(decision, reason=reason, preferences=left)
-    return attrs.evolve(decision, preferences=(*decision.preferences, *left))
+        return attrs.evolve(decision, reason=reason, preferences=excluded)
+    return attrs.evolve(decision, preferences=(*decision.preferences, *excluded))
 
 
 def _failover_text(priority: int, difference: str, *, ejects: bool) -> str:
@@ -113,8 +113,8 @@ def _failover_text(priority: int, difference: str, *, ejects: bool) -> str:
 def _locality_difference(first: str, locality: str) -> str:
     """The difference to the locality of the preferred endpoints."""
     one, other = ((*each.split("/"), "", "")[:3] for each in (first, locality))
-    named = (name for name, here, there in zip(_LOCALITY_PARTS, one, other, strict=True) if here != there)
-    return f"another {name}" if (name := next(named, "")) else "fewer labels in common with the caller"
+    differing = (name for name, part, other_part in zip(_LOCALITY_PARTS, one, other, strict=True) if part != other_part)
+    return f"another {name}" if (name := next(differing, "")) else "fewer labels in common with the caller"
 
 
 UNAVAILABLE: Final = 503
@@ -147,8 +147,7 @@ def select_endpoints(
         reason = closed_connection_reason(snapshot.clusters, info, snapshot.telemetry.node.namespace)
         return attrs.evolve(_fail_decision(decision, record, reason, status), verdict=Verdict.RESET)
     if cluster.discovery is not Discovery.ORIGINAL_DESTINATION and not endpoints and endpoints_known(cluster):
-        reason = no_endpoints_reason(cluster)
-        return _fail_decision(decision, record, reason, status)
+        return _fail_decision(decision, record, no_endpoints_reason(cluster), status)
     detail = _endpoints_text(cluster, shown)
     if cluster.outlier_detection is not None:
         detail += f"; {_outlier_detection_text(cluster.outlier_detection, 0 if cluster.discovery is Discovery.DNS else len(shown))}"
@@ -165,8 +164,6 @@ def _fail_decision(decision: Decision, record: Recorder, reason: str, status: in
 def with_missing_mirrors(snapshot: Snapshot, decision: Decision) -> Decision:
     """The decision, with the reason for each mirror that does not exist. The proxy ignores such mirrors."""
     known = {each.name for each in snapshot.clusters}
-    if all(each.cluster in known for each in decision.mirrors):
-        return decision
     mirrors = (
         each
         if each.cluster in known
@@ -206,10 +203,10 @@ def send_to_application(snapshot: Snapshot, request: RequestHead, decision: Deci
     if cluster is None or cluster.discovery is not Discovery.ORIGINAL_DESTINATION:
         return decision
     try:
-        wanted = parse_authority_address(request)
+        target = parse_authority_address(request)
     except ConfigError:
         return decision
-    reason = unreachable_port_reason(snapshot.clusters, wanted.host, wanted.port, snapshot.telemetry.node.namespace)
+    reason = unreachable_port_reason(snapshot.clusters, target.host, target.port, snapshot.telemetry.node.namespace)
     if not reason:
         return decision
     return _fail_decision(decision, record, reason, UNAVAILABLE)
@@ -228,15 +225,15 @@ def _endpoints_text(cluster: Cluster, endpoints: tuple[str, ...]) -> str:
         return "the host of the call, resolved with DNS" if cluster.dynamic_dns else "the original address of the call"
     if len(endpoints) == 1 and cluster.discovery is not Discovery.DNS:
         return "one endpoint"
-    known = "this configuration does not contain its endpoints"
+    text = "this configuration does not contain its endpoints"
     if endpoints:
-        known = f"{len(endpoints)} endpoints" if len(endpoints) > 1 else "one endpoint"
-        known += " by name" if cluster.discovery is Discovery.DNS else ""
-        known += ", an address for each connection" if cluster.logical_dns else ""
+        text = f"{len(endpoints)} endpoints" if len(endpoints) > 1 else "one endpoint"
+        text += " by name" if cluster.discovery is Discovery.DNS else ""
+        text += ", an address for each connection" if cluster.logical_dns else ""
     hashed = _hash_input(cluster.hashing) if cluster.hashing is not None else ""
     warmup = cluster.warmup if cluster.hashing is None and cluster.balancing is not Balancing.RANDOM else None
     warming = f"; a new endpoint gets its full share after {warmup.duration:g} s" if warmup is not None else ""
-    return f"{known}; a hash of {hashed} selects one" if hashed else f"{known}{warming}"
+    return f"{text}; a hash of {hashed} selects one" if hashed else f"{text}{warming}"
 
 
 def _outlier_detection_text(detection: OutlierDetection, count: int) -> str:
@@ -244,12 +241,12 @@ def _outlier_detection_text(detection: OutlierDetection, count: int) -> str:
 
     ``live_state.py`` adds the endpoints that are ejected now.
     """
-    rows = {
+    thresholds = {
         "errors": detection.consecutive_5xx,
         "gateway errors": detection.consecutive_gateway_errors,
         "failed connections or timeouts": detection.consecutive_local_errors,
     }
-    text = " or ".join(f"{number} {what}" for what, number in rows.items() if number)
+    text = " or ".join(f"{number} {noun}" for noun, number in thresholds.items() if number)
     if not text:
         return "no endpoint is ever ejected, because no errors are counted"
     if 0 < count * detection.max_ejection_percent < 100:
@@ -284,8 +281,8 @@ def upstream_connection_security(
     tls = cluster.tls
     reason = cluster.tls_reason
     if tls is None or tls.mode is TlsMode.DISABLE:
-        passed = cluster.discovery is Discovery.ORIGINAL_DESTINATION and not cluster.service
-        return ConnectionSecurity("disable", reason or ("forwarded unchanged" if passed else "TLS is disabled"))
+        is_passthrough = cluster.discovery is Discovery.ORIGINAL_DESTINATION and not cluster.service
+        return ConnectionSecurity("disable", reason or ("forwarded unchanged" if is_passthrough else "TLS is disabled"))
     if tls.mode in {TlsMode.SIMPLE, TlsMode.MUTUAL}:
         mode, name = ("simple", "TLS") if tls.mode is TlsMode.SIMPLE else ("mutual", "mTLS")
         server_name = _server_name_text(tls, cluster.service, by_requests=by_requests)

@@ -75,8 +75,8 @@ def _gateway_scope(request: ExplainRequest, proxies: GatewayProxies, workload: K
     namespace = request.namespace or proxies.namespace
     if workload is None:
         labels = request.labels or proxies.labels
-        where = namespace or DEFAULT_GATEWAY_NAMESPACE
-        return ProxyAttributes("gateway", where, proxies.account, request.through, labels, request.proxy_ip)
+        namespace = namespace or DEFAULT_GATEWAY_NAMESPACE
+        return ProxyAttributes("gateway", namespace, proxies.account, request.through, labels, request.proxy_ip)
     labels = request.labels or tuple(workload.labels.items())
     address = request.proxy_ip or address_of(workload)
     return ProxyAttributes(
@@ -95,22 +95,22 @@ def _gateway_names(gateway: NamedResource[Gateway]) -> tuple[str, str]:
 def _proxies_of(config: MeshConfiguration, gateway: NamedResource[Gateway]) -> GatewayProxies:
     if not gateway.gateway_api:
         return GatewayProxies(tuple(gateway.resource.selector.items()))
-    home = gateway.annotations[GATEWAY_NAMESPACE]
+    namespace = gateway.annotations[GATEWAY_NAMESPACE]
     hosts = gateway.annotations.get(GATEWAY_SERVICE, "").split(",")
     for service in config.mesh.services:
-        if service.host in hosts and service.namespace == home and service.selector:
-            return GatewayProxies(tuple(service.selector), home)
+        if service.host in hosts and service.namespace == namespace and service.selector:
+            return GatewayProxies(tuple(service.selector), namespace)
     name = gateway.annotations[GATEWAY_NAME]
-    document = _kubernetes_gateway(config, home, name)
+    document = _kubernetes_gateway(config, namespace, name)
     if document is None or not infrastructure.is_deployed(document):
-        return GatewayProxies(((GATEWAY_NAME, name),), home)
+        return GatewayProxies(((GATEWAY_NAME, name),), namespace)
     return _deployed_proxies(document)
 
 
 def _kubernetes_gateway(config: MeshConfiguration, namespace: str, name: str) -> Document | None:
     """A Gateway of the Gateway API."""
-    named = (each for each in config.documents if (each.namespace, each.name) == (namespace, name))
-    return next((each for each in named if isinstance(each.resource, KubernetesGateway)), None)
+    by_name = (each for each in config.documents if (each.namespace, each.name) == (namespace, name))
+    return next((each for each in by_name if isinstance(each.resource, KubernetesGateway)), None)
 
 
 def gateway_behind_service(config: MeshConfiguration, service: Service) -> GatewayProxies:
@@ -136,9 +136,9 @@ def gateway_for(config: MeshConfiguration, call: Call) -> str | None:
     if _is_mesh_host(config, call.host):
         return None
     rules = (rule for rule in config.mesh.virtual_services if _matches_host(rule.resource.hosts, call.host))
-    ruled = {name for rule in rules for name in gateways_of(rule)}
+    bound_gateways = {name for rule in rules for name in gateways_of(rule)}
     for gateway in config.mesh.gateways:
-        routed = f"{gateway.namespace}/{gateway.name}" in ruled
+        routed = f"{gateway.namespace}/{gateway.name}" in bound_gateways
         for server in gateway.resource.servers:
             hosts = [host.rpartition("/")[2] for host in server.hosts]
             matches = _matches_host(hosts, call.host) or (routed and "*" in hosts)
@@ -199,23 +199,23 @@ def find_proxy(config: MeshConfiguration, request: ExplainRequest, call: Call) -
         return _sender_proxy(config, request)
     gateway = gateway_for(config, call)
     if gateway is not None:
-        found = _gateway_proxy(config, attrs.evolve(request, through=gateway))
+        proxy = _gateway_proxy(config, attrs.evolve(request, through=gateway))
         note = (
-            f"explained for {found.name}, because a Gateway has this host; use --from NAMESPACE/ACCOUNT for a sidecar"
+            f"explained for {proxy.name}, because a Gateway has this host; use --from NAMESPACE/ACCOUNT for a sidecar"
         )
-        return _with_note(found, note)
-    found = _proxy_for_mode(config, request, Direction.OUTBOUND)
+        return _with_note(proxy, note)
+    proxy = _proxy_for_mode(config, request, Direction.OUTBOUND)
     return _with_note(
-        found,
-        f"explained for any sidecar in namespace {found.scope.namespace}; use --from NAMESPACE/ACCOUNT to select one",
+        proxy,
+        f"explained for any sidecar in namespace {proxy.scope.namespace}; use --from NAMESPACE/ACCOUNT to select one",
     )
 
 
 def _running_sidecar(config: MeshConfiguration, namespace: str, account: str) -> ProxyAttributes | None:
     """A running sidecar, by its service account or its name."""
     sidecars = [each for each in config.proxies if each.kind != GATEWAY and each.namespace == namespace]
-    named = (each for each in sidecars if account in {each.name, dict(each.labels).get("app")})
-    return next((each for each in sidecars if each.service_account == account), next(named, None))
+    by_name = (each for each in sidecars if account in {each.name, dict(each.labels).get("app")})
+    return next((each for each in sidecars if each.service_account == account), next(by_name, None))
 
 
 def _with_note(proxy: DecidingProxy, note: str) -> DecidingProxy:
@@ -231,8 +231,8 @@ def _proxy_for_mode(config: MeshConfiguration, request: ExplainRequest, mode: Di
         scope = ProxyAttributes("gateway", namespace, labels=labels, address=request.proxy_ip)
         return DecidingProxy(mode, scope, dict(labels).get("istio", "") or f"in {namespace}")
     if request.sender:
-        found = _sender_proxy(config, request)
-        return attrs.evolve(found, mode=mode)
+        proxy = _sender_proxy(config, request)
+        return attrs.evolve(proxy, mode=mode)
     scope = ProxyAttributes("sidecar", request.namespace or "default", labels=labels, address=request.proxy_ip)
     shown = ",".join(f"{key}={value}" for key, value in labels)
     return DecidingProxy(mode, scope, f"{scope.namespace}/{shown or 'anybody'}")
@@ -245,38 +245,36 @@ def _sender_proxy(config: MeshConfiguration, request: ExplainRequest) -> Decidin
         namespace, account = request.namespace or "default", namespace
     if not account or not namespace or "/" in account:
         raise InvalidRequestSpec(f"--from {request.sender!r} is invalid: expected NAMESPACE/SERVICE-ACCOUNT")
-    known = [each for each in config.pods.everything if each.namespace == namespace and account_of(each) == account]
+    matches = [each for each in config.pods.everything if each.namespace == namespace and account_of(each) == account]
     # Users write the name of the workload as often as that of its account.
-    known = known or [
+    matches = matches or [
         each for each in config.pods.everything if each.namespace == namespace and account in _workload_names(each)
     ]
-    running = None if known else _running_sidecar(config, namespace, account)
+    running = None if matches else _running_sidecar(config, namespace, account)
     if running is not None:
         return _running_sidecar_proxy(request, running, account)
-    if not known and (found := _proxy_by_status_name(config, request)) is not None:
-        return found
-    chosen = known[0] if known else None
-    if chosen is None:
+    if not matches and (proxy := _proxy_by_status_name(config, request)) is not None:
+        return proxy
+    workload = matches[0] if matches else None
+    if workload is None:
         scope = ProxyAttributes("sidecar", namespace, account, "", _merge_labels(request.labels, ()), request.proxy_ip)
     else:
-        labels, address = (
-            _merge_labels(request.labels, tuple(chosen.labels.items())),
-            request.proxy_ip or address_of(chosen),
-        )
-        scope = ProxyAttributes("sidecar", namespace, account_of(chosen) or "default", chosen.name, labels, address)
+        labels = _merge_labels(request.labels, tuple(workload.labels.items()))
+        address = request.proxy_ip or address_of(workload)
+        scope = ProxyAttributes("sidecar", namespace, account_of(workload) or "default", workload.name, labels, address)
     note = ""
-    if chosen is None and not request.labels:
+    if workload is None and not request.labels:
         similar = similar_proxy(config, request.sender, namespace)
         note = (
             f"no workload of {namespace}/{account} is known, so it has no labels; "
             + (f"a similar name is {similar}, or " if similar else "")
             + "add labels with --labels KEY=VALUE"
         )
-    elif len({each.labels for each in known}) > 1 and not request.labels:
-        note = f"several workloads run as {namespace}/{account}; this is {known[0].name}"
+    elif len({each.labels for each in matches}) > 1 and not request.labels:
+        note = f"several workloads run as {namespace}/{account}; this is {matches[0].name}"
     # With --mode, the user asks what a sidecar would do.
-    assumed = chosen is None or request.mode or is_gateway(config, dict(scope.labels))
-    reason = "" if assumed or chosen is None else no_sidecar_reason(config, chosen)
+    assumed = workload is None or request.mode or is_gateway(config, dict(scope.labels))
+    reason = "" if assumed or workload is None else no_sidecar_reason(config, workload)
     notes = (note, reason and f"no routes, retries or mutual TLS apply without a sidecar: {reason}")
     return DecidingProxy(Direction.OUTBOUND, scope, f"{namespace}/{account}", tuple(filter(None, notes)), bool(reason))
 
@@ -321,11 +319,11 @@ def map_gateway_service_port(config: MeshConfiguration, proxy: DecidingProxy, ca
     listeners = config.snapshot(proxy.scope).listeners
     if proxy.mode is not Direction.GATEWAY or any(each.port == call.port for each in listeners):
         return proxy, call
-    behind = next((each for each in listeners if call.port in each.server_ports), None)
-    if behind is None:
+    listener = next((each for each in listeners if call.port in each.server_ports), None)
+    if listener is None:
         return proxy, call
-    note = f"the gateway's Service maps port {call.port} to {behind.port}"
-    return _with_note(proxy, note), attrs.evolve(call, port=behind.port)
+    note = f"the gateway's Service maps port {call.port} to {listener.port}"
+    return _with_note(proxy, note), attrs.evolve(call, port=listener.port)
 
 
 def infer_call_addresses(call: Call, proxy: DecidingProxy) -> Call:

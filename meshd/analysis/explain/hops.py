@@ -18,7 +18,7 @@ import attrs
 
 from meshd.analysis.explain.causes import accepts_mtls, plaintext_reason, with_responsible_resources
 from meshd.analysis.explain.certs import assumed_certificate, with_unusable_certificates
-from meshd.analysis.explain.config import MeshConfiguration, account_of, address_of, no_sidecar_reason
+from meshd.analysis.explain.config import MeshConfiguration, account_of, address_of, named_ports, no_sidecar_reason
 from meshd.analysis.explain.decision import (
     SERVED_VERDICTS,
     ConnectionSecurity,
@@ -96,8 +96,7 @@ def decide(
             decision = attrs.evolve(
                 decision, mtls=ConnectionSecurity(client_mode, "the proxy forwards the client's own TLS unchanged")
             )
-    decision_steps = tuple(_decision_step(each) for each in steps)
-    return attrs.evolve(decision, steps=decision_steps)
+    return attrs.evolve(decision, steps=tuple(map(_decision_step, steps)))
 
 
 def _decide_tcp(proxy: TcpProxy, decision: Decision, record: Recorder) -> Decision:
@@ -124,11 +123,11 @@ def _decision_step(step: Step) -> DecisionStep:
 
 def with_endpoint_networks(config: MeshConfiguration, decision: Decision) -> Decision:
     """The decision with the networks behind its endpoints."""
-    known = {
+    networks = {
         str(Address(*address)): network for network, addresses in config.mesh.networks.gateways for address in addresses
     }
-    found = tuple((each, known[each]) for each in decision.endpoints if each in known)
-    return attrs.evolve(decision, gateways=found) if found else decision
+    gateways = tuple((each, networks[each]) for each in decision.endpoints if each in networks)
+    return attrs.evolve(decision, gateways=gateways) if gateways else decision
 
 
 MAX_HOPS: Final = 5
@@ -155,6 +154,10 @@ class Hop:
         """All notes in one line, "" if there are none."""
         return "; ".join(self.notes)
 
+    def with_note(self, note: str) -> Hop:
+        """The hop with one more note at the end."""
+        return attrs.evolve(self, notes=(*self.notes, note))
+
 
 def decide_hop(config: MeshConfiguration, proxy: DecidingProxy, call: Call) -> Hop:
     """The decision of one proxy."""
@@ -167,8 +170,8 @@ def decide_hop(config: MeshConfiguration, proxy: DecidingProxy, call: Call) -> H
     assumed = assumed_certificate(config, scope, decision)
     notes = (*proxy.notes, *filter(None, (missing, assumed, unlisted_ejections_text(config, scope))))
     decision = reject_banned_client(config, proxy, call, with_responsible_resources(config, proxy, call, decision))
-    found = Hop(proxy, call, decision, notes)
-    return found if proxy.mode is Direction.INBOUND else _with_automatic_tls(config, found)
+    hop = Hop(proxy, call, decision, notes)
+    return hop if proxy.mode is Direction.INBOUND else _with_automatic_tls(config, hop)
 
 
 def _with_automatic_tls(config: MeshConfiguration, hop: Hop) -> Hop:
@@ -185,10 +188,10 @@ def _with_automatic_tls(config: MeshConfiguration, hop: Hop) -> Hop:
 
 def trace_hops(config: MeshConfiguration, proxy: DecidingProxy, call: Call, *, further: bool = True) -> tuple[Hop, ...]:
     """The hops of a call, beginning with the first proxy. Only one, unless ``further`` is set."""
-    plain = _without_rules(config) if proxy.absent else config
-    hops = [_direct_hop(plain, proxy, call) if proxy.absent else decide_hop(config, proxy, call)]
+    first_config = _without_rules(config) if proxy.absent else config
+    hops = [_direct_hop(first_config, proxy, call) if proxy.absent else decide_hop(config, proxy, call)]
     while further and len(hops) < MAX_HOPS and hops[-1].view.mode is not Direction.INBOUND:
-        destination = _destination(plain if len(hops) == 1 else config, hops[-1])
+        destination = _destination(first_config if len(hops) == 1 else config, hops[-1])
         if destination is None:
             break
         cluster, service = destination
@@ -215,10 +218,10 @@ def _without_rules(config: MeshConfiguration) -> MeshConfiguration:
 
 def _direct_hop(config: MeshConfiguration, proxy: DecidingProxy, call: Call) -> Hop:
     """The connection of an application without a sidecar."""
-    found = decide_hop(config, proxy, call).decision
+    routed = decide_hop(config, proxy, call).decision
     security = ConnectionSecurity("disable", "the caller has no sidecar")
-    decision = Decision(verdict=found.verdict, reason=found.reason, cluster=found.cluster, mtls=security)
-    return Hop(proxy, call, attrs.evolve(decision, shares=found.shares, endpoints=found.endpoints), proxy.notes)
+    decision = Decision(verdict=routed.verdict, reason=routed.reason, cluster=routed.cluster, mtls=security)
+    return Hop(proxy, call, attrs.evolve(decision, shares=routed.shares, endpoints=routed.endpoints), proxy.notes)
 
 
 def _with_missing_sidecars(config: MeshConfiguration, last: Hop, service: Service, servers: list[Server]) -> Hop:
@@ -234,7 +237,7 @@ def _with_missing_sidecars(config: MeshConfiguration, last: Hop, service: Servic
         (no_sidecar_reason(config, each) for each in config.workloads_of(service) if each.name in without_sidecar), ""
     )
     note = f"no policy protects {service.namespace}/{min(without_sidecar)}, because it has no sidecar{f': {reason}' if reason else ''}"
-    return attrs.evolve(last, notes=(*last.notes, note))
+    return last.with_note(note)
 
 
 def _destination(config: MeshConfiguration, last: Hop) -> tuple[Cluster, Service] | None:
@@ -255,26 +258,26 @@ def _with_unchecked_policies(config: MeshConfiguration, last: Hop, service: Serv
         f"no workload of {service.host} is known, so its access policies are not checked; "
         "add a file with its Deployment or WorkloadEntry"
     )
-    return attrs.evolve(last, notes=(*last.notes, note))
+    return last.with_note(note)
 
 
 def _next_hop(config: MeshConfiguration, last: Hop, cluster: Cluster, service: Service, servers: list[Server]) -> Hop:
     """The next hop after a forwarded call: the worst result of the workloads there, with a note if they differ."""
-    found: dict[tuple[object, ...], Hop] = {}
+    by_server: dict[tuple[object, ...], Hop] = {}
     for server in servers:
         key = (server.namespace, server.labels, server.account, server.port)
-        if key not in found:
-            found[key] = _server_hop(config, last, cluster, server)
-    hops = list(found.values())
+        if key not in by_server:
+            by_server[key] = _server_hop(config, last, cluster, server)
+    hops = list(by_server.values())
     worst = next((each for each in hops if each.decision.verdict not in SERVED_VERDICTS), hops[0])
-    same = sum(
+    count = sum(
         (each.decision.verdict, each.decision.status) == (worst.decision.verdict, worst.decision.status)
         for each in hops
     )
-    if same == len(hops):
+    if count == len(hops):
         return worst
-    note = f"this applies to {same} of the {len(hops)} workloads behind {service.host}; the others decide differently"
-    return attrs.evolve(worst, notes=(*worst.notes, note))
+    note = f"this applies to {count} of the {len(hops)} workloads behind {service.host}; the others decide differently"
+    return worst.with_note(note)
 
 
 def _servers(config: MeshConfiguration, last: Hop, cluster: Cluster, service: Service) -> list[Server]:
@@ -283,15 +286,15 @@ def _servers(config: MeshConfiguration, last: Hop, cluster: Cluster, service: Se
     listed = config.mesh.backends_at(service, cluster.port)
     ejected = {each.endpoint for each in last.decision.ejected if each.by}
     # If all are ejected, the proxy may use any of them again.
-    wanted = set(last.decision.endpoints) - ejected or set(last.decision.endpoints)
-    backends = [each for each in listed if str(Address(each.host, each.port)) in wanted]
+    usable = set(last.decision.endpoints) - ejected or set(last.decision.endpoints)
+    backends = [each for each in listed if str(Address(each.host, each.port)) in usable]
     if any(each.labels or each.mtls for each in backends):
         return [_backend_server(each) for each in backends]
     if port is None:
         return []
     labels = config.subset_labels(service, cluster.subset, last.view.scope) or ()
-    known = [_workload_server(config, each, port) for each in config.workloads_of(service, labels)]
-    return known or _gateways_behind(config, service, port)
+    servers = [_workload_server(config, each, port) for each in config.workloads_of(service, labels)]
+    return servers or _gateways_behind(config, service, port)
 
 
 def _gateways_behind(config: MeshConfiguration, service: Service, port: Port) -> list[Server]:
@@ -321,7 +324,7 @@ def _backend_server(backend: Backend) -> Server:
 
 
 def _workload_server(config: MeshConfiguration, workload: KnownWorkload, port: Port) -> Server:
-    number = port.target if isinstance(port.target, int) else _named_port(workload, port)
+    number = port.target if isinstance(port.target, int) else next(named_ports(workload, port.target), port.number)
     return Server(
         workload.name,
         workload.namespace,
@@ -333,14 +336,6 @@ def _workload_server(config: MeshConfiguration, workload: KnownWorkload, port: P
         gateway=is_gateway(config, dict(workload.labels)) and workload.labels.get(TLS_MODE) != "istio",
         app_ports=(number,) if isinstance(port.target, str) else (),
     )
-
-
-def _named_port(workload: KnownWorkload, port: Port) -> int:
-    for container in workload.containers:
-        for each in container.get("ports") or ():
-            if each.get("name") == port.target and isinstance(each.get("containerPort"), int):
-                return int(each["containerPort"])
-    return port.number
 
 
 def _server_hop(config: MeshConfiguration, last: Hop, cluster: Cluster, server: Server) -> Hop:
@@ -368,8 +363,8 @@ def _forwarded_call(config: MeshConfiguration, last: Hop, cluster: Cluster, serv
         decision.mtls.mode == "mutual" and tls is not None and tls.mode in {TlsMode.AUTO, TlsMode.ISTIO_MUTUAL}
     )
     uses_mesh_tls = uses_mesh_tls and (not automatic or accepts_mtls(config, server))
-    plain = tls is None or automatic or decision.mtls.mode == "disable"
-    security = Tls.MTLS if uses_mesh_tls else Tls.PLAINTEXT if plain else Tls.TLS
+    is_plaintext = tls is None or automatic or decision.mtls.mode == "disable"
+    security = Tls.MTLS if uses_mesh_tls else Tls.PLAINTEXT if is_plaintext else Tls.TLS
     keeps_http2 = cluster.follows_clients and call.protocol is Protocol.HTTP2
     http_version = Protocol.HTTP2 if cluster.http2 or keeps_http2 else Protocol.HTTP
     protocol = Protocol.TCP if call.protocol is Protocol.TCP else http_version
@@ -462,10 +457,10 @@ class Explanation:
     def to_json(self) -> dict[str, Any]:
         """The form for ``-o json``: the first proxy's decision, the verdict of the call, and the other hops."""
         first = self.hops[0]
-        found = first.decision.to_json()
-        found |= {"verdict": self.verdict.value, "status": self.status, "reason": self.reason}
+        fields = first.decision.to_json()
+        fields |= {"verdict": self.verdict.value, "status": self.status, "reason": self.reason}
         return {
-            **found,
+            **fields,
             "proxy": str(first.view),
             "note": first.note,
             "decided_by": str(self.deciding.view),

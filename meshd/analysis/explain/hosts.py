@@ -50,8 +50,8 @@ def _service_address(config: MeshConfiguration, call: Call, service: Service) ->
         # Requests contain their host. An address would select one workload.
         return ""
     backends = dict(config.mesh.backends[service.host, service.namespace]).get(call.port, ())
-    wanted = call.host.partition(".")[0]
-    named = [each for each in backends if each.hostname.lower() == wanted]
+    hostname = call.host.partition(".")[0]
+    named = [each for each in backends if each.hostname.lower() == hostname]
     ready = (each for each in backends if not each.unready)
     return next((each.host for each in (*named, *ready) if is_ip(each.host)), "")
 
@@ -66,19 +66,20 @@ def unknown_host_reason(config: MeshConfiguration, proxy: DecidingProxy, call: C
         return ""
     if is_ip_literal(call.host):
         return ""
-    known = [each for each in config.mesh.services if has_host_name(each, call.host, proxy)]
-    if not known:
-        called = sorted(
+    services = [each for each in config.mesh.services if has_host_name(each, call.host, proxy)]
+    if not services:
+        names = sorted(
             {_qualified_name(each) for each in config.mesh.services if _local_name(each) == call.host.lower()}
         )
-        if called:
-            return f"in the namespace {proxy.scope.namespace}, the name of the service {call.host} is {' or '.join(called)}"
-        more = "" if config.complete else ": if another file defines it, pass that file with --file"
-        return f"no Service or ServiceEntry has the host {call.host}{_similar_service(config, call.host)}{more}"
-    ports = sorted({port.number for service in known for port in service.ports})
+        if names:
+            namespace = proxy.scope.namespace
+            return f"in the namespace {namespace}, the name of the service {call.host} is {' or '.join(names)}"
+        hint = "" if config.complete else ": if another file defines it, pass that file with --file"
+        return f"no Service or ServiceEntry has the host {call.host}{_similar_service(config, call.host)}{hint}"
+    ports = sorted({port.number for service in services for port in service.ports})
     if call.port not in ports:
-        return f"{known[0].host} has no port {call.port}, only {', '.join(map(str, ports)) or 'none'}"
-    return _unused_reason(config, proxy, known[0])
+        return f"{services[0].host} has no port {call.port}, only {', '.join(map(str, ports)) or 'none'}"
+    return _unused_reason(config, proxy, services[0])
 
 
 def _local_name(service: Service) -> str:
@@ -94,8 +95,8 @@ def _similar_service(config: MeshConfiguration, host: str) -> str:
     names = {
         name: None for each in config.mesh.services for name in (each.name, f"{each.name}.{each.namespace}", each.host)
     }
-    close = similar_names(host, names, cutoff=0.75)
-    return f", but there is {close[0]}" if close else ""
+    similar = similar_names(host, names, cutoff=0.75)
+    return f", but there is {similar[0]}" if similar else ""
 
 
 def _unused_reason(config: MeshConfiguration, proxy: DecidingProxy, service: Service) -> str:

@@ -8,20 +8,20 @@ from meshd.protocol.snapshot.route import DirectResponse, Forward, Route
 
 def match_text(match: RouteMatch, *, values: bool = False) -> str:
     """The requests of a route: ``/api*, header end-user``; with ``values``, ``header end-user: jason``."""
-    named = (("", match.path), ("method ", match.method), ("authority ", match.authority), ("scheme ", match.scheme))
-    parts = [f"{name}{_pattern_text(each)}" for name, each in named if each is not None]
+    fields = (("", match.path), ("method ", match.method), ("authority ", match.authority), ("scheme ", match.scheme))
+    parts = [f"{name}{_pattern_text(each)}" for name, each in fields if each is not None]
     parts += [
         f"{name} {each.name}{_value_text(each) if values else ''}"
-        for name, some in (("header", match.headers), ("query", match.query))
-        for each in some
+        for name, conditions in (("header", match.headers), ("query", match.query))
+        for each in conditions
     ]
     parts += [f"claim {each.name}" for each in match.claims]
     return ", ".join(parts) or "/*"
 
 
 def _value_text(match: HeaderMatch | QueryMatch) -> str:
-    unwanted = "not " if isinstance(match, HeaderMatch) and match.invert else ""
-    return f": {unwanted}{_pattern_text(match.match)}"
+    negation = "not " if isinstance(match, HeaderMatch) and match.invert else ""
+    return f": {negation}{_pattern_text(match.match)}"
 
 
 def _pattern_text(match: StringMatch) -> str:
@@ -40,8 +40,8 @@ def action_text(route: Route) -> str:
     match route.action:
         case Forward(clusters=(only,)):
             return only.cluster
-        case Forward(clusters=several):
-            return ", ".join(f"{each.weight} {each.cluster}" for each in several)
+        case Forward(clusters=clusters):
+            return ", ".join(f"{each.weight} {each.cluster}" for each in clusters)
         case Redirect(status=status):
             return f"redirect {status}"
         case DirectResponse(status=status):

@@ -12,7 +12,7 @@ from typing import Final
 import attrs
 
 from meshd.analysis.explain.config import MeshConfiguration, RunningProxy
-from meshd.analysis.explain.decision import ConnectionSecurity, Decision, DecisionStep, EjectedEndpoint, Verdict
+from meshd.analysis.explain.decision import Decision, DecisionStep, EjectedEndpoint
 from meshd.analysis.explain.first_hop import DecidingProxy
 from meshd.analysis.explain.request import Call, Tls
 from meshd.config.model.proxy import ProxyAttributes
@@ -34,19 +34,15 @@ def reject_banned_client(config: MeshConfiguration, proxy: DecidingProxy, call: 
         f"the identity {call.peer} is banned from the mesh{f': {detail}' if detail else ''}; `meshd cert "
         "unban` removes the ban"
     )
-    passed = tuple(each for each in decision.steps if each.at in STEPS_BEFORE_HANDSHAKE)
-    return Decision(
-        Verdict.RESET,
-        reason=reason,
-        listener=decision.listener,
-        filter_chain=decision.filter_chain,
-        mtls=decision.mtls if proxy.mode is Direction.INBOUND else ConnectionSecurity(),
-        steps=(*passed, DecisionStep("tls", -1, matched=False, because=reason)),
+    earlier_steps = tuple(each for each in decision.steps if each.at in STEPS_BEFORE_HANDSHAKE)
+    reset = decision.reset_at_handshake(
+        reason, (*earlier_steps, DecisionStep("tls", -1, matched=False, because=reason))
     )
+    return attrs.evolve(reset, mtls=decision.mtls) if proxy.mode is Direction.INBOUND else reset
 
 
 MAX_LISTED_PROXIES: Final = 10
-"""The most proxies that the text names for one endpoint."""
+"""The maximum number of proxies that the text names for one endpoint."""
 
 
 def with_ejections(config: MeshConfiguration, mode: Direction, scope: ProxyAttributes, decision: Decision) -> Decision:
@@ -54,22 +50,22 @@ def with_ejections(config: MeshConfiguration, mode: Direction, scope: ProxyAttri
     if mode is Direction.INBOUND or not config.ejecting_proxies or not decision.cluster:
         return decision
     names = {each.name for each in _deciding_proxies(config, scope)}
-    found: dict[str, list[tuple[RunningProxy, EjectedHost]]] = {}
+    by_host: dict[str, list[tuple[RunningProxy, EjectedHost]]] = {}
     for proxy in config.ejecting_proxies:
         for each in proxy.ejections.hosts:
             if _is_of_cluster(each, decision, is_deciding=proxy.name in names):
-                found.setdefault(each.host, []).append((proxy, each))
+                by_host.setdefault(each.host, []).append((proxy, each))
     return attrs.evolve(
         decision,
-        ejected=tuple(_ejected_endpoint(host, reports, names) for host, reports in sorted(found.items())),
+        ejected=tuple(_ejected_endpoint(host, reports, names) for host, reports in sorted(by_host.items())),
     )
 
 
 def unlisted_ejections_text(config: MeshConfiguration, scope: ProxyAttributes) -> str:
     """The number of ejected endpoints that a proxy does not report by name, as text; "" if there are none."""
-    more = [each for each in _deciding_proxies(config, scope) if each.ejections.more]
+    proxies = [each for each in _deciding_proxies(config, scope) if each.ejections.more]
     text = ", ".join(
-        f"{each.name} has ejected {each.ejections.more} more endpoints" for each in more[:MAX_LISTED_PROXIES]
+        f"{each.name} has ejected {each.ejections.more} more endpoints" for each in proxies[:MAX_LISTED_PROXIES]
     )
     return f"{text} that are not listed here: see /clusters on its admin port" if text else ""
 
@@ -78,8 +74,8 @@ def _deciding_proxies(config: MeshConfiguration, scope: ProxyAttributes) -> Iter
     """The proxies that make the decision. One workload may have several."""
     same_identity = [each for each in config.ejecting_proxies if _identity(each.scope) == _identity(scope)]
     labels = set(scope.labels)
-    exactly = [each for each in same_identity if labels.issuperset(each.scope.labels)]
-    yield from exactly or same_identity
+    same_labels = [each for each in same_identity if labels.issuperset(each.scope.labels)]
+    yield from same_labels or same_identity
 
 
 def _identity(scope: ProxyAttributes) -> tuple[str, str, str]:
@@ -104,8 +100,8 @@ def _cluster_host(cluster: str) -> str:
 def _ejected_endpoint(
     host: str, reports: list[tuple[RunningProxy, EjectedHost]], deciding: set[str]
 ) -> EjectedEndpoint:
-    here = [(proxy, each) for proxy, each in reports if proxy.name in deciding]
-    _, longest = max(here or reports, key=lambda pair: pair[1].seconds)
-    names = tuple(proxy.name for proxy, _ in here)
+    deciding_reports = [(proxy, each) for proxy, each in reports if proxy.name in deciding]
+    _, longest = max(deciding_reports or reports, key=lambda pair: pair[1].seconds)
+    names = tuple(proxy.name for proxy, _ in deciding_reports)
     others = {proxy.name for proxy, _ in reports} - deciding
     return EjectedEndpoint(host, longest.reason, longest.seconds, names[:MAX_LISTED_PROXIES], len(others))

@@ -87,6 +87,6 @@ def similar_proxy(config: MeshConfiguration, name: str, namespace: str) -> str:
     known |= {
         f"{each.namespace}/{alias}": None for each in config.pods.everything for alias in (each.name, account_of(each))
     }
-    wanted = name if "/" in name else f"{namespace}/{name}"
-    found = similar_names(wanted, known, cutoff=MIN_SIMILARITY)
+    qualified_name = name if "/" in name else f"{namespace}/{name}"
+    found = similar_names(qualified_name, known, cutoff=MIN_SIMILARITY)
     return found[0] if found else ""

@@ -137,15 +137,15 @@ class Call:
             raise InvalidRequestSpec(f"{method!r} is not an HTTP method: expected a word such as GET")
         scheme, authority, target = _read_url(url)
         headers = tuple(_parse_header(name, value) for name, value in options.headers)
-        named = [value for name, value in headers if name == "host"]
+        host_headers = [value for name, value in headers if name == "host"]
         protocol = _parse_choice(
             Protocol, options.protocol, Protocol.TCP if scheme == "tcp" else Protocol.HTTP, "--protocol"
         )
         # Only TLS has a server name.
         tls = _parse_choice(Tls, options.tls, Tls.TLS if scheme == "https" or options.sni else Tls.PLAINTEXT, "--tls")
         address, port = _destination_address(authority, scheme, options.address)
-        if named:
-            authority = named[-1]
+        if host_headers:
+            authority = host_headers[-1]
         host = split_authority(authority)[0]
         # A sidecar (--peer) sends no server name. Other https clients send it like a browser, even with a client
         # certificate.
@@ -207,9 +207,9 @@ def _destination_address(authority: str, scheme: str, address: str) -> tuple[str
         if is_ip_literal(address.strip("[]")):
             ip = address.strip("[]")
         else:
-            found = _parse_address(address)
-            ip = _parse_ip(found.host, "--address") if found.host else ip
-            port = found.port or port
+            parsed = _parse_address(address)
+            ip = _parse_ip(parsed.host, "--address") if parsed.host else ip
+            port = parsed.port or port
     if not port:
         raise InvalidRequestSpec(f"tcp://{authority} has no port: add one, as in tcp://{authority}:5432")
     return ip, port
@@ -228,9 +228,9 @@ def _parse_ip(text: str, flag: str) -> str:
     return text
 
 
-def _parse_alpn(text: str, tls: Tls, usual: tuple[str, ...]) -> tuple[str, ...]:
+def _parse_alpn(text: str, tls: Tls, default: tuple[str, ...]) -> tuple[str, ...]:
     if not text:
-        return () if tls is Tls.PLAINTEXT else usual
+        return () if tls is Tls.PLAINTEXT else default
     if tls is Tls.PLAINTEXT:
         raise InvalidRequestSpec("--alpn needs TLS: add --tls tls or --tls mtls")
     return tuple(each.strip() for each in text.split(",") if each.strip())
@@ -311,8 +311,8 @@ class ExplainRequest:
         """
         unknown = [key for key in values if key not in KEYS]
         if unknown:
-            close = similar_names(str(unknown[0]), KEYS)
-            hint = f"; did you mean {close[0]!r}?" if close else f": known are {', '.join(KEYS)}"
+            similar = similar_names(str(unknown[0]), KEYS)
+            hint = f"; did you mean {similar[0]!r}?" if similar else f": known are {', '.join(KEYS)}"
             raise InvalidRequestSpec(f"{unknown[0]!r} is not an option of a call{hint}")
         if not values.get("url"):
             raise InvalidRequestSpec("a call needs a url")
@@ -383,7 +383,7 @@ def _read_text(values: Mapping[str, Any], key: str) -> str:
     return _read_scalar(value, key)
 
 
-def _read_pairs(value: Any, key: str, mark: str) -> tuple[tuple[str, str], ...]:
+def _read_pairs(value: Any, key: str, separator: str) -> tuple[tuple[str, str], ...]:
     """A mapping, or a list of texts such as ``name: value`` or ``key=value``."""
     if value is None:
         return ()
@@ -393,13 +393,14 @@ def _read_pairs(value: Any, key: str, mark: str) -> tuple[tuple[str, str], ...]:
         return tuple((str(name), _read_scalar(each, key)) for name, each in value.items())
     if not isinstance(value, list):
         raise InvalidRequestSpec(f"{key}: expected a mapping or a list, found {value!r}")
-    found: list[tuple[str, str]] = []
+    pairs: list[tuple[str, str]] = []
     for each in value:
         # YAML reads `- end-user: jason` as a mapping, which means the same.
-        found += (
-            _read_pairs(each, key, mark) if isinstance(each, Mapping) else [parse_pair(_read_scalar(each, key), mark)]
-        )
-    return tuple(found)
+        if isinstance(each, Mapping):
+            pairs += _read_pairs(each, key, separator)
+        else:
+            pairs.append(parse_pair(_read_scalar(each, key), separator))
+    return tuple(pairs)
 
 
 def token_header(claims: Any) -> tuple[tuple[str, str], ...]:
@@ -407,9 +408,9 @@ def token_header(claims: Any) -> tuple[tuple[str, str], ...]:
     if claims is None:
         return ()
     try:
-        found = json.loads(claims) if isinstance(claims, str) else claims
-        if isinstance(found, Mapping):
-            return (("authorization", f"Bearer {make_unsigned_token(found)}"),)
+        parsed = json.loads(claims) if isinstance(claims, str) else claims
+        if isinstance(parsed, Mapping):
+            return (("authorization", f"Bearer {make_unsigned_token(parsed)}"),)
     except (TypeError, ValueError, RecursionError):
         pass
     raise InvalidRequestSpec(
@@ -423,14 +424,14 @@ def _read_scalar(value: Any, key: str) -> str:
     return str(value)
 
 
-def parse_pair(text: str, mark: str) -> tuple[str, str]:
+def parse_pair(text: str, separator: str) -> tuple[str, str]:
     """Reads ``name: value`` or ``key=value``.
 
     Raises:
         InvalidRequestSpec: The text has neither form.
     """
-    name, found, value = text.partition(mark)
+    name, found, value = text.partition(separator)
     if not found or not name.strip():
-        form = "'name: value'" if mark == ":" else "KEY=VALUE"
+        form = "'name: value'" if separator == ":" else "KEY=VALUE"
         raise InvalidRequestSpec(f"{text!r}: expected {form}")
     return name.strip(), value.strip()

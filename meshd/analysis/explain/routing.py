@@ -32,7 +32,7 @@ from meshd.net.address import Address
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.paths import normalizer
 from meshd.policy.chain import build_connection_filters, build_filters, registrations_in_order
-from meshd.policy.context import FilterContext
+from meshd.policy.context import FilterContext, filter_step
 from meshd.policy.cors import ALLOW_ORIGIN, ORIGIN, CrossOrigin
 from meshd.protocol.snapshot.chains import VIRTUAL_INBOUND, ConnectionProperties, select_chain, select_listener
 from meshd.protocol.snapshot.filters import (
@@ -95,7 +95,7 @@ def first_filter_reply(specifications: Collection[FilterSpec], exchange: Exchang
         if reply is not None:
             if explain is None and each.name != FAULT_FILTER:
                 reason = reply.reason or f"responds with {reply.status}"
-                record(Step("filter", -1, matched=True, because=reason, name=each.name))
+                record(filter_step(each.name, reason))
             return reply
     return None
 
@@ -134,9 +134,9 @@ def accept_connection(
 ) -> tuple[Decision, AcceptedConnection | None]:
     """The filter chain of the call's connection; None if there is none, and the decision contains the reason."""
     listener = find_listener(snapshot, mode, call)
-    where = f"{call.address or 'any address'} port {call.port}"
+    destination = f"{call.address or 'any address'} port {call.port}"
     if listener is None:
-        reason = f"no listener accepts connections to {where}{_other_listeners_hint(snapshot)}"
+        reason = f"no listener accepts connections to {destination}{_other_listeners_hint(snapshot)}"
         record(Step("listener", -1, matched=False, because=reason))
         return end_decision(decision, Verdict.NO_LISTENER, reason), None
     record(Step("listener", -1, matched=True, because=_listener_reason(listener, call), name=listener.name))
@@ -207,13 +207,13 @@ def _tls_error(tls: DownstreamTls | None, call: Call) -> str:
     """Why a TLS handshake fails; "" if it succeeds or there is none."""
     if tls is None:
         return ""
-    mesh = tls.of_the_mesh
+    is_mesh = tls.of_the_mesh
     if call.tls is Tls.PLAINTEXT:
-        return f"this filter chain requires {'mesh mTLS' if mesh else 'TLS'}, but the client uses plaintext"
+        return f"this filter chain requires {'mesh mTLS' if is_mesh else 'TLS'}, but the client uses plaintext"
     if tls.require_client_certificate and call.tls is not Tls.MTLS:
-        qualifier = " of the mesh" if mesh else ""
+        qualifier = " of the mesh" if is_mesh else ""
         return f"this filter chain requires a client certificate{qualifier} (mTLS), but the client sends none"
-    if not mesh and not tls.validation and call.tls is Tls.MTLS:
+    if not is_mesh and not tls.validation and call.tls is Tls.MTLS:
         return "the client requires mTLS, but this filter chain uses its own certificate and requests none from clients"
     return ""
 
@@ -289,17 +289,17 @@ def decide_http_request(
     if reply is not None:
         return _with_reply(decision, _verdict_of(reply), reply), exchange
     entry: RouteEntry | Reply
-    elsewhere = misdirected_reply(accepted.listener, accepted.chain, head.authority)
-    if elsewhere is not None:
-        record(Step("connection", -1, matched=False, because=elsewhere.reason))
-        entry = elsewhere
+    misdirected = misdirected_reply(accepted.listener, accepted.chain, head.authority)
+    if misdirected is not None:
+        record(Step("connection", -1, matched=False, because=misdirected.reason))
+        entry = misdirected
     else:
         entry, decision = _find_route(snapshot, manager, head, decision, record)
     if isinstance(entry, RouteEntry):
         exchange.route, exchange.virtual_host = entry.route, entry.virtual_host
     # Filters come before the missing route: a denied client must not learn which routes exist.
-    done = (*early, *(late if isinstance(entry, RouteEntry) else ()))
-    reply = first_filter_reply([each for each in manager.filters if each not in done], exchange, record)
+    excluded = (*early, *(late if isinstance(entry, RouteEntry) else ()))
+    reply = first_filter_reply([each for each in manager.filters if each not in excluded], exchange, record)
     if reply is not None:
         return _with_reply(decision, _verdict_of(reply), reply), exchange
     if isinstance(entry, Reply):
@@ -357,27 +357,27 @@ def _find_route(
     if host is None:
         return Reply(404, reason=no_virtual_host_reason(table, head.authority)), decision
     decision = attrs.evolve(decision, virtual_host=host.name)
-    found = CompiledVirtualHost(host).select(head)
+    entry = CompiledVirtualHost(host).select(head)
     if host.require_tls and head.scheme != b"https":
         record(Step("virtual_host", -1, matched=True, because="plaintext is redirected to https", name=host.name))
-        return found, decision
+        return entry, decision
     _record_routes(host, head, record)
-    if isinstance(found, RouteEntry):
-        origin = found.route.origin
-        route = RouteTaken(found.route.name, origin.resource, origin.rule, origin.match)
+    if isinstance(entry, RouteEntry):
+        origin = entry.route.origin
+        route = RouteTaken(entry.route.name, origin.resource, origin.rule, origin.match)
         decision = attrs.evolve(decision, route=route)
-    return found, decision
+    return entry, decision
 
 
 def _record_routes(host: VirtualHost, head: RequestHead, record: Recorder) -> None:
     """The checked routes, each with the index of its rule in its resource."""
 
-    def in_document(step: Step) -> None:
+    def record_with_origin(step: Step) -> None:
         origin = host.routes[step.rule].origin
         found = attrs.evolve(step, rule=origin.rule, match=origin.match) if origin.resource else step
         record(found)
 
-    select_route_in(host, head, in_document)
+    select_route_in(host, head, record_with_origin)
 
 
 def _with_reply(decision: Decision, verdict: Verdict, reply: Reply) -> Decision:
@@ -414,8 +414,8 @@ def _apply_route(
     reply = first_filter_reply((*route.filters, *late), exchange, record)
     cors_headers = _cors_headers(route, exchange, reply, record)
     if reply is not None:
-        answered = _with_reply(decision, _verdict_of(reply), reply)
-        return attrs.evolve(answered, response_headers=_merge_operations(cors_headers, answered.response_headers))
+        replied = _with_reply(decision, _verdict_of(reply), reply)
+        return attrs.evolve(replied, response_headers=_merge_operations(cors_headers, replied.response_headers))
     if isinstance(route.action, DirectResponse) and route.action.reason:
         return _with_reply(decision, Verdict.DENY, entry.reply(exchange))
     if entry.forward is None:
@@ -433,12 +433,12 @@ def _cors_headers(route: Route, exchange: Exchange, reply: Reply | None, record:
     origin = exchange.request.headers.get(ORIGIN)
     if policy is None or not origin:
         return HeaderOperations()
-    answer = ResponseHead(200, Headers.of(reply.headers if reply is not None else ()))
-    CrossOrigin(policy).response(exchange, answer)
-    if reply is None and ALLOW_ORIGIN not in answer.headers:
+    response = ResponseHead(200, Headers.of(reply.headers if reply is not None else ()))
+    CrossOrigin(policy).response(exchange, response)
+    if reply is None and ALLOW_ORIGIN not in response.headers:
         reason = f"origin {text(origin)!r} is not allowed, so a browser does not give the response to the page"
         record(Step("filter", -1, matched=False, because=reason, name="cors"))
-    return HeaderOperations(set=tuple((text(name), text(value)) for name, value in answer.headers.items()))
+    return HeaderOperations(set=tuple((text(name), text(value)) for name, value in response.headers.items()))
 
 
 def _full_text(value: bytes) -> str:
@@ -452,12 +452,11 @@ def _apply_forward(entry: RouteEntry, forward: Forward, exchange: Exchange, deci
     path, authority = head.target, head.authority
     target.edit_request(exchange, head)
     total = sum(each.weight for each in forward.clusters)
+    shares = (DestinationShare(each.cluster, 100.0 * each.weight / total) for each in forward.clusters)
     return attrs.evolve(
         decision,
         cluster=target.cluster,
-        shares=tuple(DestinationShare(each.cluster, 100.0 * each.weight / total) for each in forward.clusters)
-        if len(forward.clusters) > 1
-        else (DestinationShare(target.cluster, 100.0),),
+        shares=tuple(shares) if len(forward.clusters) > 1 else (DestinationShare(target.cluster, 100.0),),
         mirrors=tuple(DestinationShare(each.cluster, each.percent.per_million / 10_000) for each in forward.mirrors),
         session=forward.session,
         missing_status=forward.missing_cluster_status,
@@ -482,11 +481,11 @@ def _header_fields(head: RequestHead) -> Iterator[tuple[bytes, bytes]]:
 
 def main_destination(entry: RouteEntry, forward: Forward) -> tuple[Target, WeightedCluster]:
     """The destination with the largest share of requests; the first of several with the same share."""
-    at = max(range(len(forward.clusters)), key=lambda index: (forward.clusters[index].weight, -index))
-    return entry.targets[at], forward.clusters[at]
+    largest = max(range(len(forward.clusters)), key=lambda index: (forward.clusters[index].weight, -index))
+    return entry.targets[largest], forward.clusters[largest]
 
 
 def _merge_operations(first: HeaderOperations, second: HeaderOperations) -> HeaderOperations:
-    """Both, in order."""
+    """The operations of ``first``, followed by those of ``second``."""
     fields = zip(attrs.astuple(first, recurse=False), attrs.astuple(second, recurse=False), strict=True)
     return HeaderOperations(*((*one, *other) for one, other in fields))

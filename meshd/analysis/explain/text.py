@@ -34,7 +34,7 @@ MAX_ALIGNED_WIDTH: Final = 76
 """Texts up to this length have their places in one column."""
 
 MAX_MISMATCHES: Final = 8
-"""The most lines of one kind that did not match. The output counts the rest."""
+"""The maximum number of lines of one kind that did not match. The output counts the rest."""
 
 LABELS: Final = {
     "chain": "filter chain",
@@ -72,10 +72,10 @@ MESH_SERVER_NAME: Final = re.compile(r", server name 'outbound_\.[^']*'")
 """Every connection inside the mesh has such a server name, derived from the cluster's name."""
 
 MAX_CONNECTION_TEXT_LENGTH: Final = 72
-"""The most characters of connection data. -v shows all."""
+"""In characters. -v shows the whole text."""
 
 MAX_HEADER_LENGTH: Final = 256
-"""The most characters of a header."""
+"""In characters."""
 
 DENYING_STEPS: Final = frozenset({"authorization", "filter", "path"})
 """The steps that can refuse a call."""
@@ -193,8 +193,8 @@ def _hop_lines(hop: Hop, *, verbose: bool) -> Iterator[Line]:
             mismatches[step.at] = mismatches.get(step.at, 0) + 1
             if not verbose and (step.at in VERBOSE_ONLY_STEPS or mismatches[step.at] > MAX_MISMATCHES):
                 if mismatches[step.at] == MAX_MISMATCHES + 1 and step.at not in VERBOSE_ONLY_STEPS:
-                    more = sum(each.at == step.at and not each.matched for each in decision.steps) - MAX_MISMATCHES
-                    yield Line("", f"and {more} more that do not match (-v shows them)", mark="-")
+                    hidden = sum(each.at == step.at and not each.matched for each in decision.steps) - MAX_MISMATCHES
+                    yield Line("", f"and {hidden} more that do not match (-v shows them)", mark="-")
                 continue
         yield _step_line(step, deciding=index == deciding, verbose=verbose)
         if step.at == "chain" and step.matched and decision.route_config:
@@ -216,8 +216,8 @@ def _deciding_step_index(decision: Decision) -> int:
     if decision.verdict is Verdict.NO_ROUTE:
         return -1
     if decision.verdict in SERVED_VERDICTS:
-        wanted = {"route", "virtual_host"} if decision.route_config else {"chain", "tls", "tcp"}
-        return max((index for index, step in enumerate(steps) if step.matched and step.at in wanted), default=-1)
+        kinds = {"route", "virtual_host"} if decision.route_config else {"chain", "tls", "tcp"}
+        return max((index for index, step in enumerate(steps) if step.matched and step.at in kinds), default=-1)
     if decision.verdict is Verdict.DENY:
         return max((index for index, step in enumerate(steps) if step.at in DENYING_STEPS), default=-1)
     return max((index for index, step in enumerate(steps) if not step.matched), default=-1)
@@ -230,8 +230,8 @@ def _step_line(step: DecisionStep, *, deciding: bool, verbose: bool) -> Line:
     match step.at:
         case "route":
             rule = f"rule {step.rule}" if step.resource else "default rule"
-            of = f" ({step.resource})" if deciding and step.resource else ""
-            return Line(f"{rule}{block}", f"{reason}{of}", step.file, mark)
+            resource = f" ({step.resource})" if deciding and step.resource else ""
+            return Line(f"{rule}{block}", f"{reason}{resource}", step.file, mark)
         case "tls" | "tcp" if step.resource:
             return Line(f"{step.at} rule {step.rule}{block}", f"{reason} ({step.resource})", step.file, mark)
         case "authorization":
@@ -296,9 +296,9 @@ def _limits_text(breakers: Mapping[str, int | float]) -> str:
 
 
 def _mtls_line(decision: Decision) -> Line:
-    mutual = decision.mtls
-    mode = f"{mutual.mode}: " if mutual.mode else ""
-    return Line("mTLS", f"{mode}{printable(mutual.because)}", mutual.file)
+    mtls = decision.mtls
+    mode = f"{mtls.mode}: " if mtls.mode else ""
+    return Line("mTLS", f"{mode}{printable(mtls.because)}", mtls.file)
 
 
 def _fault_lines(decision: Decision) -> Iterator[Line]:
@@ -326,9 +326,9 @@ def retries_text(retry: RetryPolicy | None) -> str:
     """The number of retries, and their conditions."""
     if retry is None or not retry.attempts:
         return "none"
-    each = f", {retry.per_try_timeout:g} s for each attempt" if retry.per_try_timeout else ""
+    timeout = f", {retry.per_try_timeout:g} s for each attempt" if retry.per_try_timeout else ""
     codes = [str(code) for code in retry.status_codes]
-    return f"{retry.attempts}, on {', '.join((*retry.on, *codes))}{each}"
+    return f"{retry.attempts}, on {', '.join((*retry.on, *codes))}{timeout}"
 
 
 def _mirror_text(share: DestinationShare) -> str:
@@ -337,9 +337,9 @@ def _mirror_text(share: DestinationShare) -> str:
 
 
 def _session_text(session: Session) -> str:
-    by = f"the cookie {printable(session.cookie)}" if session.cookie else f"the header {printable(session.header)}"
-    ends = f", for {session.lifetime:g} s" if session.lifetime else ""
-    return f"uses the same endpoint again by {by}{ends}"
+    carrier = f"the cookie {printable(session.cookie)}" if session.cookie else f"the header {printable(session.header)}"
+    lifetime = f", for {session.lifetime:g} s" if session.lifetime else ""
+    return f"uses the same endpoint again by {carrier}{lifetime}"
 
 
 def _header_lines(decision: Decision, call: Call, *, verbose: bool) -> Iterator[Line]:

@@ -79,8 +79,8 @@ class Content:
 
     def variants(self) -> Iterator[Variant]:
         """The entries for each analysis."""
-        everything = [entries for group in self.groups for entries in group]
-        return (variant_of(group, everything) for group in self.groups)
+        packages = [entries for group in self.groups for entries in group]
+        return (variant_of(group, packages) for group in self.groups)
 
     @cached_property
     def skipped_words(self) -> set[bytes]:
@@ -150,9 +150,9 @@ def read_content(paths: Sequence[Path], loader: Loader, *, recursive: bool, rend
 
 def _is_requested(package: str, paths: Sequence[Path], results: Iterable[FileResult]) -> bool:
     """A check of only a package, or of only a part of it, must not succeed without checking anything."""
-    real, named = Path(os.path.realpath(package)), [Path(os.path.realpath(each)) for each in paths]
-    is_outside = not any(map(real.is_relative_to, named))
-    return real in named or (is_outside and all(each.outcome is not Outcome.ANALYZED for each in results))
+    real, named_paths = Path(os.path.realpath(package)), [Path(os.path.realpath(each)) for each in paths]
+    is_outside = not any(map(real.is_relative_to, named_paths))
+    return real in named_paths or (is_outside and all(each.outcome is not Outcome.ANALYZED for each in results))
 
 
 def _input_entries(loader: Loader) -> Iterable[Entry]:

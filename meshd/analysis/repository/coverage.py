@@ -21,25 +21,25 @@ _INSTALLER_KINDS: Final = frozenset({"HelmRelease", "HelmChart", "Application", 
 
 def unchecked_resources(entries: Iterable[Entry], results: Iterable[FileResult]) -> Counter[str]:
     """The number of resources that are not checked, by reason. In a file that is not parsed, each ``kind`` counts."""
-    found: Counter[str] = Counter()
+    counts: Counter[str] = Counter()
     parsed: Counter[str] = Counter()
     reasons: dict[str, str] = {}
     for entry in entries:
         skipped = next((each for each in entry.findings if isinstance(each, SkippedInput)), None)
-        other = next((each for each in entry.findings if each.code == IRRELEVANT_KIND), None)
+        irrelevant = next((each for each in entry.findings if each.code == IRRELEVANT_KIND), None)
         parsed[os.path.realpath(entry.file)] += skipped is None or entry.key is not None
         if skipped is not None and entry.key is None and os.path.lexists(entry.file):
             reasons[os.path.realpath(entry.file)] = _skip_reason(skipped.reason)
         elif skipped is not None:
-            found[_skip_reason(skipped.reason)] += 1
-        elif other is not None and entry.key is None:
-            installs = other.resource.partition(" ")[0] in _INSTALLER_KINDS
-            found["that install charts or other sources" if installs else "of kinds that do not concern a mesh"] += 1
+            counts[_skip_reason(skipped.reason)] += 1
+        elif irrelevant is not None and entry.key is None:
+            installs = irrelevant.resource.partition(" ")[0] in _INSTALLER_KINDS
+            counts["that install charts or other sources" if installs else "of kinds that do not concern a mesh"] += 1
     unread = (each for each in results if not each.entries)
     reasons |= {os.path.realpath(each.path): _skip_reason(each.reason) for each in unread if each.reason}
     for file, reason in reasons.items():
-        found[reason] += max(0, len(_KIND.findall(searchable_text(file))) - parsed[file])
-    return +found
+        counts[reason] += max(0, len(_KIND.findall(searchable_text(file))) - parsed[file])
+    return +counts
 
 
 def _skip_reason(reason: SkipReason) -> str:

@@ -31,7 +31,7 @@ _RESOURCE: Final = re.compile(
     rb"|Virtual|Destination|Sidecar|Workload|Authorization|Peer|Request|Envoy|Wasm|Telemetry|Ingress|[A-Z]+Route)"
 )
 _PLACEHOLDER: Final = re.compile(rb"\{[{%]|\$[({]\w|<[\w<][\w <>-]{0,80}>|#@")
-_OWN_KIND: Final = re.compile(rb"^kind:.*", re.MULTILINE)
+_TOP_LEVEL_KIND: Final = re.compile(rb"^kind:.*", re.MULTILINE)
 _YTT: Final = re.compile(rb"^ *#@", re.MULTILINE)
 _TAG: Final = re.compile(rb"[:,\[-] *!!?[A-Za-z]")
 _KIND_NAMES: Final = frozenset(each.name for each in (*KINDS, *FOREIGN_KINDS))
@@ -46,10 +46,10 @@ def drop_foreign_documents(entries: Sequence[Entry], text: bytes | str, *, named
     lines = [each.place[0] for each in trees]
     for entry in entries:
         first = entry.findings[0] if entry.findings else None
-        at = -1 if first is None or first.code == SYNTAX_ERROR else bisect_right(lines, first.origin.line) - 1
-        if first is None or at < 0:
+        index = -1 if first is None or first.code == SYNTAX_ERROR else bisect_right(lines, first.origin.line) - 1
+        if first is None or index < 0:
             yield entry
-        elif _is_encrypted(value := trees[at].value):
+        elif _is_encrypted(value := trees[index].value):
             level = Level.WARNING if _MESH_VERSION.match(str(value.get("apiVersion"))) else Level.INFO
             finding = ENCRYPTED.finding(entry.file, level)
             # The key stays, so that references to the resource are valid.
@@ -84,9 +84,9 @@ def _is_foreign_document(value: Any) -> bool:
 
 def mentions_resources(text: bytes) -> bool:
     """Whether a text, which may not be valid YAML, seems to have resources that meshd reads."""
-    if _OWN_KIND.search(text) and not re.search(rb"^apiVersion:", text, re.MULTILINE):
+    if _TOP_LEVEL_KIND.search(text) and not re.search(rb"^apiVersion:", text, re.MULTILINE):
         # A tool's own file can name resources in its fields.
-        kinds = _OWN_KIND.findall(text)
+        kinds = _TOP_LEVEL_KIND.findall(text)
         return any(_RESOURCE.search(each) or each[5:].strip().decode("latin-1") in _POLICY_NAMES for each in kinds)
     return bool(_RESOURCE.search(text) or MESH_RESOURCE.search(text))
 

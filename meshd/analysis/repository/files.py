@@ -86,16 +86,16 @@ def classify(file: ListedPath, context: FileContext) -> FileResult:
     path, real, repository = file.path, os.path.realpath(file.path), context.repository
     if not file.level:
         found = read_paths((path,), context.loader, None)
-        return _of_entries(path, _without_foreign_documents(found.entries, path, named=True), found.findings)
+        return _classify_by_entries(path, _without_foreign_documents(found.entries, path, named=True), found.findings)
     if packages := repository.packages_of(real):
-        return _of_package(path, packages, context.outputs)
+        return _classify_package_file(path, packages, context.outputs)
     if real in repository.library_templates:
         return _skipped_if_relevant(path, LIBRARY)
     if real in repository.unused:
         return _skipped_if_relevant(path, UNUSED)
     if real in repository.listed or (has_suffix(path) and not file.is_hidden):
-        return _of_content(file, real, context)
-    return _of_other_name(file)
+        return _classify_by_content(file, real, context)
+    return _classify_by_name(file)
 
 
 def _skipped(path: str, reason: SkipReason, level: Level = Level.WARNING) -> FileResult:
@@ -110,7 +110,7 @@ def _skipped_if_relevant(path: str, reason: SkipReason) -> FileResult:
     return _skipped(path, reason, Level.INFO) if mentions_resources(text) else FileResult(path, Outcome.FOREIGN)
 
 
-def _of_package(path: str, packages: Sequence[Package], outputs: Mapping[str, RenderResult]) -> FileResult:
+def _classify_package_file(path: str, packages: Sequence[Package], outputs: Mapping[str, RenderResult]) -> FileResult:
     rendered, real = [each for each in packages if not outputs[each.directory].findings], os.path.realpath(path)
     if not rendered:
         return FileResult(path, Outcome.SKIPPED, outputs[packages[0].directory].findings[0].reason)
@@ -121,7 +121,7 @@ def _of_package(path: str, packages: Sequence[Package], outputs: Mapping[str, Re
     return _skipped(path, DISABLED)
 
 
-def _of_other_name(file: ListedPath) -> FileResult:
+def _classify_by_name(file: ListedPath) -> FileResult:
     """A store does not read a file with such a name."""
     path = file.path
     if file.in_project and has_suffix(path):
@@ -134,7 +134,7 @@ def _of_other_name(file: ListedPath) -> FileResult:
     return _skipped_if_relevant(path, reason) if file.in_project else _skipped(path, reason)
 
 
-def _of_content(file: ListedPath, real: str, context: FileContext) -> FileResult:
+def _classify_by_content(file: ListedPath, real: str, context: FileContext) -> FileResult:
     path, repository = file.path, context.repository
     # Values and definitions are most of a chart, and they need neither a parser nor a finding.
     if repository.is_in_chart(real) and not _may_have_resources(searchable_text(path)) and os.access(path, os.R_OK):
@@ -151,7 +151,7 @@ def _of_content(file: ListedPath, real: str, context: FileContext) -> FileResult
     for package in repository.patched_packages(real):
         patch = Entry(findings=(UNLISTED.finding(path),), file=path)
         entries = tuple(patch if each.key in context.defined[package.directory] else each for each in entries)
-    return _of_entries(path, entries, found.findings)
+    return _classify_by_entries(path, entries, found.findings)
 
 
 def _may_have_resources(text: bytes) -> bool:
@@ -167,7 +167,7 @@ def _without_foreign_documents(entries: Sequence[Entry], path: str, *, named: bo
     return tuple(drop_foreign_documents(entries, read_bytes(path), named=named) if _has_problems(entries) else entries)
 
 
-def _of_entries(path: str, entries: tuple[Entry, ...], findings: tuple[Finding, ...]) -> FileResult:
+def _classify_by_entries(path: str, entries: tuple[Entry, ...], findings: tuple[Finding, ...]) -> FileResult:
     """A file counts as analyzed if one of its documents does. The others have findings of their own."""
     if findings:
         return FileResult(path, Outcome.SKIPPED, SkipReason("unreadable file", findings[0].message), entries, findings)

@@ -49,25 +49,25 @@ def list_files(paths: Sequence[Path], projects: Collection[Path], *, recursive: 
         if not os.path.isdir(listed.path):  # noqa: PTH112 - It does not raise PermissionError.
             files[listed.path] = files.get(listed.path, listed) if listed.level else listed
             continue
-        real = os.path.realpath(listed.path)
-        if real in seen or (listed.level and not (recursive and _is_entered(listed))):
+        real_path = os.path.realpath(listed.path)
+        if real_path in seen or (listed.level and not (recursive and _is_entered(listed))):
             continue
-        seen.add(real)
+        seen.add(real_path)
         if len(files) + len(pending) > MAX_LISTED_FILES:
             findings.append(unreadable_finding("", f"there are more than {MAX_LISTED_FILES} files"))
             break
-        inner = _read_directory(listed, findings)
+        children = _read_directory(listed, findings)
         # Hidden paths come last, because a link or the command line may give them a visible name.
-        pending.extendleft(each for each in reversed(inner) if not each.is_hidden)
-        pending.extend(each for each in inner if each.is_hidden)
+        pending.extendleft(each for each in reversed(children) if not each.is_hidden)
+        pending.extend(each for each in children if each.is_hidden)
     return Listing(sorted(files.values(), key=attrgetter("path")), findings)
 
 
 def _is_entered(directory: ListedPath) -> bool:
     path = Path(directory.path)
     # The names of a mounted ConfigMap's own directories begin with two dots.
-    of_tool = path.name in _TOOL_DIRECTORIES or path.name.startswith("..")
-    return not directory.is_hidden or (directory.in_project and not of_tool and not path.is_symlink())
+    is_tool_directory = path.name in _TOOL_DIRECTORIES or path.name.startswith("..")
+    return not directory.is_hidden or (directory.in_project and not is_tool_directory and not path.is_symlink())
 
 
 def _read_directory(directory: ListedPath, findings: list[Finding]) -> list[ListedPath]:

@@ -133,7 +133,7 @@ class _Kustomization:
 class _Directory(NamedTuple):
     path: str
     names: frozenset[str]
-    """Those of its files."""
+    """The names of its files."""
 
 
 def read_bytes(path: str | Path) -> bytes:
@@ -148,7 +148,7 @@ def read_bytes(path: str | Path) -> bytes:
 
 
 def searchable_text(path: str | Path) -> bytes:
-    """The same without a byte order mark and the zeros of UTF-16, so that patterns find their words."""
+    """A file's content without a byte order mark and the zeros of UTF-16, so that patterns find their words."""
     return read_bytes(path).replace(b"\0", b"").lstrip(b"\xef\xbb\xbf\xff\xfe")
 
 
@@ -179,11 +179,11 @@ def find_packages(paths: Iterable[Path], *, recursive: bool = True) -> Repositor
     # Only the output of a kustomization shows whether a valid file among its patches is a resource of its own.
     patches = (each for root in map(Path, real_roots) for each in (root, *root.parents) if each.name == "patches")
     patched = {_kustomization_file(str(each.parent)) for each in patches}
-    around = [
+    enclosing = [
         each for each in outer.packages if any(file in patched or is_named(file) for file in set(each.files) - settled)
     ]
     return Repository(
-        (*inner_packages, *around),
+        (*inner_packages, *enclosing),
         charts=inner.charts | outer.charts,
         library_templates=inner.library_templates | outer.library_templates,
         kustomizations=inner.kustomizations | outer.kustomizations,
@@ -199,10 +199,10 @@ def _enclosing_project(directory: Path) -> Path | None:
     if os.path.lexists(directory / ".git"):
         return None
     parents = Path(os.path.realpath(directory)).parents
-    found = [each for each in parents if os.path.lexists(each / ".git")] or [
+    roots = [each for each in parents if os.path.lexists(each / ".git")] or [
         each for each in reversed(parents) if any(os.path.lexists(each / name) for name in (CHART, *KUSTOMIZATIONS))
     ]
-    return next((each if directory.is_absolute() else Path(os.path.relpath(each)) for each in found), None)
+    return next((each if directory.is_absolute() else Path(os.path.relpath(each)) for each in roots), None)
 
 
 def _read_repository(directories: Iterable[_Directory]) -> Repository:
@@ -221,10 +221,10 @@ def _read_repository(directories: Iterable[_Directory]) -> Repository:
                 packages.append(Package(Tool.HELM, directory, name, _chart_skip_reason(directory), files))
         elif not names.isdisjoint(KUSTOMIZATIONS):
             kustomizations[os.path.realpath(directory)] = directory
-    found = _kustomize_packages(kustomizations)
+    repository = _kustomize_packages(kustomizations)
     return attrs.evolve(
-        found,
-        packages=(*packages, *found.packages),
+        repository,
+        packages=(*packages, *repository.packages),
         charts=frozenset(charts),
         library_templates=frozenset(library_templates),
     )
@@ -245,11 +245,11 @@ def _chart_files(directory: str, charts: set[str]) -> Iterator[str]:
 def _chart_skip_reason(directory: str) -> SkipReason | None:
     for schema in Path(directory).rglob("values.schema.json"):
         if remote := _REMOTE_SCHEMA.search(read_bytes(schema)):
-            return _download("Helm chart", "a schema", remote[1].decode(errors="replace"), _HELM_HINT)
+            return _needs_network("Helm chart", "a schema", remote[1].decode(errors="replace"), _HELM_HINT)
     return None
 
 
-def _download(what: str, needed: str, url: str, hint: str) -> SkipReason:
+def _needs_network(what: str, needed: str, url: str, hint: str) -> SkipReason:
     problem = f"it needs the network for {needed}"
     return SkipReason(what, f"{problem} ({url}): {hint}", f"{problem}: {hint}")
 
@@ -273,11 +273,8 @@ def _kustomize_packages(listed: Mapping[str, str]) -> Repository:
         files = [file for each in members for file in read(each).files]
         skip_reason = next(filter(None, (read(each).skip_reason for each in members)), None)
         covered.update([real] if skip_reason else members)
-        if (
-            real not in included
-            and not skip_reason
-            and all(each in listed and not read(each).changes for each in members)
-        ):
+        only_lists_files = all(each in listed and not read(each).changes for each in members)
+        if real not in included and not skip_reason and only_lists_files:
             continue
         if not read(real).component:
             packages.append(Package(Tool.KUSTOMIZE, listed[real], skip_reason=skip_reason, files=tuple(files)))
@@ -332,7 +329,7 @@ def _read_kustomization(directory: str) -> _Kustomization:
         if _URL.match(name) or (
             field in _INCLUDE_FIELDS and not os.path.lexists(path) and re.search(r"\w//|\?ref=", name)
         ):
-            skip_reasons.append(_download("kustomization", "a remote base", name, _KUSTOMIZE_HINT))
+            skip_reasons.append(_needs_network("kustomization", "a remote base", name, _KUSTOMIZE_HINT))
         elif field in _INCLUDE_FIELDS and _kustomization_file(path):
             directories.append(path)
         elif os.path.isfile(path):  # noqa: PTH113 - It does not raise for a name that is too long.

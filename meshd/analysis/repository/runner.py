@@ -110,7 +110,7 @@ def analyse(request: Request, now: datetime | None = None, registered: tuple[Doc
     else:
         content = read_store(request.paths, loader)
     of_repository = content.repository.recognized
-    found: list[Finding] = []
+    findings: list[Finding] = []
     unserved: list[Finding] = []
     by_annotation: dict[str, frozenset[str]] = {}
     keys: set[Key] = set()
@@ -118,40 +118,38 @@ def analyse(request: Request, now: datetime | None = None, registered: tuple[Doc
     for variant in content.variants():
         loaded = merge_entries(loader, variant.entries, content.findings, request.mesh_config, request.mesh_networks)
         context = _build_context(loaded, now, registered)
-        across = filter(is_user_actionable, run(context, _select_analyzers(request.analyzers)))
-        all_findings = (
-            *_validation_findings(loaded, request),
-            *findings_of_lists(loaded.documents),
-            *(downgrade_external_references(across, context, content.skipped_words) if of_repository else across),
-        )
+        of_analyzers: Iterable[Finding] = filter(is_user_actionable, run(context, _select_analyzers(request.analyzers)))
+        if of_repository:
+            of_analyzers = downgrade_external_references(of_analyzers, context, content.skipped_words)
+        all_findings = (*_validation_findings(loaded, request), *findings_of_lists(loaded.documents), *of_analyzers)
         unserved += (each for each in _unserved_ingresses(context) if each.origin.file not in variant.borrowed)
-        known = set(found)
-        found += (each for each in all_findings if each.origin.file not in variant.borrowed and each not in known)
+        known = set(findings)
+        findings += (each for each in all_findings if each.origin.file not in variant.borrowed and each not in known)
         by_annotation |= suppressions_from_annotations((*loaded.documents, *loaded.invalid))
         analyzed.update(each.key for each in (*loaded.documents, *loaded.invalid) if not each.derived)
         keys |= analyzed | loaded.unreadable_keys
     # Each document of a template has the same finding.
-    found = [
-        *(each for each in found if not isinstance(each, SkippedInput)),
-        *{each for each in found if isinstance(each, SkippedInput)},
+    findings = [
+        *(each for each in findings if not isinstance(each, SkippedInput)),
+        *{each for each in findings if isinstance(each, SkippedInput)},
     ]
     resources = {str(key) for key in analyzed if configures_mesh(key) and _is_shown(key.namespace, request)}
     if of_repository:
         # Examples and alternatives repeat their workloads.
-        found = [
+        findings = [
             attrs.evolve(each, level=Level.INFO)
             if each.code == DEFINED_TWICE and each.resource not in resources
             else each
-            for each in found
+            for each in findings
         ]
-    selected, suppressed = select_findings(found, request, by_annotation)
-    for_verdict = (*(each for each in found if each.code != NO_CLASS.code), *unserved)
+    selected, suppressed = select_findings(findings, request, by_annotation)
+    for_verdict = (*(each for each in findings if each.code != NO_CLASS.code), *unserved)
     return Report(
         selected,
         len(keys),
         content.files + len({request.mesh_config, request.mesh_networks} - {None, *request.paths}),
         suppressed,
-        any(map(is_unreadable, found)),
+        any(map(is_unreadable, findings)),
         tuple(_filter_namespace(sorted(for_verdict, key=lambda finding: finding.sort_key), request)),
         frozenset(resources),
         of_repository,
@@ -191,10 +189,10 @@ def _build_context(loaded: LoadedConfig, now: datetime | None, registered: tuple
 
 
 def select_findings(
-    found: Iterable[Finding], request: Request, by_annotation: Mapping[str, frozenset[str]] = MappingProxyType({})
+    findings: Iterable[Finding], request: Request, by_annotation: Mapping[str, frozenset[str]] = MappingProxyType({})
 ) -> tuple[tuple[Finding, ...], int]:
     """The findings that the request selects, in order, and the number of suppressed ones."""
-    shown = _filter_namespace(sorted(found, key=lambda finding: finding.sort_key), request)
+    shown = _filter_namespace(sorted(findings, key=lambda finding: finding.sort_key), request)
     selected = tuple(
         finding
         for finding in shown

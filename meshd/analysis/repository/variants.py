@@ -64,7 +64,7 @@ def _definitions(entries: Entries) -> Iterator[tuple[Key, object]]:
             yield key, (document.resource, document.annotations, labels) if document else entry.file
 
 
-def variant_of(members: Sequence[Entries], everything: Iterable[Entries]) -> Variant:
+def variant_of(members: Sequence[Entries], all_packages: Iterable[Entries]) -> Variant:
     """The entries of a group, and the resources that only other packages define."""
     entries: list[Entry] = []
     keys: set[Key | None] = set()
@@ -73,7 +73,7 @@ def variant_of(members: Sequence[Entries], everything: Iterable[Entries]) -> Var
         keys.update(each.key for each in package)
     member_files = {each.file for package in members for each in package}
     borrowed: set[str] = set()
-    for package in everything:
+    for package in all_packages:
         for entry in package:
             if entry.file not in member_files and (entry.creates or (entry.key is not None and entry.key not in keys)):
                 entries.append(entry)

@@ -54,9 +54,9 @@ class AddressOwners:
 
     def __init__(self, config: MeshConfiguration) -> None:
         self._owners: dict[str, list[Owner]] = {}
-        for known in config.pods.everything:
-            if addresses := _addresses(known):
-                owner = _owner(config, known)
+        for workload in config.pods.everything:
+            if addresses := _addresses(workload):
+                owner = _owner(config, workload)
                 for address in addresses:
                     self._owners.setdefault(address, []).append(owner)
         self._changes = sorted(
@@ -74,10 +74,10 @@ class AddressOwners:
             return NO_POD
         if any(each.of_node for each in owners):
             return NODE_ADDRESS
-        found = [each for each in owners if each.since <= time < each.until]
-        if len({each.identity for each in found}) > 1:
+        current = [each for each in owners if each.since <= time < each.until]
+        if len({each.identity for each in current}) > 1:
             return SEVERAL_OWNERS
-        return found[0] if found else OTHER_TIME
+        return current[0] if current else OTHER_TIME
 
     def at(self, address: str, time: float) -> Owner | None:
         """The workload with an address; None if it is not known."""
@@ -152,11 +152,11 @@ def _mapping_items(value: object) -> list[Any]:
 
 def _latest_time(times: Iterable[object]) -> float:
     """The latest valid time in seconds since the epoch; 0 if there is none."""
-    found = 0.0
+    latest = 0.0
     for each in times:
         try:
             moment = datetime.fromisoformat(str(each))
         except ValueError:
             continue
-        found = max(found, (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp())
-    return found
+        latest = max(latest, (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp())
+    return latest

@@ -84,9 +84,9 @@ class ChangedResources:
 
     def _may_select(self, service: Service) -> bool:
         """Whether a changed policy may apply to a workload of a service."""
-        known = dict(service.selector)
+        selector = dict(service.selector)
         return any(
-            namespace == service.namespace and all(known.get(key, value) == value for key, value in labels)
+            namespace == service.namespace and all(selector.get(key, value) == value for key, value in labels)
             for namespace, labels in self.workloads
         )
 

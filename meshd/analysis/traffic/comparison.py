@@ -155,16 +155,16 @@ def calls_to_compare(
     """The calls that may have another result. It depends only on their hosts and their gateway."""
     if not changed.names:
         return []
-    known: dict[tuple[object, ...], bool] = {}
-    found = []
+    is_affected: dict[tuple[object, ...], bool] = {}
+    selected = []
     for each in calls:
         kind = each.kind
         key = (kind.service, kind.host, namespace_of(kind.caller) if kind.host else "", kind.gateway)
-        if key not in known:
-            known[key] = any(changed.may_affect(kind, side.mesh) for side in (before, after))
-        if known[key]:
-            found.append(each)
-    return found
+        if key not in is_affected:
+            is_affected[key] = any(changed.may_affect(kind, side.mesh) for side in (before, after))
+        if is_affected[key]:
+            selected.append(each)
+    return selected
 
 
 def _hosts_of(calls: RecordedCalls) -> tuple[str, str]:
@@ -184,20 +184,17 @@ def _compare_calls(
         ConfigError: The calls may have other effects, too.
     """
     served = False
-    found: dict[Effect, list[str]] = {}
+    by_effect: dict[Effect, list[str]] = {}
     requests = possible_requests(calls.kind, parts)
     for request in requests:
         before, after = (side.outcome(calls.kind, request) for side in sides)
         served, reason = served or before.served or after.served, before.reason
         for effect in _effects(before, after, calls, changed):
-            found.setdefault(effect, []).append(request.assumed)
-    for effect, assumed in found.items():
-        yield AffectedCalls(
-            calls,
-            effect,
-            _affected_count(calls.count, effect.percent),
-            "" if len(assumed) == len(requests) else _condition_text(assumed, [each.assumed for each in requests]),
-        )
+            by_effect.setdefault(effect, []).append(request.assumed)
+    possible = [each.assumed for each in requests]
+    for effect, assumed in by_effect.items():
+        condition = "" if len(assumed) == len(requests) else _condition_text(assumed, possible)
+        yield AffectedCalls(calls, effect, _affected_count(calls.count, effect.percent), condition)
     if not served and _has_succeeded(calls.kind):
         raise ConfigError(f"they succeeded, but the present configuration does not serve them: {reason}")
     if len(requests) >= MAX_VARIANTS:
@@ -231,17 +228,17 @@ def _effects(
         yield Effect(f"would get {after.status or 'the response of the service'}", rule=rule)
     shares = dict(before.destinations)
     for name, percent in after.destinations:
-        more = percent - shares.get(name, 0.0)
-        if more > 0:
-            yield Effect(f"would go to {destination_name(name, calls.kind.service)}", percent=more, rule=rule)
+        increase = percent - shares.get(name, 0.0)
+        if increase > 0:
+            yield Effect(f"would go to {destination_name(name, calls.kind.service)}", percent=increase, rule=rule)
     if after.failing > before.failing:
         yield Effect("would fail", _has_succeeded(calls.kind), after.failing - before.failing, rule)
     if after.timeout != before.timeout:
         yield _timeout_effect(after.timeout, before.timeout, calls, rule)
-    known = dict(before.settings)
+    old_settings = dict(before.settings)
     for name, value in after.settings:
-        if value != known.get(name, ""):
-            yield Effect(f"would have {name}: {value or 'none'} (now: {known.get(name) or 'none'})", rule=rule)
+        if value != old_settings.get(name, ""):
+            yield Effect(f"would have {name}: {value or 'none'} (now: {old_settings.get(name) or 'none'})", rule=rule)
 
 
 def _has_succeeded(kind: CallKind) -> bool:
@@ -267,14 +264,14 @@ def _timeout_effect(timeout: float, before: float, calls: RecordedCalls, rule: R
     if timeout and total and slow and (not before or timeout < before):
         text = f"would get {TIMEOUT_STATUS}, because they take longer than {timeout:g} s"
         return Effect(text, _has_succeeded(calls.kind), 100 * slow / total, rule)
-    named = [f"{each:g} s" if each else "none" for each in (timeout, before)]
-    return Effect(f"would have the timeout {named[0]} (now: {named[1]})", rule=rule)
+    new, old = [f"{each:g} s" if each else "none" for each in (timeout, before)]
+    return Effect(f"would have the timeout {new} (now: {old})", rule=rule)
 
 
 def _bucket_lower_bound(bucket_bound: float) -> float:
     """The shortest duration in the bucket with this upper bound."""
-    at = bisect_left(TIMES, bucket_bound)
-    return TIMES[at - 1] if at else 0.0
+    index = bisect_left(TIMES, bucket_bound)
+    return TIMES[index - 1] if index else 0.0
 
 
 def _responsible_rule(outcomes: Iterable[CallOutcome], changed: ChangedResources) -> Rule | None:

@@ -96,13 +96,13 @@ def parse_entry(line: str) -> LogEntry | None:
 def _parse_members(line: str, depth: int) -> Mapping[str, Any] | None:
     # Both formats can contain the other one: in a path, in a user agent, or in the prefix of a log collector.
     start = _START.search(line)
-    if start is not None and not line.startswith("{") and (found := _parse_text_format(line, start)) is not None:
-        return found
+    if start is not None and not line.startswith("{") and (members := _parse_text_format(line, start)) is not None:
+        return members
     document = _json_object(line)
     if document is not None:
         return _unwrap_members(document, depth)
-    if start is not None and (found := _parse_text_format(line, start)) is not None:
-        return found
+    if start is not None and (members := _parse_text_format(line, start)) is not None:
+        return members
     if start is not None or "response_code" in line or "start_time" in line:
         raise UnusableLine(DAMAGED)
     return None
@@ -110,22 +110,22 @@ def _parse_members(line: str, depth: int) -> Mapping[str, Any] | None:
 
 def _parse_text_format(line: str, start: re.Match[str]) -> Mapping[str, Any] | None:
     # A second start shows that two lines were joined.
-    found = None if _START.search(line, start.end()) else _TEXT.match(line, start.start())
-    return None if found is None else found.groupdict()
+    match = None if _START.search(line, start.end()) else _TEXT.match(line, start.start())
+    return None if match is None else match.groupdict()
 
 
 def _json_object(line: str) -> dict[str, Any] | None:
     """The object at the end of a line."""
-    begin = -1
+    start = -1
     for _ in range(MAX_WRAPPER_DEPTH):
-        begin = line.find("{", begin + 1)
-        if begin < 0:
+        start = line.find("{", start + 1)
+        if start < 0:
             break
         try:
-            found: dict[str, Any] = json.loads(line[begin:])
+            document: dict[str, Any] = json.loads(line[start:])
         except (ValueError, RecursionError):
             continue
-        return found
+        return document
     return None
 
 

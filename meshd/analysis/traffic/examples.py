@@ -33,35 +33,35 @@ def example_of_pattern(text: str) -> str:
 def example_of_expression(expression: str) -> str:
     """A short text that matches a regular expression; "" if none was found."""
     try:
-        found, _ = _first_alternative(expression, 0)
-        return next((each for each in (found, ANY_TEXT) if each and re.fullmatch(expression, each)), "")
+        example, _ = _first_alternative(expression, 0)
+        return next((each for each in (example, ANY_TEXT) if each and re.fullmatch(expression, each)), "")
     except (re.error, RecursionError):
         return ""
 
 
-def _first_alternative(expression: str, at: int) -> tuple[str, int]:
+def _first_alternative(expression: str, position: int) -> tuple[str, int]:
     """The first alternative from a position, and the position after the last one."""
-    first, at = _example_of_sequence(expression, at)
-    while at < len(expression) and expression[at] == "|":
-        _, at = _example_of_sequence(expression, at + 1)
-    return first, at
+    first, position = _example_of_sequence(expression, position)
+    while position < len(expression) and expression[position] == "|":
+        _, position = _example_of_sequence(expression, position + 1)
+    return first, position
 
 
-def _example_of_sequence(expression: str, at: int) -> tuple[str, int]:
-    found = ""
-    while at < len(expression) and expression[at] not in "|)":
-        if group := _GROUP.match(expression, at):
-            text, at = _first_alternative(expression, group.end())
-            at += 1
+def _example_of_sequence(expression: str, position: int) -> tuple[str, int]:
+    example = ""
+    while position < len(expression) and expression[position] not in "|)":
+        if group := _GROUP.match(expression, position):
+            text, position = _first_alternative(expression, group.end())
+            position += 1
         else:
-            atom = _ATOM.match(expression, at)
+            atom = _ATOM.match(expression, position)
             assert atom is not None
-            text, at = _example_of_atom(atom[0]), atom.end()
-        if count := _COUNT.match(expression, at):
+            text, position = _example_of_atom(atom[0]), atom.end()
+        if count := _COUNT.match(expression, position):
             min_count = int(count[2]) if count[2] else int(count[1] == "+")
-            text, at = text * min(min_count, _MAX_REPETITIONS), count.end()
-        found += text
-    return found, at
+            text, position = text * min(min_count, _MAX_REPETITIONS), count.end()
+        example += text
+    return example, position
 
 
 def _example_of_atom(atom: str) -> str:

@@ -60,15 +60,11 @@ class ComparedParts:
     @classmethod
     def of_rules(cls, *rules: NamedResource[Any]) -> ComparedParts:
         """The parts that these rules compare."""
-        found = _Collector()
+        collector = _Collector()
         for rule in rules:
-            found.collect(rule.resource)
-        return cls(
-            _freeze_examples(found.headers),
-            _freeze_examples(found.claims),
-            _freeze_examples(found.queries),
-            tuple(found.paths),
-        )
+            collector.collect(rule.resource)
+        headers, claims, queries = map(_freeze_examples, (collector.headers, collector.claims, collector.queries))
+        return cls(headers, claims, queries, tuple(collector.paths))
 
 
 def comparing_rules(mesh: Mesh) -> tuple[NamedResource[Any], ...]:
@@ -107,9 +103,9 @@ class _Collector:
     def collect(self, resource: object) -> None:
         for node in _walk_objects(resource):
             if isinstance(node, HTTPMatchRequest):
-                self._match(node)
+                self._add_match(node)
             elif isinstance(node, Condition):
-                self._condition(node)
+                self._add_condition(node)
             elif isinstance(node, Operation):
                 self._add_paths(example_of_pattern(text) for text in (*node.paths, *node.notPaths))
             elif isinstance(node, Source):
@@ -120,21 +116,21 @@ class _Collector:
             elif isinstance(node, JWTRule):
                 _add_example(self.claims, ISSUER, node.issuer)
             else:
-                self._others(node)
+                self._add_other_rule(node)
 
-    def _match(self, match: HTTPMatchRequest) -> None:
-        for name, wanted in (*match.headers.items(), *match.withoutHeaders.items()):
+    def _add_match(self, match: HTTPMatchRequest) -> None:
+        for name, condition in (*match.headers.items(), *match.withoutHeaders.items()):
             claim = _CLAIM.fullmatch(name)
             if claim is not None:
-                _add_example(self.claims, claim[1] or claim[2], example_of_match(wanted))
+                _add_example(self.claims, claim[1] or claim[2], example_of_match(condition))
             else:
-                _add_example(self.headers, name.lower(), example_of_match(wanted))
-        for name, wanted in match.queryParams.items():
-            _add_example(self.queries, name, example_of_match(wanted))
+                _add_example(self.headers, name.lower(), example_of_match(condition))
+        for name, condition in match.queryParams.items():
+            _add_example(self.queries, name, example_of_match(condition))
         if match.uri is not None:
             self._add_paths([example_of_match(match.uri)])
 
-    def _condition(self, condition: Condition) -> None:
+    def _add_condition(self, condition: Condition) -> None:
         header, claim = _HEADER.fullmatch(condition.key), _CLAIM.fullmatch(condition.key)
         for text in (*condition.values, *condition.notValues):
             if header is not None:
@@ -144,13 +140,13 @@ class _Collector:
             elif condition.key == "request.auth.principal":
                 _add_example(self.claims, SUBJECT, example_of_pattern(text.rpartition("/")[2]))
 
-    def _others(self, node: object) -> None:
+    def _add_other_rule(self, node: object) -> None:
         """Rules of other kinds, which have headers and paths in fields with these names."""
         headers = getattr(node, "headers", None)
         if isinstance(headers, Mapping):
-            for name, wanted in headers.items():
-                if isinstance(wanted, StringMatch):
-                    _add_example(self.headers, name.lower(), example_of_match(wanted))
+            for name, condition in headers.items():
+                if isinstance(condition, StringMatch):
+                    _add_example(self.headers, name.lower(), example_of_match(condition))
 
     def _add_paths(self, paths: Any) -> None:
         for path in paths:

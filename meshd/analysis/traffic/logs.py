@@ -112,7 +112,7 @@ class _CallCounter:
     """For each such kind, the number of paths for which a wider path stands."""
 
     def add(self, kind: _CallKey, entry: LogEntry) -> None:
-        calls = self.kinds.get(kind) or self._fitting(kind, entry.time)
+        calls = self.kinds.get(kind) or self._stats_for(kind, entry.time)
         calls.count += 1
         calls.first = min(calls.first, entry.time)
         if entry.time >= calls.last:
@@ -120,7 +120,7 @@ class _CallCounter:
         if entry.duration_ms is not None:
             calls.times[upper_bound(entry.duration_ms)] += 1
 
-    def _fitting(self, kind: _CallKey, time: float) -> _CallStats:
+    def _stats_for(self, kind: _CallKey, time: float) -> _CallStats:
         """The calls that a new kind belongs to."""
         group = kind._replace(path=ANY_PATH)
         wider = wider_paths(kind.path) if self.fold_names and kind.status < 400 else []
@@ -176,11 +176,11 @@ class AccessLogReader:
         self._owners = AddressOwners(config)
         self.lines = 0
         """The number of lines that are entries of an access log, also of those that cannot be used."""
-        self._unused: dict[str, _SkippedLines] = {}
+        self._skipped: dict[str, _SkippedLines] = {}
         # The calls in the logs of services, of callers, and of gateways to services.
         self._arrived, self._sent, self._forwarded = (_CallCounter(fold_names) for _ in range(3))
-        self._views: dict[tuple[object, ...], tuple[_CountTarget, ...]] = {}
-        self._exact: dict[tuple[_CallEnds, str, str], set[str]] = {}
+        self._targets: dict[tuple[object, ...], tuple[_CountTarget, ...]] = {}
+        self._unfolded_paths: dict[tuple[_CallEnds, str, str], set[str]] = {}
         self._services_at = cache(partial(_services_at, config))
         # Whose logs were seen: services, workloads, and services with calls whose address came from a header.
         self._logged: set[str] = set()
@@ -203,20 +203,20 @@ class AccessLogReader:
             self._add(entry)
         except UnusableLine as error:
             reason, *examples = error.args
-            known = self._count(reason, "calls", f"{file}:{number}").examples
+            known = self._count_skipped(reason, "calls", f"{file}:{number}").examples
             if len(known) <= MAX_EXAMPLES:
                 known.update(dict.fromkeys(examples))
 
     def skip(self, reason: str, file: str, number: int) -> None:
         """Count a line that is not used."""
-        self._count(reason, "lines", f"{file}:{number}")
+        self._count_skipped(reason, "lines", f"{file}:{number}")
 
-    def _count(self, reason: str, noun: str, place: str) -> _SkippedLines:
-        unused = self._unused.get(reason)
-        if unused is None:
-            unused = self._unused[reason] = _SkippedLines(noun, place)
-        unused.count += 1
-        return unused
+    def _count_skipped(self, reason: str, noun: str, place: str) -> _SkippedLines:
+        skipped = self._skipped.get(reason)
+        if skipped is None:
+            skipped = self._skipped[reason] = _SkippedLines(noun, place)
+        skipped.count += 1
+        return skipped
 
     def calls(self) -> Iterator[RecordedCalls]:
         """All calls, each once."""
@@ -235,14 +235,14 @@ class AccessLogReader:
 
     def notes(self) -> Iterator[str]:
         """The number of the lines that are not in ``calls``, for each reason."""
-        for reason, unused in self._unused.items():
-            examples = [each[:100] for each in unused.examples]
+        for reason, skipped in self._skipped.items():
+            examples = [each[:100] for each in skipped.examples]
             more = ", ..." if len(examples) > MAX_EXAMPLES else ""
             shown = f" ({', '.join(examples[:MAX_EXAMPLES])}{more})" if examples else ""
-            yield f"{unused.count:,} {unused.noun} are left out: {reason}{shown}; the first one is {unused.place}"
+            yield f"{skipped.count:,} {skipped.noun} are left out: {reason}{shown}; the first one is {skipped.place}"
         sent = self._sent.kinds.values()
-        if twice := sum(each.count for each in sent) - sum(each.count for each in self._only_sent(sent)):
-            yield f"{twice:,} lines of callers are left out: the log of the service has the same calls"
+        if duplicates := sum(each.count for each in sent) - sum(each.count for each in self._only_sent(sent)):
+            yield f"{duplicates:,} lines of callers are left out: the log of the service has the same calls"
 
     def unknown_services(self) -> frozenset[str]:
         """The services whose own logs are missing, so that their callers are not known."""
@@ -285,15 +285,15 @@ class AccessLogReader:
             entry.remote.rpartition(":")[0] or entry.remote, entry.authority, entry.server_name, entry.identity, entry.flags, entry.details,
             entry.termination, entry.method, self._owners.period(entry.time),
         )  # fmt: skip
-        views = self._views.get(key)
-        if views is None:
-            views = tuple(self._find_views(entry))
+        targets = self._targets.get(key)
+        if targets is None:
+            targets = tuple(self._find_targets(entry))
             if sum(len(each) for each in key if isinstance(each, str)) <= 2 * MAX_TEXT_LENGTH:
-                put_or_reset(self._views, key, views, _CACHE_SIZE)
-        for counter, ends, inbound in views:
-            counter.add(self._kind(entry, ends, inbound=inbound), entry)
+                put_or_reset(self._targets, key, targets, _CACHE_SIZE)
+        for counter, ends, inbound in targets:
+            counter.add(self._call_key(entry, ends, inbound=inbound), entry)
 
-    def _find_views(self, entry: LogEntry) -> Iterator[_CountTarget]:
+    def _find_targets(self, entry: LogEntry) -> Iterator[_CountTarget]:
         direction, cluster_port, cluster_host = _parse_cluster(entry.cluster)
         address, local_port = _split_authority(entry.local)
         server = self._owners.at(address, entry.time)
@@ -330,7 +330,7 @@ class AccessLogReader:
         """The ends in a line of a service's sidecar. ``called``: the service in the server name of mutual TLS."""
         if server is not None:
             self._writers.add(server.workload)
-        service, port = called or self._called(entry, server)
+        service, port = called or self._called_service(entry, server)
         self._logged.add(service)
         caller = entry.identity
         if not caller and called is not None:
@@ -342,7 +342,7 @@ class AccessLogReader:
             caller = owner.identity
         return _CallEnds(service, port, caller, other_host(_split_authority(entry.authority)[0], service))
 
-    def _called(self, entry: LogEntry, server: Owner | None) -> tuple[str, int]:
+    def _called_service(self, entry: LogEntry, server: Owner | None) -> tuple[str, int]:
         """The service and port of a call without the mesh's server name, from a client without a sidecar."""
         found = self._services_at(server, _split_authority(entry.local)[1]) if server is not None else []
         if not found:
@@ -359,19 +359,15 @@ class AccessLogReader:
             raise UnusableLine(found, address or "-")
         return found
 
-    def _kind(self, entry: LogEntry, ends: _CallEnds, *, inbound: bool) -> _CallKey:
+    def _call_key(self, entry: LogEntry, ends: _CallEnds, *, inbound: bool) -> _CallKey:
         method, path = entry.method, ""
         if method:
             exact = entry.path.partition("?")[0]
             path = _fold_cached(exact) if len(exact) <= MAX_TEXT_LENGTH else fold_path(exact)
-            if (
-                path.startswith("/*")
-                and not path.strip("/*")
-                and PLACEHOLDER not in exact
-                and len(exact) <= MAX_TEXT_LENGTH
-            ):
+            has_only_variables = path.startswith("/*") and not path.strip("/*")
+            if has_only_variables and PLACEHOLDER not in exact and len(exact) <= MAX_TEXT_LENGTH:
                 # The pattern would allow every path of this length. A few calls do not show that this is necessary.
-                known = self._exact.setdefault((ends, method, path), set())
+                known = self._unfolded_paths.setdefault((ends, method, path), set())
                 if (exact in known or len(known) < MAX_UNFOLDED_VALUES) and exact.isprintable():
                     known.add(exact)
                     path = exact

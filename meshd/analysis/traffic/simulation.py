@@ -131,7 +131,7 @@ class CallConfiguration:
     """The configurations without splits, by their cluster."""
 
     @cached_property
-    def plain(self) -> MeshConfiguration:
+    def without_routes(self) -> MeshConfiguration:
         """The configuration without the routes of sidecars.
 
         They do not apply to calls from gateways and clients without a sidecar.
@@ -156,11 +156,11 @@ class CallConfiguration:
         if kind.caller and not from_gateway:
             call = Call.of(method, f"{scheme}://{self._called_host(kind)}{rest}", options)
             return self._at_every_destination(kind, proxy, call)
-        hops = _hops(self.plain, proxy, Call.of(method, f"{scheme}://{kind.service}{rest}", options))
+        hops = _hops(self.without_routes, proxy, Call.of(method, f"{scheme}://{kind.service}{rest}", options))
         arrived = next((each for each in hops if each.view.mode is Direction.INBOUND), None)
         if arrived is not None and not kind.caller:
             anonymous = attrs.evolve(arrived.call, tls=Tls.PLAINTEXT, alpn=(), sni="", peer="", caller=None)
-            arrived = decide_hop(self.plain, arrived.view, anonymous)
+            arrived = decide_hop(self.without_routes, arrived.view, anonymous)
         # Without a known workload with a sidecar, nothing decides about the call.
         return CallOutcome() if arrived is None else _outcome((arrived,))
 
@@ -267,17 +267,17 @@ def _rewritten_by_gateways(mesh: Mesh) -> frozenset[str]:
 
 
 def _without_splits(rule: NamedResource[VirtualService], host: str, subset: str) -> NamedResource[VirtualService]:
-    def only(route: Any) -> Any:
-        wanted = (host, subset)
+    def without_split(route: Any) -> Any:
+        target = (host, subset)
         matching = [
             each
             for each in route.route
-            if (resolve(each.destination.host, rule.namespace), each.destination.subset) == wanted
+            if (resolve(each.destination.host, rule.namespace), each.destination.subset) == target
         ]
         return attrs.evolve(route, route=(attrs.evolve(matching[0], weight=100),)) if matching else route
 
     spec = rule.resource
-    sections = {name: tuple(map(only, getattr(spec, name))) for name in ("http", "tls", "tcp")}
+    sections = {name: tuple(map(without_split, getattr(spec, name))) for name in ("http", "tls", "tcp")}
     return attrs.evolve(rule, resource=attrs.evolve(spec, **sections))
 
 

@@ -40,12 +40,12 @@ def possible_requests(kind: CallKind, parts: ComparedParts) -> tuple[PossibleReq
     first = PossibleRequest(_example_path(kind.path), headers, claims)
     if not kind.method:
         return (first,)
-    found = {first: None}
+    requests = {first: None}
     for each in chain(_single_part_variants(kind, parts, first), _combined_variants(kind, parts, first)):
-        if len(found) >= MAX_VARIANTS:
+        if len(requests) >= MAX_VARIANTS:
             break
-        found.setdefault(each)
-    return tuple(found)
+        requests.setdefault(each)
+    return tuple(requests)
 
 
 def _example_path(path: str) -> str:
@@ -74,12 +74,12 @@ def _combined_variants(kind: CallKind, parts: ComparedParts, first: PossibleRequ
     headers = dict(reversed(list(_unrecorded_examples(kind.headers, parts.headers.items()))))
     claims = dict(reversed(list(_unrecorded_examples(kind.claims, parts.claims.items()))))
     query = "&".join(f"{name}={values[0]}" for name, values in parts.queries.items() if values)
-    named = [f"header {name}: {value}" for name, value in reversed(headers.items())]
-    named += [f"claim {name}: {value}" for name, value in reversed(claims.items())]
-    named += [f"query {query}"] if query else []
+    assumptions = [f"header {name}: {value}" for name, value in reversed(headers.items())]
+    assumptions += [f"claim {name}: {value}" for name, value in reversed(claims.items())]
+    assumptions += [f"query {query}"] if query else []
     all_claims = {ISSUER: ANY_TEXT, SUBJECT: ANY_TEXT, **dict(first.claims), **claims} if claims else dict(first.claims)
     for path in dict.fromkeys((first.path, *_matching_paths(kind.path, parts.paths))):
-        assumed = named if path == first.path else [f"path {path}", *named]
+        assumed = assumptions if path == first.path else [f"path {path}", *assumptions]
         if len(assumed) > 1:
             target = f"{path}?{query}" if query else path
             all_headers = tuple({**dict(first.headers), **headers}.items())
@@ -104,7 +104,7 @@ def _matching_paths(folded: str, examples: Iterable[str]) -> Iterator[str]:
     for example in examples if PLACEHOLDER in segments else ():
         parts = example.partition("?")[0].split("/")
         pairs = tuple(zip(segments, parts, strict=False))
-        if all(here in {PLACEHOLDER, there} for here, there in pairs[:-1]):
-            named = [there for here, there in pairs if here == PLACEHOLDER]
-            values = iter([each if fold_value(each) == PLACEHOLDER else EXAMPLE_VALUE for each in named])
+        if all(recorded in {PLACEHOLDER, part} for recorded, part in pairs[:-1]):
+            variables = [part for recorded, part in pairs if recorded == PLACEHOLDER]
+            values = iter([each if fold_value(each) == PLACEHOLDER else EXAMPLE_VALUE for each in variables])
             yield "/".join(next(values, EXAMPLE_VALUE) if segment == PLACEHOLDER else segment for segment in segments)

@@ -91,18 +91,18 @@ def _take_step(steps: RotationSteps, step: str, *, force: bool) -> str:
         pin = describe(steps.prepare().material.certificate_pem)[0].pin
         return f"created the root {pin}: all proxies will trust it; then run `meshd ca rotate activate`"
     if step == "activate":
-        before = root_id(steps.own_ca.read().certificate_pem)
+        old_root = root_id(steps.own_ca.read().certificate_pem)
         pin = describe(steps.activate(force=force).material.certificate_pem)[0].pin
         return (
             f"{pin} signs from now on; run `meshd ca rotate forget` when the last certificate of the old root has"
-            f" expired, at {utc_text(steps.roots.last_expiry(before) or 0.0)}"
+            f" expired, at {utc_text(steps.roots.last_expiry(old_root) or 0.0)}"
         )
     if step == "forget":
-        gone = steps.forget(force=force)
-        return f"{'one old root is' if len(gone) == 1 else f'{len(gone)} old roots are'} no longer trusted"
+        forgotten = steps.forget(force=force)
+        return f"{'one old root is' if len(forgotten) == 1 else f'{len(forgotten)} old roots are'} no longer trusted"
     steps.prepare(by_itself=True)
-    runs = steps.reports.read().are_running
-    actor = "the control plane takes" if runs else "no control plane runs: as soon as one runs, it takes"
+    is_running = steps.reports.read().are_running
+    actor = "the control plane takes" if is_running else "no control plane runs: as soon as one runs, it takes"
     return f"created a new root; {actor} the other steps over time, and `meshd ca show` shows the progress"
 
 
@@ -112,8 +112,8 @@ def _open_rotation(state: Path | None) -> RotationSteps:
         root = load_certificates((files.read(directory / SIGNING_ROOT) or b"").decode("ascii", "replace"))[0]
     except (OSError, IdentityError) as error:
         raise StartError(f"{directory / SIGNING_ROOT} cannot be read: {error}") from error
-    named = root.subject.get_attributes_for_oid(NameOID.ORGANIZATION_NAME)
-    return rotation_steps(directory, str(named[0].value) if named else "cluster.local", wall_clock)
+    organizations = root.subject.get_attributes_for_oid(NameOID.ORGANIZATION_NAME)
+    return rotation_steps(directory, str(organizations[0].value) if organizations else "cluster.local", wall_clock)
 
 
 def _root_state(name: str, signing: str, successor: str, steps: RotationSteps) -> str:

@@ -232,13 +232,7 @@ class KernelFlags(NamedTuple):
     ] = None
     tproxy_route_table: Annotated[
         int | None,
-        typer.Option(
-            "--tproxy-route-table",
-            "-r",
-            help="With --dry-run and TPROXY: print Istio's rules with this routing table.",
-            min=1,
-            max=252,
-        ),
+        typer.Option("--tproxy-route-table", "-r", help="For --dry-run: Istio's TPROXY routing table.", min=1, max=252),
     ] = None
     loopback: Annotated[
         str,
@@ -266,11 +260,7 @@ def install(
     kernel: KernelFlags,
     ipv6: Annotated[
         bool | None,
-        typer.Option(
-            "--ipv6/--no-ipv6",
-            help="Also capture IPv6 connections.",
-            show_default="on, if this machine has an IPv6 address",
-        ),
+        typer.Option("--ipv6/--no-ipv6", help="Also capture IPv6.", show_default="on with an IPv6 address"),
     ] = None,
     dry_run: Annotated[
         bool,

@@ -52,10 +52,7 @@ def fetch(
     socket: Annotated[
         str,
         typer.Option(
-            "--socket",
-            metavar="PATH",
-            help="The socket of the node agent.",
-            show_default="the socket of this machine's agent",
+            "--socket", metavar="PATH", help="The socket of the node agent.", show_default="the local agent's socket"
         ),
     ] = "",
     output: OutputOption = "table",

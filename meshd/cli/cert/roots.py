@@ -90,13 +90,10 @@ def load_trusted_roots(
 def _system_roots() -> tuple[x509.Certificate, ...]:
     """The CAs that the operating system trusts, if it stores them in one file."""
     paths = ssl.get_default_verify_paths()
-    candidates = (
-        f"{paths.openssl_capath}/ca-certificates.crt",
-        "/etc/pki/tls/certs/ca-bundle.crt",
-        "/etc/ssl/cert.pem",
-    )
+    bundle = f"{paths.openssl_capath}/ca-certificates.crt"
+    candidates = (paths.cafile or bundle, bundle, "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem")
     # OpenSSL's default file may not exist.
-    return next(filter(None, map(_readable_certificates, (paths.cafile or candidates[0], *candidates))), ())
+    return next(filter(None, map(_readable_certificates, candidates)), ())
 
 
 def _readable_certificates(path: Path | str) -> tuple[x509.Certificate, ...]:

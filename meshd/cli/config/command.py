@@ -54,9 +54,7 @@ KindsArgument = Annotated[
         help="One or more kinds, as in VirtualService, vs or vs,dr. Without a kind all resources are listed.",
     ),
 ]
-OnlyNamesArgument = Annotated[
-    list[str] | None, typer.Argument(metavar="[NAME]...", help="Show only the resources with these names.")
-]
+OnlyNamesArgument = Annotated[list[str] | None, typer.Argument(metavar="[NAME]...", help="Show only these resources.")]
 
 
 def get(

@@ -64,10 +64,8 @@ def graph(
     from meshd.cli.graph.client import fetch_graph, filter_graph, graph_control_plane, no_calls_message
     from meshd.cli.graph.text import dot_lines, mermaid_lines
 
-    full_graph, selection = (
-        fetch_graph(graph_control_plane(shared.control_of(console, control)), since),
-        tuple(names or ()),
-    )
+    selection = tuple(names or ())
+    full_graph = fetch_graph(graph_control_plane(shared.control_of(console, control)), since)
     subgraph = filter_graph(full_graph, selection)
     if output in ("json", "yaml"):
         emit_data(output, attrs.asdict(subgraph))

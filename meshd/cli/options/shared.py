@@ -215,9 +215,7 @@ FilesOption = Annotated[
     ),
 ]
 """Files that a command reads. The parameter has the name ``file``, so that MESHD_<COMMAND>_FILE is its variable."""
-MoreFilesArgument = Annotated[
-    list[Path] | None, typer.Argument(metavar="[PATH]...", help="Further files and directories, as with -f.")
-]
+MoreFilesArgument = Annotated[list[Path] | None, typer.Argument(metavar="[PATH]...", help="More paths, as with -f.")]
 ServiceAccountOption = Annotated[
     str,
     parsers.name_option(

@@ -200,9 +200,8 @@ def _hosts(values: tuple[StringMatch, ...], not_values: tuple[StringMatch, ...],
             if exact
             else {}
         )
-        yield Field(
-            "host", _format_values(values, describe), compile_test(values, all_forms=denies), attributes.host, keys
-        )
+        test = compile_test(values, all_forms=denies)
+        yield Field("host", _format_values(values, describe), test, attributes.host, keys)
     if not_values:
         test = _negate(compile_test(not_values, all_forms=not denies))
         yield Field("host", f"not {_format_values(not_values, describe)}", test, attributes.host)
@@ -230,9 +229,8 @@ def _methods(values: tuple[StringMatch, ...], not_values: tuple[StringMatch, ...
 
     if values:
         keys = {} if denies else _exact_keys(attributes.method, values)
-        yield Field(
-            "method", _format_values(values, describe), compile_test(values, all_forms=denies), _all_methods, keys
-        )
+        test = compile_test(values, all_forms=denies)
+        yield Field("method", _format_values(values, describe), test, _all_methods, keys)
     if not_values:
         test = _negate(compile_test(not_values, all_forms=not denies))
         yield Field("method", f"not {_format_values(not_values, describe)}", test, _all_methods)
@@ -320,12 +318,8 @@ def _headers(
     if values:
         yield Field(title, _format_values(values, describe), compile_test(values, all_forms=denies), read)
     if not_values:
-        yield Field(
-            title,
-            f"not {_format_values(not_values, describe)}",
-            _negate(compile_test(not_values, all_forms=not denies)),
-            read,
-        )
+        test = _negate(compile_test(not_values, all_forms=not denies))
+        yield Field(title, f"not {_format_values(not_values, describe)}", test, read)
 
 
 def _compile_list_values(holds: Callable[[bytes], object]) -> Callable[[list[bytes]], object]:

@@ -95,12 +95,8 @@ class ExternalAuthorizer:
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
         specification = self._specification
-        early_matches = exchange.get_state(_EarlyMatches)
-        rule = (
-            early_matches[specification]
-            if early_matches and specification in early_matches
-            else self._rules.match(exchange)
-        )
+        matches = exchange.get_state(_EarlyMatches)
+        rule = matches[specification] if matches and specification in matches else self._rules.match(exchange)
         selected = rule is not None or (specification.resource and (self._enabled is None or self._enabled(exchange)))
         if not selected or (exchange.route is None and not specification.unrouted):
             return await next(exchange)
@@ -233,15 +229,8 @@ class CustomRules:
             return None
         for rule in self._rules:
             mismatch = rule.explain_mismatch(subject)
-            record(
-                Step(
-                    "authorization",
-                    rule.index,
-                    not mismatch,
-                    mismatch or f"CUSTOM: {rule.explain_match()}",
-                    rule.policy,
-                )
-            )
+            reason = mismatch or f"CUSTOM: {rule.explain_match()}"
+            record(Step("authorization", rule.index, not mismatch, reason, rule.policy))
             if mismatch:
                 continue
             if specification.problem:

@@ -242,7 +242,7 @@ def _compile_list(specification: AccessList, context: FilterContext) -> Compiled
         from meshd.policy.lists.loader import ListReader, keep_list
 
         def reader_for(source: str) -> ListReader:
-            return ListReader(kind, partial(read_list, kind=kind, repeats=source == specification.file))
+            return ListReader(kind, partial(read_list, kind=kind, quote_entries=source == specification.file))
 
         contents = tuple(
             keep_list(specification.resource, source, specification.refresh, reader_for(source), context)

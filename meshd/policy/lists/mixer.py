@@ -46,7 +46,8 @@ def _read_addresses(data: bytes, overrides: tuple[str, ...]) -> Steps[Searchable
         text = flow[1].replace(",", "\n")
     # The overrides come after the other lines, so that line numbers remain correct.
     override_lines = "".join(f"\n{each}" for each in overrides)
-    return (yield from read_list(f"{text}{override_lines}\n# overrides".encode(), EntryType.ADDRESSES, repeats=False))
+    data = f"{text}{override_lines}\n# overrides".encode()
+    return (yield from read_list(data, EntryType.ADDRESSES, quote_entries=False))
 
 
 def _read_lines(data: bytes, entry_type: str, overrides: tuple[str, ...]) -> Steps[SearchableList]:

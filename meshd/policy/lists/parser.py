@@ -146,11 +146,11 @@ MAX_CACHED_ADDRESSES: Final = 1024
 MAX_ADDRESS_LENGTH: Final = 64
 """The maximum number of characters in a key of the cache. No address is so long."""
 
-_PLAIN: Final = re.compile(
+_SIMPLE_IPV4: Final = re.compile(
     r"(0|[1-9]\d{0,2})\.(0|[1-9]\d{0,2})\.(0|[1-9]\d{0,2})\.(0|[1-9]\d{0,2})(?:/(\d\d?))?", re.ASCII
 )
 """The form of almost all entries. The library for the others takes ten times as long."""
-_PREFIX, _LINE = 8, 32
+_PREFIX_BITS, _LINE_BITS = 8, 32
 """The number of bits after the address in a packed entry: the prefix length and the line."""
 
 Block = tuple[bool, int, int]
@@ -163,13 +163,13 @@ def read_block(text: str) -> Block:
     Raises:
         InvalidListEntry: the text is not an address or a block.
     """
-    plain = _PLAIN.fullmatch(text)
+    plain = _SIMPLE_IPV4.fullmatch(text)
     if plain is not None:
         a, b, c, d, prefix = plain.groups("32")
         one, two, three, four, bits = int(a), int(b), int(c), int(d), int(prefix)
         if one < 256 and two < 256 and three < 256 and four < 256 and bits <= 32:
-            behind = 32 - bits
-            return False, (one << 24 | two << 16 | three << 8 | four) >> behind << behind, bits
+            host_bits = 32 - bits
+            return False, (one << 24 | two << 16 | three << 8 | four) >> host_bits << host_bits, bits
     try:
         network = ip_network(text.partition("%")[0] if "/" not in text else text, strict=False)
     except ValueError:
@@ -194,12 +194,12 @@ def _address_hint(text: str) -> str:
 class _Family:
     """The sorted blocks of IPv4 or of IPv6."""
 
-    __slots__ = ("_firsts", "_lines", "_prefixes", "_width")
+    __slots__ = ("_first_addresses", "_lines", "_prefixes", "_width")
 
     def __init__(self, width: int) -> None:
         self._width = width
         # An IPv4 entry takes 9 bytes, an IPv6 entry about 60, because arrays cannot contain such long numbers.
-        self._firsts: MutableSequence[int] = array("I") if width == 32 else []
+        self._first_addresses: MutableSequence[int] = array("I") if width == 32 else []
         self._prefixes = array("B")
         self._lines = array("I")
 
@@ -209,16 +209,16 @@ class _Family:
         for done, entry in enumerate(merge(*packed)):
             if not done % ENTRIES_PER_STEP:
                 yield
-            first, prefix = entry >> _PREFIX + _LINE, entry >> _LINE & 0xFF
+            first, prefix = entry >> _PREFIX_BITS + _LINE_BITS, entry >> _LINE_BITS & 0xFF
             if first > end:
                 end = first + (1 << self._width - prefix) - 1
-                self._firsts.append(first)
+                self._first_addresses.append(first)
                 self._prefixes.append(prefix)
                 self._lines.append(entry & 0xFFFFFFFF)
 
     def find(self, number: int) -> int:
-        index = bisect_right(self._firsts, number) - 1
-        if index < 0 or number - self._firsts[index] >> self._width - self._prefixes[index]:
+        index = bisect_right(self._first_addresses, number) - 1
+        if index < 0 or number - self._first_addresses[index] >> self._width - self._prefixes[index]:
             return 0
         return self._lines[index]
 
@@ -235,9 +235,9 @@ class BlocksBuilder:
         Raises:
             InvalidListEntry: the text is not a block.
         """
-        six, first, prefix = read_block(text)
-        runs = self._runs[six]
-        runs[-1].append(first << _PREFIX + _LINE | prefix << _LINE | line)
+        is_ipv6, first, prefix = read_block(text)
+        runs = self._runs[is_ipv6]
+        runs[-1].append(first << _PREFIX_BITS + _LINE_BITS | prefix << _LINE_BITS | line)
         if len(runs[-1]) >= ENTRIES_PER_STEP:
             runs[-1].sort()
             runs.append([])
@@ -251,10 +251,10 @@ class BlocksBuilder:
         @lru_cache(maxsize=MAX_CACHED_ADDRESSES)
         def find(address: str) -> int:
             try:
-                six, number, _ = read_block(address)
+                is_ipv6, number, _ = read_block(address)
             except InvalidListEntry:
                 return 0
-            return 0 if "/" in address else families[six].find(number)
+            return 0 if "/" in address else families[is_ipv6].find(number)
 
         return lambda host: find(host.partition("%")[0][:MAX_ADDRESS_LENGTH])
 
@@ -288,8 +288,8 @@ class ValuesBuilder:
 
     def __init__(self) -> None:
         self._exact: dict[bytes, int] = {}
-        self._begin: dict[bytes, int] = {}
-        self._end: dict[bytes, int] = {}
+        self._by_prefix: dict[bytes, int] = {}
+        self._by_reversed_suffix: dict[bytes, int] = {}
 
     def add(self, text: str, line: int) -> None:
         """Add one entry.
@@ -303,18 +303,18 @@ class ValuesBuilder:
         if not text.isprintable():
             raise InvalidListEntry(text, "has characters that are not printable")
         if value.endswith(b"*"):
-            self._begin.setdefault(value[:-1], line)
+            self._by_prefix.setdefault(value[:-1], line)
         elif value.startswith(b"*"):
-            self._end.setdefault(value[:0:-1], line)
+            self._by_reversed_suffix.setdefault(value[:0:-1], line)
         else:
             self._exact.setdefault(value, line)
 
     def build(self) -> Steps[Find]:
         yield
-        exact, begin, end = self._exact, _Prefixes(self._begin), _Prefixes(self._end)
-        if not (self._begin or self._end):
+        exact, prefixes, suffixes = self._exact, _Prefixes(self._by_prefix), _Prefixes(self._by_reversed_suffix)
+        if not (self._by_prefix or self._by_reversed_suffix):
             return lambda value: exact.get(value, 0)
-        return lambda value: exact.get(value) or begin.find(value) or end.find(value[::-1])
+        return lambda value: exact.get(value) or prefixes.find(value) or suffixes.find(value[::-1])
 
 
 # Reads a whole list and makes it searchable.
@@ -349,13 +349,13 @@ def decode_list(data: bytes) -> str:
         raise ConfigError(f"line {error.position[0]}: {error}") from error
 
 
-def read_list(data: bytes, kind: EntryType, *, repeats: bool = True) -> Steps[SearchableList]:
+def read_list(data: bytes, kind: EntryType, *, quote_entries: bool = True) -> Steps[SearchableList]:
     """Read the content of a list.
 
     Args:
         data: The whole content.
         kind: The type of the entries.
-        repeats: Whether errors may repeat invalid text. This must be False for lists from a URL: a person who can
+        quote_entries: Whether errors may repeat invalid text. This must be False for lists from a URL: a person who can
             write a URL must not be able to read its content. Values can be keys, so errors never repeat them.
 
     Raises:
@@ -369,7 +369,7 @@ def read_list(data: bytes, kind: EntryType, *, repeats: bool = True) -> Steps[Se
         raise ConfigError("is a web page or XML, not a list")
     if text[:1024].lstrip().startswith(("{", "[")) and kind is EntryType.VALUES:
         raise ConfigError("is JSON; write one entry on each line instead")
-    return (yield from _read(numbered_lines(text), kind, repeats=repeats))
+    return (yield from _read(numbered_lines(text), kind, quote_entries=quote_entries))
 
 
 def read_entries(entries: Iterable[str], kind: EntryType) -> SearchableList:
@@ -378,7 +378,7 @@ def read_entries(entries: Iterable[str], kind: EntryType) -> SearchableList:
     Raises:
         ConfigError: an entry is invalid.
     """
-    return run_all_steps(_read(enumerate(entries, 1), kind, written=True))
+    return run_all_steps(_read(enumerate(entries, 1), kind, is_inline=True))
 
 
 def run_all_steps(steps: Steps[T]) -> T:
@@ -403,22 +403,22 @@ def numbered_lines(text: str) -> Iterator[tuple[int, str]]:
 
 
 def _read(
-    lines: Iterable[tuple[int, str]], kind: EntryType, *, written: bool = False, repeats: bool = True
+    lines: Iterable[tuple[int, str]], kind: EntryType, *, is_inline: bool = False, quote_entries: bool = True
 ) -> Steps[SearchableList]:
     builder = BlocksBuilder() if kind is EntryType.ADDRESSES else ValuesBuilder()
     errors: list[str] = []
-    repeats = repeats and kind is not EntryType.VALUES
+    quote_entries = quote_entries and kind is not EntryType.VALUES
     entries = 0
     for number, line in lines:
         if not number % ENTRIES_PER_STEP:
             yield
         try:
-            entry = line.strip() if written else parse_line_entry(line, kind)
-            if not entry or (not entries and not written and is_heading(entry, kind)):
+            entry = line.strip() if is_inline else parse_line_entry(line, kind)
+            if not entry or (not entries and not is_inline and is_heading(entry, kind)):
                 continue
             builder.add(read_principal(entry) if kind is EntryType.PRINCIPALS else entry, number)
         except InvalidListEntry as error:
-            errors.append(f"line {number}: {error.message}" if repeats else f"line {number} {error.problem}")
+            errors.append(f"line {number}: {error.message}" if quote_entries else f"line {number} {error.problem}")
             if len(errors) > MAX_REPORTED_LINES:
                 break
         entries += 1

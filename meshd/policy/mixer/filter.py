@@ -290,17 +290,13 @@ def _edit(
 def _compile_rule(rule: MixerRule, context: FilterContext) -> Rule:
     vocabulary = vocabulary_of(rule)
     try:
-        return Rule(
-            rule,
-            _compile_expression(rule.match),
-            tuple(_compile_action(rule, action, context) for action in rule.actions),
-            tuple(
-                (each, tuple(_compile_expression(text, vocabulary) for text in each.values)) for each in rule.request
-            ),
-            tuple(
-                (each, tuple(_compile_expression(text, vocabulary) for text in each.values)) for each in rule.response
-            ),
+        match = _compile_expression(rule.match)
+        actions = tuple(_compile_action(rule, action, context) for action in rule.actions)
+        request, response = (
+            tuple((each, tuple(_compile_expression(text, vocabulary) for text in each.values)) for each in operations)
+            for operations in (rule.request, rule.response)
         )
+        return Rule(rule, match, actions, request, response)
     except ConfigError as error:
         raise ConfigError(error.message, origin=rule.resource) from error
 

@@ -142,13 +142,11 @@ def _metric(metric: MixerMetric, context: ObserverContext) -> Report:
     value = compile_expression(metric.value)
     labels = tuple(compile_expression(text) for _, text in metric.labels)
     key = ("mixer metric", attrs.evolve(metric, value="", labels=tuple((name, "") for name, _ in metric.labels)))
-    reported_metric = context.kept.find(
-        key, partial(ReportedMetric, context.registry, metric), ReportedMetric.end, stays=True
-    )
+    reported = context.kept.find(key, partial(ReportedMetric, context.registry, metric), ReportedMetric.end, stays=True)
 
     def report(attributes: FinishedRequestAttributes) -> None:
         amount = as_number(value.type, value.evaluate(attributes))
-        child = reported_metric.find(tuple(as_text(each.type, each.evaluate(attributes)) for each in labels))
+        child = reported.find(tuple(as_text(each.type, each.evaluate(attributes)) for each in labels))
         if isinstance(child, Histogram):
             child.observe(amount)
         elif isinstance(child, Gauge):

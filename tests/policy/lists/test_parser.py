@@ -92,7 +92,7 @@ def test_there_is_an_end_to_entries(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_what_a_url_leads_to_is_not_repeated() -> None:
     with pytest.raises(ConfigError) as caught:
-        run_all_steps(read_list(b"password: secret", EntryType.ADDRESSES, repeats=False))
+        run_all_steps(read_list(b"password: secret", EntryType.ADDRESSES, quote_entries=False))
     assert str(caught.value).startswith("line 1 is not an IP address; ")
 
 

@@ -206,9 +206,7 @@ def _uses_request_attributes(rule: Rule) -> bool:
 def _applies_to_port(rule: Rule, port: int) -> bool:
     """Whether a rule can match on a workload's port."""
     operations = list(_operations(rule))
-    port_lists = [
-        condition.values for condition in rule.when if condition.key == "destination.port" and condition.values
-    ]
+    port_lists = [each.values for each in rule.when if each.key == "destination.port" and each.values]
     if any(str(port) not in values for values in port_lists):
         return False
     if not operations:

@@ -97,6 +97,7 @@ INCOMPLETE_CHAIN: Final = Code(
 
 FAULT_CODES: Final = {"expires-soon": EXPIRES_SOON, "other-host": OTHER_HOST, "incomplete-chain": INCOMPLETE_CHAIN}
 """The codes of faults. All others make a certificate unusable."""
+SERVER_CODES: Final = (UNUSABLE, *FAULT_CODES.values())
 
 RENEWAL_ANNOTATION: Final = "cert-manager.io/certificate-name"
 """The annotation of Secrets whose certificate a program renews."""
@@ -218,10 +219,7 @@ def _certificate_problem(path: Path, name: str, problem: CertificateProblem) -> 
     "meshd.ServedCertificates",
     "clients accept the certificates of gateways, for all their hosts and for long enough",
     BAD_CREDENTIAL,
-    UNUSABLE,
-    EXPIRES_SOON,
-    OTHER_HOST,
-    INCOMPLETE_CHAIN,
+    *SERVER_CODES,
 )
 def check_gateway_certificates(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds certificates of Gateways that clients refuse."""
@@ -243,14 +241,7 @@ def check_gateway_certificates(context: AnalyzerContext) -> Iterable[Finding]:
                 yield from findings_of(document, found)
 
 
-@analyzer(
-    "meshd.IngressCertificates",
-    "clients accept the certificates of Ingresses",
-    UNUSABLE,
-    EXPIRES_SOON,
-    OTHER_HOST,
-    INCOMPLETE_CHAIN,
-)
+@analyzer("meshd.IngressCertificates", "clients accept the certificates of Ingresses", *SERVER_CODES)
 @for_each("Ingress")
 def check_ingress_certificates(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds certificates of Ingresses that clients refuse, if the gateways of this mesh serve them."""
@@ -363,12 +354,7 @@ def _check_authorities(
 
 
 @analyzer(
-    "meshd.ListenerCertificates",
-    "clients accept the certificates of listeners of the Gateway API",
-    UNUSABLE,
-    EXPIRES_SOON,
-    OTHER_HOST,
-    INCOMPLETE_CHAIN,
+    "meshd.ListenerCertificates", "clients accept the certificates of listeners of the Gateway API", *SERVER_CODES
 )
 def check_listener_certificates(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds certificates of the Gateway API that clients refuse."""

@@ -296,9 +296,7 @@ def _check_host_rules(
             if matches and all(covers) and (document.key, index) not in reported:
                 reported.add((document.key, index))
                 problems.append(
-                    _shadowed_rule_problem(
-                        gateway, host, index, [position for position in covers if position is not None]
-                    )
+                    _shadowed_rule_problem(gateway, host, index, [each for each in covers if each is not None])
                 )
             if route.delegate is None:
                 owner = document.qualified_name

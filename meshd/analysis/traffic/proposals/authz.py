@@ -48,7 +48,7 @@ _NO_SERVICE: Final = "the configuration does not have their service"
 _OTHER_SERVICE: Final = "their service gets no policy"
 _NO_PATTERN: Final = "their paths are too many, too long or not valid; add rules for them, or they may be refused"
 _REWRITTEN: Final = "a route changes some paths in an unknown way, so their service gets no policy"
-_STRAY: Final = "they are connections without a request at a port for HTTP, and a rule would allow every request"
+_NO_REQUEST: Final = "they are connections without a request at a port for HTTP, and a rule would allow every request"
 
 Ports = tuple[int, ...]
 
@@ -145,11 +145,11 @@ def propose_policies(
         if service.host in unknown:
             left_out[_REWRITTEN].append(arrival.calls)
         elif not kind.method and ((service.host, kind.port) in requests or _is_http(service, kind.port)):
-            left_out.setdefault(_STRAY, []).append(arrival.calls)
+            left_out.setdefault(_NO_REQUEST, []).append(arrival.calls)
         else:
             groups.setdefault((service.namespace, service.selector), []).append(arrival)
-    several = _multi_port_workloads(config.mesh.services)
-    policies = [_propose_policy(config, key[1], group, several=key in several) for key, group in sorted(groups.items())]
+    multi_port = _multi_port_workloads(config.mesh.services)
+    policies = [_propose_policy(config, key[1], groups[key], multi_port=key in multi_port) for key in sorted(groups)]
     # A policy without a selector in the root namespace would apply to the whole mesh.
     stay_open = {config.mesh.root_namespace, *(each.namespace for each in config.mesh.services if each.host in unknown)}
     for namespace in filter(complete, sorted({namespace for namespace, _ in groups} - stay_open)):
@@ -201,7 +201,7 @@ class _Rewrites:
     _callers: Callers = attrs.field(init=False)
     _rules: tuple[NamedResource[VirtualService], ...] = attrs.field(init=False)
     """The VirtualServices with rewrites. Most meshes have only few."""
-    _known: dict[frozenset[str], CallConfiguration] = attrs.field(factory=dict, init=False)
+    _configs: dict[frozenset[str], CallConfiguration] = attrs.field(factory=dict, init=False)
 
     def __attrs_post_init__(self) -> None:
         self._callers = Callers.of(self.config)
@@ -226,22 +226,22 @@ class _Rewrites:
         )
         if not (rewritten and kind.caller and kind.path):
             return kind.path
-        if hosts not in self._known:
+        if hosts not in self._configs:
             # A policy that refuses the call now would hide its route.
             config = self.config.with_mesh(attrs.evolve(self.config.mesh, authorization_policies=()))
             config.complete = False
-            self._known[hosts] = narrow_config(config, self._callers, hosts)
+            self._configs[hosts] = narrow_config(config, self._callers, hosts)
         (request, *_) = possible_requests(kind, ComparedParts())
-        path = self._known[hosts].arrived_path(
+        path = self._configs[hosts].arrived_path(
             kind, attrs.evolve(request, path=kind.path.replace(PLACEHOLDER, _SEGMENT_MARKER))
         )
         return "/".join(PLACEHOLDER if _SEGMENT_MARKER in each else each for each in path.split("/"))
 
 
 def _propose_policy(
-    config: MeshConfiguration, selector: Labels, arrivals: list[_Arrival], *, several: bool
+    config: MeshConfiguration, selector: Labels, arrivals: list[_Arrival], *, multi_port: bool
 ) -> ProposedPolicy:
-    """The policy for the workloads of one selector. ``several``: see ``_multi_port_workloads``."""
+    """The policy for the workloads of one selector."""
     services = {each.service.host: each.service for each in arrivals}
     first = min(services.values(), key=lambda service: (len(service.name), service.name))
     used = {(each.service.host, each.calls.kind.port) for each in arrivals}
@@ -250,7 +250,7 @@ def _propose_policy(
     for each in arrivals:
         kind = each.calls.kind
         # Without a port, a rule for connections would allow everything.
-        ports = targets[each.service.host, kind.port] if several or not kind.method else ()
+        ports = targets[each.service.host, kind.port] if multi_port or not kind.method else ()
         operations.setdefault(kind.caller, {}).setdefault((kind.method, ports), []).append(each)
     rules: dict[tuple[AllowedOperation, ...], list[str]] = {}
     for caller in sorted(operations):
@@ -329,15 +329,15 @@ def _with_unique_names(config: MeshConfiguration, policies: Iterable[ProposedPol
     """The policies with different names. Each may replace only an ALLOW policy for the same workloads."""
     present = {(each.namespace, each.name): each.resource for each in config.mesh.authorization_policies}
     taken: set[tuple[str, str]] = set()
-    found = []
+    renamed = []
     for policy in policies:
         name, number = policy.name, 1
         while (policy.namespace, name) in taken or not _may_replace(policy, present.get((policy.namespace, name))):
             number += 1
             name = f"{policy.name}-{number}"
         taken.add((policy.namespace, name))
-        found.append(attrs.evolve(policy, name=name))
-    return tuple(found)
+        renamed.append(attrs.evolve(policy, name=name))
+    return tuple(renamed)
 
 
 def _may_replace(policy: ProposedPolicy, old: AuthorizationPolicy | None) -> bool:

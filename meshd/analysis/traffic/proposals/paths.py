@@ -51,7 +51,7 @@ def wider_paths(path: str) -> list[str]:
         return []
     segments = path.split("/")
     return [
-        "/".join((*segments[:at], PLACEHOLDER, *segments[at + 1 :]))
-        for at, segment in enumerate(segments)
+        "/".join((*segments[:index], PLACEHOLDER, *segments[index + 1 :]))
+        for index, segment in enumerate(segments)
         if segment not in {"", PLACEHOLDER}
     ]

@@ -109,13 +109,13 @@ def propose(
 def _draft_proposal(
     kind: str, config: MeshConfiguration, calls: Sequence[RecordedCalls], name: str, gaps: Gaps
 ) -> Proposal:
-    named, complete = selected_services(name, config.mesh)
-    hosts = frozenset(service.host for service in config.mesh.services if named(service))
+    is_named, complete = selected_services(name, config.mesh)
+    hosts = frozenset(service.host for service in config.mesh.services if is_named(service))
     if kind == SIDECARS:
         # With logs, the callers' own lines show all that they call. A record has only the reports of the services.
         visible = frozenset() if gaps.hint else gaps.services
         texts = propose_sidecars(
-            config, calls, lambda service: named(service) and service.namespace not in gaps.namespaces, visible
+            config, calls, lambda service: is_named(service) and service.namespace not in gaps.namespaces, visible
         )
         return Proposal("---\n".join(texts))
     if kind != POLICIES:
@@ -124,10 +124,10 @@ def _draft_proposal(
         return Proposal("---\n".join(function(config, calls, lambda service: service.host in known)))
     # A policy applies to workloads, so it must also allow the calls to their other services.
     hosts = hosts_sharing_workloads(config, hosts) - gaps.services
-    namespaces = {service.namespace for service in config.mesh.services if complete and named(service)}
+    namespaces = {service.namespace for service in config.mesh.services if complete and is_named(service)}
     namespaces -= gaps.namespaces | {each.namespace for each in config.mesh.services if each.host in gaps.services}
-    found = propose_policies(config, calls, lambda service: service.host in hosts, complete=namespaces.__contains__)
-    return Proposal(proposal_yaml(found), found.outside, found.notes)
+    proposal = propose_policies(config, calls, lambda service: service.host in hosts, complete=namespaces.__contains__)
+    return Proposal(proposal_yaml(proposal), proposal.outside, proposal.notes)
 
 
 def _extend_gaps(kind: str, config: MeshConfiguration, gaps: Gaps, regressions: Sequence[RecordedCalls]) -> Gaps:
@@ -145,10 +145,10 @@ def _extend_gaps(kind: str, config: MeshConfiguration, gaps: Gaps, regressions: 
 def _gap_notes(
     kind: str, config: MeshConfiguration, calls: Sequence[RecordedCalls], name: str, gaps: Gaps
 ) -> Iterator[str]:
-    named, complete = selected_services(name, config.mesh)
+    is_named, complete = selected_services(name, config.mesh)
     if not gaps.hint:
         return
-    services = [each for each in config.mesh.services if named(each)]
+    services = [each for each in config.mesh.services if is_named(each)]
     if kind == SIDECARS:
         callers = {namespace_of(each.kind.caller) for each in calls}
         if namespaces := sorted(gaps.namespaces & callers & {each.namespace for each in services}):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from meshd.analysis.explain.config import MeshConfiguration
+from meshd.analysis.explain.config import MeshConfiguration, named_ports
 from meshd.config.kinds.conversion import suggestion
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.mesh import Mesh
@@ -59,13 +59,7 @@ def target_ports(config: MeshConfiguration, service: Service, number: int) -> fr
         return frozenset(each.app_port for each in backends)
     if isinstance(port.target, int):
         return frozenset({port.target})
-    return frozenset(
-        int(each["containerPort"])
-        for workload in config.workloads_of(service)
-        for container in workload.containers
-        for each in container.get("ports") or ()
-        if each.get("name") == port.target and isinstance(each.get("containerPort"), int)
-    )
+    return frozenset(each for workload in config.workloads_of(service) for each in named_ports(workload, port.target))
 
 
 def _service_names(service: Service) -> set[str]:

@@ -51,16 +51,16 @@ def propose_sidecars(
     called = grouped((namespace, each) for each in calls if (namespace := namespace_of(each.kind.caller)))
     selected = {service.namespace for service in mesh.services if wanted(service)}
     # The Sidecar of the root namespace applies to all namespaces. One in a namespace replaces it, with its limits.
-    others = {mesh.root_namespace, *(sidecar.namespace for sidecar in mesh.sidecars)}
+    excluded = {mesh.root_namespace, *(sidecar.namespace for sidecar in mesh.sidecars)}
     if any(each.namespace == mesh.root_namespace and each.resource.workloadSelector is None for each in mesh.sidecars):
         return
-    for namespace in sorted(called.keys() & selected - others):
+    for namespace in sorted(called.keys() & selected - excluded):
         hosts = unknown.union(each.kind.service for each in called[namespace])
         # A route needs the host that the caller used, too.
         used = {resolve(each.kind.host, namespace) for each in called[namespace] if each.kind.host}
         services = {service for host in hosts | used for service in mesh.by_host.get(host, ())}
-        elsewhere = {f"{each.namespace}/{each.host}" for each in services if each.namespace != namespace}
-        visible = ["./*", f"{mesh.root_namespace}/*", *sorted(elsewhere)]
+        remote_hosts = {f"{each.namespace}/{each.host}" for each in services if each.namespace != namespace}
+        visible = ["./*", f"{mesh.root_namespace}/*", *sorted(remote_hosts)]
         yield _resource_yaml(
             f"The callers in this namespace use {count_text(len(hosts), 'service')}. {_basis_comment(called[namespace])}.",
             ("Sidecar", "default", namespace),
@@ -117,10 +117,10 @@ def propose_outlier_detection(
     """A DestinationRule for each service with failed requests, so that its callers avoid failing endpoints."""
     rules = config.mesh.destination_rules
     taken: set[tuple[str, str]] = set()
-    ruled = {resolve(rule.resource.host, rule.namespace) for rule in rules}
+    rule_hosts = {resolve(rule.resource.host, rule.namespace) for rule in rules}
     for service, requests in _requests_by_service(config, calls, wanted):
         failed = sum(each.count for each in requests if each.kind.status >= 500)
-        if not failed or any(covers(host, service.host) for host in ruled):
+        if not failed or any(covers(host, service.host) for host in rule_hosts):
             continue
         share = 100 * failed / sum(each.count for each in requests)
         detection = {"consecutive5xxErrors": 5, "baseEjectionTime": "30s", "maxEjectionPercent": MAX_EJECTION_PERCENT}
@@ -151,11 +151,11 @@ def _requests_by_service(
 ) -> Iterator[tuple[Service, list[RecordedCalls]]]:
     """The HTTP requests that reached each service."""
     requests = (each for each in calls if each.kind.method and not each.kind.gateway and not each.kind.refused)
-    found = grouped((each.kind.service, each) for each in requests)
-    for host in sorted(found):
+    by_host = grouped((each.kind.service, each) for each in requests)
+    for host in sorted(by_host):
         service = next(iter(config.mesh.by_host.get(host, ())), None)
         if service is not None and wanted(service):
-            yield service, found[host]
+            yield service, by_host[host]
 
 
 def _basis_comment(calls: Sequence[RecordedCalls]) -> str:

@@ -64,23 +64,23 @@ def _comment_lines(policy: ProposedPolicy) -> Iterator[str]:
 
 
 def _sources(rule: AllowedCalls) -> Iterator[Value]:
-    named: list[Value] = [caller for caller in rule.callers if caller]
-    if named:
-        yield {"source": {"principals": named}}
+    principals: list[Value] = [caller for caller in rule.callers if caller]
+    if principals:
+        yield {"source": {"principals": principals}}
     if "" in rule.callers:
         yield {"source": {"notPrincipals": ["*"]}}
 
 
 def _operations(rule: AllowedCalls) -> list[Value]:
     """The operations; [] if one of them has no condition, so that the rule allows everything."""
-    found: list[Value] = []
+    operations: list[Value] = []
     for each in rule.operations:
         parts: Mapping[str, Iterable[object]] = {"methods": each.methods, "paths": each.paths, "ports": each.ports}
         operation: dict[str, Value] = {name: [str(text) for text in texts] for name, texts in parts.items() if texts}
         if not operation:
             return []
-        found.append({"operation": operation})
-    return found
+        operations.append({"operation": operation})
+    return operations
 
 
 def flow_yaml(value: object) -> str:

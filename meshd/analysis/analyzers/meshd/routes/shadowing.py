@@ -381,9 +381,7 @@ def _check_rule_list(document: Document, routes: Sequence[Route], path: Path) ->
         matches = covered_matches_of_route(route, document)
         covers = [earlier.covering(covered) for covered in matches]
         if all(covers):
-            yield _shadowed_rule_problem(
-                rule_path, route, routes, [position for position in covers if position is not None]
-            )
+            yield _shadowed_rule_problem(rule_path, route, routes, [each for each in covers if each is not None])
         elif route.match:
             yield from _shadowed_match_problems(rule_path, routes, matches, covers)
         if isinstance(route, HTTPRoute) and route.delegate is not None:
