@@ -16,7 +16,7 @@ from meshd.certs.tls.contexts import mesh_context
 from meshd.certs.x509.ca_keys import MAX_CSR_SIZE, MIN_BACKDATE, CaMaterial, make_root, request_pin
 from meshd.certs.x509.crypto import LocalKeyMaker, accept, describe, key_to_pem, load_certificates, make_key_and_request
 from meshd.errors import IdentityError
-from tests.support.builders.pki import DAY, REVIEWS, make_ca, to_pem
+from tests.support.builders.pki import DAY, KEY_MAKERS, REVIEWS, encrypted_key, key_usage, make_ca, to_pem
 from tests.support.builders.tls import handshake_sync
 
 NOW = 1_800_000_000.0
@@ -99,18 +99,6 @@ def test_an_expired_ca_signs_nothing(root: CaMaterial) -> None:
 
 
 @pytest.mark.slow
-def test_keys_that_are_taken(ca: CertificateAuthority) -> None:
-    for key in (
-        ec.generate_private_key(ec.SECP256R1()),
-        ec.generate_private_key(ec.SECP384R1()),
-        rsa.generate_private_key(65537, 2048),
-    ):
-        leaf = leaf_of(ca.issue(csr(key), Subject(REVIEWS)).chain_pem)
-        usage = leaf.extensions.get_extension_for_class(x509.KeyUsage).value
-        assert usage.key_encipherment == isinstance(key, rsa.RSAPrivateKey)
-
-
-@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:DSA is deprecated")
 def test_keys_that_are_refused(ca: CertificateAuthority) -> None:
     for key in (
@@ -173,18 +161,7 @@ def test_a_request_for_another_identity_is_refused(ca: CertificateAuthority, uri
 
 
 def test_a_request_to_be_a_ca_is_refused(ca: CertificateAuthority) -> None:
-    usage = x509.KeyUsage(
-        digital_signature=False,
-        content_commitment=False,
-        key_encipherment=False,
-        data_encipherment=False,
-        key_agreement=False,
-        key_cert_sign=True,
-        crl_sign=False,
-        encipher_only=False,
-        decipher_only=False,
-    )
-    for asked in (x509.BasicConstraints(ca=True, path_length=None), usage):
+    for asked in (x509.BasicConstraints(ca=True, path_length=None), key_usage("key_cert_sign")):
         with pytest.raises(IdentityError, match="is for a CA certificate"):
             ca.issue(csr(None, asked), Subject(REVIEWS))
 
@@ -257,13 +234,8 @@ def test_plug_in_cas_that_cannot_work(root: CaMaterial) -> None:
 
 def test_an_encrypted_ca_key_says_so() -> None:
     top = make_ca(name="top")
-    secret = top.key.private_bytes(
-        serialization.Encoding.PEM,
-        serialization.PrivateFormat.PKCS8,
-        serialization.BestAvailableEncryption(b"x"),
-    ).decode()
     with pytest.raises(IdentityError, match="is encrypted: provide it without a passphrase"):
-        CertificateAuthority(CaMaterial(top.pem, secret), "d", time.time)
+        CertificateAuthority(CaMaterial(top.pem, encrypted_key(key_to_pem(top.key))), "d", time.time)
 
 
 def test_no_key_in_a_repr(root: CaMaterial) -> None:
@@ -296,19 +268,14 @@ def test_accept_refuses_what_is_not_ours() -> None:
         accept(mine.key_pem, mine.chain_pem + fake.pem, other.pem)
 
 
-@pytest.mark.parametrize("signer", ["P-256", "P-384", "RSA"])
+@pytest.mark.parametrize("signer", KEY_MAKERS)
 @pytest.mark.parametrize("now", [NOW, 2_600_000_000.0], ids=["2027", "2052"])
 def test_every_type_of_authority_signs_every_type_of_key(signer: str, now: float) -> None:
-    keys = {
-        "P-256": lambda: ec.generate_private_key(ec.SECP256R1()),
-        "P-384": lambda: ec.generate_private_key(ec.SECP384R1()),
-        "RSA": lambda: rsa.generate_private_key(65537, 2048),
-    }
-    root = make_ca(key=keys[signer](), not_before=NOW - DAY, not_after=4e9)
+    root = make_ca(key=KEY_MAKERS[signer](), not_before=NOW - DAY, not_after=4e9)
     material = CaMaterial(root.pem, key_to_pem(root.key))
     authority = CertificateAuthority(material, "cluster.local", lambda: now)
     subject = Subject(REVIEWS, dns=("localhost",), ips=("127.0.0.1", "::1"))
-    for kind, make in keys.items():
+    for kind, make in KEY_MAKERS.items():
         own = make()
         leaf = leaf_of(authority.issue(csr(own), subject).chain_pem)
         names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value

@@ -13,7 +13,7 @@ import pytest
 
 from meshd.certs import files as certs_files
 from meshd.errors import ConfigError
-from tests.support.fakes.disk import record_flushes
+from tests.support.fakes.disk import disk_full, record_flushes
 
 
 def mode(path: Path) -> int:
@@ -67,10 +67,7 @@ def test_a_write_that_fails_leaves_the_old_content_and_no_litter(
 ) -> None:
     certs_files.write(tmp_path / "f", b"old")
 
-    def full(_descriptor: int) -> None:
-        raise OSError(28, "No space left on device")
-
-    monkeypatch.setattr(os, "fsync", full)
+    monkeypatch.setattr(os, "fsync", disk_full)
     with pytest.raises(OSError, match="No space left"):
         certs_files.write(tmp_path / "f", b"new")
     assert certs_files.read(tmp_path / "f") == b"old"

@@ -15,7 +15,6 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.verification import PolicyBuilder, Store
 
@@ -24,16 +23,11 @@ from meshd.certs.authority import CertificateAuthority, Subject
 from meshd.certs.x509.ca_keys import CaMaterial, backdate_root, make_root
 from meshd.certs.x509.crypto import extension, load_certificates, make_key_and_request, start_certificate
 from meshd.control.ca.serials import machine_prefix
-from tests.support.builders.pki import DAY, REVIEWS, key_to_pem, make_ca, to_pem
+from tests.support.builders.pki import DAY, KEY_MAKERS, REVIEWS, key_to_pem, make_ca, to_pem
 from tests.support.system.programs import run_command
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")]
 
-KEYS = {
-    "P-256": lambda: ec.generate_private_key(ec.SECP256R1()),
-    "P-384": lambda: ec.generate_private_key(ec.SECP384R1()),
-    "RSA": lambda: rsa.generate_private_key(65537, 2048),
-}
 SUBJECTS = {
     "workload": Subject(REVIEWS),
     "container": Subject(REVIEWS, serial_prefix=machine_prefix("one")),
@@ -105,18 +99,18 @@ def test_a_root_from_the_future_that_was_issued_again(verify):
     verify(issue(authority(CaMaterial(root, early.key_pem))), root)
 
 
-@pytest.mark.parametrize("kind", KEYS)
+@pytest.mark.parametrize("kind", KEY_MAKERS)
 def test_each_kind_of_key_below_an_intermediate(kind, verify):
     root = make_ca()
-    signer = make_ca("intermediate", parent=root, key=KEYS[kind]())
-    request = x509.CertificateSigningRequestBuilder(x509.Name([])).sign(KEYS[kind](), hashes.SHA256())
+    signer = make_ca("intermediate", parent=root, key=KEY_MAKERS[kind]())
+    request = x509.CertificateSigningRequestBuilder(x509.Name([])).sign(KEY_MAKERS[kind](), hashes.SHA256())
     ca = authority(CaMaterial(signer.pem, key_to_pem(signer.key), root.pem))
     verify(ca.issue(request.public_bytes(Encoding.PEM).decode(), Subject(REVIEWS)).chain_pem, root.pem)
 
 
 def lax_root(name, now):
     """A root as many scripts create it: without key usage and key identifier, and no extension is critical."""
-    key, subject = KEYS["P-256"](), x509.Name.from_rfc4514_string(f"CN={name}")
+    key, subject = KEY_MAKERS["P-256"](), x509.Name.from_rfc4514_string(f"CN={name}")
     builder = start_certificate(subject, subject, key.public_key(), now - DAY, now + DAY)
     builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=False)
     return CaMaterial(to_pem(builder.sign(key, hashes.SHA256())), key_to_pem(key))

@@ -17,6 +17,7 @@ from meshd.certs.storage import Keystore, saved_identity
 from meshd.errors import ConfigError
 from meshd.net.handover import TransferableResources
 from tests.support.builders.pki import REVIEWS, make_ca
+from tests.support.fakes.disk import disk_full
 
 IDENTITY = make_ca().issue(REVIEWS)
 
@@ -123,10 +124,7 @@ def test_a_full_disk_is_a_line_in_the_log(
 ) -> None:
     store.save_identity(IDENTITY)
 
-    def full(_path: Path, _data: bytes) -> None:
-        raise OSError(28, "No space left on device")
-
-    monkeypatch.setattr(files, "write", full)
+    monkeypatch.setattr(files, "write", disk_full)
     with caplog.at_level(logging.WARNING):
         store.save_identity(make_ca().issue(REVIEWS))
         store.save_manifest(b"{}")

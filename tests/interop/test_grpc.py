@@ -119,6 +119,11 @@ class GrpcClient:
         with trio.fail_after(3 * PATIENCE):
             return await trio.to_thread.run_sync(self._use, use)
 
+    async def error_of(self, method: str) -> grpc.RpcError:
+        with pytest.raises(grpc.RpcError) as refused:
+            await self.call(lambda channel: channel.unary_unary(f"/talk.Talk/{method}")(b"", timeout=PATIENCE))
+        return refused.value
+
     def _use(self, use: Callable[[grpc.Channel], Any]) -> Any:
         if self.credentials is None:
             with grpc.insecure_channel(self.target, options=UNLIMITED) as channel:
@@ -222,19 +227,11 @@ async def test_messages_larger_than_every_window(client: GrpcClient) -> None:
 
 async def test_a_refusal_comes_whole(client: GrpcClient) -> None:
     """A trailers-only answer: status, message and metadata in its one header section."""
-
-    def use(channel: grpc.Channel) -> None:
-        with pytest.raises(grpc.RpcError) as refused:
-            channel.unary_unary("/talk.Talk/Refuse")(b"", timeout=PATIENCE)
-        assert refused.value.code() is grpc.StatusCode.FAILED_PRECONDITION
-        assert refused.value.details() == "not today: 100 % \u00fcber"
-        assert dict(refused.value.trailing_metadata())["x-why"] == "because"
-        assert "content-length" not in dict(refused.value.trailing_metadata())
-        with pytest.raises(grpc.RpcError) as unknown:
-            channel.unary_unary("/talk.Talk/Nothing")(b"", timeout=PATIENCE)
-        assert unknown.value.code() is grpc.StatusCode.UNIMPLEMENTED
-
-    await client.call(use)
+    refused = await client.error_of("Refuse")
+    assert (refused.code(), refused.details()) == (grpc.StatusCode.FAILED_PRECONDITION, "not today: 100 % \u00fcber")
+    assert dict(refused.trailing_metadata())["x-why"] == "because"
+    assert "content-length" not in dict(refused.trailing_metadata())
+    assert (await client.error_of("Nothing")).code() is grpc.StatusCode.UNIMPLEMENTED
 
 
 async def test_a_server_that_breaks_off_says_so_at_the_end(client: GrpcClient) -> None:
@@ -288,27 +285,18 @@ STATUSES = {
 @pytest.mark.parametrize("status", STATUSES)
 async def test_what_a_proxy_answers_itself_is_a_grpc_status(loopback: LoopbackMesh, status: int) -> None:
     client = await open_gateway(loopback, 1, action=DirectResponse(status, "100 % sorry"))
-
-    def use(channel: grpc.Channel) -> None:
-        with pytest.raises(grpc.RpcError) as refused:
-            channel.unary_unary("/talk.Talk/Reverse")(b"", timeout=PATIENCE)
-        assert (refused.value.code(), refused.value.details()) == (STATUSES[status], "100 % sorry")
-
-    await client.call(use)
+    refused = await client.error_of("Reverse")
+    assert (refused.code(), refused.details()) == (STATUSES[status], "100 % sorry")
 
 
 async def test_policies_and_absent_servers_are_told_apart(
     loopback: LoopbackMesh, service: GrpcService, port: int
 ) -> None:
-    def code_of(channel: grpc.Channel) -> grpc.StatusCode:
-        with pytest.raises(grpc.RpcError) as refused:
-            channel.unary_unary("/talk.Talk/Reverse")(b"", timeout=PATIENCE)
-        return refused.value.code()
 
     nobody_may = await open_gateway(loopback, port, filters=(Authorization(allow=()),))
-    assert await nobody_may.call(code_of) is grpc.StatusCode.PERMISSION_DENIED
+    assert (await nobody_may.error_of("Reverse")).code() is grpc.StatusCode.PERMISSION_DENIED
     nobody_there = await open_gateway(loopback, 1)
-    assert await nobody_there.call(code_of) is grpc.StatusCode.UNAVAILABLE
+    assert (await nobody_there.error_of("Reverse")).code() is grpc.StatusCode.UNAVAILABLE
     assert service.calls == []
 
 

@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 import trio
 
-from meshd.protocol.snapshot.listener import DownstreamTls
 from tests.support.mesh.engine import RunningProxy
 from tests.support.mesh.sidecars import LOOPBACK, WEB_TLS, LoopbackMesh
 from tests.support.servers.web import find, listening, nginx
@@ -37,12 +36,6 @@ def site(tmp_path: Path) -> Iterator[int]:
         yield port
 
 
-async def open_gateway(
-    loopback: LoopbackMesh, port: int, *, tls: DownstreamTls | None = None, **http: object
-) -> RunningProxy:
-    return await loopback.gateway(port, tls=tls, http=http)
-
-
 async def curl(proxy: RunningProxy, path: str, *flags: str, scheme: str = "http") -> tuple[list[str], str]:
     """The status lines and headers of every answer and trailer, and the body."""
     url = f"{scheme}://localhost:{proxy.address().port}{path}"
@@ -60,7 +53,7 @@ async def curl(proxy: RunningProxy, path: str, *flags: str, scheme: str = "http"
 )
 async def test_curl_and_nginx(loopback: LoopbackMesh, site: int, flags: list[str], version: str) -> None:
     tls = "TLS" in flags
-    proxy = await open_gateway(loopback, site, tls=WEB_TLS if tls else None)
+    proxy = await loopback.gateway(site, tls=WEB_TLS if tls else None)
     flags = [flag for flag in flags if flag != "TLS"]
 
     async def ask(path: str, *more: str) -> tuple[list[str], str]:
@@ -86,7 +79,7 @@ async def test_curl_and_nginx(loopback: LoopbackMesh, site: int, flags: list[str
 
 async def test_a_large_upload_waits_to_be_asked(loopback: LoopbackMesh, site: int, tmp_path: Path) -> None:
     (tmp_path / "large").write_bytes(bytes(3_000_000))
-    proxy = await open_gateway(loopback, site)
+    proxy = await loopback.gateway(site)
     upload = ["--data-binary", f"@{tmp_path / 'large'}", "-H", "expect: 100-continue"]
     head, body = await curl(proxy, "/", *upload)
     assert [line for line in head if line.startswith("HTTP/")] == ["HTTP/1.1 413 Request Entity Too Large"], (
@@ -98,7 +91,7 @@ async def test_a_large_upload_waits_to_be_asked(loopback: LoopbackMesh, site: in
 
 
 async def test_requests_that_are_not_ordinary(loopback: LoopbackMesh, site: int) -> None:
-    proxy = await open_gateway(loopback, site)
+    proxy = await loopback.gateway(site)
     head, _ = await curl(proxy, "/", "-X", "OPTIONS", "--request-target", "*")
     assert head[0] == "HTTP/1.1 404 Not Found"
     _, body = await curl(proxy, "/", "--request-target", "http://other.example.com/")
@@ -106,17 +99,17 @@ async def test_requests_that_are_not_ordinary(loopback: LoopbackMesh, site: int)
 
 
 async def test_http_1_0_by_a_setting(loopback: LoopbackMesh, site: int) -> None:
-    proxy = await open_gateway(loopback, site)
+    proxy = await loopback.gateway(site)
     head, _ = await curl(proxy, "/", "--http1.0")
     assert head[0].startswith("HTTP/1.1 426 ")
-    proxy = await open_gateway(loopback, site, accept_http_10=True)
+    proxy = await loopback.gateway(site, http={"accept_http_10": True})
     head, body = await curl(proxy, "/trailers.txt", "--http1.0", "--compressed")
     assert (head[0], body) == ("HTTP/1.0 200 OK", TEXT)
     assert "transfer-encoding: chunked" not in head
 
 
 async def test_pipelined_requests(loopback: LoopbackMesh, site: int) -> None:
-    proxy = await open_gateway(loopback, site)
+    proxy = await loopback.gateway(site)
 
     def talk() -> bytes:
         with socket.create_connection((LOOPBACK, proxy.address().port), PATIENCE) as sock:
@@ -139,7 +132,7 @@ async def test_python_on_both_sides(loopback: LoopbackMesh, tmp_path: Path) -> N
     port = free_port()
     command = [find("python3"), "-m", "http.server", str(port), "--bind", LOOPBACK, "--directory", str(tmp_path)]
     with listening(command, port):
-        proxy = await open_gateway(loopback, port)
+        proxy = await loopback.gateway(port)
 
         def talk() -> None:
             client = http.client.HTTPConnection(LOOPBACK, proxy.address().port, timeout=PATIENCE)

@@ -169,6 +169,17 @@ def test_request_lines_are_http(line):
         b"GET /a b\r\n",
         b"PRI * HTTP/2.0\r\n\r\nXX",
         b"{}\n",
+        b'CONNECT {"echo":true,"verbose":false}\r\n',
+        b"CONNECT\r\n",
+        b"POST\r\n",
+        b"GET key\r\n",
+        b"KEYS *\r\n",
+        b"get /page\r\n",
+        b"OPTIONS * RTSP/1.0\r\n",
+        b"OPTIONS sip:a@example.com SIP/2.0\r\n",
+        b"OPTIONS icap://example.com/scan ICAP/1.0\r\n",
+        b"SCAN /var/mail\r\n",
+        b"INFO served GET / HTTP/1.1\r\n",
         # These only begin like a handshake record.
         b"\x16\x02\x01\x00\x10",
         b"\x16\x03\x01\x00\x00",
@@ -318,26 +329,6 @@ async def test_the_end_of_the_stream_is_left_to_inspect():
     await client.send_eof()
     assert inspect_nowait(server, tls=True, http=True) is None
     assert await inspect(server, tls=True, http=True) is OPAQUE
-
-
-@pytest.mark.parametrize(
-    "line",
-    [
-        b'CONNECT {"echo":true,"verbose":false}',
-        b"CONNECT",
-        b"POST",
-        b"GET key",
-        b"KEYS *",
-        b"get /page",
-        b"OPTIONS * RTSP/1.0",
-        b"OPTIONS sip:a@example.com SIP/2.0",
-        b"OPTIONS icap://example.com/scan ICAP/1.0",
-        b"SCAN /var/mail",
-        b"INFO served GET / HTTP/1.1",
-    ],
-)
-def test_commands_of_other_protocols_are_not_http(line: bytes) -> None:
-    assert classify(line + b"\r\n", tls=True, http=True) is OPAQUE
 
 
 @pytest.mark.parametrize(

@@ -53,11 +53,7 @@ async def test_every_byte_arrives_once_and_in_order_whatever_their_pieces(pair, 
     sink, server = await pair()
     rng = random.Random(7)
     data = rng.randbytes(5 * MIB)
-    count = 0
-
-    def moved(size: int) -> None:
-        nonlocal count
-        count += size
+    sizes: list[int] = []
 
     async def send() -> None:
         at = 0
@@ -68,9 +64,9 @@ async def test_every_byte_arrives_once_and_in_order_whatever_their_pieces(pair, 
         await client.send_eof()
 
     nursery.start_soon(send)
-    nursery.start_soon(relay, source, sink, pipes, moved)
+    nursery.start_soon(relay, source, sink, pipes, sizes.append)
     assert await receive_all(server) == data
-    assert count == len(data)
+    assert sum(sizes) == len(data)
 
 
 async def test_what_was_put_back_goes_first(pair, pipes, nursery):

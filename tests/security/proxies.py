@@ -53,10 +53,10 @@ class GuardedApp:
 
 
 async def start_guarded(
-    nursery: trio.Nursery, place: str, *filters: FilterSpec, http: Mapping[str, object] | None = None
+    nursery: trio.Nursery, role: str, *filters: FilterSpec, http: Mapping[str, object] | None = None
 ) -> GuardedApp:
-    """``place``: ``gateway`` or ``sidecar`` (which takes plaintext); ``http``: more of its ``HttpManager``."""
-    if place == "gateway":
+    """``role``: ``gateway`` or ``sidecar`` (which takes plaintext); ``http``: more of its ``HttpManager``."""
+    if role == "gateway":
         snapshot = gateway(route(forward("app")), endpoints={"app": [APP]}, filters=filters, http=http)
     else:
         name = "inbound|9080||"
@@ -65,4 +65,4 @@ async def start_guarded(
     proxy = await RunningProxy.start(nursery, snapshot, network=network.machine(HOST))
     app = Recorder()
     await nursery.start(app.upstream.run, proxy.network, Address.parse(APP))
-    return GuardedApp(proxy, app, network, Address(HOST, proxy.address(LISTENERS[place]).port))
+    return GuardedApp(proxy, app, network, Address(HOST, proxy.address(LISTENERS[role]).port))

@@ -89,6 +89,10 @@ def policies(action: str, rule: dict[str, Any], **spec: Any) -> Any:
     return Mesh.of(documents(text)).authorization_policies
 
 
+def for_http(action: str, rule: dict[str, Any], *, tokens: bool = False) -> Authorization:
+    return compile_authorization(policies(action, rule), DOMAINS, tcp=False, tokens=tokens)
+
+
 def matches(authorization: Authorization, *, tcp: bool = False) -> list[bool]:
     """Whether the only policy matches each request."""
     if tcp:
@@ -120,15 +124,16 @@ def test_field(field: str) -> None:
 @pytest.mark.parametrize(("action", "field"), [("DENY", "paths"), ("ALLOW", "notPaths")])
 def test_no_character_bypasses_a_template_that_refuses(action: str, field: str) -> None:
     rule = {"to": [{"operation": {field: ["/admin/{*}"]}}]}
-    authorization = compile_authorization(policies(action, rule), DOMAINS, tcp=False)
-    assert RequestAuthorization(authorization).request(exchange(target="/admin/[a]")) is not None
+    assert RequestAuthorization(for_http(action, rule)).request(exchange(target="/admin/[a]")) is not None
 
 
 def test_a_template_that_allows_has_only_the_characters_of_paths() -> None:
-    authorization = compile_authorization(
-        policies("ALLOW", rule_for("operation.paths", negated=False)), DOMAINS, tcp=False
+    assert (
+        RequestAuthorization(for_http("ALLOW", rule_for("operation.paths", negated=False))).request(
+            exchange(target="/reviews/[a]")
+        )
+        is not None
     )
-    assert RequestAuthorization(authorization).request(exchange(target="/reviews/[a]")) is not None
 
 
 @pytest.mark.parametrize(
@@ -137,7 +142,7 @@ def test_a_template_that_allows_has_only_the_characters_of_paths() -> None:
 )
 def test_only_a_name_of_the_mesh_stands_for_its_aliases(pattern: str, *, matched: bool) -> None:
     rule = {"from": [{"source": {"principals": [IDENTITY.replace("cluster.local", pattern)]}}]}
-    assert matches(compile_authorization(policies("ALLOW", rule), DOMAINS, tcp=False)) == [matched, False]
+    assert matches(for_http("ALLOW", rule)) == [matched, False]
 
 
 def test_an_authorizer_gets_the_connections_that_a_rule_for_requests_could_match() -> None:
@@ -148,15 +153,14 @@ def test_an_authorizer_gets_the_connections_that_a_rule_for_requests_could_match
 @pytest.mark.parametrize(("name", "sent"), [("a-b-c-d-e", "a_b_c_d_e"), ("a-b-c-d-e", "a-b_c-d-e"), ("a_b", "a-b")])
 def test_a_header_is_denied_with_hyphens_and_with_underscores(name: str, sent: str) -> None:
     rule = {"when": [{"key": f"request.headers[{name}]", "values": ["a"]}]}
-    authorization = compile_authorization(policies("DENY", rule), DOMAINS, tcp=False)
-    assert RequestAuthorization(authorization).request(exchange(headers=((sent, "a"),))) is not None
+    assert RequestAuthorization(for_http("DENY", rule)).request(exchange(headers=((sent, "a"),))) is not None
 
 
 @pytest.mark.parametrize(
     ("field", "values"), [("hosts", ["a.test", "rev*"]), ("hosts", ["rev*"]), ("paths", ["/a", "/reviews*"])]
 )
 def test_the_index_finds_a_pattern_beside_an_exact_value(field: str, values: list[str]) -> None:
-    denial = compile_authorization(policies("DENY", {"to": [{"operation": {field: values}}]}), DOMAINS, tcp=False)
+    denial = for_http("DENY", {"to": [{"operation": {field: values}}]})
     assert matches(attrs.evolve(denial, deny=(OTHER_RULES, *denial.deny))) == [True, False]
 
 
@@ -164,16 +168,13 @@ def test_every_condition_of_a_rule_counts() -> None:
     fields = ("source.ip", "request.auth.presenter", "request.headers[:path]", "request.headers[x-role]")
     for wrong, order in itertools.product(fields, (fields, fields[::-1])):
         rule = {"when": [rule_for(each, negated=each == wrong)["when"][0] for each in order]}
-        assert matches(compile_authorization(policies("ALLOW", rule), DOMAINS, tcp=False, tokens=True)) == [
-            False,
-            False,
-        ]
+        assert matches(for_http("ALLOW", rule, tokens=True)) == [False, False]
 
 
 @pytest.mark.parametrize("action", ["ALLOW", "DENY"])
 def test_one_of_several_method_overrides_decides(action: str) -> None:
     rule = {"to": [{"operation": {"methods": ["GET" if action == "ALLOW" else "PUT"]}}]}
-    compiled, name = compile_authorization(policies(action, rule), DOMAINS, tcp=False), action.lower()
+    compiled, name = for_http(action, rule), action.lower()
     authorization = RequestAuthorization(attrs.evolve(compiled, **{name: (OTHER_RULES, *getattr(compiled, name))}))
     for second, is_served in (("GET", True), ("", True), ("PUT", False)):
         request = exchange(headers=(("x-http-method", "GET"), ("x-method-override", second)))
@@ -192,7 +193,7 @@ def test_one_of_several_method_overrides_decides(action: str) -> None:
     ],
 )
 def test_an_odd_rule_allows_nobody(rule: dict[str, Any]) -> None:
-    assert matches(compile_authorization(policies("ALLOW", rule), DOMAINS, tcp=False, tokens=True)) == [False, False]
+    assert matches(for_http("ALLOW", rule, tokens=True)) == [False, False]
 
 
 @pytest.mark.parametrize(
@@ -201,30 +202,26 @@ def test_an_odd_rule_allows_nobody(rule: dict[str, Any]) -> None:
 )
 def test_wildcards(key: str, value: str, expected: list[bool]) -> None:
     rule = {"when": [{"key": key, "values": [value]}]}
-    assert matches(compile_authorization(policies("ALLOW", rule), DOMAINS, tcp=False, tokens=True)) == expected
+    assert matches(for_http("ALLOW", rule, tokens=True)) == expected
 
 
 def test_only_a_header_can_be_present_and_empty() -> None:
     rule = {"when": [{"key": each, "values": ["*"]} for each in ("connection.sni", "request.headers[a]")]}
-    conditions = compile_authorization(policies("ALLOW", rule), DOMAINS, tcp=False).allow[0].rules[0].conditions
+    conditions = for_http("ALLOW", rule).allow[0].rules[0].conditions
     assert [each.values[0].kind for each in conditions] == [MatchKind.NON_EMPTY, MatchKind.PRESENT]
 
 
 def test_without_a_request_authentication_no_claim_counts() -> None:
     rule = rule_for("request.auth.presenter", negated=False)
-    assert matches(compile_authorization(policies("ALLOW", rule), DOMAINS, tcp=False)) == [False, False]
+    assert matches(for_http("ALLOW", rule)) == [False, False]
 
 
 @pytest.mark.parametrize("field", ["source.requestPrincipals", "request.auth.presenter", "request.headers[:path]"])
 def test_a_rule_for_requests_only_restricts_connections(field: str) -> None:
-    for_requests = compile_authorization(
-        policies("ALLOW", rule_for(field, negated=True)), DOMAINS, tcp=False, tokens=True
-    )
+    for_requests = for_http("ALLOW", rule_for(field, negated=True), tokens=True)
     assert matches(for_requests, tcp=True) == [False, False]
     if not field.startswith("source"):
-        denial = compile_authorization(
-            policies("DENY", rule_for(field, negated=False)), DOMAINS, tcp=False, tokens=True
-        )
+        denial = for_http("DENY", rule_for(field, negated=False), tokens=True)
         assert matches(denial, tcp=True) == [True, True]
 
 
@@ -241,7 +238,7 @@ def test_each_alternative_of_a_rule_counts(others: int) -> None:
     for step in (1, -1):
         ports = [9080, *range(1, others + 1)][::step]
         rule = {"to": [{"operation": {"ports": [str(each)]}} for each in ports]}
-        assert matches(compile_authorization(policies("DENY", rule), DOMAINS, tcp=False)) == [True, False]
+        assert matches(for_http("DENY", rule)) == [True, False]
 
 
 def test_the_index_finds_a_value_in_another_case() -> None:

@@ -15,14 +15,14 @@ VERDICTS = {**{target: verdicts for verdicts, targets in ENVOYS.items() for targ
 
 @pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("place", ["gateway", "sidecar"])
-async def test_every_spelling(nursery, autojump_clock, place: str, mode: str) -> None:
+@pytest.mark.parametrize("role", ["gateway", "sidecar"])
+async def test_every_spelling(nursery, autojump_clock, role: str, mode: str) -> None:
     policy = authorization(FORBIDDEN)
-    guarded = await start_guarded(nursery, place, policy, http={"path_normalization": mode})
+    guarded = await start_guarded(nursery, role, policy, http={"path_normalization": mode})
     judge = RequestAuthorization(policy)
     for number, (target, verdicts) in enumerate(VERDICTS.items()):
         # What comes to one by HTTP/1.1 comes to the other by HTTP/2.
-        http2 = (number % 2 == 0) == (place == "gateway")
+        http2 = (number % 2 == 0) == (role == "gateway")
         # An absolute URI is no path, and HTTP/2 has a field of its own for the host.
         wanted = 400 if http2 and target.startswith(b"http") else STATUSES[verdicts[MODES.index(mode)]]
         assert await guarded.ask(target, http2=http2) == wanted, (target, http2)

@@ -30,6 +30,11 @@ def when(key: str, *values: str, name: str = "values") -> str:
     return f"rules: [{{when: [{{key: '{key}', {name}: [{', '.join(values)}]}}]}}]"
 
 
+def any_header(values: Mapping[str, str]) -> str:
+    rules = [{"when": [{"key": f"request.headers[{name}]", "values": [value]}]} for name, value in values.items()]
+    return f"rules: {rules}"
+
+
 def to(field: str, *values: str) -> str:
     return f"rules: [{{to: [{{operation: {{{field}: [{', '.join(values)}]}}}}]}}]"
 
@@ -42,7 +47,7 @@ class Case:
     spec: str
     stopped: list[Asked]
     passed: list[Asked]
-    places: tuple[str, ...] = ("gateway", "sidecar")
+    roles: tuple[str, ...] = ("gateway", "sidecar")
     http: Mapping[str, object] = {}
 
 
@@ -51,6 +56,10 @@ ALLOW: Final = "  "
 ROLE: Final = "request.headers[x-role]"
 EDGE: Final = ("gateway",)
 
+MESH_HEADERS: Final = (
+    *("x-forwarded-client-cert", "x-envoy-internal", "x-envoy-peer-metadata", "x-envoy-original-path"),
+    *("x-meshd-peer-metadata", "forwarded", "x-real-ip", "x-forwarded-host"),
+)
 CASES = [
     Case(
         "a host denied",
@@ -130,18 +139,7 @@ CASES = [
     ),
     Case(
         "pseudo-headers denied",
-        DENY
-        + "rules: ["
-        + ", ".join(
-            f"{{when: [{{key: 'request.headers[{name}]', values: ['{value}']}}]}}"
-            for name, value in (
-                (":path", "*debug=1"),
-                (":method", "PUT"),
-                (":authority", "b.example"),
-                ("host", "c.example"),
-            )
-        )
-        + "]",
+        DENY + any_header({":path": "*debug=1", ":method": "PUT", ":authority": "b.example", "host": "c.example"}),
         [
             {"target": b"/x?debug=1"},
             {"target": b"/y/../x?a&debug=1"},
@@ -198,16 +196,7 @@ CASES = [
     ),
     Case(
         "headers that only the mesh can set",
-        ALLOW
-        + "rules: ["
-        + ", ".join(
-            f"{{when: [{{key: 'request.headers[{name}]', values: ['*']}}]}}"
-            for name in (
-                *("x-forwarded-client-cert", "x-envoy-internal", "x-envoy-peer-metadata", "x-envoy-original-path"),
-                *("x-meshd-peer-metadata", "forwarded", "x-real-ip", "x-forwarded-host"),
-            )
-        )
-        + "]",
+        ALLOW + any_header(dict.fromkeys(MESH_HEADERS, "*")),
         [
             having(("x-forwarded-client-cert", "URI=spiffe://cluster.local/ns/a/sa/b")),
             having(("X-Forwarded-Client-Cert", "a"), ("x-forwarded-client-cert", "b")),
@@ -232,11 +221,11 @@ CASES = [
 
 
 @pytest.mark.parametrize(
-    ("case", "place"),
-    [pytest.param(case, place, id=f"{case.name}, {place}") for case in CASES for place in case.places],
+    ("case", "role"),
+    [pytest.param(case, role, id=f"{case.name}, {role}") for case in CASES for role in case.roles],
 )
-async def test_no_other_words_help(nursery, autojump_clock, case: Case, place: str) -> None:
-    guarded = await start_guarded(nursery, place, authorization(case.spec), http=case.http)
+async def test_no_other_words_help(nursery, autojump_clock, case: Case, role: str) -> None:
+    guarded = await start_guarded(nursery, role, authorization(case.spec), http=case.http)
     for http2 in (False, True):
         for asked in case.stopped:
             assert await guarded.ask(**asked, http2=http2) in {400, 403}, (asked, http2)

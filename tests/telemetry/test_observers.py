@@ -6,6 +6,7 @@ import gc
 import weakref
 from collections.abc import Iterator, Sequence
 
+import attrs
 import pytest
 import trio
 import trio.testing
@@ -84,9 +85,7 @@ def test_a_snapshot_that_an_observer_cannot_serve_is_refused() -> None:
 
 
 def test_what_a_snapshot_does_not_want_is_not_made() -> None:
-    context = ObserverContext(
-        Telemetry(access_log=AccessLog(enabled=False), metrics=False), (), Registry(), None, lambda: 0.0
-    )
+    context = attrs.evolve(CONTEXT, telemetry=Telemetry(access_log=AccessLog(enabled=False), metrics=False))
     assert [each.make(context) for each in OBSERVERS] == [None] * len(OBSERVERS)
 
 

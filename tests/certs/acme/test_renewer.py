@@ -26,6 +26,7 @@ from tests.support.fakes.acme import (
     until,
 )
 from tests.support.fakes.backends import Behaviour, Received, answer, hang, read_body, reset
+from tests.support.fakes.disk import disk_full
 
 __all__ = ["setup"]
 
@@ -41,10 +42,9 @@ def expiry(made: AutomaticCertificates) -> float:
     return datetime.fromisoformat(row(made)["expires"]).timestamp()
 
 
-async def test_a_first_certificate(setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
-    made = setup.certificates()
+async def test_a_first_certificate(setup: AcmeSetup, autojump_clock: MockClock) -> None:
+    made = setup.start()
     assert made.secret(NAME) is None
-    nursery.start_soon(made.run)
     await until(lambda: made.secret(NAME), most=5)
     (order,) = setup.authority.orders.values()
     assert (order.kind, order.host) == ("tls-alpn-01", HOST)
@@ -97,9 +97,7 @@ async def test_a_rate_limit_lasts_over_a_restart(
     setup: AcmeSetup, autojump_clock: MockClock, given: int, least: float
 ) -> None:
     setup.authority.failures.append(Refused("rateLimited", "too many certificates", 429, given))
-    made = setup.certificates()
-    with trio.move_on_after(1800):
-        await made.run()
+    made = await setup.run_for(1800)
     assert row(made)["error"] == "too many certificates"
     assert "allows no more requests" in row(made)["cause"]
     again = setup.start()
@@ -134,8 +132,7 @@ async def test_a_process_that_ends_continues_the_order(
     setup: AcmeSetup, autojump_clock: MockClock, seconds: float
 ) -> None:
     setup.authority.pending_looks = 2
-    with trio.move_on_after(seconds):
-        await setup.certificates().run()
+    await setup.run_for(seconds)
     made = setup.start()
     await until(lambda: made.secret(NAME), most=10)
     # If nobody answers during the validation, the authority needs another order.
@@ -183,9 +180,7 @@ async def test_an_account_that_was_deactivated(setup: AcmeSetup, autojump_clock:
 
 async def test_an_existing_customer(setup: AcmeSetup, autojump_clock: MockClock) -> None:
     setup.authority.external = {"kid-1": b"secret" * 6}
-    refused = setup.certificates()
-    with trio.move_on_after(3):
-        await refused.run()
+    refused = await setup.run_for(3)
     assert "--acme-eab-kid" in row(refused)["cause"]
     await trio.sleep(HOUR)
     made = setup.start(external=ExternalAccount("kid-1", b"secret" * 6))
@@ -245,9 +240,7 @@ async def test_lost_responses_and_restarts(setup: AcmeSetup, autojump_clock: Moc
     setup.authority.external = {"kid-1": b"secret" * 6}
     lose(setup, {step: 7})
     for _ in range(30):
-        made = setup.certificates(external=ExternalAccount("kid-1", b"secret" * 6))
-        with trio.move_on_after(20):
-            await made.run()
+        made = await setup.run_for(20, external=ExternalAccount("kid-1", b"secret" * 6))
     assert made.secret(NAME)
     assert len(setup.authority.accounts) == 1
     assert sum(bool(each.chain) for each in setup.authority.orders.values()) == 1
@@ -275,8 +268,7 @@ async def test_a_failed_challenge_of_a_pending_authorization(
 async def test_an_order_whose_certificate_has_expired(setup: AcmeSetup, autojump_clock: MockClock) -> None:
     setup.authority.lifetime = HOUR
     lose(setup, {"certificate": 3})
-    with trio.move_on_after(6):
-        await setup.certificates().run()
+    await setup.run_for(6)
     assert setup.authority.orders["1"].chain
     await trio.sleep(2 * HOUR)
     made = setup.start()
@@ -322,17 +314,14 @@ async def test_retries_before_the_end_of_the_certificate(
 
 async def test_a_refused_email_address_does_not_stop_renewals(setup: AcmeSetup, autojump_clock: MockClock) -> None:
     setup.authority.lifetime = HOUR
-    with trio.move_on_after(60):
-        await setup.certificates().run()
-    with trio.move_on_after(0.8 * HOUR):
-        await setup.certificates("refused@example.com").run()
+    await setup.run_for(60)
+    await setup.run_for(0.8 * HOUR, email="refused@example.com")
     assert len(setup.authority.orders) == 2
 
 
 async def test_a_new_email_address(setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     setup.authority.lifetime = HOUR
-    with trio.move_on_after(60):
-        await setup.certificates().run()
+    await setup.run_for(60)
     nursery.start_soon(setup.certificates("new@example.com").run)
     await trio.sleep(HOUR)
     assert [each["contact"] for each in setup.authority.accounts.values()] == [["mailto:new@example.com"]]
@@ -342,12 +331,10 @@ async def test_a_new_email_address(setup: AcmeSetup, autojump_clock: MockClock, 
 async def test_a_full_disk(
     setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def full(*_: object) -> None:
-        raise OSError(28, "No space left on device")
 
     made = setup.certificates()
     with monkeypatch.context() as patch:
-        patch.setattr("meshd.certs.files.write", full)
+        patch.setattr("meshd.certs.files.write", disk_full)
         nursery.start_soon(made.run)
         await trio.sleep(HOUR)
         assert (setup.authority.orders, row(made)["cause"][:10]) == ({}, "free space")
@@ -355,7 +342,7 @@ async def test_a_full_disk(
     with monkeypatch.context() as patch:
         # It becomes full during the next order: the certificate counts, and is stored later.
         check = setup.authority.check
-        setup.authority.check = lambda wanted: patch.setattr("meshd.certs.files.write", full) or check(wanted)
+        setup.authority.check = lambda wanted: patch.setattr("meshd.certs.files.write", disk_full) or check(wanted)
         await trio.sleep(62 * DAY)
         assert len(setup.authority.orders) == 2
     await trio.sleep(HOUR)
@@ -374,8 +361,7 @@ async def test_hosts_without_a_possible_certificate(
 
 
 async def test_certificates_of_another_authority_are_not_used(setup: AcmeSetup, autojump_clock: MockClock) -> None:
-    with trio.move_on_after(60):
-        await setup.certificates().run()
+    await setup.run_for(60)
     files = StateFiles(setup.state, f"{URL}/directory")
     assert files.read(HOST) is not None
     assert StateFiles(setup.state, f"{URL}/other").read(HOST) is None

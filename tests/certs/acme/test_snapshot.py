@@ -23,31 +23,18 @@ from meshd.protocol.snapshot.matching import select_virtual_host
 from meshd.protocol.snapshot.root import SecretRef, Snapshot
 from meshd.protocol.snapshot.route import VirtualHost
 from tests.support.builders.compiled import GATEWAY
+from tests.support.builders.resources import resource
 
 HTTPS = "port: {number: 443, name: https, protocol: HTTPS}"
 HTTP = "port: {number: 80, name: http, protocol: HTTP}"
 
 
 def gateway(*servers: str) -> Snapshot:
-    listed = "".join(f"  - {{{server}}}\n" for server in servers)
-    text = f"""
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {{name: site}}
-spec:
-  selector: {{istio: ingressgateway}}
-  servers:
-{listed}
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {{name: site}}
-spec:
-  hosts: ["*"]
-  gateways: [site]
-  http:
-  - directResponse: {{status: 200, body: {{string: "hello"}}}}
-"""
+    listed = ", ".join(f"{{{server}}}" for server in servers)
+    text = resource("Gateway", "site", f"{{selector: {{istio: ingressgateway}}, servers: [{listed}]}}")
+    text += resource(
+        "VirtualService", "site", "{hosts: ['*'], gateways: [site], http: [{directResponse: {status: 200}}]}"
+    )
 
     def documents() -> Iterator[Document]:
         for entry in read_entries(Loader(without_certificate=None), text, "site.yaml"):

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import attrs
 import pytest
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
@@ -30,6 +30,7 @@ from tests.support.builders.pki import (
     REVIEWS,
     _builder,
     _key_usage,
+    encrypted_key,
     key_to_pem,
     make_ca,
     make_crl,
@@ -37,19 +38,12 @@ from tests.support.builders.pki import (
 )
 from tests.support.builders.tls import IdentityHolder, handshake, handshake_error, issue, needs_chains
 from tests.support.fakes.connections import both
-
-
-@attrs.define
-class Clock:
-    now: float
-
-    def __call__(self) -> float:
-        return self.now
+from tests.support.fakes.process import ManualClock
 
 
 @pytest.fixture
 def clock():
-    return Clock(time.time())
+    return ManualClock(time.time())
 
 
 def server_of(contexts, identity, **settings):
@@ -373,21 +367,13 @@ def test_an_old_minimum_version_does_not_exclude_newer_clients(ca, contexts):
 
 def test_an_encrypted_key_asks_nobody(ca, contexts):
     identity = ca.issue(dns=["x"])
-    key = serialization.load_pem_private_key(identity.key_pem.encode(), None)
-    encrypted = key.private_bytes(
-        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.BestAvailableEncryption(b"secret")
-    ).decode()
     with pytest.raises(ConfigError, match="is encrypted: provide it without"):
-        gateway_server(contexts, Credential(identity.chain_pem, encrypted))
+        gateway_server(contexts, Credential(identity.chain_pem, encrypted_key(identity.key_pem)))
 
 
 def test_chosen_suites_are_the_only_ones_below_1_3(ca, contexts):
     identity = ca.issue(dns=["x"])
-    context = gateway_server(
-        contexts,
-        Credential(identity.chain_pem, identity.key_pem),
-        cipher_suites=("TLS_AES_128_GCM_SHA256", "ECDHE-ECDSA-AES128-GCM-SHA256"),
-    )
+    context = server_of(contexts, identity, cipher_suites=("TLS_AES_128_GCM_SHA256", "ECDHE-ECDSA-AES128-GCM-SHA256"))
     below = [cipher["name"] for cipher in context.get_ciphers() if cipher["protocol"] != "TLSv1.3"]
     assert below == ["ECDHE-ECDSA-AES128-GCM-SHA256"]
     assert context.security_level == 2

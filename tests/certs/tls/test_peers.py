@@ -16,14 +16,10 @@ from meshd.certs.tls.contexts import Credential
 from meshd.certs.tls.peers import verify_host_pattern, verify_names, verify_spiffe
 from meshd.certs.tls.pinning import read_leaf, select_certificates
 from meshd.errors import IdentityError
-from tests.support.builders.pki import RATINGS, REVIEWS, _builder, make_ca
+from tests.support.builders.pki import RATINGS, REVIEWS, _builder, key_usage, make_ca
 
 CA = make_ca()
 NODE = "spiffe://cluster.local/meshd/node/one"
-USAGES = (
-    "digital_signature content_commitment key_encipherment data_encipherment key_agreement key_cert_sign crl_sign "
-    "encipher_only decipher_only"
-)
 
 
 def certificate(*usages: str, is_ca: bool = False) -> bytes:
@@ -31,7 +27,7 @@ def certificate(*usages: str, is_ca: bool = False) -> bytes:
     builder = _builder(x509.Name([]), CA.certificate.subject, CA.key, 0, 4e9, 7)
     builder = builder.add_extension(x509.BasicConstraints(ca=is_ca, path_length=None), critical=True)
     if usages:
-        builder = builder.add_extension(x509.KeyUsage(**{each: each in usages for each in USAGES.split()}), True)
+        builder = builder.add_extension(key_usage(*usages), True)
     return builder.sign(CA.key, hashes.SHA256()).public_bytes(Encoding.DER)
 
 

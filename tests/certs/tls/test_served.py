@@ -8,7 +8,7 @@ from collections.abc import Iterable
 import attrs
 import pytest
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives import hashes
 
 from meshd.certs.tls.served import (
     CertificateFault,
@@ -20,7 +20,7 @@ from meshd.certs.tls.served import (
 )
 from meshd.errors import IdentityError
 from meshd.units import DAYS
-from tests.support.builders.pki import TestCa, make_ca, to_pem
+from tests.support.builders.pki import TestCa, encrypted_key, make_ca, to_pem
 
 NOW = 1_800_000_000.0
 HOSTS = ("shop.example.com",)
@@ -87,10 +87,7 @@ def test_keys() -> None:
     assert (problem.fault, problem.message) == ("other-key", "its private key belongs to another certificate")
     assert faults(attrs.evolve(GOOD, key="-----BEGIN PRIVATE KEY-----\nx\n-----END PRIVATE KEY-----")) == ["other-key"]
     assert faults(attrs.evolve(GOOD, key="")) == []
-    key = serialization.load_pem_private_key(GOOD.key.encode(), None)
-    form, locked = serialization.PrivateFormat.PKCS8, serialization.BestAvailableEncryption(b"x")
-    encrypted = key.private_bytes(serialization.Encoding.PEM, form, locked).decode()
-    (problem,) = problems_of_certificate(attrs.evolve(GOOD, key=encrypted), NOW)
+    (problem,) = problems_of_certificate(attrs.evolve(GOOD, key=encrypted_key(GOOD.key)), NOW)
     assert "is encrypted" in problem.message
 
 

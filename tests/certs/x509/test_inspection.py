@@ -17,7 +17,7 @@ from meshd.certs.x509.crypto import load_certificates, make_key_and_request, spk
 from meshd.certs.x509.inspection import describe_certificate, lines, read_certificate_file
 from meshd.certs.x509.roots import der
 from meshd.errors import IdentityError
-from tests.support.builders.pki import REVIEWS, make_ca, make_crl
+from tests.support.builders.pki import REVIEWS, encrypted_key, make_ca, make_crl
 
 CA = make_ca()
 MINE = CA.issue(REVIEWS)
@@ -26,11 +26,6 @@ KEY = serialization.load_pem_private_key(MINE.key_pem.encode(), None)
 SECRET = "".join(MINE.key_pem.splitlines()[1:-1])
 DER = der(MINE.chain_pem)
 PEM = serialization.Encoding.PEM
-
-
-def encrypted() -> str:
-    form = serialization.PrivateFormat.PKCS8
-    return KEY.private_bytes(PEM, form, BestAvailableEncryption(b"secret")).decode()
 
 
 GOOD: dict[str, tuple[bytes, str]] = {
@@ -49,7 +44,7 @@ GOOD: dict[str, tuple[bytes, str]] = {
     "an environment's line": (MINE.chain_pem.replace("\n", "\\n").encode(), r"\n"),
     "a Secret's data": (base64.b64encode(MINE.chain_pem.encode()), "base64 -d"),
     "its key beside": ((MINE.key_pem + MINE.chain_pem).encode(), ""),
-    "an encrypted key beside": ((encrypted() + MINE.chain_pem).encode(), "is encrypted"),
+    "an encrypted key beside": ((encrypted_key(MINE.key_pem) + MINE.chain_pem).encode(), "is encrypted"),
 }
 BAD: dict[str, tuple[Callable[[], bytes], str]] = {
     "nothing": (lambda: b"\n", "it is empty"),

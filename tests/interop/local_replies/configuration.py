@@ -12,6 +12,7 @@ from meshd.net.address import Address
 from meshd.protocol.snapshot.root import Snapshot
 from tests.support.builders.compiled import GATEWAY
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import resource
 
 LOG = {
     "call": "%REQ(X-CALL)%",
@@ -81,59 +82,6 @@ spec:
   trafficPolicy: {connectionPool: {http: {http2MaxRequests: 1}}}
 """
 
-SERVICE = """
----
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: NAME, namespace: istio-system}
-spec:
-  hosts: [NAME.example]
-  resolution: STATIC
-  ports: [{number: 80, name: http, protocol: HTTP}]
-  endpoints: ENDPOINTS
-"""
-
-POLICIES = """
----
-apiVersion: security.istio.io/v1
-kind: RequestAuthentication
-metadata: {name: tokens, namespace: NAMESPACE}
-spec:
-  selector: WORKLOAD
-  jwtRules:
-  - {issuer: me, audiences: [shop], jwks: 'KEYS'}
-  - {issuer: without keys, jwksUri: "http://closed.example/keys"}
----
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: deny, namespace: NAMESPACE}
-spec: {selector: WORKLOAD, action: DENY, rules: [{to: [{operation: {paths: [/deny, /redirect/deny]}}]}]}
----
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: tokens, namespace: NAMESPACE}
-spec:
-  selector: WORKLOAD
-  action: DENY
-  rules: [{from: [{source: {notRequestPrincipals: ["*"]}}], to: [{operation: {paths: [/token]}}]}]
----
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: authorizer, namespace: NAMESPACE}
-spec:
-  selector: WORKLOAD
-  action: CUSTOM
-  provider: {name: PROVIDER}
-  rules: [{to: [{operation: {paths: [/authorize]}}]}]
----
-apiVersion: meshd.dev/v1
-kind: RateLimit
-metadata: {name: limited, namespace: NAMESPACE}
-spec:
-  selector: WORKLOAD
-  rateLimitHeaders: true
-  limits: [{requests: 1, per: hour, burst: 1, to: [{operation: {paths: [/limited]}}]}]
-"""
 
 WORKLOADS = {"istio-system": ({"istio": "ingressgateway"}, "refuses"), "default": ({"app": "app"}, "broken")}
 """The labels of the gateway and of the sidecar, and the authorizer of each."""
@@ -154,6 +102,7 @@ ROUTES: dict[str, dict[str, object]] = {
     "/": {},
 }
 """What is special about the rule for each path of ``shop.test``."""
+PORT = {"number": 80, "name": "http", "protocol": "HTTP"}
 HEADERS = {"response": {"set": {"strict-transport-security": "max-age=9"}}}
 
 
@@ -169,6 +118,24 @@ def _routes() -> str:
     return json.dumps(made)
 
 
+def _policies(provider: str, keys: str) -> list[tuple[str, str, dict[str, object]]]:
+    def to(*paths: str) -> dict[str, object]:
+        return {"to": [{"operation": {"paths": paths}}]}
+
+    issuer = {"issuer": "me", "audiences": ["shop"], "jwks": keys}
+    unreachable = {"issuer": "without keys", "jwksUri": "http://closed.example/keys"}
+    anonymous = {"from": [{"source": {"notRequestPrincipals": ["*"]}}]}
+    custom = {"action": "CUSTOM", "provider": {"name": provider}}
+    limit = {"requests": 1, "per": "hour", "burst": 1}
+    return [
+        ("RequestAuthentication", "tokens", {"jwtRules": [issuer, unreachable]}),
+        ("AuthorizationPolicy", "deny", {"action": "DENY", "rules": [to("/deny", "/redirect/deny")]}),
+        ("AuthorizationPolicy", "tokens", {"action": "DENY", "rules": [anonymous | to("/token")]}),
+        ("AuthorizationPolicy", "authorizer", custom | {"rules": [to("/authorize")]}),
+        ("RateLimit", "limited", {"rateLimitHeaders": True, "limits": [limit | to("/limited")]}),
+    ]
+
+
 def snapshots(app: Address, closed: Address, keys: str) -> tuple[Snapshot, Snapshot]:
     """What a gateway and the application's sidecar must do.
 
@@ -180,13 +147,11 @@ def snapshots(app: Address, closed: Address, keys: str) -> tuple[Snapshot, Snaps
     text = MESH.replace("ROUTES", _routes()).replace("LOG", json.dumps(LOG))
     for name, address in {"app": app, "full": app, "closed": closed, "none": None}.items():
         at = [] if address is None else [{"address": address.host, "ports": {"http": address.port}}]
-        text += SERVICE.replace("NAME", name).replace("ENDPOINTS", json.dumps(at))
+        spec = {"hosts": [f"{name}.example"], "resolution": "STATIC", "ports": [PORT], "endpoints": at}
+        text += resource("ServiceEntry", name, spec, namespace="istio-system")
     for namespace, (labels, provider) in WORKLOADS.items():
-        given = {"NAMESPACE": namespace, "PROVIDER": provider, "KEYS": keys}
-        policies = POLICIES.replace("WORKLOAD", json.dumps({"matchLabels": labels}))
-        for name, value in given.items():
-            policies = policies.replace(name, value)
-        text += policies
+        for kind, name, spec in _policies(provider, keys):
+            text += resource(kind, name, {"selector": {"matchLabels": labels}, **spec}, namespace=namespace)
     mesh = Mesh.of(documents(text))
     sidecar = ProxyAttributes(labels=(("app", "app"),), app_ports=(app.port,), app_host=app.host)
     return compile_snapshot(mesh, GATEWAY), without_identity(compile_snapshot(mesh, sidecar))

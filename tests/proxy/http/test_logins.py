@@ -26,7 +26,7 @@ ALICE = (200, "alice")
 
 
 @attrs.define
-class Setup:
+class LoginSite:
     nursery: trio.Nursery
     proxies: list[RunningProxy]
     address: Address
@@ -42,7 +42,7 @@ class Setup:
 async def one_gateway(nursery, snapshot=None, addresses=(A,)):
     proxy = await RunningProxy.start(nursery, snapshot or gateway_to(*addresses))
     servers = [await proxy.upstream(address, behaviour=Intranet()) for address in addresses]
-    return Setup(nursery, [proxy], proxy.address(), servers)
+    return LoginSite(nursery, [proxy], proxy.address(), servers)
 
 
 async def two_proxies(nursery, first, second, *, http2):
@@ -59,7 +59,7 @@ async def two_proxies(nursery, first, second, *, http2):
     await pair.start_proxies(nursery, calling, called)
     caller, callee = pair.client_side, pair.server_side
     address = caller.address("0.0.0.0_80" if first is gateway else "virtualOutbound")
-    return Setup(nursery, [caller, callee], address, [await callee.upstream(APP, behaviour=Intranet())])
+    return LoginSite(nursery, [caller, callee], address, [await callee.upstream(APP, behaviour=Intranet())])
 
 
 async def check_alice_and_strangers(setup, **more):

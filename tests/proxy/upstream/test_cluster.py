@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 import trio
 import trio.testing
@@ -17,10 +19,6 @@ from tests.support.fakes.connections import cut_connections
 from tests.support.mesh.engine import RunningProxy, with_backend
 
 
-def limited(*addresses: str, **limits: object):
-    return gateway_to(*(addresses or [A]), **limits)
-
-
 async def together(proxy: RunningProxy, count: int) -> list:
     """So many requests at once, each on a connection of its own."""
     async with trio.open_nursery() as nursery:
@@ -28,7 +26,7 @@ async def together(proxy: RunningProxy, count: int) -> list:
 
 
 async def test_a_connection_is_used_again(nursery, autojump_clock):
-    proxy, backend = await with_backend(nursery, limited())
+    proxy, backend = await with_backend(nursery, gateway_to(A))
     for _ in range(10):
         await proxy.get()
     assert backend.connections == 1
@@ -36,7 +34,7 @@ async def test_a_connection_is_used_again(nursery, autojump_clock):
 
 
 async def test_only_healthy_hosts_are_asked(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, limited(A, B))
+    proxy = await RunningProxy.start(nursery, gateway_to(A, B))
     backends = [await proxy.upstream(A), await proxy.upstream(B)]
     upstream = proxy.engine.upstreams["c"]
     one, other = upstream.hosts.values()
@@ -54,7 +52,7 @@ async def test_only_healthy_hosts_are_asked(nursery, autojump_clock):
 
 
 async def test_the_latest_used_is_used_first(nursery, autojump_clock):
-    proxy, backend = await with_backend(nursery, limited(), answer(delay=1.0))
+    proxy, backend = await with_backend(nursery, gateway_to(A), answer(delay=1.0))
     await together(proxy, 5)
     pool = next(iter(proxy.engine.upstreams["c"].hosts.values())).pool
     assert len(pool.idle) == 5
@@ -66,7 +64,7 @@ async def test_the_latest_used_is_used_first(nursery, autojump_clock):
 
 
 async def test_an_idle_http2_connection_is_closed_in_time(nursery, autojump_clock):
-    proxy, backend = await with_backend(nursery, limited(idle_timeout=30.0, http2=True))
+    proxy, backend = await with_backend(nursery, gateway_to(A, idle_timeout=30.0, http2=True))
     await proxy.get()
     await trio.sleep(20)
     await proxy.get()
@@ -77,7 +75,7 @@ async def test_an_idle_http2_connection_is_closed_in_time(nursery, autojump_cloc
 
 
 async def test_http2_connections_that_the_backend_closed_are_forgotten(nursery, autojump_clock):
-    proxy, backend = await with_backend(nursery, limited(http2=True, max_connections=1))
+    proxy, backend = await with_backend(nursery, gateway_to(A, http2=True, max_connections=1))
     for _ in range(3):
         assert (await proxy.get()).status == 200
         cut_connections(proxy.network, 9080)
@@ -88,14 +86,14 @@ async def test_http2_connections_that_the_backend_closed_are_forgotten(nursery, 
 
 @pytest.mark.parametrize("http2", [False, True])
 async def test_idle_connections_may_stay_for_ever(nursery, autojump_clock, http2):
-    proxy, backend = await with_backend(nursery, limited(idle_timeout=0.0, http2=http2))
+    proxy, backend = await with_backend(nursery, gateway_to(A, idle_timeout=0.0, http2=http2))
     await proxy.get()
     await trio.sleep(3000)
     assert (backend.open, proxy.engine.upstreams["c"].usage.connections) == (1, 1)
 
 
 async def test_idle_connections_are_closed_in_time(nursery, autojump_clock):
-    proxy, backend = await with_backend(nursery, limited(idle_timeout=30.0), answer(delay=1.0))
+    proxy, backend = await with_backend(nursery, gateway_to(A, idle_timeout=30.0), answer(delay=1.0))
     await together(proxy, 3)
     await trio.sleep(20)
     await proxy.get()
@@ -108,7 +106,7 @@ async def test_idle_connections_are_closed_in_time(nursery, autojump_clock):
 
 @pytest.mark.parametrize("http2", [False, True])
 async def test_a_connection_lives_so_long_and_no_longer(nursery, autojump_clock, http2):
-    proxy, backend = await with_backend(nursery, limited(max_connection_duration=10.0, http2=http2))
+    proxy, backend = await with_backend(nursery, gateway_to(A, max_connection_duration=10.0, http2=http2))
     await proxy.get()
     await trio.sleep(11)
     await proxy.get()
@@ -119,7 +117,7 @@ async def test_a_connection_lives_so_long_and_no_longer(nursery, autojump_clock,
 
 @pytest.mark.parametrize("http2", [False, True])
 async def test_so_many_requests_a_connection(nursery, autojump_clock, http2):
-    proxy, backend = await with_backend(nursery, limited(max_requests_per_connection=2, http2=http2))
+    proxy, backend = await with_backend(nursery, gateway_to(A, max_requests_per_connection=2, http2=http2))
     for _ in range(6):
         assert (await proxy.get()).status == 200
     assert backend.connections == 3
@@ -128,7 +126,9 @@ async def test_so_many_requests_a_connection(nursery, autojump_clock, http2):
 
 
 async def test_so_many_requests_a_connection_at_the_same_time(nursery, autojump_clock):
-    proxy, backend = await with_backend(nursery, limited(max_requests_per_connection=2, http2=True), answer(delay=1.0))
+    proxy, backend = await with_backend(
+        nursery, gateway_to(A, max_requests_per_connection=2, http2=True), answer(delay=1.0)
+    )
     assert {got.status for got in await together(proxy, 6)} == {200}
     assert backend.connections == 3
     await trio.testing.wait_all_tasks_blocked()
@@ -137,7 +137,7 @@ async def test_so_many_requests_a_connection_at_the_same_time(nursery, autojump_
 
 
 async def test_a_connection_that_the_backend_closed_is_not_used(nursery, autojump_clock):
-    proxy, backend = await with_backend(nursery, limited())
+    proxy, backend = await with_backend(nursery, gateway_to(A))
     await proxy.get()
     backend.drain.begin()
     await trio.testing.wait_all_tasks_blocked()
@@ -146,7 +146,7 @@ async def test_a_connection_that_the_backend_closed_is_not_used(nursery, autojum
 
 
 async def test_http2_shares_a_connection(nursery, autojump_clock):
-    proxy, backend = await with_backend(nursery, limited(http2=True), answer(delay=1.0))
+    proxy, backend = await with_backend(nursery, gateway_to(A, http2=True), answer(delay=1.0))
     answers = await together(proxy, 50)
     assert {got.status for got in answers} == {200}
     assert backend.connections == 1
@@ -154,7 +154,7 @@ async def test_http2_shares_a_connection(nursery, autojump_clock):
 
 
 async def test_each_client_s_protocol_is_spoken_over_connections_of_its_own(nursery, autojump_clock):
-    proxy, backend = await with_backend(nursery, limited(client_protocol=True, max_requests_per_connection=3))
+    proxy, backend = await with_backend(nursery, gateway_to(A, client_protocol=True, max_requests_per_connection=3))
     for http2 in (False, True, False, True):
         assert (await proxy.get(http2=http2)).status == 200
     assert [each.version for each in backend.requests] == ["HTTP/1.1", "HTTP/2"] * 2
@@ -176,7 +176,7 @@ async def test_what_is_passed_on_keeps_its_protocol(nursery, autojump_clock):
 
 
 async def test_a_limit_of_connections_makes_a_line(nursery, autojump_clock):
-    proxy, backend = await with_backend(nursery, limited(max_connections=1), answer(delay=1.0))
+    proxy, backend = await with_backend(nursery, gateway_to(A, max_connections=1), answer(delay=1.0))
     start = trio.current_time()
     answers = await together(proxy, 5)
     assert [got.status for got in answers] == [200] * 5
@@ -185,7 +185,7 @@ async def test_a_limit_of_connections_makes_a_line(nursery, autojump_clock):
 
 
 async def test_a_full_line_is_an_overflow(nursery, autojump_clock):
-    proxy, _ = await with_backend(nursery, limited(max_connections=1, max_pending_requests=1), answer(delay=1.0))
+    proxy, _ = await with_backend(nursery, gateway_to(A, max_connections=1, max_pending_requests=1), answer(delay=1.0))
     await proxy.get()
     answers = await together(proxy, 5)
     assert sorted(got.status for got in answers) == [200, 200, 503, 503, 503]
@@ -197,19 +197,19 @@ async def test_a_full_line_is_an_overflow(nursery, autojump_clock):
 
 @pytest.mark.parametrize("http2", [False, True])
 async def test_a_limit_of_requests(nursery, autojump_clock, http2):
-    proxy, _ = await with_backend(nursery, limited(max_requests=2, http2=http2), answer(delay=1.0))
+    proxy, _ = await with_backend(nursery, gateway_to(A, max_requests=2, http2=http2), answer(delay=1.0))
     answers = await together(proxy, 5)
     assert sorted(got.status for got in answers) == [200, 200, 503, 503, 503]
     assert (await proxy.get()).status == 200
 
 
 async def test_who_waits_for_a_connection_is_not_among_the_requests_that_are_limited(nursery, autojump_clock):
-    proxy, _ = await with_backend(nursery, limited(max_requests=2, max_connections=1), answer(delay=1.0))
+    proxy, _ = await with_backend(nursery, gateway_to(A, max_requests=2, max_connections=1), answer(delay=1.0))
     assert [got.status for got in await together(proxy, 5)] == [200] * 5
 
 
 async def test_at_the_limit_an_idle_connection_elsewhere_makes_room(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, limited(A, B, max_connections=1))
+    proxy = await RunningProxy.start(nursery, gateway_to(A, B, max_connections=1))
     a, b = await proxy.upstream(A), await proxy.upstream(B)
     for _ in range(20):
         assert (await proxy.get()).status == 200
@@ -220,13 +220,12 @@ async def test_at_the_limit_an_idle_connection_elsewhere_makes_room(nursery, aut
 
 
 async def test_a_host_that_left_ends_what_it_has_begun_and_gets_no_more(nursery, autojump_clock):
-    proxy, backend = await with_backend(nursery, limited(A, max_connections=1), answer(delay=1.0))
+    proxy, backend = await with_backend(nursery, gateway_to(A, max_connections=1), answer(delay=1.0))
     other = await proxy.upstream(B)
     async with trio.open_nursery() as asking:
-        for _ in range(3):
-            asking.start_soon(proxy.get)
+        proxy.get_soon(asking, 3)
         await trio.sleep(0.5)
-        proxy.apply(limited(B))
+        proxy.apply(gateway_to(B))
         assert (await proxy.get()).status == 200
     assert (len(backend.requests), len(other.requests)) == (1, 3)
     await trio.testing.wait_all_tasks_blocked()
@@ -235,7 +234,7 @@ async def test_a_host_that_left_ends_what_it_has_begun_and_gets_no_more(nursery,
 
 
 async def test_those_in_line_fail_together_when_nobody_listens(nursery, autojump_clock):
-    proxy = await RunningProxy.start(nursery, limited())
+    proxy = await RunningProxy.start(nursery, gateway_to(A))
     answers = await together(proxy, 10)
     assert {got.status for got in answers} == {503}
     upstream = proxy.engine.upstreams["c"]
@@ -257,7 +256,7 @@ async def test_nothing_is_left_of_aborted_requests(nursery, autojump_clock):
 
 
 async def test_an_http2_connection_that_breaks_under_several_requests_is_counted_once(nursery, autojump_clock):
-    proxy, _ = await with_backend(nursery, limited(http2=True), hang())
+    proxy, _ = await with_backend(nursery, gateway_to(A, http2=True), hang())
     async with trio.open_nursery() as asking:
         for _ in range(3):
             asking.start_soon(proxy.client.post, proxy.address(), "/", b"")
@@ -269,7 +268,7 @@ async def test_an_http2_connection_that_breaks_under_several_requests_is_counted
 
 
 async def test_what_may_be_asked_twice_survives_an_http2_connection_that_breaks(nursery, autojump_clock):
-    proxy, backend = await with_backend(nursery, limited(http2=True))
+    proxy, backend = await with_backend(nursery, gateway_to(A, http2=True))
     await proxy.get()
     backend.script(hang(), hang())
     got = []
@@ -286,14 +285,14 @@ async def test_what_may_be_asked_twice_survives_an_http2_connection_that_breaks(
 
 
 async def test_a_connection_carries_so_many_streams_at_once(nursery, autojump_clock):
-    proxy, backend = await with_backend(nursery, limited(http2=True, max_concurrent_streams=2), answer(delay=1.0))
+    proxy, backend = await with_backend(nursery, gateway_to(A, http2=True, max_concurrent_streams=2), answer(delay=1.0))
     answers = await together(proxy, 5)
     assert ({got.status for got in answers}, backend.connections) == ({200}, 3)
     assert answers[-1].at - answers[0].at < 0.1
 
 
 async def test_a_server_that_answers_no_ping_has_vanished(nursery, autojump_clock):
-    proxy, backend = await with_backend(nursery, limited(http2=True, pings=(10.0, 2.0)), answer(delay=100.0))
+    proxy, backend = await with_backend(nursery, gateway_to(A, http2=True, pings=(10.0, 2.0)), answer(delay=100.0))
     got = await proxy.get()
     assert (got.status, backend.connections) == (200, 1)  # a server that answers is left in peace
     began = trio.current_time()
@@ -404,9 +403,7 @@ async def test_a_cluster_that_has_left_keeps_no_connection(nursery, autojump_clo
 
 
 async def test_an_endpoint_that_stays_keeps_its_clients_connections(nursery, autojump_clock) -> None:
-    def snapshot(*endpoints: str, version: str):
-        return gateway_to(*endpoints, proxy_protocol="V1", version=version)
-
+    snapshot = partial(gateway_to, proxy_protocol="V1")
     proxy, backend = await started(nursery, snapshot(A, version="1"))
     connection = await proxy.connect()
     assert (await ask(connection)).endswith(" 1")

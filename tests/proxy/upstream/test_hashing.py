@@ -5,7 +5,7 @@ from __future__ import annotations
 from array import array
 from collections import Counter
 from collections.abc import Sequence
-from functools import lru_cache
+from functools import lru_cache, partial
 
 import pytest
 import trio.testing
@@ -23,10 +23,11 @@ from meshd.proxy.upstream.endpoint import Host
 from meshd.proxy.upstream.hashing import ConsistentHashBalancer, Table, make_table
 from tests.support.builders.exchanges import gateway_exchange, request
 from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, gateway_to, route, tcp
-from tests.support.fakes.backends import RawUpstream, answer
+from tests.support.fakes.backends import answer
 from tests.support.mesh.engine import RunningProxy
 
 HOSTS = [f"10.0.0.{at}:9080" for at in range(1, 6)]
+by_name = partial(gateway_to, "web:9080", discovery=Discovery.DNS)
 
 
 @lru_cache(maxsize=8)
@@ -93,14 +94,8 @@ async def test_a_cookie_is_given_once_and_leads_back(nursery, autojump_clock) ->
 async def test_destinations_of_one_route_have_one_key(nursery, autojump_clock) -> None:
     """As Istio's: both want a header hashed, so it is hashed twice, whichever of the two a request goes to."""
     hashing = Hashing(header="x-user", size=64)
-    proxy = await started(
-        nursery,
-        gateway(
-            route(forward("c", "d")),
-            clusters=[cluster("c", hashing=hashing), cluster("d", hashing=hashing)],
-            endpoints={"c": HOSTS, "d": HOSTS},
-        ),
-    )
+    clusters, endpoints = [cluster(name, hashing=hashing) for name in "cd"], dict.fromkeys("cd", HOSTS)
+    proxy = await started(nursery, gateway(route(forward("c", "d")), clusters=clusters, endpoints=endpoints))
     balancer = ConsistentHashBalancer([(100, [(1, [Host(endpoint(host)) for host in HOSTS])])], hashing, lambda: 0.0)
     for user in ("1", "2", "3", "4", "5"):
         expected = balancer.pick(RequestSource(gateway_exchange(request(x_user=user)), (hashing, hashing))).name
@@ -138,7 +133,7 @@ async def test_bytes_go_by_their_source(nursery, autojump_clock) -> None:
         await connection.send(str(connection.local).encode())
 
     for host in HOSTS:
-        await nursery.start(RawUpstream(name).run, proxy.network, proxy.address().parse(host))
+        await proxy.raw_upstream(host, name)
     served = set()
     for _ in range(10):
         connection = await proxy.connect()
@@ -148,16 +143,10 @@ async def test_bytes_go_by_their_source(nursery, autojump_clock) -> None:
 
 
 async def test_names_are_hashed_by_their_addresses(nursery, autojump_clock) -> None:
-    addresses = [host.partition(":")[0] for host in HOSTS]
-
-    def snapshot(hashing: Hashing | None, version: str) -> Snapshot:
-        return gateway_to("web:9080", discovery=Discovery.DNS, hashing=hashing, version=version)
-
-    proxy = await RunningProxy.start(nursery, snapshot(None, "1"), resolver=StaticResolver({"web": tuple(addresses)}))
-    for host in HOSTS:
-        await proxy.upstream(host)
+    resolver = StaticResolver({"web": [host.partition(":")[0] for host in HOSTS]})
+    proxy = await RunningProxy.start(nursery, by_name(), resolver=resolver, backends=HOSTS)
     await trio.testing.wait_all_tasks_blocked()
-    proxy.apply(snapshot(Hashing(header="x-user"), "2"))
+    proxy.apply(by_name(hashing=Hashing(header="x-user"), version="2"))
     assert len({(await proxy.get(headers=[(b"x-user", b"7")])).body for _ in range(20)}) == 1
 
 
@@ -253,11 +242,9 @@ async def test_tables_are_made_beside_the_traffic(nursery, autojump_clock, monke
 
 
 async def test_the_first_request_to_a_name_waits_for_its_table(nursery, autojump_clock, monkeypatch) -> None:
-    clusters = [cluster("c", discovery=Discovery.DNS, hashing=Hashing(header="x-user", size=4096))]
-    proxy = await RunningProxy.start(nursery, resolver=StaticResolver({"web": ("10.0.0.1", "10.0.0.2")}))
-    for host in HOSTS[:2]:
-        await proxy.upstream(host)
-    proxy.apply(gateway(route(forward("c")), clusters=clusters, endpoints={"c": ["web:9080"]}))
+    resolver = StaticResolver({"web": ("10.0.0.1", "10.0.0.2")})
+    proxy = await RunningProxy.start(nursery, resolver=resolver, backends=HOSTS[:2])
+    proxy.apply(by_name(hashing=Hashing(header="x-user", size=4096)))
     hashes = HashCounter(monkeypatch)
     trio.lowlevel.add_instrument(hashes)
     assert (await proxy.get()).status == 200

@@ -27,14 +27,14 @@ from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.proxy.upstream.balancer import LeastRequest
 from meshd.proxy.upstream.hosts import Members
 from meshd.proxy.upstream.weights import levels_of, slow_start_factor
-from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, route
+from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, gateway_to, route
 from tests.support.fakes.backends import answer
 from tests.support.mesh.engine import RunningProxy
 
 C = Cluster("c", outlier_detection=OutlierDetection())
 
 
-def place(name: str, count: int, first: int = 1, **more: object) -> list[Endpoint]:
+def located(name: str, count: int, first: int = 1, **more: object) -> list[Endpoint]:
     """Endpoints of one locality."""
     return [Endpoint(f"10.0.{first}.{at}", 80, locality=name, **more) for at in range(count)]  # type: ignore[arg-type]
 
@@ -59,7 +59,7 @@ def shares(cluster: Members, picks: int = 1000) -> dict[str, float]:
 
 
 def test_the_next_priority_gets_what_the_first_cannot_carry() -> None:
-    cluster = members([*place("a", 10), *place("b", 4, 2, priority=1), *place("c", 2, 3, priority=2)])
+    cluster = members([*located("a", 10), *located("b", 4, 2, priority=1), *located("c", 2, 3, priority=2)])
     assert isinstance(cluster._balancer, LeastRequest), "nothing but the first priority's own balancer"
     for failing, expected in (
         (0, {"a": 100}),
@@ -78,7 +78,7 @@ def test_the_next_priority_gets_what_the_first_cannot_carry() -> None:
 
 def test_ill_hosts_are_asked_in_a_priority_that_panics() -> None:
     cluster = members(
-        [*place("a", 4), *place("b", 4, 2, priority=1)],
+        [*located("a", 4), *located("b", 4, 2, priority=1)],
         attrs.evolve(C, outlier_detection=OutlierDetection(min_health_percent=50)),
     )
     fail(cluster, 3, "a")
@@ -88,7 +88,7 @@ def test_ill_hosts_are_asked_in_a_priority_that_panics() -> None:
 
 
 def test_localities_get_their_weights() -> None:
-    cluster = members([*place("a", 2, locality_weight=80), *place("b", 8, 2, locality_weight=20)])
+    cluster = members([*located("a", 2, locality_weight=80), *located("b", 8, 2, locality_weight=20)])
     assert shares(cluster) == pytest.approx({"a": 80, "b": 20}, abs=0.5)
     fail(cluster, 1, "a")
     # Of 80 the one that is left can bear 70 %.
@@ -99,14 +99,16 @@ def test_localities_get_their_weights() -> None:
 
 def test_requests_stay_in_their_zone_as_far_as_it_can_carry_them() -> None:
     zones = Zones("a", (("a", 5), ("b", 5)))
-    cluster = members([*place("a", 3), *place("b", 9, 2)], attrs.evolve(C, zones=zones))
+    cluster = members([*located("a", 3), *located("b", 9, 2)], attrs.evolve(C, zones=zones))
     assert shares(cluster) == pytest.approx({"a": 50, "b": 50}, abs=0.5)
-    cluster = members([*place("a", 6), *place("b", 6, 2), *place("c", 9, 3, priority=1)], attrs.evolve(C, zones=zones))
+    cluster = members(
+        [*located("a", 6), *located("b", 6, 2), *located("c", 9, 3, priority=1)], attrs.evolve(C, zones=zones)
+    )
     assert shares(cluster) == {"a": 100}
 
 
 def test_a_request_that_failed_twice_goes_to_other_priorities() -> None:
-    cluster = members([*place("a", 2), *place("b", 2, 2, priority=1)])
+    cluster = members([*located("a", 2), *located("b", 2, 2, priority=1)])
     first = cluster.pick()
     assert cluster.pick_elsewhere([first]) is None
     other = cluster.pick_elsewhere([first, first])
@@ -126,9 +128,9 @@ def test_warmth() -> None:
 
 @pytest.mark.parametrize("balancing", [Balancing.ROUND_ROBIN, Balancing.LEAST_REQUEST])
 async def test_a_new_host_grows_warm(autojump_clock, balancing: Balancing) -> None:
-    cluster = members(place("old", 1), attrs.evolve(C, warmup=Warmup(60), balancing=balancing))
+    cluster = members(located("old", 1), attrs.evolve(C, warmup=Warmup(60), balancing=balancing))
     await trio.sleep(60)
-    cluster.set_endpoints([*place("old", 1), *place("new", 1, 2)])
+    cluster.set_endpoints([*located("old", 1), *located("new", 1, 2)])
     for wait, percent in ((0, 9), (30, 33), (15, 43), (15, 50)):
         await trio.sleep(wait)
         cluster.rebalance()
@@ -144,7 +146,7 @@ def hashed(size: int = 1009, kind: HashTable = HashTable.MAGLEV) -> Cluster:
 
 @pytest.mark.parametrize("kind", HashTable)
 def test_hashes_respect_priorities_and_health(kind: HashTable) -> None:
-    cluster = members([*place("a", 4), *place("b", 4, 2, priority=1)], hashed(kind=kind))
+    cluster = members([*located("a", 4), *located("b", 4, 2, priority=1)], hashed(kind=kind))
     assert shares(cluster) == {"a": 100}
     fail(cluster, 2, "a")
     assert shares(cluster) == pytest.approx({"a": 70, "b": 30}, abs=4)
@@ -155,7 +157,7 @@ def test_hashes_respect_priorities_and_health(kind: HashTable) -> None:
 
 @pytest.mark.parametrize(("least", "found"), [(0, [("a", 3, 0), ("b", 1, 2)]), (60, [("a", 3, 2), ("b", 1, 2)])])
 def test_hashes_go_by_the_weights_of_localities_that_are_ill_too(least: int, found: list[tuple[str, int, int]]) -> None:
-    endpoints = [*place("b", 2, locality_weight=1), *place("a", 2, 3, locality_weight=3)]
+    endpoints = [*located("b", 2, locality_weight=1), *located("a", 2, 3, locality_weight=3)]
     cluster = members(endpoints, attrs.evolve(hashed(), outlier_detection=OutlierDetection(min_health_percent=least)))
     fail(cluster, 2, "a")
     (level,) = levels_of(cluster.hosts.values(), cluster.cluster)
@@ -164,14 +166,14 @@ def test_hashes_go_by_the_weights_of_localities_that_are_ill_too(least: int, fou
 
 
 def test_hashes_respect_weights() -> None:
-    weights = [*place("a", 2, locality_weight=75), *place("b", 1, 2, locality_weight=25, weight=9)]
+    weights = [*located("a", 2, locality_weight=75), *located("b", 1, 2, locality_weight=25, weight=9)]
     assert shares(members(weights, hashed())) == pytest.approx({"a": 75, "b": 25}, abs=4)
-    cluster = members([*place("a", 1, weight=3), *place("b", 1, 2)], hashed())
+    cluster = members([*located("a", 1, weight=3), *located("b", 1, 2)], hashed())
     assert shares(cluster) == pytest.approx({"a": 75, "b": 25}, abs=4)
 
 
 def test_a_second_try_goes_to_the_other_host_though_the_dead_one_is_never_busy() -> None:
-    cluster = members(place("a", 2), Cluster("c"))
+    cluster = members(located("a", 2), Cluster("c"))
     dead, well = cluster.hosts.values()
     well.active = 7
     assert {cluster.pick(None, [dead], tries=1) for _ in range(50)} == {well}
@@ -240,9 +242,7 @@ PLACES = {"c": [endpoint(HERE, locality="r/a"), endpoint(THERE, locality="r/b", 
 
 async def test_requests_go_elsewhere_while_the_first_choice_is_ejected(nursery, autojump_clock) -> None:
     ejecting = OutlierDetection(consecutive_5xx=2, max_ejection_percent=100)
-    proxy = await RunningProxy.start(
-        nursery, gateway(route(forward("c")), clusters=[cluster("c", outlier_detection=ejecting)], endpoints=PLACES)
-    )
+    proxy = await RunningProxy.start(nursery, gateway_to(*PLACES["c"], outlier_detection=ejecting))
     ill, well = await proxy.upstream(HERE, behaviour=answer(500)), await proxy.upstream(THERE)
     assert [(await proxy.get()).status for _ in range(4)] == [500, 500, 200, 200]
     assert (len(ill.requests), len(well.requests)) == (2, 2)

@@ -7,10 +7,9 @@ import trio
 
 from meshd.app.proxy.sources.plain import plain_snapshot
 from meshd.errors import ConnectionLost
-from meshd.net.http.headers import ResponseHead
 from meshd.protocol.snapshot.cluster import Tunnel
 from tests.support.builders.snapshots import NODE, cluster, tcp
-from tests.support.fakes.backends import upper_case
+from tests.support.fakes.backends import echo, upper_case
 from tests.support.fakes.connections import receive_all
 from tests.support.mesh.engine import RunningProxy
 
@@ -37,17 +36,10 @@ async def test_a_tunnel(nursery, autojump_clock, http2) -> None:
 
 
 async def test_by_post(nursery, autojump_clock) -> None:
-    async def proxy(stream, received) -> None:
-        assert (stream.request.method, stream.request.authority) == (b"POST", THERE.encode())
-        await stream.respond(ResponseHead(200, length=None), end=False)
-        while not stream.body.ended:
-            if data := await stream.body.receive():
-                await stream.send(data.upper())
-        await stream.send(b"", end=True)
-
-    running = await RunningProxy.start(nursery, through(Tunnel(THERE, post=True)))
-    await running.upstream(PROXY, behaviour=proxy)
-    assert await talk(running) == b"ABC"
+    proxy = await RunningProxy.start(nursery, through(Tunnel(THERE, post=True)))
+    other = await proxy.upstream(PROXY, behaviour=echo())
+    assert await talk(proxy) == b"abc"
+    assert [(each.method, each.authority) for each in other.requests] == [(b"POST", THERE.encode())]
 
 
 async def test_a_proxy_that_says_no(nursery, autojump_clock) -> None:

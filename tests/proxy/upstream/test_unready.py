@@ -7,22 +7,13 @@ import pytest
 import trio
 
 from meshd.net.address import Address
+from tests.support.builders.resources import resource
 from tests.support.mesh.proxies import SIDECAR, start_proxy
 
 FIRST, SECOND = "10.0.1.1", "10.0.1.2"
 CLUSTER = "outbound|7000||db.default.svc.cluster.local"
-SERVICE = """
-apiVersion: v1
-kind: Service
-metadata: {name: db}
-spec: {clusterIP: None, selector: {app: db}, ports: [{port: 7000, name: tcp}]}
----
-apiVersion: networking.istio.io/v1
-kind: WorkloadEntry
-metadata: {name: db-1}
-spec: {address: 10.0.1.2, labels: {app: db}}
----
-"""
+SERVICE = resource("Service", "db", "{clusterIP: None, selector: {app: db}, ports: [{port: 7000, name: tcp}]}")
+SERVICE += resource("WorkloadEntry", "db-1", "{address: 10.0.1.2, labels: {app: db}}")
 
 
 def in_slice(*, ready):
@@ -56,9 +47,7 @@ status: {{conditions: [{{type: Healthy, status: "{ready}"}}]}}
 
 
 async def call_first(proxy):
-    connection = await proxy.running.network.connect(proxy.running.address("virtualOutbound"))
-    connection.wire.captured_from = Address(FIRST, 7000)
-    return connection
+    return await proxy.running.connect_captured(proxy.running.address("virtualOutbound"), Address(FIRST, 7000))
 
 
 @pytest.mark.parametrize("listed", [in_slice, in_endpoints, on_machine])

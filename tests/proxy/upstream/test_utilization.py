@@ -74,42 +74,39 @@ def test_weights() -> None:
     assert weight_of(rate, PERIODS) is None
 
 
-def test_an_endpoint_with_more_load_gets_fewer_requests(autojump_clock: trio.testing.MockClock) -> None:
-    async def play() -> None:
-        cluster = Members(Cluster("c", utilization=PERIODS), random.Random(1).random)
-        endpoints = [Endpoint(f"10.0.0.{at}", 80, weight=at) for at in (1, 2, 3)]
-        cluster.set_endpoints(endpoints)
-        used = {"10.0.0.1:80": b"0.9", "10.0.0.2:80": b"0.1"}
+async def test_an_endpoint_with_more_load_gets_fewer_requests(autojump_clock: trio.testing.MockClock) -> None:
+    cluster = Members(Cluster("c", utilization=PERIODS), random.Random(1).random)
+    endpoints = [Endpoint(f"10.0.0.{at}", 80, weight=at) for at in (1, 2, 3)]
+    cluster.set_endpoints(endpoints)
+    used = {"10.0.0.1:80": b"0.9", "10.0.0.2:80": b"0.1"}
 
-        def shares() -> dict[str, int]:
-            found: Counter[str] = Counter()
-            for _ in range(300):
-                host = cluster.pick()
-                found[host.name] += 1
-                if host.name in used and host.load is not None:
-                    line = b"endpoint-load-metrics: TEXT application_utilization=%b,rps_fractional=90\r\n"
-                    host.load.update(Headers(line % used[host.name]), trio.current_time())
-            return dict(sorted(found.items()))
+    def shares() -> dict[str, int]:
+        found: Counter[str] = Counter()
+        for _ in range(300):
+            host = cluster.pick()
+            found[host.name] += 1
+            if host.name in used and host.load is not None:
+                line = b"endpoint-load-metrics: TEXT application_utilization=%b,rps_fractional=90\r\n"
+                host.load.update(Headers(line % used[host.name]), trio.current_time())
+        return dict(sorted(found.items()))
 
-        equal = {f"10.0.0.{at}:80": 100 for at in (1, 2, 3)}
-        assert shares() == equal, "without reports, the weights of the configuration do not count"
-        await trio.sleep(5)
-        assert shares() == equal, "the reports are too new"
-        await trio.sleep(6)
-        # 90 / 0.9 = 100 and 90 / 0.1 = 900; the third endpoint reports nothing and gets the median, 500.
-        assert list(shares().values()) == pytest.approx([20, 180, 100], abs=2)
-        # Endpoints that stay keep their reports.
-        cluster.set_endpoints(endpoints[:2])
-        assert list(shares().values()) == pytest.approx([30, 270], abs=2)
-        used.clear()
-        await trio.sleep(61)
-        assert shares() == {"10.0.0.1:80": 150, "10.0.0.2:80": 150}, "the reports have expired"
-        cluster.cluster = attrs.evolve(cluster.cluster, utilization=None)
-        cluster.set_endpoints(endpoints)
-        assert all(host.load is None for host in cluster.hosts.values())
-        assert [host.weight for host in cluster.hosts.values()] == [1, 2, 3]
-
-    trio.run(play, clock=autojump_clock)
+    equal = {f"10.0.0.{at}:80": 100 for at in (1, 2, 3)}
+    assert shares() == equal, "without reports, the weights of the configuration do not count"
+    await trio.sleep(5)
+    assert shares() == equal, "the reports are too new"
+    await trio.sleep(6)
+    # 90 / 0.9 = 100 and 90 / 0.1 = 900; the third endpoint reports nothing and gets the median, 500.
+    assert list(shares().values()) == pytest.approx([20, 180, 100], abs=2)
+    # Endpoints that stay keep their reports.
+    cluster.set_endpoints(endpoints[:2])
+    assert list(shares().values()) == pytest.approx([30, 270], abs=2)
+    used.clear()
+    await trio.sleep(61)
+    assert shares() == {"10.0.0.1:80": 150, "10.0.0.2:80": 150}, "the reports have expired"
+    cluster.cluster = attrs.evolve(cluster.cluster, utilization=None)
+    cluster.set_endpoints(endpoints)
+    assert all(host.load is None for host in cluster.hosts.values())
+    assert [host.weight for host in cluster.hosts.values()] == [1, 2, 3]
 
 
 def test_other_clusters_keep_no_reports() -> None:

@@ -32,6 +32,11 @@ HOUR = 3600.0
 DAY = 24 * HOUR
 REVIEWS = "spiffe://cluster.local/ns/default/sa/reviews"
 RATINGS = "spiffe://cluster.local/ns/default/sa/ratings"
+KEY_MAKERS = {
+    "P-256": lambda: ec.generate_private_key(ec.SECP256R1()),
+    "P-384": lambda: ec.generate_private_key(ec.SECP384R1()),
+    "RSA": lambda: rsa.generate_private_key(65537, 2048),
+}
 STARTED = time.time()
 
 
@@ -165,6 +170,15 @@ def key_to_pem(key: Key) -> str:
     return key.private_bytes(encoding, form, serialization.NoEncryption()).decode()
 
 
+def encrypted_key(pem: str) -> str:
+    """The same key with a passphrase."""
+    key, encryption = (
+        serialization.load_pem_private_key(pem.encode(), None),
+        serialization.BestAvailableEncryption(b"x"),
+    )
+    return key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, encryption).decode()
+
+
 def _builder(
     subject: x509.Name, issuer: x509.Name, key: Key, start: float, end: float, serial: int | None = None
 ) -> x509.CertificateBuilder:
@@ -179,18 +193,16 @@ def _builder(
     )
 
 
-def _key_usage(*, ca: bool, digital_signature: bool = True) -> x509.KeyUsage:
-    return x509.KeyUsage(
-        digital_signature=digital_signature,
-        content_commitment=not digital_signature,
-        key_encipherment=False,
-        data_encipherment=False,
-        key_agreement=False,
-        key_cert_sign=ca,
-        crl_sign=ca,
-        encipher_only=False,
-        decipher_only=False,
+def key_usage(*allowed: str) -> x509.KeyUsage:
+    names = (
+        "digital_signature content_commitment key_encipherment data_encipherment key_agreement key_cert_sign crl_sign"
     )
+    return x509.KeyUsage(**{each: each in allowed for each in names.split()}, encipher_only=False, decipher_only=False)
+
+
+def _key_usage(*, ca: bool, digital_signature: bool = True) -> x509.KeyUsage:
+    signing = ("key_cert_sign", "crl_sign") if ca else ()
+    return key_usage("digital_signature" if digital_signature else "content_commitment", *signing)
 
 
 def make_crl(ca: TestCa, *revoked: Identity, now: float | None = None, next_update: float | None = None) -> str:

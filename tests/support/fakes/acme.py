@@ -370,6 +370,12 @@ class AcmeSetup:
         self.nursery.start_soon(made.run)
         return made
 
+    async def run_for(self, seconds: float, **settings: Any) -> AutomaticCertificates:
+        made = self.certificates(**settings)
+        with trio.move_on_after(seconds):
+            await made.run()
+        return made
+
     def now(self) -> float:
         return self.context.wall_clock()
 

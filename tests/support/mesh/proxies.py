@@ -16,6 +16,7 @@ from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
 from tests.support.builders.documents import documents
 from tests.support.builders.pki import REVIEWS
+from tests.support.builders.resources import static_service
 from tests.support.builders.tls import IdentityHolder, issue, proxy_tls
 from tests.support.fakes.backends import FakeClient, FakeUpstream
 from tests.support.mesh.engine import RunningProxy
@@ -28,25 +29,12 @@ SIDECAR = ProxyAttributes(labels=(("app", "web"),), address=HOST, app_ports=(908
 UNDECLARED = attrs.evolve(SIDECAR, namespace="other")
 """No service declares the protocol of its port, so it also accepts TCP."""
 GATEWAY = ProxyAttributes("gateway", "istio-system", labels=(("istio", "ingressgateway"),))
-SERVICES = documents("""
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: web}
-spec:
-  hosts: [web.default.svc.cluster.local]
-  ports: [{name: http, number: 9080, protocol: HTTP}]
-  resolution: STATIC
-  endpoints: [{address: 10.0.0.2}]
----
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: login}
-spec:
-  hosts: [login.test, login.default.svc.cluster.local]
-  ports: [{name: http, number: 80, protocol: HTTP}]
-  resolution: STATIC
-  endpoints: [{address: 10.0.0.9}]
-""")
+SERVICES = documents(
+    static_service("web.default.svc.cluster.local", HOST, number=9080)
+    + static_service("login.test", "10.0.0.9").replace(
+        '"login.test"', '"login.test", "login.default.svc.cluster.local"'
+    )
+)
 OWN_IDENTITY = issue(REVIEWS)
 
 

@@ -40,10 +40,8 @@ async def test_lines_wait_a_second_at_most(writer, autojump_clock, sink) -> None
     assert writer.statistics() == LogStatistics(buffered=0, written=2, dropped=0)
 
 
-async def test_a_full_buffer_is_written_at_once(autojump_clock, nursery, monkeypatch, sink) -> None:
+async def test_a_full_buffer_is_written_at_once(writer, autojump_clock, monkeypatch, sink) -> None:
     monkeypatch.setattr("meshd.telemetry.logs.writer.FLUSH_BYTES", 10)
-    writer = LogWriter(sink)
-    nursery.start_soon(writer.run)
     start = trio.current_time()
     for _ in range(3):
         writer.append(b"1234\n")
@@ -51,11 +49,9 @@ async def test_a_full_buffer_is_written_at_once(autojump_clock, nursery, monkeyp
     assert [(at - start, data) for at, data in sink.data] == [(0.0, b"1234\n" * 3)]
 
 
-async def test_a_sink_that_blocks_costs_lines_and_nothing_else(autojump_clock, nursery, monkeypatch, sink) -> None:
+async def test_a_sink_that_blocks_costs_lines_and_nothing_else(writer, autojump_clock, monkeypatch, sink) -> None:
     sink.gate = trio.Event()
     monkeypatch.setattr("meshd.telemetry.logs.writer.BUFFER_LIMIT", 50)
-    writer = LogWriter(sink)
-    nursery.start_soon(writer.run)
     writer.append(b"first 890\n")
     await trio.sleep(2)
     for _ in range(8):
@@ -246,9 +242,7 @@ def test_lines_do_not_pile_up_when_nobody_finds_the_time() -> None:
     assert rendered == list(range(MAX_PENDING_LINES))
 
 
-async def test_one_line_to_be_rendered_later_does_not_wait_for_ever(autojump_clock, nursery, sink) -> None:
-    writer = LogWriter(sink)
-    nursery.start_soon(writer.run)
+async def test_one_line_to_be_rendered_later_does_not_wait_for_ever(writer, autojump_clock, sink) -> None:
     writer.append_later(lambda: b"alone\n")
     await trio.sleep(1.5)
     assert [data for _, data in sink.data] == [b"alone\n"]

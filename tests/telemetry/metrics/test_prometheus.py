@@ -110,16 +110,6 @@ def test_the_page_comes_in_slices(registry) -> None:
     assert max(piece.count(b"\n") for piece in slices) <= SLICE_LINES + 1
 
 
-def test_series_may_come_while_the_page_is_made(registry) -> None:
-    family = registry.counter("c_total", "C.", ("n",))
-    for n in range(SLICE_LINES * 2):
-        family.labels(str(n)).inc()
-    rendering = registry.render()
-    next(rendering)
-    family.labels("new").inc()
-    assert list(rendering)
-
-
 def test_a_histograms_lines_agree_though_it_moves_meanwhile(registry) -> None:
     """Observations come between any two slices; whoever reads the page sees each histogram at one moment."""
     family = registry.histogram("h", "H.", ("n",))
@@ -135,12 +125,14 @@ def test_a_histograms_lines_agree_though_it_moves_meanwhile(registry) -> None:
         assert len(set(values.values())) == 1, "last bucket, sum and count are the same number"
 
 
-def test_a_family_may_be_cleared_while_the_page_is_made(registry) -> None:
+def test_series_may_come_and_go_while_the_page_is_made(registry) -> None:
     family = registry.counter("c_total", "C.", ("n",))
     for n in range(SLICE_LINES * 2):
         family.labels(str(n)).inc()
-    rendering = registry.render()
-    next(rendering)
+    growing, rendering = registry.render(), registry.render()
+    next(growing), next(rendering)
+    family.labels("new").inc()
+    assert list(growing)
     family.clear()
     assert b"".join(rendering).count(b"\n") < SLICE_LINES
 

@@ -11,9 +11,9 @@ import trio.testing
 
 from meshd.errors import ConnectionLost
 from meshd.net.memory import StaticResolver
-from meshd.protocol.snapshot.cluster import Cluster, Discovery, OutlierDetection
+from meshd.protocol.snapshot.cluster import Discovery, OutlierDetection
 from meshd.proxy.limits import ProxyLimits
-from tests.support.builders.snapshots import A, B, C, cluster, forward, gateway, gateway_to, route, tcp
+from tests.support.builders.snapshots import A, B, C, cluster, gateway_to, tcp
 from tests.support.fakes.backends import answer, pieces, reset
 from tests.support.mesh.engine import RunningProxy, with_backend
 
@@ -21,8 +21,7 @@ from tests.support.mesh.engine import RunningProxy, with_backend
 def watched(*addresses: str, more: Mapping[str, object] | None = None, **settings: object):
     given = {"max_ejection_percent": 100, "consecutive_5xx": 2, **settings}
     detection = OutlierDetection(**given)  # type: ignore[arg-type]
-    clusters: list[Cluster] = [cluster("c", outlier_detection=detection, **(more or {}))]
-    return gateway(route(forward("c", timeout=1.0)), clusters=clusters, endpoints={"c": addresses})
+    return gateway_to(*addresses, timeout=1.0, outlier_detection=detection, **(more or {}))
 
 
 def out(proxy: RunningProxy) -> list[str]:
@@ -36,9 +35,7 @@ async def ask(proxy: RunningProxy, count: int) -> list[int]:
 
 
 async def test_traffic_goes_round_a_host_that_fails_until_its_time_is_over(nursery, autojump_clock) -> None:
-    proxy, broken = await with_backend(nursery, watched(A, B, C), answer(500))
-    for address in (B, C):
-        await proxy.upstream(address)
+    proxy, broken = await with_backend(nursery, watched(A, B, C), answer(500), backends=[B, C])
     assert (await ask(proxy, 30)).count(500) == 2
     assert out(proxy) == [A]
     assert 'meshd_outlier_ejections_total{cluster="c",reason="consecutive_5xx"} 1' in proxy.metrics()
@@ -67,8 +64,7 @@ async def test_when_all_are_out_the_answer_says_so(nursery, autojump_clock) -> N
 
 
 async def test_too_few_healthy_hosts_are_no_reason_to_ask_them_alone(nursery, autojump_clock) -> None:
-    proxy, _ = await with_backend(nursery, watched(A, B, min_health_percent=60), answer(500))
-    await proxy.upstream(B)
+    proxy, _ = await with_backend(nursery, watched(A, B, min_health_percent=60), answer(500), backends=[B])
     statuses = await ask(proxy, 40)
     assert out(proxy) == [A]
     assert statuses.count(500) > 10
@@ -104,11 +100,8 @@ async def test_other_failures_count_too(nursery, autojump_clock, behaviour, sett
 
 async def test_a_gateway_of_bytes_leaves_out_who_cannot_be_reached(nursery, autojump_clock) -> None:
     detection = OutlierDetection(consecutive_5xx=2, max_ejection_percent=100)
-    endpoints = {"c": [A, B]}
-    proxy = await RunningProxy.start(
-        nursery, tcp(("c", 1), endpoints=endpoints, more=[cluster("c", outlier_detection=detection)])
-    )
-    await proxy.upstream(B)
+    snapshot = tcp(("c", 1), endpoints={"c": [A, B]}, more=[cluster("c", outlier_detection=detection)])
+    proxy = await RunningProxy.start(nursery, snapshot, backends=[B])
     for _ in range(20):
         connection = await proxy.connect()
         await trio.testing.wait_all_tasks_blocked()
@@ -117,8 +110,7 @@ async def test_a_gateway_of_bytes_leaves_out_who_cannot_be_reached(nursery, auto
 
 
 async def test_a_new_configuration_keeps_what_is_known_unless_the_rule_is_another(nursery, autojump_clock) -> None:
-    proxy, _ = await with_backend(nursery, watched(A, B), answer(500))
-    await proxy.upstream(B)
+    proxy, _ = await with_backend(nursery, watched(A, B), answer(500), backends=[B])
     await ask(proxy, 20)
     assert out(proxy) == [A]
     proxy.apply(watched(A, B, C, more={"max_retries": 7}))
