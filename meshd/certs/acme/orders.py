@@ -37,8 +37,8 @@ from meshd.certs.tls.contexts import Credential
 from meshd.errors import ConfigError
 from meshd.net.address import Address
 from meshd.net.clients.http import ClientContext, ServiceClient
-from meshd.net.clients.service import Limits, Service, ServiceError, Trust, UrlOrigin, origin_of
-from meshd.net.http.client import ClientResponse
+from meshd.net.clients.service import Limits, Service, ServiceError, Trust, origin_of
+from meshd.net.http.client import ClientResponse, Origin
 from meshd.net.http.retry_after import retry_after
 from meshd.text import json_object
 from meshd.units import MINUTES, SECONDS
@@ -89,7 +89,7 @@ class Authority:
         self._context = context
         self._trust = trust
         self._agent = agent
-        self._clients: dict[UrlOrigin, ServiceClient] = {}
+        self._clients: dict[Origin, ServiceClient] = {}
         self._directory: Directory | None = None
         self._nonces: list[str] = []
 
@@ -181,7 +181,7 @@ class Authority:
                 raise read_problem(error.body, error.status, error.retry_after) from error
             raise AcmeError(UNREACHABLE, str(error)) from error
 
-    def _client(self, origin: UrlOrigin) -> ServiceClient:
+    def _client(self, origin: Origin) -> ServiceClient:
         # The requests for a certificate have their own pauses, so the client does not repeat refused requests.
         service = Service(
             f"the authority {origin.host}",
