@@ -46,7 +46,7 @@ __all__ = [
     "run_mesh",
 ]
 
-_HOMES = {
+_MODULES = {
     "AccessRecord": "logs",
     "Answer": "responses",
     "ControlProcess": "processes",
@@ -66,7 +66,7 @@ _HOMES = {
 def __getattr__(name: str) -> Any:
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value = getattr(importlib.import_module(f"{__name__}.{_HOMES.get(name, 'apps')}"), name)
+    value = getattr(importlib.import_module(f"{__name__}.{_MODULES.get(name, 'apps')}"), name)
     globals()[name] = value
     return value
 

@@ -90,17 +90,17 @@ def respond(
     """
     if isinstance(status, bool) or not 200 <= status <= 599:
         raise ValueError(f"{status!r} is not a valid status for a response: expected 200 to 599")
-    fields, ending = headers_of(headers), headers_of(trailers)
+    fields, trailer_fields = headers_of(headers), headers_of(trailers)
 
     async def act(stream: ServerStream, received: Received) -> None:
         if delay:
             await trio.sleep(delay)
         data = received.served_by.encode() if body is None else as_bytes(body)
-        if not len(ending):
+        if not len(trailer_fields):
             await stream.respond(ResponseHead(status, fields.copy(), length=len(data)), data, end=True)
             return
         await stream.respond(ResponseHead(status, fields.copy(), length=None), data, end=False)
-        await stream.send_trailers(ending.copy())
+        await stream.send_trailers(trailer_fields.copy())
 
     return Action(act)
 
@@ -123,9 +123,9 @@ def hang() -> Action:
     """Accept the request and never respond."""
 
     async def act(stream: ServerStream, _received: Received) -> None:
-        gone = trio.Event()
-        stream.on_abort = lambda _error: gone.set()
-        await gone.wait()
+        aborted = trio.Event()
+        stream.on_abort = lambda _error: aborted.set()
+        await aborted.wait()
         raise ConnectionLost("the client has disconnected")
 
     return Action(act, discard_bytes)
@@ -198,7 +198,7 @@ class FakeApp:
         """The number of accepted connections so far."""
         self.on_request: Callable[[Received], None] | None = None
         """Called with every request."""
-        self._site = site
+        self._environment = site
         self._call = call
         self._script: list[Any] = []
         self._scope: trio.CancelScope | None = None
@@ -208,7 +208,7 @@ class FakeApp:
     def behave(self, script: Script) -> None:
         """Set the behaviour for the next requests."""
         behaviours: Iterable[Behaviour] = script if isinstance(script, list) else [script]
-        self._script = [action_of(each) if self._site.http else to_tcp_behaviour(each) for each in behaviours]
+        self._script = [action_of(each) if self._environment.http else to_tcp_behaviour(each) for each in behaviours]
         if not self._script:
             raise TypeError("the script is empty: give at least one behaviour")
 
@@ -225,9 +225,9 @@ class FakeApp:
         """
         if self._scope is not None:
             raise RuntimeError(f"the application {self.name} is already running")
-        listener = self._site.network.listen(self._site.address)
+        listener = self._environment.network.listen(self._environment.address)
         self._scope, self._ended = trio.CancelScope(), trio.Event()
-        self._site.nursery.start_soon(self._run, listener, self._scope)
+        self._environment.nursery.start_soon(self._run, listener, self._scope)
 
     async def stop(self) -> None:
         """End at once, as after a crash. ``start`` starts it again."""
@@ -253,12 +253,12 @@ class FakeApp:
 
     async def _serve_one(self, connection: Connection) -> None:
         try:
-            if self._site.http:
-                await serve_connection(connection, self._handle, timers=self._site.timers)
+            if self._environment.http:
+                await serve_connection(connection, self._handle, timers=self._environment.timers)
             else:
                 await self._next()(connection)
         except ConnectionLost:
-            # The client has disconnected, which is its own decision.
+            # A client may disconnect at any time.
             pass
         finally:
             connection.abort(ConnectionLost("the application has stopped"))
@@ -323,9 +323,9 @@ def _checked_request(received: Received) -> Received:
     """The request in a gRPC check."""
     from meshd.policy.ext_authz.grpc import MESSAGES
 
-    unframer = FrameDecoder()
-    unframer.feed(received.body)
-    http = MESSAGES.CheckRequest.FromString(unframer.next() or b"").attributes.request.http
+    decoder = FrameDecoder()
+    decoder.feed(received.body)
+    http = MESSAGES.CheckRequest.FromString(decoder.next() or b"").attributes.request.http
     headers = Headers.of((name.encode(), value.encode()) for name, value in http.headers.items() if name[0] != ":")
     return attrs.evolve(
         received,

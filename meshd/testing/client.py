@@ -123,7 +123,7 @@ class Client:
     def __init__(self, network: Network, view: MeshView) -> None:
         self._network = network
         self._view = view
-        self._free: dict[tuple[Address, str], list[H1ClientConnection]] = {}
+        self._idle: dict[tuple[Address, str], list[H1ClientConnection]] = {}
 
     async def send(self, call: Call, to: Address, records: Records | None = None) -> Answer:
         """Send a request. When this returns, all other work at this moment of simulated time is complete.
@@ -163,18 +163,9 @@ class Client:
         answered = record is not None and record.detail == "via_upstream"
         served_by, service = self._view.name_of(record.endpoint) if record is not None and answered else ("", "")
         hosts = self._view.journal.hosts(record.request_id) if record is not None else ()
+        headers = FieldView(head.headers)
         return Answer(
-            head.status,
-            FieldView(head.headers),
-            body,
-            duration,
-            served_by,
-            record,
-            hosts,
-            trailers,
-            call.line,
-            "",
-            service,
+            head.status, headers, body, duration, served_by, record, hosts, trailers, call.line, service=service
         )
 
     async def connect(self, to: Address) -> Connection:
@@ -187,28 +178,27 @@ class Client:
 
     def close(self) -> None:
         """Close the idle connections."""
-        for clients in self._free.values():
+        for clients in self._idle.values():
             for client in clients:
                 client.close()
-        self._free.clear()
+        self._idle.clear()
 
     async def _connection(self, call: Call, to: Address) -> ClientConnection:
         if call.protocol == "http":
             return self._take(call, to) or H1ClientConnection(await self._connect(call, to))
-        around = self._view
-        return await connect_h2(await self._connect(call, to), around.nursery, timers=around.timers)
+        return await connect_h2(await self._connect(call, to), self._view.nursery, timers=self._view.timers)
 
     def _put_back(self, client: ClientConnection, call: Call, to: Address) -> None:
         # TLS connections are only reused for the same name and the same trusted roots.
         if isinstance(client, H1ClientConnection) and client.is_available() and call.context is None:
-            self._free.setdefault((to, call.url.partition("://")[0]), []).append(client)
+            self._idle.setdefault((to, call.url.partition("://")[0]), []).append(client)
         else:
             client.close()
 
     def _take(self, call: Call, to: Address) -> H1ClientConnection | None:
-        free = self._free.get((to, call.url.partition("://")[0]), [])
-        while free:
-            client = free.pop()
+        idle = self._idle.get((to, call.url.partition("://")[0]), [])
+        while idle:
+            client = idle.pop()
             if client.is_available() and trio.current_time() - client.idle_since < IDLE_TIMEOUT:
                 return client
             client.close()

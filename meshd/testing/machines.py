@@ -26,7 +26,6 @@ from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork, Wire
 from meshd.net.timers import Timers
 
-T = TypeVar("T")
 P = TypeVar("P", bound=Program)
 
 

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import inspect
 import traceback
-from collections.abc import Coroutine, Mapping, Sequence
+from collections.abc import Coroutine, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from itertools import count
 from pathlib import Path
@@ -39,6 +39,7 @@ from meshd.testing.machines import Clocks, unplugged, wires_of
 from meshd.testing.processes import CONTROL_HOST, ControlProcess, ProxyProcess
 from meshd.testing.responses import Answer, Fields
 from meshd.testing.workloads import Gateway, Machines, Outsider, Service, Workload, WorkloadSpec
+from meshd.units import HOURS
 
 REGISTRATION_DELAY = 0.03
 """Seconds until a registration is part of the configuration (``control/registry/proxies.py`` waits 0.02)."""
@@ -50,11 +51,11 @@ class PendingCalls:
     """The calls of one mesh."""
 
     def __init__(self) -> None:
-        self._made: list[tuple[Coroutine[Any, Any, Any], str]] = []
+        self._calls: list[tuple[Coroutine[Any, Any, Any], str]] = []
 
     def note(self, call: Coroutine[Any, Any, Any], place: str) -> None:
         """Remember a call until it starts."""
-        self._made = [*self._waiting(), (call, place)]
+        self._calls = [*self._waiting(), (call, place)]
 
     def forgotten(self) -> tuple[str, ...]:
         """The positions of all calls that have not started. They are closed, and will never start."""
@@ -64,7 +65,7 @@ class PendingCalls:
         return tuple(place for _, place in unstarted)
 
     def _waiting(self) -> list[tuple[Coroutine[Any, Any, Any], str]]:
-        return [each for each in self._made if inspect.getcoroutinestate(each[0]) == inspect.CORO_CREATED]
+        return [each for each in self._calls if inspect.getcoroutinestate(each[0]) == inspect.CORO_CREATED]
 
 
 @attrs.frozen
@@ -73,7 +74,7 @@ class Settings:
 
     seed: int = 1
     trust_domain: str = "cluster.local"
-    certificate_ttl: float = 24 * 3600.0
+    certificate_ttl: float = 24 * HOURS
     beside: Path | None = None
     """An additional directory for relative paths: the test's own."""
 
@@ -99,8 +100,7 @@ class Mesh:
         self.clocks = clocks = Clocks()
         # This sum jumps with the clock of each machine.
         nursery.start_soon(clock_jumps.watch, lambda: clocks() + sum(clocks.off.values()))
-        self._machines = Machines(nursery, directory, settings.seed, self.clocks, self._wait)
-        self._machines.adapters = settings.beside
+        self._machines = Machines(nursery, directory, settings.seed, self.clocks, self._wait, adapters=settings.beside)
         self.network = self._machines.network
         self.names = self._machines.resolver.names
         self.services: dict[str, Service] = {}
@@ -301,10 +301,10 @@ class Mesh:
         The versions come from the Deployments that the Service selects, or else from the subsets of its
         DestinationRule. Without both, there is one workload without a version. Responses have its name.
         """
-        roles = topology.declared_services(self.store.documents, self.services)
+        declarations = topology.declared_services(self.store.documents, self.services)
         return [
-            self.service(role.name, versions=dict.fromkeys(role.versions, DEFAULT_RESPONSE), namespace=role.namespace)
-            for role in roles
+            self.service(each.name, versions=dict.fromkeys(each.versions, DEFAULT_RESPONSE), namespace=each.namespace)
+            for each in declarations
         ]
 
     def gateway(
@@ -325,9 +325,9 @@ class Mesh:
             labels: The labels for the selectors of Gateways. The default is ``istio: ingressgateway``.
             ports: The port where it listens, by the port of the Gateway server. Only for ports that differ.
         """
-        shown = tuple(sorted((labels or {"istio": "ingressgateway"}).items()))
+        sorted_labels = tuple(sorted((labels or {"istio": "ingressgateway"}).items()))
         node = f"{name}-{len(self.gateways) + 1}"
-        workload = Account(namespace, account or name, name, shown)
+        workload = Account(namespace, account or name, name, sorted_labels)
         gateway = self._machines.gateway(workload, node, ports or {}, self.control)
         self.gateways.append(gateway)
         self._joining.append(gateway.proxy)
@@ -385,9 +385,9 @@ class Mesh:
         found = topology.find_workload(caller, self.services) or next(
             (each for each in self.gateways if each.name == caller), None
         )
-        if found is None and (role := topology.caller_service(caller, self.store.documents, self.services)) is not None:
+        if found is None and (declared := topology.caller_service(caller, self.store.documents, self.services)):
             # The configuration declares this service. A caller needs no behaviour, so it is added automatically.
-            found = self.service(role.name, namespace=role.namespace).workload
+            found = self.service(declared.name, namespace=declared.namespace).workload
         if found is None:
             raise UnknownWorkload(topology.unknown_workload_error(caller, self.services, self.gateways))
         return found
@@ -410,7 +410,7 @@ class Mesh:
         if self._unsettled:
             await self.settled()
 
-    def _put(self, texts: Any) -> Settling:
+    def _put(self, texts: Iterable[tuple[str, str | bytes]]) -> Settling:
         findings = [finding for name, text in texts for finding in self.store.put(name, text)]
         self._unsettled = True
         raise_for_findings(findings)

@@ -189,7 +189,7 @@ class ControlProcess(Process[ControlPlane]):
         while not self._published():
             if self.failure is not None:
                 raise self.failure
-            await trio.sleep(0.01)
+            await trio.sleep(POLL_INTERVAL)
 
     async def restart(self) -> None:
         """Kill it if it runs, and start it again with the same state and store. Wait until it has published."""

@@ -72,8 +72,8 @@ async def open_mesh(
         unsent = mesh.forgotten()
         if failure is not None:
             raise failure
-        if watchdog.ended:
-            raise RuntimeError(watchdog.ended)
+        if watchdog.error:
+            raise RuntimeError(watchdog.error)
         if unsent:
             raise RuntimeError(f"a call has no await, so it was not sent: write await; {', '.join(unsent)}")
 
@@ -111,14 +111,13 @@ class _Watchdog:
     """Ends a test that waits for something impossible. Such a test only uses processor time."""
 
     def __init__(self, seconds: float, task: trio.lowlevel.Task) -> None:
-        # The reason is "" while the test was not ended.
-        self.ended = ""
+        self.error = ""
         self._seconds = seconds
         self._task = task
 
     async def watch(self, scope: trio.CancelScope) -> None:
         """Check once per simulated minute."""
-        started, virtual = _real_time(), trio.current_time()
+        started, simulated_start = _real_time(), trio.current_time()
         while _real_time() - started < self._seconds:  # noqa: ASYNC110 - no event tells of time
             await trio.sleep(MINUTES)
         places = [
@@ -126,8 +125,8 @@ class _Watchdog:
             for frame, line in self._task.iter_await_frames()
             if "/trio/" not in frame.f_code.co_filename and "/meshd/testing/" not in frame.f_code.co_filename
         ]
-        self.ended = (
-            f"the test has run for {self._seconds:g} real seconds and {trio.current_time() - virtual:.0f} simulated ones,"
+        self.error = (
+            f"the test has run for {self._seconds:g} real seconds and {trio.current_time() - simulated_start:.0f} simulated ones,"
             f" and waits at {places[-1] if places else 'its end'}: the expected event may never happen"
             " (patience=SECONDS of open_mesh allows more)"
         )
@@ -135,7 +134,7 @@ class _Watchdog:
 
 
 def _real_time() -> float:
-    return time.monotonic()  # noqa: TID251 - virtual time is what is guarded against
+    return time.monotonic()  # noqa: TID251 - the limit is in real time
 
 
 @contextmanager

@@ -121,7 +121,7 @@ def workload_name(service: str, version: str) -> str:
 
 
 def as_version(spec: WorkloadSpec, version: str) -> WorkloadSpec:
-    """A part with the label ``version``."""
+    """The settings with the label ``version``."""
     if not version:
         return spec
     return attrs.evolve(spec, labels=tuple(sorted({**dict(spec.labels), "version": version}.items())))
@@ -196,8 +196,8 @@ def required_services(
     return tuple(each for each in known if service_host(each.name, each.namespace) in required)
 
 
-def _workload_names(role: DeclaredService) -> set[str]:
-    return {workload_name(role.name, version) for version in role.versions}
+def _workload_names(service: DeclaredService) -> set[str]:
+    return {workload_name(service.name, version) for version in service.versions}
 
 
 def _concerns_hosts(document: Document, hosts: set[str]) -> bool:

@@ -334,7 +334,16 @@ def bind_of(text: str, port: int) -> ServiceBind:
 class Machines:
     """All machines. Created by the mesh."""
 
-    def __init__(self, nursery: trio.Nursery, directory: Path, seed: int, clocks: Clocks, ready: WaitReady) -> None:
+    def __init__(
+        self,
+        nursery: trio.Nursery,
+        directory: Path,
+        seed: int,
+        clocks: Clocks,
+        ready: WaitReady,
+        *,
+        adapters: Path | None,
+    ) -> None:
         """Start without any machine.
 
         Args:
@@ -343,12 +352,13 @@ class Machines:
             seed: The seed of all random decisions.
             clocks: The system clocks of the machines.
             ready: Awaited before each request from one of them.
+
+            adapters: The directory with the Python files of Adapters.
         """
         self.network = MemoryNetwork()
         self.resolver = StaticResolver()
         self.journal = Journal()
-        self.adapters: Path | None = None
-        """The directory with the Python files of Adapters, for proxies that start from now on."""
+        self.adapters = adapters
         self._nursery = nursery
         self._directory = directory
         self._seed = seed
@@ -374,8 +384,8 @@ class Machines:
         ip, machine = self._machine()
         workload = Workload(name, Address(ip, spec.port), Client(machine, self._view), self._ready)
         address = Address(LOOPBACK if spec.sidecar else "", spec.port)
-        site = AppEnvironment(self._nursery, machine, address, self._timers, spec.http)
-        workload.app = FakeApp(name, script, site, workload.call)
+        environment = AppEnvironment(self._nursery, machine, address, self._timers, spec.http)
+        workload.app = FakeApp(name, script, environment, workload.call)
         self._by_ip[ip] = workload, spec.service
         workload.app.start()
         if spec.sidecar:

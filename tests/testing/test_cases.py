@@ -149,7 +149,7 @@ def test_what_does_not_hold(tmp_path: Path) -> None:
         place = f"{tmp_path}/cases.yaml:{line}:"
         assert all(str(each.origin).startswith(place) for each in outcome.failures)
         assert len({each.origin for each in outcome.failures}) == len(failures)
-        assert outcome.why, "how it was decided is told"
+        assert outcome.decisions, "how it was decided is told"
 
 
 def test_a_host_without_a_port_is_the_service_of_that_name(tmp_path: Path) -> None:
@@ -161,7 +161,7 @@ def test_a_host_without_a_port_is_the_service_of_that_name(tmp_path: Path) -> No
     for url in ("http://reviews/x", "http://reviews:9080/x"):
         cases = f"- {{name: a, from: page, call: GET {url}, expect: {expect}}}\n"
         outcome = outcomes(tmp_path, cases, "config: [reviews.yaml, service.yaml]\nservices: {page: {}}\n")[0]
-        assert outcome.passed, (url, outcome.error, outcome.failures, outcome.why)
+        assert outcome.passed, (url, outcome.error, outcome.failures, outcome.decisions)
 
 
 GATEWAY = """
@@ -199,7 +199,7 @@ def test_a_gateway_calls_as_its_account(tmp_path: Path, account: str, status: in
     call = "through: istio-ingressgateway, call: GET http://shop.example.com/x"
     cases = f"- {{name: a, {call}, expect: {{status: {status}}}}}\n"
     outcome = outcomes(tmp_path, cases, head)[0]
-    assert outcome.passed, (outcome.error, outcome.failures, outcome.story, outcome.why)
+    assert outcome.passed, (outcome.error, outcome.failures, outcome.description, outcome.decisions)
 
 
 def test_denied_by_the_server(tmp_path: Path) -> None:
@@ -208,7 +208,9 @@ def test_denied_by_the_server(tmp_path: Path) -> None:
     cases = "- {name: a, from: page, call: POST http://reviews/x, expect: {status: 200, policy: other}}\n"
     outcome = outcomes(tmp_path, cases)[0]
     assert [each.got for each in outcome.failures] == ["403", "default/no-posts"]
-    assert any("AuthorizationPolicy default/no-posts rule 0" in line and "reviews.yaml" in line for line in outcome.why)
+    assert any(
+        "AuthorizationPolicy default/no-posts rule 0" in line and "reviews.yaml" in line for line in outcome.decisions
+    )
 
 
 TOKENS = """
@@ -263,7 +265,9 @@ def test_scripts_retries_and_given_answers(tmp_path: Path) -> None:
     head = "services:\n  page: {}\n  reviews:\n    versions:\n      v1: one\n      v2: [503, reset, {status: 200, headers: {x-a: b}}]\n"
     played = outcomes(tmp_path, cases, head)
     expected = [True, True, True, True, True, True]
-    assert [each.passed for each in played] == expected, [(each.error, each.failures, each.story) for each in played]
+    assert [each.passed for each in played] == expected, [
+        (each.error, each.failures, each.description) for each in played
+    ]
 
 
 def test_shares_and_seeds(tmp_path: Path) -> None:
@@ -271,7 +275,7 @@ def test_shares_and_seeds(tmp_path: Path) -> None:
     assert outcomes(tmp_path, split % "{reviews-v1: 75%, reviews-v2: 25%}")[0].passed
     wrong = outcomes(tmp_path, split % "{shares: {reviews-v1: 20, reviews-v2: 80}}")[0]
     assert [each.field for each in wrong.failures] == ["servedBy.reviews-v1", "servedBy.reviews-v2"]
-    assert wrong.story.startswith("60 calls: ")
+    assert wrong.description.startswith("60 calls: ")
     again = outcomes(tmp_path, split % "{shares: {reviews-v1: 20, reviews-v2: 80}}")[0]
     assert [each.got for each in again.failures] == [each.got for each in wrong.failures]
     other = outcomes(tmp_path, split % "{shares: {reviews-v1: 20, reviews-v2: 80}}", seed=99)[0]
@@ -298,7 +302,7 @@ def test_callers_and_their_mistakes(tmp_path: Path) -> None:
     )
     assert played[1].error == f"{place}:9:68: this case has no service 'review'; did you mean \"reviews\"?"
     assert played[3].error == f"{place}:11:34: there is no service 'nobody' in this mesh"
-    assert 'did you mean "reviews"?' in played[5].story
+    assert 'did you mean "reviews"?' in played[5].description
 
 
 def test_names_outside_of_the_mesh(tmp_path: Path) -> None:

@@ -109,13 +109,8 @@ def check_proxies(
         lasting = [(name, reason) for name, reason in failed if not (each.follows_changes and name in updating)]
         if problems := [f"{name}: {reason}" for name, reason in lasting or failed]:
             state = each.state if lasting else OK
-            yield Line(
-                PROXIES,
-                state,
-                f"{len(problems)} of {len(connected)} {each.failure_text}",
-                first_details(problems),
-                each.hint,
-            )
+            text = f"{len(problems)} of {len(connected)} {each.failure_text}"
+            yield Line(PROXIES, state, text, first_details(problems), each.hint)
         elif each.success_texts:
             yield Line(PROXIES, OK, each.success_texts[0 if len(running) == len(rows) else 1])
     if gone:

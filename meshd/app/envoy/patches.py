@@ -109,9 +109,8 @@ class EnvoyPatcher:
     def reject(self, kind: str, reason: str) -> bool:
         """Envoy has rejected the last result of ``apply``. Returns whether the next one is another attempt."""
         if kind not in self._attempts:
-            self._attempts = {
-                kind: self._plan(kind, _RESPONSE_DETAILS.sub("", " ".join(reason.replace("\\'", "'").split())))
-            }
+            one_line = " ".join(reason.replace("\\'", "'").split())
+            self._attempts = {kind: self._plan(kind, _RESPONSE_DETAILS.sub("", one_line))}
         if not self._attempts[kind]:
             return False
         self._rejected = self._attempts[kind].pop(0)

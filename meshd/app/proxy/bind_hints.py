@@ -1,6 +1,6 @@
 """The reasons why ``--bind SERVICE:PORT=ADDR`` has no effect, with the services or ports that exist. Pure.
 
-Only sidecars with such a mistake load this module.
+Only sidecars with such an error load this module.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ MAX_SUGGESTIONS: Final = 3
 
 @attrs.frozen
 class BindProblem:
-    """Why a bind leads nowhere."""
+    """Why a bind has no destination."""
 
     bind: ServiceBind
     ports: frozenset[int]
@@ -31,7 +31,7 @@ class BindProblem:
 
 
 def bind_problems(snapshot: Snapshot, binds: Iterable[ServiceBind]) -> Iterator[BindProblem]:
-    """The mistake in each of these binds, which have no destination in the snapshot."""
+    """The error in each of these binds, which have no destination in the snapshot."""
     binds = tuple(binds)
     snapshot = with_bound_services(snapshot, binds, similar=True)
     proxy_namespace = snapshot.telemetry.node.namespace
@@ -54,8 +54,8 @@ def bind_problems(snapshot: Snapshot, binds: Iterable[ServiceBind]) -> Iterator[
 
 def _problem_message(bind: ServiceBind, service_ports: set[int] | None, services: dict[str, set[int]]) -> str:
     if service_ports:
-        have = ", ".join(map(str, sorted(service_ports)))
-        return f"the service {bind.host} has no port {bind.port}, but the port{'s' * (len(service_ports) > 1)} {have}"
+        listed = ", ".join(map(str, sorted(service_ports)))
+        return f"the service {bind.host} has no port {bind.port}, but the port{'s' * (len(service_ports) > 1)} {listed}"
     unknown = f"the mesh has no service {bind.host}"
     if not services:
         return f"{unknown}, and no other service that this sidecar can call"
@@ -66,10 +66,10 @@ def _problem_message(bind: ServiceBind, service_ports: set[int] | None, services
     return f"{unknown}; the services are {', '.join(sorted(services)[:MAX_LISTED_SERVICES])}{more}"
 
 
-def _short_name(cluster: Cluster, own_namespace: str) -> str:
+def _short_name(cluster: Cluster, local_namespace: str) -> str:
     """The shortest name with which this sidecar can call a service."""
     if not cluster.service_name or not cluster.service.startswith(f"{cluster.service_name}."):
         return cluster.service
-    if cluster.service_namespace == own_namespace:
+    if cluster.service_namespace == local_namespace:
         return cluster.service_name
     return f"{cluster.service_name}.{cluster.service_namespace}"

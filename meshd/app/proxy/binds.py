@@ -29,9 +29,9 @@ def with_binds(snapshot: Snapshot, binds: Iterable[ServiceBind]) -> Snapshot:
     """
     binds = tuple(binds)
     known = with_bound_services(snapshot, binds)
-    alone = {cluster.name: (cluster, group) for bind in binds for cluster, group in _workload_cluster(known, bind)}
-    if alone:
-        clusters, groups = zip(*alone.values(), strict=True)
+    by_name = {cluster.name: (cluster, group) for bind in binds for cluster, group in _workload_cluster(known, bind)}
+    if by_name:
+        clusters, groups = zip(*by_name.values(), strict=True)
         snapshot = attrs.evolve(snapshot, clusters=snapshot.clusters + clusters, endpoints=snapshot.endpoints + groups)
         known = attrs.evolve(known, clusters=known.clusters + clusters)
     added = tuple(_listener(known, bind) for bind in binds)
@@ -41,7 +41,7 @@ def with_binds(snapshot: Snapshot, binds: Iterable[ServiceBind]) -> Snapshot:
 def with_bound_services(snapshot: Snapshot, binds: Sequence[ServiceBind], *, similar: bool = False) -> Snapshot:
     """The snapshot with the values of its packs that can matter for these binds. It is only for searches.
 
-    ``similar``: also with some other services, for the explanation of a mistake.
+    ``similar``: also with some other services, for the explanation of an error.
 
     Raises:
         ConfigError: a pack cannot be read.
@@ -79,14 +79,14 @@ def with_bound_services(snapshot: Snapshot, binds: Sequence[ServiceBind], *, sim
 
 def unresolved_binds(snapshot: Snapshot, binds: Iterable[ServiceBind]) -> tuple[ServiceBind, ...]:
     """The binds whose service does not exist, or does not have the port. ``snapshot`` has the listeners of all binds."""
-    nowhere = {
+    unrouted_names = {
         listener.name
         for listener in snapshot.listeners
         if all(
             chain.tcp is not None and chain.tcp.clusters == ((BLACK_HOLE_CLUSTER, 1),) for chain in listener.every_chain
         )
     }
-    return tuple(bind for bind in binds if listener_name(bind) in nowhere)
+    return tuple(bind for bind in binds if listener_name(bind) in unrouted_names)
 
 
 def _workload_cluster(snapshot: Snapshot, bind: ServiceBind) -> Iterator[tuple[Cluster, EndpointGroup]]:
@@ -95,16 +95,14 @@ def _workload_cluster(snapshot: Snapshot, bind: ServiceBind) -> Iterator[tuple[C
     A TCP client cannot name a workload later.
     """
     workload, _, service = bind.host.lower().partition(".")
-    whole = (
-        _service_cluster(snapshot, attrs.evolve(bind, host=service))
-        if _service_cluster(snapshot, bind) is None
-        else None
-    )
-    if whole is not None and whole.headless:
-        name = f"outbound|{whole.port}||{workload}.{whole.service}"
-        members = (each for group in snapshot.endpoints if group.cluster == whole.name for each in group.endpoints)
+    if _service_cluster(snapshot, bind) is not None:
+        return
+    cluster = _service_cluster(snapshot, attrs.evolve(bind, host=service))
+    if cluster is not None and cluster.headless:
+        name = f"outbound|{cluster.port}||{workload}.{cluster.service}"
+        members = (each for group in snapshot.endpoints if group.cluster == cluster.name for each in group.endpoints)
         yield (
-            attrs.evolve(whole, name=name, service_name=f"{workload}.{whole.service_name}", headless=False),
+            attrs.evolve(cluster, name=name, service_name=f"{workload}.{cluster.service_name}", headless=False),
             EndpointGroup(
                 name, tuple(attrs.evolve(each, unready=False) for each in members if each.hostname == workload)
             ),

@@ -58,8 +58,8 @@ def find_local_token(access: ControlAccess, environ: Mapping[str, str]) -> str:
 def _is_local_control(named: ControlAccess, local_access: ControlAccess) -> bool:
     """Whether the flags name this user's own control plane on this machine. It then needs no credential."""
     one, other = named.addresses[0], local_access.addresses[0]
-    here = is_loopback(one.host) and is_loopback(other.host)
-    return len(named.addresses) == 1 and one.port == other.port and (here or one.host == other.host)
+    both_local = is_loopback(one.host) and is_loopback(other.host)
+    return len(named.addresses) == 1 and one.port == other.port and (both_local or one.host == other.host)
 
 
 def has_joined(environ: Mapping[str, str]) -> bool:

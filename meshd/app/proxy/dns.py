@@ -35,7 +35,7 @@ class ServiceNames:
     """The DNS names of the current configuration. Called with each configuration before it is tried."""
 
     namespace: str
-    _tried: tuple[str, NameTable] | None = attrs.field(default=None, init=False)
+    _candidate: tuple[str, NameTable] | None = attrs.field(default=None, init=False)
     _table: NameTable | None = attrs.field(default=None, init=False)
 
     def adapt(self, snapshot: Snapshot) -> Snapshot:
@@ -44,17 +44,17 @@ class ServiceNames:
             # The engine finds the names and listeners in packs when they are used.
             return snapshot
         table = table_of(snapshot, self.namespace)
-        self._tried = (snapshot.version, table)
+        self._candidate = (snapshot.version, table)
         return with_virtual_listeners(snapshot, table)
 
     def current(self, engine: Engine) -> Names | None:
         """The current names; None before there is any configuration."""
         live = engine.config
         if live is not None and live.services is not None:
-            self._tried = self._table = None
+            self._candidate = self._table = None
             return live.names()
-        if self._tried is not None and live is not None and live.snapshot.version == self._tried[0]:
-            self._table = self._tried[1]
+        if self._candidate is not None and live is not None and live.snapshot.version == self._candidate[0]:
+            self._table = self._candidate[1]
         return self._table
 
 
@@ -148,9 +148,9 @@ def other_name_servers(resolv: ResolvConf, listen_address: Address) -> ResolvCon
     """The machine's name servers, without this one."""
     if listen_address.port != PORT:
         return resolv
-    everywhere = is_wildcard_host(listen_address.host)
+    is_wildcard = is_wildcard_host(listen_address.host)
     kept = tuple(
-        each for each in resolv.servers if each != listen_address.host and not (everywhere and is_loopback(each))
+        each for each in resolv.servers if each != listen_address.host and not (is_wildcard and is_loopback(each))
     )
     return attrs.evolve(resolv, servers=kept)
 

@@ -65,14 +65,15 @@ class GatewayRole:
             return self._static_feed(deps, proxy)
         state = self._state(deps)
         access = discovery.find_control(self.settings.control, os.environ, deps.wall_clock)
-        recalled = None if access is not None else discovery.last_control(state)
-        waits = recalled is not None and discovery.needs_local_token(self.settings, recalled, state, deps)
-        access = access or recalled
-        if access is None or waits:
+        last_access = None if access is not None else discovery.last_control(state)
+        must_wait = last_access is not None and discovery.needs_local_token(self.settings, last_access, state, deps)
+        access = access or last_access
+        if access is None or must_wait:
             from meshd.app.proxy.sources.late_join import JoiningFeed
 
             # A gateway that was in a mesh waits for its control plane without a limit.
-            find, timeout = partial(self._find_control_feed, state, deps, proxy), math.inf if waits else CONTROL_TIMEOUT
+            find = partial(self._find_control_feed, state, deps, proxy)
+            timeout = math.inf if must_wait else CONTROL_TIMEOUT
             return JoiningFeed(find, plain=None, timeout=timeout, timeout_error=self._no_mesh_error())
         feed = self._control_feed(access, state, deps, proxy)
         deps.on_loaded()

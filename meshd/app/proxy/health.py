@@ -67,7 +67,7 @@ class Application:
         self._probe_problem = ""
         self._probe: Probe | None = None
         self._probe_known = False
-        self._refused: tuple[str, ...] = ()
+        self._refused_command: tuple[str, ...] = ()
         self._probe_changed = trio.Event()
 
     @property
@@ -180,8 +180,8 @@ class Application:
     def _allowed(self, probe: Probe | None) -> Probe | None:
         if probe is None or probe.way != "exec" or self._commands:
             return probe
-        if probe.command != self._refused:
-            self._refused = probe.command
+        if probe.command != self._refused_command:
+            self._refused_command = probe.command
             logger.warning(
                 "the application is not probed, because the probe runs a command: allow it with the flag --exec-probes of this"
                 " sidecar",

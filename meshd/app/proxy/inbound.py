@@ -67,8 +67,8 @@ def reserve_inbound_port(settings: SidecarSettings, deps: ProcessDependencies) -
         address = listener.address
         # An Envoy opens the port itself, at the address of its configuration. The supervisor holds it on all addresses.
         closed = settings.envoy and is_wildcard_host(address.host)
-        held = (PortPlaceholder(Address(LOOPBACK, address.port)),) if closed else ()
-        return InboundPort(address, (listener, *held), taken_over)
+        placeholders = (PortPlaceholder(Address(LOOPBACK, address.port)),) if closed else ()
+        return InboundPort(address, (listener, *placeholders), taken_over)
     assert settings.inbound.address is not None
     port = settings.inbound.address.port if before is None or settings.inbound.fixed else before.port
     listener = listen(deps, attrs.evolve(settings.inbound, address=Address(LOOPBACK, port)), FLAG)

@@ -22,7 +22,7 @@ from meshd.app.proxy.engine import make_engine
 from meshd.app.proxy.idle_ports import IdlePorts
 from meshd.app.proxy.sources.abc import Feed
 from meshd.app.settings import DRAIN_TIMEOUT, ListenAddress, ProxySettings
-from meshd.errors import ConfigError, StartError
+from meshd.errors import ConfigError, DirectoryError, StartError
 from meshd.net import open_files
 from meshd.net.abc import Listener, Network
 from meshd.net.address import Address
@@ -147,8 +147,7 @@ class Proxy:
     _max_workers: int = attrs.field(default=1, init=False)
     _worker_warning: str = attrs.field(default="", init=False)
     """The last log message about the number of workers."""
-    _left: bool = attrs.field(default=False, init=False)
-    """Whether the proxy has signed off from the mesh."""
+    _unregistered: bool = attrs.field(default=False, init=False)
     _handed_over: bool = attrs.field(default=False, init=False)
     """Whether another process serves in our place."""
     _on_ready: Callable[[], None] = attrs.field(default=lambda: None, init=False)
@@ -195,7 +194,8 @@ class Proxy:
             feed.begin()
         except ConfigError as error:
             # A port is not available, or the configuration is not valid.
-            raise StartError(str(error), exit_code=78 if isinstance(error.__cause__, OSError) else 65) from error
+            exit_code = DirectoryError.exit_code if isinstance(error.__cause__, OSError) else ConfigError.exit_code
+            raise StartError(str(error), exit_code=exit_code) from error
         try:
             await self._serve(engine, feed, servers, extra_tasks)
         finally:
@@ -377,8 +377,8 @@ class Proxy:
         """Sign off, so that callers avoid this proxy. Its own outgoing requests continue. Idempotent."""
         # The next poll would register the proxy again.
         self._stop_feed()
-        if self.feed is not None and not self._left:
-            self._left = True
+        if self.feed is not None and not self._unregistered:
+            self._unregistered = True
             await self.feed.leave()
 
     async def hand_over(self, *, renamed: bool = False) -> None:

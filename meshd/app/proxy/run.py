@@ -1,6 +1,6 @@
 """``meshd run``: a sidecar that starts the application beside it and stops with it.
 
-The application starts when the mesh is ready. To stop, the sidecar first signs off, so that callers avoid it. Then
+The application starts when the mesh is ready. To stop, the sidecar first unregisters, so that callers avoid it. Then
 the application finishes its requests, while it can still use the mesh. The sidecar ends last. When the application
 ends by itself, the sidecar ends, too.
 
@@ -42,7 +42,7 @@ STDOUT, STDERR = 1, 2
 NOT_EXECUTABLE, NOT_FOUND = 126, 127
 """The exit codes of shells for these cases."""
 SIGNAL_EXIT_BASE = 128
-OWN_PREFIX = "MESHD_"
+SETTINGS_PREFIX = "MESHD_"
 """The prefix of the sidecar's own variables.
 
 The application does not get them, because they may contain join tokens.
@@ -154,7 +154,7 @@ def environment(inherited: Mapping[str, str], outbound: Address) -> dict[str, st
 
     With its proxy variables, most HTTP clients reach the services of the mesh by name.
     """
-    app_environ = {name: value for name, value in inherited.items() if not name.startswith(OWN_PREFIX)}
+    app_environ = {name: value for name, value in inherited.items() if not name.startswith(SETTINGS_PREFIX)}
     if "http_proxy" in app_environ or "HTTP_PROXY" in app_environ:
         return app_environ
     bypassed = ",".join(

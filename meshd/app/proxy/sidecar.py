@@ -96,7 +96,7 @@ class SidecarRole:
     _inbound: Address | None = attrs.field(default=None, init=False)
     _outbound: Address | None = attrs.field(default=None, init=False)
     _taken_over: bool = attrs.field(default=False, init=False)
-    _exposed: str = attrs.field(default="", init=False)
+    _exposure_warning: str = attrs.field(default="", init=False)
     _warned_of_loopback: bool = attrs.field(default=False, init=False)
     _invalid_binds: Mapping[ServiceBind, frozenset[int]] = attrs.field(factory=dict, init=False)
     """The binds without a destination, and the ports that their services have."""
@@ -254,7 +254,7 @@ class SidecarRole:
         reached, advertised = Address("", 0), None
         if inbound is not None:
             advertised = self._advertised_address(inbound)
-            reached = advertised or Address(control.find_route(access)[1], inbound.port)
+            reached = advertised or Address(control.find_route(access).first_source, inbound.port)
         application = self.application
         if application is not None and workload.group and deps.resources.opening is None:
             application.expect_probe()
@@ -427,9 +427,9 @@ class SidecarRole:
         exposed = exposure_warning(
             snapshot, self._inbound, upstream, mesh=snapshot.version != VERSION and not self.settings.config
         )
-        if exposed and exposed != self._exposed:
+        if exposed and exposed != self._exposure_warning:
             logger.warning("%s", exposed)
-        self._exposed = exposed
+        self._exposure_warning = exposed
 
     def describe(self, addresses: Mapping[str, Address]) -> dict[str, str]:
         local = "" if self._inbound is None else local_listener_name(Address(LOOPBACK, self._inbound.port))
@@ -450,7 +450,7 @@ def create_sidecar(settings: SidecarSettings) -> Sidecar:
         settings = discovery.with_joined_settings(settings, os.environ)
     role = SidecarRole(settings)
 
-    def of_application(deps: ProcessDependencies) -> Mapping[str, Action]:
+    def health_pages(deps: ProcessDependencies) -> Mapping[str, Action]:
         advertised = settings.advertise.host if settings.captured and settings.advertise else ""
         found = pages(settings.app_probes, deps, advertised if is_ip_literal(advertised) else "")
         if settings.app_metrics is None:
@@ -464,7 +464,7 @@ def create_sidecar(settings: SidecarSettings) -> Sidecar:
         role,
         extra_tasks=role.extra_tasks,
         pages=role.pages(),
-        health_pages=of_application,
+        health_pages=health_pages,
         istio_agent=settings.istio_agent,
     )
     if settings.captured:

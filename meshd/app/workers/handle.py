@@ -78,11 +78,11 @@ class SupervisorServices(Protocol):
         """The descriptor of the workers' shared memory."""
         ...
 
-    def start(self, place: WorkerPosition) -> Start:
+    def start(self, position: WorkerPosition) -> Start:
         """The first message for a worker."""
         ...
 
-    def handle(self, place: WorkerPosition, report: Report, payload: bytes) -> None:
+    def handle(self, position: WorkerPosition, report: Report, payload: bytes) -> None:
         """Handle a worker's counts and log lines.
 
         Raises:
@@ -111,8 +111,8 @@ class _SentState:
 class WorkerHandle:
     """The supervisor's side of one worker. Each ``run_once`` runs a new process."""
 
-    def __init__(self, place: WorkerPosition, supervisor: SupervisorServices) -> None:
-        self.place = place
+    def __init__(self, position: WorkerPosition, supervisor: SupervisorServices) -> None:
+        self.position = position
         self._supervisor = supervisor
         self.served = False
         """Whether any process of this worker has served."""
@@ -123,9 +123,9 @@ class WorkerHandle:
         self.pid = 0
         self.last_seen = 0.0
         """trio's clock: the time of its start or of its last message."""
-        self.waiting = f"worker {self.place.index + 1} is starting"
+        self.waiting = f"worker {self.position.index + 1} is starting"
         """Why it does not serve, "" when it does."""
-        self.done = -1
+        self.applied_serial = -1
         """The serial number of its configuration."""
         self._orders: list[Order] = []
         self._wakeup = trio.Event()
@@ -147,7 +147,7 @@ class WorkerHandle:
         self._reset()
         for listener in self._supervisor.listeners:
             # Bind the closed sockets again. If this fails, the process is not started.
-            listener.socket_of(self.place.index)
+            listener.socket_of(self.position.index)
         process, channel = await self._spawn()
         self.pid, self.last_seen = process.pid, trio.current_time()
         problem = ""
@@ -163,7 +163,7 @@ class WorkerHandle:
             channel.close()
             with trio.CancelScope(shield=True, deadline=trio.current_time() + 2 * EXIT_TIMEOUT):
                 await _wait_or_kill(process)
-            self.pid, self.done, self.waiting = 0, -1, f"worker {self.place.index + 1} has ended"
+            self.pid, self.applied_serial, self.waiting = 0, -1, f"worker {self.position.index + 1} has ended"
             self._drained.set()
             self._progress.set()
             for response in self._responses.values():
@@ -171,7 +171,7 @@ class WorkerHandle:
         return problem or describe_exit(process.returncode)
 
     async def _spawn(self) -> tuple[trio.Process, Channel]:
-        ours, worker_end = socket.socketpair()
+        supervisor_end, worker_end = socket.socketpair()
         try:
             with worker_end:
                 descriptor = worker_end.fileno()
@@ -183,9 +183,9 @@ class WorkerHandle:
                     env=without_settings(child_environment()),
                 )
         except BaseException:
-            ours.close()
+            supervisor_end.close()
             raise
-        return process, Channel(ours, max_size=MAX_MESSAGE_SIZE)
+        return process, Channel(supervisor_end, max_size=MAX_MESSAGE_SIZE)
 
     # Sending: only one task sends, so that a cancellation never cuts a message.
 
@@ -206,7 +206,8 @@ class WorkerHandle:
     async def _send_loop(self, channel: Channel) -> None:
         sent = _SentState()
         try:
-            await channel.send(messages.encode(self._supervisor.start(self.place)), (self._supervisor.shared_memory,))
+            start = self._supervisor.start(self.position)
+            await channel.send(messages.encode(start), (self._supervisor.shared_memory,))
             while True:
                 self._wakeup = trio.Event()
                 if self._orders:
@@ -241,7 +242,7 @@ class WorkerHandle:
         for listener in listeners:
             if listener in sent.sockets:
                 continue
-            bound = listener.socket_of(self.place.index)
+            bound = listener.socket_of(self.position.index)
             # The listener may close while this task waits.
             descriptor = os.dup(bound.sock.fileno())
             try:
@@ -276,7 +277,7 @@ class WorkerHandle:
             case messages.Done(serial, waiting, refused):
                 if refused:
                     raise ConfigError(f"it rejects a configuration that the supervisor has accepted: {refused}")
-                self.done, self.waiting = serial, waiting
+                self.applied_serial, self.waiting = serial, waiting
                 self.served = self.served or not waiting
                 self._progress.set()
                 self._progress = trio.Event()
@@ -288,11 +289,11 @@ class WorkerHandle:
             case messages.Drained():
                 self._drained.set()
             case _:
-                self._supervisor.handle(self.place, report, payload)
+                self._supervisor.handle(self.position, report, payload)
 
     async def fetch_page(self, path: str, *, as_json: bool = False) -> bytes | None:
         """An admin page of the process; None when it has not started yet, or does not respond soon."""
-        if self.done < 0:
+        if self.applied_serial < 0:
             return None
         self._page_requests += 1
         number = self._page_requests
@@ -311,7 +312,7 @@ class WorkerHandle:
 
     async def wait_done(self, serial: int) -> None:
         """Wait until the process runs the configuration with this number, or has ended."""
-        while self.done < serial and not self._drained.is_set():
+        while self.applied_serial < serial and not self._drained.is_set():
             await self._progress.wait()
 
 

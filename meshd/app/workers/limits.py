@@ -74,26 +74,26 @@ class WorkerPosition:
     index: int
     count: int
 
-    def share(self, whole: int) -> int:
+    def share(self, limit: int) -> int:
         """The share of a limit; 0 (no limit, or nothing) stays 0."""
-        if not whole:
+        if not limit:
             return 0
-        return max(1, whole // self.count + (self.index < whole % self.count))
+        return max(1, limit // self.count + (self.index < limit % self.count))
 
 
-def worker_limits(limits: Limits, place: WorkerPosition, *, supervisor: int) -> Limits:
+def worker_limits(limits: Limits, position: WorkerPosition, *, supervisor: int) -> Limits:
     """A worker's limits.
 
     Args:
         limits: The proxy's limits.
-        place: The worker.
+        position: The worker.
         supervisor: Bytes of memory that the supervisor itself uses.
     """
     proxy = limits.proxy
-    memory = max(MIN_WORKER_MEMORY, place.share(max(1, proxy.memory - supervisor))) if proxy.memory else 0
+    memory = max(MIN_WORKER_MEMORY, position.share(max(1, proxy.memory - supervisor))) if proxy.memory else 0
     shares = attrs.evolve(
         proxy,
-        connections_per_source=place.share(proxy.connections_per_source),
+        connections_per_source=position.share(proxy.connections_per_source),
         memory=memory,
     )
     return Limits(limits.http, shares)
@@ -102,12 +102,12 @@ def worker_limits(limits: Limits, place: WorkerPosition, *, supervisor: int) -> 
 class SharedNotes:
     """A worker's view of all notes (``Notes``)."""
 
-    def __init__(self, memory: mmap.mmap, start: int, place: WorkerPosition, *, ahead: float = 0.0) -> None:
+    def __init__(self, memory: mmap.mmap, start: int, position: WorkerPosition, *, ahead: float = 0.0) -> None:
         """``start``: the beginning of the first worker's table. ``ahead``: see ``Notes``."""
         self.ahead = ahead
         self._memory = memory
-        tables = [start + index * NOTE_TABLE_SIZE for index in range(place.count)]
-        self._local_table = tables.pop(place.index)
+        tables = [start + index * NOTE_TABLE_SIZE for index in range(position.count)]
+        self._local_table = tables.pop(position.index)
         self._tables = (self._local_table, *tables)
 
     def read(self, item: int) -> Sequence[Note]:
@@ -182,31 +182,31 @@ def make_memory(count: int) -> int:
     return descriptor
 
 
-def clear(descriptor: int, place: WorkerPosition) -> None:
+def clear(descriptor: int, position: WorkerPosition) -> None:
     """Clear the open connections and requests of an ended worker. Its rate limits stay."""
-    os.pwrite(descriptor, bytes(SLOTS * COUNTER_SIZE), place.index * SLOTS * COUNTER_SIZE)
+    os.pwrite(descriptor, bytes(SLOTS * COUNTER_SIZE), position.index * SLOTS * COUNTER_SIZE)
 
 
 class SharedCounts(trio.abc.Instrument):
     """A worker's view of the memory (``OtherWorkers``). Created by the worker, and used until it ends."""
 
-    def __init__(self, descriptor: int, place: WorkerPosition, *, ahead: float = 0.0) -> None:
+    def __init__(self, descriptor: int, position: WorkerPosition, *, ahead: float = 0.0) -> None:
         """Map the memory.
 
         Args:
             descriptor: See ``make_memory``. It is not needed afterwards.
-            place: The worker's position.
+            position: The worker's position.
             ahead: See ``Notes``.
         """
-        size = place.count * (SLOTS * COUNTER_SIZE + NOTE_TABLE_SIZE)
+        size = position.count * (SLOTS * COUNTER_SIZE + NOTE_TABLE_SIZE)
         memory = mmap.mmap(descriptor, size + MAX_PACK_CLUSTERS * COUNTER_SIZE)
         self._owners = memoryview(memory)[size:].cast("q")
         self._lock = os.dup(descriptor)
         weakref.finalize(self, os.close, self._lock)
-        self.notes = SharedNotes(memory, place.count * SLOTS * COUNTER_SIZE, place, ahead=ahead)
-        numbers = memoryview(memory)[: place.count * SLOTS * COUNTER_SIZE].cast("q")
-        rows = [numbers[index * SLOTS : (index + 1) * SLOTS] for index in range(place.count)]
-        self._local_row = rows.pop(place.index)
+        self.notes = SharedNotes(memory, position.count * SLOTS * COUNTER_SIZE, position, ahead=ahead)
+        numbers = memoryview(memory)[: position.count * SLOTS * COUNTER_SIZE].cast("q")
+        rows = [numbers[index * SLOTS : (index + 1) * SLOTS] for index in range(position.count)]
+        self._local_row = rows.pop(position.index)
         self._others = rows
         self._slots: Mapping[str, int] = {}
         self._cluster_slots: dict[str, int | None] = {}

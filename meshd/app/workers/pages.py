@@ -152,7 +152,7 @@ class WorkerAdminPages:
         async def fetch_page(worker: WorkerHandle) -> None:
             response = await worker.fetch_page(path, as_json=as_json)
             if response is not None:
-                found[worker.place.index] = response
+                found[worker.position.index] = response
 
         async with trio.open_nursery() as fetch_nursery:
             for worker in self._workers():

@@ -71,16 +71,16 @@ class InheritedNetwork:
     """A network that listens only with sockets from the supervisor (``Network``)."""
 
     network: Network
-    given: set[Address]
+    unused_addresses: set[Address]
     """Addresses whose sockets were received, but not used yet."""
 
     async def connect(self, address: Address, *, source: str = "") -> Connection:
         return await self.network.connect(address, source=source)
 
     def listen(self, address: Address, *, backlog: int = 1024) -> Listener:
-        if address not in self.given:
+        if address not in self.unused_addresses:
             raise OSError(errno.EADDRNOTAVAIL, "the supervisor has sent no socket for it")
-        self.given.discard(address)
+        self.unused_addresses.discard(address)
         return self.network.listen(address, backlog=backlog)
 
 
@@ -113,7 +113,7 @@ class Worker:
         self._resources = deps.resources
         if start.held:
             self._resources.opening = trio.Event()
-        self._given: set[Address] = set()
+        self._unused_addresses: set[Address] = set()
         registry = Registry()
         self._metrics = WorkerMetrics(registry)
         self._log = LogWriter(LineSink(self._send)) if start.access_log else None
@@ -122,7 +122,7 @@ class Worker:
         self._parts: dict[str, bytes] = {}
         self._spool: Spool | None = None
         self._memo = decoder.DecodeMemo()
-        self._refused = ""
+        self._config_error = ""
         self._ending = False
         self._events, self._queued_events = trio.open_memory_channel[
             messages.Ejected | messages.EjectionEnded | messages.ResourceProblem
@@ -132,7 +132,7 @@ class Worker:
         self._count_calls(start.counted)
         self._engine = make_engine(
             deps,
-            InheritedNetwork(deps.network, self._given),
+            InheritedNetwork(deps.network, self._unused_addresses),
             self._identity,
             self._secrets,
             Limits(start.http_limits, start.proxy_limits),
@@ -192,7 +192,7 @@ class Worker:
             case messages.Sockets(addresses):
                 for address, descriptor in zip(addresses, descriptors, strict=True):
                     self._resources.receive([BoundSocket(address, socket.socket(fileno=descriptor))])
-                    self._given.add(address)
+                    self._unused_addresses.add(address)
             case messages.Credentials(identity, secrets):
                 self._identity.current = identity
                 # Both change in one step, so that no handshake sees only one of them.
@@ -208,7 +208,7 @@ class Worker:
             case messages.Configuration():
                 self._configure(order, payload)
             case messages.Confirm(serial):
-                await self._send(messages.Done(serial, self._engine.ready.reason, self._refused))
+                await self._send(messages.Done(serial, self._engine.ready.reason, self._config_error))
             case messages.AdminRequest(number, path, as_json):
                 await self._send(messages.Page(number), await self._page(path, as_json=as_json))
             case messages.Eject(cluster, host, row):
@@ -264,9 +264,9 @@ class Worker:
             self._engine.commit(prepared)
             self._counts.watch(self._engine, dict(order.slots))
         except ConfigError as error:
-            self._refused = str(error)
+            self._config_error = str(error)
             return
-        self._refused = ""
+        self._config_error = ""
         # Decoded values are kept. Only the tree above them is decoded again next time.
         self._parts = used
         if self._spool is not None:
@@ -281,8 +281,8 @@ class Worker:
         """
         for address in self._engine.addresses.values():
             local = Address("127.0.0.1", address.port)
-            if is_wildcard_host(address.host) and local in self._given:
-                self._given.discard(local)
+            if is_wildcard_host(address.host) and local in self._unused_addresses:
+                self._unused_addresses.discard(local)
                 while (sock := self._resources.take(local)) is not None:
                     sock.close()
 

@@ -3,7 +3,7 @@
 ``WorkerSupervisor`` takes the place of an engine: it runs, drains and reports its readiness. The supervisor also has
 an engine that never serves. This engine *checks* configurations: it compiles each one and binds its addresses, as in
 any proxy. If it rejects a configuration, no worker gets it. If it accepts one, every worker must accept it, too,
-because they run the same code with the same data. A worker that still rejects it is broken, and is replaced.
+because they run the same code with the same data. A worker that still rejects it has a fault, and is replaced.
 
 The supervisor runs these tasks:
 
@@ -108,7 +108,7 @@ class WorkerSupervisor:
         self._identity: Identity | None = None
         self.wanted = DesiredConfiguration()
         self._level = settings.logging.level
-        self._counted = ""
+        self._compared_names = ""
         self._all_have_served = False
         self._ending = False
         self._problems: dict[tuple[str, str], dict[int, str]] = {}
@@ -132,12 +132,12 @@ class WorkerSupervisor:
     def listeners(self) -> tuple[SharedListener, ...]:
         return self._network.listeners
 
-    def start(self, place: WorkerPosition) -> Start:
+    def start(self, position: WorkerPosition) -> Start:
         deps = self._engine.deps
-        limits = worker_limits(Limits(deps.http_limits, deps.limits), place, supervisor=resident_bytes())
+        limits = worker_limits(Limits(deps.http_limits, deps.limits), position, supervisor=resident_bytes())
         return Start(
-            index=place.index,
-            count=place.count,
+            index=position.index,
+            count=position.count,
             http_limits=limits.http,
             proxy_limits=limits.proxy,
             bindings=deps.bindings,
@@ -147,15 +147,15 @@ class WorkerSupervisor:
             redis_logins=deps.redis_logins,
             adapters=deps.adapters,
             lists=deps.lists,
-            counted=self._counted,
+            counted=self._compared_names,
             held=self._network.opening is not None and not self._network.opening.is_set(),
         )
 
-    def handle(self, place: WorkerPosition, report: Report, payload: bytes) -> None:
+    def handle(self, position: WorkerPosition, report: Report, payload: bytes) -> None:
         match report:
             case messages.Counts():
                 if payload:
-                    self._totals.add(place.index, payload)
+                    self._totals.add(position.index, payload)
             case messages.Lines():
                 if self._engine.deps.log_writer is not None:
                     self._engine.deps.log_writer.append(payload)
@@ -163,14 +163,14 @@ class WorkerSupervisor:
                 ejection = Ejection(row, length, trio.current_time() + seconds)
                 self._engine.deps.on_ejection(cluster, host, ejection)
                 for worker in self._workers:
-                    if worker.place != place:
+                    if worker.position != position:
                         worker.send(messages.Eject(cluster, host, row))
             case messages.EjectionEnded(cluster, host):
                 self._engine.deps.on_ejection(cluster, host, None)
             case messages.ResourceProblem(resource, part, problem):
-                self._note_problem(place.index, resource, part, problem)
+                self._note_problem(position.index, resource, part, problem)
             case messages.LeaseRequest():
-                worker = self._workers[place.index]
+                worker = self._workers[position.index]
                 self._relay.handle(report, partial(worker.reply, worker.pid))
             case _:
                 raise ConfigError(f"unexpected message {type(report).__name__}")
@@ -266,12 +266,12 @@ class WorkerSupervisor:
             if self._feed.identity.current is not self._identity:
                 self._publish(self.wanted)
             for worker in self._workers:
-                index = worker.place.index
+                index = worker.position.index
                 self._note_problem(index, OWN_PROCESS, str(index), self._problem_of(worker, trio.current_time()))
 
     def _problem_of(self, worker: WorkerHandle, now: float) -> str:
-        name = f"worker {worker.place.index + 1}"
-        if now < self._crash_loops.get(worker.place.index, 0.0):
+        name = f"worker {worker.position.index + 1}"
+        if now < self._crash_loops.get(worker.position.index, 0.0):
             return f"{name} ends again and again"
         return f"{name} hangs" if worker.pid and now - worker.last_seen > HANG_TIMEOUT else ""
 
@@ -285,25 +285,25 @@ class WorkerSupervisor:
                 exit_reason = f"it cannot be started: {describe_os_error(error)}"
             if self._ending:
                 return
-            self._totals.forget(worker.place.index)
-            clear(self.shared_memory, worker.place)
+            self._totals.forget(worker.position.index)
+            clear(self.shared_memory, worker.position)
             self._restarted.inc()
             delay = backoff.record_exit(trio.current_time() - started)
             if backoff.early_exits >= CRASH_LOOP_THRESHOLD:
-                self._crash_loops[worker.place.index] = trio.current_time() + delay + MIN_UPTIME
+                self._crash_loops[worker.position.index] = trio.current_time() + delay + MIN_UPTIME
             for resource, part in tuple(self._problems):
-                self._note_problem(worker.place.index, resource, part, "")
+                self._note_problem(worker.position.index, resource, part, "")
             if backoff.exhausted and not worker.served:
                 raise StartError(
-                    f"worker {worker.place.index + 1} does not start ({exit_reason}); see its own log lines"
+                    f"worker {worker.position.index + 1} does not start ({exit_reason}); see its own log lines"
                 )
             logger.warning(
                 "a worker has ended; a new process replaces it",
-                extra={"worker": worker.place.index + 1, "reason": exit_reason, "delay": delay},
+                extra={"worker": worker.position.index + 1, "reason": exit_reason, "delay": delay},
             )
             if delay > MAX_BACKLOG_WAIT:
                 for listener in self.listeners:
-                    listener.give_up(worker.place.index)
+                    listener.give_up(worker.position.index)
             await trio.sleep(delay)
 
     def expect_end(self) -> None:
@@ -352,8 +352,8 @@ class WorkerSupervisor:
         """The supervisor writes the access log."""
 
     def count_calls(self, names: ComparedNames | None) -> None:
-        self._counted = write(names).decode() if names is not None else ""
-        self._broadcast(messages.CountCalls(self._counted))
+        self._compared_names = write(names).decode() if names is not None else ""
+        self._broadcast(messages.CountCalls(self._compared_names))
 
     async def kinds_of_calls(self) -> list[RecordedCalls]:
         return await self._pages.kinds_of_calls()

@@ -1,4 +1,4 @@
-"""Finds and reads files with ``MeshTest`` documents, and reports mistakes in them."""
+"""Finds and reads files with ``MeshTest`` documents, and reports errors in them."""
 
 from __future__ import annotations
 
@@ -215,13 +215,13 @@ def _check_expect(case: Case, path: FieldPath) -> Iterator[Problem]:
     ]
     if expect.error is not None and others:
         yield error((*path, others[0]), "when an error is expected, there is no response to check")
-    for where, words in _all_texts(expect):
-        yield from check_with(full_match, words.regex or "", (*path, *where))
+    for field_path, text in _all_texts(expect):
+        yield from check_with(full_match, text.regex or "", (*path, *field_path))
 
 
 def _all_texts(expect: Expect) -> Iterator[tuple[FieldPath, Text]]:
     for name in ("headers", "received"):
-        yield from (((name, field), words) for field, words in getattr(expect, name).items())
+        yield from (((name, field), text) for field, text in getattr(expect, name).items())
     for name in ("body", "receivedPath", "error"):
         if getattr(expect, name) is not None:
             yield (name,), getattr(expect, name)

@@ -39,9 +39,9 @@ class Outcome:
     failures: tuple[Failure, ...] = ()
     error: str = ""
     """Why the case could not run, "" when it did."""
-    story: str = ""
+    description: str = ""
     """A description of the response; "" without a call."""
-    why: tuple[str, ...] = ()
+    decisions: tuple[str, ...] = ()
     """The decisions of the configuration, step by step."""
     took: float = 0.0
     """Real seconds."""
@@ -99,17 +99,17 @@ def failure_details(outcome: Outcome) -> Iterator[str]:
         yield printable(outcome.error)
     if outcome.failures:
         width = max(len(failure.field) for failure in outcome.failures)
-        places = max(len(str(failure.origin)) for failure in outcome.failures)
+        origin_width = max(len(str(failure.origin)) for failure in outcome.failures)
     for failure in outcome.failures:
         yield (
-            f"{str(failure.origin).ljust(places)}  {failure.field.ljust(width)}{'  ' if width else ''}"
+            f"{str(failure.origin).ljust(origin_width)}  {failure.field.ljust(width)}{'  ' if width else ''}"
             f"expected {printable(failure.expected)}, got {printable(failure.got)}"
         )
-    if outcome.story:
-        yield f"what happened: {printable(outcome.story)}"
-    if outcome.why:
-        yield f"why: {outcome.why[0]}"
-        yield from (f"  {line}" for line in outcome.why[1:] if line)
+    if outcome.description:
+        yield f"what happened: {printable(outcome.description)}"
+    if outcome.decisions:
+        yield f"why: {outcome.decisions[0]}"
+        yield from (f"  {line}" for line in outcome.decisions[1:] if line)
 
 
 def to_json(results: Iterable[SuiteResult]) -> list[dict[str, Any]]:
@@ -141,8 +141,8 @@ def _row(outcome: Outcome) -> dict[str, Any]:
             for each in outcome.failures
         ],
         "error": outcome.error,
-        "happened": outcome.story,
-        "why": list(outcome.why),
+        "happened": outcome.description,
+        "why": list(outcome.decisions),
         "seconds": round(outcome.took, 4),
     }
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -98,12 +99,12 @@ def run_suite(suite: Suite, chosen: Sequence[Case], options: Options) -> SuiteRe
 
         documents = with_test_issuer(documents)
 
-    async def inside(mesh: Mesh) -> tuple[Outcome, ...]:
+    async def run_cases(mesh: Mesh) -> tuple[Outcome, ...]:
         runner = _CaseRunner(suite, mesh, documents)
-        return tuple([await runner.play(case) for case in chosen])
+        return tuple([await runner.run(case) for case in chosen])
 
     seed = suite.test.seed if options.seed is None else options.seed
-    return SuiteResult(suite, run_mesh(inside, seed, beside=suite.file.parent))
+    return SuiteResult(suite, run_mesh(run_cases, seed, beside=suite.file.parent))
 
 
 class _CaseRunner:
@@ -118,7 +119,7 @@ class _CaseRunner:
         for name, service in self._test.services.items():
             self._add(name, service)
 
-    async def play(self, case: Case) -> Outcome:
+    async def run(self, case: Case) -> Outcome:
         """Run a case."""
         started = time.perf_counter()
         path = ("cases", self._test.cases.index(case))
@@ -155,18 +156,18 @@ class _CaseRunner:
         return attrs.evolve(
             outcome,
             failures=failures,
-            story=_describe_responses(answers) or (f"no answer: {error}" if error else ""),
-            why=_decision_lines(explained) if failures and explained is not None else (),
+            description=_describe_responses(answers) or (f"no answer: {error}" if error else ""),
+            decisions=_decision_lines(explained) if failures and explained is not None else (),
         )
 
     # Workloads and gateways.
 
     def _prepare(self, case: Case) -> None:
         """Add all workloads that a case needs, and set their responses."""
-        hosts = {host for name in (_host(case), case.from_) if (host := name)}
+        hosts = {name for name in (_host(case), case.from_) if name}
         known = topology.declared_services(self._documents, self._mesh.services)
-        for role in topology.required_services(hosts, self._documents, known):
-            self._add(role.name, Service(namespace=role.namespace))
+        for declared in topology.required_services(hosts, self._documents, known):
+            self._add(declared.name, Service(namespace=declared.namespace))
         if case.through:
             self._add_gateway(case.through)
         elif case.from_ != OUTSIDE and topology.find_workload(case.from_, self._mesh.services) is None:
@@ -232,16 +233,11 @@ class _CaseRunner:
     # Calling.
 
     async def _call(self, case: Case) -> Answer:
-        timeout = case.timeout or CALL_TIMEOUT
-        more: dict[str, Any] = {
-            "headers": _headers(case),
-            "body": case.body,
-            "timeout": timeout,
-            "protocol": case.protocol,
-        }
+        send: Callable[..., Awaitable[Answer]] = partial(self._mesh.call, case.through or case.from_)
         if case.from_ == OUTSIDE and not case.through:
-            return await self._mesh.outsider().call(case.call, to=self._target(case).inbound, **more)
-        return await self._mesh.call(case.through or case.from_, case.call, **more)
+            send = partial(self._mesh.outsider().call, to=self._target(case).inbound)
+        timeout = case.timeout or CALL_TIMEOUT
+        return await send(case.call, headers=_headers(case), body=case.body, timeout=timeout, protocol=case.protocol)
 
     async def _explain(self, case: Case) -> Explanation:
         """The decisions about the call of a case, hop by hop."""
@@ -320,8 +316,8 @@ def _compare_responses(expect: Expect, answers: Sequence[Answer]) -> Iterator[Mi
     )
     by_field = grouped((each.field, each) for answer in answers for each in expected.compare(answer))
     for field, mismatches in by_field.items():
-        often = f" ({len(mismatches)} of {len(answers)} times)" if len(answers) > 1 else ""
-        yield Mismatch(FIELD_NAMES.get(field, field), mismatches[0].expected, f"{mismatches[0].got}{often}")
+        frequency = f" ({len(mismatches)} of {len(answers)} times)" if len(answers) > 1 else ""
+        yield Mismatch(FIELD_NAMES.get(field, field), mismatches[0].expected, f"{mismatches[0].got}{frequency}")
     if expect.error is not None:
         yield Mismatch("error", str(expect.error), "an answer")
     if status.shares:

@@ -140,11 +140,11 @@ class SnapshotCertificates:
             logger.warning("port 80 does not redirect to HTTPS: %s", error)
 
     def _apply(self, snapshot: Snapshot, *, redirect: bool) -> None:
-        whole = with_additions(snapshot, attrs.evolve(self.certificates.additions, redirect=redirect))
+        extended = with_additions(snapshot, attrs.evolve(self.certificates.additions, redirect=redirect))
         # An Envoy cannot answer HTTP-01.
-        has_http = serves_plain_http(whole) and not self.proxy.settings.envoy
+        has_http = serves_plain_http(extended) and not self.proxy.settings.envoy
         self.certificates.kinds = (TLS_ALPN, HTTP) if has_http else (TLS_ALPN,)
-        self.proxy.apply(whole)
+        self.proxy.apply(extended)
 
     async def publish(self) -> None:
         """Apply the last snapshot again, with the changed certificates and challenges."""

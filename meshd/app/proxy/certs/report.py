@@ -52,12 +52,12 @@ class FileCertificateReport:
 def file_certificates(snapshot: Snapshot, tls: TlsProvider) -> FileCertificates:
     """The certificates from files in the listeners of a snapshot."""
     named = tuple(_single_certificates(snapshot))
-    rows, room = [], MAX_CHAINS_LENGTH
+    rows, remaining = [], MAX_CHAINS_LENGTH
     for name, settings in islice(named, MAX_CERTIFICATES):
         chain = tls.chain(name)
-        if len(chain) > room:
+        if len(chain) > remaining:
             chain = ""
-        room -= len(chain)
+        remaining -= len(chain)
         rows.append(FileCertificate(name, chain, mask_unprintable(tls.examine(settings)[:MAX_PROBLEM_LENGTH])))
     return FileCertificates(tuple(rows), max(0, len(named) - MAX_CERTIFICATES))
 

@@ -40,10 +40,13 @@ if TYPE_CHECKING:
     from meshd.app.proxy.reports import EjectedEndpoints
     from meshd.protocol.messages.graph import TrafficRow
     from meshd.proxy.agent.call_sender import CallKindSender
-    from meshd.proxy.engine import Engine
     from meshd.proxy.upstream.endpoint import Ejection
     from meshd.telemetry.graph.hosts import UnknownHosts
     from meshd.telemetry.graph.reporter import PendingReport
+
+
+CAPABILITY_HEADERS = ((CALLS_HEADER, b"1"), (PACKS_HEADER, b"1"))
+"""Tell the control plane that a proxy can report the kinds of its calls, and reads packs. Envoy does neither."""
 
 
 @attrs.define(eq=False)
@@ -51,14 +54,12 @@ class ControlFeed:
     """The configuration of the control plane, through the agent."""
 
     agent: Agent
+    _proxy: Proxy
     _ejections: EjectedEndpoints | None = attrs.field(default=None, init=False)
     _problems: dict[tuple[str, str], str] = attrs.field(factory=dict, init=False)
     """Errors in parts of resources."""
-    _engine: Callable[[], Engine | None] = attrs.field(default=lambda: None, init=False)
     _hosts: UnknownHosts | None = attrs.field(default=None, init=False)
     _certificates: FileCertificateReport | None = attrs.field(default=None, init=False)
-    _capabilities: tuple[tuple[bytes, bytes], ...] = attrs.field(default=(), init=False)
-    """Tells the control plane that this proxy can report the kinds of its calls, and reads packs."""
     _call_sender: CallKindSender | None = attrs.field(default=None, init=False)
     """Sends the kinds of calls, if the control plane wants them."""
 
@@ -77,11 +78,9 @@ class ControlFeed:
     async def run(self) -> None:
         await self.agent.run()
 
-    def attach(self, proxy: Proxy) -> None:
-        """Connect the proxy with the control plane.
-
-        The control plane gets its reports, requests and counts, and the proxy gets the bans.
-        """
+    def __attrs_post_init__(self) -> None:
+        """Connect proxy and agent: the control plane gets reports, requests and counts, and the proxy gets the bans."""
+        proxy = self._proxy
         proxy.on_ejection = self.report_ejection
         proxy.on_problem = self.report_problem
         proxy.on_end = self.agent.finish
@@ -90,9 +89,7 @@ class ControlFeed:
         self.agent.identity.on_trust_changed = proxy.close_revoked
         self.agent.call_reports.collect = partial(self._calls, ServiceGraphReporter(proxy.registry))
         if not proxy.settings.envoy:
-            self.agent.call_reports.on_wanted = partial(self._count_kinds, proxy)
-            self._capabilities = ((CALLS_HEADER, b"1"), (PACKS_HEADER, b"1"))
-        self._engine = lambda: proxy.engine
+            self.agent.call_reports.on_wanted = self._count_kinds
         # A certificate in a file may expire at any time, so every request reports them.
         self.agent.set_report_headers(self._headers, soon=False)
 
@@ -117,7 +114,8 @@ class ControlFeed:
     def _headers(self) -> tuple[tuple[bytes, bytes], ...]:
         """Additional data for the control plane."""
         ejected = () if self._ejections is None else self._ejections.headers()
-        headers = (*ejected, *self._capabilities, *self._file_certificates())
+        capabilities = () if self._proxy.settings.envoy else CAPABILITY_HEADERS
+        headers = (*ejected, *capabilities, *self._file_certificates())
         problems = [
             *self._agent_problems(),
             *((resource, problem) for (resource, _), problem in self._problems.items()),
@@ -138,25 +136,22 @@ class ControlFeed:
     def _agent_problems(self) -> Iterator[tuple[str, str]]:
         """The problems of the agent that its connection to the control plane does not show."""
         status = self.agent.status
-        late = status.certificate == Freshness.ALARM
-        if not (late or status.state_problem):
+        expires_soon = status.certificate == Freshness.ALARM
+        if not (expires_soon or status.state_problem):
             return
         from meshd.protocol.messages.health import OWN_CERTIFICATE, OWN_STATE
 
-        if late and status.renewal_problem:
+        if expires_soon and status.renewal_problem:
             yield OWN_CERTIFICATE, status.renewal_problem
         if status.state_problem:
             yield OWN_STATE, status.state_problem
 
     def _file_certificates(self) -> tuple[tuple[bytes, bytes], ...]:
         """The certificates that the proxy serves from files of its machine."""
-        engine = self._engine()
-        live = engine.config if engine is not None else None
-        if (
-            engine is None
-            or live is None
-            or not any(each.name.startswith(FILE_CERTIFICATE) for each in live.snapshot.secrets)
-        ):
+        engine = self._proxy.engine
+        if engine is None or (live := engine.config) is None:
+            return ()
+        if not any(each.name.startswith(FILE_CERTIFICATE) for each in live.snapshot.secrets):
             return ()
         if self._certificates is None:
             from meshd.app.proxy.certs.report import FileCertificateReport
@@ -164,28 +159,28 @@ class ControlFeed:
             self._certificates = FileCertificateReport(engine.deps.tls)
         return self._certificates.headers(live.snapshot)
 
-    def _count_kinds(self, proxy: Proxy, names: bytes) -> CallKindSender | None:
+    def _count_kinds(self, names: bytes) -> CallKindSender | None:
         """Begin or end to count the kinds of calls. ``names``: what the control plane wants, b"" for nothing.
 
         Raises:
             ConfigError: this release does not support the value.
         """
         if not names:
-            proxy.count_calls(None)
+            self._proxy.count_calls(None)
             return None
         # Older control planes do not want them, and a sidecar loads only what it uses.
         from meshd.protocol.messages.calls import ComparedNames
         from meshd.proxy.agent.call_sender import CallKindSender
 
-        proxy.count_calls(read(ComparedNames, names, lenient=True))
-        self._call_sender = self._call_sender or CallKindSender(proxy.kinds_of_calls)
+        self._proxy.count_calls(read(ComparedNames, names, lenient=True))
+        self._call_sender = self._call_sender or CallKindSender(self._proxy.kinds_of_calls)
         return self._call_sender
 
     def _calls(self, reporter: ServiceGraphReporter) -> Iterator[tuple[PendingReport, ...]]:
         """The new calls. Those to unknown services get their hosts."""
         for calls in reporter.collect():
-            engine = self._engine()
-            if engine is None or not any(_has_no_service(seen) for seen, _ in calls):
+            engine = self._proxy.engine
+            if engine is None or not any(_has_no_service(row) for row, _ in calls):
                 yield calls
                 continue
             if self._hosts is None:
@@ -212,9 +207,9 @@ class ControlFeed:
         return await self.agent.pool.request_leases(allowance, reports)
 
 
-def _has_no_service(seen: TrafficRow) -> bool:
+def _has_no_service(row: TrafficRow) -> bool:
     """Whether a report is about calls that belong to no service of the mesh."""
-    return seen.way != "server" and not seen.workload and "." not in seen.service
+    return row.way != "server" and not row.workload and "." not in row.service
 
 
 @attrs.frozen
@@ -278,10 +273,9 @@ def create_control_feed(
         # The control plane of this user may start later than this proxy.
         partial(find_local_token, access, os.environ),
         # Without an address in its flags, a sidecar follows the address of its machine.
-        own_address=find_route(access)[0].source if identity.registration.anywhere else None,
+        own_address=find_route(access).source if identity.registration.anywhere else None,
     )
-    feed = ControlFeed(Agent(config, agent_deps, proxy.apply, proxy.wait_settled))
-    feed.attach(proxy)
+    feed = ControlFeed(Agent(config, agent_deps, proxy.apply, proxy.wait_settled), proxy)
 
     def on_joined() -> None:
         # Without a certificate, a restart must not expect this control plane.
@@ -297,23 +291,21 @@ def create_control_feed(
 class ControlRoute:
     """The route to a control plane. Its name is resolved only once, because that may block."""
 
-    family: socket.AddressFamily
-    target: tuple[Any, ...]
-
-    def source(self) -> str:
-        """Return the present address of this machine.
-
-        Raises:
-            OSError: there is no route.
-        """
-        with socket.socket(self.family, socket.SOCK_DGRAM) as probe:
-            # To connect a datagram socket sends nothing; it only selects the route.
-            probe.connect(self.target)
-            return str(probe.getsockname()[0])
+    first_source: str
+    """The address of this machine when the route was found."""
+    source: Callable[[], str]
+    """Returns the present address of this machine. Raises OSError if there is no route."""
 
 
-def find_route(access: ControlAccess) -> tuple[ControlRoute, str]:
-    """Return the route to the first control plane, and the present address of this machine.
+def _source_address(family: socket.AddressFamily, target: tuple[Any, ...]) -> str:
+    with socket.socket(family, socket.SOCK_DGRAM) as probe:
+        # To connect a datagram socket sends nothing; it only selects the route.
+        probe.connect(target)
+        return str(probe.getsockname()[0])
+
+
+def find_route(access: ControlAccess) -> ControlRoute:
+    """Return the route to the first control plane.
 
     Raises:
         StartError: there is no route.
@@ -321,8 +313,8 @@ def find_route(access: ControlAccess) -> tuple[ControlRoute, str]:
     control = access.addresses[0]
     try:
         family, _, _, _, target = socket.getaddrinfo(control.host, control.port, type=socket.SOCK_DGRAM)[0]
-        route = ControlRoute(family, target)
-        return route, route.source()
+        source = partial(_source_address, family, target)
+        return ControlRoute(source(), source)
     except socket.gaierror as error:
         raise StartError(
             f"--control {access.url}: the name {control.host!r} cannot be resolved: {error.strerror}; check it, or give the"

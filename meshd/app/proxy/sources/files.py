@@ -138,14 +138,14 @@ class StaticFeed:
     _flow: MeshDataflow = attrs.field(factory=MeshDataflow, init=False)
     _version: str = attrs.field(default="", init=False)
     _running: MergeResult = attrs.field(factory=MergeResult, init=False)
-    _analysed: tuple[Finding, ...] = attrs.field(default=(), init=False)
+    _analysis: tuple[Finding, ...] = attrs.field(default=(), init=False)
     _missed: tuple[str, ...] = attrs.field(default=(), init=False)
     _files: FileSource | None = attrs.field(default=None, init=False)
     _merger: SourceMerger | None = attrs.field(default=None, init=False)
     _supervisor: Supervisor | None = attrs.field(default=None, init=False)
-    _found: tuple[Finding, ...] = attrs.field(default=(), init=False)
+    _all_findings: tuple[Finding, ...] = attrs.field(default=(), init=False)
     _source_findings: tuple[Finding, ...] = attrs.field(default=(), init=False)
-    _refused: str = attrs.field(default="", init=False)
+    _apply_error: str = attrs.field(default="", init=False)
     _problems: dict[tuple[str, str], str] = attrs.field(factory=dict, init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -178,13 +178,13 @@ class StaticFeed:
                 and not (self._files.refreshing or self._merger.pending)
             )
         )
-        return [*error_lines(self._source_findings), *filter(None, (self._refused,))]
+        return [*error_lines(self._source_findings), *filter(None, (self._apply_error,))]
 
     def _page(self, _query: Query) -> Page:
         """The findings in the format of `meshd analyze`."""
         unread = self._supervisor.findings if self._supervisor is not None else ()
-        found = [each.to_json() for each in (*self._found, *unread) if each.level is not Level.INFO]
-        errors = [("", self._refused), *((resource, problem) for (resource, _), problem in self._problems.items())]
+        found = [each.to_json() for each in (*self._all_findings, *unread) if each.level is not Level.INFO]
+        errors = [("", self._apply_error), *((resource, problem) for (resource, _), problem in self._problems.items())]
         found += [{"code": "", "level": "Error", "origin": origin, "message": text} for origin, text in errors if text]
         return Page(json.dumps(found).encode(), content_type="application/json")
 
@@ -208,7 +208,7 @@ class StaticFeed:
 
     async def run(self) -> None:
         """Watch the files. An invalid change is logged and has no effect."""
-        merger = self._merger = SourceMerger(self._changed, known=self._running, settled=self._initial)
+        merger = self._merger = SourceMerger(self._on_change, known=self._running, settled=self._initial)
         self._files = FileSource(self._store(self.wall_clock), lambda: make_watcher(self.paths))
         # Only this proxy reads the files, so the pauses between attempts need no random part.
         supervisor = Supervisor((self._files,), merger.accept, wall_clock=self.wall_clock, rng=Random(0))
@@ -232,7 +232,7 @@ class StaticFeed:
         domain = SpiffeId.parse(self.identity.current.spiffe_id).trust_domain
         self.scope, self._version = attrs.evolve(self.scope, trust_domain=domain), ""
         logger.info("mutual TLS is available from now on", extra={"trust_domain": domain})
-        self._changed(self._running, Change.CONTENT)
+        self._on_change(self._running, Change.CONTENT)
 
     def _store(self, wall_clock: Callable[[], float]) -> Store:
         loader = Loader(without_certificate=Level.ERROR if self.acme is None else None)
@@ -241,21 +241,21 @@ class StaticFeed:
             store = PublishedStore(store, read_entries(loader, self.published, "--publish"))
         return with_settings_of(store, self.mesh_files)
 
-    def _changed(self, merged: MergeResult, change: Change) -> None:
+    def _on_change(self, merged: MergeResult, change: Change) -> None:
         try:
             self._update(merged, change)
         except ConfigError as error:
             if self._merger is not None:
                 self._merger.forget()
-            self._refused = f"the new configuration cannot run; the old one continues: {error}"
-            logger.error("%s", self._refused)  # noqa: TRY400 - no bug
+            self._apply_error = f"the new configuration cannot run; the old one continues: {error}"
+            logger.error("%s", self._apply_error)  # noqa: TRY400 - no bug
 
     def _update(self, merged: MergeResult, change: Change) -> None:
         if change:
-            self._analysed = analyze(documents_for_envoy(merged.documents) if self.scope.envoy else merged.documents)
-        self._found, self._refused = (*merged.findings, *self._analysed), ""
+            self._analysis = analyze(documents_for_envoy(merged.documents) if self.scope.envoy else merged.documents)
+        self._all_findings, self._apply_error = (*merged.findings, *self._analysis), ""
         self._source_findings = merged.findings
-        self._findings.update(self._found)
+        self._findings.update(self._all_findings)
         if change is not Change.CONTENT:
             return
         before, mesh = self._secrets.mesh, self._mesh_builder.build(merged.documents)

@@ -94,14 +94,16 @@ def _listener(
     name: str, mesh_port: int, direction: Direction, cluster: str, manager: HttpManager, *, port: int = 0
 ) -> Listener:
     # The protocol is detected only at the port of the application. At other ports, the server may have to send first.
-    here = FilterChainMatch(destination_port=port or mesh_port)
-    http = FilterChain(f"{name}-http", attrs.evolve(here, application_protocols=("http/1.1", "h2c")), http=manager)
+    port_match = FilterChainMatch(destination_port=port or mesh_port)
+    http = FilterChain(
+        f"{name}-http", attrs.evolve(port_match, application_protocols=("http/1.1", "h2c")), http=manager
+    )
     opaque = TcpProxy(((cluster, 1),))
     return Listener(
         name,
         mesh_port,
         direction,
-        (http, FilterChain(f"{name}-tcp", here, tcp=opaque)),
+        (http, FilterChain(f"{name}-tcp", port_match, tcp=opaque)),
         default_destination_port=port,
         default_chain=FilterChain(f"{name}-catchall-tcp", tcp=opaque),
     )

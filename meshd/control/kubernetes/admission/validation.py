@@ -69,7 +69,7 @@ def _findings(value: Mapping[str, Any]) -> list[Finding]:
 def _has_error(kind: Kind, errors: list[Finding]) -> bool:
     """Whether there is an error other than a field of a newer Istio or Gateway API.
 
-    A misspelt or misplaced field is a mistake. The resource definitions of the chart do not find it.
+    A misspelt or misplaced field is an error. The resource definitions of the chart do not find it.
     """
     if kind.group == MESHD:
         return bool(errors)
