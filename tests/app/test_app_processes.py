@@ -12,7 +12,7 @@ from urllib.error import HTTPError
 
 import pytest
 
-from tests.support.builders.resources import static_service
+from tests.support.builders.resources import app_policy, static_service
 from tests.support.system.http import application, fetch, get
 from tests.support.system.programs import (
     MAX_SIDECAR_KIB,
@@ -31,16 +31,8 @@ PLAIN = ("sidecar", "--upstream", ":1", "--inbound", "127.0.0.1:0", "--outbound"
 HEAVY = {"yaml", "cryptography", "pydantic", "rich", "httpx2", "opentelemetry", "asyncio", "watchfiles"}
 
 INGRESS = answering(8080)
-NOT_THERE = """
----
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: not-there, namespace: istio-system}
-spec:
-  selector: {matchLabels: {app: istio-ingressgateway}}
-  action: DENY
-  rules: [{to: [{operation: {paths: [/not/there]}}]}]
-"""
+DENIED = "action: DENY, rules: [{to: [{operation: {paths: [/not/there]}}]}]"
+NOT_THERE = app_policy("AuthorizationPolicy", "istio-ingressgateway", DENIED, namespace="istio-system")
 
 
 @pytest.fixture

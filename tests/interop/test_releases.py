@@ -25,8 +25,8 @@ import pytest
 from tests.support.builders.resources import document
 from tests.support.system.machines import UnitMachine, unit_machine
 from tests.support.system.pages import (
+    environ,  # noqa: F401
     install_commands,
-    place,  # noqa: F401
 )
 from tests.support.system.programs import PATIENCE, run_command, until
 from tests.support.system.releases import released
@@ -236,13 +236,13 @@ def replace_root(machine: UnitMachine) -> None:
 @pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.commit)
 def test_upgrade_and_rollback(
     release: Release,
-    place: dict[str, str],  # noqa: F811
+    environ: dict[str, str],  # noqa: F811
     tmp_path: Path,
     pytestconfig: pytest.Config,
 ) -> None:
     old = released(release.commit, pytestconfig.cache.mkdir("releases"))
     configuration = MESH + ("---\n" + QUOTA if release.bans_and_quotas else "")
-    with unit_machine(place, tmp_path, old, configuration) as machine:
+    with unit_machine(environ, tmp_path, old, configuration) as machine:
         connection = HTTPConnection("127.0.0.1", int(machine.environment["OUTBOUND"]), timeout=PATIENCE)
 
         def routed() -> bool:

@@ -117,6 +117,19 @@ async def page_and_reviews(mesh: Mesh) -> Workload:
     return (await mesh.service("productpage")).workload
 
 
+def add_reviews(mesh: Mesh, *resources: str, **versions: object) -> Service:
+    """The page and reviews with these resources; they start with the first call."""
+    reviews = mesh.service("reviews", **versions)
+    mesh.service("productpage")
+    mesh.apply(*resources)
+    return reviews
+
+
+async def statuses(mesh: Mesh, count: int, headers: dict[str, str] | None = None) -> list[int]:
+    """Of the page's requests to reviews."""
+    return [(await mesh.call("productpage", "GET http://reviews/", headers=headers or {})).status for _ in range(count)]
+
+
 def seen_certificate(mesh: Mesh) -> str:
     """The hash of the page's certificate as the last request's server saw it."""
     header = mesh.services["reviews"].requests[-1].headers["x-forwarded-client-cert"]
@@ -136,3 +149,8 @@ def cut_between_sidecars(mesh: Mesh) -> None:
     for wire in mesh.wires():
         if wire.server.local == inbound:
             wire.cut()
+
+
+def root_counts(mesh: Mesh) -> set[int]:
+    """How many roots the proxies trust."""
+    return {each.proxy.identity.bundle_pem.count("BEGIN CERTIFICATE") for each in mesh.workloads}

@@ -6,9 +6,9 @@ import pytest
 
 from tests.support.servers.kubernetes import kubernetes
 from tests.support.system.machines import machines
-from tests.support.system.pages import place
+from tests.support.system.pages import environ
 
-__all__ = ["machines", "place"]
+__all__ = ["environ", "machines"]
 
 
 @pytest.fixture

@@ -48,7 +48,7 @@ def rules(text: str = "") -> str:
     return save("mesh/route.yaml", ROUTE + textwrap.indent(text + last, "  "))
 
 
-def play_in_example_mesh(text: str, place: dict[str, str], directory: Path, gateway_flags: str = "") -> str:
+def play_in_example_mesh(text: str, environ: dict[str, str], directory: Path, gateway_flags: str = "") -> str:
     """Start the mesh as docs/traffic/routing.md says, and play the text. Returns the logs."""
     source = EXAMPLES / "traffic"
     (directory / "mesh").mkdir()
@@ -57,4 +57,4 @@ def play_in_example_mesh(text: str, place: dict[str, str], directory: Path, gate
     _, found, start = read_page("traffic/routing.md").partition("## Try the examples\n")
     assert found
     start = start.replace("meshd gateway ", f"meshd gateway {gateway_flags} ")
-    return play(steps(copies + start + text, PORTS), place, directory)
+    return play(steps(copies + start + text, PORTS), environ, directory)

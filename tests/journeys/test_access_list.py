@@ -9,14 +9,14 @@ import pytest
 
 from meshd.errors import MeshdError
 from meshd.testing import Answer, Mesh, respond
-from tests.support.builders.resources import resource
+from tests.journeys.bookinfo import add_reviews
+from tests.support.builders.resources import app_policy
 from tests.support.system.pages import example
 
 pytestmark = pytest.mark.slow
 
 
 PAGE = "security/allow-and-block-lists.md"
-HEAD = resource("AccessList", "%s", "{selector: {matchLabels: {app: reviews}}, %s}")
 
 
 @pytest.fixture
@@ -33,23 +33,25 @@ def mesh_options(folder: Path) -> dict[str, Any]:
     return {"beside": folder}
 
 
-def said(name: str, spec: str) -> str:
+def access_list(name: str, spec: str) -> str:
     """An AccessList for reviews."""
-    return HEAD % (name, spec)
+    return app_policy("AccessList", "reviews", spec, name=name)
 
 
 async def test_who_is_in_a_list_is_refused(mesh: Mesh) -> None:
     reviews = mesh.service("reviews")
-    mesh.service("frontend")
+    mesh.service("productpage")
     mesh.service("other")
-    mesh.apply(said("blocked", "by: source.principal, entries: ['*/sa/robot', cluster.local/ns/default/sa/frontend]"))
-    refused = await mesh.call("frontend", "GET http://reviews/")
+    mesh.apply(
+        access_list("blocked", "by: source.principal, entries: ['*/sa/robot', cluster.local/ns/default/sa/productpage]")
+    )
+    refused = await mesh.call("productpage", "GET http://reviews/")
     refused.expect(status=403, body="access denied")
-    why = "source.principal cluster.local/ns/default/sa/frontend is on the list (entry 2)"
+    why = "source.principal cluster.local/ns/default/sa/productpage is on the list (entry 2)"
     assert refused.reason == f"-; denied by AccessList default/blocked: {why}"
     assert reviews.sidecar.log[-1].detail == "access_list_denied[default/blocked]"
     (await mesh.call("other", "GET http://reviews/")).expect(status=200)
-    called = await mesh.call("frontend", "POST http://reviews/a.B/C", protocol="grpc")
+    called = await mesh.call("productpage", "POST http://reviews/a.B/C", protocol="grpc")
     called.expect(status=200, grpc_status=7)
     _, page = await reviews.sidecar.admin("/stats/prometheus")
     assert b'meshd_access_list_refusals_total{policy="default/blocked"} 2' in page
@@ -57,12 +59,12 @@ async def test_who_is_in_a_list_is_refused(mesh: Mesh) -> None:
 
 async def test_one_of_the_lists_that_allow_must_have_the_caller(mesh: Mesh) -> None:
     mesh.service("reviews")
-    mesh.service("frontend")
+    mesh.service("productpage")
     address = mesh.service("other").workloads[0].ip
     mesh.apply(
-        said("robots", "action: ALLOW, by: 'request.headers[x-api-key]', entries: [key-1, 'test-*']"),
-        said("hosts", f"action: ALLOW, by: source.ip, entries: ['::ffff:{address}']"),
-        said("nobody", "action: ALLOW, entries: []"),
+        access_list("robots", "action: ALLOW, by: 'request.headers[x-api-key]', entries: [key-1, 'test-*']"),
+        access_list("hosts", f"action: ALLOW, by: source.ip, entries: ['::ffff:{address}']"),
+        access_list("nobody", "action: ALLOW, entries: []"),
     )
 
     async def status(caller: str, *keys: str) -> int:
@@ -70,21 +72,21 @@ async def test_one_of_the_lists_that_allow_must_have_the_caller(mesh: Mesh) -> N
         return (await mesh.call(caller, "GET http://reviews/", headers=headers)).status
 
     assert await status("other") == 200
-    assert await status("frontend") == 403
-    assert await status("frontend", "key-1") == 200
-    assert await status("frontend", "test-7") == 200
-    assert await status("frontend", "key-1", "key-2") == 403, "the application may look at either"
-    refused = await mesh.call("frontend", "GET http://reviews/", headers={"x-api-key": "key-2"})
+    assert await status("productpage") == 403
+    assert await status("productpage", "key-1") == 200
+    assert await status("productpage", "test-7") == 200
+    assert await status("productpage", "key-1", "key-2") == 403, "the application may look at either"
+    refused = await mesh.call("productpage", "GET http://reviews/", headers={"x-api-key": "key-2"})
     assert "not on any list of allowed callers (AccessList default/hosts, " in refused.reason
     assert refused.reason.endswith(", request.headers[x-api-key]"), "a key stays out of logs"
-    assert "no request.headers[x-api-key]" in (await mesh.call("frontend", "GET http://reviews/")).reason
+    assert "no request.headers[x-api-key]" in (await mesh.call("productpage", "GET http://reviews/")).reason
 
 
 @pytest.mark.parametrize(("entries", "heard"), [("'*/sa/client'", b""), ("'*/sa/other'", b"hello")])
 async def test_connections_of_bytes_are_refused_too(mesh: Mesh, entries: str, heard: bytes) -> None:
     mesh.service("reviews", b"hello", protocol="tcp", port=9000)
     client = mesh.service("client", binds=["reviews:9000"]).workload
-    mesh.apply(said("blocked", f"by: source.principal, entries: [{entries}]"))
+    mesh.apply(access_list("blocked", f"by: source.principal, entries: [{entries}]"))
     connection = await client.connect("reviews:9000")
     try:
         found = await connection.receive()
@@ -95,15 +97,13 @@ async def test_connections_of_bytes_are_refused_too(mesh: Mesh, entries: str, he
 
 async def test_a_file_is_read_when_it_changes_and_its_last_good_form_stays(mesh: Mesh, folder: Path) -> None:
     blocked = folder / "blocked.txt"
-    reviews = mesh.service("reviews")
-    mesh.service("frontend")
-    mesh.apply(said("blocked", "by: source.principal, file: blocked.txt"))
+    reviews = add_reviews(mesh, access_list("blocked", "by: source.principal, file: blocked.txt"))
 
     async def ask() -> Answer:
-        return await mesh.call("frontend", "GET http://reviews/")
+        return await mesh.call("productpage", "GET http://reviews/")
 
     assert (await ask()).status == 200, "a list with DENY that was never loaded refuses nobody"
-    blocked.write_text("# robots\r\nspiffe://cluster.local/ns/default/sa/frontend\r\n")
+    blocked.write_text("# robots\r\nspiffe://cluster.local/ns/default/sa/productpage\r\n")
     await mesh.sleep(3)
     refused = await ask()
     assert refused.status == 403
@@ -122,26 +122,24 @@ async def test_a_file_is_read_when_it_changes_and_its_last_good_form_stays(mesh:
 
 
 async def test_a_list_that_allows_and_was_never_loaded_allows_nobody(mesh: Mesh) -> None:
-    mesh.service("reviews")
-    mesh.service("frontend")
-    mesh.apply(said("partners", "action: ALLOW, file: partners.csv"))
-    refused = await mesh.call("frontend", "GET http://reviews/")
+    add_reviews(mesh, access_list("partners", "action: ALLOW, file: partners.csv"))
+    refused = await mesh.call("productpage", "GET http://reviews/")
     assert refused.status == 403
     assert "partners.csv was never loaded: " in refused.reason
     assert "no such file or directory" in refused.reason
-    await mesh.apply(said("partners", "action: ALLOW, file: partners.csv, failOpen: true"))
-    (await mesh.call("frontend", "GET http://reviews/")).expect(status=200)
+    await mesh.apply(access_list("partners", "action: ALLOW, file: partners.csv, failOpen: true"))
+    (await mesh.call("productpage", "GET http://reviews/")).expect(status=200)
 
 
 async def test_a_url_is_asked_by_the_proxies(mesh: Mesh) -> None:
     lists = mesh.service("lists", respond(200, b"192.0.2.1\n"))
     reviews = mesh.service("reviews")
-    address = mesh.service("frontend").workload.ip
-    mesh.apply(said("blocked", f"url: 'http://{lists.workload.ip}:15006/blocked?key=1', refresh: 1m"))
-    (await mesh.call("frontend", "GET http://reviews/")).expect(status=200)
+    address = mesh.service("productpage").workload.ip
+    mesh.apply(access_list("blocked", f"url: 'http://{lists.workload.ip}:15006/blocked?key=1', refresh: 1m"))
+    (await mesh.call("productpage", "GET http://reviews/")).expect(status=200)
     lists.behave(respond(200, f"192.0.2.1\n{address}\n".encode()))
     await mesh.sleep(70)
-    refused = await mesh.call("frontend", "GET http://reviews/")
+    refused = await mesh.call("productpage", "GET http://reviews/")
     place = f"line 2 of http://{lists.workload.ip}:15006/blocked"
     assert refused.reason.endswith(f"AccessList default/blocked: remote.ip {address} is on the list ({place})")
     assert {each.path for each in lists.requests} == {"/blocked?key=1"}
@@ -150,7 +148,7 @@ async def test_a_url_is_asked_by_the_proxies(mesh: Mesh) -> None:
 
 async def test_the_control_plane_knows_which_lists_cannot_be_loaded(mesh: Mesh, folder: Path) -> None:
     mesh.service("reviews")
-    mesh.apply(said("blocked", "file: blocked.txt"))
+    mesh.apply(access_list("blocked", "file: blocked.txt"))
     (folder / "blocked.txt").write_text("10.0.0.1\n10.0.0.300\n")
     await mesh.sleep(60)
     (found,) = [each for each in mesh.control.findings if each.code == "MD0105"]
@@ -164,7 +162,7 @@ async def test_the_control_plane_knows_which_lists_cannot_be_loaded(mesh: Mesh, 
 
 async def test_the_page(mesh: Mesh, folder: Path) -> None:
     mesh.service("reviews")
-    address = mesh.service("frontend").workload.ip
+    address = mesh.service("productpage").workload.ip
     text = example(PAGE, "name: blocked") + "---\n" + example(PAGE, "name: partners")
     text = text.replace("istio: ingressgateway", "app: reviews")
     (folder / "partners.txt").write_bytes("# Ann\r\nkey-1\r\n".encode("utf-16"))
@@ -172,7 +170,7 @@ async def test_the_page(mesh: Mesh, folder: Path) -> None:
     await mesh.settled()
 
     async def status(key: str) -> int:
-        return (await mesh.call("frontend", "GET http://reviews/", headers={"x-api-key": key})).status
+        return (await mesh.call("productpage", "GET http://reviews/", headers={"x-api-key": key})).status
 
     assert [await status("key-1"), await status("key-2")] == [200, 403]
     await mesh.apply(text.replace("203.0.113.7", address))

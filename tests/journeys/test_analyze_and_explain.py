@@ -28,7 +28,7 @@ SAVED = re.compile(
 def test_an_example_works(
     command: str,
     expected: tuple[str, ...],
-    place: dict[str, str],
+    environ: dict[str, str],
     tmp_path: Path,
 ) -> None:
     text = read_page("operate/analyze-and-explain.md")
@@ -37,5 +37,5 @@ def test_an_example_works(
         file.parent.mkdir(exist_ok=True)
         file.write_text(saved["text"])
     [line] = re.findall(rf"^{re.escape(command)}.*$", text, re.MULTILINE)
-    result = run_command(line, shell=True, cwd=tmp_path, env=place)
+    result = run_command(line, shell=True, cwd=tmp_path, env=environ)
     assert [each for each in expected if each not in result.stdout] == [], result.stdout + result.stderr

@@ -11,15 +11,17 @@ from meshd.control.audit import AuditWriteError
 from meshd.control.ca.signing.roots import root_id
 from meshd.control.ca.signing.rotation import RotationRefused
 from meshd.testing import Mesh, open_mesh
-from tests.journeys.bookinfo import TEN_MINUTES, call_reviews, cut_between_sidecars, page_and_reviews, seen_certificate
+from tests.journeys.bookinfo import (
+    TEN_MINUTES,
+    call_reviews,
+    cut_between_sidecars,
+    page_and_reviews,
+    root_counts,
+    seen_certificate,
+)
 from tests.support.mesh.control_client import remove_by_force, root_rotation
 
 pytestmark = pytest.mark.slow
-
-
-def trusted(mesh: Mesh) -> set[int]:
-    """How many roots the proxies trust."""
-    return {workload.proxy.identity.bundle_pem.count("BEGIN") for workload in mesh.workloads}  # type: ignore[union-attr]
 
 
 async def go_on(mesh: Mesh, seconds: float, every: float = 20) -> None:
@@ -40,7 +42,7 @@ async def test_step_by_step(autojump_clock: trio.testing.MockClock) -> None:
         with pytest.raises(RotationRefused, match=r"proxies that have not received it yet\. Wait"):
             root_rotation(mesh).activate()
         await mesh.sleep(10)
-        assert trusted(mesh) == {2}
+        assert root_counts(mesh) == {2}
         root_rotation(mesh).activate()
         await go_on(mesh, 20)
         assert mesh.control.components.authority.pin != before
@@ -53,7 +55,7 @@ async def test_step_by_step(autojump_clock: trio.testing.MockClock) -> None:
         await go_on(mesh, TEN_MINUTES + 30, every=100)
         root_rotation(mesh).forget()
         await go_on(mesh, 40)
-        assert trusted(mesh) == {1}
+        assert root_counts(mesh) == {1}
 
 
 async def test_who_has_slept_through_it_is_believed_and_believes(autojump_clock: trio.testing.MockClock) -> None:
@@ -72,35 +74,33 @@ async def test_who_has_slept_through_it_is_believed_and_believes(autojump_clock:
         await page.proxy.restart()
         await mesh.settled()
         await call_reviews(mesh)
-        assert trusted(mesh) == {2}
+        assert root_counts(mesh) == {2}
 
 
-async def test_no_connected_proxy_trusts_a_removed_root(autojump_clock: trio.testing.MockClock) -> None:
-    async with open_mesh() as mesh:
-        await page_and_reviews(mesh)
-        await call_reviews(mesh)
-        before = seen_certificate(mesh)
-        old = await remove_by_force(mesh)
-        await mesh.sleep(6)
-        assert [old in each.proxy.identity.bundle_pem for each in mesh.workloads] == [False, False]  # type: ignore[union-attr]
-        await call_reviews(mesh)
-        assert seen_certificate(mesh) != before, "the connection of the old root was closed"
-        await go_on(mesh, 120)
-        assert [each.proxy.status.problem for each in mesh.workloads] == ["", ""]
+async def test_no_connected_proxy_trusts_a_removed_root(mesh: Mesh) -> None:
+    await page_and_reviews(mesh)
+    await call_reviews(mesh)
+    before = seen_certificate(mesh)
+    old = await remove_by_force(mesh)
+    await mesh.sleep(6)
+    assert [old in each.proxy.identity.bundle_pem for each in mesh.workloads] == [False, False]  # type: ignore[union-attr]
+    await call_reviews(mesh)
+    assert seen_certificate(mesh) != before, "the connection of the old root was closed"
+    await go_on(mesh, 120)
+    assert [each.proxy.status.problem for each in mesh.workloads] == ["", ""]
 
 
 async def test_a_proxy_drops_a_removed_root_without_a_new_certificate(
-    autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
+    mesh: Mesh, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(*_: object, **__: object) -> None:
         raise AuditWriteError("the disk is full")
 
-    async with open_mesh() as mesh:
-        await page_and_reviews(mesh)
-        monkeypatch.setattr(mesh.control.components.audit, "append", full)
-        await remove_by_force(mesh)
-        await mesh.sleep(30)
-        assert trusted(mesh) == {1}
+    await page_and_reviews(mesh)
+    monkeypatch.setattr(mesh.control.components.audit, "append", full)
+    await remove_by_force(mesh)
+    await mesh.sleep(30)
+    assert root_counts(mesh) == {1}
 
 
 async def test_by_itself(autojump_clock: trio.testing.MockClock) -> None:
@@ -115,7 +115,7 @@ async def test_by_itself(autojump_clock: trio.testing.MockClock) -> None:
         await go_on(mesh, 90, every=10)
         assert mesh.control.components.authority.pin != before
         await go_on(mesh, 1.2 * TEN_MINUTES, every=60)
-        assert trusted(mesh) == {1}
+        assert root_counts(mesh) == {1}
         assert len(list((mesh.control.state / "roots").glob("*.pem"))) == 1
         # The trust bundle on its command line is of before; what it was told since is on its disk.
         mesh.control.access = lambda *_: given  # type: ignore[method-assign]
@@ -140,4 +140,4 @@ async def test_one_that_was_made_by_the_first_release(tmp_path: Path, autojump_c
         await mesh.sleep(40)
         root_rotation(mesh).activate()
         await go_on(mesh, 60)
-        assert trusted(mesh) == {2}
+        assert root_counts(mesh) == {2}

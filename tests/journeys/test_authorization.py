@@ -2,27 +2,24 @@
 
 from __future__ import annotations
 
+import json
 import re
 from pathlib import Path
 
 import pytest
+import yaml
 
 from meshd.testing import Mesh
+from tests.support.builders.resources import app_policy
 from tests.support.system.pages import after_playground, example, needs_curl, play, read_strictly, saved_files, steps
 
 pytestmark = pytest.mark.slow
 
 RECIPES = "security/authorization-recipes.md"
-POLICY = """
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: hello}
-spec:
-  selector: {matchLabels: {app: hello}}
-  action: %s
-  rules:
-  - %s
-"""
+
+
+def policy(action: str, *rules: object) -> str:
+    return app_policy("AuthorizationPolicy", "hello", f"action: {action}", f"rules: {json.dumps(rules)}")
 
 
 @needs_curl
@@ -34,12 +31,12 @@ spec:
         (RECIPES, ["mesh/hello.yaml", "mesh/hello.yaml"]),
     ],
 )
-def test_the_page_works(page: str, files: list[str], place: dict[str, str], tmp_path: Path) -> None:
+def test_the_page_works(page: str, files: list[str], environ: dict[str, str], tmp_path: Path) -> None:
     # The exit code is 3, as the page says.
     text = read_strictly(page).replace("--from default/backup", "--from default/backup && exit 1 || test $? = 3")
     played = steps(after_playground(text), ("8081", "15006", "15101"))
     assert saved_files(played) == files
-    play(played, place, tmp_path)
+    play(played, environ, tmp_path)
 
 
 @pytest.mark.parametrize(
@@ -60,7 +57,7 @@ async def test_a_rule_of_a_table(mesh: Mesh, row: str, action: str, allowed: str
     (rule,) = re.findall(rf"^\| {row}.* \| `(.+)` \|$", read_strictly(RECIPES), re.MULTILINE)
     for name in ("hello", "client", "backup"):
         mesh.service(name)
-    await mesh.apply(POLICY % (action, rule))
+    await mesh.apply(policy(action, yaml.safe_load(rule)))
     for request, status in ((allowed, 200), (denied, 403)):
         if request is not None:
             caller, method, path, *names = request.split()
@@ -69,9 +66,9 @@ async def test_a_rule_of_a_table(mesh: Mesh, row: str, action: str, allowed: str
 
 
 async def test_the_dash_before_to_opens_the_path_for_everyone(mesh: Mesh) -> None:
-    rules = example("security/authorization.md", "\n- to:").removeprefix("rules:\n- ").replace("\n", "\n  ")
+    rules = yaml.safe_load(example("security/authorization.md", "\n- to:"))["rules"]
     for name in ("hello", "backup"):
         mesh.service(name)
-    await mesh.apply(POLICY % ("ALLOW", rules))
+    await mesh.apply(policy("ALLOW", *rules))
     assert (await mesh.call("backup", "GET http://hello/orders")).status == 200
     assert (await mesh.call("backup", "GET http://hello/")).status == 403

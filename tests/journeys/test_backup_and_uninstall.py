@@ -21,8 +21,8 @@ pytestmark = [pytest.mark.slow, needs_curl]
 
 
 @pytest.fixture
-def machine(place: dict[str, str], tmp_path: Path) -> Iterator[UnitMachine]:
-    with unit_machine(place, tmp_path) as machine:
+def machine(environ: dict[str, str], tmp_path: Path) -> Iterator[UnitMachine]:
+    with unit_machine(environ, tmp_path) as machine:
         yield machine
 
 

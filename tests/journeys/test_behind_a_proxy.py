@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import re
 import socket
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -20,30 +23,27 @@ PAGE = "gateway/behind-a-proxy.md"
 LOCATION = re.compile(r"^ *location /\S* \{\n(?: +proxy_.*\n)+ *\}\n", re.MULTILINE)
 
 
+def forwarded_head(start: Callable[[str], AbstractContextManager[int]], config: str, request: bytes) -> set[bytes]:
+    """The lines that a proxy sends to the mesh. The client forges its address, and the proxy must replace it."""
+    with socket.create_server(("127.0.0.1", 0)) as mesh:
+        mesh.settimeout(PATIENCE)
+        config = re.sub(r"(?<=127\.0\.0\.1:)\d+", str(mesh.getsockname()[1]), config)
+        with start(config) as port, socket.create_connection(("127.0.0.1", port)) as browser:
+            browser.sendall(request + b"\r\nhost: shop.example.com\r\nx-forwarded-for: 9.9.9.9\r\n\r\n")
+            connection, _ = mesh.accept()
+            with connection, connection.makefile("rb") as received:
+                head = set(iter(lambda: received.readline().strip().lower(), b""))
+    assert head >= {b"host: shop.example.com", b"x-forwarded-proto: http"}, config
+    assert {line for line in head if line.startswith(b"x-forwarded-for")} == {b"x-forwarded-for: 127.0.0.1"}, config
+    return head
+
+
 def test_nginx_forwards_websockets_the_domain_and_the_client(tmp_path: Path) -> None:
     found = LOCATION.findall(read_page(PAGE))
     assert found
+    request = b"GET /shop/ HTTP/1.1\r\nconnection: Upgrade\r\nupgrade: websocket"
     for location in found:
-        with socket.create_server(("127.0.0.1", 0)) as mesh:
-            mesh.settimeout(PATIENCE)
-            server = re.sub(r"(?<=127\.0\.0\.1:)\d+", str(mesh.getsockname()[1]), location)
-            with nginx(tmp_path, server) as port, socket.create_connection(("127.0.0.1", port)) as browser:
-                browser.sendall(
-                    b"GET /shop/ HTTP/1.1\r\nhost: shop.example.com\r\nx-forwarded-for: 9.9.9.9\r\n"
-                    b"connection: Upgrade\r\nupgrade: websocket\r\n\r\n"
-                )
-                connection, _ = mesh.accept()
-                with connection, connection.makefile("rb") as request:
-                    head = set(iter(lambda: request.readline().strip().lower(), b""))
-        assert head >= {
-            b"get /shop/ http/1.1",
-            b"host: shop.example.com",
-            b"connection: upgrade",
-            b"upgrade: websocket",
-            b"x-forwarded-proto: http",
-        }, location
-        addresses = {line for line in head if line.startswith(b"x-forwarded-for")}
-        assert addresses == {b"x-forwarded-for: 127.0.0.1"}, location
+        assert forwarded_head(partial(nginx, tmp_path), location, request) >= set(request.lower().splitlines())
 
 
 BACKEND = re.compile(r"^ *backend (\w+)\n(?: +(?:mode|timeout|http-request|option|server) .*\n)+", re.MULTILINE)
@@ -53,19 +53,7 @@ def test_haproxy_replaces_the_address_that_a_client_sends(tmp_path: Path) -> Non
     found = [*BACKEND.finditer(read_page(PAGE))]
     assert found
     for backend in found:
-        with socket.create_server(("127.0.0.1", 0)) as mesh:
-            mesh.settimeout(PATIENCE)
-            text = re.sub(r"(?<=127\.0\.0\.1:)\d+", str(mesh.getsockname()[1]), backend[0])
-            with (
-                haproxy(tmp_path, f"default_backend {backend[1]}\n{text}") as port,
-                socket.create_connection(("127.0.0.1", port)) as browser,
-            ):
-                browser.sendall(b"GET / HTTP/1.1\r\nhost: shop.example.com\r\nx-forwarded-for: 9.9.9.9\r\n\r\n")
-                connection, _ = mesh.accept()
-                with connection, connection.makefile("rb") as request:
-                    head = set(iter(lambda: request.readline().strip().lower(), b""))
-        assert head >= {b"host: shop.example.com", b"x-forwarded-proto: http"}, text
-        assert {line for line in head if line.startswith(b"x-forwarded-for")} == {b"x-forwarded-for: 127.0.0.1"}, text
+        forwarded_head(partial(haproxy, tmp_path), f"default_backend {backend[1]}\n{backend[0]}", b"GET / HTTP/1.1")
 
 
 @pytest.mark.parametrize(
@@ -79,7 +67,7 @@ def test_haproxy_replaces_the_address_that_a_client_sends(tmp_path: Path) -> Non
 def test_the_mesh_gets_the_domain_and_the_client_from_nginx(
     proxy: str,
     header: str,
-    place: dict[str, str],
+    environ: dict[str, str],
     tmp_path: Path,
 ) -> None:
     [location] = LOCATION.findall(read_page(PAGE))
@@ -97,4 +85,4 @@ def test_the_mesh_gets_the_domain_and_the_client_from_nginx(
             + f"```sh background\nmeshd {proxy.format(port=port)} --config mesh\n```\n\n"
             + command(request, "seen: shop.example.com 127.0.0.5")
         )
-        play_in_example_mesh(text, place, tmp_path)
+        play_in_example_mesh(text, environ, tmp_path)

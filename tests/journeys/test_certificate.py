@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import textwrap
 from pathlib import Path
 
 import pytest
@@ -11,6 +10,7 @@ import trio
 import trio.testing
 from attrs import evolve as attrs_evolve
 
+from meshd.certs import files
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.tls.contexts import TlsSettings, mesh_context
 from meshd.certs.x509.ca_keys import make_root
@@ -25,9 +25,11 @@ from tests.journeys.bookinfo import (
     call_reviews,
     cut_between_sidecars,
     page_and_reviews,
+    root_counts,
     seen_certificate,
 )
 from tests.support.builders.pki import load_ca, make_ca, make_crl
+from tests.support.builders.resources import app_policy, mesh_config
 from tests.support.mesh.control_client import audit_lines
 
 pytestmark = pytest.mark.slow
@@ -38,12 +40,7 @@ DAY = 24 * 60 * MINUTE
 
 def serials(mesh: Mesh) -> dict[str, str]:
     """The serial number of the certificate that each workload shows now."""
-    found = {}
-    for workload in mesh.workloads:
-        identity = workload.proxy.identity
-        assert identity is not None
-        found[workload.name] = identity.serial
-    return found
+    return {each.name: each.proxy.identity.serial for each in mesh.workloads}
 
 
 # The first one.
@@ -206,18 +203,15 @@ async def test_a_new_root_is_trusted_before_it_signs(tmp_path: Path, autojump_cl
         control = tmp_path / "control"
         second = make_root("cluster.local", mesh.wall_clock())
         # First: trusted.
-        private(control / "roots" / "second.pem", second.certificate_pem)
+        files.write(control / "roots" / "second.pem", second.certificate_pem.encode())
         mesh.control.program.reload()
         await mesh.sleep(40)
-        for workload in mesh.workloads:
-            identity = workload.proxy.identity
-            assert identity is not None
-            assert identity.bundle_pem.count("BEGIN CERTIFICATE") == 2
+        assert root_counts(mesh) == {2}
         await call_reviews(mesh)
         # Then: it signs. The control plane shows a certificate of the new root, to agents that trust it already.
         await mesh.control.kill()
-        private(control / "ca" / "root.pem", second.certificate_pem)
-        private(control / "ca" / "key.pem", second.key_pem)
+        files.write(control / "ca" / "root.pem", second.certificate_pem.encode())
+        files.write(control / "ca" / "key.pem", second.key_pem.encode())
         await mesh.control.restart()
         await mesh.settled()
         newcomer = await mesh.service("newcomer")
@@ -235,10 +229,7 @@ async def test_a_new_root_is_trusted_before_it_signs(tmp_path: Path, autojump_cl
             path.unlink()
         mesh.control.program.reload()
         await mesh.sleep(40)
-        for workload in mesh.workloads:
-            identity = workload.proxy.identity
-            assert identity is not None
-            assert identity.bundle_pem.count("BEGIN CERTIFICATE") == 1
+        assert root_counts(mesh) == {1}
         cut_between_sidecars(mesh)
         await mesh.sleep(10)
         await call_reviews(mesh)
@@ -266,11 +257,6 @@ async def test_who_was_revoked_is_refused_on_both_sides(tmp_path: Path, autojump
         (tmp_path / "control" / "ca" / "ca-crl.pem").write_text(make_crl(ca, now=mesh.wall_clock()))
         await mesh.sleep(10)
         await call_reviews(mesh)
-
-
-def private(path: Path, text: str) -> None:
-    path.write_text(text)
-    path.chmod(0o600)
 
 
 def old_roots(directory: Path, kept: str) -> list[Path]:
@@ -345,19 +331,9 @@ async def test_workloads_of_another_trust_domain_come_in_by_its_roots(mesh: Mesh
         return theirs.issue(spiffe_id, not_before=mesh.wall_clock() - 60, bundle_pem=home)
 
     assert await ask_as(mesh, of(SHOP)) == "refused"
-    roots = textwrap.indent(theirs.pem, "        ")
-    settings = f"""
-apiVersion: v1
-kind: ConfigMap
-metadata: {{name: istio, namespace: istio-system}}
-data:
-  mesh: |
-    caCertificates:
-    - trustDomains: [other.example]
-      pem: |
-{roots}
-"""
-    await mesh.apply(settings, only_for("other.example/ns/web/sa/shop"))
+    settings = mesh_config(json.dumps({"caCertificates": [{"trustDomains": ["other.example"], "pem": theirs.pem}]}))
+    rules = "rules: [{from: [{source: {principals: [other.example/ns/web/sa/shop]}}]}]"
+    await mesh.apply(settings, app_policy("AuthorizationPolicy", "reviews", rules))
     await mesh.sleep(1)
     assert await ask_as(mesh, of(SHOP)) == "HTTP/1.1 200 OK"
     assert await ask_as(mesh, of("spiffe://other.example/ns/web/sa/else")) == "HTTP/1.1 403 Forbidden"
@@ -366,15 +342,3 @@ data:
     page = mesh.workload("productpage").proxy.identity
     assert page is not None
     assert "# spiffe://other.example" in page.foreign_pem
-
-
-def only_for(principal: str) -> str:
-    """A policy of reviews."""
-    return f"""
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {{name: reviews, namespace: default}}
-spec:
-  selector: {{matchLabels: {{app: reviews}}}}
-  rules: [{{from: [{{source: {{principals: [{principal}]}}}}]}}]
-"""

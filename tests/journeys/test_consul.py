@@ -18,7 +18,7 @@ pytestmark = pytest.mark.slow
 
 
 @needs_consul
-def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:
+def test_the_page_works(environ: dict[str, str], tmp_path: Path) -> None:
     text = read_page("install/consul.md")
     told = steps(text.partition("\n## Example")[2].partition("\n## How Consul")[0], ("8081", "15101"))
     # The page's agent has Consul's own ports, which may be taken here, and would ask its makers for news.
@@ -28,8 +28,8 @@ def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:
     wrapper = tmp_path / "bin" / "consul"
     wrapper.write_text(f'#!/bin/sh\nexec {PROGRAM} "$@" -config-file {ours}\n')
     wrapper.chmod(0o755)
-    place |= {"CONSUL_HTTP_ADDR": f"127.0.0.1:{ports['http']}", "CHECKPOINT_DISABLE": "1"}
-    play(told, place, tmp_path)
+    environ |= {"CONSUL_HTTP_ADDR": f"127.0.0.1:{ports['http']}", "CHECKPOINT_DISABLE": "1"}
+    play(told, environ, tmp_path)
 
 
 @needs_consul

@@ -6,34 +6,21 @@ import pytest
 
 from meshd.testing import Mesh
 from meshd.testing.processes import OUTBOUND
+from tests.support.builders.resources import app_policy, gateway, resource, route_to
 from tests.support.builders.tokens import Signer
 
 pytestmark = pytest.mark.slow
 
 
-TRANSLATED = """
-apiVersion: v1
-kind: Service
-metadata: {name: door, namespace: istio-system}
-spec: {selector: {istio: ingressgateway}, ports: [{port: 80, targetPort: 8080, name: http}, {port: 81, targetPort: 8080, name: more}]}
----
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: door}
-spec:
-  selector: {istio: ingressgateway}
-  servers:
-  - {port: {number: 80, name: http, protocol: HTTP}, hosts: [shop.example.com]}
-  - {port: {number: 81, name: more, protocol: HTTP}, hosts: [more.example.com], tls: {httpsRedirect: true}}
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: door}
-spec:
-  hosts: [shop.example.com]
-  gateways: [door]
-  http: [{route: [{destination: {host: reviews, port: {number: 9080}}}]}]
-"""
+PORTS = "{port: 80, targetPort: 8080, name: http}, {port: 81, targetPort: 8080, name: more}"
+TRANSLATED = (
+    resource("Service", "door", f"{{selector: {{istio: ingressgateway}}, ports: [{PORTS}]}}", namespace="istio-system")
+    + gateway(
+        "{port: {number: 80, name: http, protocol: HTTP}, hosts: [shop.example.com]},"
+        " {port: {number: 81, name: more, protocol: HTTP}, hosts: [more.example.com], tls: {httpsRedirect: true}}"
+    )
+    + route_to("door", "shop.example.com", "reviews", gateway="gw", port=9080)
+)
 
 
 async def test_a_gateway_listens_where_its_service_sends(mesh: Mesh) -> None:
@@ -55,19 +42,10 @@ metadata: {name: reviews}
 spec:
   workloadSelector: {labels: {app: reviews}}
   ingress: [{port: {number: 7000, protocol: HTTP, name: http}, defaultEndpoint: "127.0.0.1:9080"}]
----
-apiVersion: security.istio.io/v1
-kind: PeerAuthentication
-metadata: {name: reviews}
-spec: {selector: {matchLabels: {app: reviews}}, mtls: {mode: STRICT}}
----
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: reviews}
-spec:
-  selector: {matchLabels: {app: reviews}}
-  rules: [{from: [{source: {serviceAccounts: [page]}}], to: [{operation: {ports: ["7000"], paths: ["/free/{**}"]}}]}]
 """
+FREE = '{from: [{source: {serviceAccounts: [page]}}], to: [{operation: {ports: ["7000"], paths: ["/free/{**}"]}}]}'
+INGRESS += app_policy("PeerAuthentication", "reviews", "mtls: {mode: STRICT}")
+INGRESS += app_policy("AuthorizationPolicy", "reviews", f"rules: [{FREE}]")
 
 
 async def test_a_sidecar_takes_what_is_listed_for_the_applications_endpoint(mesh: Mesh) -> None:
@@ -81,32 +59,12 @@ async def test_a_sidecar_takes_what_is_listed_for_the_applications_endpoint(mesh
     (await mesh.call("other", "GET http://reviews:9080/free/a")).expect(status=403)
 
 
-TOKENS = """
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: reviews}
-spec:
-  selector: {matchLabels: {app: reviews}}
-  rules:
-  - from: [{source: {requestPrincipals: ["me/*"], namespaces: [default]}}]
-    when: [{key: "request.auth.claims[scope]", values: [read]}]
----
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: asked}
-spec:
-  selector: {matchLabels: {app: reviews}}
-  action: CUSTOM
-  provider: {name: nobody}
-  rules: [{to: [{operation: {paths: [/asked]}}]}]
-"""
-VERIFIED = """
----
-apiVersion: security.istio.io/v1
-kind: RequestAuthentication
-metadata: {name: tokens}
-spec: {selector: {matchLabels: {app: reviews}}, jwtRules: [{issuer: me, jwks: 'KEYS'}]}
-"""
+READERS = """rules: [{
+  from: [{source: {requestPrincipals: ["me/*"], namespaces: [default]}}],
+  when: [{key: "request.auth.claims[scope]", values: [read]}]}]"""
+CUSTOM = "action: CUSTOM, provider: {name: nobody}, rules: [{to: [{operation: {paths: [/asked]}}]}]"
+TOKENS = app_policy("AuthorizationPolicy", "reviews", READERS)
+TOKENS += app_policy("AuthorizationPolicy", "reviews", CUSTOM, name="asked")
 
 
 async def test_who_is_let_in_by_a_token(mesh: Mesh) -> None:
@@ -120,7 +78,9 @@ async def test_who_is_let_in_by_a_token(mesh: Mesh) -> None:
 
     await mesh.apply(TOKENS)
     assert await status(scope="read") == 403, "nobody verifies it"
-    await mesh.apply(VERIFIED.replace("KEYS", signer.jwks))
+    await mesh.apply(
+        app_policy("RequestAuthentication", "reviews", f"jwtRules: [{{issuer: me, jwks: '{signer.jwks}'}}]")
+    )
     assert await status(scope="write read") == 200
     assert await status(scope="write") == 403
     assert await status() == 403

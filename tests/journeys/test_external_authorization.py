@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from meshd.testing import Mesh, Received, authorizer, hang, respond
-from tests.support.builders.resources import HTTP_GATEWAY
+from tests.support.builders.resources import ingress_policy, ingress_routes, mesh_config
 from tests.support.system.pages import (
     GATEWAY_FILE,
     example,
@@ -25,26 +25,21 @@ pytestmark = pytest.mark.slow
 
 PAGE = "security/external-authorization.md"
 
-PROVIDERS = """
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: istio, namespace: istio-system}
-data:
-  mesh: |-
-    extensionProviders:
-    - name: "sample-ext-authz-grpc"
-      envoyExtAuthzGrpc:
-        service: "ext-authz-grpc.default.svc.cluster.local"
-        port: "9000"
-    - name: "sample-ext-authz-http"
-      envoyExtAuthzHttp:
-        service: "ext-authz.default.svc.cluster.local"
-        port: "8000"
-        timeout: 3s
-        includeRequestHeadersInCheck: ["x-ext-authz"]
-        headersToUpstreamOnAllow: ["x-ext-authz-check-result"]
-        headersToDownstreamOnDeny: ["x-ext-authz-check-result"]
-"""
+PROVIDERS = mesh_config("""
+extensionProviders:
+- name: "sample-ext-authz-grpc"
+  envoyExtAuthzGrpc:
+    service: "ext-authz-grpc.default.svc.cluster.local"
+    port: "9000"
+- name: "sample-ext-authz-http"
+  envoyExtAuthzHttp:
+    service: "ext-authz.default.svc.cluster.local"
+    port: "8000"
+    timeout: 3s
+    includeRequestHeadersInCheck: ["x-ext-authz"]
+    headersToUpstreamOnAllow: ["x-ext-authz-check-result"]
+    headersToDownstreamOnDeny: ["x-ext-authz-check-result"]
+""")
 POLICY = """
 apiVersion: security.istio.io/v1
 kind: AuthorizationPolicy
@@ -138,40 +133,21 @@ async def test_an_authorizer_that_is_silent_or_unknown(mesh: Mesh) -> None:
     assert "because its provider cannot be called" in (await mesh.call("curl", "GET http://httpbin/headers")).reason
 
 
-LEADING = (
-    """
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: istio, namespace: istio-system}
-data:
-  mesh: |-
-    extensionProviders:
-    - name: groups
-      envoyExtAuthzHttp:
-        service: ext-authz.default.svc.cluster.local
-        port: 8000
-        includeRequestHeadersInCheck: [x-user]
-        headersToUpstreamOnAllow: [x-group]
-        clearRouteCache: true
----
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: groups, namespace: istio-system}
-spec: {selector: {matchLabels: {istio: ingressgateway}}, action: CUSTOM, provider: {name: groups}, rules: [{}]}
----"""
-    + HTTP_GATEWAY
-    + """---
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: door}
-spec:
-  hosts: ["*"]
-  gateways: [door]
-  http:
-  - match: [{headers: {x-group: {exact: testers}}}]
-    route: [{destination: {host: new}}]
-  - route: [{destination: {host: old}}]
-"""
+LEADING = mesh_config("""
+extensionProviders:
+- name: groups
+  envoyExtAuthzHttp:
+    service: ext-authz.default.svc.cluster.local
+    port: 8000
+    includeRequestHeadersInCheck: [x-user]
+    headersToUpstreamOnAllow: [x-group]
+    clearRouteCache: true
+""")
+LEADING += ingress_policy("AuthorizationPolicy", "groups", "action: CUSTOM, provider: {name: groups}, rules: [{}]")
+LEADING += ingress_routes(
+    "*",
+    "{match: [{headers: {x-group: {exact: testers}}}], route: [{destination: {host: new}}]}",
+    "{route: [{destination: {host: old}}]}",
 )
 
 
@@ -197,7 +173,7 @@ def test_the_page_is_what_is_explained() -> None:
 
 
 @needs_curl
-def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:
+def test_the_page_works(environ: dict[str, str], tmp_path: Path) -> None:
     told = steps(with_gateway(read_strictly(PAGE)), ("8097", "8098", "8099"))
     assert saved_files(told) == ["gateway.yaml", "authorizer.py", "authorizer.yaml"]
-    assert "ext_authz_denied" in play(told, place, tmp_path)
+    assert "ext_authz_denied" in play(told, environ, tmp_path)

@@ -11,9 +11,10 @@ from pathlib import Path
 import pytest
 
 from tests.journeys.example_mesh import GATEWAY, LOCATION, STATUS, command, play_in_example_mesh, reloaded, rules, save
+from tests.support.builders.resources import static_service
 from tests.support.system.pages import example, needs_curl, read_page
 from tests.support.system.paths import EXAMPLES
-from tests.support.system.programs import finished, running_forked, until
+from tests.support.system.programs import finished, running_control, running_forked, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_curl]
 needs_openssl = pytest.mark.skipif(shutil.which("openssl") is None, reason="needs openssl")
@@ -24,17 +25,7 @@ TEST_CERTIFICATES = ("/etc/meshd/certs/", "certs/")
 def service(name: str, port: int, protocol: str, target: int) -> str:
     """Save a service whose server runs on this machine."""
     host = name if "." in name else f"{name}.default.svc.cluster.local"
-    entry = f"""\
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {{name: {name}}}
-spec:
-  hosts: [{host}]
-  resolution: STATIC
-  ports: [{{number: {port}, name: port, protocol: {protocol}, targetPort: {target}}}]
-  endpoints: [{{address: 127.0.0.1}}]
-"""
-    return save(f"mesh/{name}.yaml", entry)
+    return save(f"mesh/{name}.yaml", static_service(host, number=port, protocol=protocol, target=target))
 
 
 def https(host: str = "shop", path: str = "/", options: str = "") -> str:
@@ -42,7 +33,7 @@ def https(host: str = "shop", path: str = "/", options: str = "") -> str:
     return f"curl --silent --cacert certs/ca.crt {options} --resolve {name}:127.0.0.1 https://{name}{path}"
 
 
-def test_publish(place: dict[str, str], tmp_path: Path) -> None:
+def test_publish(environ: dict[str, str], tmp_path: Path) -> None:
     name = "gateway/publish.md"
     text = (
         command("rm mesh/gateway.yaml")
@@ -59,12 +50,11 @@ def test_publish(place: dict[str, str], tmp_path: Path) -> None:
         + save("mesh/database.yaml", example(name, "name: database"))
         + command("curl --silent http://127.0.0.1:8432/tcp", "v2 /tcp")
     )
-    play_in_example_mesh(text, place, tmp_path)
+    play_in_example_mesh(text, environ, tmp_path)
 
 
 @needs_openssl
 def test_publish_and_then_https_for_a_service_with_a_sidecar(tmp_path: Path) -> None:
-    (tmp_path / "mesh").mkdir()
     subprocess.run(["sh", EXAMPLES / "traffic/certificates.sh"], cwd=tmp_path, capture_output=True, check=True)
     files = re.findall(r"^tls: .*serverCertificate.*$", read_page("gateway/https.md"), re.MULTILINE)[0]
     https_gateway = example("gateway/https.md", "kind: Gateway").replace("tls: {mode: SIMPLE}", files)
@@ -73,22 +63,23 @@ def test_publish_and_then_https_for_a_service_with_a_sidecar(tmp_path: Path) -> 
         ("https", https_gateway.replace(*TEST_CERTIFICATES)),
     )
     free = "127.0.0.1:0"
-    with running_forked(tmp_path, "control", "--store", "mesh", "--listen", free, "--console", free) as control:
-        control.wait_for("INFO serving")
-        with running_forked(tmp_path, "sidecar", "--service", "shop", "--upstream", ":8080", "--inbound", free):
-            until(lambda: "SYNCED" in finished(tmp_path, "status")[1])
-            for scheme, text in steps:
-                (tmp_path / "step.yaml").write_text(text)
-                code, output = finished(tmp_path, "apply", "-f", "step.yaml", "--wait")
-                assert code == 0, output
-                url = f"{scheme}://shop.example.com/"
-                assert (
-                    "outbound|80||shop"
-                    in finished(tmp_path, "explain", "--through", "ingressgateway", "-o", "json", "GET", url)[1]
-                )
+    with (
+        running_control(tmp_path),
+        running_forked(tmp_path, "sidecar", "--service", "shop", "--upstream", ":8080", "--inbound", free),
+    ):
+        until(lambda: "SYNCED" in finished(tmp_path, "status")[1])
+        for scheme, text in steps:
+            (tmp_path / "step.yaml").write_text(text)
+            code, output = finished(tmp_path, "apply", "-f", "step.yaml", "--wait")
+            assert code == 0, output
+            url = f"{scheme}://shop.example.com/"
+            assert (
+                "outbound|80||shop"
+                in finished(tmp_path, "explain", "--through", "ingressgateway", "-o", "json", "GET", url)[1]
+            )
 
 
-def test_protect(place: dict[str, str], tmp_path: Path) -> None:
+def test_protect(environ: dict[str, str], tmp_path: Path) -> None:
     name = "gateway/protect.md"
     (tmp_path / "adapters").mkdir()
     _, uploads = re.findall(r"```python\n(.*?)```", read_page(name), re.DOTALL)
@@ -106,11 +97,11 @@ def test_protect(place: dict[str, str], tmp_path: Path) -> None:
         + rules(example(name, "user-agent"))
         + command(f"{GATEWAY} {STATUS} --user-agent GPTBot/1 http://127.0.0.1:8080/", "403")
     )
-    play_in_example_mesh(text, place, tmp_path, "--adapters adapters")
+    play_in_example_mesh(text, environ, tmp_path, "--adapters adapters")
 
 
 @needs_openssl
-def test_https(place: dict[str, str], tmp_path: Path) -> None:
+def test_https(environ: dict[str, str], tmp_path: Path) -> None:
     name = "gateway/https.md"
     gateway = example(name, "kind: Gateway")
     files = re.search(r"^tls: .*serverCertificate.*$", read_page(name), re.MULTILINE)
@@ -147,11 +138,11 @@ def test_https(place: dict[str, str], tmp_path: Path) -> None:
         + command(f"{GATEWAY} {LOCATION} http://127.0.0.1:8080/cart", "301 https://shop.example.com/cart")
         + command(https(), "v1 /")
     )
-    play_in_example_mesh(text, place, tmp_path)
+    play_in_example_mesh(text, environ, tmp_path)
 
 
 @needs_openssl
-def test_client_certificates_and_passthrough(place: dict[str, str], tmp_path: Path) -> None:
+def test_client_certificates_and_passthrough(environ: dict[str, str], tmp_path: Path) -> None:
     name = "gateway/client-certificates-and-passthrough.md"
     mutual = example(name, "mode: MUTUAL").replace(*TEST_CERTIFICATES)
     client = "--cert certs/client.crt --key certs/client.key"
@@ -172,4 +163,4 @@ def test_client_certificates_and_passthrough(place: dict[str, str], tmp_path: Pa
         + save("mesh/passthrough.yaml", example(name, "mode: PASSTHROUGH"))
         + command(https("blog", "/index.html"), "blog")
     )
-    assert "reason=tls_handshake" in play_in_example_mesh(text, place, tmp_path)
+    assert "reason=tls_handshake" in play_in_example_mesh(text, environ, tmp_path)

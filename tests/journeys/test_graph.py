@@ -13,18 +13,15 @@ from meshd.protocol.messages.operator import GraphEdge, GraphResponse
 from meshd.protocol.messages.proxy import read
 from meshd.testing import Mesh, respond
 from tests.journeys.bookinfo import open_bookinfo
+from tests.support.builders.resources import virtual_service
 
 pytestmark = pytest.mark.slow
 
 
-SLOW = """
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: ratings}
-spec:
-  hosts: [ratings]
-  http: [{fault: {delay: {fixedDelay: 2s, percentage: {value: 100}}}, route: [{destination: {host: ratings}}]}]
-"""
+SLOW = virtual_service(
+    "  - {fault: {delay: {fixedDelay: 2s, percentage: {value: 100}}}, route: [{destination: {host: ratings}}]}",
+    "ratings",
+)
 WAY = ("unknown", "istio-ingressgateway", "productpage-v1", "reviews-v2", "ratings-v1")
 
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from meshd.testing import Mesh
-from tests.support.builders.resources import HTTP_GATEWAY
+from tests.journeys.bookinfo import add_reviews
+from tests.support.builders.resources import app_policy, ingress_policy, ingress_routes, mesh_config
 from tests.support.system.pages import example
 
 pytestmark = pytest.mark.slow
@@ -26,21 +27,13 @@ spec:
   - match: [{headers: {user: {exact: ann}}, method: {exact: GET}}]
     headers: {response: {add: {x-hello: "%REQ(user)%"}}}
 """
-NO_ADMIN = """
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: no-admin}
-spec:
-  selector: {matchLabels: {app: reviews}}
-  action: DENY
-  rules: [{to: [{operation: {paths: ["/admin*"]}}]}]
-"""
+NO_ADMIN = app_policy(
+    "AuthorizationPolicy", "reviews", "action: DENY, rules: [{to: [{operation: {paths: [/admin*]}}]}]"
+)
 
 
 async def test_what_the_application_gets_is_what_policies_judge(mesh: Mesh) -> None:
-    reviews = mesh.service("reviews")
-    mesh.service("productpage")
-    await mesh.apply(OLD_PATHS, NO_ADMIN)
+    reviews = add_reviews(mesh, OLD_PATHS, NO_ADMIN)
     found = await mesh.call("productpage", "GET http://reviews/v1/0?a=1", headers={"x-debug": "1", "user": "ann"})
     found.expect(status=200, headers={"x-frame-options": "DENY", "x-hello": "ann"})
     got = reviews.requests[-1]
@@ -54,21 +47,10 @@ async def test_what_the_application_gets_is_what_policies_judge(mesh: Mesh) -> N
     assert len(reviews.requests) == 1
 
 
-DOOR = (
-    HTTP_GATEWAY
-    + """---
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: door}
-spec:
-  hosts: ["shop.example.com"]
-  gateways: [door]
-  http:
-  - match: [{headers: {x-group: {exact: admin}}}]
-    route: [{destination: {host: admin, port: {number: 9080}}}]
-  - match: [{uri: {prefix: /reviews}}]
-    route: [{destination: {host: reviews, port: {number: 9080}}}]
-"""
+DOOR = ingress_routes(
+    "shop.example.com",
+    "{match: [{headers: {x-group: {exact: admin}}}], route: [{destination: {host: admin, port: {number: 9080}}}]}",
+    "{match: [{uri: {prefix: /reviews}}], route: [{destination: {host: reviews, port: {number: 9080}}}]}",
 )
 AT_THE_DOOR = """
 apiVersion: meshd.dev/v1
@@ -107,24 +89,9 @@ async def test_a_gateway_chooses_routes_by_what_its_policies_have_made(mesh: Mes
     away.expect(status=308, headers={"location": "https://id.example.com/u/ann?x=1"})
 
 
-ASKED = """
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: istio, namespace: istio-system}
-data:
-  mesh: |-
-    extensionProviders:
-    - {name: judge, envoyExtAuthzHttp: {service: judge.default.svc.cluster.local, port: 8000}}
----
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: ask, namespace: istio-system}
-spec:
-  selector: {matchLabels: {istio: ingressgateway}}
-  action: CUSTOM
-  provider: {name: judge}
-  rules: [{to: [{operation: {paths: ["/reviews*"]}}]}]
-"""
+JUDGE = "{name: judge, envoyExtAuthzHttp: {service: judge.default.svc.cluster.local, port: 8000}}"
+CUSTOM = 'action: CUSTOM, provider: {name: judge}, rules: [{to: [{operation: {paths: ["/reviews*"]}}]}]'
+ASKED = mesh_config(f"extensionProviders: [{JUDGE}]") + ingress_policy("AuthorizationPolicy", "ask", CUSTOM)
 
 
 async def test_an_authorizer_is_asked_about_requests_that_only_a_policy_gives_a_route(mesh: Mesh) -> None:

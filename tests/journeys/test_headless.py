@@ -5,24 +5,15 @@ from __future__ import annotations
 import pytest
 
 from meshd.testing import Mesh
-from tests.support.builders.resources import resource
+from tests.support.builders.resources import resource, virtual_service
 
 pytestmark = pytest.mark.slow
 
 
-DB = """
-apiVersion: v1
-kind: Service
-metadata: {name: db}
-spec: {clusterIP: None, selector: {app: db}, ports: [{port: 80, name: http, targetPort: 9080}]}
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: db}
-spec:
-  hosts: [db]
-  http: [{route: [{destination: {host: db}}], headers: {response: {set: {x-rule: db}}}}]
-"""
+DB = resource(
+    "Service", "db", "{clusterIP: None, selector: {app: db}, ports: [{port: 80, name: http, targetPort: 9080}]}"
+)
+DB += virtual_service("  - {route: [{destination: {host: db}}], headers: {response: {set: {x-rule: db}}}}", "db")
 
 
 async def test_each_workload_is_called_by_its_own_name(mesh: Mesh) -> None:

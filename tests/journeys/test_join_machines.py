@@ -10,7 +10,6 @@ import json
 import re
 import shlex
 import shutil
-import subprocess
 
 import pytest
 
@@ -20,7 +19,7 @@ from tests.support.system.machines import MACHINE_STEP, NetworkMachine
 from tests.support.system.namespaces import reason_against
 from tests.support.system.pages import read_page
 from tests.support.system.paths import ROOT
-from tests.support.system.programs import run_command, until
+from tests.support.system.programs import until
 
 CALL = "curl --silent --max-time 10 --proxy http://127.0.0.1:15001 http://reviews/"
 GREETING = "Greetings, spiffe://cluster.local/ns/default/sa/shop!"
@@ -84,19 +83,12 @@ def with_token(first: NetworkMachine, commands: str) -> str:
 
 
 def registered(first: NetworkMachine) -> set[str]:
-    said = subprocess.run(
-        first.namespace.command("meshd", "proxy-status", "-o", "json"),
-        env=first.environment,
-        capture_output=True,
-        check=True,
-    )
-    return {row["name"].partition(".")[0] for row in json.loads(said.stdout) if not row.get("silent_since")}
+    rows = json.loads(first.output("meshd proxy-status -o json"))
+    return {row["name"].partition(".")[0] for row in rows if not row.get("silent_since")}
 
 
 def answers(machine: NetworkMachine, many: int) -> list[str]:
-    command = machine.namespace.command("sh", "-c", f"for i in $(seq {many}); do {CALL}; done")
-    said = run_command(command, env=machine.environment)
-    return said.stdout.splitlines()
+    return machine.output(f"for i in $(seq {many}); do {CALL}; done").splitlines()
 
 
 def test_the_page_works(machines: tuple[NetworkMachine, NetworkMachine]) -> None:

@@ -16,24 +16,23 @@ from meshd.certs.x509.crypto import LocalKeyMaker
 from meshd.config.extensions.workload_identity import ProcessSelectors, WorkloadIdentity
 from meshd.config.model.resource import NamedResource
 from meshd.net.grpc.calls import call_unary
-from meshd.net.memory import MemoryNetwork, StaticResolver
+from meshd.net.memory import StaticResolver
 from meshd.net.timers import Timers
 from meshd.proxy.agent.node import NodeAgent
 from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
 from tests.support.builders.pki import REVIEWS
 from tests.support.fakes.workload_api import FakeCaller, call, connect_caller
-from tests.support.mesh.control import CONTROL, FakeNodeAgent, RunningControl, WallClock, make_agent, snapshot
+from tests.support.mesh.control import CONTROL, FakeNodeAgent, make_agent, snapshot
+from tests.support.mesh.control_client import start_control
 
 pytestmark = pytest.mark.slow
 
 
 async def test_a_workload_identity_becomes_a_sidecars(
-    tmp_path: Path, nursery: trio.Nursery, autojump_clock: MockClock
+    tmp_path: Path, nursery: trio.Nursery, timers: Timers, autojump_clock: MockClock
 ) -> None:
-    network, clock, timers = MemoryNetwork(), WallClock(), Timers()
-    nursery.start_soon(timers.run)
-    control = RunningControl(network, tmp_path, clock, lifetimes=Lifetimes(default=60))
-    await control.start(nursery)
+    control = await start_control(tmp_path, nursery, lifetimes=Lifetimes(default=60))
+    network, clock = control.network, control.clock
     control.publish(reviews=snapshot("one"))
     spec = WorkloadIdentity("reviews", ("web-*",), ProcessSelectors(uids=(1000,)))
     control.publish_identities(NamedResource("WorkloadIdentity", "default", "reviews", spec))

@@ -5,24 +5,14 @@ from __future__ import annotations
 import pytest
 
 from meshd.testing import Mesh
+from tests.support.builders.resources import resource
 
 pytestmark = pytest.mark.slow
 
 
-SHOP = """
-apiVersion: v1
-kind: Service
-metadata: {name: shop}
-spec: {selector: {sells: things}, ports: [{name: http, port: 80, targetPort: 9080}]}
----
-apiVersion: networking.istio.io/v1
-kind: DestinationRule
-metadata: {name: shop}
-spec:
-  host: shop
-  trafficPolicy:
-    outlierDetection: {consecutive5xxErrors: 1, baseEjectionTime: 60s, maxEjectionPercent: 100}
-"""
+DETECTION = "outlierDetection: {consecutive5xxErrors: 1, baseEjectionTime: 60s, maxEjectionPercent: 100}"
+SHOP = resource("Service", "shop", "{selector: {sells: things}, ports: [{name: http, port: 80, targetPort: 9080}]}")
+SHOP += resource("DestinationRule", "shop", f"{{host: shop, trafficPolicy: {{{DETECTION}}}}}")
 
 
 def at(zone: str, **more: str) -> dict[str, str]:

@@ -18,7 +18,7 @@ from tests.support.system.machines import NetworkMachine
 from tests.support.system.namespaces import container, make, reason_against, unmake
 from tests.support.system.pages import STEP, read_page, start, stop
 from tests.support.system.paths import ROOT
-from tests.support.system.programs import run_command, until
+from tests.support.system.programs import until
 
 NOMAD = os.environ.get("MESHD_NOMAD") or shutil.which("nomad") or ""
 REASON = reason_against(rules=False) or ("" if NOMAD else "needs nomad")
@@ -85,11 +85,6 @@ def mesh(machine: NetworkMachine) -> Iterator[NetworkMachine]:
         yield machine
 
 
-def output(machine: NetworkMachine, command: str) -> str:
-    words = machine.namespace.command("sh", "-c", command)
-    return run_command(words, env=machine.environment, cwd=machine.home).stdout
-
-
 def call(host: str) -> str:
     return f"curl --silent --max-time 100 --proxy http://127.0.0.1:15101 http://{host}/ || echo failed"
 
@@ -114,14 +109,14 @@ def deploy(machine: NetworkMachine, job: str, name: str, script: str) -> str:
     (machine.home / "job.hcl").write_text(job)
     application = shlex.quote(json.dumps(["/bin/sh", "-c", script]))
     variables = f"-var registry=nomad -var meshd=$(command -v meshd) -var application={application}"
-    output(machine, f"nomad job run {variables} job.hcl >&2")
+    machine.output(f"nomad job run {variables} job.hcl >&2")
 
     def running() -> int:
-        allocations = json.loads(output(machine, f"nomad job allocs -json {name}"))
+        allocations = json.loads(machine.output(f"nomad job allocs -json {name}"))
         return sum(each["ClientStatus"] in ("running", "pending") for each in allocations)
 
     until(lambda: running() == 2)
-    return output(machine, f"nomad job deployments -json {name}")
+    return machine.output(f"nomad job deployments -json {name}")
 
 
 def statuses(deployments: str) -> list[str]:
@@ -194,7 +189,7 @@ def test_the_registry_with_access_lists_and_namespaces(machine: NetworkMachine) 
         secret = json.loads((machine.home / "root.json").read_text())["SecretID"]
         machine.environment["NOMAD_TOKEN"] = secret
         machine.run(f"nomad namespace apply shop && {policy % 'shop'} && nomad job run -detach web.hcl")
-        token = json.loads(output(machine, "nomad acl token create -policy mesh -json"))["SecretID"]
+        token = json.loads(machine.output("nomad acl token create -policy mesh -json"))["SecretID"]
         (machine.home / "token").write_text(token)
         machine.run("mkdir -p mesh")
         machine.start("exec meshd control --store mesh --registry 'nomad://?token-file=token'")
@@ -203,4 +198,4 @@ def test_the_registry_with_access_lists_and_namespaces(machine: NetworkMachine) 
 
         machine.run(policy % "default")
         machine.run(f"{sources} | grep 'no right to read web.shop'")
-        assert output(machine, call("web.shop.service.nomad")) == "Hello, somebody without a certificate!\n"
+        assert machine.output(call("web.shop.service.nomad")) == "Hello, somebody without a certificate!\n"

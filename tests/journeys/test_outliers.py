@@ -9,25 +9,14 @@ from typing import Any
 import pytest
 
 from meshd.testing import Mesh
+from tests.support.builders.resources import resource, virtual_service
 
 pytestmark = pytest.mark.slow
 
 
-RULES = """
-apiVersion: networking.istio.io/v1
-kind: DestinationRule
-metadata: {name: reviews}
-spec:
-  host: reviews
-  trafficPolicy: {outlierDetection: {consecutiveGatewayErrors: 2, maxEjectionPercent: 40, baseEjectionTime: 20s}}
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: reviews}
-spec:
-  hosts: [reviews]
-  http: [{retries: {attempts: 0}, route: [{destination: {host: reviews}}]}]
-"""
+DETECTION = "outlierDetection: {consecutiveGatewayErrors: 2, maxEjectionPercent: 40, baseEjectionTime: 20s}"
+RULES = resource("DestinationRule", "reviews", f"{{host: reviews, trafficPolicy: {{{DETECTION}}}}}")
+RULES += virtual_service("  - {retries: {attempts: 0}, route: [{destination: {host: reviews}}]}")
 
 
 async def test_a_workload_that_fails_is_left_alone_and_taken_back(mesh: Mesh) -> None:

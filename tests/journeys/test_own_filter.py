@@ -13,26 +13,15 @@ from meshd.policy import chain
 from meshd.policy.exchange import TOO_LARGE, Exchange, FilterContext, Next, Reply, Response
 from meshd.protocol.snapshot.filters import RateLimits
 from meshd.testing import Gateway, Mesh, echo
-from tests.support.builders.resources import HTTP_GATEWAY
+from tests.support.builders.resources import ingress_policy, ingress_routes
 
 pytestmark = pytest.mark.slow
 
 
-DOOR = (
-    HTTP_GATEWAY
-    + """---
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: door}
-spec:
-  hosts: ["*"]
-  gateways: [door]
-  http:
-  - match: [{headers: {x-digest: {exact: "%s"}}}]
-    route: [{destination: {host: ratings, port: {number: 9080}}}]
-  - route: [{destination: {host: reviews, port: {number: 9080}}}]
-    retries: {attempts: 2, retryOn: 5xx}
-"""
+DOOR = ingress_routes(
+    "*",
+    '{match: [{headers: {x-digest: {exact: "%s"}}}], route: [{destination: {host: ratings, port: {number: 9080}}}]}',
+    "{route: [{destination: {host: reviews, port: {number: 9080}}}], retries: {attempts: 2, retryOn: 5xx}}",
 )
 
 MOST = 300_000
@@ -71,12 +60,7 @@ class Stage:
         return self.gateway.call("POST", "http://shop.example.com/", body=body, **more)
 
 
-LIMIT = """
-apiVersion: meshd.dev/v1
-kind: RateLimit
-metadata: {name: stand-in, namespace: istio-system}
-spec: {selector: {matchLabels: {istio: ingressgateway}}, limits: [{requests: %d, per: second}]}
-"""
+LIMIT = ingress_policy("RateLimit", "stand-in", "limits: [{requests: %d, per: second}]")
 """The filter stands in this one's line of the list."""
 
 

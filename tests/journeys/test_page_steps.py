@@ -28,7 +28,7 @@ QUICKSTART_PORTS = ("8081", "8082", "15101")
 
 
 @needs_curl
-def test_the_quickstart_works(place: dict[str, str], tmp_path: Path) -> None:
+def test_the_quickstart_works(environ: dict[str, str], tmp_path: Path) -> None:
     (tmp_path / "examples").unlink()  # The page needs no checkout.
     text = read_page("start/quickstart.md")
     told = steps(text, QUICKSTART_PORTS)
@@ -37,34 +37,34 @@ def test_the_quickstart_works(place: dict[str, str], tmp_path: Path) -> None:
         "mesh/access.yaml",
         "mesh/versions.yaml",
     ]
-    play(told, place, tmp_path)
+    play(told, environ, tmp_path)
 
 
 @needs_curl
-def test_the_playground_works(place: dict[str, str], tmp_path: Path) -> None:
-    play(steps(read_page("start/playground.md"), QUICKSTART_PORTS), place, tmp_path)
+def test_the_playground_works(environ: dict[str, str], tmp_path: Path) -> None:
+    play(steps(read_page("start/playground.md"), QUICKSTART_PORTS), environ, tmp_path)
 
 
-def test_change_configuration(place: dict[str, str], tmp_path: Path) -> None:
+def test_change_configuration(environ: dict[str, str], tmp_path: Path) -> None:
     text = read_page("operate/change-configuration.md")
     told = steps(text, ("8080",))
     assert saved_files(told) == ["door.yaml", "wrong.yaml"]
-    logged = play(told, place, tmp_path)
+    logged = play(told, environ, tmp_path)
     assert "the configuration has changed by=owner" in logged
 
 
 @needs_curl
-def test_python_filters(place: dict[str, str], tmp_path: Path) -> None:
+def test_python_filters(environ: dict[str, str], tmp_path: Path) -> None:
     played = steps(with_gateway(read_strictly("operate/python-filters.md")), ("8098", "8099"))
     assert saved_files(played) == ["gateway.yaml", "adapters/plans.py", "adapter.yaml"]
-    play(played, place, tmp_path)
+    play(played, environ, tmp_path)
 
 
 @needs_curl
-def test_allow_and_block_lists(place: dict[str, str], tmp_path: Path) -> None:
+def test_allow_and_block_lists(environ: dict[str, str], tmp_path: Path) -> None:
     played = steps(with_gateway(read_strictly("security/allow-and-block-lists.md")), ("8098", "8099"))
     assert saved_files(played) == ["gateway.yaml", "partners.yaml"]
-    assert "access_list_denied" in play(played, place, tmp_path)
+    assert "access_list_denied" in play(played, environ, tmp_path)
 
 
 TOKENS_PAGE = "security/user-tokens.md"
@@ -93,7 +93,7 @@ ask admin.jwt | grep "x-served-to: admins"
 
 
 @needs_curl
-def test_user_tokens(place: dict[str, str], tmp_path: Path) -> None:
+def test_user_tokens(environ: dict[str, str], tmp_path: Path) -> None:
     text = read_strictly(TOKENS_PAGE)
     (claims,) = re.findall(r"`(--claims [^`]+)`", text)
     rule = example(TOKENS_PAGE, "@request.auth.claims").replace("admin.example", "hello.example")
@@ -102,30 +102,30 @@ def test_user_tokens(place: dict[str, str], tmp_path: Path) -> None:
     routes += "  - route: [{destination: {host: hello.example}}]\n"
     played = steps(with_gateway(text) + FURTHER_TOKEN_STEPS % (claims, routes), ("8098", "8099"))
     assert saved_files(played) == ["gateway.yaml", "tokens.yaml", "gateway.yaml"]
-    play(played, place, tmp_path)
+    play(played, environ, tmp_path)
 
 
 @pytest.mark.skipif(not all(map(shutil.which, ("curl", "openssl"))), reason="needs curl and openssl")
-def test_certificate_authority(place: dict[str, str], tmp_path: Path) -> None:
+def test_certificate_authority(environ: dict[str, str], tmp_path: Path) -> None:
     text = read_strictly("security/certificate-authority.md") + read_strictly("security/revoke-and-recover.md")
     played = steps(after_playground(text), ("8081", "15006", "15101"))
     commands = "".join(step["text"] for step in played if step["kind"] == "sh")
     assert "meshd ca rotate activate\n" in commands
     assert "meshd cert ban " in commands
-    play(played, place, tmp_path)
+    play(played, environ, tmp_path)
 
 
-def test_from_mixer(place: dict[str, str], tmp_path: Path) -> None:
+def test_from_mixer(environ: dict[str, str], tmp_path: Path) -> None:
     played = steps((DOCS / "migrate" / "from-mixer.md").read_text(encoding="utf-8"), ())
     files = saved_files(played)
     assert files == ["policies.yaml", "services.yaml", "request.yaml"]
-    play(played, place, tmp_path)
+    play(played, environ, tmp_path)
 
 
 TOP = "meshd top --sort time\n"
 
 
-def test_the_slow_workload_is_found(place: dict[str, str], tmp_path: Path) -> None:
+def test_the_slow_workload_is_found(environ: dict[str, str], tmp_path: Path) -> None:
     text = read_page("troubleshoot/slow-requests.md")
     assert text.count(TOP) == 1
     # The first row below the head of the table.
@@ -133,7 +133,7 @@ def test_the_slow_workload_is_found(place: dict[str, str], tmp_path: Path) -> No
     text = text.replace("--visits 1h", "--visits 1h --port 127.0.0.1:8080")
     # The demo runs in the background, and creates the directory.
     text = text.replace("cp bookinfo/", "curl --silent --fail http://127.0.0.1:8080/productpage && cp bookinfo/")
-    play(steps(text, ("8080",)), place, tmp_path)
+    play(steps(text, ("8080",)), environ, tmp_path)
 
 
 START_REVIEWS = """
@@ -155,8 +155,8 @@ meshd sidecar --service reviews --upstream 127.0.0.1:8081 --inbound 127.0.0.1:15
 """
 
 
-def test_tls_errors(place: dict[str, str], tmp_path: Path) -> None:
+def test_tls_errors(environ: dict[str, str], tmp_path: Path) -> None:
     text = read_page("troubleshoot/tls.md").replace("10.0.0.5", "127.0.0.1")
     told = steps(START_REVIEWS + text, ("8081", "15006"))
     assert sum(step["kind"] == "sh" and step["text"].startswith("meshd cert") for step in told) == 3
-    play(told, place, tmp_path)
+    play(told, environ, tmp_path)

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import json
 import re
-import textwrap
 from typing import Any
 
 import pytest
+import yaml
 
 from meshd.testing import Mesh, respond
+from tests.journeys.bookinfo import add_reviews, statuses
+from tests.support.builders.resources import DRY_RUN, app_policy, ingress_routes
 from tests.support.system.pages import example
 from tests.support.system.paths import DOCS
 
@@ -17,33 +20,21 @@ pytestmark = pytest.mark.slow
 
 PAGE = "traffic/quotas.md"
 
-QUOTA = """
-apiVersion: meshd.dev/v1
-kind: Quota
-metadata: {{name: plans}}
-spec:
-  selector: {{matchLabels: {{app: reviews}}}}
-  amount: {amount}
-  per: hour
-  by: ["request.headers[x-api-key]"]
-  {more}
-"""
 ALICE, BOB = {"x-api-key": "alice"}, {"x-api-key": "bob"}
 
 
-async def statuses(mesh: Mesh, count: int, headers: dict[str, str] = ALICE) -> list[int]:
-    return [(await mesh.call("productpage", "GET http://reviews/", headers=headers)).status for _ in range(count)]
+def quota(amount: int = 10, more: str = "", **metadata: object) -> str:
+    fields = f'amount: {amount}, per: hour, by: ["request.headers[x-api-key]"], {more}'
+    return app_policy("Quota", "reviews", fields, name="plans", **metadata)
 
 
 def open_shop(mesh: Mesh, amount: int = 10, more: str = "") -> None:
-    mesh.apply(QUOTA.format(amount=amount, more=more))
-    mesh.service("reviews", v1=b"1", v2=b"2", v3=b"3", v4=b"4")
-    mesh.service("productpage")
+    add_reviews(mesh, quota(amount, more), v1=b"1", v2=b"2", v3=b"3", v4=b"4")
 
 
 async def test_four_proxies_give_a_consumer_exactly_its_amount(mesh: Mesh) -> None:
     open_shop(mesh)
-    assert await statuses(mesh, 13) == [200] * 10 + [429] * 3
+    assert await statuses(mesh, 13, ALICE) == [200] * 10 + [429] * 3
     refused = await mesh.call("productpage", "GET http://reviews/", headers=ALICE)
     refused.expect(status=429, body="quota_exceeded", headers={"x-quota-limit": "10", "x-quota-remaining": "0"})
     assert refused.headers["retry-after"] == refused.headers["x-quota-reset"]
@@ -56,12 +47,12 @@ async def test_four_proxies_give_a_consumer_exactly_its_amount(mesh: Mesh) -> No
     # The hour is over, by the clocks on the walls.
     mesh.clocks.leap(3600)
     await mesh.sleep(60)
-    assert await statuses(mesh, 11) == [200] * 10 + [429]
+    assert await statuses(mesh, 11, ALICE) == [200] * 10 + [429]
 
 
 async def test_what_was_used_outlives_every_process(mesh: Mesh) -> None:
     open_shop(mesh)
-    assert await statuses(mesh, 6) == [200] * 6
+    assert await statuses(mesh, 6, ALICE) == [200] * 6
     await mesh.sleep(2)
     await mesh.control.kill()
     for each in mesh.services["reviews"]:
@@ -70,34 +61,32 @@ async def test_what_was_used_outlives_every_process(mesh: Mesh) -> None:
     for each in mesh.services["reviews"]:
         await each.sidecar.restart()
     await mesh.settled()
-    assert await statuses(mesh, 6) == [200] * 4 + [429] * 2
+    assert await statuses(mesh, 6, ALICE) == [200] * 4 + [429] * 2
 
 
 async def test_without_the_control_plane_requests_pass_and_are_counted_later(mesh: Mesh) -> None:
     open_shop(mesh)
     assert await statuses(mesh, 10, BOB) == [200] * 10
-    assert await statuses(mesh, 4) == [200] * 4
+    assert await statuses(mesh, 4, ALICE) == [200] * 4
     await mesh.control.kill()
     began = mesh.now()
-    assert await statuses(mesh, 12) == [200] * 12
+    assert await statuses(mesh, 12, ALICE) == [200] * 12
     assert mesh.now() - began < 4 * 0.3
     await mesh.control.restart()
     await mesh.sleep(60)
-    assert await statuses(mesh, 4) == [429] * 4
+    assert await statuses(mesh, 4, ALICE) == [429] * 4
 
 
 async def test_without_the_control_plane_a_proxy_gives_no_more_than_was_left(mesh: Mesh) -> None:
-    mesh.apply(QUOTA.format(amount=10, more=""))
-    mesh.service("reviews")
-    mesh.service("productpage")
-    assert await statuses(mesh, 4) == [200] * 4
+    add_reviews(mesh, quota())
+    assert await statuses(mesh, 4, ALICE) == [200] * 4
     await mesh.control.kill()
-    assert await statuses(mesh, 8) == [200] * 6 + [429] * 2
+    assert await statuses(mesh, 8, ALICE) == [200] * 6 + [429] * 2
 
 
 async def test_who_wants_it_is_refused_without_the_control_plane(mesh: Mesh) -> None:
     open_shop(mesh, more="failureModeDeny: true")
-    assert await statuses(mesh, 1) == [200]
+    assert await statuses(mesh, 1, ALICE) == [200]
     await mesh.control.kill()
     await mesh.sleep(15)
     answer = await mesh.call("productpage", "GET http://reviews/", headers=ALICE)
@@ -106,7 +95,7 @@ async def test_who_wants_it_is_refused_without_the_control_plane(mesh: Mesh) -> 
 
 
 async def test_the_application_says_what_a_request_has_cost(mesh: Mesh) -> None:
-    mesh.apply(QUOTA.format(amount=100, more="costHeader: x-tokens\n  quotaHeaders: true"))
+    mesh.apply(quota(100, "costHeader: x-tokens, quotaHeaders: true"))
     mesh.service("reviews", [respond(200, b"", {"x-tokens": "60"}), respond(200, b"", {"x-tokens": "39"}), 200])
     mesh.service("productpage")
     left = []
@@ -117,11 +106,8 @@ async def test_the_application_says_what_a_request_has_cost(mesh: Mesh) -> None:
 
 
 async def test_a_trial_refuses_nobody(mesh: Mesh) -> None:
-    text = QUOTA.format(amount=1, more="")
-    mesh.apply(text.replace("{name: plans}", '{name: plans, annotations: {istio.io/dry-run: "true"}}'))
-    reviews = mesh.service("reviews")
-    mesh.service("productpage")
-    assert await statuses(mesh, 3) == [200] * 3
+    reviews = add_reviews(mesh, quota(1, annotations=DRY_RUN))
+    assert await statuses(mesh, 3, ALICE) == [200] * 3
     _, page = await reviews.sidecar.admin("/stats/prometheus")
     assert b'meshd_quota_dry_run_refused_requests_total{policy="default/plans"} 2' in page
 
@@ -140,34 +126,15 @@ async def test_the_how_to(mesh: Mesh) -> None:
     assert mesh.put(document, "how-to.yaml") == ()
     mesh.delete("how-to.yaml")
     (code,) = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
-    scope: dict[str, Any] = {"QUOTA": QUOTA.format(amount=10, more="")}
+    scope: dict[str, Any] = {"QUOTA": quota()}
     exec(code, scope)
     await scope["test_an_api_key_has_ten_requests_an_hour"](mesh)
 
 
-PUBLIC = """
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: public}
-spec:
-  selector: {istio: ingressgateway}
-  servers:
-  - port: {number: 80, name: http, protocol: HTTP}
-    hosts: ["*"]
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: api}
-spec:
-  hosts: [api.example.com]
-  gateways: [public]
-  http:
-"""
-
-
 async def test_the_example_counts_only_requests_for_the_api(mesh: Mesh) -> None:
-    quota = example(PAGE, "kind: Quota").replace("amount: 10000", "amount: 10") + "  costHeader: x-cost\n"
-    mesh.apply(PUBLIC + textwrap.indent(example(PAGE, 'x-cost: "0"'), "  "), quota)
+    plans = example(PAGE, "kind: Quota").replace("amount: 10000", "amount: 10") + "  costHeader: x-cost\n"
+    rules = yaml.safe_load(example(PAGE, 'x-cost: "0"'))
+    mesh.apply(ingress_routes("api.example.com", *map(json.dumps, rules)), plans)
     mesh.service("api")
     mesh.gateway("istio-ingressgateway")
 

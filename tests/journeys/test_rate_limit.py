@@ -11,65 +11,35 @@ from meshd.net.http.abc import ServerStream
 from meshd.policy.limits.service import MESSAGES
 from meshd.testing import Mesh, Received, respond
 from meshd.testing.apps import Action
-from tests.support.builders.resources import HTTP_GATEWAY
+from tests.journeys.bookinfo import add_reviews, statuses
+from tests.support.builders.resources import (
+    DRY_RUN,
+    HTTP_GATEWAY,
+    app_policy,
+    ingress_policy,
+    route_to,
+    virtual_service,
+)
 from tests.support.system.pages import example
 
 pytestmark = pytest.mark.slow
 
 
-LIMIT = """
-apiVersion: meshd.dev/v1
-kind: RateLimit
-metadata: {{name: reviews}}
-spec:
-  selector: {{matchLabels: {{app: reviews}}}}
-  limits:
-  - {{requests: {requests}, per: minute, burst: {burst}}}
-"""
+EACH_USER = ingress_policy("RateLimit", "door", 'limits: [{requests: 1, per: second, by: ["request.headers[x-user]"]}]')
+EACH_USER += HTTP_GATEWAY + route_to("door", "*", "reviews", gateway="door", port=9080)
 
-EACH_USER = (
-    """
-apiVersion: meshd.dev/v1
-kind: RateLimit
-metadata: {name: door, namespace: istio-system}
-spec:
-  selector: {matchLabels: {istio: ingressgateway}}
-  limits:
-  - {requests: 1, per: second, by: ["request.headers[x-user]"]}
----"""
-    + HTTP_GATEWAY
-    + """---
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: door}
-spec:
-  hosts: ["*"]
-  gateways: [door]
-  http: [{route: [{destination: {host: reviews, port: {number: 9080}}}]}]
-"""
-)
+RETRIED = virtual_service('  - {route: [{destination: {host: reviews}}], retries: {attempts: 3, retryOn: "5xx,429"}}')
 
-RETRIED = """
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: reviews}
-spec:
-  hosts: [reviews]
-  http:
-  - route: [{destination: {host: reviews}}]
-    retries: {attempts: 3, retryOn: "5xx,429"}
-"""
+
+def limit(requests: int, burst: int, **metadata: object) -> str:
+    limits = f"limits: [{{requests: {requests}, per: minute, burst: {burst}}}]"
+    return app_policy("RateLimit", "reviews", limits, **metadata)
 
 
 async def test_a_workload_takes_so_many_requests_and_no_more(mesh: Mesh) -> None:
-    reviews = mesh.service("reviews")
-    mesh.service("productpage")
-    mesh.apply(LIMIT.format(requests=6, burst=3))
+    reviews = add_reviews(mesh, limit(requests=6, burst=3))
 
-    async def statuses(count: int) -> list[int]:
-        return [(await mesh.call("productpage", "GET http://reviews/")).status for _ in range(count)]
-
-    assert await statuses(5) == [200, 200, 200, 429, 429]
+    assert await statuses(mesh, 5) == [200, 200, 200, 429, 429]
     refused = await mesh.call("productpage", "GET http://reviews/")
     refused.expect(status=429, body="local_rate_limited", headers={"retry-after": "10"})
     said = "RateLimit default/reviews allows 6 requests per minute, 3 at once"
@@ -78,31 +48,27 @@ async def test_a_workload_takes_so_many_requests_and_no_more(mesh: Mesh) -> None
     assert (record.status, record.flags, record.detail) == (429, ("RL",), "local_rate_limited")
     assert len(reviews.requests) == 3
     await mesh.sleep(20)
-    assert await statuses(3) == [200, 200, 429]
+    assert await statuses(mesh, 3) == [200, 200, 429]
 
     # What was used stays used when there is another configuration, of the limit too.
     mesh.service("ratings")
-    assert await statuses(1) == [429]
-    await mesh.apply(LIMIT.format(requests=6, burst=5))
-    assert await statuses(3) == [200, 200, 429]
+    assert await statuses(mesh, 1) == [429]
+    await mesh.apply(limit(requests=6, burst=5))
+    assert await statuses(mesh, 3) == [200, 200, 429]
 
     _, page = await reviews.sidecar.admin("/stats/prometheus")
     assert b'meshd_rate_limited_requests_total{policy="default/reviews"} 6' in page
 
 
 async def test_grpc_clients_are_told_that_it_is_exhausted(mesh: Mesh) -> None:
-    mesh.service("reviews")
-    mesh.service("productpage")
-    mesh.apply(LIMIT.format(requests=1, burst=1))
+    add_reviews(mesh, limit(requests=1, burst=1))
     await mesh.call("productpage", "POST http://reviews/a.B/C", protocol="grpc")
     refused = await mesh.call("productpage", "POST http://reviews/a.B/C", protocol="grpc")
     refused.expect(status=200, grpc_status=8, headers={"retry-after": "60"})
 
 
 async def test_the_callers_proxy_does_not_try_again(mesh: Mesh) -> None:
-    mesh.service("reviews")
-    mesh.service("productpage")
-    mesh.apply(LIMIT.format(requests=1, burst=1), RETRIED)
+    add_reviews(mesh, limit(requests=1, burst=1), RETRIED)
     (await mesh.call("productpage", "GET http://reviews/")).expect(status=200)
     (await mesh.call("productpage", "GET http://reviews/")).expect(status=429, attempts=1)
 
@@ -134,8 +100,7 @@ async def test_the_how_to(mesh: Mesh) -> None:
     service = example("traffic/rate-limits.md", "host: ratelimit.infra.svc.cluster.local")
     assert mesh.put(text) == ()
     await mesh.settled()
-    statuses = [(await mesh.call("productpage", "GET http://reviews/")).status for _ in range(21)]
-    assert statuses == [200] * 20 + [429]
+    assert await statuses(mesh, 21) == [200] * 20 + [429]
     assert "for each source.principal, 20 at once" in reviews.sidecar.log[-1].reason
     assert mesh.put(shared) == ()
     assert mesh.put(redis) == ()
@@ -156,9 +121,7 @@ spec:
 
 
 async def test_plans_have_amounts_of_their_own_and_callers_see_what_is_left(mesh: Mesh) -> None:
-    mesh.service("reviews")
-    mesh.service("productpage")
-    await mesh.apply(PLANS)
+    add_reviews(mesh, PLANS)
 
     async def left(key: str, plan: str) -> tuple[int, str | None, str | None]:
         got = await mesh.call("productpage", "GET http://reviews/", headers={"x-key": key, "x-plan": plan})
@@ -174,11 +137,8 @@ async def test_plans_have_amounts_of_their_own_and_callers_see_what_is_left(mesh
 
 
 async def test_a_dry_run_lets_everybody_pass_and_is_counted(mesh: Mesh) -> None:
-    reviews = mesh.service("reviews")
-    mesh.service("productpage")
-    tried = LIMIT.format(requests=1, burst=1).replace("{name:", '{annotations: {istio.io/dry-run: "true"}, name:')
-    await mesh.apply(tried)
-    assert [(await mesh.call("productpage", "GET http://reviews/")).status for _ in range(3)] == [200] * 3
+    reviews = add_reviews(mesh, limit(requests=1, burst=1, annotations=DRY_RUN))
+    assert await statuses(mesh, 3) == [200] * 3
     _, page = await reviews.sidecar.admin("/stats/prometheus")
     assert b'meshd_rate_limit_dry_run_requests_total{policy="default/reviews",result="denied"} 2' in page
 

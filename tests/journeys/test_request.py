@@ -11,7 +11,7 @@ from meshd.app.settings import DRAIN_TIMEOUT
 from meshd.errors import DeadlineExceeded, MeshdError
 from meshd.testing import Mesh, Service, echo, hang, reset, respond
 from meshd.testing.apps import Received
-from tests.support.builders.resources import resource, subsets, virtual_service
+from tests.support.builders.resources import http_gateway, ingress_routes, resource, subsets, virtual_service
 from tests.support.mesh.engine import active_requests
 
 REVIEWS = "http://reviews:9080/reviews/1"
@@ -30,28 +30,11 @@ spec:
     to: [{operation: {methods: [GET], paths: [/reviews/*]}}]
 """
 
-GATEWAY = """
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: front}
-spec:
-  selector: {istio: ingressgateway}
-  servers:
-  - port: {number: 80, name: http, protocol: HTTP}
-    hosts: [shop.example.com]
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: front}
-spec:
-  hosts: [shop.example.com]
-  gateways: [front]
-  http:
-  - match: [{uri: {prefix: /reviews}}]
-    route: [{destination: {host: reviews, port: {number: 9080}}}]
-  - match: [{uri: {exact: /old}}]
-    redirect: {uri: /reviews/1, redirectCode: 308}
-"""
+GATEWAY = ingress_routes(
+    "shop.example.com",
+    "{match: [{uri: {prefix: /reviews}}], route: [{destination: {host: reviews, port: {number: 9080}}}]}",
+    "{match: [{uri: {exact: /old}}], redirect: {uri: /reviews/1, redirectCode: 308}}",
+)
 
 
 async def shop(mesh: Mesh, **versions: object) -> Service:
@@ -335,7 +318,7 @@ async def test_no_request_fails_while_everything_changes(mesh: Mesh) -> None:
 """
             await mesh.apply(subsets("reviews", "v1", "v2", more=policy(round_)), virtual_service(split))
             mesh.put(STRICT if round_ % 2 else ONLY_THE_PAGE_AND_THE_GATEWAY, "policy.yaml")
-            mesh.put(another_gateway(8000 + round_), "gateway.yaml")
+            mesh.put(http_gateway("other", "other.example.com", 8000 + round_), "gateway.yaml")
             await mesh.settled()
             extra = await mesh.service(f"extra-{round_}")
             await mesh.sleep(0.7)
@@ -352,19 +335,6 @@ ONLY_THE_PAGE_AND_THE_GATEWAY = ONLY_THE_PAGE.replace(
 
 def policy(round_: int) -> str:
     return f"  trafficPolicy: {{loadBalancer: {{simple: {('ROUND_ROBIN', 'LEAST_REQUEST', 'RANDOM')[round_ % 3]}}}}}\n"
-
-
-def another_gateway(port: int) -> str:
-    return f"""
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {{name: other}}
-spec:
-  selector: {{istio: ingressgateway}}
-  servers:
-  - port: {{number: {port}, name: http, protocol: HTTP}}
-    hosts: [other.example.com]
-"""
 
 
 async def test_an_instance_that_dies_is_left_alone(mesh: Mesh) -> None:

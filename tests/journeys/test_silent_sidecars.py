@@ -8,33 +8,21 @@ from meshd.control.ca.bans import NODE, Ban
 from meshd.control.registry.silent import RETENTION_PERIOD
 from meshd.net.memory import Wire
 from meshd.testing import Mesh
+from tests.support.builders.resources import subsets, virtual_service
 
 pytestmark = pytest.mark.slow
 
-SUBSETS = """
-apiVersion: networking.istio.io/v1
-kind: DestinationRule
-metadata: {name: reviews}
-spec:
-  host: reviews
-  subsets: [{name: v1, labels: {version: v1}}]
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: reviews}
-spec:
-  hosts: [reviews]
-  http:
+ROUTES = virtual_service("""
   - {match: [{uri: {exact: /v1}}], route: [{destination: {host: reviews, subset: v1}}]}
   - route: [{destination: {host: reviews}}]
-"""
+""")
 
 
 async def silence_v1(mesh: Mesh) -> None:
     """Start two versions, and drop all packets between the first one and the control plane."""
     await mesh.service("reviews", v1="v1", v2="v2")
     await mesh.service("productpage")
-    await mesh.apply(SUBSETS)
+    await mesh.apply(subsets("reviews", "v1"), ROUTES)
     ip, before = mesh.workload("reviews-v1").ip, mesh.network.on_wire
 
     def stall(wire: Wire) -> None:

@@ -8,20 +8,13 @@ import pytest
 
 from meshd.errors import MeshdError
 from meshd.testing import Mesh
+from tests.support.builders.resources import DRY_RUN, app_policy, app_service, subsets
 
 pytestmark = pytest.mark.slow
 
 
-ECHO = """
-apiVersion: v1
-kind: Service
-metadata: {name: echo}
-spec: {selector: {app: echo}, ports: [{port: 9000, name: tcp}, {port: 9001, name: tcp-other}]}
----
-apiVersion: networking.istio.io/v1
-kind: DestinationRule
-metadata: {name: echo}
-spec: {host: echo, subsets: [{name: v1, labels: {version: v1}}, {name: v2, labels: {version: v2}}]}
+ECHO = app_service("echo", "{port: 9000, name: tcp}, {port: 9001, name: tcp-other}") + subsets("echo", "v1", "v2")
+ECHO += """
 ---
 apiVersion: networking.istio.io/v1
 kind: VirtualService
@@ -56,14 +49,6 @@ async def test_bytes_are_shifted_by_weight(mesh: Mesh) -> None:
     assert 2 <= shifted[b"two"] <= 16
 
 
-POLICY = """
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: echo}
-spec: {selector: {matchLabels: {app: echo}}, action: %s, rules: [{to: [{operation: {%s}}]}]}
-"""
-
-
 @pytest.mark.parametrize(
     ("action", "operation", "served"),
     [
@@ -79,7 +64,8 @@ spec: {selector: {matchLabels: {app: echo}}, action: %s, rules: [{to: [{operatio
 async def test_policies_of_requests_before_bytes(mesh: Mesh, action: str, operation: str, served: bool) -> None:
     mesh.service("echo", b"hello", protocol="tcp", port=9000)
     client = mesh.service("client", binds=["echo:9000"]).workload
-    mesh.apply(POLICY % (action, operation))
+    rules = f"rules: [{{to: [{{operation: {{{operation}}}}}]}}]"
+    mesh.apply(app_policy("AuthorizationPolicy", "echo", f"action: {action}", rules))
     connection = await client.connect("echo:9000")
     try:
         heard = await connection.receive()
@@ -88,46 +74,22 @@ async def test_policies_of_requests_before_bytes(mesh: Mesh, action: str, operat
     assert heard == (b"hello" if served else b"")
 
 
-DENY = """
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: deny}
-spec:
-  selector: {matchLabels: {app: httpbin}}
-  action: DENY
-  rules: [{to: [{operation: {methods: [GET]}}], when: [{key: "request.headers[x-token]", notValues: [admin]}]}]
----
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: allow}
-spec: {selector: {matchLabels: {app: httpbin}}, rules: [{to: [{operation: {paths: [/ip]}}]}]}
-"""
-
-
 async def test_what_is_denied_comes_before_what_is_allowed(mesh: Mesh) -> None:
     mesh.service("httpbin")
     mesh.service("curl")
-    mesh.apply(DENY)
+    denied = '{to: [{operation: {methods: [GET]}}], when: [{key: "request.headers[x-token]", notValues: [admin]}]}'
+    mesh.apply(app_policy("AuthorizationPolicy", "httpbin", f"action: DENY, rules: [{denied}]", name="deny"))
+    mesh.apply(app_policy("AuthorizationPolicy", "httpbin", "rules: [{to: [{operation: {paths: [/ip]}}]}]"))
     for path, token, status in (("ip", "guest", 403), ("ip", "admin", 200), ("get", "admin", 403)):
         answer = await mesh.call("curl", f"GET http://httpbin/{path}", headers={"x-token": token})
         answer.expect(status=status)
 
 
-DRY_RUN = """
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: deny-path-headers, annotations: {istio.io/dry-run: "true"}}
-spec:
-  selector: {matchLabels: {app: httpbin}}
-  action: DENY
-  rules: [{to: [{operation: {paths: [/headers]}}]}]
-"""
-
-
 async def test_a_policy_in_dry_run_is_only_counted(mesh: Mesh) -> None:
     httpbin = mesh.service("httpbin")
     mesh.service("curl")
-    mesh.apply(DRY_RUN)
+    denied = "action: DENY, rules: [{to: [{operation: {paths: [/headers]}}]}]"
+    mesh.apply(app_policy("AuthorizationPolicy", "httpbin", denied, annotations=DRY_RUN))
     for path in ("headers", "headers", "ip"):
         (await mesh.call("curl", f"GET http://httpbin/{path}")).expect(status=200)
     _, page = await httpbin.sidecar.admin("/stats/prometheus")

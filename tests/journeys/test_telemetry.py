@@ -18,6 +18,7 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import AccessLog, Telemetry
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.testing import Mesh
+from tests.journeys.bookinfo import add_reviews
 from tests.support.builders.documents import documents, problem_lines
 from tests.support.builders.resources import mesh_config, resource
 from tests.support.builders.snapshots import gateway, route
@@ -82,9 +83,7 @@ async def test_metrics_that_are_disabled_have_no_series(autojump_clock: object, 
 
 
 async def test_the_metrics_of_the_how_to(mesh: Mesh) -> None:
-    mesh.service("reviews")
-    mesh.service("productpage")
-    await mesh.apply(METRICS)
+    add_reviews(mesh, METRICS)
     await mesh.call("productpage", "GET http://reviews/")
     (labels,) = await counted(mesh, "productpage")
     assert labels["request_host"] == "reviews"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.testing import Mesh, Received, respond
+from tests.support.builders.resources import ingress_routes, mesh_config
 from tests.support.fakes.telemetry import ReceivedSpan, read_otlp, read_zipkin
 
 pytestmark = pytest.mark.slow
@@ -14,28 +15,13 @@ PASSED_ON = ("x-request-id", "traceparent", "tracestate", "x-b3-traceid", "x-b3-
 
 PAGE, REVIEWS = "page.default.svc.cluster.local", "reviews.default.svc.cluster.local"
 
-SETTINGS = """
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: istio, namespace: istio-system}
-data:
-  mesh: |
-    defaultProviders: {tracing: [%s]}
-    defaultConfig: {tracing: {sampling: 100}}
-    extensionProviders:
-    - {name: otel, opentelemetry: {service: collector.default.svc.cluster.local, port: 80, http: {path: /v1/traces}}}
-    - {name: zipkin, zipkin: {service: collector.default.svc.cluster.local, port: 80}}
----
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: door}
-spec: {selector: {istio: ingressgateway}, servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}]}
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: shop}
-spec: {hosts: ["*"], gateways: [door], http: [{route: [{destination: {host: page}}]}]}
-"""
+SETTINGS = mesh_config("""
+defaultProviders: {tracing: [%s]}
+defaultConfig: {tracing: {sampling: 100}}
+extensionProviders:
+- {name: otel, opentelemetry: {service: collector.default.svc.cluster.local, port: 80, http: {path: /v1/traces}}}
+- {name: zipkin, zipkin: {service: collector.default.svc.cluster.local, port: 80}}
+""")
 
 
 async def page(request: Received) -> object:
@@ -53,7 +39,7 @@ async def test_a_request_is_one_trace(mesh: Mesh, provider: str) -> None:
         told.extend(read_otlp(request.body) if provider == "otel" else read_zipkin(request.body))
         return 200
 
-    mesh.apply(SETTINGS % provider)
+    mesh.apply(SETTINGS % provider, ingress_routes("*", "{route: [{destination: {host: page}}]}"))
     mesh.service("collector", collect)
     mesh.service("reviews", b"stars")
     mesh.service("page", page)

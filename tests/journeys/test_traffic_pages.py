@@ -53,7 +53,7 @@ FREE = (
 )
 
 
-def test_routing(place: dict[str, str], tmp_path: Path) -> None:
+def test_routing(environ: dict[str, str], tmp_path: Path) -> None:
     text = (
         read_page("traffic/routing.md").partition("## Try the examples")[0]
         + command(f'{SIDECAR} --header "x-beta: yes" http://shop/', "v2 /")
@@ -62,10 +62,10 @@ def test_routing(place: dict[str, str], tmp_path: Path) -> None:
         + command(f"{SIDECAR} http://shop/", "v1 /")
         + command("meshd analyze mesh && meshd explain GET http://shop/cart -f mesh")
     )
-    play_in_example_mesh(text, place, tmp_path)
+    play_in_example_mesh(text, environ, tmp_path)
 
 
-def test_canary(place: dict[str, str], tmp_path: Path) -> None:
+def test_canary(environ: dict[str, str], tmp_path: Path) -> None:
     canary = example("traffic/canary.md", "weight: 100")
     shifted = canary.replace("weight: 100", "weight: 95").replace("weight: 0", "weight: 5")
     text = (
@@ -76,7 +76,7 @@ def test_canary(place: dict[str, str], tmp_path: Path) -> None:
         + reloaded()
         + command(VERSIONS, "v1")
     )
-    play_in_example_mesh(text, place, tmp_path)
+    play_in_example_mesh(text, environ, tmp_path)
 
 
 @pytest.mark.skipif(shutil.which("jq") is None, reason="needs jq")
@@ -95,13 +95,13 @@ def test_canary_script_changes_the_weights(errors: float, code: int, weights: tu
     assert f"subset: v2}}, weight: {weights[1]}}}" in file.read_text()
 
 
-def test_timeouts_and_retries(place: dict[str, str], tmp_path: Path) -> None:
+def test_timeouts_and_retries(environ: dict[str, str], tmp_path: Path) -> None:
     flaky = f"for i in $(seq 20); do {SIDECAR} {STATUS} http://shop/flaky; done | sort | uniq -c | xargs"
     text = command(flaky, "10 200 10 500") + read_page("traffic/timeouts-and-retries.md") + command(flaky, "20 200")
-    play_in_example_mesh(text, place, tmp_path)
+    play_in_example_mesh(text, environ, tmp_path)
 
 
-def test_mirroring_and_faults(place: dict[str, str], tmp_path: Path) -> None:
+def test_mirroring_and_faults(environ: dict[str, str], tmp_path: Path) -> None:
     mirror, heading, faults = read_page("traffic/mirroring-and-faults.md").partition("## Inject errors")
     assert heading
     slow = f'{SIDECAR} --header "x-test: slow" --output /dev/null --write-out "%{{time_total}}" http://shop/'
@@ -112,12 +112,12 @@ def test_mirroring_and_faults(place: dict[str, str], tmp_path: Path) -> None:
         + faults
         + command(f"{slow} | cut -d . -f 1", "2")
     )
-    logs = play_in_example_mesh(text, place, tmp_path)
+    logs = play_in_example_mesh(text, environ, tmp_path)
     assert "v1 received /mirrored" in logs
     assert "v2 received /mirrored" in logs
 
 
-def test_load_balancing(place: dict[str, str], tmp_path: Path) -> None:
+def test_load_balancing(environ: dict[str, str], tmp_path: Path) -> None:
     name = "traffic/load-balancing.md"
     hashed = "{consistentHash: {httpHeaderName: x-user}}"
     assert hashed in read_page(name)
@@ -129,10 +129,10 @@ def test_load_balancing(place: dict[str, str], tmp_path: Path) -> None:
         + save("mesh/rule.yaml", example(name, "ROUND_ROBIN").replace("{simple: ROUND_ROBIN}", hashed))
         + command(f"{counts} | wc -l", "1")
     )
-    play_in_example_mesh(text, place, tmp_path)
+    play_in_example_mesh(text, environ, tmp_path)
 
 
-def test_health_and_failover(place: dict[str, str], tmp_path: Path) -> None:
+def test_health_and_failover(environ: dict[str, str], tmp_path: Path) -> None:
     text = (
         BOTH_VERSIONS
         + read_page("traffic/health-and-failover.md")
@@ -149,10 +149,10 @@ def test_health_and_failover(place: dict[str, str], tmp_path: Path) -> None:
         + command("touch v1.broken")
         + command(STATUSES, "60 200")
     )
-    assert "ejected" in play_in_example_mesh(text, place, tmp_path)
+    assert "ejected" in play_in_example_mesh(text, environ, tmp_path)
 
 
-def test_headers_and_urls_and_cors(place: dict[str, str], tmp_path: Path) -> None:
+def test_headers_and_urls_and_cors(environ: dict[str, str], tmp_path: Path) -> None:
     headers = f'{GATEWAY} --include --header "origin: https://www.example.com" http://127.0.0.1:8080/ | tr -d "\\r"'
     regex = "uriRegexRewrite: {match: \"^/users/([0-9]+)\", rewrite: '/people/\\1'}"
     redirect = "redirect: {authority: example.com, scheme: https}"
@@ -172,10 +172,10 @@ def test_headers_and_urls_and_cors(place: dict[str, str], tmp_path: Path) -> Non
             "access-control-allow-credentials: true",
         )
     )
-    play_in_example_mesh(text, place, tmp_path)
+    play_in_example_mesh(text, environ, tmp_path)
 
 
-def test_compression_and_error_pages(place: dict[str, str], tmp_path: Path) -> None:
+def test_compression_and_error_pages(environ: dict[str, str], tmp_path: Path) -> None:
     name = "traffic/compression-and-error-pages.md"
     policy = example(name, "compression: {}") + textwrap.indent(example(name, "errorPage"), "  ")
     text = (
@@ -191,10 +191,10 @@ def test_compression_and_error_pages(place: dict[str, str], tmp_path: Path) -> N
         + command(f"{GATEWAY} http://127.0.0.1:8080/robots.txt", "User-agent: *", "Disallow: /")
         + command(f"{GATEWAY} {STATUS} http://127.0.0.1:8080/internal/a", "404")
     )
-    play_in_example_mesh(text, place, tmp_path)
+    play_in_example_mesh(text, environ, tmp_path)
 
 
-def test_rate_limits(place: dict[str, str], tmp_path: Path) -> None:
+def test_rate_limits(environ: dict[str, str], tmp_path: Path) -> None:
     name = "traffic/rate-limits.md"
     head = example(name, "name: customers").partition("  - requests")[0]
 
@@ -212,10 +212,10 @@ def test_rate_limits(place: dict[str, str], tmp_path: Path) -> None:
         # The service answers POST with 501.
         + command(f'{GATEWAY} {STATUS} -X POST "http://127.0.0.1:8080/login?[1-7]" | grep -c 429', "2")
     )
-    assert "local_rate_limited" in play_in_example_mesh(text, place, tmp_path)
+    assert "local_rate_limited" in play_in_example_mesh(text, environ, tmp_path)
 
 
-def test_databases(place: dict[str, str], tmp_path: Path) -> None:
+def test_databases(environ: dict[str, str], tmp_path: Path) -> None:
     # A web server takes the place of the database.
     text = (
         command("mkdir mesh www && echo data > www/index.html")
@@ -224,7 +224,7 @@ def test_databases(place: dict[str, str], tmp_path: Path) -> None:
         + read_page("traffic/databases.md")
         + command("curl --silent http://127.0.0.1:15432/", "data")
     )
-    play(steps(text, ("5432", "15432")), place, tmp_path)
+    play(steps(text, ("5432", "15432")), environ, tmp_path)
 
 
 @pytest.mark.parametrize(

@@ -16,11 +16,11 @@ from tests.support.system.paths import DOCS
 pytestmark = pytest.mark.slow
 
 
-def test_the_rules_are_printed(place: dict[str, str], tmp_path: Path) -> None:
+def test_the_rules_are_printed(environ: dict[str, str], tmp_path: Path) -> None:
     text = read_page("install/transparent-capture.md")
     printed = [step for step in steps(text, ()) if step["kind"] == "sh"]
     assert len(printed) == 1
-    play(printed, place, tmp_path)
+    play(printed, environ, tmp_path)
 
 
 def test_the_flags_exist() -> None:

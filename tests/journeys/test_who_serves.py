@@ -6,19 +6,16 @@ import pytest
 
 from meshd.control.audit import AuditWriteError
 from meshd.testing import Mesh
-from tests.support.builders.resources import app_service
+from tests.support.builders.resources import app_service, resource
 from tests.support.mesh.control_client import audit_lines
 
 pytestmark = pytest.mark.slow
 
 
 SERVICE = app_service("payments", "{port: 80, name: http, targetPort: 9080}")
-GROUP = """
-apiVersion: networking.istio.io/v1
-kind: WorkloadGroup
-metadata: {name: payments}
-spec: {metadata: {labels: {app: payments}}, template: {serviceAccount: payments}}
-"""
+GROUP = resource(
+    "WorkloadGroup", "payments", "{metadata: {labels: {app: payments}}, template: {serviceAccount: payments}}"
+)
 
 
 async def test_a_refused_sidecar_stays_registered_while_the_disk_is_full(mesh, monkeypatch):

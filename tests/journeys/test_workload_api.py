@@ -52,7 +52,7 @@ def door() -> Iterator[Path]:
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root, who can become other users")
-def test_the_page_works(place: dict[str, str], tmp_path: Path, door: Path) -> None:
+def test_the_page_works(environ: dict[str, str], tmp_path: Path, door: Path) -> None:
     runuser = tmp_path / "bin" / "runuser"
     runuser.write_text(RUNUSER)
     runuser.chmod(0o755)
@@ -60,5 +60,5 @@ def test_the_page_works(place: dict[str, str], tmp_path: Path, door: Path) -> No
     sockets = {"MESHD_AGENT_SOCKET": f"{door}/agent.sock", "SPIFFE_ENDPOINT_SOCKET": f"unix://{door}/agent.sock"}
     told = steps(read_strictly("security/workload-api.md") + ANOTHER_USER, ())
     assert saved_files(told) == ["mesh/payments.yaml", "mesh/orders.yaml"]
-    logs = play(told, place | sockets, tmp_path)
+    logs = play(told, environ | sockets, tmp_path)
     assert "user=nobody groups=" in logs

@@ -6,24 +6,15 @@ import pytest
 
 from meshd.control.ca import jwt
 from meshd.testing import Mesh
+from tests.support.builders.resources import resource
 
 pytestmark = pytest.mark.slow
 
 
-ONLY_ORDERS = """
-apiVersion: security.istio.io/v1
-kind: RequestAuthentication
-metadata: {name: workloads}
-spec:
-  jwtRules: [{issuer: "spiffe://cluster.local", audiences: [payments]}]
----
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: only-orders}
-spec:
-  rules:
-  - when: [{key: "request.auth.claims[sub]", values: ["spiffe://cluster.local/ns/default/sa/orders"]}]
-"""
+ISSUER = '{issuer: "spiffe://cluster.local", audiences: [payments]}'
+SUBJECT = '{key: "request.auth.claims[sub]", values: ["spiffe://cluster.local/ns/default/sa/orders"]}'
+ONLY_ORDERS = resource("RequestAuthentication", "workloads", f"{{jwtRules: [{ISSUER}]}}")
+ONLY_ORDERS += resource("AuthorizationPolicy", "only-orders", f"{{rules: [{{when: [{SUBJECT}]}}]}}")
 
 
 @pytest.fixture

@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
@@ -50,11 +51,8 @@ def ask(port: int, times: int, failures: list[str]) -> None:
 
 def many(port: int, count: int) -> None:
     failures: list[str] = []
-    threads = [threading.Thread(target=ask, args=(port, count // AT_ONCE, failures)) for _ in range(AT_ONCE)]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
+    with ThreadPoolExecutor(AT_ONCE) as pool:
+        list(pool.map(lambda _: ask(port, count // AT_ONCE, failures), range(AT_ONCE)))
     assert failures == []
 
 

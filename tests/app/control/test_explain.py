@@ -21,6 +21,7 @@ from meshd.control.api.requests import Refusal
 from meshd.control.sources.files import inline
 from meshd.errors import ConfigError, StartError
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import http_gateway
 from tests.support.system.http import fetch
 from tests.support.system.programs import environment, finished, running_control, until
 
@@ -85,11 +86,6 @@ async def test_it_describes_services_and_says_whom_it_knows() -> None:
 
 EDGE = """
 apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: edge}
-spec: {selector: {istio: ingressgateway}, servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: [a.example]}]}
----
-apiVersion: networking.istio.io/v1
 kind: VirtualService
 metadata: {name: a}
 spec:
@@ -107,7 +103,7 @@ async def test_it_knows_the_clients_and_gateways_that_run() -> None:
     edge = ProxyAttributes("gateway", "edges", "edge", "edge-1", labels)
     running = [client, edge]
     asked = Explainer(lambda: present, inline, lambda: tuple(running))
-    present = documents(f"{MESH}\n---\n{EDGE}")
+    present = documents(MESH + http_gateway("edge", "a.example") + EDGE)
     calls = [CALL, {"url": "http://a.example/", "through": "ingressgateway"}]
     text = {"verbose": False, "colour": False}
     inside, outside = await ask(asked, {"calls": calls, "text": text})

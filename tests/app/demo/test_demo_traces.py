@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.builders.resources import mesh_config, resource
 from tests.support.fakes.telemetry import ReceivedSpan, read_otlp
 from tests.support.system.http import Handler, ThreadedServer, get
 from tests.support.system.programs import Waiting
@@ -20,20 +21,10 @@ PAGES = 12
 PROXIES = 7
 """The gateway, and the sidecars of productpage, details, ratings and three versions of reviews."""
 
-TRACES = """
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: istio, namespace: istio-system}
-data:
-  mesh: |
-    extensionProviders:
-    - {name: otel, opentelemetry: {service: 127.0.0.1, port: %d, http: {path: /v1/traces}}}
----
-apiVersion: telemetry.istio.io/v1
-kind: Telemetry
-metadata: {name: traces, namespace: istio-system}
-spec: {tracing: [{providers: [{name: otel}], randomSamplingPercentage: 100}]}
-"""
+PROVIDER = "{name: otel, opentelemetry: {service: 127.0.0.1, port: %d, http: {path: /v1/traces}}}"
+TRACING = "{tracing: [{providers: [{name: otel}], randomSamplingPercentage: 100}]}"
+TRACES = mesh_config(f"extensionProviders: [{PROVIDER}]")
+TRACES += resource("Telemetry", "traces", TRACING, namespace="istio-system")
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.builders.resources import resource
+from tests.support.builders.resources import app_policy, resource, virtual_service
 from tests.support.servers.envoy import envoy_path
 from tests.support.system.http import Load, app, call_hello, get
 from tests.support.system.programs import (
@@ -32,33 +32,20 @@ TTL = 40
 """Seconds that a certificate lives."""
 
 STRICT = resource("PeerAuthentication", "default", "{mtls: {mode: STRICT}}")
-ONLY_CLIENT = """
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: only-client}
-spec:
-  selector: {matchLabels: {app: hello}}
-  rules:
-  - from: [{source: {principals: ["cluster.local/ns/default/sa/client"]}}]
-    to: [{operation: {notPaths: [/secret]}}]
-"""
-ROUTE = """
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: hello}
-spec:
-  hosts: [hello]
-  http:
-  - headers: {response: {set: {x-version: "NUMBER"}}}
-    route: [{destination: {host: hello}}]
-"""
+RULE = (
+    "{from: [{source: {principals: [cluster.local/ns/default/sa/client]}}], to: [{operation: {notPaths: [/secret]}}]}"
+)
+ONLY_CLIENT = app_policy("AuthorizationPolicy", "hello", f"rules: [{RULE}]")
+ROUTE = virtual_service(
+    '  - {headers: {response: {set: {x-version: "NUMBER"}}}, route: [{destination: {host: hello}}]}', "hello"
+)
 
 
 @pytest.mark.parametrize("carried", ["server", pytest.param("client", marks=pytest.mark.long)])
 def test_a_mesh_with_an_envoy(tmp_path: Path, app: int, carried: str) -> None:
     store = tmp_path / "store"
     store.mkdir()
-    (store / "strict.yaml").write_text(STRICT + "---" + ONLY_CLIENT)
+    (store / "strict.yaml").write_text(STRICT + ONLY_CLIENT)
     (store / "route.yaml").write_text(ROUTE.replace("NUMBER", "1"))
     flags = {"server": (), "client": (), carried: ("--envoy", envoy_path(), "--workers", "1")}
     sidecar = ("sidecar", *FREE_PORTS, *QUIET)

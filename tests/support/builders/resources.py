@@ -76,6 +76,26 @@ def route_to(name: str, host: str, destination: str, *, gateway: str = "", port:
     return resource("VirtualService", name, spec, **metadata)
 
 
+def ingress_routes(host: str, *rules: str) -> str:
+    """Port 80 of the ingress gateway, with these HTTP rules for a host."""
+    spec = f'{{hosts: ["{host}"], gateways: [door], http: [{", ".join(rules)}]}}'
+    return http_gateway("door") + resource("VirtualService", "door", spec)
+
+
+def app_policy(kind: str, app: str, *fields: str, name: str = "", **metadata: Any) -> str:
+    """A resource that selects the workloads of an app, and by default has its name."""
+    return resource(
+        kind, name or app, f"{{selector: {{matchLabels: {{app: {app}}}}}, {', '.join(fields)}}}", **metadata
+    )
+
+
+def ingress_policy(kind: str, name: str, *fields: str) -> str:
+    """A resource that selects the ingress gateway."""
+    spec = f"{{selector: {{matchLabels: {{istio: ingressgateway}}}}, {', '.join(fields)}}}"
+    return resource(kind, name, spec, namespace="istio-system")
+
+
+DRY_RUN = {"istio.io/dry-run": "true"}
 HTTP_GATEWAY = """
 apiVersion: networking.istio.io/v1
 kind: Gateway

@@ -36,6 +36,7 @@ from tests.support.system.programs import (
     Waiting,
     environment,
     finished,
+    run_command,
     running,
     running_forked,
 )
@@ -199,7 +200,7 @@ class UnitMachine:
 
 @contextmanager
 def unit_machine(
-    place: dict[str, str],
+    environ: dict[str, str],
     tmp_path: Path,
     installed: str = "",
     store: str = "",
@@ -227,7 +228,7 @@ def unit_machine(
     quiet = "--admin 127.0.0.1:0 --health 127.0.0.1:0 --stats 127.0.0.1:0"
     machine = UnitMachine(
         tmp_path,
-        place | {"XDG_STATE_HOME": str(tmp_path / "var/lib"), "OUTBOUND": str(outbound), "BOUND": str(bound)},
+        environ | {"XDG_STATE_HOME": str(tmp_path / "var/lib"), "OUTBOUND": str(outbound), "BOUND": str(bound)},
         {
             "meshd-control": f"{program} control --store {tmp_path}/etc/meshd/store --listen 127.0.0.1:{control}"
             " --console 127.0.0.1:0",
@@ -272,6 +273,9 @@ class NetworkMachine:
 
     def run(self, command: str, expected: str | None = None) -> None:
         run(self._here(command), expected, self.environment, self.home)
+
+    def output(self, command: str) -> str:
+        return run_command(self.namespace.command("sh", "-c", command), env=self.environment, cwd=self.home).stdout
 
     def stop(self) -> None:
         stop(self._running)

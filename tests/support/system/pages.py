@@ -55,7 +55,7 @@ def saved_files(played: list[re.Match[str]]) -> list[str]:
     return [step["file"] for step in played if step["file"]]
 
 
-def play(told: list[re.Match[str]], place: dict[str, str], directory: Path) -> str:
+def play(told: list[re.Match[str]], environ: dict[str, str], directory: Path) -> str:
     """Do it. Returns what the programs that ran all the time have logged."""
     running: list[subprocess.Popen[bytes]] = []
     try:
@@ -71,10 +71,10 @@ def play(told: list[re.Match[str]], place: dict[str, str], directory: Path) -> s
                 assert count == 1
                 file.write_text(changed)
             elif step["kind"] == "sh background":
-                running.append(start(text, place, directory, directory / f"log-{index}"))
+                running.append(start(text, environ, directory, directory / f"log-{index}"))
             elif step["kind"] == "sh":
                 follows = told[index + 1] if index + 1 < len(told) else None
-                run(text, follows["text"] if follows and follows["kind"] == "text" else None, place, directory)
+                run(text, follows["text"] if follows and follows["kind"] == "text" else None, environ, directory)
     finally:
         logs = sorted(directory.glob("log-*"))
         for log in logs:
@@ -151,7 +151,7 @@ def install_programs(home: Path, meshd: str) -> Path:
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> dict[str, str]:
+def environ(tmp_path: Path) -> dict[str, str]:
     """An environment of its own, in which `meshd` and `python` are those of this test."""
     programs = install_programs(tmp_path, script())
     kept = {key: value for key, value in os.environ.items() if not key.startswith(("MESHD_", "XDG_"))}
