@@ -61,9 +61,7 @@ def test_forget_offers_the_services(monkeypatch: pytest.MonkeyPatch) -> None:
     assert names("forget", "r") == ["reviews", "ratings"]
 
 
-def test_without_a_mesh_nothing_is_offered(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("MESHD_RUNTIME_DIR", "XDG_CONFIG_HOME", "XDG_STATE_HOME", "HOME"):
-        monkeypatch.setenv(name, str(tmp_path))
+def test_without_a_mesh_nothing_is_offered() -> None:
     assert names("proxy-config", "routes", "") == []
     assert names("tap", "") == []
 

@@ -11,7 +11,6 @@ from typing import Any
 import pytest
 import typer
 
-from meshd import __version__
 from meshd.cli.commands import ALIASES, COMMANDS, build_application
 from meshd.cli.options import parsers
 from meshd.net.address import Address
@@ -119,6 +118,19 @@ def test_limits_of_the_variable_and_of_flags_work_together(monkeypatch: pytest.M
         ),
         (["capture", "install", "-n", "--inbound-mode", "nat"], "REDIRECT, TPROXY"),
         (["capture", "install", "-n", "-b", "80", "-d", "81"], "needs --inbound-ports '*'"),
+        (["graph", "--since", "2h"], "remembers one hour"),
+        (["graph", "-o", "svg"], "is not valid: expected table, json, yaml, dot, mermaid"),
+        (["graph", "--console", ":1", "--control", "https://h"], "not both"),
+        (["top", "--sort", "name"], "is not valid: expected rate, errors, time"),
+        (["top", "--since", "0"], "remembers one hour"),
+        (["tap", "--status", "good"], "expected a status such as 503, or a class such as 5xx"),
+        (["tap", "--since", "soon"], "is not a duration"),
+        (["tap", "-o", "xml"], "is not valid: expected table, json"),
+        (["why", " "], "give the ID of a request"),
+        (["quota", "default/plans", "--reset"], "it needs --consumer"),
+        (["quota", "--consumer", "a"], "it needs the name of a quota"),
+        (["quota", "--all"], "it needs the name of a quota"),
+        (["quota", "default/plans", "--all", "--consumer", "a"], "no --consumer"),
     ],
 )
 def test_mistakes_are_explained(arguments: list[str], message: str) -> None:
@@ -140,13 +152,6 @@ def test_mistakes_are_explained(arguments: list[str], message: str) -> None:
 )
 def test_where_others_reach_a_sidecar_needs_no_port(text: str, found: Address) -> None:
     assert parsers.remote_address(text) == found
-
-
-def test_version() -> None:
-    assert invoke("version", "--short").output == f"{__version__}\n"
-    assert invoke("--version").output == f"meshd {__version__}\n"
-    assert f'"meshd": "{__version__}"' in invoke("version", "-o", "json").output
-    assert f"meshd: {__version__}" in invoke("version", "-o", "yaml").output
 
 
 @pytest.mark.slow

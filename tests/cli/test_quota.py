@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from pathlib import Path
 
 import pytest
 
@@ -12,28 +11,6 @@ from meshd.protocol.messages.proxy import read, write
 from meshd.protocol.messages.quota import Consumption, QuotaRequest, QuotaRow, QuotasResponse
 from tests.support.fakes.console import Console
 from tests.support.system.commands import invoke
-from tests.support.system.programs import environment
-
-
-@pytest.mark.parametrize(
-    ("arguments", "needs"),
-    [
-        (("default/plans", "--reset"), "it needs --consumer"),
-        (("--consumer", "a"), "it needs the name of a quota"),
-        (("--all",), "it needs the name of a quota"),
-        (("default/plans", "--all", "--consumer", "a"), "no --consumer"),
-    ],
-)
-def test_what_is_missing_is_said(arguments: tuple[str, ...], needs: str) -> None:
-    result = invoke("quota", *arguments)
-    assert result.exit_code == 2
-    assert needs in " ".join(result.output.split())
-
-
-@pytest.fixture
-def console(console: Console, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Console:
-    monkeypatch.setenv("MESHD_RUNTIME_DIR", environment(tmp_path)["MESHD_RUNTIME_DIR"])
-    return console
 
 
 def quota(console: Console, *arguments: str):

@@ -22,7 +22,8 @@ def test_programs_get_one_object() -> None:
 def test_people_get_a_line() -> None:
     result = invoke("version")
     assert result.stdout.startswith(f"meshd {__version__} (Python ")
-    assert invoke("version", "--short").stdout == f"{__version__}\n"
+    assert invoke("version", "--short").output == f"{__version__}\n"
+    assert invoke("--version").output == f"meshd {__version__}\n"
 
 
 def test_it_says_which_form_runs() -> None:

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.builders.envoy_filters import ACCEPTED, RBAC, envoy_filter, login, patch
+from tests.support.builders.envoy import patch
+from tests.support.builders.envoy_filters import ACCEPTED, RBAC, envoy_filter, login
 from tests.support.servers.envoy import envoy_path
 from tests.support.system.http import (
     app,  # noqa: F401

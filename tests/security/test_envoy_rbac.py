@@ -9,8 +9,8 @@ from meshd.net.abc import TlsInfo
 from meshd.policy.authz.rbac import RbacFilter
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.protocol.snapshot.rbac import RBAC_NAME, RbacAttribute, RbacCondition, RbacRules
-from tests.support.builders.envoy import HAS_ROLE, OWN_TOKENS, SIGNER, access, block, path, policy, typed
-from tests.support.builders.envoy_filters import TYPES, envoy_filter, inserted, patch
+from tests.support.builders.envoy import HAS_ROLE, OWN_TOKENS, SIGNER, access, block, patch, path, policy, typed
+from tests.support.builders.envoy_filters import TYPES, envoy_filter, inserted
 from tests.support.builders.exchanges import exchange
 from tests.support.builders.pki import RATINGS
 from tests.support.builders.tls import issue, mesh_client

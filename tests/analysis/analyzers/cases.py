@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import textwrap
-from collections.abc import Callable, Iterable
 from datetime import datetime
 
 from meshd.analysis.analyzers.context import AnalyzerContext, AnalyzerFunction
@@ -29,16 +28,15 @@ def loaded_context(source: str, *, complete: bool = True, now: datetime | None =
     )
 
 
-def sorted_findings(
-    analysis: Callable[[AnalyzerContext], Iterable[Finding]], source: str, **others: object
-) -> list[Finding]:
+def sorted_findings(analysis: AnalyzerFunction, *sources: str, **others: object) -> list[Finding]:
     """What an analysis finds, in the order of the text."""
-    return sorted(analysis(loaded_context(source, **others)), key=lambda finding: (finding.origin, finding.message))
+    found = analysis(loaded_context(join(*sources), **others))
+    return sorted(found, key=lambda finding: (finding.origin, finding.message))
 
 
-def summaries(analysis: Callable[[AnalyzerContext], Iterable[Finding]], source: str, **others: object) -> list[str]:
+def summaries(analysis: AnalyzerFunction, *sources: str, **others: object) -> list[str]:
     """``IST0101 Gateway default/x 7`` for each finding: code, object, line."""
-    return [f"{each.code} {each.resource} {each.origin.line}" for each in sorted_findings(analysis, source, **others)]
+    return [f"{each.code} {each.resource} {each.origin.line}" for each in sorted_findings(analysis, *sources, **others)]
 
 
 def join(*documents: str) -> str:

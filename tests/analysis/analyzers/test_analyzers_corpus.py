@@ -14,7 +14,7 @@ from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.registry import ALL_ANALYZERS, run
 from meshd.config.documents.offline import load
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE
-from tests.support.builders.corpus import ROOT, corpus_path
+from tests.support.builders.corpus import ROOT, corpus_path, expectations
 
 TABLE = ROOT / "expectations" / "analyzers.json"
 CASES: list[dict[str, Any]] = json.loads(TABLE.read_text())["cases"] if TABLE.exists() else []
@@ -55,7 +55,7 @@ def test_there_are_cases_or_no_corpus() -> None:
 
 def test_the_words_are_our_own() -> None:
     """Istio's messages are facts about its codes; nobody copies their sentences."""
-    templates = json.loads(corpus_path("expectations/analyzers.json").read_text())["codes"]
+    templates = expectations("analyzers")["codes"]
     phrases = {
         phrase
         for code in templates.values()

@@ -151,23 +151,17 @@ def work(run: Callable[[AnalyzerContext], Any], known: AnalyzerContext) -> int:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "shape",
-    [pytest.param(shape, marks=[pytest.mark.slow] if shape in {mesh, wildcards} else []) for shape in SHAPES],
-    ids=lambda shape: shape.__name__,
-)
+@pytest.mark.parametrize("shape", SHAPES, ids=lambda shape: shape.__name__)
 def test_growth(shape: Callable[[int], list[str]]) -> None:
     # What several analyses look up is made by whichever comes first; here each makes its own.
     sources = [shape(size) for size in (SIZE, 2 * SIZE, 4 * SIZE)]
     read = [context_of(*source) for source in sources]
-    too_much = []
+    counts = {}
     for analysis in ANALYZERS:
         # The first run in a process also imports modules and fills caches.
         list(analysis.run(AnalyzerContext.of(read[0].documents, invalid=[])))
-        small, middle, large = (work(analysis.run, AnalyzerContext.of(each.documents, invalid=[])) for each in read)
-        if large - middle > MOST * (middle - small) + TRIFLE:
-            too_much.append(f"{analysis.name}: {small}, {middle}, {large}")
-    assert not too_much, "\n".join(too_much)
+        counts[analysis.name] = [work(analysis.run, AnalyzerContext.of(each.documents, invalid=[])) for each in read]
+    check(counts)
 
 
 SIZES = (6, 12, 24)

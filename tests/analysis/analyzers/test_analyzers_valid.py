@@ -14,6 +14,7 @@ from tests.support.builders.corpus import corpus_path
 from tests.support.builders.documents import LOADER
 
 TESTDATA = "istio/pkg/config/analysis/analyzers/testdata"
+WRONG_MATCH = "a route is patched, a listener matched: Istio refuses it"
 
 ALSO_REFUSED: dict[tuple[str, str], str] = {
     ("condition-analyzer.yaml", "ServiceEntry default/negative-condition-svcEntry"): "Istio's schema requires hosts",
@@ -21,18 +22,9 @@ ALSO_REFUSED: dict[tuple[str, str], str] = {
     ("conflicting-gateways-multiple-ports.yaml", "Gateway default/beta"): "port names are unique in Istio too",
     ("envoy-filter-add-operation.yaml", "EnvoyFilter bookinfo/test-auth-4"): "no match has a field app",
     ("envoy-filter-add-operation.yaml", "EnvoyFilter bookinfo/test-auth-5"): "no match has a field app",
-    (
-        "envoy-filter-remove-operation.yaml",
-        "EnvoyFilter bookinfo/test-remove-2",
-    ): "a route is patched, a listener matched: Istio refuses it",
-    (
-        "envoy-filter-remove-operation.yaml",
-        "EnvoyFilter bookinfo/test-remove-3",
-    ): "a route is patched, a listener matched: Istio refuses it",
-    (
-        "envoy-filter-remove-operation.yaml",
-        "EnvoyFilter bookinfo/test-remove-4",
-    ): "there is no patch: Istio refuses it",
+    ("envoy-filter-remove-operation.yaml", "EnvoyFilter bookinfo/test-remove-2"): WRONG_MATCH,
+    ("envoy-filter-remove-operation.yaml", "EnvoyFilter bookinfo/test-remove-3"): WRONG_MATCH,
+    ("envoy-filter-remove-operation.yaml", "EnvoyFilter bookinfo/test-remove-4"): "there is no patch: Istio refuses it",
     ("gateway-secrets.yaml", "Gateway default/defaultgateway-bogusCredentialName"): "Kubernetes takes no such name",
     ("gateway-secrets.yaml", "Gateway default/defaultgateway-nocredential"): "SIMPLE needs a certificate in Istio too",
     ("virtualservice_host_not_found_gateway.yaml", "Gateway istio-system/testing-gateway-01-test-04"): (

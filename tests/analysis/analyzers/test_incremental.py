@@ -11,21 +11,16 @@ import yaml
 
 from meshd.analysis.analyzers.groups import document_order
 from meshd.analysis.analyzers.incremental import IncrementalAnalysis
-from meshd.config.documents.source import read_entries
 from meshd.config.model.mesh import MeshBuilder
 from meshd.incremental import persistent
 from meshd.incremental.persistent import SortedMap
 from tests.support.builders.analysis import fresh_findings
 from tests.support.builders.corpus import corpus_path
-from tests.support.builders.documents import LOADER
+from tests.support.builders.documents import accepted_documents
 from tests.support.builders.large_mesh import service_text
 from tests.support.builders.random_mesh import RandomMesh
 from tests.support.builders.resources import resource
 from tests.support.counting import calls
-
-
-def load(text, file):
-    return [each.document for each in read_entries(LOADER, text, file) if each.document is not None]
 
 
 def check_changes(changes):
@@ -45,7 +40,11 @@ def check_changes(changes):
 def test_random_changes(seed):
     world = RandomMesh(seed)
     values = (world.random.choice((world.usual, world.unusual, world.unusual))() for _ in range(120))
-    loaded = (each for number, value in enumerate(values) for each in load(yaml.safe_dump(value), f"{number}.yaml"))
+    loaded = (
+        each
+        for number, value in enumerate(values)
+        for each in accepted_documents(yaml.safe_dump(value), f"{number}.yaml")
+    )
     assert len(check_changes((each, world.random.random() < 0.6) for each in loaded)) >= 8
 
 
@@ -54,7 +53,7 @@ def test_random_changes(seed):
 def test_the_examples_of_istio_in_any_order():
     random, codes = Random(0), set()
     for file in sorted(corpus_path("istio/pkg/config/analysis").rglob("*.yaml")):
-        documents = load(file.read_bytes(), file.name)
+        documents = accepted_documents(file.read_bytes(), file.name)
         codes |= check_changes((each, True) for _ in range(2) for each in random.sample(documents, len(documents)))
     assert len(codes) > 30
 
@@ -63,9 +62,9 @@ def test_a_file_with_certificates_is_read_again_after_each_change():
     rule = resource(
         "DestinationRule", "a", "{host: a.example, trafficPolicy: {tls: {mode: SIMPLE, caCertificates: /ca.pem}}}"
     )
-    paths, documents = [], load(rule, "a.yaml")
+    paths, documents = [], accepted_documents(rule, "a.yaml")
     analysis = IncrementalAnalysis(lambda path: paths.append(path) or "")
-    for changed in (documents, [*documents, *load(service_text(9, []), "b.yaml")]):
+    for changed in (documents, [*documents, *accepted_documents(service_text(9, []), "b.yaml")]):
         analysis.update(tuple(changed), datetime(2026, 1, 1, tzinfo=UTC))
     assert paths == ["/ca.pem", "/ca.pem"]
 
@@ -83,7 +82,7 @@ def test_the_work_for_a_change_does_not_grow_with_the_mesh(monkeypatch):
             service_text(9, []),
             service_text(9, [], 1),
         ):
-            present = present.updated({document_order(each): each for each in load(text, "a.yaml")})
+            present = present.updated({document_order(each): each for each in accepted_documents(text, "a.yaml")})
             mesh = builder.build(present.values())
             yield calls(partial(analysis.update, present.values(), None, mesh))
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ast
-import json
 from pathlib import Path
 
 import pytest
@@ -15,9 +14,9 @@ from meshd.config.kinds.problems import IRRELEVANT_KIND, KIND_NOT_SUPPORTED, LAR
 from meshd.config.model import codes
 from meshd.config.model.findings import Finding
 from tests.analysis.analyzers.cases import ISTIO_ANALYZERS
-from tests.support.builders.corpus import corpus_path
-from tests.support.builders.documents import LOADER
-from tests.support.builders.resources import document
+from tests.support.builders.corpus import expectations
+from tests.support.builders.documents import documents
+from tests.support.builders.resources import document, resource
 
 FOLDER = Path(analyzers.__file__).parent
 OF_READING = {"IST0106", "IST0133", "MD0002", "MD0005", "MD0006", "MD0007", "MD0008", "MD0070", "MD0072"} | {
@@ -64,7 +63,7 @@ def test_every_code_is_found_by_somebody_or_says_why_not() -> None:
 
 
 def test_codes_are_istios() -> None:
-    istios = json.loads(corpus_path("expectations/analyzers.json").read_text())["codes"]
+    istios = expectations("analyzers")["codes"]
     ours = {code.code: (code.name, code.level.value) for code in CODES.values() if code.code.startswith("IST")}
     documented = {"IST0178": ("EnvoyFilterMayClearRouteCache", "Warning")}  # Newer than the release in the table.
     assert ours == {code: (each["name"], each["level"]) for code, each in istios.items()} | documented
@@ -78,9 +77,7 @@ def test_an_analysis_finds_nothing_in_nothing(analysis: Analyzer) -> None:
 def of_rules(rule: str) -> tuple[Finding, ...]:
     """What is said of a VirtualService with one rule three times, a line each."""
     source = f"{{hosts: [a.example.com],\n http: [\n{rule},\n{rule},\n{rule}]}}"
-    [loaded] = LOADER.load(document("VirtualService", source), "f.yaml")
-    assert loaded.document is not None
-    return run(AnalyzerContext.of([loaded.document]), ISTIO_ANALYZERS)
+    return run(AnalyzerContext.of(documents(document("VirtualService", source))), ISTIO_ANALYZERS)
 
 
 def test_the_same_twice_is_said_once() -> None:
@@ -98,17 +95,10 @@ def test_what_istio_reports_for_every_line_is_said_of_every_line() -> None:
 
 @pytest.mark.parametrize("where", ["kube-system", "kube-public", "kube-node-lease", "local-path-storage"])
 def test_namespaces_of_kubernetes_are_left_alone(where: str) -> None:
-    documents = [
-        loaded.document
-        for source in (
-            document("Service", "{ports: [{port: 80, name: x}]}", api="v1", metadata=f"namespace: {where}"),
-            document("Namespace", "{}", api="v1", name=where),
-        )
-        for loaded in LOADER.load(source, "f.yaml")
-        if loaded.document is not None
-    ]
-    assert len(documents) == 2
-    assert run(AnalyzerContext.of(documents), ISTIO_ANALYZERS) == ()
+    service = resource("Service", "x", "{ports: [{port: 80, name: x}]}", namespace=where)
+    found = documents(service + resource("Namespace", where, "{}"))
+    assert len(found) == 2
+    assert run(AnalyzerContext.of(found), ISTIO_ANALYZERS) == ()
 
 
 def test_what_depends_on_who_is_there_is_left_out_of_a_running_mesh() -> None:

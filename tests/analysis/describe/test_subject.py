@@ -13,42 +13,27 @@ from meshd.errors import ConfigError
 from meshd.protocol.messages.proxy import NodeStatus
 from meshd.protocol.messages.reports import EjectedHost, Ejections
 from tests.support.builders.documents import documents
-from tests.support.builders.resources import gateway
+from tests.support.builders.resources import app_service, gateway, joined, resource, virtual_service
 
-BASE = """
-apiVersion: v1
-kind: Service
-metadata: {name: reviews}
-spec: {selector: {app: reviews}, ports: [{name: http, port: 80, targetPort: 9080}]}
----
-apiVersion: networking.istio.io/v1
-kind: WorkloadEntry
-metadata: {name: reviews-v1, labels: {app: reviews, version: v1, security.istio.io/tlsMode: istio}}
-spec: {address: 10.0.0.3, serviceAccount: reviews}
----
-apiVersion: networking.istio.io/v1
-kind: WorkloadEntry
-metadata: {name: reviews-v2, labels: {app: reviews, version: v2, security.istio.io/tlsMode: istio}}
-spec: {address: 10.0.0.4, serviceAccount: reviews}
-"""
-ROUTING = """
----
-apiVersion: networking.istio.io/v1
-kind: DestinationRule
-metadata: {name: reviews}
-spec:
-  host: reviews
-  subsets: [{name: v1, labels: {version: v1}}, {name: v4, labels: {version: v4}}]
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: reviews}
-spec:
-  hosts: [reviews]
-  http:
+SERVICE = app_service("reviews", "{name: http, port: 80, targetPort: 9080}")
+LABELS = "{app: reviews, version: %s, security.istio.io/tlsMode: istio}"
+BASE = joined(
+    SERVICE,
+    resource("WorkloadEntry", "reviews-v1", "{address: 10.0.0.3, serviceAccount: reviews}", labels=LABELS % "v1"),
+    resource("WorkloadEntry", "reviews-v2", "{address: 10.0.0.4, serviceAccount: reviews}", labels=LABELS % "v2"),
+)
+ROUTING = joined(
+    resource(
+        "DestinationRule",
+        "reviews",
+        "{host: reviews, subsets: [{name: v1, labels: {version: v1}}, {name: v4, labels: {version: v4}}]}",
+    ),
+    virtual_service("""
   - match: [{headers: {end-user: {exact: jason}}}]
     route: [{destination: {host: reviews, subset: v4}}]
   - route: [{destination: {host: reviews, subset: v1}, weight: 90}, {destination: {host: reviews, subset: v4}, weight: 10}]
+"""),
+    """
 ---
 apiVersion: networking.istio.io/v1
 kind: VirtualService
@@ -57,13 +42,14 @@ spec:
   hosts: [reviews.example]
   gateways: [door]
   http: [{match: [{uri: {prefix: /r}}], route: [{destination: {host: reviews}}]}]
-"""
+""",
+)
 
 DOOR = gateway('{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}', "door", selector="app: door")
 
 
 def policy(name: str, spec: str, kind: str = "AuthorizationPolicy") -> str:
-    return f"\n---\napiVersion: security.istio.io/v1\nkind: {kind}\nmetadata: {{name: {name}}}\nspec: {spec}\n"
+    return resource(kind, name, spec)
 
 
 def described(text: str = BASE, name: str = "reviews", namespace: str = "default") -> Description:
@@ -93,13 +79,9 @@ def test_a_service_by_all_its_names(name: str, namespace: str) -> None:
     assert found.surprises == ()
 
 
-WITH_SETTINGS = """
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: reviews}
-spec: {hosts: [reviews], http: [{route: [{destination: {host: reviews}}], %s}]}
-"""
+WITH_SETTINGS = resource(
+    "VirtualService", "reviews", "{hosts: [reviews], http: [{route: [{destination: {host: reviews}}], %s}]}"
+)
 
 
 @pytest.mark.parametrize(
@@ -210,9 +192,7 @@ def test_mutual_tls_and_who_says_so() -> None:
 
 
 def test_who_is_overruled() -> None:
-    text = policy("mesh", "{mtls: {mode: STRICT}}", "PeerAuthentication").replace(
-        "name: mesh", "name: mesh, namespace: istio-system"
-    )
+    text = resource("PeerAuthentication", "mesh", "{mtls: {mode: STRICT}}", namespace="istio-system")
     found = described(BASE + text + policy("own", "{mtls: {mode: PERMISSIVE}}", "PeerAuthentication"))
     assert [(each.resource, each.does) for each in found.authentications] == [
         ("PeerAuthentication istio-system/mesh", "STRICT"),
@@ -276,9 +256,8 @@ def test_a_mere_client_is_no_service() -> None:
 
 
 def test_nobody_serves_it() -> None:
-    service = BASE.partition("---")[0]
-    assert described(service).surprises == ("the service has no available workload: calls get 503",)
-    (surprise,) = describe(MeshConfiguration.of(documents(service)), "reviews", "default").surprises
+    assert described(SERVICE).surprises == ("the service has no available workload: calls get 503",)
+    (surprise,) = describe(MeshConfiguration.of(documents(SERVICE)), "reviews", "default").surprises
     assert surprise == "no known workload has its labels app=reviews"
 
 

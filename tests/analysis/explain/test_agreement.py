@@ -25,7 +25,8 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import RouteTable
 from meshd.proxy.http.router import RouteEntry, Router
 from meshd.testing import Answer, Mesh
-from tests.support.builders.random_mesh import RANDOM_RULES_BASE, RandomRules, document
+from tests.support.builders.random_mesh import RANDOM_RULES_BASE, RandomRules
+from tests.support.builders.resources import manifest
 from tests.support.builders.routes import REQUESTS, tables
 
 
@@ -148,7 +149,7 @@ class GatewayDice(RandomRules):
             **({"tls": {"httpsRedirect": True}} if self.any(1, 0, 0, 0, 0) else {}),
         }
         spec = {"selector": {"istio": "ingressgateway"}, "servers": [server]}
-        return [document("networking.istio.io/v1", "Gateway", "door", spec), *super().documents()]
+        return [manifest("Gateway", "door", spec, namespace="default"), *super().documents()]
 
     def request(self) -> ExplainRequest:
         asked = super().request()

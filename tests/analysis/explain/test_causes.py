@@ -12,7 +12,7 @@ from meshd.analysis.explain.request import ExplainRequest
 from meshd.config.kinds.networking.destination_rule import DestinationRule
 from tests.support.builders.analysis import configuration, explained, origin_of
 from tests.support.builders.documents import documents
-from tests.support.builders.resources import resource
+from tests.support.builders.resources import mesh_config, resource
 
 RULE = """
 apiVersion: networking.istio.io/v1
@@ -134,15 +134,10 @@ def test_somebody_else_s_tls_to_a_strict_port() -> None:
     assert "the client's TLS is not the mesh's" in found.reason
 
 
-SETTINGS = """
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: istio, namespace: istio-system}
-data:
-  mesh: |
-    trustDomainAliases: [former.example]
-    caCertificates: [{trustDomains: [other.example], spiffeBundleUrl: "https://other.example/"}]
-"""
+SETTINGS = mesh_config("""
+trustDomainAliases: [former.example]
+caCertificates: [{trustDomains: [other.example], spiffeBundleUrl: "https://other.example/"}]
+""")
 
 
 @pytest.mark.parametrize(

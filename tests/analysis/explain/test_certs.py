@@ -27,17 +27,7 @@ spec:
 """,
     route_to("all", "*", "plain", gateway="edge", port=80),
 )
-OTHER = """
-apiVersion: v1
-kind: Secret
-metadata: {name: other}
-stringData: {a: b}
----
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: other}
-data: {a: b}
-"""
+OTHER = resource("Secret", "other", "{a: Yg==}") + resource("ConfigMap", "other", "{a: b}")
 
 
 def policy(kind: str, name: str = "cas") -> str:

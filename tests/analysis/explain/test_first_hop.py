@@ -6,7 +6,16 @@ import pytest
 
 from meshd.analysis.explain.request import InvalidRequestSpec
 from tests.support.builders.analysis import explained
-from tests.support.builders.resources import app_service, dns_service, gateway, joined, kubernetes_gateway, resource
+from tests.support.builders.resources import (
+    app_service,
+    deployment,
+    dns_service,
+    gateway,
+    joined,
+    kubernetes_gateway,
+    resource,
+    virtual_service,
+)
 
 NAMED = "gateway.networking.k8s.io/gateway-name"
 URL = "http://shop.example.com/"
@@ -96,12 +105,7 @@ def test_routes_know_the_service_that_a_controller_makes(annotations: str, servi
 def test_one_with_a_service_of_its_own_is_that_service_s_workload() -> None:
     service = joined(
         app_service("door", "{name: http, port: 80, targetPort: 8080}", namespace="shop"),
-        resource(
-            "Deployment",
-            "door",
-            "{template: {metadata: {labels: {app: door}}, spec: {serviceAccountName: porter}}}",
-            namespace="shop",
-        ),
+        deployment("door", "app: door", "serviceAccountName: porter", namespace="shop"),
     )
     address = ", addresses: [{type: Hostname, value: door.shop.svc.cluster.local}]"
     found = explained(edge(address) + service, URL, through="edge").hops[0]
@@ -114,16 +118,10 @@ def test_namesakes_are_told_apart_by_their_namespace() -> None:
         assert explained(text, URL, through=f"{namespace}/edge").hops[0].view.scope.namespace == namespace
 
 
-CORS = """
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: reviews}
-spec:
-  hosts: [reviews]
-  http:
+CORS = virtual_service("""
   - corsPolicy: {allowOrigins: [{exact: "https://a.example"}], allowMethods: [GET], maxAge: 1h}
     route: [{destination: {host: reviews}}]
-"""
+""")
 
 
 def test_what_browsers_are_told() -> None:
@@ -145,15 +143,9 @@ def test_what_browsers_are_told() -> None:
 
 DOOR = joined(
     gateway("{port: {number: 80, name: http, protocol: HTTP}, hosts: [shop.example.com]}", "door", namespace="edge"),
-    """
-apiVersion: apps/v1
-kind: Deployment
-metadata: {name: istio-ingressgateway, namespace: edge}
-spec:
-  template:
-    metadata: {labels: {istio: ingressgateway, app: door}}
-    spec: {serviceAccountName: doorman}
-""",
+    deployment(
+        "istio-ingressgateway", "istio: ingressgateway, app: door", "serviceAccountName: doorman", namespace="edge"
+    ),
 )
 
 

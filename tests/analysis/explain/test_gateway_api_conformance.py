@@ -15,12 +15,11 @@ from meshd.config.kinds.gateway_api.gateway import Gateway
 from meshd.config.model.gateway_api.listeners import ROUTE_KINDS_BY_PROTOCOL
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.config.yaml.loader import Loader
 from meshd.protocol.snapshot.matches import Direction
-from tests.support.builders.corpus import corpus_path
+from tests.support.builders.corpus import corpus_cases, corpus_path
+from tests.support.builders.documents import documents
 from tests.support.builders.gateway_api import (
     GATEWAY_NAME_LABEL,
-    conformance_cases,
     conformance_documents,
     conformance_gateways,
     conformance_mesh,
@@ -38,7 +37,7 @@ OF_GATEWAYS = ("HTTPRoute", "GRPCRoute", "TLSRoute", "Gateway", "ListenerSet", "
 
 def rows(kinds: tuple[str, ...] = OF_GATEWAYS) -> list[Any]:
     found = []
-    for case in conformance_cases():
+    for case in corpus_cases("gateway-api-conformance"):
         for number, table in enumerate(case["tables"] if case["name"].startswith(kinds) else ()):
             for index, row in enumerate(table.get("rows", ())):
                 asked = row.get("Request") or row.get("RequestMetadata") or {}
@@ -126,8 +125,7 @@ ECHOES = "".join(
 @pytest.mark.parametrize(("case", "row"), rows(("Mesh",)))
 def test_within_a_mesh(case: dict[str, Any], row: dict[str, Any]) -> None:
     """Clients call the service ``echo`` unless it is said otherwise; consumers have routes of their own."""
-    echoes = tuple(each.document for each in Loader().load(ECHOES, "echoes") if each.document is not None)
-    mesh = Mesh.of((*conformance_documents(tuple(case["manifests"])), *echoes))
+    mesh = Mesh.of((*conformance_documents(tuple(case["manifests"])), *documents(ECHOES)))
     asked = row["Request"]
     space = "gateway-conformance-mesh"
     if "consumer route's namespace modified" in row.get("TestCaseName", ""):

@@ -16,7 +16,17 @@ from meshd.analysis.explain.text import explanation_text
 from tests.support.builders.analysis import DATABASES, configuration, explained
 from tests.support.builders.configurations import TWO_NETWORKS
 from tests.support.builders.envoy_filters import envoy_filter, login, security
-from tests.support.builders.resources import joined, resource, subsets
+from tests.support.builders.resources import (
+    app_service,
+    authorization_policy,
+    deployment,
+    dns_service,
+    joined,
+    mesh_config,
+    mixer_rule,
+    resource,
+    subsets,
+)
 
 NOBODY = security("AuthorizationPolicy", {})
 ONLY_V2_REFUSES = resource("AuthorizationPolicy", "nobody", "{selector: {matchLabels: {app: reviews, version: v2}}}")
@@ -80,16 +90,7 @@ def test_what_the_mesh_does_not_know_is_said(url: str, note: str) -> None:
     assert bool(hop.note) == bool(note)
 
 
-WITHOUT_WORKLOADS = """
-apiVersion: v1
-kind: Service
-metadata: {name: ratings}
-spec: {selector: {app: ratings}, ports: [{name: http, port: 80}]}
----
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: nobody, namespace: %s}
-"""
+WITHOUT_WORKLOADS = app_service("ratings", "{name: http, port: 80}") + authorization_policy("{}", "nobody", "%s")
 
 
 @pytest.mark.parametrize(("namespace", "noted"), [("default", True), ("istio-system", True), ("other", False)])
@@ -190,17 +191,7 @@ def test_a_workload_without_a_sidecar_decides_nothing() -> None:
     assert found.hops[0].decision.mtls.mode == "disable"
 
 
-EXTERNAL = """
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: out}
-spec:
-  hosts: [api.example.com]
-  location: MESH_EXTERNAL
-  resolution: DNS
-  ports: [{number: 80, name: http, protocol: HTTP}]
----
-"""
+EXTERNAL = dns_service("out", "api.example.com")
 
 
 def test_an_external_service_is_the_end() -> None:
@@ -209,22 +200,15 @@ def test_an_external_service_is_the_end() -> None:
     assert found.hops[0].decision.cluster == "outbound|80||api.example.com"
 
 
-EGRESS = """
-apiVersion: v1
-kind: Service
-metadata: {name: egress, namespace: istio-system}
-spec:
-  selector: {istio: egressgateway}
-  ports: [{name: http, port: 80}]
----
-apiVersion: apps/v1
-kind: Deployment
-metadata: {name: egress, namespace: istio-system}
-spec:
-  template:
-    metadata: {labels: {istio: egressgateway}}
-    spec: {serviceAccountName: egress}
----
+EGRESS = joined(
+    resource(
+        "Service",
+        "egress",
+        "{selector: {istio: egressgateway}, ports: [{name: http, port: 80}]}",
+        namespace="istio-system",
+    ),
+    deployment("egress", "istio: egressgateway", "serviceAccountName: egress", namespace="istio-system"),
+    """
 apiVersion: networking.istio.io/v1
 kind: Gateway
 metadata: {name: egress, namespace: istio-system}
@@ -249,7 +233,8 @@ spec:
     route: [{destination: {host: egress.istio-system.svc.cluster.local}}]
   - match: [{gateways: [istio-system/egress]}]
     route: [{destination: {host: api.example.com}}]
-"""
+""",
+)
 
 
 def test_by_way_of_an_egress_gateway() -> None:
@@ -343,16 +328,9 @@ def test_a_gateway_that_is_installed_apart_is_passed_too() -> None:
 
 
 CALLERS_LABELS = joined(
-    resource("denier", "refusal", "{status: {code: 7, message: not you}}", api="config.istio.io/v1alpha2"),
-    resource("checknothing", "any", "{}", api="config.istio.io/v1alpha2"),
-    """
-apiVersion: config.istio.io/v1alpha2
-kind: rule
-metadata: {name: by-label}
-spec:
-  match: source.labels["version"] == "v3"
-  actions: [{handler: refusal.denier, instances: [any.checknothing]}]
-""",
+    resource("denier", "refusal", "{status: {code: 7, message: not you}}"),
+    resource("checknothing", "any", "{}"),
+    mixer_rule("by-label", "refusal.denier", "any.checknothing", 'source.labels["version"] == "v3"'),
 )
 
 
@@ -487,20 +465,12 @@ def test_the_call_s_verdict_is_the_first_refusal_s() -> None:
     assert (server["verdict"], server["status"], server["listener"]) == ("deny", 403, "virtualInbound")
 
 
-TRACED = """
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: istio, namespace: istio-system}
-data:
-  mesh: |
-    enableTracing: true
-    extensionProviders: [{name: otel, opentelemetry: {service: reviews.default.svc.cluster.local, port: 80}}]
----
-apiVersion: telemetry.istio.io/v1
-kind: Telemetry
-metadata: {name: traces, namespace: istio-system}
-spec: {tracing: [{providers: [{name: otel}], randomSamplingPercentage: 10}]}
-"""
+OTEL = "{name: otel, opentelemetry: {service: reviews.default.svc.cluster.local, port: 80}}"
+TRACING = "{tracing: [{providers: [{name: otel}], randomSamplingPercentage: 10}]}"
+TRACED = joined(
+    mesh_config(f"{{enableTracing: true, extensionProviders: [{OTEL}]}}"),
+    resource("Telemetry", "traces", TRACING, namespace="istio-system"),
+)
 
 
 @pytest.mark.parametrize(

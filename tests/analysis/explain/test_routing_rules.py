@@ -40,8 +40,7 @@ def asked(text: str, url: str, **result: Any) -> dict[str, Any]:
 
 
 def cluster(text: str, url: str, **result: Any) -> str:
-    found: str = asked(text, url, **result)["cluster"]
-    return found
+    return asked(text, url, **result)["cluster"]
 
 
 HTTP = "number: 70, name: a, protocol: HTTP"

@@ -16,15 +16,13 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
 from meshd.config.yaml.loader import Loader
 from meshd.protocol.snapshot.matches import Direction
-from tests.support.builders.analysis import DEFAULT_ADDRESS, PROXY_ADDRESS, simulation_cases
-
-PENDING: frozenset[str] = frozenset()
-"""Calls that are not yet answered as Istio answers them; each must fail."""
+from tests.support.builders.analysis import DEFAULT_ADDRESS, PROXY_ADDRESS
+from tests.support.builders.corpus import corpus_cases
 
 
 def rows() -> list[Any]:
     found = []
-    for case in simulation_cases():
+    for case in corpus_cases("simulation"):
         for index, call in enumerate(case["calls"]):
             name = " / ".join(filter(None, (case["test"], case["name"], call.get("Name") or str(index))))
             found.append(pytest.param(case, call, id=name))
@@ -106,7 +104,7 @@ FIELDS = {
 
 
 @pytest.mark.parametrize(("case", "call"), rows())
-def test_istio_s_simulation(case: dict[str, Any], call: dict[str, Any], request: pytest.FixtureRequest) -> None:
+def test_istio_s_simulation(case: dict[str, Any], call: dict[str, Any]) -> None:
     wanted = call["Result"]
     mode = Direction(call["Call"].get("CallMode") or ("gateway" if case["proxy"]["type"] == "router" else "outbound"))
     strict = wanted.get("StrictMatch")
@@ -124,10 +122,6 @@ def test_istio_s_simulation(case: dict[str, Any], call: dict[str, Any], request:
     if not case["kubeConfig"].strip():
         # Istio then gives short names no domain; meshd always has one.
         expected = {key: in_full(value, found[key]) for key, value in expected.items()}
-    agreed = {key: found[key] for key in expected} == expected
-    if request.node.callspec.id in PENDING:
-        assert not agreed, "this call is answered as Istio answers it: take it out of PENDING"
-        return
     assert {key: found[key] for key in expected} == expected, "\n".join(
         f"{step.at}: {step.name} {step.because}" for step in decision.steps
     )

@@ -13,21 +13,17 @@ from meshd.analysis.explain.hops import explain
 from meshd.analysis.explain.request import ExplainRequest
 from meshd.analysis.explain.text import explanation_text
 from tests.support.builders.analysis import configuration, explained
+from tests.support.builders.resources import virtual_service
 from tests.support.system.commands import invoke
 
-RULES = """
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: reviews}
-spec:
-  hosts: [reviews]
-  http:
-""" + "".join(
-    f"""
+RULES = virtual_service(
+    "".join(
+        f"""
   - match: [{{uri: {{exact: /{number}}}}}]
     directResponse: {{status: 200, body: {{string: "number {number}"}}}}
 """
-    for number in range(12)
+        for number in range(12)
+    )
 )
 
 
@@ -91,13 +87,7 @@ def test_nothing_of_a_stranger_reaches_the_terminal_as_it_is(verbose: bool) -> N
 
 
 def test_what_changes_on_the_way_up() -> None:
-    rule = """
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: reviews}
-spec:
-  hosts: [reviews]
-  http:
+    rule = virtual_service("""
   - route: [{destination: {host: reviews}}]
     rewrite: {uri: /new/, authority: other.example}
     timeout: 1.5s
@@ -108,7 +98,7 @@ spec:
     mirror: {host: reviews}
     mirrorPercentage: {value: 2.5}
     fault: {abort: {percentage: {value: 0.1}, grpcStatus: UNAVAILABLE}}
-"""
+""")
     text = explanation_text(explained(rule, "http://reviews/x", from_="default/web", headers=["end-user: jason"]))
     for line in (
         "path          rewritten to /new/x",

@@ -17,6 +17,7 @@ from tests.support.builders.repositories import (
     run_analyze,
     write,
 )
+from tests.support.builders.resources import kubernetes_gateway, resource
 
 
 @pytest.mark.parametrize("more", [{}, GIT])
@@ -45,19 +46,9 @@ def test_an_encrypted_resource_of_the_mesh_is_a_warning(tmp_path: Path) -> None:
 
 
 def test_a_policy_can_select_the_proxies_of_a_gateway(tmp_path: Path) -> None:
-    text = """\
-{apiVersion: networking.istio.io/v1, kind: WorkloadEntry, metadata: {name: a}, spec: {address: 192.0.2.1}}
----
-apiVersion: gateway.networking.k8s.io/v1
-kind: Gateway
-metadata: {name: edge}
-spec: {gatewayClassName: istio, listeners: [{name: http, port: 80, protocol: HTTP}]}
----
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: a}
-spec: {selector: {matchLabels: {gateway.networking.k8s.io/gateway-name: NAME}}}
-"""
+    selector = "{selector: {matchLabels: {gateway.networking.k8s.io/gateway-name: NAME}}}"
+    text = resource("WorkloadEntry", "a", "{address: 192.0.2.1}") + kubernetes_gateway("edge")
+    text += resource("AuthorizationPolicy", "a", selector)
     for name, is_reported in (("edge", False), ("other", True)):
         findings = found(write(tmp_path, {"a.yaml": text.replace("NAME", name)}))
         assert any(each.split()[1] in {"IST0127", "MD0049", "MD0068"} for each in findings) is is_reported

@@ -10,8 +10,19 @@ from meshd.analysis.traffic.comparison import Comparison, compare
 from meshd.analysis.traffic.report import comparison_text, comparison_to_json
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
 from tests.support.builders.documents import documents
-from tests.support.builders.resources import resource
-from tests.support.builders.traffic import GATEWAY, GET, HOST, INGRESS, PAGE, SERVICES, THROUGH_INGRESS, policy, routes
+from tests.support.builders.resources import deployment, resource
+from tests.support.builders.traffic import (
+    GATEWAY,
+    GET,
+    HOST,
+    INGRESS,
+    PAGE,
+    SERVICE,
+    SERVICES,
+    THROUGH_INGRESS,
+    policy,
+    routes,
+)
 
 
 def changed(new: str, *kinds: CallKind, old: str = "", count: int = 100) -> Comparison:
@@ -201,7 +212,7 @@ def test_a_rule_that_needs_several_missing_parts() -> None:
 
 @pytest.mark.slow
 def test_a_policy_for_the_smaller_share_of_a_split() -> None:
-    canary = SERVICES.split("---")[1].replace("v1}", "v2}")
+    canary = deployment("reviews-v2", "app: reviews, version: v2", "serviceAccountName: reviews")
     split = routes(
         "[{route: [{destination: {host: reviews, subset: v1}, weight: 90}, {destination: {host: reviews, subset: v2}, weight: 10}]}]"
     )
@@ -231,8 +242,7 @@ def test_calls_that_the_configuration_does_not_explain(kind: CallKind, reason: s
 
 def test_without_workloads_the_policies_of_a_service_are_not_known() -> None:
     """Files of a mesh whose sidecars register themselves have no workloads."""
-    service = SERVICES.partition("---")[0]
-    before, after = (MeshConfiguration.of(documents(text)) for text in (service, f"{service}---{policy('[]')}"))
+    before, after = (MeshConfiguration.of(documents(text)) for text in (SERVICE, SERVICE + policy("[]")))
     found = compare(before, after, [RecordedCalls(GET, 100)])
     assert found.affected == ()
     ((_, reason),) = found.unknown

@@ -12,7 +12,8 @@ import pytest
 
 from tests.app.envoy import wasm
 from tests.app.gateways import envoy_gateway
-from tests.support.builders.envoy_filters import TYPES, envoy_filter, guard, patch
+from tests.support.builders.envoy import patch
+from tests.support.builders.envoy_filters import TYPES, envoy_filter, guard
 from tests.support.servers.envoy import envoy_path
 from tests.support.system.http import (
     app,  # noqa: F401

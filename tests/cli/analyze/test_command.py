@@ -10,6 +10,7 @@ import yaml
 
 from meshd.analysis.repository.runner import ISTIOCTL_NAMES
 from tests.support.builders.repositories import LOST, ROUTE_TEMPLATE, SNIFFED_SERVICE, run_analyze
+from tests.support.builders.resources import joined, resource
 
 SNIFFED = (
     'port 80 (targetPort 80) has the name "web", which does not declare a protocol, so proxies must detect it; '
@@ -153,17 +154,10 @@ def test_namespace(tmp_path: Path) -> None:
 
 
 def test_mesh_config(tmp_path: Path) -> None:
-    policy = """\
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: p, namespace: here}
-spec: {rules: [{}]}
----
-apiVersion: v1
-kind: Pod
-metadata: {name: w, namespace: there}
-spec: {containers: [{name: istio-proxy, image: x}]}
-"""
+    policy = joined(
+        resource("AuthorizationPolicy", "p", "{rules: [{}]}", namespace="here"),
+        resource("Pod", "w", "{containers: [{name: istio-proxy, image: x}]}", namespace="there"),
+    )
     (tmp_path / "mesh.yaml").write_text("rootNamespace: here\n")
     only = ("--analyzer", "authz.AuthorizationPoliciesAnalyzer", "-o", "json")
     assert codes(run_analyze("-", *only, stdin=policy)[1]) == ["IST0127"]
@@ -264,8 +258,7 @@ def test_list_of_analyzers() -> None:
         (("-", "-o", "xml"), "is not valid: expected table, log, json, yaml"),
     ],
 )
-def test_usage(arguments: tuple[str, ...], message: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("MESHD_RUNTIME_DIR", str(tmp_path))
+def test_usage(arguments: tuple[str, ...], message: str) -> None:
     code, output = run_analyze(*arguments, stdin="")
     assert code == 2
     assert message in " ".join(output.split())

@@ -9,18 +9,12 @@ import pytest
 
 from tests.support.builders.repositories import LOST, SNIFFED_SERVICE, run_analyze
 from tests.support.fakes.console import Console
-from tests.support.system.programs import environment, finished, running
-
-
-@pytest.fixture(autouse=True)
-def nobody_here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """No control plane of whoever runs the tests."""
-    monkeypatch.setenv("MESHD_RUNTIME_DIR", environment(tmp_path)["MESHD_RUNTIME_DIR"])
+from tests.support.system.programs import finished, running_control
 
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:
-    mesh = tmp_path / "mesh"
+    mesh = tmp_path / "store"
     mesh.mkdir()
     (mesh / "vs.yaml").write_text(LOST)
     (mesh / "service.yaml").write_text(SNIFFED_SERVICE.replace("shop}", "shop, namespace: default}"))
@@ -110,9 +104,7 @@ def test_nobody_answers(tmp_path: Path, console: Console) -> None:
 
 @pytest.mark.slow
 def test_a_running_control_plane(tmp_path: Path, folder: Path) -> None:
-    with running(
-        tmp_path, "control", "--store", str(folder), "--listen", "127.0.0.1:0", "--console", "127.0.0.1:0"
-    ) as program:
+    with running_control(tmp_path) as program:
         # It may not have analysed anything yet; then the command waits instead of finding nothing.
         url = program.wait_for(r"console=(http://\S+)")[1]
         for flags in ((), ("--control", url)):

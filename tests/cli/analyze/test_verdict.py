@@ -14,13 +14,9 @@ from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Origin
 from tests.support.builders.repositories import ROUTE, SERVICE, run_analyze, write
+from tests.support.builders.resources import resource
 
-PLUGIN = """\
-apiVersion: extensions.istio.io/v1alpha1
-kind: WasmPlugin
-metadata: {name: login}
-spec: {url: 'oci://example.invalid/login', phase: AUTHN}
-"""
+PLUGIN = resource("WasmPlugin", "login", "{url: 'oci://example.invalid/login', phase: AUTHN}")
 UDP = "apiVersion: gateway.networking.k8s.io/v1alpha2\nkind: UDPRoute\nmetadata: {name: dns}\nspec: {}\n"
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from meshd.cli.bug_report.archive import MAX_PART_SIZE, BugReport, collect_report, listing, write_archive
 from meshd.errors import MeshdError
-from tests.support.system.programs import environment, finished, running
+from tests.support.system.programs import finished, running, running_control
 
 PLANTED = "hush-hush-7261"
 STORE = f"""
@@ -38,17 +38,7 @@ spec: {{action: DENY, rules: [{{when: [{{key: "request.headers[x-api-key]", valu
 """
 
 
-@pytest.fixture
-def alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A user without a mesh."""
-    for name, value in environment(tmp_path).items():
-        monkeypatch.setenv(name, value)
-    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
-    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
-    return tmp_path
-
-
-def test_without_a_mesh_it_says_what_is_missing(alone: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_a_mesh_it_says_what_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("MESHD_SIDECAR_TOKEN", PLANTED)
     found = collect_report("")
     assert set(found.files) == {"platform.json"}
@@ -85,23 +75,9 @@ def test_its_size_is_bounded() -> None:
 
 @pytest.mark.slow
 def test_a_mesh_full_of_secrets_tells_none(tmp_path: Path) -> None:
-    (tmp_path / "store").mkdir()
-    (tmp_path / "store" / "hello.yaml").write_text(STORE)
     state = tmp_path / "state"
-    control = (
-        "control",
-        "--store",
-        "store",
-        "--state",
-        str(state),
-        "--listen",
-        "127.0.0.1:0",
-        "--console",
-        "127.0.0.1:0",
-    )
     ports = (f"--{name}=127.0.0.1:0" for name in ("inbound", "outbound", "admin", "health", "stats"))
-    with socket.create_server(("127.0.0.1", 0)) as app, running(tmp_path, *control) as control_plane:
-        control_plane.wait_for("INFO serving")
+    with socket.create_server(("127.0.0.1", 0)) as app, running_control(tmp_path, config=STORE):
         upstream = f"127.0.0.1:{app.getsockname()[1]}"
         with running(tmp_path, "sidecar", "--service", "hello", "--upstream", upstream, *ports) as sidecar:
             sidecar.wait_for("INFO ready")

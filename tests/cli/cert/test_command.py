@@ -21,14 +21,6 @@ from tests.support.system.commands import invoke
 CA = make_ca()
 
 
-@pytest.fixture(autouse=True)
-def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Nobody's mesh is on this machine."""
-    for name in ("XDG_STATE_HOME", "XDG_RUNTIME_DIR", "MESHD_RUNTIME_DIR"):
-        monkeypatch.setenv(name, str(tmp_path / "home"))
-    return tmp_path / "home" / "meshd"
-
-
 @pytest.fixture
 def files(tmp_path: Path) -> Path:
     mine = CA.issue(REVIEWS)

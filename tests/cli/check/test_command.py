@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
@@ -15,9 +14,7 @@ from meshd.protocol.messages.health import Line
 from tests.support.system.commands import invoke
 
 
-def test_no_mesh_is_not_well(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("MESHD_RUNTIME_DIR", "XDG_CONFIG_HOME", "XDG_STATE_HOME", "HOME"):
-        monkeypatch.setenv(name, str(tmp_path))
+def test_no_mesh_is_not_well() -> None:
     for arguments in ([], ["-o", "json"]):
         result = invoke("check", *arguments)
         assert result.exit_code == 1

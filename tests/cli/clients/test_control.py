@@ -18,7 +18,7 @@ from meshd.control import discovery
 from meshd.errors import MeshdError, StartError
 from meshd.protocol.messages.proxy import NodesResponse
 from tests.support.fakes.console import Console
-from tests.support.system.programs import finished, running
+from tests.support.system.programs import finished, running_control
 
 
 @pytest.mark.parametrize(
@@ -48,10 +48,7 @@ def test_what_is_no_answer(console: Console, status: int, body: bytes, message: 
 @pytest.mark.slow
 def test_without_a_console(tmp_path: Path) -> None:
     """The API tells its own user as much."""
-    (tmp_path / "store").mkdir()
-    flags = ("--store", str(tmp_path / "store"), "--listen", "127.0.0.1:0", "--console", "off")
-    with running(tmp_path, "control", *flags) as control:
-        control.wait_for("serving")
+    with running_control(tmp_path, "--console", "off"):
         assert finished(tmp_path, "proxy-status", "-o", "json") == (0, "[]\n")
 
 
@@ -62,9 +59,7 @@ def test_nobody_answers_where_one_was_sent() -> None:
         assert error.exit_code == 69
 
 
-def test_a_login_is_only_advised_where_something_listens(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    for name in ("MESHD_RUNTIME_DIR", "XDG_STATE_HOME", "XDG_CONFIG_HOME"):
-        monkeypatch.setenv(name, str(tmp_path))
+def test_a_login_is_only_advised_where_something_listens() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         url = f"https://127.0.0.1:{server.getsockname()[1]}"
         with pytest.raises(StartError, match="log in with"):
@@ -79,8 +74,6 @@ def test_a_control_plane_of_systemd_needs_a_login(tmp_path: Path, monkeypatch: p
     unit.symlink_to("/usr/lib/systemd/system/meshd-control.service")
     monkeypatch.setattr(control, "ENABLED_UNIT", unit)
     monkeypatch.delenv("MESHD_RUNTIME_DIR", raising=False)
-    for name in ("HOME", "XDG_RUNTIME_DIR", "XDG_STATE_HOME"):
-        monkeypatch.setenv(name, str(tmp_path))
     with pytest.raises(StartError, match=r"meshd operator add \$USER --role admin`, and then the `meshd login`"):
         control.resolve_control_plane("", fallback_hint="")
     with pytest.raises(StartError, match="write `sudo` before this command"):
@@ -94,8 +87,6 @@ def test_a_control_plane_of_systemd_needs_a_login(tmp_path: Path, monkeypatch: p
 def test_sudo_on_a_machine_without_a_control_plane(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """`sudo meshd` on a machine that has only sidecars."""
     monkeypatch.setattr(control, "SYSTEMD_MARKER", tmp_path)
-    for name in ("HOME", "XDG_STATE_HOME"):
-        monkeypatch.setenv(name, str(tmp_path))
     monkeypatch.setenv("MESHD_RUNTIME_DIR", str(tmp_path))
     monkeypatch.setattr(control, "RUNTIME", tmp_path)
     with pytest.raises(StartError, match="run this command on the machine of the control plane"):

@@ -11,7 +11,7 @@ import yaml
 
 from meshd.cli.config.output import parse_selection
 from tests.support.system.commands import invoke
-from tests.support.system.programs import finished, running
+from tests.support.system.programs import finished, running_control
 
 ROUTE = """\
 apiVersion: networking.istio.io/v1
@@ -55,12 +55,10 @@ def test_what_would_delete_too_much_is_no_wish(arguments: tuple[str, ...]) -> No
 
 @pytest.mark.slow
 def test_objects_are_edited_and_chosen_by_label(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    (tmp_path / "mesh").mkdir()
+    (tmp_path / "store").mkdir()
     (tmp_path / "routes.yaml").write_text("---\n".join(ROUTE.replace("NAME", name) for name in "abc"))
-    (tmp_path / "mesh" / "mine.yaml").write_text(ROUTE.replace("NAME", "mine"))
-    where = ("--listen", "127.0.0.1:0", "--console", "off")
-    with running(tmp_path, "control", "--store", "mesh", "--state", "state", *where) as control:
-        control.wait_for("INFO serving")
+    (tmp_path / "store" / "mine.yaml").write_text(ROUTE.replace("NAME", "mine"))
+    with running_control(tmp_path, "--console", "off"):
         assert finished(tmp_path, "apply", "-f", "routes.yaml")[0] == 0
         text = finished(tmp_path, "get", "vs", "-l", "app in (a, b)", "-o", "yaml")[1]
         assert [each["metadata"]["name"] for each in yaml.safe_load_all(text)] == ["a", "b"]
@@ -92,12 +90,10 @@ def test_objects_are_edited_and_chosen_by_label(tmp_path: Path, monkeypatch: pyt
 
 @pytest.mark.slow
 def test_a_comparison_checks_as_apply_does_and_output_can_be_applied(tmp_path: Path) -> None:
-    (tmp_path / "mesh").mkdir()
+    (tmp_path / "store").mkdir()
     (tmp_path / "c.yaml").write_text(ROUTE.replace("NAME", "c"))
-    (tmp_path / "mesh" / "mine.yaml").write_text(ROUTE.replace("NAME", "mine"))
-    where = ("--listen", "127.0.0.1:0", "--console", "off")
-    with running(tmp_path, "control", "--store", "mesh", "--state", "state", *where) as control:
-        control.wait_for("INFO serving")
+    (tmp_path / "store" / "mine.yaml").write_text(ROUTE.replace("NAME", "mine"))
+    with running_control(tmp_path, "--console", "off"):
         assert finished(tmp_path, "apply", "-f", "c.yaml")[0] == 0
         (tmp_path / "changed.yaml").write_text(ROUTE.replace("NAME", "mine").replace("200", "201"))
         code, text = finished(tmp_path, "diff", "-f", "changed.yaml")

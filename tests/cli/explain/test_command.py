@@ -11,7 +11,9 @@ import yaml
 from typer.testing import Result
 
 from meshd.errors import StartError
-from tests.support.builders.analysis import DEFAULT_ADDRESS, PROXY_ADDRESS, simulation_cases
+from tests.support.builders.analysis import DEFAULT_ADDRESS, PROXY_ADDRESS
+from tests.support.builders.corpus import corpus_cases
+from tests.support.builders.resources import resource
 from tests.support.system.commands import invoke
 
 MESH = """
@@ -33,14 +35,7 @@ spec:
   - match: [{uri: {prefix: /reviews}}]
     route: [{destination: {host: reviews}}]
 """
-BROKEN = """
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: broken}
-spec:
-  hots: [reviews]
-"""
+BROKEN = resource("VirtualService", "broken", "{hots: [reviews]}")
 
 
 @pytest.fixture
@@ -307,8 +302,7 @@ def test_mesh_settings_need_files(config: Path) -> None:
     assert "need --file" in " ".join(result.stderr.split())
 
 
-def test_without_a_control_plane_it_says_so(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("MESHD_RUNTIME_DIR", str(tmp_path))
+def test_without_a_control_plane_it_says_so() -> None:
     with pytest.raises(StartError, match="no running control plane on this machine") as raised:
         invoke("explain", "GET", "http://reviews/", catch_exceptions=False)
     assert raised.value.exit_code == 69
@@ -321,7 +315,7 @@ def test_a_flag_s_variable_is_its_name(config: Path, monkeypatch: pytest.MonkeyP
     )
 
 
-@pytest.mark.parametrize("case", simulation_cases(), ids=lambda case: f"{case['test']} {case['name']}")
+@pytest.mark.parametrize("case", corpus_cases("simulation"), ids=lambda case: f"{case['test']} {case['name']}")
 def test_istio_s_simulation_can_be_asked_by_flags(case: dict[str, Any], tmp_path: Path) -> None:
     """The command finds what the library finds (``tests/analysis/explain/test_simulation.py``)."""
     (tmp_path / "case.yaml").write_text("\n---\n".join((case["config"], case["kubeConfig"])))

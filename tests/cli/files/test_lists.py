@@ -6,24 +6,14 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.builders.resources import app_service, deployment, joined, resource
 from tests.support.system.commands import invoke
 
-MESH = """
-apiVersion: v1
-kind: Service
-metadata: {name: reviews}
-spec: {selector: {app: reviews}, ports: [{name: http, port: 9080}]}
----
-apiVersion: apps/v1
-kind: Deployment
-metadata: {name: reviews}
-spec: {template: {metadata: {labels: {app: reviews}}, spec: {serviceAccountName: reviews}}}
----
-apiVersion: meshd.dev/v1
-kind: AccessList
-metadata: {name: robots}
-spec: {by: source.principal, file: robots.txt, action: %s}
-"""
+MESH = joined(
+    app_service("reviews", "{name: http, port: 9080}"),
+    deployment("reviews", "app: reviews", "serviceAccountName: reviews"),
+    resource("AccessList", "robots", "{by: source.principal, file: robots.txt, action: %s}"),
+)
 CALL = ("GET", "http://reviews:9080/", "--from", "default/reviews")
 
 

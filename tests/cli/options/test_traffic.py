@@ -15,7 +15,7 @@ from tests.support.builders.traffic import GET, SERVICES, policy
 from tests.support.system.commands import invoke
 
 
-@pytest.fixture
+@pytest.fixture(autouse=True)
 def files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     Path("mesh.yaml").write_text(SERVICES)
@@ -27,7 +27,6 @@ def run(*arguments: str) -> Result:
     return invoke("diff", *arguments)
 
 
-@pytest.mark.usefixtures("files")
 def test_calls_that_would_fail() -> None:
     found = run("-f", "new.yaml", "--traffic", "calls.jsonl", "--current", "mesh.yaml")
     assert found.exit_code == 3
@@ -40,13 +39,11 @@ def test_calls_that_would_fail() -> None:
     assert json.loads(found.stdout)["failing"] == 12
 
 
-@pytest.mark.usefixtures("files")
 def test_an_unchanged_configuration() -> None:
     found = run("-f", "mesh.yaml", "--traffic", "calls.jsonl", "--current", "mesh.yaml")
     assert (found.exit_code, found.output.splitlines()[-1]) == (0, "Nothing changes for them.")
 
 
-@pytest.mark.usefixtures("files")
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
@@ -61,7 +58,6 @@ def test_missing_flags(arguments: list[str], message: str) -> None:
     assert message in found.output
 
 
-@pytest.mark.usefixtures("files")
 @pytest.mark.parametrize(
     ("record", "message"),
     [
@@ -78,7 +74,6 @@ def test_a_record_that_is_not_usable(record: str, message: str) -> None:
     assert message in str(found.exception)
 
 
-@pytest.mark.usefixtures("files")
 def test_a_duration_with_a_typing_error() -> None:
     found = run("-f", "new.yaml", "--traffic", "1hour")
     assert found.exit_code == 2

@@ -3,33 +3,19 @@
 from __future__ import annotations
 
 from meshd.cli.proxy_config.tables import KINDS
-from meshd.config.compiler.snapshot import compile_snapshot
-from meshd.config.model.mesh import Mesh
-from meshd.config.model.proxy import ProxyAttributes
-from tests.support.builders.documents import documents
+from tests.support.builders.compiled import compiled
+from tests.support.builders.resources import app_service, joined, resource, virtual_service
 
-TEXT = """
-apiVersion: v1
-kind: Service
-metadata: {name: reviews}
-spec: {selector: {app: reviews}, ports: [{name: http, port: 9080}]}
----
+TEXT = joined(
+    app_service("reviews", "{name: http, port: 9080}"),
+    """
 apiVersion: networking.istio.io/v1
 kind: WorkloadEntry
 metadata: {name: one}
 spec: {address: "fd00::1", serviceAccount: shop, labels: {app: reviews, version: v1, security.istio.io/tlsMode: istio}}
----
-apiVersion: networking.istio.io/v1
-kind: DestinationRule
-metadata: {name: reviews}
-spec: {host: reviews, subsets: [{name: v1, labels: {version: v1}}]}
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: reviews}
-spec:
-  hosts: [reviews]
-  http:
+""",
+    resource("DestinationRule", "reviews", "{host: reviews, subsets: [{name: v1, labels: {version: v1}}]}"),
+    virtual_service("""
   - match: [{uri: {prefix: /old}, method: {exact: GET}, headers: {x-user: {exact: a}}}]
     redirect: {uri: /new}
   - match: [{uri: {exact: /none}}, {uri: {regex: "/a.*"}}]
@@ -37,11 +23,12 @@ spec:
   - route:
     - {destination: {host: reviews, subset: v1}, weight: 90}
     - {destination: {host: reviews}, weight: 10}
-"""
+"""),
+)
 
 
 def rows(kind: str) -> list[dict[str, object]]:
-    snapshot = compile_snapshot(Mesh.of(documents(TEXT)), ProxyAttributes())
+    snapshot = compiled(TEXT)
     make, columns = KINDS[kind]
     found = list(make(snapshot))
     assert all(set(columns) <= row.keys() for row in found)

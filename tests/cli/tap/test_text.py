@@ -2,27 +2,13 @@
 
 from __future__ import annotations
 
-import json
 from datetime import timedelta, timezone
-from typing import Any
 
 import pytest
 
 from meshd.cli.tap.text import TABLE_HEADER, Hop, connection_reason, record_line, request_details, sort_hops
 from meshd.net.http.headers import ResponseHead
-from meshd.request.exchange import Exchange
-from meshd.telemetry.recorder.json import RecordFilter, render_records
-from meshd.telemetry.recorder.observer import Recorder
-from tests.support.builders.exchanges import finished, opaque, refused, tell
-
-
-def recorded(exchange: Exchange, now: float = 100.012) -> dict[str, Any]:
-    recorder = Recorder(100_000, lambda: 0.0)
-    tell(recorder.reader("v1"), exchange, now)
-    found: dict[str, Any] = json.loads(b"".join(render_records(recorder, RecordFilter(), now=now, wall=now)))[
-        "requests"
-    ][0]
-    return found
+from tests.support.builders.exchanges import finished, opaque, recorded, refused
 
 
 def test_a_line_says_what_came_of_a_request() -> None:

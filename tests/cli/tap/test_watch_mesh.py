@@ -11,48 +11,10 @@ import pytest
 from meshd.cli.clients.proxy import Proxy
 from meshd.cli.tap.watch import OVERFLOW_MESSAGE, MeshTapOutput
 from meshd.protocol.messages.recorder import ProxyTapResult, TappedRequest, TapResponse
+from tests.support.builders.exchanges import finished, recorded
 
-RECORD = TappedRequest(
-    id="88875c58",
-    trace="",
-    began="2026-12-20T06:54:19.971Z",
-    ended=0.0,
-    duration_ms=1.0,
-    direction="inbound",
-    client="10.0.0.1:1",
-    principal="",
-    caller="",
-    local="",
-    method="GET",
-    authority="reviews:9080",
-    path="/",
-    sent_path="/",
-    status=200,
-    grpc_status=-1,
-    flags=(),
-    detail="",
-    reason="",
-    answered_by="",
-    policies=(),
-    virtual_host="",
-    route="",
-    document="",
-    rule=-1,
-    cluster="",
-    host="",
-    mtls=True,
-    upstream_mtls=False,
-    attempts=1,
-    tries=(),
-    failure="",
-    service_time_ms=1,
-    version="",
-    number=0,
-    worker=0,
-    protocol="HTTP/1.1",
-    bytes_received=0,
-    bytes_sent=0,
-)
+FIELDS = attrs.fields_dict(TappedRequest)
+RECORD = TappedRequest(worker=0, **{name: value for name, value in recorded(finished()).items() if name in FIELDS})
 
 
 def seen(*numbers: int) -> tuple[TappedRequest, ...]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from meshd.config.model.proxy import ProxyAttributes
-from tests.support.builders.configurations import GOLDEN_SNAPSHOTS, SECTION_BREAK, TWO_NETWORKS
+from tests.support.builders.configurations import GOLDEN_SNAPSHOTS, SECTION_BREAK, TWO_NETWORKS, scope_of
 from tests.support.builders.resources import app_service, http_gateway, joined, mesh_config, resource
 
 WEB_PORTS = app_service(
@@ -82,6 +82,14 @@ MESHES = {
     "near": spread_service(service="trafficDistribution: PreferSameNode"),
     "networks": TWO_NETWORKS,
 } | {path.stem: SECTION_BREAK.split(path.read_text())[0] for path in sorted(Path(GOLDEN_SNAPSHOTS).glob("*.yaml"))}
+
+
+def scopes_for(name: str, every: int) -> tuple[ProxyAttributes, ...]:
+    """The proxy of the golden file, if the mesh has one, and some others."""
+    file = GOLDEN_SNAPSHOTS / f"{name}.yaml"
+    golden = (scope_of(SECTION_BREAK.split(file.read_text())[1]),) if file.exists() else ()
+    return (*golden, *SCOPES[::every])
+
 
 JAEGER = "jaeger.tools.svc.cluster.local"
 TRACING_SERVICES = joined(

@@ -12,17 +12,15 @@ from hypothesis import strategies as st
 
 from meshd.analysis.analyzers.registry import analyze
 from meshd.config.compiler.snapshot import compile_snapshot
-from meshd.config.documents.source import read_entries
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.config.yaml.document import Document
 from meshd.policy.chain import build_connection_filters, build_filters
 from meshd.policy.context import FilterContext
 from meshd.protocol.snapshot.decoder import decode
 from meshd.protocol.snapshot.encoder import encode
 from meshd.proxy.http.router import Router
 from tests.config.strategies import BASE, SPECS
-from tests.support.builders.documents import LOADER
+from tests.support.builders.documents import accepted_documents
 
 DOCUMENT = st.sampled_from(sorted(SPECS)).flatmap(
     lambda kind: st.tuples(SPECS[kind][1], st.sampled_from(["gw", "one", "two"])).map(
@@ -35,17 +33,13 @@ SCOPES = (
 )
 
 
-def accepted(text: str) -> list[Document]:
-    return [entry.document for entry in read_entries(LOADER, text, "f.yaml") if entry.document is not None]
-
-
 @pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(st.lists(DOCUMENT, min_size=1, max_size=4))
 def test_what_is_accepted_runs(written: list[dict[str, Any]]) -> None:
-    documents = accepted(BASE)
+    documents = accepted_documents(BASE)
     for value in written:
-        documents += accepted(json.dumps(value))
+        documents += accepted_documents(json.dumps(value))
     analyze(documents)
     mesh = Mesh.of(documents)
     context = FilterContext(rng=random.Random(1))

@@ -20,7 +20,7 @@ from meshd.protocol.snapshot.filters import Authorization
 from meshd.request.exchange import Exchange, namespace_of
 from tests.config.compiler.rbac import Call, allows, holds
 from tests.support.builders import exchanges
-from tests.support.builders.corpus import ROOT, corpus_path
+from tests.support.builders.corpus import corpus_cases, corpus_path, expectations
 from tests.support.builders.documents import documents
 
 WORKLOAD = ("foo", (("app", "httpbin"), ("version", "v1")), "istio-system")
@@ -29,9 +29,7 @@ UNKEPT = ("request.auth.", "experimental.")
 
 
 def cases() -> list[Any]:
-    path = ROOT / "expectations/authz-builder.json"
-    listed = json.loads(path.read_text())["cases"] if path.exists() else []
-    return [pytest.param(case, id=case["name"]) for case in listed]
+    return [pytest.param(case, id=case["name"]) for case in corpus_cases("authz-builder")]
 
 
 def outputs(case: dict[str, Any]) -> list[dict[str, Any]]:
@@ -190,8 +188,7 @@ def conjuncts(policy: dict[str, Any]) -> list[dict[str, Any]]:
 @pytest.mark.slow
 def test_every_field_of_a_rule(name: str, number: int) -> None:
     """All of such a rule never holds at once, so its parts are compared: each is true of the same calls."""
-    corpus_path("expectations/authz-builder.json")
-    (case,) = (each.values[0] for each in cases() if each.values[0]["name"] == name)
+    (case,) = (each for each in expectations("authz-builder")["cases"] if each["name"] == name)
     tcp = name.startswith("tcp/")
     (policy,) = policies(case)
     policy["spec"]["rules"] = [without(rule) for rule in policy["spec"]["rules"]]

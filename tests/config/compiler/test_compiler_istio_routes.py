@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from typing import Any
 
 import pytest
@@ -11,24 +10,18 @@ import yaml
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.route import Forward
 from tests.support.builders.compiled import compiled
-from tests.support.builders.corpus import ROOT, corpus_path
-
-EXPECTATIONS = "expectations/simulation.json"
+from tests.support.builders.corpus import corpus_cases, expectations
 
 
 def cases() -> list[Any]:
-    path = ROOT / EXPECTATIONS
-    if not path.exists():
-        return []
-    listed: list[Any] = json.loads(path.read_text())["sidecar_routes"]["cases"]
-    return listed
+    return expectations("simulation")["sidecar_routes"]["cases"] if corpus_cases("simulation") else []
 
 
 @pytest.mark.parametrize(
     "case", cases(), ids=lambda case: f"{case['variant']}: {case['name']}, seen from {case['proxyNamespace']}"
 )
 def test_istios_sidecar_routes(case: Any) -> None:
-    known = json.loads(corpus_path(EXPECTATIONS).read_text())["sidecar_routes"]["knownServices"]
+    known = expectations("simulation")["sidecar_routes"]["knownServices"]
     text = "---\n".join([known, *(yaml.safe_dump(each) for each in case["docs"])])
     snapshot = compiled(text, ProxyAttributes(namespace=case["proxyNamespace"]))
     tables = [table for table in snapshot.route_tables if table.name == case["routeName"]]
@@ -48,5 +41,5 @@ def test_istios_sidecar_routes(case: Any) -> None:
 
 
 def test_there_are_cases() -> None:
-    corpus_path(EXPECTATIONS)
-    assert {case["variant"] for case in cases()} == {"virtualservice", "httproute"}
+    variants = {case["variant"] for case in expectations("simulation")["sidecar_routes"]["cases"]}
+    assert variants == {"virtualservice", "httproute"}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import json
+from functools import partial
 from typing import Any
 
 import pytest
@@ -13,7 +14,6 @@ from hypothesis import strategies as st
 
 from meshd.analysis.analyzers.registry import analyze
 from meshd.config.compiler.snapshot import compile_snapshot
-from meshd.config.documents.source import read_entries
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
@@ -41,7 +41,7 @@ from tests.config.strategies import (
     some,
     texts,
 )
-from tests.support.builders.documents import LOADER
+from tests.support.builders.documents import accepted_documents
 from tests.support.builders.resources import manifest
 from tests.support.mesh.engine import RunningProxy
 
@@ -190,12 +190,8 @@ OWN = {
 }  # fmt: skip
 
 
-def _document(version: str, kind: str, spec: object, name: str, namespace: str) -> dict[str, Any]:
-    return {"apiVersion": version, "kind": kind, "metadata": {"name": name, "namespace": namespace}, "spec": spec}
-
-
 OBJECT = st.sampled_from(sorted(OWN)).flatmap(
-    lambda kind: st.tuples(OWN[kind][1], NAMES, NAMESPACES).map(lambda made: _document(OWN[kind][0], kind, *made))
+    lambda kind: st.builds(partial(manifest, kind, api=OWN[kind][0]), NAMES, OWN[kind][1], namespace=NAMESPACES)
 )
 SETTINGS = MESH.map(lambda mesh: manifest("ConfigMap", "istio", {"mesh": json.dumps(mesh)}, namespace="istio-system"))
 MESHES = st.tuples(st.lists(OBJECT, min_size=1, max_size=6), st.lists(SETTINGS, max_size=1)).map(
@@ -212,12 +208,8 @@ SCOPES = (
 
 def readable(written: Written) -> list[Document]:
     """What is accepted, each object once: the last one of a name."""
-    found: dict[object, Document] = {}
-    for text in (BASE, *map(json.dumps, written)):
-        for entry in read_entries(LOADER, text, "f.yaml"):
-            if entry.document is not None:
-                found[entry.document.key] = entry.document
-    return list(found.values())
+    texts = (BASE, *map(json.dumps, written))
+    return list({each.key: each for text in texts for each in accepted_documents(text)}.values())
 
 
 def prepared(snapshot: Snapshot) -> None:

@@ -14,18 +14,10 @@ from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.kinds.networking.entries import WorkloadEntry
 from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest, HTTPRoute, VirtualService
 from meshd.config.model.mesh import Mesh, MeshBuilder
-from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
-from tests.config.compiler.cases import MESHES, SCOPES
-from tests.support.builders.configurations import GOLDEN_SNAPSHOTS, SECTION_BREAK, scope_of
+from tests.config.compiler.cases import MESHES, SCOPES, scopes_for
+from tests.support.builders.configurations import GOLDEN_SNAPSHOTS
 from tests.support.builders.documents import documents
-
-
-def scopes_for(name: str, every: int) -> tuple[ProxyAttributes, ...]:
-    """The proxy of the golden file, if the mesh has one, and some others."""
-    file = GOLDEN_SNAPSHOTS / f"{name}.yaml"
-    golden = (scope_of(SECTION_BREAK.split(file.read_text())[1]),) if file.exists() else ()
-    return (*golden, *SCOPES[::every])
 
 
 def each_mesh(*quick: str) -> list[Any]:

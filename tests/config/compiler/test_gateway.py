@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
-import json
-
 import pytest
 
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
-from meshd.protocol.snapshot.matching import select_virtual_host
 from meshd.protocol.snapshot.root import Snapshot
-from meshd.protocol.snapshot.route import Forward
 from tests.support.builders.compiled import GATEWAY, cluster, compiled, endpoints, listener, routes, virtual_host
-from tests.support.builders.corpus import corpus_path
 from tests.support.builders.documents import documents
-from tests.support.builders.resources import document, gateway, joined, resource, route_to
+from tests.support.builders.resources import (
+    app_service,
+    dns_service,
+    document,
+    gateway,
+    joined,
+    resource,
+    route_to,
+    subsets,
+)
 from tests.support.counting import calls
 
 
@@ -200,18 +204,9 @@ def test_tls_goes_by_server_name_and_a_server_with_a_name_of_an_earlier_one_is_l
 
 
 EAST_WEST = (
-    resource(
-        "Service",
-        "web",
-        "{selector: {app: web}, ports: [{port: 80, name: http}, {port: 90, name: tcp}]}",
-        namespace="default",
-    )
-    + resource(
-        "ServiceEntry", "far", "{hosts: [far.com], ports: [{number: 443, name: tls, protocol: TLS}], resolution: DNS}"
-    )
-    + resource(
-        "DestinationRule", "web", "{host: web, subsets: [{name: v1, labels: {version: v1}}]}", namespace="default"
-    )
+    app_service("web", "{port: 80, name: http}, {port: 90, name: tcp}")
+    + dns_service("far", "far.com", "{number: 443, name: tls, protocol: TLS}")
+    + subsets("web", "v1")
     + resource("WorkloadEntry", "one", "{address: 10.0.0.1, labels: {app: web, version: v1}, serviceAccount: web}")
     + resource("WorkloadEntry", "two", "{address: 10.0.0.2, labels: {app: web, version: v2}}")
 )
@@ -273,62 +268,6 @@ def test_authorization_stands_before_a_gateway() -> None:
     assert chain.http is not None
     assert len(chain.http.filters) == 1
     assert chain.http.use_remote_address
-
-
-def test_istios_simulations_of_http_gateways() -> None:
-    """Those cases of Istio's simulation that need nothing but a Gateway and VirtualServices."""
-    cases = json.loads(corpus_path("expectations/simulation.json").read_text())["cases"]
-    wanted = {"TestHTTPGateway", "TestGatewayConflicts"}
-    checked = 0
-    for case in cases:
-        if case["test"] not in wanted or case["name"] == "duplicate tls gateway":
-            # Two servers of one name: Envoy refuses the listener there, here the first one keeps it.
-            continue
-        proxy = case["proxy"]
-        scope = ProxyAttributes(kind="gateway", namespace=proxy["namespace"], labels=tuple(proxy["labels"].items()))
-        snapshot = compiled(case["config"], scope)
-        for each in case["calls"]:
-            checked += 1
-            _check_call(snapshot, each["Call"], each["Result"])
-    assert checked >= 6
-
-
-def _check_call(snapshot: Snapshot, call: dict[str, object], result: dict[str, str]) -> None:
-    wanted = result.get("ListenerMatched", f"0.0.0.0_{call['Port']}")
-    found = next((each for each in snapshot.listeners if each.name == wanted), None)
-    if result.get("Error") == "no listener matched":
-        assert found is None
-        return
-    assert found is not None
-    tls = call.get("TLS") == "tls"
-    host = str(call.get("HostHeader", ""))
-    connection = ConnectionProperties(0, host if tls else "", "tls" if tls else "raw_buffer", ("http/1.1",))
-    chain = select_chain(found, connection)
-    assert chain is not None
-    if chain.tcp is not None:
-        assert chain.tcp.clusters[0][0] == result["ClusterMatched"]
-        return
-    assert chain.http is not None
-    assert chain.http.route_table == result.get("RouteConfigMatched", chain.http.route_table)
-    (table,) = (each for each in snapshot.route_tables if each.name == chain.http.route_table)
-    virtual = select_virtual_host(table, host.encode())
-    error = result.get("Error")
-    if error == "no virtual host matched":
-        assert virtual is None
-        return
-    assert virtual is not None
-    assert virtual.name == result.get("VirtualHostMatched", virtual.name)
-    if error and "tls required" in error:
-        assert virtual.require_tls
-    elif not error:
-        clusters = {
-            each.cluster
-            for route in virtual.routes
-            if isinstance(route.action, Forward)
-            for each in route.action.clusters
-        }
-        # Istio's simulation has no DNS domain: productpage.default.
-        assert f"{result['ClusterMatched']}.svc.cluster.local" in clusters
 
 
 def test_a_gateway_with_its_own_proxies_is_served_by_no_other() -> None:

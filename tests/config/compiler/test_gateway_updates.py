@@ -1,35 +1,28 @@
 """Changes that affect more than their own hosts. ``test_excerpts.py`` tries random ones."""
 
-import json
-
 import pytest
 
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.model.mesh import Mesh, MeshBuilder
 from tests.support.builders.compiled import compiled_halves
 from tests.support.builders.documents import documents_by_key
-from tests.support.builders.random_mesh import EDIT_SCOPES, ISTIO
-
-
-def resource(kind, name, api=ISTIO, **spec):
-    return json.dumps({"apiVersion": api, "kind": kind, "metadata": {"name": name}, "spec": spec})
+from tests.support.builders.random_mesh import EDIT_SCOPES
+from tests.support.builders.resources import joined, resource
 
 
 def gateway(name, *hosts, protocol="HTTP", **server):
     port = {"number": 80 if protocol == "HTTP" else 90, "name": "p", "protocol": protocol}
-    return resource(
-        "Gateway", name, selector={"istio": "ingressgateway"}, servers=[{"port": port, "hosts": hosts} | server]
-    )
+    servers = [{"port": port, "hosts": hosts} | server]
+    return resource("Gateway", name, {"selector": {"istio": "ingressgateway"}, "servers": servers})
 
 
 def route(name, host, to="shop", kind="http", bound="g"):
-    return resource(
-        "VirtualService", name, hosts=[host], gateways=[bound], **{kind: [{"route": [{"destination": {"host": to}}]}]}
-    )
+    rules = [{"route": [{"destination": {"host": to}}]}]
+    return resource("VirtualService", name, {"hosts": [host], "gateways": [bound], kind: rules})
 
 
-def service(name, port=8080, **spec):
-    return resource("Service", name, "v1", ports=[{"port": port, "name": "http"}], **spec)
+def service(name, **spec):
+    return resource("Service", name, {"ports": [{"port": 8080, "name": "http"}], **spec})
 
 
 OTHER = route("other", "other.example")
@@ -85,11 +78,8 @@ CASES = {
 
 @pytest.mark.parametrize(("resources", "change"), CASES.values(), ids=CASES)
 def test_a_change_gives_the_result_of_a_new_compilation(resources, change):
-    present, builder, flow = (
-        documents_by_key("\n---\n".join((service("shop"), service("db"), *resources))),
-        MeshBuilder(),
-        MeshDataflow(),
-    )
+    present = documents_by_key(joined(service("shop"), service("db"), *resources))
+    builder, flow = MeshBuilder(), MeshDataflow()
     assert len(present) == len(resources) + 2
     before = compiled_halves(builder.build(present.values()), EDIT_SCOPES[2], flow)
     present |= documents_by_key(change)

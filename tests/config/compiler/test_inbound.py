@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-
 import attrs
 import pytest
 
@@ -12,8 +10,8 @@ from meshd.protocol.snapshot.cluster import Discovery, Endpoint
 from meshd.protocol.snapshot.route import Forward, RetryPolicy
 from tests.config.compiler.cases import WEB_PORTS, WEB_SIDECAR
 from tests.support.builders.compiled import MESH_TCP, cluster, compiled, endpoints, listener, routes, selected_chain
-from tests.support.builders.corpus import corpus_path
-from tests.support.builders.resources import joined, peer_authentication, resource
+from tests.support.builders.corpus import expectations
+from tests.support.builders.resources import app_service, joined, mesh_config, peer_authentication, resource
 
 MESH_HTTP = ("istio-http/1.1", "istio", "http/1.1")
 
@@ -141,8 +139,7 @@ def protocols_of(text: str, scope: ProxyAttributes) -> dict[str, bool]:
 
 
 def test_whose_ports_are_served() -> None:
-    one_port = "apiVersion: v1\nkind: Service\nmetadata: {name: web}\nspec: {%s ports: [{port: 80, name: http}]}\n"
-    selecting = one_port % "selector: {app: web},"
+    selecting = app_service("web", "{port: 80, name: http}")
     # One port on either side: that is the one, whatever the numbers.
     assert protocols_of(selecting, ProxyAttributes(labels=(("app", "web"),), app_ports=(4711,))) == {
         "inbound|4711||": True
@@ -163,7 +160,7 @@ def test_whose_ports_are_served() -> None:
 
 
 def test_another_workload_on_the_same_machine_is_not_this_one() -> None:
-    text = "apiVersion: v1\nkind: Service\nmetadata: {name: web}\nspec: {selector: {app: web}, ports: [{port: 80, name: http}]}\n"
+    text = app_service("web", "{port: 80, name: http}")
     scope = ProxyAttributes(labels=(("app", "mine"),), app_ports=(5000,), address="127.0.0.1")
     assert protocols_of(text + REGISTERED % ("4711", "4711"), scope) == {"inbound|5000||": False}
 
@@ -186,7 +183,7 @@ def test_a_port_of_several_services_is_the_oldest_ones() -> None:
 
 def test_istios_simulations_of_peer_authentication() -> None:
     """Those cases that need no Sidecar resource."""
-    cases = json.loads(corpus_path("expectations/simulation.json").read_text())["cases"]
+    cases = expectations("simulation")["cases"]
     checked = 0
     for case in cases:
         if not case["test"].startswith("TestPeerAuthentication") or "kind: Sidecar" in case["config"]:
@@ -212,13 +209,7 @@ def test_istios_simulations_of_peer_authentication() -> None:
 
 
 def test_the_limits_before_an_application() -> None:
-    text = f"""{WEB_PORTS}
----
-apiVersion: v1
-kind: ConfigMap
-metadata: {{name: istio, namespace: istio-system}}
-data: {{mesh: "connectTimeout: 3s"}}
----
+    text = f"""{WEB_PORTS}{mesh_config("connectTimeout: 3s")}
 apiVersion: networking.istio.io/v1
 kind: Sidecar
 metadata: {{name: s}}

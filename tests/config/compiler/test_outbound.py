@@ -18,28 +18,14 @@ from tests.support.builders.resources import app_service, dns_service, joined, m
 
 
 def entry(name: str, protocol: str, more: str = "", port: int = 70) -> str:
-    return f"""
----
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {{name: {name}}}
-spec:
-  hosts: [{name}.example.com]
-  ports: [{{number: {port}, name: {"p" if protocol == "AUTO" else "x"}, protocol: {'""' if protocol == "AUTO" else protocol}}}]
-  resolution: DNS
-  {more}
-"""
+    named = 'name: p, protocol: ""' if protocol == "AUTO" else f"name: x, protocol: {protocol}"
+    spec = f"{{hosts: [{name}.example.com], ports: [{{number: {port}, {named}}}], resolution: DNS, {more}}}"
+    return resource("ServiceEntry", name, spec)
 
 
 def reached(snapshot: Snapshot, host: str, connection: ConnectionProperties, port: int = 70) -> str:
-    found = select_listener(snapshot.listeners, host, port)
-    assert found is not None
-    chain = select_chain(found, connection)
-    assert chain is not None
-    if chain.http is not None:
-        return f"http {chain.http.route_table}"
-    assert chain.tcp is not None
-    return chain.tcp.clusters[0][0].removeprefix("outbound|70||").removesuffix(".example.com")
+    found = chain_of(snapshot, select_listener(snapshot.listeners, host, port).name, connection)
+    return found.removeprefix("tcp ").removeprefix("outbound|70||").removesuffix(".example.com")
 
 
 HTTP = ConnectionProperties(70, application_protocols=("http/1.1",))
@@ -274,14 +260,11 @@ def test_a_domain_is_the_first_services_that_has_it() -> None:
 
 
 def test_of_two_services_with_one_address_the_older_is_reached_by_it() -> None:
-    entry = """
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: %s, creationTimestamp: "%s"}
-spec: {hosts: [%s.example.com], addresses: [10.0.0.9], ports: [{number: 80, name: a, protocol: HTTP}], resolution: DNS}
-"""
-    young, old = ("young", "2021-01-01T00:00:00Z"), ("old", "2020-01-01T00:00:00Z")
-    snapshot = compiled("---".join(entry % (name, stamp, name) for name, stamp in (young, old)))
+    spec = "{hosts: [%s.example.com], addresses: [10.0.0.9], ports: [{number: 80, name: a, protocol: HTTP}], resolution: DNS}"
+    young = resource("ServiceEntry", "young", spec % "young", creationTimestamp='"2021-01-01T00:00:00Z"')
+    snapshot = compiled(
+        young + resource("ServiceEntry", "old", spec % "old", creationTimestamp='"2020-01-01T00:00:00Z"')
+    )
     assert "10.0.0.9" in virtual_host(snapshot, "80", "old.example.com:80").domains
     assert "10.0.0.9" not in virtual_host(snapshot, "80", "young.example.com:80").domains
 

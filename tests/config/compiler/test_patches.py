@@ -26,6 +26,7 @@ from meshd.telemetry.attributes import FinishedExchange, vocabulary
 from meshd.telemetry.cel.compiler import compile_cel
 from meshd.testing import Mesh
 from tests.support.builders.analysis import configuration, explained, origin_of
+from tests.support.builders.compiled import GATEWAY
 from tests.support.builders.documents import documents
 from tests.support.builders.envoy import TYPES, http_filter, manager, patch, route_patch
 from tests.support.builders.envoy_filters import (
@@ -49,7 +50,6 @@ OFF = {"@type": f"{TYPES}.filters.http.lua.v3.LuaPerRoute", "disabled": True}
 NO_ADMIN = security(
     "AuthorizationPolicy", {"action": "DENY", "rules": [{"to": [{"operation": {"paths": ["/admin"]}}]}]}, namespace="istio-system"
 )  # fmt: skip
-GATEWAY = ProxyAttributes("gateway", "istio-system", labels=(("istio", "ingressgateway"),))
 
 
 def of_class(name: str, filter_class: str) -> dict[str, Any]:

@@ -6,14 +6,12 @@ from typing import Any
 
 import pytest
 
-from meshd.config.compiler.snapshot import compile_snapshot
-from meshd.config.model.mesh import Mesh as MeshModel
-from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import MeshdError
 from meshd.protocol.snapshot.encoder import encode
 from meshd.protocol.snapshot.formats import FIRST_FORMAT
 from meshd.testing import Mesh, echo
-from tests.support.builders.documents import documents
+from tests.support.builders.compiled import GATEWAY, compiled
+from tests.support.builders.envoy import patch
 from tests.support.builders.envoy_filters import (
     ACCEPTED,
     CALLS,
@@ -35,7 +33,6 @@ from tests.support.builders.envoy_filters import (
     envoy_filter,
     guard,
     login,
-    patch,
     security,
 )
 
@@ -73,8 +70,7 @@ async def test_gateways_refuse_what_is_selected(mesh: Mesh, case: str) -> None:
 
 @pytest.mark.parametrize("case", GATEWAY_CASES)
 def test_the_first_release_can_read_it(case: str) -> None:
-    scope = ProxyAttributes("gateway", "istio-system", labels=(("istio", "ingressgateway"),))
-    snapshot = compile_snapshot(MeshModel.of(documents(TWO_SITES + GATEWAY_CASES[case][0])), scope)
+    snapshot = compiled(TWO_SITES + GATEWAY_CASES[case][0], GATEWAY)
     assert not encode(snapshot, reader=FIRST_FORMAT).left_out
 
 

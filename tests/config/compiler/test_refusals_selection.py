@@ -22,6 +22,7 @@ from tests.support.builders.compiled import GATEWAY, REVIEWS_SIDECAR, compile_fo
 from tests.support.builders.configurations import CUSTOM, PROVIDER
 from tests.support.builders.configurations import SITE as PLAIN_SITE
 from tests.support.builders.documents import documents
+from tests.support.builders.envoy import patch
 from tests.support.builders.envoy_filters import (
     ACCEPTED,
     DENY,
@@ -55,7 +56,6 @@ from tests.support.builders.envoy_filters import (
     ingress,
     login,
     old_rbac,
-    patch,
     security,
     wasm,
     waypoint_user,

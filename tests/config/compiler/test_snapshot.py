@@ -13,6 +13,7 @@ from meshd.config.yaml.document import Document, Origin
 from meshd.protocol.snapshot.decoder import decode
 from meshd.protocol.snapshot.encoder import encode
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import mesh_config, resource
 
 NAMES = st.sampled_from(["a", "b", "c"])
 NAMESPACES = st.sampled_from(["default", "other", "istio-system"])
@@ -116,16 +117,9 @@ def some_documents(draw: st.DrawFn) -> Document:
     api_version, name = kind.split()
     stamp = draw(STAMPS)
     if name == "ConfigMap":
-        text = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: istio, namespace: istio-system}\ndata: {mesh: %r}\n"
-        (document,) = documents(text % draw(SPECS[kind]))
-        return document
-    metadata = f"name: {draw(NAMES)}, namespace: {draw(NAMESPACES)}" + (
-        f', creationTimestamp: "{stamp}"' if stamp else ""
-    )
-    (document,) = documents(
-        f"apiVersion: {api_version}\nkind: {name}\nmetadata: {{{metadata}}}\nspec: {draw(SPECS[kind])}\n"
-    )
-    return document
+        return documents(mesh_config(draw(SPECS[kind])))[0]
+    metadata = f"namespace: {draw(NAMESPACES)}" + (f', creationTimestamp: "{stamp}"' if stamp else "")
+    return documents(resource(name, draw(NAMES), draw(SPECS[kind]), api=api_version, metadata=metadata))[0]
 
 
 SCOPES = (

@@ -230,17 +230,11 @@ def test_a_rule_decides_whatever_else_is_said(mode: str) -> None:
     assert found.rules == ("DestinationRule default/web",)
 
 
-ENTRY = """
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: e}
-spec:
-  hosts: [e.example.com]
-  location: %s
-  resolution: NONE
-  ports: [{number: 80, name: http}]
-  endpoints: [%s]
-"""
+ENTRY = resource(
+    "ServiceEntry",
+    "e",
+    "{hosts: [e.example.com], location: %s, resolution: NONE, ports: [{number: 80, name: http}], endpoints: [%s]}",
+)
 
 
 @pytest.mark.parametrize(

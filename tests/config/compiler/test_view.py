@@ -10,8 +10,8 @@ from meshd.config.compiler.snapshot import compile_halves, compile_snapshot
 from meshd.config.kinds.fields import Map
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
-from tests.config.compiler.cases import MESHES, SCOPES, spread_service
-from tests.support.builders.configurations import GOLDEN_SNAPSHOTS, SECTION_BREAK, scope_of
+from tests.config.compiler.cases import MESHES, scopes_for, spread_service
+from tests.support.builders.configurations import GOLDEN_SNAPSHOTS
 from tests.support.builders.documents import documents
 
 
@@ -24,8 +24,7 @@ from tests.support.builders.documents import documents
 )
 def test_what_is_shared_is_what_each_would_get(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     built = Mesh.of(documents(MESHES[name]))
-    file = GOLDEN_SNAPSHOTS / f"{name}.yaml"
-    scopes = (*SCOPES, *((scope_of(SECTION_BREAK.split(file.read_text())[1]),) if file.exists() else ()))
+    scopes = scopes_for(name, 1)
     flow = MeshDataflow()
     shared = [compile_snapshot(built, scope, flow) for scope in scopes]
     monkeypatch.setattr("meshd.config.compiler.view.without_unused_properties", lambda scope, _: scope)

@@ -14,9 +14,7 @@ from tests.support.builders.resources import document
 GATEWAY = document(
     "Gateway", "{servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: [a.example]}]}", name="g"
 )
-REFUSED = document(
-    "Gateway", "{servers: [{port: {number: 0, name: http, protocol: HTTP}, hosts: [a.example]}]}", name="g"
-)
+REFUSED = GATEWAY.replace("number: 80", "number: 0")
 
 
 def test_a_directory_is_read_with_all_that_is_below(tmp_path: Path) -> None:

@@ -18,6 +18,7 @@ from meshd.config.yaml.document import Document
 from meshd.config.yaml.loader import Loader
 from meshd.testing import Mesh
 from tests.support.builders.documents import LOADER, documents
+from tests.support.builders.resources import manifest
 
 HEAD = "apiVersion: security.istio.io/v1\nkind: AuthorizationPolicy\nmetadata: {name: p%s}\nspec:\n"
 REVIEWS = "  selector: {matchLabels: {app: reviews}}\n"
@@ -120,14 +121,6 @@ def test_rules_keep_their_numbers_and_lines() -> None:
     assert document.origin_of("spec.rules[1]").line == 8
 
 
-VERSIONS = {
-    "security.istio.io/v1": "AuthorizationPolicy PeerAuthentication RequestAuthentication",
-    "networking.istio.io/v1": "VirtualService Sidecar DestinationRule",
-    "networking.k8s.io/v1": "Ingress",
-    "config.istio.io/v1alpha2": "rule handler",
-    "gateway.networking.k8s.io/v1": "HTTPRoute GRPCRoute",
-    "v1": "ConfigMap",
-}
 WEB = {"selector": {"matchLabels": {"app": "web"}}}
 PORT = {"to": [{"operation": {"ports": ["80"]}}]}
 PATH = {"to": [{"operation": {"paths": ["/a"]}}]}
@@ -219,8 +212,7 @@ SUBSTITUTES = {
 
 
 def written(kind: str, name: str = "a", metadata: Mapping[str, Any] = {}, **fields: Any) -> str:
-    version = next(each for each, kinds in VERSIONS.items() if kind in kinds.split())
-    return json.dumps({"apiVersion": version, "kind": kind, "metadata": {"name": name, **metadata}, **fields})
+    return json.dumps(manifest(kind, name, **metadata) | fields)
 
 
 def substitute_for(text: str) -> Document | None:

@@ -6,6 +6,7 @@ import attrs
 
 from meshd.config.documents.version import Change, compare_documents, object_digests, version_of
 from meshd.config.yaml.loader import Loader
+from tests.support.builders.resources import kubernetes_gateway
 
 ROUTE = """\
 apiVersion: networking.istio.io/v1
@@ -117,13 +118,8 @@ def test_content() -> None:
 
 
 def test_the_status_of_a_gateway_has_an_effect_only_if_it_gets_its_own_proxies() -> None:
-    text = """\
-apiVersion: gateway.networking.k8s.io/v1
-kind: Gateway
-metadata: {name: web}
-spec: {gatewayClassName: meshd, listeners: [{name: http, port: 80, protocol: HTTP}]}
-"""
-    served = text + 'status: {conditions: [{type: Programmed, status: "True"}]}\n'
+    text = kubernetes_gateway("web", class_name="meshd")
+    served = kubernetes_gateway("web", class_name="meshd", status='{conditions: [{type: Programmed, status: "True"}]}')
     assert compare_documents(load(text), load(served))[1] is Change.PLACES
     assert (
         compare_documents(load(text), load(served.replace("Programmed", "meshd.dev/OwnProxies")))[1] is Change.CONTENT

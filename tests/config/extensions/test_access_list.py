@@ -16,7 +16,7 @@ from tests.support.builders.resources import document
 
 
 def problems(spec: str) -> list[str]:
-    return problem_lines(document("AccessList", f"{{{spec}}}", api="meshd.dev/v1"))
+    return problem_lines(document("AccessList", f"{{{spec}}}"))
 
 
 @pytest.mark.parametrize(

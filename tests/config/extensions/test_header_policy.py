@@ -9,7 +9,7 @@ from tests.support.builders.resources import document
 
 
 def of(rule: str) -> list[str]:
-    return problem_lines(document("HeaderPolicy", f"{{rules: [{{{rule}}}]}}", api="meshd.dev/v1"))
+    return problem_lines(document("HeaderPolicy", f"{{rules: [{{{rule}}}]}}"))
 
 
 @pytest.mark.parametrize(

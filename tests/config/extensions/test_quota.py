@@ -17,7 +17,7 @@ from tests.support.builders.resources import document
 
 
 def problems(spec: str) -> list[str]:
-    return problem_lines(document("Quota", f"{{{spec}}}", api="meshd.dev/v1"))
+    return problem_lines(document("Quota", f"{{{spec}}}"))
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,6 @@ from functools import partial
 import pytest
 
 from meshd.config.compiler.policies.authz import NEVER_MATCHING_RULE
-from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.decoder import decode
@@ -23,14 +22,14 @@ from meshd.protocol.snapshot.filters import (
 )
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.protocol.snapshot.root import Snapshot
-from tests.support.builders.compiled import http_filter
+from tests.support.builders.compiled import compiled, http_filter
 from tests.support.builders.documents import documents, problem_lines
 from tests.support.builders.resources import document as text
 from tests.support.builders.resources import resource
 
 
 def problems(limit: str) -> list[str]:
-    return problem_lines(text("RateLimit", f"{{limits: [{{{limit}}}]}}", api="meshd.dev/v1"))
+    return problem_lines(text("RateLimit", f"{{limits: [{{{limit}}}]}}"))
 
 
 @pytest.mark.parametrize(
@@ -72,21 +71,21 @@ def test_mistakes(limit: str, message: str) -> None:
 
 def test_a_redis_is_for_limits_that_are_shared() -> None:
     limits = "limits: [{requests: 1, per: second}]"
-    assert problem_lines(text("RateLimit", f"{{{limits}, shared: true, redis: 'db:6379'}}", api="meshd.dev/v1")) == []
-    (line,) = problem_lines(text("RateLimit", f"{{{limits}, redis: 'db:6379'}}", api="meshd.dev/v1"))
+    assert problem_lines(text("RateLimit", f"{{{limits}, shared: true, redis: 'db:6379'}}")) == []
+    (line,) = problem_lines(text("RateLimit", f"{{{limits}, redis: 'db:6379'}}"))
     assert "Redis is only for shared limits" in line
 
 
 def test_limits_are_needed_and_few() -> None:
-    (line,) = problem_lines(text("RateLimit", "{selector: {matchLabels: {a: b}}}", api="meshd.dev/v1"))
+    (line,) = problem_lines(text("RateLimit", "{selector: {matchLabels: {a: b}}}"))
     assert "there are no limits: write limits: [{requests: 100, per: minute}]" in line
     many = ", ".join(["{requests: 1, per: second}"] * 65)
-    (line,) = problem_lines(text("RateLimit", f"{{limits: [{many}]}}", api="meshd.dev/v1"))
+    (line,) = problem_lines(text("RateLimit", f"{{limits: [{many}]}}"))
     assert "more than 64 limits" in line
 
 
 def test_the_word_for_a_dry_run() -> None:
-    document = text("RateLimit", "{limits: [{requests: 1, per: second}]}", api="meshd.dev/v1")
+    document = text("RateLimit", "{limits: [{requests: 1, per: second}]}")
     tried = document.replace("metadata: {", 'metadata: {annotations: {istio.io/dry-run: "ANSWER"}, ')
     assert tried != document
     assert problem_lines(tried.replace("ANSWER", "true")) == []
@@ -99,7 +98,7 @@ def service(**fields: str) -> list[str]:
     entries = fields.pop("entries", "{key: ip, by: remote.ip}")
     known = {"host": "ratelimit", "port": "8081", "domain": "shop", "descriptors": f"[{{entries: [{entries}]}}]"}
     written = ", ".join(f"{name}: {value}" for name, value in {**known, **fields}.items() if value)
-    return problem_lines(text("RateLimit", f"{{service: {{{written}}}}}", api="meshd.dev/v1"))
+    return problem_lines(text("RateLimit", f"{{service: {{{written}}}}}"))
 
 
 def test_a_good_service() -> None:
@@ -207,9 +206,7 @@ DENY = resource("AuthorizationPolicy", "none", "{}")
 
 def inbound(text: str) -> tuple[Snapshot, set[tuple[FilterSpec, ...]], set[tuple[FilterSpec, ...]]]:
     """The snapshot, and the filters of what comes in: for requests and for bytes."""
-    snapshot = compile_snapshot(
-        Mesh.of(documents(text)), ProxyAttributes(namespace="default", labels=(("app", "web"),))
-    )
+    snapshot = compiled(text, ProxyAttributes(namespace="default", labels=(("app", "web"),)))
     (listener,) = (each for each in snapshot.listeners if each.name == "virtualInbound")
     http = {chain.http.filters for chain in listener.every_chain if chain.http is not None}
     return snapshot, http, {chain.filters for chain in listener.every_chain if chain.http is None}

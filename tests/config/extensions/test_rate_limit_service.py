@@ -5,12 +5,10 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from meshd.config.compiler.snapshot import compile_snapshot
-from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.filters import DescriptorEntry, RateLimitDescriptor, RateLimitService
 from meshd.protocol.snapshot.root import Snapshot
-from tests.support.builders.documents import documents
+from tests.support.builders.compiled import compiled
 from tests.support.builders.resources import app_service, joined, resource
 
 MESH = joined(
@@ -36,7 +34,7 @@ CLUSTER = "outbound|8081||ratelimit.infra.svc.cluster.local"
 def of(
     host: str, port: int = 8081, scope: ProxyAttributes = ProxyAttributes(namespace="default", labels=(("app", "web"),))
 ) -> Snapshot:
-    return compile_snapshot(Mesh.of(documents(MESH.replace("HOST", host).replace("PORT", str(port)))), scope)
+    return compiled(MESH.replace("HOST", host).replace("PORT", str(port)), scope)
 
 
 def asked(snapshot: Snapshot) -> RateLimitService:

@@ -11,7 +11,7 @@ GOOD = "serviceAccount: payments, nodes: [web-1], selectors: {users: [payments]}
 
 
 def of(spec: str) -> list[str]:
-    return problem_lines(text("WorkloadIdentity", f"{{{spec}}}", api="meshd.dev/v1"))
+    return problem_lines(text("WorkloadIdentity", f"{{{spec}}}"))
 
 
 @pytest.mark.parametrize(
@@ -67,7 +67,7 @@ def test_mistakes(spec: str, message: str) -> None:
 
 
 def test_nobody_else_is_the_control_plane() -> None:
-    document = text("WorkloadIdentity", f"{{{GOOD.replace('payments,', 'control,', 1)}}}", api="meshd.dev/v1")
+    document = text("WorkloadIdentity", f"{{{GOOD.replace('payments,', 'control,', 1)}}}")
     assert problem_lines(document) == []
     (line,) = problem_lines(document.replace("name: x", "name: x, namespace: meshd-system"))
     assert "this is the identity of the control plane" in line

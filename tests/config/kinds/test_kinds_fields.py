@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Iterator
 from typing import Any
@@ -11,7 +10,7 @@ import pytest
 
 from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.mesh.config import MeshConfig, MeshNetworks
-from tests.support.builders.corpus import corpus_path
+from tests.support.builders.corpus import expectations
 from tools.reference.fields import class_within, classes, fields, pages, roots, status_of, type_text
 
 ROOTS: dict[tuple[str, str], type[Any]] = {
@@ -119,7 +118,7 @@ class Protos:
 
 @pytest.fixture(scope="module")
 def protos() -> Protos:
-    return Protos(json.loads(corpus_path("expectations/fields.json").read_text())["fields"])
+    return Protos(expectations("fields")["fields"])
 
 
 def pairs(protos: Protos) -> Iterator[tuple[Message, type[Any]]]:

@@ -23,7 +23,7 @@ from tests.support.builders.configurations import (
     mixer_denial,
 )
 from tests.support.builders.corpus import corpus_path
-from tests.support.builders.resources import resource
+from tests.support.builders.resources import joined, mixer_rule, resource
 
 pytestmark = pytest.mark.slow
 
@@ -131,7 +131,8 @@ async def test_labels_of_callers_become_accounts_where_nobody_else_has_them(mesh
     assert "other workloads also have default/ratings" in str(shared.notes)
 
 
-QUOTA = """
+QUOTA = joined(
+    """
 apiVersion: config.istio.io/v1alpha2
 kind: memquota
 metadata: {name: limits}
@@ -141,22 +142,11 @@ apiVersion: config.istio.io/v1alpha2
 kind: quota
 metadata: {name: calls}
 spec: {dimensions: {user: 'request.headers["user"] | "unknown"', version: 'destination.labels["version"] | "none"'}}
----
-apiVersion: config.istio.io/v1alpha2
-kind: QuotaSpec
-metadata: {name: each}
-spec: {rules: [{quotas: [{charge: 1, quota: calls}]}]}
----
-apiVersion: config.istio.io/v1alpha2
-kind: QuotaSpecBinding
-metadata: {name: each}
-spec: {quotaSpecs: [{name: each}], services: [{name: reviews}]}
----
-apiVersion: config.istio.io/v1alpha2
-kind: rule
-metadata: {name: limited}
-spec: {actions: [{handler: limits.memquota, instances: [calls.quota]}]}
-"""
+""",
+    resource("QuotaSpec", "each", "{rules: [{quotas: [{charge: 1, quota: calls}]}]}"),
+    resource("QuotaSpecBinding", "each", "{quotaSpecs: [{name: each}], services: [{name: reviews}]}"),
+    mixer_rule("limited", "limits.memquota", "calls.quota"),
+)
 
 
 async def test_a_quota_becomes_a_limit(mesh: Mesh) -> None:

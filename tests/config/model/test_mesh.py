@@ -9,18 +9,13 @@ from hypothesis import strategies as st
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document, Origin
 from tests.support.builders.documents import documents
-from tests.support.builders.resources import joined, route_to
+from tests.support.builders.resources import joined, resource, route_to
 
 
 def service(name: str, namespace: str = "default", stamp: str = "", port: int = 80) -> str:
-    stamped = f', creationTimestamp: "{stamp}"' if stamp else ""
-    return f"""
----
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {{name: {name}, namespace: {namespace}{stamped}}}
-spec: {{hosts: [a.com], ports: [{{number: {port}, name: http}}], resolution: NONE}}
-"""
+    stamped = f'creationTimestamp: "{stamp}"' if stamp else ""
+    spec = f"{{hosts: [a.com], ports: [{{number: {port}, name: http}}], resolution: NONE}}"
+    return resource("ServiceEntry", name, spec, namespace=namespace, metadata=stamped)
 
 
 def test_an_empty_mesh() -> None:

@@ -24,6 +24,7 @@ from meshd.config.model.mesh import Mesh
 from tests.config.strategies import SHAPES, WORDS
 from tests.support.builders.corpus import ROOT
 from tests.support.builders.documents import LOADER
+from tests.support.builders.resources import manifest
 
 WRITTEN = """\
 apiVersion: networking.istio.io/v1
@@ -134,8 +135,7 @@ def test_any_structure(kind: Any, body: Any, others: dict[str, Any]) -> None:
 )
 def test_any_settings(settings_: dict[str, Any]) -> None:
     data = {"mesh": yaml.safe_dump(settings_), "meshNetworks": yaml.safe_dump({"networks": settings_})}
-    metadata = {"name": "istio", "namespace": "istio-system"}
-    judged(yaml.safe_dump({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}))
+    judged(yaml.safe_dump(manifest("ConfigMap", "istio", data, namespace="istio-system")))
 
 
 def originals() -> list[Any]:

@@ -107,11 +107,9 @@ DOCUMENTS: dict[tuple[str, int], str] = {
     ("peerauth-invalid", 5): _peer(f"{SELECTOR}, portLevelMtls: {{65536: {{mode: STRICT}}}}"),
     ("peerauth-valid", 0): _peer(f"{SELECTOR}, mtls: {{mode: STRICT}}, portLevelMtls: {{80: {{mode: DISABLE}}}}"),
     ("peerauth-valid", 1): _peer("selector: {}, mtls: {}"),
-    ("proxyconfig-invalid", 0): document("ProxyConfig", "{concurrency: -1}", api="networking.istio.io/v1beta1"),
+    ("proxyconfig-invalid", 0): document("ProxyConfig", "{concurrency: -1}"),
     ("proxyconfig-valid", 0): document(
-        "ProxyConfig",
-        f"{{{SELECTOR}, concurrency: 0, image: {{imageType: debug}}, environmentVariables: {{A: b}}}}",
-        api="networking.istio.io/v1beta1",
+        "ProxyConfig", f"{{{SELECTOR}, concurrency: 0, image: {{imageType: debug}}, environmentVariables: {{A: b}}}}"
     ),
     ("reqauth-invalid", 0): _request(f"{SELECTOR}, targetRef: {{{GATEWAY}, name: a}}"),
     ("reqauth-invalid", 2): _request(f"targetRef: {{{GATEWAY}}}"),

@@ -12,11 +12,7 @@ MANAGER = "envoy.filters.network.http_connection_manager"
 
 
 def of(spec: str) -> list[str]:
-    return [
-        line
-        for line in problem_lines(document("EnvoyFilter", spec, api="networking.istio.io/v1alpha3"))
-        if "MD0003" not in line
-    ]
+    return [line for line in problem_lines(document("EnvoyFilter", spec)) if "MD0003" not in line]
 
 
 def patch(fields: str) -> list[str]:
@@ -185,5 +181,5 @@ def test_good_extensions() -> None:
 
 
 def test_nothing_belongs_beside_the_spec() -> None:
-    source = document("WasmPlugin", f"{{{URL}}}", api="extensions.istio.io/v1alpha1") + "specs: {}\n"
+    source = document("WasmPlugin", f"{{{URL}}}") + "specs: {}\n"
     assert any("specs: unknown field: all fields belong under spec" in line for line in problem_lines(source))

@@ -32,7 +32,7 @@ from tests.support.builders.resources import document
     ],
 )
 def test_service(spec: str, message: str) -> None:
-    source = document("Service", spec, api="v1")
+    source = document("Service", spec)
     assert any(message in line for line in problem_lines(source)), problem_lines(source)
 
 
@@ -46,7 +46,7 @@ def test_service(spec: str, message: str) -> None:
     ],
 )
 def test_good_services(spec: str) -> None:
-    assert problem_lines(document("Service", spec, api="v1")) == []
+    assert problem_lines(document("Service", spec)) == []
 
 
 def test_endpoints() -> None:

@@ -10,7 +10,7 @@ from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.problems import MAX_ERRORS, Level
 from meshd.config.validation.registry import validate
 from meshd.config.yaml.loader import Loader
-from tests.support.builders.corpus import corpus_path
+from tests.support.builders.corpus import expectations
 from tests.support.builders.documents import problem_lines
 from tests.support.builders.resources import document
 
@@ -36,7 +36,7 @@ def test_the_number_of_findings_is_bounded() -> None:
 
 
 def test_istio_judges_the_same() -> None:
-    cases = json.loads(corpus_path("expectations/validation.json").read_text())["resources"]
+    cases = expectations("validation")["resources"]
     loader = Loader()
     differing = []
     judged = 0

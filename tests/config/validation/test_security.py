@@ -253,10 +253,7 @@ def test_good_peer_authentication() -> None:
 def test_required_tokens_in_the_same_place() -> None:
     def found(*rules: str) -> list[str]:
         spec = f"{{jwtRules: [{', '.join(f'{{issuer: i.{number}, {authn_rule}}}' for number, authn_rule in enumerate(rules))}]}}"
-        return [
-            each.split(":")[0]
-            for each in problem_lines(document("RequestAuthentication", spec, api="security.istio.io/v1"))
-        ]
+        return [each.split(":")[0] for each in problem_lines(document("RequestAuthentication", spec))]
 
     required, elsewhere = "presence: REQUIRED", "fromHeaders: [{name: X-Scope}]"
     assert found(required) == []

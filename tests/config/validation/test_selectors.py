@@ -11,7 +11,7 @@ GATEWAY = "group: gateway.networking.k8s.io, kind: Gateway, name: a"
 
 
 def policy(spec: str) -> list[str]:
-    source = document("AuthorizationPolicy", f"{{{spec}}}", api="security.istio.io/v1")
+    source = document("AuthorizationPolicy", f"{{{spec}}}")
     return [line for line in problem_lines(source) if "MD0002" not in line]
 
 

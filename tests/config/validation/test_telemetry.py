@@ -82,11 +82,7 @@ def test_bad(spec: str, message: str) -> None:
     ],
 )
 def test_what_meshd_has_not(spec: str, message: str) -> None:
-    lines = [
-        line
-        for line in problem_lines(document("Telemetry", f"{{{spec}}}", api="telemetry.istio.io/v1"))
-        if "MD0002" in line
-    ]
+    lines = [line for line in problem_lines(document("Telemetry", f"{{{spec}}}")) if "MD0002" in line]
     assert [message in line for line in lines] == [True] * bool(message), lines
 
 

@@ -17,16 +17,12 @@ from meshd.policy.adapters.loader import Source
 from meshd.policy.adapters.watchdog import AdapterTimeout, Watchdog, WatchedCoroutine
 from meshd.testing import Mesh, Service, echo, respond
 from tests.policy.adapters import plans
+from tests.support.builders.resources import resource
 
 pytestmark = pytest.mark.slow
 
 
-ADAPTER = """
-apiVersion: meshd.dev/v1
-kind: Adapter
-metadata: {name: mine}
-spec: {file: plans.py, %s, selector: {matchLabels: {app: reviews}}}
-"""
+ADAPTER = resource("Adapter", "mine", "{file: plans.py, %s, selector: {matchLabels: {app: reviews}}}")
 
 
 async def opened(mesh: Mesh, spec: str) -> Service:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import logging
 
 import pytest
@@ -10,36 +9,25 @@ import pytest
 from meshd.analysis.explain.text import explanation_text
 from meshd.testing import Mesh, Service, echo, respond
 from tests.support.builders.analysis import explained
+from tests.support.builders.envoy import patch
+from tests.support.builders.envoy_filters import envoy_filter
 
 pytestmark = pytest.mark.slow
 
 AUTH = '"outbound|80||auth.default.svc.cluster.local"'
 HEAD = '{[":method"] = "GET", [":path"] = "/may", [":authority"] = "auth"}'
 
-BUFFER_LIMIT = """
-apiVersion: networking.istio.io/v1alpha3
-kind: EnvoyFilter
-metadata: {name: limit}
-spec:
-  configPatches:
-  - {applyTo: LISTENER, patch: {operation: MERGE, value: {per_connection_buffer_limit_bytes: 2000000}}}
-"""
+BUFFER_LIMIT = envoy_filter(patch("LISTENER", "MERGE", {"per_connection_buffer_limit_bytes": 2_000_000}), name="limit")
 
 
-def envoy_filter(code: str, context: str = "SIDECAR_INBOUND", app: str = "reviews") -> str:
+def lua_filter(code: str, context: str = "SIDECAR_INBOUND", app: str = "reviews") -> str:
     config = {"@type": "type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua", "inlineCode": code}
-    patch = {"operation": "INSERT_FIRST", "value": {"name": "envoy.lua", "typed_config": config}}
-    patches = [{"applyTo": "HTTP_FILTER", "match": {"context": context}, "patch": patch}]
-    return f"""
-apiVersion: networking.istio.io/v1alpha3
-kind: EnvoyFilter
-metadata: {{name: script}}
-spec: {{workloadSelector: {{labels: {{app: {app}}}}}, configPatches: {json.dumps(patches)}}}
-"""
+    value = {"name": "envoy.lua", "typed_config": config}
+    return envoy_filter(patch("HTTP_FILTER", "INSERT_FIRST", value, context), app=app, name="script")
 
 
 def with_script(mesh: Mesh, body: str, side: str = "request", before: str = "") -> Service:
-    mesh.apply(envoy_filter(f"{before} function envoy_on_{side}(h) {body} end"))
+    mesh.apply(lua_filter(f"{before} function envoy_on_{side}(h) {body} end"))
     mesh.service("frontend")
     return mesh.service("reviews", echo())
 
@@ -145,7 +133,7 @@ async def test_a_script_changes_the_route_of_an_outbound_request(mesh: Mesh) -> 
           h:headers():replace(':authority', h:headers():get('x-to'))
         end
         function envoy_on_response(h) h:headers():add('x-back', 'script') end"""
-    mesh.apply(envoy_filter(code, "SIDECAR_OUTBOUND", "frontend"))
+    mesh.apply(lua_filter(code, "SIDECAR_OUTBOUND", "frontend"))
     mesh.service("frontend")
     for service in (mesh.service("reviews"), mesh.service("ratings")):
         answer = await mesh.call("frontend", "GET http://reviews/", headers={"x-to": service.name})
@@ -154,7 +142,7 @@ async def test_a_script_changes_the_route_of_an_outbound_request(mesh: Mesh) -> 
 
 
 def test_an_explanation_names_the_script_and_does_not_run_it() -> None:
-    script = envoy_filter("function envoy_on_request(h) h:respond({[':status'] = '403'}) end")
+    script = lua_filter("function envoy_on_request(h) h:respond({[':status'] = '403'}) end")
     explanation = explained(script, from_="default/productpage")
     assert explanation.served
     assert ", if the script of EnvoyFilter default/script allows it" in explanation_text(explanation)
@@ -163,7 +151,7 @@ def test_an_explanation_names_the_script_and_does_not_run_it() -> None:
 @pytest.mark.parametrize("before", ["", "h:body():setBytes('text')", "for _ in h:bodyChunks() do end"])
 async def test_a_script_changes_the_trailers_of_a_response(mesh: Mesh, before: str) -> None:
     code = f"function envoy_on_response(h) {before} local t = h:trailers() t:replace('b', t:get('a') .. '2') end"
-    mesh.apply(envoy_filter(code))
+    mesh.apply(lua_filter(code))
     mesh.service("frontend")
     mesh.service("reviews", respond(200, "text", trailers={"a": "1"}), protocol="http2")
     answer = await mesh.call("frontend", "GET http://reviews/", protocol="h2")
@@ -173,7 +161,7 @@ async def test_a_script_changes_the_trailers_of_a_response(mesh: Mesh, before: s
 async def test_large_bodies(mesh: Mesh) -> None:
     code = """function envoy_on_request(h) h:body() end
         function envoy_on_response(h) for c in h:bodyChunks() do c:setBytes(c:getBytes(0, c:length()):upper()) end end"""
-    mesh.apply(envoy_filter(code))
+    mesh.apply(lua_filter(code))
     mesh.service("frontend")
     reviews = mesh.service("reviews", respond(200, "a" * 3_000_000))
     assert (await mesh.call("frontend", "POST http://reviews/", body=b"b" * 1_000_000)).body == b"A" * 3_000_000

@@ -8,6 +8,7 @@ from meshd.testing import Mesh
 from tests.support.builders.configurations import PRODUCTPAGE_INGRESS
 from tests.support.builders.corpus import corpus_path
 from tests.support.builders.documents import problem_lines
+from tests.support.builders.resources import joined, mixer_rule, resource
 
 pytestmark = pytest.mark.slow
 
@@ -133,23 +134,11 @@ def test_what_is_refused(document: str, message: str) -> None:
     assert any(message in each for each in problem_lines(text)), problem_lines(text)
 
 
-LATER = """
-apiVersion: config.istio.io/v1alpha2
-kind: denier
-metadata: {name: refuse}
-spec: {status: {code: 7}}
----
-apiVersion: config.istio.io/v1alpha2
-kind: checknothing
-metadata: {name: anything}
----
-apiVersion: config.istio.io/v1alpha2
-kind: rule
-metadata: {name: refuse}
-spec:
-  match: source.labels["team"] == "blue"
-  actions: [{handler: refuse.denier, instances: [anything.checknothing]}]
-"""
+LATER = joined(
+    resource("denier", "refuse", "{status: {code: 7}}"),
+    resource("checknothing", "anything", None),
+    mixer_rule("refuse", "refuse.denier", "anything.checknothing", 'source.labels["team"] == "blue"'),
+)
 
 
 async def test_callers_that_were_connected_before_have_their_labels_too(mesh: Mesh) -> None:

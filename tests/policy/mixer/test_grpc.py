@@ -22,7 +22,7 @@ from tests.support.builders.compiled import GATEWAY, compiled
 from tests.support.builders.corpus import corpus_path
 from tests.support.builders.exchanges import exchange
 from tests.support.builders.mixer import HTTPBIN_ENTRY, HTTPBIN_GATEWAY, MODEL, POLICY, program, settings, template
-from tests.support.builders.resources import resource
+from tests.support.builders.resources import mixer_rule, resource
 from tests.support.fakes import backends as fakes
 from tests.support.mesh.engine import RunningProxy
 
@@ -67,9 +67,8 @@ def joined(*texts: str) -> str:
 
 def documents(name: str, descriptor: str, config: str = "") -> str:
     """A template and its adapter."""
-    of = "apiVersion: config.istio.io/v1alpha2\nmetadata: {{name: {}, namespace: istio-system}}\nkind: {}\nspec: {}"
-    adapter = f"{{templates: [{name}], config: '{config}'}}"
-    return joined(of.format(name, "template", f"{{descriptor: {descriptor}}}"), of.format(name, "adapter", adapter))
+    adapter = resource("adapter", name, f"{{templates: [{name}], config: '{config}'}}", namespace="istio-system")
+    return resource("template", name, f"{{descriptor: {descriptor}}}", namespace="istio-system") + adapter
 
 
 def look_up(request: Any) -> Any:
@@ -207,32 +206,22 @@ async def test_a_gateway_routes_by_what_a_rule_has_made_of_the_path(mesh: Mesh) 
 
 
 QUOTA = template("quota", Variety.QUOTA, {"dimensions": (1, f"map<string, {POLICY}.Value>")})
-COUNTED = """
-apiVersion: config.istio.io/v1alpha2
-kind: handler
-metadata: {name: bank, namespace: istio-system}
-spec: {adapter: quota, connection: {address: "bank.istio-system:9070"}}
----
-apiVersion: config.istio.io/v1alpha2
-kind: instance
-metadata: {name: coins, namespace: istio-system}
-spec: {template: quota, params: {dimensions: {path: request.path}}}
----
-apiVersion: config.istio.io/v1alpha2
-kind: rule
-metadata: {name: coins, namespace: istio-system}
-spec: {actions: [{handler: bank, instances: [coins]}]}
----
-apiVersion: config.istio.io/v1alpha2
-kind: QuotaSpec
-metadata: {name: coins}
-spec: {rules: [{quotas: [{charge: 2, quota: coins}]}]}
----
+COUNTED = (
+    resource(
+        "handler", "bank", '{adapter: quota, connection: {address: "bank.istio-system:9070"}}', namespace="istio-system"
+    )
+    + resource(
+        "instance", "coins", "{template: quota, params: {dimensions: {path: request.path}}}", namespace="istio-system"
+    )
+    + mixer_rule("coins", "bank", "coins", namespace="istio-system")
+    + resource("QuotaSpec", "coins", "{rules: [{quotas: [{charge: 2, quota: coins}]}]}")
+    + """
 apiVersion: config.istio.io/v1alpha2
 kind: QuotaSpecBinding
 metadata: {name: coins}
 spec: {quotaSpecs: [{name: coins, namespace: default}], services: [{name: httpbin, namespace: default}]}
 """
+)
 
 
 async def test_a_program_keeps_the_quotas(mesh: Mesh) -> None:
@@ -270,24 +259,18 @@ METRIC = template(
         "monitored_resource_type": (3, "string"),
     },
 )
-TOLD = """
-apiVersion: config.istio.io/v1alpha2
-kind: handler
-metadata: {name: statistics}
-spec: {adapter: metric.istio-system, connection: {address: "statistics:9070"}}
----
+TOLD = (
+    resource("handler", "statistics", '{adapter: metric.istio-system, connection: {address: "statistics:9070"}}')
+    + """
 apiVersion: config.istio.io/v1alpha2
 kind: instance
 metadata: {name: requests}
 spec:
   template: metric.istio-system
   params: {value: "1", dimensions: {code: response.code, from: 'source.workload.name | "unknown"'}}
----
-apiVersion: config.istio.io/v1alpha2
-kind: rule
-metadata: {name: requests}
-spec: {match: context.reporter.kind == "inbound", actions: [{handler: statistics, instances: [requests]}]}
 """
+    + mixer_rule("requests", "statistics", "requests", 'context.reporter.kind == "inbound"')
+)
 
 
 async def test_a_program_is_told_of_answered_requests_in_batches(mesh: Mesh) -> None:
@@ -337,14 +320,6 @@ def test_an_explanation_tells_of_it_and_asks_nobody() -> None:
     assert steps[-1].because == "keyval.handler.istio-system at keyval:9070 decides; explanations do not call it"
 
 
-PROMETHEUS = """
-apiVersion: config.istio.io/v1alpha2
-kind: adapter
-metadata: {{name: prometheus-nosession, namespace: istio-system}}
-spec: {{templates: [metric], config: {}}}
-"""
-
-
 async def test_istios_metrics_for_a_program(mesh: Mesh) -> None:
     heard: list[Any] = []
 
@@ -357,7 +332,10 @@ async def test_istios_metrics_for_a_program(mesh: Mesh) -> None:
         "label_names": (4, "repeated string")
     }
     config = settings("prometheus", {"metrics": (1, "repeated Metric")}, Metric=params)
-    mesh.apply(documents("metric", METRIC.descriptor), PROMETHEUS.format(config))
+    adapter = resource(
+        "adapter", "prometheus-nosession", {"templates": ["metric"], "config": config}, namespace="istio-system"
+    )
+    mesh.apply(documents("metric", METRIC.descriptor), adapter)
     mesh.load(corpus_path("istio-1.4.0/samples/bookinfo/policy/prometheus-oop-rule.yaml"))
     sink = program(METRIC.find("Request"), hear)
     mesh.service("prometheusadapter", sink, namespace="istio-system", port=8080, protocol="grpc")

@@ -13,6 +13,7 @@ from meshd.protocol.snapshot.root import AccessLog, Snapshot, Telemetry
 from meshd.testing import Mesh
 from tests.support.builders.compiled import compiled
 from tests.support.builders.corpus import corpus_path
+from tests.support.builders.resources import joined, mixer_rule, resource
 from tests.support.builders.snapshots import forward, gateway, route, tcp
 from tests.support.fakes.backends import answer
 from tests.support.mesh.engine import RunningProxy
@@ -21,12 +22,6 @@ pytestmark = pytest.mark.slow
 
 
 SAMPLES = "istio-1.4.0/samples/bookinfo/telemetry"
-OF = """
-apiVersion: config.istio.io/v1alpha2
-kind: {}
-metadata: {{name: {}}}
-spec: {}
-"""
 
 
 async def page(mesh: Mesh, service: str, name: str) -> dict[str, str]:
@@ -79,9 +74,8 @@ def metric(*names: str, kind: str = "COUNTER", **dimensions: str) -> str:
     instance = f"{{compiledTemplate: metric, params: {{value: response.size, dimensions: {{{labels}}}}}}}"
     listed = f"{{name: sizes, instance_name: sizes.instance.default, kind: {kind}, label_names: [{', '.join(names)}]}}"
     handler = f"{{compiledAdapter: prometheus, params: {{metrics: [{listed}]}}}}"
-    rule = '{match: context.reporter.kind == "inbound", actions: [{handler: sizes, instances: [sizes]}]}'
-    parts = (("instance", instance), ("handler", handler), ("rule", rule))
-    return "---".join(OF.format(each, "sizes", labels) for each, labels in parts)
+    rule = mixer_rule("sizes", "sizes", "sizes", 'context.reporter.kind == "inbound"')
+    return resource("instance", "sizes", instance) + resource("handler", "sizes", handler) + rule
 
 
 async def test_a_metric_may_be_defined_anew(mesh: Mesh) -> None:
@@ -154,22 +148,11 @@ async def test_lines_in_the_log(nursery: trio.Nursery, autojump_clock: object) -
     ]
 
 
-BYTES = """
-apiVersion: config.istio.io/v1alpha2
-kind: metric
-metadata: {name: sent}
-spec: {value: connection.sent.bytes | 0, dimensions: {event: 'connection.event'}}
----
-apiVersion: config.istio.io/v1alpha2
-kind: stdio
-metadata: {name: log}
-spec: {outputAsJson: false}
----
-apiVersion: config.istio.io/v1alpha2
-kind: rule
-metadata: {name: log}
-spec: {match: context.protocol == "tcp", actions: [{handler: log, instances: [sent]}]}
-"""
+BYTES = joined(
+    resource("metric", "sent", "{value: connection.sent.bytes | 0, dimensions: {event: 'connection.event'}}"),
+    resource("stdio", "log", "{outputAsJson: false}"),
+    mixer_rule("log", "log", "sent", 'context.protocol == "tcp"'),
+)
 
 
 async def test_connections_of_opaque_bytes(nursery: trio.Nursery, autojump_clock: object) -> None:

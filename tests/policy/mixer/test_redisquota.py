@@ -19,6 +19,7 @@ from meshd.testing import Mesh
 from tests.support.builders.corpus import corpus_path
 from tests.support.builders.documents import problem_lines
 from tests.support.builders.exchanges import exchange
+from tests.support.builders.resources import document, joined, mixer_rule, resource
 from tests.support.fakes.backends import RawUpstream
 from tests.support.fakes.redis import bridge, fake_redis, redis_at
 from tests.support.servers.redis import RealRedis, needs_redis, redis_client
@@ -27,7 +28,8 @@ __all__ = ["bridge"]
 
 SAMPLES = "istio-1.4.0/samples/bookinfo/policy"
 
-QUOTA = """
+QUOTA = joined(
+    """
 apiVersion: config.istio.io/v1alpha2
 kind: handler
 metadata: {name: redis}
@@ -36,27 +38,12 @@ spec:
   params:
     redisServerUrl: redis-release-master:6379
     quotas: [{name: requests, maxAmount: 2, validDuration: 30s}]
----
-apiVersion: config.istio.io/v1alpha2
-kind: instance
-metadata: {name: requests}
-spec: {compiledTemplate: quota, params: {dimensions: {path: request.path}}}
----
-apiVersion: config.istio.io/v1alpha2
-kind: QuotaSpec
-metadata: {name: requests}
-spec: {rules: [{quotas: [{quota: requests, charge: 1}]}]}
----
-apiVersion: config.istio.io/v1alpha2
-kind: QuotaSpecBinding
-metadata: {name: requests}
-spec: {quotaSpecs: [{name: requests}], services: [{name: ratings}]}
----
-apiVersion: config.istio.io/v1alpha2
-kind: rule
-metadata: {name: quota}
-spec: {actions: [{handler: redis, instances: [requests]}]}
-"""
+""",
+    resource("instance", "requests", "{compiledTemplate: quota, params: {dimensions: {path: request.path}}}"),
+    resource("QuotaSpec", "requests", "{rules: [{quotas: [{quota: requests, charge: 1}]}]}"),
+    resource("QuotaSpecBinding", "requests", "{quotaSpecs: [{name: requests}], services: [{name: ratings}]}"),
+    mixer_rule("quota", "redis", "requests"),
+)
 
 
 async def statuses(mesh: Mesh, caller: str, count: int, path: str = "/") -> list[int]:
@@ -231,5 +218,5 @@ def test_what_is_refused(handler: bool, settings: str, message: str) -> None:
     kind, spec = "redisquota", settings
     if handler:
         kind, spec = "handler", f"{{compiledAdapter: redisquota, params: {settings}}}"
-    text = f"apiVersion: config.istio.io/v1alpha2\nkind: {kind}\nmetadata: {{name: x}}\nspec: {spec}"
+    text = document(kind, spec)
     assert any(message in each for each in problem_lines(text)), problem_lines(text)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from typing import Any
 
 from tests.support.builders.resources import mesh_config, resource
@@ -67,13 +66,10 @@ AMBIENT_NAMESPACE = SETTING + namespace({"istio.io/dataplane-mode": "ambient"})
 
 
 def pod(name, address, phase="Running", **labels):
-    metadata = {"name": name, "labels": {"app": name, "security.istio.io/tlsMode": "istio", **labels}}
+    labels = {"app": name, "security.istio.io/tlsMode": "istio", **labels}
     status = {"phase": phase, "podIP": address, "conditions": [{"type": "Ready", "status": "True"}]}
     spec = {"serviceAccountName": name, "containers": [{"name": "a", "image": "a"}]}
-    return (
-        json.dumps({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec, "status": status})
-        + "\n---\n"
-    )
+    return resource("Pod", name, spec, labels=labels, status=status)
 
 
 NETWORKING = "networking.istio.io/v1"

@@ -16,7 +16,16 @@ from tests.support.builders.compiled import compiled
 from tests.support.builders.corpus import corpus_path
 from tests.support.builders.documents import documents, files
 from tests.support.builders.envoy_filters import security
-from tests.support.builders.resources import HTTP_GATEWAY, mesh_config
+from tests.support.builders.resources import (
+    HTTP_GATEWAY,
+    app_service,
+    http_gateway,
+    joined,
+    mesh_config,
+    resource,
+    route_to,
+    workload_entry,
+)
 from tests.support.system.paths import GOLDEN
 
 GOLDEN_SNAPSHOTS = GOLDEN / "compile"
@@ -35,16 +44,13 @@ PRODUCTPAGE = ProxyAttributes(
     name="productpage-v1", labels=(("app", "productpage"), ("version", "v1")), app_ports=(9080,)
 )
 
-BOOKINFO_WORKLOADS = "---".join(
-    f"""
-apiVersion: networking.istio.io/v1
-kind: WorkloadEntry
-metadata: {{name: {app}-{version}}}
-spec:
-  address: 10.0.{row}.{column}
-  serviceAccount: bookinfo-{app}
-  labels: {{app: {app}, version: {version}, security.istio.io/tlsMode: istio}}
-"""
+BOOKINFO_WORKLOADS = "".join(
+    workload_entry(
+        f"{app}-{version}",
+        f"10.0.{row}.{column}",
+        f"app: {app}, version: {version}, security.istio.io/tlsMode: istio",
+        f"bookinfo-{app}",
+    )
     for row, (app, versions) in enumerate({"productpage": 1, "details": 2, "reviews": 3, "ratings": 2}.items())
     for column, version in enumerate((f"v{number}" for number in range(1, versions + 1)), start=1)
 )
@@ -73,10 +79,7 @@ def mesh_networks(**networks: object) -> str:
 
 
 def web_entry(name: str, address: str, more: str = "serviceAccount: web", labels: str = "") -> str:
-    return (
-        f"\n---\n{{apiVersion: networking.istio.io/v1, kind: WorkloadEntry, metadata: {{name: {name}}}, "
-        f"spec: {{address: {address}, labels: {{app: web{labels}}}, {more}}}}}"
-    )
+    return resource("WorkloadEntry", name, f"{{address: {address}, labels: {{app: web{labels}}}, {more}}}")
 
 
 WEB_SERVICE = "{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{port: 80, name: http}]}}"
@@ -84,33 +87,26 @@ IN_EAST = web_entry("a", "10.1.0.1", "serviceAccount: web, network: east")
 IN_WEST = web_entry("b", "10.2.0.1")
 TWO_NETWORKS = WEB_SERVICE + IN_EAST + IN_WEST + mesh_networks(east=EAST, west=WEST)
 
-LOG_PROVIDERS = """
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: istio, namespace: istio-system}
-data:
-  mesh: |
-    extensionProviders:
-    - name: otel
-      envoyOtelAls:
-        service: tools/logs.tools.svc.cluster.local
-        port: 4317
-        logName: mine
-        logFormat: {text: "%REQ(:PATH)%", labels: {b: "%PROTOCOL%", a: 5, c: {d: 50%}, wrong: "%NOPE%"}}
-    - name: http
-      envoyHttpAls:
-        service: logs.example.com
-        port: 9000
-        additionalRequestHeadersToLog: [x-a]
-        additionalResponseHeadersToLog: [x-b]
-        additionalResponseTrailersToLog: [x-c]
-    - {name: tcp, envoyTcpAls: {service: 10.1.1.1, port: 9001, filterStateObjectsToLog: [upstream_peer]}}
----
-apiVersion: v1
-kind: Service
-metadata: {name: logs, namespace: tools}
-spec: {selector: {app: logs}, ports: [{name: grpc, port: 4317, targetPort: 4000}]}
----
+LOG_PROVIDERS = joined(
+    mesh_config("""
+extensionProviders:
+- name: otel
+  envoyOtelAls:
+    service: tools/logs.tools.svc.cluster.local
+    port: 4317
+    logName: mine
+    logFormat: {text: "%REQ(:PATH)%", labels: {b: "%PROTOCOL%", a: 5, c: {d: 50%}, wrong: "%NOPE%"}}
+- name: http
+  envoyHttpAls:
+    service: logs.example.com
+    port: 9000
+    additionalRequestHeadersToLog: [x-a]
+    additionalResponseHeadersToLog: [x-b]
+    additionalResponseTrailersToLog: [x-c]
+- {name: tcp, envoyTcpAls: {service: 10.1.1.1, port: 9001, filterStateObjectsToLog: [upstream_peer]}}
+"""),
+    app_service("logs", "{name: grpc, port: 4317, targetPort: 4000}", namespace="tools"),
+    """
 apiVersion: telemetry.istio.io/v1
 kind: Telemetry
 metadata: {name: logs, namespace: istio-system}
@@ -118,21 +114,14 @@ spec:
   accessLogging:
   - {match: {mode: CLIENT}, providers: [{name: otel}], filter: {expression: response.code >= 500}}
   - {match: {mode: SERVER}, providers: [{name: http}, {name: tcp}]}
-"""
+""",
+)
 
 LOGGING_SIDECAR = ProxyAttributes(labels=(("app", "web"),), app_ports=(8080,), name="web-1", address="10.0.0.7")
 
-MIXER_SERVICES = """
-apiVersion: v1
-kind: Service
-metadata: {name: reviews}
-spec: {selector: {app: reviews}, ports: [{port: 9080, name: http}]}
----
-apiVersion: v1
-kind: Service
-metadata: {name: mongo}
-spec: {selector: {app: mongo}, ports: [{port: 27017, name: mongo}]}
-"""
+MIXER_SERVICES = joined(
+    app_service("reviews", "{port: 9080, name: http}"), app_service("mongo", "{port: 27017, name: mongo}")
+)
 MIXER_ADAPTERS = """
 apiVersion: config.istio.io/v1alpha2
 kind: handler
@@ -186,28 +175,10 @@ def golden_snapshot(name: str) -> Snapshot:
     return compiled(configuration, scope_of(scope))
 
 
-PRODUCTPAGE_INGRESS = (
-    HTTP_GATEWAY
-    + """---
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: door}
-spec:
-  hosts: ["*"]
-  gateways: [door]
-  http: [{route: [{destination: {host: productpage}}]}]
-"""
-)
+PRODUCTPAGE_INGRESS = HTTP_GATEWAY + route_to("door", "*", "productpage", gateway="door")
 
 PROVIDER = mesh_config("extensionProviders: [{name: login, envoyExtAuthzHttp: {service: login.test, port: 80}}]")
-SITE = """
-{apiVersion: networking.istio.io/v1, kind: Gateway, metadata: {name: site},
- spec: {selector: {istio: ingressgateway}, servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}]}}
----
-{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: site},
- spec: {hosts: ["*"], gateways: [site], http: [{route: [{destination: {host: web}}]}]}}
----
-"""
+SITE = http_gateway("site") + route_to("site", "*", "web", gateway="site")
 OPERATIONS = [{"hosts": ["secret.test"]}, {"paths": ["/admin"]}, {"methods": ["DELETE"]}]
 
 

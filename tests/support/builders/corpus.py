@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import os
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -16,3 +18,13 @@ def corpus_path(relative: str) -> Path:
     if not path.exists():
         pytest.skip(f"the Istio corpus is not here ({relative}); set MESHD_CORPUS to its folder")
     return path
+
+
+def expectations(name: str) -> Any:
+    """A table of Istio's tests; skips the test when it is absent."""
+    return json.loads(corpus_path(f"expectations/{name}.json").read_bytes())
+
+
+def corpus_cases(name: str) -> list[Any]:
+    """The cases of such a table, as parameters of a test. Without the corpus, there are none."""
+    return expectations(name)["cases"] if (ROOT / f"expectations/{name}.json").exists() else []

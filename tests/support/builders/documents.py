@@ -64,8 +64,13 @@ def gateway_api_problems(kind: str, spec: str, version: str = "v1") -> list[str]
     return [f"{problem.level} {problem.text}" for problem in validate(loaded.document)]
 
 
+def accepted_documents(text: str | bytes, file: str = "f.yaml") -> list[Document]:
+    """The documents of a text that pass the validation."""
+    return [each.document for each in read_entries(LOADER, text, file) if each.document is not None]
+
+
 def documents_by_key(text):
-    return {each.key: each.document for each in read_entries(LOADER, text, "a.yaml") if each.document is not None}
+    return {each.key: each for each in accepted_documents(text, "a.yaml")}
 
 
 def source_set(*names: str, source: str = "files") -> SourceSet:

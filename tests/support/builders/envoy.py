@@ -55,7 +55,8 @@ def http_listener(name: str, routes: Sequence[Mapping[str, object]], **more: obj
     return listener(name, "http_connection_manager", manager)
 
 
-def patch(part: str, operation: str, value: Any, **match: Any) -> Patch:
+def patch(part: str, operation: str, value: Any, context: str = "", **match: Any) -> Patch:
+    match = {"context": context, **match} if context else match
     return {"applyTo": part, "match": match, "patch": {"operation": operation, "value": value}}
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from tests.support.builders.envoy import http_filter, typed
+from tests.support.builders.envoy import http_filter, patch, typed
 from tests.support.builders.resources import manifest, mesh_config
 
 TYPES = "type.googleapis.com/envoy.extensions.filters"
@@ -23,10 +23,6 @@ REVIEWS = {"matchLabels": {"app": "reviews"}}
 def guard(api: str, kind: str, spec: Any, name: str = "guard", **metadata: Any) -> str:
     """A resource in one line."""
     return json.dumps(manifest(kind, name, spec, api=api, **metadata)) + "\n---\n"
-
-
-def patch(part: str, operation: str, value: Any, context: str, **match: Any) -> dict[str, Any]:
-    return {"applyTo": part, "match": {"context": context, **match}, "patch": {"operation": operation, "value": value}}
 
 
 def login(context: str, **match: Any) -> dict[str, Any]:
@@ -256,8 +252,7 @@ LOGIN_CLUSTER = "outbound|9080||login.default.svc.cluster.local"
 
 
 def inserted(config: dict[str, Any], name: str = "own", context: str = "SIDECAR_INBOUND") -> dict[str, Any]:
-    patch = http_filter({"name": name, "typed_config": config})
-    return {**patch, "match": {**patch["match"], "context": context}}
+    return within(context, http_filter({"name": name, "typed_config": config}))
 
 
 def authorizer(cluster: str = LOGIN_CLUSTER, **more: Any) -> dict[str, Any]:
@@ -297,5 +292,4 @@ def filter_settings(name: str, value: Any) -> dict[str, Any]:
 
 
 def host_patch(name: str, value: Any) -> dict[str, Any]:
-    match = {"routeConfiguration": {"vhost": {"name": name}}}
-    return {"applyTo": "VIRTUAL_HOST", "match": match, "patch": {"operation": "MERGE", "value": value}}
+    return patch("VIRTUAL_HOST", "MERGE", value, routeConfiguration={"vhost": {"name": name}})

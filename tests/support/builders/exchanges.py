@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
 
 import attrs
@@ -16,6 +17,8 @@ from meshd.protocol.snapshot.route import Forward, Route, RouteMatch, WeightedCl
 from meshd.request.exchange import ConnectionInfo, Exchange
 from meshd.telemetry.calls.history import HOUR
 from meshd.telemetry.observers import Observe, Reader
+from meshd.telemetry.recorder.json import RecordFilter, render_records
+from meshd.telemetry.recorder.observer import Recorder
 
 PAGE_PEER = Peer(
     workload="productpage-v1",
@@ -126,6 +129,13 @@ def tell(observe: Observe | Reader | None, exchange: Exchange, now: float) -> No
         observe.read(iter((exchange,)), now)
     else:
         observe(exchange, now)
+
+
+def recorded(exchange: Exchange, now: float = 100.012) -> dict[str, Any]:
+    """The record that ``meshd tap`` gets for an exchange."""
+    recorder = Recorder(100_000, lambda: 0.0)
+    tell(recorder.reader("v1"), exchange, now)
+    return json.loads(b"".join(render_records(recorder, RecordFilter(), now=now, wall=now)))["requests"][0]
 
 
 def request(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import functools
-import json
 from typing import Any
 
 from meshd.config.kinds.gateway_api.gateway import Gateway, ListenerSet
@@ -18,7 +17,7 @@ from meshd.config.yaml.loader import Loader
 from meshd.control.kubernetes.injection.pod import Sidecar
 from meshd.protocol.snapshot.route import Forward
 from tests.support.builders.compiled import GATEWAY, compiled
-from tests.support.builders.corpus import ROOT, corpus_path
+from tests.support.builders.corpus import corpus_path
 from tests.support.builders.resources import resource
 
 SERVICES = "".join(
@@ -28,13 +27,8 @@ SERVICES = "".join(
 
 
 def gateway(listeners: str, *, name: str = "edge", more: str = "") -> str:
-    return f"""
----
-apiVersion: gateway.networking.k8s.io/v1
-kind: Gateway
-metadata: {{name: {name}, namespace: shop}}
-spec: {{gatewayClassName: istio, listeners: [{listeners}]{more}}}
-"""
+    spec = f"{{gatewayClassName: istio, listeners: [{listeners}]{more}}}"
+    return resource("Gateway", name, spec, api="gateway.networking.k8s.io/v1", namespace="shop")
 
 
 def route(
@@ -56,15 +50,8 @@ spec: {{parentRefs: [{{{parent}}}], {f"hostnames: [{hosts}], " if hosts else ""}
 
 
 def grant(kind: str, to: str, namespace: str = "vault") -> str:
-    return f"""
----
-apiVersion: gateway.networking.k8s.io/v1beta1
-kind: ReferenceGrant
-metadata: {{name: g, namespace: {namespace}}}
-spec:
-  from: [{{group: gateway.networking.k8s.io, kind: {kind}, namespace: shop}}]
-  to: [{{group: "", {to}}}]
-"""
+    spec = f'{{from: [{{group: gateway.networking.k8s.io, kind: {kind}, namespace: shop}}], to: [{{group: "", {to}}}]}}'
+    return resource("ReferenceGrant", "g", spec, api="gateway.networking.k8s.io/v1beta1", namespace=namespace)
 
 
 def served(text: str, scope: ProxyAttributes = GATEWAY) -> dict[str, dict[str, list[str]]]:
@@ -116,15 +103,9 @@ status:
 """
 
 
-CONFORMANCE_FILE = ROOT / "expectations" / "gateway-api-conformance.json"
 CONFORMANCE_BASE = "gateway-api/conformance/base/manifests.yaml"
 
 GATEWAY_NAME_LABEL = "gateway.networking.k8s.io/gateway-name"
-
-
-@functools.cache
-def conformance_cases() -> tuple[dict[str, Any], ...]:
-    return tuple(json.loads(CONFORMANCE_FILE.read_text())["cases"]) if CONFORMANCE_FILE.exists() else ()
 
 
 @functools.cache

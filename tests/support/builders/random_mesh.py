@@ -515,23 +515,23 @@ class RandomRules:
             {"when": [{"key": "request.headers[x-set]", "notValues": ["HTTP/1.1"]}]},
         ]
         spec = {"action": self.any("ALLOW", "ALLOW", "DENY"), "rules": [self.any(*rules), self.any(*rules)]}
-        return document("security.istio.io/v1", "AuthorizationPolicy", "who", spec)
+        return manifest("AuthorizationPolicy", "who", spec, namespace="default")
 
     def documents(self) -> list[dict[str, Any]]:
         tls = self.any(None, None, {"mode": "DISABLE"}, {"mode": "ISTIO_MUTUAL"})
         subsets = [{"name": name, "labels": {"version": name}} for name in ("v1", "v2", "nobody")]
         found = [
-            document("networking.istio.io/v1", "VirtualService", "reviews", self.virtual_service()),
-            document(
-                "networking.istio.io/v1",
+            manifest("VirtualService", "reviews", self.virtual_service(), namespace="default"),
+            manifest(
                 "DestinationRule",
                 "reviews",
                 {"host": "reviews", "subsets": subsets, **({"trafficPolicy": {"tls": tls}} if tls else {})},
+                namespace="default",
             ),
         ]
         mode = self.any("", "STRICT", "PERMISSIVE", "DISABLE")
         if mode:
-            found.append(document("security.istio.io/v1", "PeerAuthentication", "how", {"mtls": {"mode": mode}}))
+            found.append(manifest("PeerAuthentication", "how", {"mtls": {"mode": mode}}, namespace="default"))
         if self.any(True, False):
             found.append(self.policy())
         return found
@@ -547,7 +547,3 @@ class RandomRules:
         return ExplainRequest(
             self.any("GET", "POST"), f"http://{host}{path}", "default/productpage", options=RequestOptions(headers)
         )
-
-
-def document(version: str, kind: str, name: str, spec: dict[str, Any]) -> dict[str, Any]:
-    return {"apiVersion": version, "kind": kind, "metadata": {"name": name, "namespace": "default"}, "spec": spec}

@@ -71,13 +71,7 @@ spec:
   - route:
     - destination: {{host: {host}}}
 """
-SNIFFED_SERVICE = """\
-apiVersion: v1
-kind: Service
-metadata: {name: shop}
-spec:
-  ports: [{name: web, port: 80}]
-"""
+SNIFFED_SERVICE = SERVICE.replace("name: http", "name: web")
 
 LOST = ROUTE_TEMPLATE.format(host="shopp", namespace="default", annotations="")
 

@@ -15,7 +15,11 @@ _KINDS = {
     "telemetry.istio.io/v1": "Telemetry",
     "extensions.istio.io/v1alpha1": "WasmPlugin",
     "networking.istio.io/v1alpha3": "EnvoyFilter",
-    "meshd.dev/v1": "AccessList HeaderPolicy Quota RateLimit WorkloadIdentity",
+    "networking.istio.io/v1beta1": "ProxyConfig",
+    "config.istio.io/v1alpha2": (
+        "adapter checknothing denier handler instance metric QuotaSpec QuotaSpecBinding redisquota rule stdio template"
+    ),
+    "meshd.dev/v1": "AccessList Adapter HeaderPolicy Quota RateLimit WorkloadIdentity",
 }
 
 
@@ -43,14 +47,17 @@ def resource(kind: str, name: str, spec: Any, **more: Any) -> str:
     return f"\n---\n{document(kind, spec, name=name, **more)}---\n"
 
 
-def document(kind: str, spec: Any, *, name: str = "x", api: str = "", metadata: str = "", **fields: Any) -> str:
+def document(
+    kind: str, spec: Any, *, name: str = "x", api: str = "", metadata: str = "", status: Any = None, **fields: Any
+) -> str:
     """Four lines of YAML, for tests that compare line numbers. A string is YAML in flow style; other values become JSON.
 
-    ``fields`` and the text ``metadata`` are added to the metadata.
+    ``fields`` and the text ``metadata`` are added to the metadata. A ``status`` is the fifth line.
     """
     entries = [f"{key}: {_flow(value)}" for key, value in {"name": name, **fields}.items()]
     head = f"apiVersion: {api or api_version(kind)}\nkind: {kind}\n"
-    return f"{head}metadata: {{{', '.join(filter(None, (*entries, metadata)))}}}\n{_content_key(kind)}: {_flow(spec)}\n"
+    body = f"{_content_key(kind)}: {_flow(spec)}\n" + ("" if status is None else f"status: {_flow(status)}\n")
+    return f"{head}metadata: {{{', '.join(filter(None, (*entries, metadata)))}}}\n{body}"
 
 
 def joined(*texts: str) -> str:
@@ -60,6 +67,17 @@ def joined(*texts: str) -> str:
 def app_service(name: str, ports: str, **metadata: Any) -> str:
     """A Service for the workloads whose label ``app`` is its name."""
     return resource("Service", name, f"{{selector: {{app: {name}}}, ports: [{ports}]}}", **metadata)
+
+
+def deployment(name: str, labels: str, spec: str = "", **metadata: Any) -> str:
+    """``labels`` and ``spec`` are those of its pods."""
+    template = f"metadata: {{labels: {{{labels}}}}}, spec: {{{spec}}}"
+    return resource("Deployment", name, f"{{template: {{{template}}}}}", **metadata)
+
+
+def workload_entry(name: str, address: str, labels: str, account: str = "", **metadata: Any) -> str:
+    spec = f"address: {address}, labels: {{{labels}}}" + (f", serviceAccount: {account}" if account else "")
+    return resource("WorkloadEntry", name, f"{{{spec}}}", **metadata)
 
 
 def http_gateway(name: str, host: str = "*", port: int = 80, **metadata: Any) -> str:
@@ -137,13 +155,7 @@ spec:
 
 
 def authorization_policy(spec: str, name: str = "p", namespace: str = "default", metadata: str = "") -> str:
-    return f"""
----
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {{name: {name}, namespace: {namespace}{metadata}}}
-spec: {spec}
-"""
+    return resource("AuthorizationPolicy", name, spec, namespace=namespace, metadata=metadata.removeprefix(", "))
 
 
 def gateway(servers: str, name: str = "gw", namespace: str = "default", selector: str = "istio: ingressgateway") -> str:
@@ -161,6 +173,12 @@ def kubernetes_gateway(
 def dns_service(name: str, hosts: str, ports: str = "{number: 80, name: http, protocol: HTTP}", **metadata: Any) -> str:
     """A ServiceEntry whose hosts are resolved by DNS."""
     return resource("ServiceEntry", name, f"{{hosts: [{hosts}], ports: [{ports}], resolution: DNS}}", **metadata)
+
+
+def mixer_rule(name: str, handler: str, instance: str, match: str = "", **metadata: Any) -> str:
+    """A rule of Mixer with one action."""
+    spec = {"actions": [{"handler": handler, "instances": [instance]}]}
+    return resource("rule", name, {"match": match, **spec} if match else spec, **metadata)
 
 
 def mesh_config(text: str) -> str:

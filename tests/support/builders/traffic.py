@@ -12,35 +12,18 @@ from meshd.analysis.traffic.simulation import Callers, narrow_config
 from meshd.analysis.traffic.variants import possible_requests
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import app_service, deployment, http_gateway, joined, resource
 
 HOST = "reviews.default.svc.cluster.local"
 PAGE = "cluster.local/ns/default/sa/page"
 GATEWAY = "cluster.local/ns/istio-system/sa/istio-ingressgateway-service-account"
 GET = CallKind(HOST, 9080, PAGE, "GET", "/reviews/*", status=200)
-SERVICES = """
-apiVersion: v1
-kind: Service
-metadata: {name: reviews}
-spec:
-  selector: {app: reviews}
-  ports: [{name: http, port: 9080}, {name: tcp-db, port: 5432}]
----
-apiVersion: apps/v1
-kind: Deployment
-metadata: {name: reviews-v1}
-spec:
-  template:
-    metadata: {labels: {app: reviews, version: v1}}
-    spec: {serviceAccountName: reviews}
----
-apiVersion: apps/v1
-kind: Deployment
-metadata: {name: page}
-spec:
-  template:
-    metadata: {labels: {app: page}}
-    spec: {serviceAccountName: page}
-"""
+SERVICE = app_service("reviews", "{name: http, port: 9080}, {name: tcp-db, port: 5432}")
+SERVICES = joined(
+    SERVICE,
+    deployment("reviews-v1", "app: reviews, version: v1", "serviceAccountName: reviews"),
+    deployment("page", "app: page", "serviceAccountName: page"),
+)
 
 
 def policy(rules: str, action: str = "ALLOW") -> str:
@@ -99,17 +82,7 @@ THROUGH_INGRESS = attrs.evolve(GET, caller=GATEWAY, path="/api/reviews/*", host=
 
 def service(name: str, ports: Iterable[str] = ("http",)) -> str:
     listed = ", ".join(f"{{name: {port}, port: {80 + at}, targetPort: {8080 + at}}}" for at, port in enumerate(ports))
-    return f"""
-apiVersion: v1
-kind: Service
-metadata: {{name: {name}}}
-spec: {{selector: {{app: {name}}}, ports: [{listed}]}}
----
-apiVersion: apps/v1
-kind: Deployment
-metadata: {{name: {name}}}
-spec: {{template: {{metadata: {{labels: {{app: {name}}}}}, spec: {{serviceAccountName: {name}}}}}}}
-"""
+    return app_service(name, listed) + deployment(name, f"app: {name}", f"serviceAccountName: {name}")
 
 
 def configuration(*texts: str) -> MeshConfiguration:
@@ -132,32 +105,18 @@ LOGGED_PAGE = "cluster.local/ns/shop/sa/page"
 
 
 def pod(name: str, address: str, labels: str = "", namespace: str = "shop") -> str:
-    return f"""
-apiVersion: v1
-kind: Pod
-metadata: {{name: {name}-1, namespace: {namespace}, labels: {{app: {name}{labels}}}}}
-spec: {{serviceAccountName: {name}, containers: [{{name: app}}]}}
-status: {{podIP: {address}, phase: Running}}
-"""
+    spec = f"{{serviceAccountName: {name}, containers: [{{name: app}}]}}"
+    status = f"{{podIP: {address}, phase: Running}}"
+    return resource("Pod", f"{name}-1", spec, namespace=namespace, labels=f"{{app: {name}{labels}}}", status=status)
 
 
-LOGGED_MESH = "---".join((
+LOGGED_MESH = joined(
     pod("page", "10.0.0.1"),
     pod("reviews", "10.0.0.2"),
     pod("door", "10.0.0.9", ", istio: ingressgateway", "istio-system"),
-    """
-apiVersion: v1
-kind: Service
-metadata: {name: reviews, namespace: shop}
-spec: {selector: {app: reviews}, ports: [{name: http, port: 80, targetPort: 9080}]}
-""",
-    """
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: door, namespace: shop}
-spec: {selector: {istio: ingressgateway}, servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}]}
-""",
-))  # fmt: skip
+    app_service("reviews", "{name: http, port: 80, targetPort: 9080}", namespace="shop"),
+    http_gateway("door", namespace="shop"),
+)
 
 INBOUND = {
     "start_time": "2026-12-21T09:00:00.123Z",

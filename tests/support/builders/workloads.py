@@ -22,16 +22,11 @@ from meshd.control.sources.sidecars.workloads import Workload
 from meshd.control.sources.tombstone_file import ServiceMemory
 from meshd.protocol.messages.proxy import ContainerPort, Registration
 from meshd.protocol.snapshot.cluster import Endpoint
+from tests.support.builders.resources import app_service
 
 HOST = "reviews.default.svc.cluster.local"
 
-SERVICE = """
-apiVersion: v1
-kind: Service
-metadata: {name: reviews}
-spec: {selector: {app: reviews}, ports: [{port: 80, name: http, targetPort: web}, {port: 81, name: tcp, targetPort: 9090}]}
----
-"""
+SERVICE = app_service("reviews", "{port: 80, name: http, targetPort: web}, {port: 81, name: tcp, targetPort: 9090}")
 
 
 def pod(name: str, address: str, *, labels: str = "", account: str = "reviews", ready: bool = True) -> str:
@@ -109,9 +104,7 @@ def node_key(name: str = "n1", account: str = "reviews") -> NodeKey:
 
 
 def register(nodes: Nodes, name: str = "n1", account: str = "reviews", **content: object) -> Node:
-    settings = {"service": "reviews", "address": "10.0.0.5", "inbound_port": 15006, "app_port": 9080, **content}
-    registration = Registration(**settings)  # type: ignore[arg-type]
-    return nodes.register(node_key(name, account), Workload("default", account, name, registration), DOMAIN, 7.0)
+    return nodes.register(node_key(name, account), workload(name, account, **content), DOMAIN, 7.0)
 
 
 FIRST, SECOND = registered("10.0.0.1", 9080), registered("10.0.0.2", 21007)[:1]

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from meshd.analysis.analyzers.istio.deprecations import check_lightstep, deprecated_fields
-from tests.analysis.analyzers.cases import istio, join, mesh, summaries
+from tests.analysis.analyzers.cases import istio, mesh, summaries
+from tests.support.builders.resources import document
 
 FAULT = "{hosts: [a.b.c], http: [{fault: {delay: {%s, fixedDelay: 1s}}, route: [{destination: {host: a.b.c}}]}]}"
 
@@ -21,13 +22,9 @@ def test_the_egress_proxy_of_a_sidecar() -> None:
 
 
 def test_definitions_of_kinds_that_are_gone() -> None:
-    crd = """
-apiVersion: apiextensions.k8s.io/v1
-kind: CustomResourceDefinition
-metadata: {name: serviceroles.rbac.istio.io}
-spec: {group: rbac.istio.io, names: {kind: ServiceRole}}
-"""
-    found = ["IST0002 CustomResourceDefinition serviceroles.rbac.istio.io 5"]
+    spec = "{group: rbac.istio.io, names: {kind: ServiceRole}}"
+    crd = document("CustomResourceDefinition", spec, name="serviceroles.rbac.istio.io", api="apiextensions.k8s.io/v1")
+    found = ["IST0002 CustomResourceDefinition serviceroles.rbac.istio.io 4"]
     assert summaries(deprecated_fields, crd, complete=False) == found
     assert summaries(deprecated_fields, crd.replace("group: rbac.istio.io", "group: example.com"), complete=False) == []
     assert summaries(deprecated_fields, crd) == []
@@ -36,5 +33,5 @@ spec: {group: rbac.istio.io, names: {kind: ServiceRole}}
 def test_lightstep() -> None:
     telemetry = istio("Telemetry", "t", "{tracing: [{providers: [{name: mine}]}, {providers: [{name: zipkin}]}]}")
     config = "extensionProviders:\n- name: mine\n  lightstep: {service: a.b.c, port: 1, accessToken: t}\n"
-    assert summaries(check_lightstep, join(telemetry, mesh(config))) == ["IST0002 Telemetry default/t 4"]
+    assert summaries(check_lightstep, telemetry, mesh(config)) == ["IST0002 Telemetry default/t 4"]
     assert summaries(check_lightstep, telemetry) == []

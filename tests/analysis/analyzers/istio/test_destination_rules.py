@@ -18,8 +18,7 @@ def test_hosts() -> None:
     assert summaries(unselected_subsets, RULE) == ["IST0174 DestinationRule default/r 4"]
     elsewhere = SHOP.replace("name: shop,", "name: shop, annotations: {networking.istio.io/exportTo: '.'},")
     assert summaries(
-        unselected_subsets,
-        join(elsewhere.replace("default", "prod"), RULE.replace("shop,", "shop.prod.svc.cluster.local,")),
+        unselected_subsets, elsewhere.replace("default", "prod"), RULE.replace("shop,", "shop.prod.svc.cluster.local,")
     ) == ["IST0174 DestinationRule default/r 9"]
 
 
@@ -36,14 +35,13 @@ def test_hosts() -> None:
     ],
 )
 def test_subsets(workload: str, expected: list[str]) -> None:
-    assert summaries(unselected_subsets, join(RULE, SHOP, workload)) == expected
+    assert summaries(unselected_subsets, RULE, SHOP, workload) == expected
 
 
 def test_a_subset_with_a_route_needs_a_workload_now() -> None:
     """Where only Deployments are known, other subsets are taken for those of versions to come."""
     assert (
-        summaries(unselected_subsets, join(RULE, SHOP, deployment("d", "app: shop, version: v2"), ROUTE))
-        == NOTHING_SELECTED
+        summaries(unselected_subsets, RULE, SHOP, deployment("d", "app: shop, version: v2"), ROUTE) == NOTHING_SELECTED
     )
 
 
@@ -68,23 +66,23 @@ def test_only_a_subset_that_gets_requests_is_an_error(route: str, level: Level) 
 
 
 def test_a_running_mesh_waits_for_its_workloads() -> None:
-    assert summaries(unselected_subsets, join(RULE, SHOP), complete=False) == []
+    assert summaries(unselected_subsets, RULE, SHOP, complete=False) == []
 
 
 def test_labels_of_the_node() -> None:
     rule = RULE.replace("{version: v1}", "{topology.kubernetes.io/zone: z1}")
     node = "apiVersion: v1\nkind: Node\nmetadata: {name: node, labels: {topology.kubernetes.io/zone: z1}}\n"
     there = pod("p", "app: shop", spec="nodeName: node")
-    assert summaries(unselected_subsets, join(rule, SHOP, there, node)) == []
-    assert summaries(unselected_subsets, join(rule, SHOP, there)) == NOTHING_SELECTED
+    assert summaries(unselected_subsets, rule, SHOP, there, node) == []
+    assert summaries(unselected_subsets, rule, SHOP, there) == NOTHING_SELECTED
     by_name = RULE.replace("{version: v1}", "{kubernetes.io/hostname: node}")
-    assert summaries(unselected_subsets, join(by_name, SHOP, there)) == []
-    assert summaries(unselected_subsets, join(by_name, SHOP, pod("p", "app: shop"))) == NOTHING_SELECTED
+    assert summaries(unselected_subsets, by_name, SHOP, there) == []
+    assert summaries(unselected_subsets, by_name, SHOP, pod("p", "app: shop")) == NOTHING_SELECTED
     subzone = RULE.replace("{version: v1}", "{topology.istio.io/subzone: s}")
     with_subzone = node.replace("labels: {", "labels: {topology.istio.io/subzone: s, ")
-    assert summaries(unselected_subsets, join(subzone, SHOP, there, with_subzone)) == []
+    assert summaries(unselected_subsets, subzone, SHOP, there, with_subzone) == []
     without_zone = with_subzone.replace("topology.kubernetes.io/zone", "zone")
-    assert summaries(unselected_subsets, join(subzone, SHOP, there, without_zone)) == NOTHING_SELECTED
+    assert summaries(unselected_subsets, subzone, SHOP, there, without_zone) == NOTHING_SELECTED
 
 
 ENTRY = "{hosts: [shop], ports: [{number: 80, name: h, protocol: HTTP}], resolution: STATIC%s}"
@@ -102,7 +100,7 @@ ENTRY = "{hosts: [shop], ports: [{number: 80, name: h, protocol: HTTP}], resolut
 def test_subsets_of_service_entries(selector: str, labels: str, expected: list[str]) -> None:
     rule = RULE.replace("host: shop", "host: shop.example.com")
     entry = istio("ServiceEntry", "e", (ENTRY % selector).replace("[shop]", "[shop.example.com]"))
-    assert summaries(unselected_subsets, join(rule, entry, pod("p", labels))) == expected
+    assert summaries(unselected_subsets, rule, entry, pod("p", labels)) == expected
 
 
 TLS = "{host: a.example.com, trafficPolicy: {%s}%s}"

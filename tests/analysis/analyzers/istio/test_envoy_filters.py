@@ -10,7 +10,7 @@ from meshd.analysis.analyzers.istio.envoy_filters import (
     check_route_caches,
     check_tls_patches,
 )
-from tests.analysis.analyzers.cases import istio, join, sorted_findings, summaries
+from tests.analysis.analyzers.cases import istio, sorted_findings, summaries
 
 
 def patch(operation: str, target: str, *, value: str = "{name: a}", match: str = "") -> str:
@@ -62,21 +62,21 @@ def test_a_patch_for_some_releases(version: str, codes: list[str]) -> None:
 
 def test_a_filter_that_another_changes_for_some_versions() -> None:
     one = envoy_filter("one", patch("ADD", "HTTP_FILTER", match=VERSION))
-    assert summaries(check_patches, join(one, envoy_filter("two", patch("INSERT_BEFORE", "HTTP_FILTER")))) == [
+    assert summaries(check_patches, one, envoy_filter("two", patch("INSERT_BEFORE", "HTTP_FILTER"))) == [
         "IST0155 EnvoyFilter default/two 9"
     ]
     other = envoy_filter("two", patch("INSERT_BEFORE", "HTTP_FILTER", value="{name: b}"))
-    assert summaries(check_patches, join(one, other)) == ["IST0151 EnvoyFilter default/two 9"]
+    assert summaries(check_patches, one, other) == ["IST0151 EnvoyFilter default/two 9"]
 
 
 def test_a_filter_may_be_named_by_where_it_is_put() -> None:
     chain = "listener: {filterChain: {filter: {name: a}}}"
     one = envoy_filter("one", patch("ADD", "HTTP_FILTER", value="{x: z}", match=f"{VERSION}, {chain}"))
     two = envoy_filter("two", patch("INSERT_BEFORE", "HTTP_FILTER", value="{x: z}", match=chain))
-    assert summaries(check_patches, join(one, two)) == ["IST0155 EnvoyFilter default/two 9"]
+    assert summaries(check_patches, one, two) == ["IST0155 EnvoyFilter default/two 9"]
     # A name that is written and one that is looked for are never taken for the same.
     written = envoy_filter("two", patch("INSERT_BEFORE", "HTTP_FILTER", value="{name: a}"))
-    assert summaries(check_patches, join(one, written)) == ["IST0151 EnvoyFilter default/two 9"]
+    assert summaries(check_patches, one, written) == ["IST0151 EnvoyFilter default/two 9"]
 
 
 @pytest.mark.parametrize(
@@ -97,12 +97,10 @@ def test_nonsense(spec: str) -> None:
     ],
 )
 def test_a_filter_may_lead_past_the_policy_of_a_route(target: str, kind: str, context: str, told: bool) -> None:
-    policy = (
-        "apiVersion: security.istio.io/v1\nkind: AuthorizationPolicy\nmetadata: {name: p}\n"
-        f"spec: {{targetRefs: [{{group: gateway.networking.k8s.io, kind: {kind}, name: shop}}], rules: [{{}}]}}\n"
-    )
+    targets = f"[{{group: gateway.networking.k8s.io, kind: {kind}, name: shop}}]"
+    policy = istio("AuthorizationPolicy", "p", f"{{targetRefs: {targets}, rules: [{{}}]}}")
     added = envoy_filter("f", patch("INSERT_FIRST", target, match=f"context: {context}"))
-    assert summaries(check_route_caches, join(policy, added)) == (["IST0178 EnvoyFilter default/f 9"] if told else [])
+    assert summaries(check_route_caches, policy, added) == (["IST0178 EnvoyFilter default/f 9"] if told else [])
 
 
 @pytest.mark.parametrize(
@@ -118,5 +116,5 @@ def test_a_filter_may_lead_past_the_policy_of_a_route(target: str, kind: str, co
 def test_tls_settings_for_plain_text(match: str, is_reported: bool) -> None:
     gateway = istio("Gateway", "g", "{servers: [{port: {number: 80, name: a, protocol: HTTP}, hosts: ['*']}]}")
     patches = f"[{{applyTo: FILTER_CHAIN, match: {{{match}}}, patch: {{value: {{transport_socket: {{name: a}}}}}}}}]"
-    found = summaries(check_tls_patches, join(gateway, istio("EnvoyFilter", "f", f"{{configPatches: {patches}}}")))
+    found = summaries(check_tls_patches, gateway, istio("EnvoyFilter", "f", f"{{configPatches: {patches}}}"))
     assert [each.split()[0] for each in found] == ["MD0172"] * is_reported

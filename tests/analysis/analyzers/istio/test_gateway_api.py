@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.istio.gateway_api import check_crd_versions, check_selectors, outdated_crds
-from tests.analysis.analyzers.cases import istio, join, pod, sorted_findings, summaries
+from tests.analysis.analyzers.cases import istio, pod, sorted_findings, summaries
 
 GATEWAY = pod("g", "gateway.networking.k8s.io/gateway-name: bookinfo, app: a")
 SPECS = {
@@ -22,16 +22,14 @@ def test_selectors_of_policies(kind: str) -> None:
         return istio(kind, "p", f"{{{SPECS[kind] % inner}}}", **others)
 
     chosen = policy("selector: {matchLabels: {app: a}}")
-    [finding] = sorted_findings(check_selectors, join(GATEWAY, chosen))
+    [finding] = sorted_findings(check_selectors, GATEWAY, chosen)
     assert (finding.code, finding.resource) == ("IST0166", f"{kind} default/p")
     assert "bookinfo" in finding.message
-    assert summaries(check_selectors, join(GATEWAY, policy("selector: {matchLabels: {app: b}}"))) == []
-    assert (
-        summaries(check_selectors, join(GATEWAY, policy("selector: {matchLabels: {app: a}}", namespace="other"))) == []
-    )
-    assert summaries(check_selectors, join(pod("g", "app: a"), chosen)) == []
+    assert summaries(check_selectors, GATEWAY, policy("selector: {matchLabels: {app: b}}")) == []
+    assert summaries(check_selectors, GATEWAY, policy("selector: {matchLabels: {app: a}}", namespace="other")) == []
+    assert summaries(check_selectors, pod("g", "app: a"), chosen) == []
     target = "targetRefs: [{group: gateway.networking.k8s.io, kind: Gateway, name: bookinfo}]"
-    assert summaries(check_selectors, join(GATEWAY, policy(target))) == []
+    assert summaries(check_selectors, GATEWAY, policy(target)) == []
 
 
 def crd(name: str, version: str) -> str:

@@ -29,6 +29,7 @@ def gateway(
 
 
 POD = pod("gate", MINE)
+NO_PORT = ["IST0162 Gateway default/g 4"]
 
 
 def test_a_gateway_without_a_workload() -> None:
@@ -45,14 +46,14 @@ def test_a_gateway_without_a_workload() -> None:
     [
         (80, "8080", 80, []),
         (80, "8080", 8080, []),
-        (80, "8080", 81, ["IST0162 Gateway default/g 4"]),
+        (80, "8080", 81, NO_PORT),
         (80, "http", 80, []),
-        (80, "http", 81, ["IST0162 Gateway default/g 4"]),
+        (80, "http", 81, NO_PORT),
     ],
 )
 def test_ports_of_services(port: int, target: str, number: int, expected: list[str]) -> None:
     front = service("s", f"{{port: {port}, targetPort: {target}}}", selector=MINE)
-    assert summaries(check_workload_ports, join(gateway("g", number), POD, front)) == expected
+    assert summaries(check_workload_ports, gateway("g", number), POD, front) == expected
 
 
 def test_services_elsewhere_and_for_others_do_not_count() -> None:
@@ -61,41 +62,37 @@ def test_services_elsewhere_and_for_others_do_not_count() -> None:
         service("t", "{port: 80}", selector="gate: yours"),
         service("u", "{port: 80, protocol: UDP}", selector=MINE),
     ]
-    assert summaries(check_workload_ports, join(gateway("g"), POD, *others)) == ["IST0162 Gateway default/g 4"]
+    assert summaries(check_workload_ports, gateway("g"), POD, *others) == NO_PORT
 
 
 def test_a_port_is_told_once() -> None:
     server = '{port: {name: %s, number: 80, protocol: HTTP}, hosts: ["%s.example.com"]}'
     two = istio("Gateway", "g", f"{{selector: {{{MINE}}}, servers: [{server % ('a', 'a')}, {server % ('b', 'b')}]}}")
-    assert summaries(check_workload_ports, join(two, POD)) == ["IST0162 Gateway default/g 4"]
+    assert summaries(check_workload_ports, two, POD) == NO_PORT
 
 
 def test_the_ingress_gateway_is_there_though_nobody_says_so() -> None:
     usual = "istio: ingressgateway"
     for number in (80, 443, 8080, 8443, 31400):
         assert summaries(check_workload_ports, gateway("g", number, selector=usual)) == []
-    assert summaries(check_workload_ports, gateway("g", 8003, selector=usual)) == ["IST0162 Gateway default/g 4"]
+    assert summaries(check_workload_ports, gateway("g", 8003, selector=usual)) == NO_PORT
     own = deployment("ingress", usual, namespace="istio-system")
     front = service("ingress", "{port: 8003}", selector=usual, namespace="istio-system")
-    assert summaries(check_workload_ports, join(gateway("g", 8003, selector=usual), own, front)) == []
-    assert summaries(check_workload_ports, join(gateway("g", 80, selector=usual), own, front)) == []
+    assert summaries(check_workload_ports, gateway("g", 8003, selector=usual), own, front) == []
+    assert summaries(check_workload_ports, gateway("g", 80, selector=usual), own, front) == []
     itself = front.replace("name: ingress,", "name: istio-ingressgateway,")
-    assert summaries(check_workload_ports, join(gateway("g", 80, selector=usual), own, itself)) == [
-        "IST0162 Gateway default/g 4"
-    ]
-    assert summaries(check_workload_ports, join(gateway("g", 80, selector=usual), itself)) == [
-        "IST0162 Gateway default/g 4"
-    ]
+    assert summaries(check_workload_ports, gateway("g", 80, selector=usual), own, itself) == NO_PORT
+    assert summaries(check_workload_ports, gateway("g", 80, selector=usual), itself) == NO_PORT
     labelled = pod("p", "gate: mine, istio: ingressgateway", namespace="istio-system")
-    assert summaries(check_workload_ports, join(gateway("g", 80, selector="gate: mine"), labelled)) == []
+    assert summaries(check_workload_ports, gateway("g", 80, selector="gate: mine"), labelled) == []
     elsewhere = pod("p", usual, namespace="prod")
-    assert summaries(check_workload_ports, join(gateway("g", 80, selector=usual), elsewhere)) == []
+    assert summaries(check_workload_ports, gateway("g", 80, selector=usual), elsewhere) == []
     mine = (gateway("g", 80, selector="gate: mine"), pod("p", "gate: mine, istio: ingressgateway"))
-    assert summaries(check_workload_ports, join(*mine)) == ["IST0162 Gateway default/g 4"]
+    assert summaries(check_workload_ports, *mine) == NO_PORT
 
 
 def test_a_deployment_without_any_service_may_be_reached_otherwise() -> None:
-    assert summaries(check_workload_ports, join(gateway("g"), deployment("d", MINE))) == []
+    assert summaries(check_workload_ports, gateway("g"), deployment("d", MINE)) == []
 
 
 def secret(name: str, namespace: str = "default", **data: bytes) -> str:
@@ -117,30 +114,30 @@ def material() -> tuple[bytes, bytes]:
 def test_secrets_stand_where_the_gateway_runs(material: tuple[bytes, bytes]) -> None:
     certificate, key = material
     here = secret("cert", **{"tls.crt": certificate, "tls.key": key})
-    assert summaries(check_credentials, join(HTTPS, POD, here), now=NOW) == []
-    assert summaries(check_credentials, join(HTTPS, POD, secret("cert", cert=certificate, key=key)), now=NOW) == []
+    assert summaries(check_credentials, HTTPS, POD, here, now=NOW) == []
+    assert summaries(check_credentials, HTTPS, POD, secret("cert", cert=certificate, key=key), now=NOW) == []
     elsewhere = here.replace("namespace: default", "namespace: other")
-    assert summaries(check_credentials, join(HTTPS, POD, elsewhere)) == ["IST0101 Gateway default/g 4"]
+    assert summaries(check_credentials, HTTPS, POD, elsewhere) == ["IST0101 Gateway default/g 4"]
     there = gateway("g", 443, tls=SIMPLE, ns="other")
-    assert summaries(check_credentials, join(there, POD, here), now=NOW) == []
+    assert summaries(check_credentials, there, POD, here, now=NOW) == []
 
 
 def test_every_namespace_with_such_a_gateway_needs_the_secret(material: tuple[bytes, bytes]) -> None:
     certificate, key = material
     here = secret("cert", **{"tls.crt": certificate, "tls.key": key})
     both = join(HTTPS, POD, POD.replace("namespace: default", "namespace: other"))
-    [finding] = sorted_findings(check_credentials, join(both, here), now=NOW)
+    [finding] = sorted_findings(check_credentials, both, here, now=NOW)
     assert 'no Secret "cert" in namespace other' in finding.message
     there = here.replace("namespace: default", "namespace: other")
-    assert summaries(check_credentials, join(both, here, there), now=NOW) == []
+    assert summaries(check_credentials, both, here, there, now=NOW) == []
 
 
 def test_a_secret_may_be_named_with_its_namespace(material: tuple[bytes, bytes]) -> None:
     certificate, key = material
     there = secret("cert", "other", **{"tls.crt": certificate, "tls.key": key})
     named = gateway("g", 443, tls="mode: SIMPLE, credentialName: other/cert")
-    assert summaries(check_credentials, join(named, POD, there), now=NOW) == []
-    assert summaries(check_credentials, join(named, POD), now=NOW) == ["IST0101 Gateway default/g 4"]
+    assert summaries(check_credentials, named, POD, there, now=NOW) == []
+    assert summaries(check_credentials, named, POD, now=NOW) == ["IST0101 Gateway default/g 4"]
 
 
 def test_secrets_that_are_of_no_use(material: tuple[bytes, bytes]) -> None:
@@ -151,35 +148,29 @@ def test_secrets_that_are_of_no_use(material: tuple[bytes, bytes]) -> None:
         "cannot be read": {"tls.crt": b"nonsense", "tls.key": key},
     }
     for why, data in cases.items():
-        [finding] = sorted_findings(check_credentials, join(HTTPS, POD, secret("cert", **data)), now=NOW)
+        [finding] = sorted_findings(check_credentials, HTTPS, POD, secret("cert", **data), now=NOW)
         assert finding.code == "IST0161"
         assert why in finding.message
     whole = secret("cert", **{"tls.crt": certificate, "tls.key": key})
     for year, why in ((3100, "has expired"), (1990, "is not valid yet")):
-        [finding] = sorted_findings(check_credentials, join(HTTPS, POD, whole), now=datetime(year, 1, 1, tzinfo=UTC))
+        [finding] = sorted_findings(check_credentials, HTTPS, POD, whole, now=datetime(year, 1, 1, tzinfo=UTC))
         assert why in finding.message
-    assert summaries(check_credentials, join(HTTPS, POD, whole)) == []
+    assert summaries(check_credentials, HTTPS, POD, whole) == []
 
 
 def test_the_same_certificate_in_two_gateways() -> None:
     one, two = gateway("one", 443, tls=SIMPLE), gateway("two", 443, tls=SIMPLE)
-    assert summaries(duplicate_certificates, join(one, two)) == [
+    assert summaries(duplicate_certificates, one, two) == [
         "IST0138 Gateway default/one 3",
         "IST0138 Gateway default/two 8",
     ]
     narrower = gateway("two", 443, tls=SIMPLE, selector=f"{MINE}, more: x")
-    assert summaries(duplicate_certificates, join(one, narrower)) == ["IST0138 Gateway default/one 3"]
-    assert summaries(duplicate_certificates, join(one, gateway("two", 443, tls=SIMPLE.replace("cert", "other")))) == []
-    assert summaries(duplicate_certificates, join(one, gateway("two", 443, tls=SIMPLE, selector="gate: yours"))) == []
+    assert summaries(duplicate_certificates, one, narrower) == ["IST0138 Gateway default/one 3"]
+    assert summaries(duplicate_certificates, one, gateway("two", 443, tls=SIMPLE.replace("cert", "other"))) == []
+    assert summaries(duplicate_certificates, one, gateway("two", 443, tls=SIMPLE, selector="gate: yours")) == []
     files = "mode: SIMPLE, serverCertificate: /a, privateKey: /b"
-    assert (
-        len(summaries(duplicate_certificates, join(gateway("one", 443, tls=files), gateway("two", 443, tls=files))))
-        == 2
-    )
-    assert (
-        summaries(duplicate_certificates, join(gateway("one", 443, tls=files), gateway("two", 443, tls=files + "x")))
-        == []
-    )
+    assert len(summaries(duplicate_certificates, gateway("one", 443, tls=files), gateway("two", 443, tls=files))) == 2
+    assert summaries(duplicate_certificates, gateway("one", 443, tls=files), gateway("two", 443, tls=files + "x")) == []
 
 
 BOTH = ["IST0145 Gateway default/one 4", "IST0145 Gateway default/two 9"]
@@ -201,13 +192,13 @@ BOTH = ["IST0145 Gateway default/one 4", "IST0145 Gateway default/two 9"]
     ],
 )
 def test_conflicts(one: dict[str, object], two: dict[str, object], expected: list[str]) -> None:
-    assert summaries(conflicting_gateways, join(gateway("one", **one), gateway("two", **two))) == expected
+    assert summaries(conflicting_gateways, gateway("one", **one), gateway("two", **two)) == expected
 
 
 def test_a_workload_that_two_selectors_mean() -> None:
     two = (gateway("one"), gateway("two", selector="gate: mine, more: x"))
-    assert summaries(conflicting_gateways, join(*two, pod("p", "gate: mine, more: x"))) == BOTH
-    assert summaries(conflicting_gateways, join(*two, POD)) == []
+    assert summaries(conflicting_gateways, *two, pod("p", "gate: mine, more: x")) == BOTH
+    assert summaries(conflicting_gateways, *two, POD) == []
 
 
 def test_gateways_at_addresses_of_their_own() -> None:
@@ -215,8 +206,8 @@ def test_gateways_at_addresses_of_their_own() -> None:
         gateway(name).replace("hosts:", f"bind: {at}, hosts:")
         for name, at in (("one", "127.0.0.1"), ("two", "127.0.0.2"))
     )
-    assert summaries(conflicting_gateways, join(here, there)) == []
-    assert summaries(conflicting_gateways, join(here, there.replace("0.0.2", "0.0.1"))) == BOTH
+    assert summaries(conflicting_gateways, here, there) == []
+    assert summaries(conflicting_gateways, here, there.replace("0.0.2", "0.0.1")) == BOTH
 
 
 def test_gateways_conflict_across_namespaces() -> None:
@@ -242,4 +233,4 @@ def test_a_gateway_does_not_conflict_with_itself() -> None:
     ],
 )
 def test_servers_for_plain_http_are_merged(other: str, level: str) -> None:
-    assert [each.level for each in sorted_findings(conflicting_gateways, join(gateway("one"), other))] == [level, level]
+    assert [each.level for each in sorted_findings(conflicting_gateways, gateway("one"), other)] == [level, level]

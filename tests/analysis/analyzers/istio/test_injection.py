@@ -48,17 +48,17 @@ def injector(
 
 
 def test_injected_by_default() -> None:
-    assert summaries(check_injection, join(namespace("x"), injector(default=True))) == ["IST0148 Namespace x 3"]
-    assert summaries(check_injection, join(namespace("x"), injector())) == ["IST0102 Namespace x 3"]
+    assert summaries(check_injection, namespace("x"), injector(default=True)) == ["IST0148 Namespace x 3"]
+    assert summaries(check_injection, namespace("x"), injector()) == ["IST0102 Namespace x 3"]
     broken = injector().replace("values: '", "values: 'x")
-    assert summaries(check_injection, join(namespace("x"), broken)) == ["IST0102 Namespace x 3"]
+    assert summaries(check_injection, namespace("x"), broken) == ["IST0102 Namespace x 3"]
 
 
 def test_pods_without_their_sidecar() -> None:
     inside = namespace("x", ENABLED)
 
     def of(*arguments: str, **others: str) -> list[str]:
-        return summaries(check_injection, join(inside, pod("p", *arguments, namespace="x", **others)))
+        return summaries(check_injection, inside, pod("p", *arguments, namespace="x", **others))
 
     assert of() == ["IST0103 Pod x/p 7"]
     assert of(spec=PROXY) == []
@@ -67,25 +67,25 @@ def test_pods_without_their_sidecar() -> None:
     assert of(spec="hostNetwork: true") == []
     assert of("sidecar.istio.io/inject: 'false'") == []
     assert of(metadata="annotations: {sidecar.istio.io/inject: 'False'}") == []
-    assert summaries(check_injection, join(namespace("x", "istio-injection: disabled"), pod("p", namespace="x"))) == []
+    assert summaries(check_injection, namespace("x", "istio-injection: disabled"), pod("p", namespace="x")) == []
 
 
 def test_pods_with_an_old_proxy() -> None:
     source = [namespace("x", ENABLED), pod("p", namespace="x", spec=PROXY)]
-    assert summaries(check_proxy_images, join(*source, injector())) == []
-    assert summaries(check_proxy_images, join(*source, injector(tag="2"))) == ["IST0158 Namespace x 3"]
-    assert summaries(check_proxy_images, join(*source)) == []
-    assert summaries(check_proxy_images, join(*source, injector(image="hub/proxyv2:1"))) == []
-    assert summaries(check_proxy_images, join(namespace("x"), source[1], injector(tag="2"))) == []
+    assert summaries(check_proxy_images, *source, injector()) == []
+    assert summaries(check_proxy_images, *source, injector(tag="2")) == ["IST0158 Namespace x 3"]
+    assert summaries(check_proxy_images, *source) == []
+    assert summaries(check_proxy_images, *source, injector(image="hub/proxyv2:1")) == []
+    assert summaries(check_proxy_images, namespace("x"), source[1], injector(tag="2")) == []
     own = pod("p", namespace="x", spec=PROXY, metadata="annotations: {sidecar.istio.io/proxyImage: mine}")
-    assert summaries(check_proxy_images, join(source[0], own, injector(tag="2"))) == []
+    assert summaries(check_proxy_images, source[0], own, injector(tag="2")) == []
 
 
 def test_a_revision_has_an_injector_of_its_own() -> None:
     source = [namespace("x", "istio.io/rev: canary"), pod("p", namespace="x", spec=PROXY)]
-    assert summaries(check_proxy_images, join(*source, injector(tag="2"))) == []
+    assert summaries(check_proxy_images, *source, injector(tag="2")) == []
     canary = injector("istio-sidecar-injector-canary", tag="2")
-    assert summaries(check_proxy_images, join(*source, injector(), canary)) == ["IST0158 Namespace x 3"]
+    assert summaries(check_proxy_images, *source, injector(), canary) == ["IST0158 Namespace x 3"]
 
 
 @pytest.mark.parametrize(
@@ -93,40 +93,28 @@ def test_a_revision_has_an_injector_of_its_own() -> None:
     [
         ("", "annotations: {proxy.istio.io/config: '{image: {imageType: debug}}'}"),
         (mesh("defaultConfig: {image: {imageType: debug}}"), ""),
-        (istio("ProxyConfig", "c", "{image: {imageType: debug}}", namespace="x").replace("/v1\n", "/v1beta1\n"), ""),
-        (
-            istio("ProxyConfig", "c", "{image: {imageType: debug}}", namespace="istio-system").replace(
-                "/v1\n", "/v1beta1\n"
-            ),
-            "",
-        ),
+        (istio("ProxyConfig", "c", "{image: {imageType: debug}}", namespace="x"), ""),
+        (istio("ProxyConfig", "c", "{image: {imageType: debug}}", namespace="istio-system"), ""),
     ],
 )
 def test_types_of_images(setting: str, annotation: str) -> None:
     debug = pod("p", namespace="x", spec=PROXY.replace("proxyv2:1", "proxyv2:1-debug"), metadata=annotation)
     inside = namespace("x", ENABLED)
-    assert (
-        summaries(
-            check_proxy_images,
-            join(inside, debug, injector(), setting or "{}" if setting else namespace("out", ENABLED)),
-        )
-        == []
-    )
+    assert summaries(check_proxy_images, inside, debug, injector(), setting or namespace("out", ENABLED)) == []
     plain = pod("p", namespace="x", spec=PROXY.replace("proxyv2:1", "proxyv2:1-debug"))
-    assert summaries(check_proxy_images, join(inside, plain, injector())) == ["IST0158 Namespace x 3"]
+    assert summaries(check_proxy_images, inside, plain, injector()) == ["IST0158 Namespace x 3"]
 
 
 def test_the_nearest_proxy_config_counts() -> None:
     def config(name: str, where: str, kind: str, selector: str = "") -> str:
-        spec = f"{{{selector}image: {{imageType: {kind}}}}}"
-        return istio("ProxyConfig", name, spec, namespace=where).replace("/v1\n", "/v1beta1\n")
+        return istio("ProxyConfig", name, f"{{{selector}image: {{imageType: {kind}}}}}", namespace=where)
 
     debug = pod("p", "a: b", namespace="x", spec=PROXY.replace("proxyv2:1", "proxyv2:1-debug"))
     settings = [config("root", "istio-system", "distroless"), config("ns", "x", "distroless")]
     chosen = config("chosen", "x", "debug", "selector: {matchLabels: {a: b}}, ")
     inside = namespace("x", ENABLED)
-    assert summaries(check_proxy_images, join(inside, debug, injector(), *settings)) == ["IST0158 Namespace x 3"]
-    assert summaries(check_proxy_images, join(inside, debug, injector(), *settings, chosen)) == []
+    assert summaries(check_proxy_images, inside, debug, injector(), *settings) == ["IST0158 Namespace x 3"]
+    assert summaries(check_proxy_images, inside, debug, injector(), *settings, chosen) == []
 
 
 AUTO = "containers: [{name: istio-proxy, image: auto}]"
@@ -145,13 +133,11 @@ def test_images_that_nobody_fills_in() -> None:
     hook = WEBHOOK % "x.istio.io"
     inside, outside = namespace("x", ENABLED), namespace("out")
     assert summaries(check_auto_images, pod("p", spec=AUTO)) == ["IST0147 Pod default/p 4"]
-    assert summaries(check_auto_images, join(deployment("d", "a: b", namespace="x", spec=AUTO), inside, hook)) == []
+    assert summaries(check_auto_images, deployment("d", "a: b", namespace="x", spec=AUTO), inside, hook) == []
     lost = ["IST0146 Deployment out/d 4"]
-    assert (
-        summaries(check_auto_images, join(deployment("d", "a: b", namespace="out", spec=AUTO), outside, hook)) == lost
-    )
+    assert summaries(check_auto_images, deployment("d", "a: b", namespace="out", spec=AUTO), outside, hook) == lost
     assert summaries(check_auto_images, deployment("d", "a: b", namespace="out", spec=AUTO)) == lost
     skipped = deployment("d", "skip: x", namespace="x", spec=AUTO)
-    assert len(summaries(check_auto_images, join(skipped, inside, hook))) == 1
+    assert len(summaries(check_auto_images, skipped, inside, hook)) == 1
     strange = join(deployment("d", "a: b", namespace="x", spec=AUTO), inside, WEBHOOK % "x.example.com")
     assert len(summaries(check_auto_images, strange)) == 1

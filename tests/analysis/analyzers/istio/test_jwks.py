@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from meshd.analysis.analyzers.istio.jwks import unrestricted_jwks_fetches
-from tests.analysis.analyzers.cases import deployment, istio, join, sorted_findings, summaries
+from tests.analysis.analyzers.cases import deployment, istio, sorted_findings, summaries
 
 AUTHENTICATION = istio("RequestAuthentication", "r", "{jwtRules: [{issuer: x, jwksUri: 'https://a.b.c/k'}]}")
 
@@ -16,20 +16,17 @@ def istiod(environment: str = "") -> str:
 
 
 def test_where_keys_may_be_fetched() -> None:
-    [finding] = sorted_findings(unrestricted_jwks_fetches, join(istiod(), AUTHENTICATION))
+    [finding] = sorted_findings(unrestricted_jwks_fetches, istiod(), AUTHENTICATION)
     assert (finding.code, finding.resource) == ("IST0175", "Deployment istio-system/istiod")
     assert "default/r" in finding.message
     blocked = "{name: BLOCKED_CIDRS_IN_JWKS_URIS, value: 10.0.0.0/8}"
-    assert summaries(unrestricted_jwks_fetches, join(istiod(blocked), AUTHENTICATION)) == []
-    assert (
-        len(summaries(unrestricted_jwks_fetches, join(istiod(blocked.replace("10.0.0.0/8", "''")), AUTHENTICATION)))
-        == 1
-    )
+    assert summaries(unrestricted_jwks_fetches, istiod(blocked), AUTHENTICATION) == []
+    assert len(summaries(unrestricted_jwks_fetches, istiod(blocked.replace("10.0.0.0/8", "''")), AUTHENTICATION)) == 1
     assert summaries(unrestricted_jwks_fetches, istiod()) == []
-    assert summaries(unrestricted_jwks_fetches, join(deployment("d", "a: b"), AUTHENTICATION)) == []
+    assert summaries(unrestricted_jwks_fetches, deployment("d", "a: b"), AUTHENTICATION) == []
 
 
 def test_many_policies_are_counted() -> None:
     many = [AUTHENTICATION.replace("name: r,", f"name: r{number},") for number in range(7)]
-    [finding] = sorted_findings(unrestricted_jwks_fetches, join(istiod(), *many))
+    [finding] = sorted_findings(unrestricted_jwks_fetches, istiod(), *many)
     assert "and 2 more" in finding.message

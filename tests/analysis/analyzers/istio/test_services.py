@@ -55,32 +55,26 @@ def test_one_target_port_from_two_ports() -> None:
 
 def test_services_that_agree() -> None:
     port = "{port: 80, targetPort: 8080}"
-    assert (
-        summaries(check_service_association, join(APP, *(service(each, port, selector="app: a") for each in "ab")))
-        == []
-    )
+    assert summaries(check_service_association, APP, *(service(each, port, selector="app: a") for each in "ab")) == []
 
 
 def test_pods_outside_the_mesh_are_nobodys_business() -> None:
     services = [service(each, f"{{port: 80, protocol: {each.upper()}}}", selector="app: a") for each in ("tcp", "udp")]
-    assert len(summaries(check_service_association, join(APP, *services))) == 1
-    assert summaries(check_service_association, join(APP, namespace("default"), *services)) == []
+    assert len(summaries(check_service_association, APP, *services)) == 1
+    assert summaries(check_service_association, APP, namespace("default"), *services) == []
     assert (
-        len(
-            summaries(check_service_association, join(APP, namespace("default", "istio-injection: enabled"), *services))
-        )
-        == 1
+        len(summaries(check_service_association, APP, namespace("default", "istio-injection: enabled"), *services)) == 1
     )
     out = deployment("d", "app: a, sidecar.istio.io/inject: 'false'")
-    assert summaries(check_service_association, join(out, *services)) == []
+    assert summaries(check_service_association, out, *services) == []
     into = deployment("d", "app: a", pod_metadata="annotations: {sidecar.istio.io/inject: 'true'}")
-    assert len(summaries(check_service_association, join(into, namespace("default"), *services))) == 1
+    assert len(summaries(check_service_association, into, namespace("default"), *services)) == 1
 
 
 def test_a_waypoint_has_ports_of_its_own() -> None:
     waypoint = APP.replace("name: d,", "name: d, labels: {gateway.istio.io/managed: istio.io-mesh-controller},")
     services = [service(each, f"{{port: 80, protocol: {each.upper()}}}", selector="app: a") for each in ("tcp", "udp")]
-    assert summaries(check_service_association, join(waypoint, *services)) == []
+    assert summaries(check_service_association, waypoint, *services) == []
 
 
 AS_PROXY = "securityContext: {runAsUser: 1337}"
@@ -105,7 +99,7 @@ def test_who_may_be_the_proxys_user() -> None:
     other = "securityContext: {runAsUser: 1338}"
     istiod = pod("r", "istio: pilot", spec=AS_PROXY)
     alone = pod("s", "sidecar.istio.io/inject: 'false'", spec=AS_PROXY)
-    assert summaries(check_application_user, join(pod("p", spec=proxy), pod("q", spec=other), istiod, alone)) == []
+    assert summaries(check_application_user, pod("p", spec=proxy), pod("q", spec=other), istiod, alone) == []
 
 
 NETWORKS = "networks:\n  one:\n    endpoints:\n    - fromRegistry: %s\n    - fromCidr: 10.0.0.0/8\n"
@@ -120,9 +114,9 @@ stringData: {far: kubeconfig}
 def test_clusters() -> None:
     unknown = mesh("rootNamespace: istio-system", NETWORKS % "far")
     assert summaries(check_mesh_networks, unknown) == ["IST0126 MeshNetworks istio-system/meshnetworks 11"]
-    assert summaries(check_mesh_networks, join(unknown, SECRET)) == []
+    assert summaries(check_mesh_networks, unknown, SECRET) == []
     unlabelled = SECRET.replace('"true"', '"false"')
-    assert len(summaries(check_mesh_networks, join(unknown, unlabelled))) == 1
+    assert len(summaries(check_mesh_networks, unknown, unlabelled)) == 1
     assert summaries(check_mesh_networks, mesh("rootNamespace: istio-system", NETWORKS % "Kubernetes")) == []
     assert summaries(check_mesh_networks, mesh("rootNamespace: istio-system")) == []
 
@@ -202,10 +196,10 @@ def test_addresses_are_given_or_allocated() -> None:
     assert len(summaries(missing_addresses, entry() + "status: {conditions: []}\n")) == 1
     for allocate in ("ISTIO_META_DNS_AUTO_ALLOCATE", "PILOT_ENABLE_IP_AUTOALLOCATE"):
         both = f"defaultConfig: {{proxyMetadata: {{ISTIO_META_DNS_CAPTURE: 'true', {allocate}: 'true'}}}}"
-        assert summaries(missing_addresses, join(entry(), mesh(both))) == []
+        assert summaries(missing_addresses, entry(), mesh(both)) == []
     one = "defaultConfig: {proxyMetadata: {ISTIO_META_DNS_CAPTURE: 'true'}}"
-    assert len(summaries(missing_addresses, join(entry(), mesh(one)))) == 1
-    assert len(summaries(missing_addresses, join(entry(), mesh("defaultConfig: {}")))) == 1
+    assert len(summaries(missing_addresses, entry(), mesh(one))) == 1
+    assert len(summaries(missing_addresses, entry(), mesh("defaultConfig: {}"))) == 1
 
 
 @pytest.mark.parametrize(
@@ -227,4 +221,4 @@ def test_protocols(one: str, two: str, conflict: bool) -> None:
 
 
 def test_protocols_that_agree() -> None:
-    assert summaries(conflicting_protocols, join(entry("one", "HTTP"), entry("two", "http"))) == []
+    assert summaries(conflicting_protocols, entry("one", "HTTP"), entry("two", "http")) == []

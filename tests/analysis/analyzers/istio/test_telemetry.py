@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from meshd.analysis.analyzers.istio.telemetry import check_telemetry_providers
-from tests.analysis.analyzers.cases import istio, join, mesh, summaries
+from tests.analysis.analyzers.cases import istio, mesh, summaries
 
 
 def telemetry(logging: str) -> str:
@@ -16,4 +16,4 @@ def test_access_logs_to_nobody() -> None:
     assert summaries(check_telemetry_providers, telemetry("{providers: [{name: envoy}]}")) == []
     assert summaries(check_telemetry_providers, telemetry("{disabled: true}")) == []
     default = mesh("defaultProviders: {accessLogging: [envoy]}")
-    assert summaries(check_telemetry_providers, join(nobody, default)) == []
+    assert summaries(check_telemetry_providers, nobody, default) == []

@@ -43,7 +43,7 @@ LOST = ["IST0101 VirtualService default/v 4"]
     ],
 )
 def test_destinations(destination: str, known: str, expected: list[str]) -> None:
-    assert summaries(check_destination_hosts, join(route(destination), known)) == expected
+    assert summaries(check_destination_hosts, route(destination), known) == expected
 
 
 @pytest.mark.parametrize(
@@ -55,15 +55,15 @@ def test_destinations(destination: str, known: str, expected: list[str]) -> None
     ],
 )
 def test_what_was_meant(host: str, hint: str) -> None:
-    [finding] = sorted_findings(check_destination_hosts, join(route(f"host: {host}"), SHOP))
+    [finding] = sorted_findings(check_destination_hosts, route(f"host: {host}"), SHOP)
     assert hint in finding.message
 
 
 def test_mirrors_are_destinations_too() -> None:
     spec = "{hosts: [a.b.c], http: [{route: [{destination: {host: shop}}], mirrors: [{destination: {host: x.b.c}}]}]}"
-    assert summaries(check_destination_hosts, join(istio("VirtualService", "v", spec), SHOP)) == LOST
+    assert summaries(check_destination_hosts, istio("VirtualService", "v", spec), SHOP) == LOST
     spec = spec.replace("mirrors: [{destination: {host: x.b.c}}]", "mirror: {host: shop, subset: v1}")
-    assert summaries(check_destination_subsets, join(istio("VirtualService", "v", spec), SHOP)) == LOST
+    assert summaries(check_destination_subsets, istio("VirtualService", "v", spec), SHOP) == LOST
 
 
 def test_of_mirrors_the_same_is_said_once() -> None:
@@ -96,12 +96,12 @@ def test_hosts_that_are_not_shown_to_everybody(export_to: str, rule: str, namesp
 
 def test_a_wildcard_entry_is_seen_from_the_rules_own_namespace() -> None:
     rule = route("host: x.example.com", others=", exportTo: [here]", ns="there")
-    assert summaries(check_destination_hosts, join(rule, entry("'.'", "*.example.com"))) == []
-    assert len(summaries(check_destination_hosts, join(rule, entry("'.'", "x.example.com")))) == 1
+    assert summaries(check_destination_hosts, rule, entry("'.'", "*.example.com")) == []
+    assert len(summaries(check_destination_hosts, rule, entry("'.'", "x.example.com"))) == 1
 
 
 def test_a_wildcard_entry_has_its_hosts() -> None:
-    assert summaries(check_destination_hosts, join(route("host: x.example.com"), entry("'*'", "*.example.com"))) == []
+    assert summaries(check_destination_hosts, route("host: x.example.com"), entry("'*'", "*.example.com")) == []
 
 
 @pytest.mark.parametrize(
@@ -118,7 +118,7 @@ def test_entries_say_which_ports_their_hosts_have(host: str, expected: list[str]
     """Those of a wildcard too; and a name without a dot is in the entry's own namespace."""
     ports = "{number: 25, name: smtp, protocol: TCP}, {number: 587, name: submit, protocol: TCP}"
     several = istio("ServiceEntry", "e", f"{{hosts: ['*.example.com', depot], ports: [{ports}]}}")
-    assert summaries(check_destination_hosts, join(route(f"host: {host}"), several)) == expected
+    assert summaries(check_destination_hosts, route(f"host: {host}"), several) == expected
 
 
 RULE = istio("DestinationRule", "r", "{host: shop, subsets: [{name: v1, labels: {version: v1}}]}")
@@ -129,20 +129,20 @@ GATED = route("host: shop", others=", gateways: [g]")
 def test_a_gateway_passes_subsets_by() -> None:
     v2 = deployment("d", "app: shop, version: v2")
     shop = service("shop", "{port: 80}", selector="app: shop")
-    found = sorted_findings(check_destination_hosts, join(GATED, SIDECARS, RULE, shop, v2))
+    found = sorted_findings(check_destination_hosts, GATED, SIDECARS, RULE, shop, v2)
     assert [(each.code, each.resource) for each in found] == [("IST0140", "VirtualService default/v")]
     only = deployment("d", "app: shop, version: v1")
-    assert summaries(check_destination_hosts, join(GATED, SIDECARS, RULE, shop, only)) == []
+    assert summaries(check_destination_hosts, GATED, SIDECARS, RULE, shop, only) == []
     named = GATED.replace("host: shop}", "host: shop, subset: v1}")
-    assert summaries(check_destination_hosts, join(named, SIDECARS, RULE, shop, v2)) == []
-    assert summaries(check_destination_hosts, join(route("host: shop"), SIDECARS, RULE, shop, v2)) == []
+    assert summaries(check_destination_hosts, named, SIDECARS, RULE, shop, v2) == []
+    assert summaries(check_destination_hosts, route("host: shop"), SIDECARS, RULE, shop, v2) == []
 
 
 def test_subsets() -> None:
-    assert summaries(check_destination_subsets, join(SIDECARS, RULE, SHOP)) == []
-    assert len(summaries(check_destination_subsets, join(SIDECARS, SHOP))) == 1
+    assert summaries(check_destination_subsets, SIDECARS, RULE, SHOP) == []
+    assert len(summaries(check_destination_subsets, SIDECARS, SHOP)) == 1
     assert len(summaries(check_destination_subsets, SIDECARS)) == 1
-    assert len(summaries(check_destination_subsets, join(SIDECARS.replace("subset: v1", "subset: v9"), RULE))) == 1
+    assert len(summaries(check_destination_subsets, SIDECARS.replace("subset: v1", "subset: v9"), RULE)) == 1
 
 
 def gateway(hosts: str, ns: str = "default", selector: str = "a: b") -> str:
@@ -176,14 +176,14 @@ def test_gateways(name: str, hosts: str, expected: list[str]) -> None:
 
 def test_a_virtual_service_that_is_broken_is_not_missing_at_its_gateway() -> None:
     good = route("host: shop", others=", gateways: [g]")
-    assert summaries(hosts_without_routes, join(gateway("a.example.com"), good)) == []
-    assert summaries(hosts_without_routes, join(gateway("a.example.com"), good.replace("http:", "htpp:"))) == []
+    assert summaries(hosts_without_routes, gateway("a.example.com"), good) == []
+    assert summaries(hosts_without_routes, gateway("a.example.com"), good.replace("http:", "htpp:")) == []
     assert summaries(hosts_without_routes, gateway("a.example.com")) == ["MD0041 Gateway default/g 4"]
 
 
 def test_a_gateway_that_is_broken_is_not_missing() -> None:
     broken = gateway("a.example.com").replace("servers:", "serverss:")
-    assert summaries(check_gateways, join(route("host: shop", others=", gateways: [g]"), broken)) == []
+    assert summaries(check_gateways, route("host: shop", others=", gateways: [g]"), broken) == []
 
 
 @pytest.mark.parametrize(
@@ -198,14 +198,12 @@ def test_gateways_of_the_gateway_api(listener: str, expected: list[str]) -> None
 
 def test_single_hosts_that_no_gateway_serves() -> None:
     two = route("host: shop", others=", gateways: [g]", hosts="a.example.com, b.example.com")
-    assert summaries(check_gateways, join(two, gateway("a.example.com"))) == []
-    assert summaries(hosts_without_gateway, join(two, gateway("a.example.com"))) == [
-        "MD0080 VirtualService default/v 4"
-    ]
-    assert summaries(hosts_without_gateway, join(two, gateway("'*.example.com'"))) == []
-    assert summaries(hosts_without_gateway, join(two, gateway("x.example.com"))) == []
+    assert summaries(check_gateways, two, gateway("a.example.com")) == []
+    assert summaries(hosts_without_gateway, two, gateway("a.example.com")) == ["MD0080 VirtualService default/v 4"]
+    assert summaries(hosts_without_gateway, two, gateway("'*.example.com'")) == []
+    assert summaries(hosts_without_gateway, two, gateway("x.example.com")) == []
     with_mesh = two.replace("[g]", "[g, mesh]")
-    assert summaries(hosts_without_gateway, join(with_mesh, gateway("a.example.com"))) == []
+    assert summaries(hosts_without_gateway, with_mesh, gateway("a.example.com")) == []
 
 
 @pytest.mark.parametrize(
@@ -231,7 +229,7 @@ def test_single_hosts_that_no_gateway_serves() -> None:
 )
 def test_conflicting_hosts(one: dict[str, str], two: dict[str, str], conflict: bool) -> None:
     found = sorted_findings(
-        conflicting_hosts, join(route("host: x.y.z", name="one", **one), route("host: x.y.z", name="two", **two))
+        conflicting_hosts, route("host: x.y.z", name="one", **one), route("host: x.y.z", name="two", **two)
     )
     assert [each.code for each in found] == (["IST0109"] * 2 if conflict else [])
 
@@ -272,17 +270,14 @@ def authentication(selector: str = "", ns: str = "default") -> str:
 def test_claims_must_be_verified(policy: str, verified: bool) -> None:
     base = [istio("VirtualService", "v", CLAIM), gateway("'*'"), pod("p", "a: b")]
     expected = [] if verified else ["IST0149 VirtualService default/v 4"]
-    assert summaries(check_claim_routes, join(*base, policy)) == expected
+    assert summaries(check_claim_routes, *base, policy) == expected
 
 
 def test_claims_are_asked_at_gateways_that_are_there() -> None:
-    assert summaries(check_claim_routes, join(istio("VirtualService", "v", CLAIM), pod("p", "a: b"))) == []
+    assert summaries(check_claim_routes, istio("VirtualService", "v", CLAIM), pod("p", "a: b")) == []
     without = CLAIM.replace("headers", "withoutHeaders")
     assert (
-        len(
-            summaries(check_claim_routes, join(istio("VirtualService", "v", without), gateway("'*'"), pod("p", "a: b")))
-        )
-        == 1
+        len(summaries(check_claim_routes, istio("VirtualService", "v", without), gateway("'*'"), pod("p", "a: b"))) == 1
     )
 
 
@@ -293,7 +288,7 @@ HIDDEN = service(
 
 @pytest.mark.parametrize("host", ["vault.b.svc.cluster.local", "vault"])
 def test_a_host_that_exists_but_is_not_visible(host: str) -> None:
-    [finding] = sorted_findings(check_destination_hosts, join(route(f"host: {host}"), HIDDEN))
+    [finding] = sorted_findings(check_destination_hosts, route(f"host: {host}"), HIDDEN)
     assert "did you mean" not in finding.message
     assert (
         "vault.b.svc.cluster.local exists in the namespace b, but it is not visible in the namespace" in finding.message
@@ -302,17 +297,12 @@ def test_a_host_that_exists_but_is_not_visible(host: str) -> None:
 
 
 def test_a_service_entry_that_is_not_exported() -> None:
-    spec = (
-        "{hosts: [api.example.com], exportTo: [.], ports: [{number: 80, name: http, protocol: HTTP}], resolution: DNS}"
-    )
-    entry = (
-        f"apiVersion: networking.istio.io/v1\nkind: ServiceEntry\nmetadata: {{name: e, namespace: b}}\nspec: {spec}\n"
-    )
-    [finding] = sorted_findings(check_destination_hosts, join(route("host: api.example.com"), entry))
+    hidden = entry(".", "api.example.com")
+    [finding] = sorted_findings(check_destination_hosts, route("host: api.example.com"), hidden)
     assert 'exportTo of its ServiceEntry contains only "."' in finding.message
 
 
 def test_a_missing_mirror_loses_copies() -> None:
     spec = "{hosts: [shop], http: [{route: [{destination: {host: shop}}], mirror: {host: nobody}}]}"
-    [finding] = sorted_findings(check_destination_hosts, join(istio("VirtualService", "v", spec), SHOP))
+    [finding] = sorted_findings(check_destination_hosts, istio("VirtualService", "v", spec), SHOP)
     assert finding.message.endswith("the proxy cannot mirror requests to it, so the copies are lost")

@@ -6,7 +6,7 @@ import pytest
 
 from meshd.analysis.analyzers.istio.webhooks import check_external_control_plane, check_injectors, selector_matches
 from meshd.config.kinds.fields import freeze
-from tests.analysis.analyzers.cases import join, service, sorted_findings, summaries
+from tests.analysis.analyzers.cases import service, sorted_findings, summaries
 
 ISTIOD = service("istiod", "{port: 443}", namespace="istio-system")
 
@@ -36,11 +36,11 @@ NOT_LEGACY = (
 
 
 def test_one_injector_for_one_pod() -> None:
-    assert summaries(check_injectors, join(ISTIOD, webhook("one", LEGACY), webhook("two", NOT_LEGACY))) == []
+    assert summaries(check_injectors, ISTIOD, webhook("one", LEGACY), webhook("two", NOT_LEGACY)) == []
 
 
 def test_two_injectors_for_one_pod() -> None:
-    found = sorted_findings(check_injectors, join(ISTIOD, webhook("one", LEGACY), webhook("two", CANARY)))
+    found = sorted_findings(check_injectors, ISTIOD, webhook("one", LEGACY), webhook("two", CANARY))
     assert [(each.code, each.resource) for each in found] == [
         ("IST0139", "MutatingWebhookConfiguration one"),
         ("IST0139", "MutatingWebhookConfiguration two"),
@@ -49,14 +49,11 @@ def test_two_injectors_for_one_pod() -> None:
 
 
 def test_a_webhook_without_selectors_takes_everything() -> None:
-    assert len(summaries(check_injectors, join(ISTIOD, webhook("one"), webhook("two", LEGACY)))) == 2
+    assert len(summaries(check_injectors, ISTIOD, webhook("one"), webhook("two", LEGACY))) == 2
 
 
 def test_webhooks_of_others_are_nobodys_business() -> None:
-    assert (
-        summaries(check_injectors, join(webhook("one", hook="a.example.com"), webhook("two", hook="b.example.com")))
-        == []
-    )
+    assert summaries(check_injectors, webhook("one", hook="a.example.com"), webhook("two", hook="b.example.com")) == []
     by_label = webhook("one", hook="a.example.com", labels="istio.io/rev: canary")
     assert summaries(check_injectors, by_label) == ["IST0139 MutatingWebhookConfiguration one 5"]
 

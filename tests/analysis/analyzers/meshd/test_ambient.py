@@ -83,10 +83,6 @@ def test_with_the_setting(text: str, codes: list[str]) -> None:
     assert [each.code for each in run(AnalyzerContext(documents(SETTING + MESH + text)))] == codes
 
 
-def networking(kind: str, spec: Any, **metadata: Any) -> str:
-    return resource(kind, "a", spec, api="networking.istio.io/v1", **metadata)
-
-
 HOST = "reviews.default.svc.cluster.local"
 ROUTE = {"hosts": [HOST], "http": [{"route": [{"destination": {"host": HOST}}]}]}
 ONLY_WAYPOINT = policy("reviews", source(principals=principal("waypoint")))
@@ -100,14 +96,15 @@ MESSAGES = {
     + cases.route(
         "reviews", "reviews", {"type": "RequestHeaderModifier", "requestHeaderModifier": {"remove": ["X-Key"]}}
     ),
-    "only in the namespaces of exportTo": networking("VirtualService", {**ROUTE, "exportTo": ["."]}),
-    "applies this resource to all callers": networking("DestinationRule", {"host": HOST, "exportTo": ["."]}),
-    f"the waypoint of {HOST} ignores": networking("VirtualService", ROUTE, namespace="other"),
-    "the rule for the waypoint allows them": ONLY_WAYPOINT + networking("VirtualService", {**ROUTE, "gateways": ["a"]}),
-    "has no addresses of its own": networking("ServiceEntry", {**ENTRY, "resolution": "NONE"}, labels=USES)
+    "only in the namespaces of exportTo": resource("VirtualService", "a", {**ROUTE, "exportTo": ["."]}),
+    "applies this resource to all callers": resource("DestinationRule", "a", {"host": HOST, "exportTo": ["."]}),
+    f"the waypoint of {HOST} ignores": resource("VirtualService", "a", ROUTE, namespace="other"),
+    "the rule for the waypoint allows them": ONLY_WAYPOINT
+    + resource("VirtualService", "a", {**ROUTE, "gateways": ["a"]}),
+    "has no addresses of its own": resource("ServiceEntry", "a", {**ENTRY, "resolution": "NONE"}, labels=USES)
     + policy("ServiceEntry/a", GET),
     "has no waypoint, so Istio ignores": cases.service("bare", {})
-    + networking("DestinationRule", {"host": "bare", "trafficPolicy": POOL}),
+    + resource("DestinationRule", "a", {"host": "bare", "trafficPolicy": POOL}),
     "Istio ignores this resource for pods": resource("EnvoyFilter", "a", {"priority": 1}),
     "in Istio they see the waypoint": cases.service("bare", {}) + cases.route("reviews", "bare", REWRITE),
     "Istio checks only those for": cases.service("bare", {})

@@ -19,7 +19,7 @@ from meshd.analysis.analyzers.meshd.certificates import (
 from meshd.analysis.analyzers.registry import analyze
 from tests.analysis.analyzers.cases import context_of, rule
 from tests.support.builders.pki import DAY, TestCa, make_ca
-from tests.support.builders.resources import kubernetes_gateway, resource
+from tests.support.builders.resources import kubernetes_gateway, resource, route_to
 
 NOW = 1_800_000_000.0
 TIME = datetime.fromtimestamp(NOW, UTC)
@@ -126,11 +126,7 @@ def test_a_secret_of_another_namespace() -> None:
 
 
 def virtual_service(host: str) -> str:
-    return resource(
-        "VirtualService",
-        "shop",
-        f"{{hosts: [{host}], gateways: [door], http: [{{route: [{{destination: {{host: shop}}}}]}}]}}",
-    )
+    return route_to("shop", host, "shop", gateway="door")
 
 
 def test_a_wildcard_stands_for_the_hosts_with_routes() -> None:

@@ -11,7 +11,7 @@ from meshd.analysis.analyzers.meshd.destination_rules import (
     unused_subsets,
 )
 from tests.analysis.analyzers.cases import assert_needs_all, lines, rule, service, virtual_service, workload
-from tests.support.builders.resources import document
+from tests.support.builders.resources import document, gateway
 
 POLICY = "trafficPolicy: {loadBalancer: {simple: RANDOM}}"
 V1, V2 = "{name: v1, labels: {version: v1}}", "{name: v2, labels: {version: v2}}"
@@ -109,11 +109,7 @@ def test_a_rule_of_the_caller_hides_the_owners() -> None:
 
 def test_only_callers_of_a_route_need_its_subset() -> None:
     """Istio's page on egress gateways: the route to the gateway is none of the gateway's."""
-    edge = document(
-        "Gateway",
-        "{selector: {istio: egress}, servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ['*']}]}",
-        name="out",
-    )
+    edge = gateway("{port: {number: 80, name: http, protocol: HTTP}, hosts: ['*']}", "out", selector="istio: egress")
     route = "match: [{gateways: [%s]}], route: [{destination: {host: a.other.svc.cluster.local, subset: v1}}]"
     there = (edge, workload("out", "istio: egress", namespace="other"), SERVICE, rule(f"{{{HOST}, subsets: [{V1}]}}"))
     ours = virtual_service(route % "mesh", more="gateways: [out, mesh]")

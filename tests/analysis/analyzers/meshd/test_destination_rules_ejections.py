@@ -6,21 +6,13 @@ import pytest
 
 from meshd.analysis.analyzers.meshd.destination_rules import ineffective_outlier_detection
 from tests.analysis.analyzers.cases import lines, rule
-
-CART = """
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {{name: cart}}
-spec:
-  hosts: [cart.example.com]
-  ports: [{{number: 80, name: http}}]
-  resolution: STATIC
-  endpoints: [{}]
-"""
+from tests.support.builders.resources import resource
 
 
 def of(policy: str, endpoints: int = 3) -> list[str]:
-    entry = CART.format(", ".join(f"{{address: 10.0.0.{at}}}" for at in range(1, endpoints + 1)))
+    addresses = [{"address": f"10.0.0.{at}"} for at in range(1, endpoints + 1)]
+    cart = {"hosts": ["cart.example.com"], "ports": [{"number": 80, "name": "http"}], "resolution": "STATIC"}
+    entry = resource("ServiceEntry", "cart", {**cart, "endpoints": addresses})
     spec = f"{{host: cart.example.com, trafficPolicy: {{{policy}}}}}"
     return lines(ineffective_outlier_detection, rule(spec, name="cart"), entry)
 

@@ -6,7 +6,8 @@ import pytest
 
 from meshd.analysis.analyzers.registry import analyze
 from tests.support.builders.documents import documents
-from tests.support.builders.envoy_filters import REVIEWS, envoy_filter, guard, patch
+from tests.support.builders.envoy import patch
+from tests.support.builders.envoy_filters import REVIEWS, envoy_filter, guard
 
 ENVOY = {"meshd.dev/envoy": "true"}
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-
 import yaml
 
 from meshd.analysis.analyzers.context import AnalyzerContext
@@ -11,8 +9,8 @@ from meshd.analysis.analyzers.registry import run
 from meshd.config.documents.source import read_entries
 from meshd.config.kinds.problems import Level
 from tests.analysis.analyzers.cases import MESHD_ANALYZERS
-from tests.support.builders.corpus import corpus_path
-from tests.support.builders.documents import LOADER
+from tests.support.builders.corpus import corpus_path, expectations
+from tests.support.builders.documents import LOADER, accepted_documents
 
 MEANT = {("fault-injection-details-v1.yaml", "MD0020"), ("grpc-echo.yaml", "MD0002")}
 """Samples that do on purpose what a warning is for. The second one asks for gRPC without a proxy."""
@@ -21,15 +19,14 @@ MEANT = {("fault-injection-details-v1.yaml", "MD0020"), ("grpc-echo.yaml", "MD00
 def test_samples_give_no_warnings() -> None:
     found = set()
     for file in sorted(corpus_path("istio/samples").rglob("*.yaml")):
-        entries = read_entries(LOADER, file.read_bytes(), file.name)
-        documents = [entry.document for entry in entries if entry.document is not None]
+        documents = accepted_documents(file.read_bytes(), file.name)
         findings = run(AnalyzerContext.of(documents), MESHD_ANALYZERS)
         found |= {(file.name, finding.code) for finding in findings if finding.level is not Level.INFO}
     assert found == MEANT
 
 
 def test_broken_documents_are_judged_without_failing() -> None:
-    rows = json.loads(corpus_path("expectations/validation.json").read_text())["resources"]
+    rows = expectations("validation")["resources"]
     refused = []
     for number, row in enumerate(rows):
         text = yaml.safe_dump(row["doc"])

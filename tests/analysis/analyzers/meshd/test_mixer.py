@@ -6,21 +6,16 @@ from meshd.analysis.analyzers.meshd.mixer import ineffective_mixer_actions, inva
 from meshd.config.model.mixer.descriptors import Variety
 from tests.analysis.analyzers.cases import lines
 from tests.support.builders.mixer import settings, template
+from tests.support.builders.resources import mixer_rule, resource
 
-OF = """
-apiVersion: config.istio.io/v1alpha2
-kind: {}
-metadata: {{name: {}}}
-spec: {{{}}}
-"""
 KEYVAL = template("keyval", Variety.CHECK_WITH_OUTPUT, {"key": (1, "string")}, {"value": (2, "string")}).descriptor
-TEMPLATE = OF.format("template", "keyval", f"descriptor: {KEYVAL}")
+TEMPLATE = resource("template", "keyval", f"{{descriptor: {KEYVAL}}}")
 CONFIG = settings("keyval", {"table": (1, "map<string, string>")})
-ADAPTER = OF.format("adapter", "keyval", f"templates: [keyval], config: {CONFIG}")
-HANDLER = OF.format("handler", "keyval", "adapter: keyval, connection: {address: 'a:1'}, params: {table: {a: b}}")
-INSTANCE = OF.format("instance", "keyval", "template: keyval, params: {key: request.path}")
+ADAPTER = resource("adapter", "keyval", f"{{templates: [keyval], config: {CONFIG}}}")
+HANDLER = resource("handler", "keyval", "{adapter: keyval, connection: {address: 'a:1'}, params: {table: {a: b}}}")
+INSTANCE = resource("instance", "keyval", "{template: keyval, params: {key: request.path}}")
 HEADER = "requestHeaderOperations: [{name: a, values: [x.output.value]}]"
-RULE = OF.format("rule", "keyval", f"actions: [{{name: x, handler: keyval, instances: [keyval]}}], {HEADER}")
+RULE = resource("rule", "keyval", f"{{actions: [{{name: x, handler: keyval, instances: [keyval]}}], {HEADER}}}")
 
 
 def test_nothing_is_said_of_what_fits() -> None:
@@ -45,37 +40,33 @@ def test_settings_that_are_not_the_adapters() -> None:
 
 
 def test_old_kinds_that_only_tell_are_no_loss() -> None:
-    rule = OF.format("rule", "r", "actions: [{handler: a.zipkin, instances: [b.tracespan]}]")
+    rule = resource("rule", "r", "{actions: [{handler: a.zipkin, instances: [b.tracespan]}]}")
     assert lines(ineffective_mixer_actions, INSTANCE, rule) == []
 
 
 def test_an_instance_for_another_adapter() -> None:
-    denier = OF.format("handler", "never", "compiledAdapter: denier")
-    rule = OF.format("rule", "r", "actions: [{handler: never, instances: [keyval]}]")
+    denier = resource("handler", "never", "{compiledAdapter: denier}")
+    rule = resource("rule", "r", "{actions: [{handler: never, instances: [keyval]}]}")
     (line,) = lines(invalid_mixer_adapters, TEMPLATE, INSTANCE, denier, rule)
     assert 'the adapter of "never" does not support the template of "keyval", so it does not get this instance' in line
 
 
-DENIER = OF.format("handler", "never", "compiledAdapter: denier")
-NOTHING = OF.format("checknothing", "all", "")
-
-
-def rule(handler: str, instance: str) -> str:
-    return OF.format("rule", "r", f"actions: [{{handler: {handler}, instances: [{instance}]}}]")
+DENIER = resource("handler", "never", "{compiledAdapter: denier}")
+NOTHING = resource("checknothing", "all", "{}")
 
 
 def test_names_are_found_in_every_form() -> None:
     for handler in ("never", "never.default", "never.denier", "never.denier.default"):
-        assert lines(ineffective_mixer_actions, DENIER, NOTHING, rule(handler, "all.checknothing")) == []
+        assert lines(ineffective_mixer_actions, DENIER, NOTHING, mixer_rule("r", handler, "all.checknothing")) == []
 
 
 def test_what_is_missing_is_named() -> None:
-    found = lines(ineffective_mixer_actions, DENIER, NOTHING, rule("other", "all.elsewhere"))
+    found = lines(ineffective_mixer_actions, DENIER, NOTHING, mixer_rule("r", "other", "all.elsewhere"))
     assert [line.startswith("MD0099") for line in found] == [True, True]
     assert 'there is no handler "other"' in found[0]
     assert 'there is no instance "all.elsewhere"' in found[1]
 
 
 def test_an_adapter_without_effect_is_there() -> None:
-    tells = OF.format("handler", "prom", "compiledAdapter: prometheus")
-    assert lines(ineffective_mixer_actions, tells, NOTHING, rule("prom", "all")) == []
+    tells = resource("handler", "prom", "{compiledAdapter: prometheus}")
+    assert lines(ineffective_mixer_actions, tells, NOTHING, mixer_rule("r", "prom", "all")) == []

@@ -22,11 +22,7 @@ KINDS = [
         "{hosts: [a.example], ports: [{number: 80, name: http, protocol: HTTP}], resolution: STATIC, "
         "workloadSelector: {labels: {app: a}}}",
     ),
-    document(
-        "EnvoyFilter",
-        "{workloadSelector: {labels: {app: a}}, configPatches: []}",
-        api="networking.istio.io/v1alpha3",
-    ),
+    document("EnvoyFilter", "{workloadSelector: {labels: {app: a}}, configPatches: []}"),
 ]
 
 

@@ -17,8 +17,7 @@ SPECS = {
 
 def policy(kind: str, selector: str = "", namespace: str = "default") -> str:
     chosen = f"selector: {{matchLabels: {{{selector}}}}}, " if selector else ""
-    written = istio(kind, "x", f"{{{chosen}{SPECS[kind]}}}", namespace=namespace)
-    return written.replace("networking.istio.io", "security.istio.io")
+    return istio(kind, "x", f"{{{chosen}{SPECS[kind]}}}", namespace=namespace)
 
 
 @pytest.mark.parametrize("kind", SPECS)
@@ -38,7 +37,7 @@ def test_in_a_running_mesh(kind: str, selector: str, namespace: str, alone: bool
     source = policy(kind, selector, namespace)
     line = 4 if selector else 3
     expected = [f"MD0068 {kind} {namespace}/x {line}"] if alone else []
-    assert summaries(policies_without_workloads, join(source, SHOP), complete=False) == expected
+    assert summaries(policies_without_workloads, source, SHOP, complete=False) == expected
     assert summaries(policies_without_workloads, source, complete=False) == []
 
 
@@ -56,13 +55,12 @@ def test_a_service_waits_for_its_workloads(selector: str, awaited: bool) -> None
 def test_of_files_others_say_the_rest(kind: str) -> None:
     """Istio's own analyzer of AuthorizationPolicies, and MD0049 of selectors where somebody lives."""
     expected = [] if kind == "AuthorizationPolicy" else [f"MD0068 {kind} empty/x 3"]
-    assert summaries(policies_without_workloads, join(policy(kind, "", "empty"), SHOP)) == expected
-    assert summaries(policies_without_workloads, join(policy(kind, "app: other"), SHOP)) == []
+    assert summaries(policies_without_workloads, policy(kind, "", "empty"), SHOP) == expected
+    assert summaries(policies_without_workloads, policy(kind, "app: other"), SHOP) == []
 
 
 def test_targets_are_no_workloads() -> None:
     spec = "{targetRefs: [{kind: Service, group: '', name: a}], jwtRules: [{issuer: i}]}"
     assert (
-        summaries(policies_without_workloads, join(istio("RequestAuthentication", "x", spec, namespace="empty"), SHOP))
-        == []
+        summaries(policies_without_workloads, istio("RequestAuthentication", "x", spec, namespace="empty"), SHOP) == []
     )

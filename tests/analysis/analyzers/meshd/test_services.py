@@ -115,12 +115,7 @@ def test_ports_that_do_not(port: str) -> None:
     assert codes(server_first_ports, service("a", port)) == []
 
 
-SELECTING = """
-apiVersion: v1
-kind: Service
-metadata: {name: a}
-spec: {selector: {app: a}, ports: [%s]}
-"""
+SELECTING = service("a", "%s", selector="app: a")
 REGISTERED = """
 apiVersion: networking.istio.io/v1
 kind: WorkloadEntry
@@ -133,7 +128,7 @@ def test_an_application_that_no_port_leads_to() -> None:
     [line] = lines(
         workload_port_mismatches, SELECTING % "{name: tcp, port: 9000}, {name: tcp-b, port: 9001}", REGISTERED
     )
-    assert line.startswith("MD0093 5:")
+    assert line.startswith("MD0093 4:")
     assert (
         "no requests to echo-v1: that application listens on port 9101, but the Service has the target port 9000 and 9001"
         in line
@@ -145,12 +140,7 @@ def test_one_that_some_port_leads_to(ports: str) -> None:
     assert codes(workload_port_mismatches, SELECTING % ports, REGISTERED) == []
 
 
-ROUTE = """
-apiVersion: gateway.networking.k8s.io/v1
-kind: HTTPRoute
-metadata: {name: r}
-spec: {parentRefs: [{%s}], rules: [{backendRefs: [{name: a, port: 80}]}]}
-"""
+ROUTE = document("HTTPRoute", "{parentRefs: [{%s}], rules: [{backendRefs: [{name: a, port: 80}]}]}", name="r")
 OF_THE_SERVICE = ROUTE % "group: '', kind: Service, name: a"
 A = service("a", "{name: http, port: 80}")
 TO = "route: [{destination: {host: a}}]"
@@ -158,7 +148,7 @@ TO = "route: [{destination: {host: a}}]"
 
 def test_a_virtual_service_beside_a_route() -> None:
     [line] = lines(conflicting_route_kinds, A, OF_THE_SERVICE, virtual_service(TO, hosts="b, a"))
-    assert line.startswith("MD0095 16:14 HTTPRoute default/r is also for a.default.svc.cluster.local")
+    assert line.startswith("MD0095 15:14 HTTPRoute default/r is also for a.default.svc.cluster.local")
 
 
 @pytest.mark.parametrize(

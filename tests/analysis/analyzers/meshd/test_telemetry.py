@@ -31,7 +31,7 @@ data:
     ],
 )
 def test_nobody_hears(name: str, why: str) -> None:
-    telemetry = document("Telemetry", f"{{tracing: [{{providers: [{{name: {name}}}]}}]}}", api="telemetry.istio.io/v1")
+    telemetry = document("Telemetry", f"{{tracing: [{{providers: [{{name: {name}}}]}}]}}")
     (line,) = lines(check_collectors, telemetry, MESH.format(default=""))
     assert line.startswith("MD0106 4:")
     assert why in line
@@ -45,11 +45,11 @@ def test_somebody_hears() -> None:
 
 
 def test_no_provider_at_all() -> None:
-    share = document("Telemetry", "{tracing: [{randomSamplingPercentage: 5}]}", api="telemetry.istio.io/v1")
+    share = document("Telemetry", "{tracing: [{randomSamplingPercentage: 5}]}")
     (line,) = lines(check_collectors, share, MESH.format(default=""))
     assert "no provider is set here or in MeshConfig's defaultProviders" in line
     assert lines(check_collectors, share, MESH.format(default="otel")) == []
-    other = document("Telemetry", "{tracing: [{providers: [{name: otel}]}]}", name="other", api="telemetry.istio.io/v1")
+    other = document("Telemetry", "{tracing: [{providers: [{name: otel}]}]}", name="other")
     assert lines(check_collectors, share, other, MESH.format(default="")) == []
-    silent = document("Telemetry", "{tracing: [{disableSpanReporting: true}]}", api="telemetry.istio.io/v1")
+    silent = document("Telemetry", "{tracing: [{disableSpanReporting: true}]}")
     assert lines(check_collectors, silent, MESH.format(default="")) == []

@@ -6,25 +6,16 @@ import pytest
 
 from meshd.analysis.analyzers.meshd.telemetry import check_providers
 from tests.analysis.analyzers.cases import lines
+from tests.support.builders.resources import document, mesh_config
 
-MESH = """
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: istio, namespace: istio-system}
-data:
-  mesh: |
-    extensionProviders:
-    - {name: otel, envoyOtelAls: {service: otel.example.com, port: 4317}}
-    - {name: lost, envoyHttpAls: {service: lost.default.svc.cluster.local, port: 4317}}
-    - {name: zipkin, zipkin: {service: zipkin.example.com, port: 9411}}
-    - {name: mine, envoyFileAccessLog: {path: /log}}
-"""
-TELEMETRY = """
-apiVersion: telemetry.istio.io/v1
-kind: Telemetry
-metadata: {name: t}
-spec: {%s}
-"""
+MESH = mesh_config("""
+extensionProviders:
+- {name: otel, envoyOtelAls: {service: otel.example.com, port: 4317}}
+- {name: lost, envoyHttpAls: {service: lost.default.svc.cluster.local, port: 4317}}
+- {name: zipkin, zipkin: {service: zipkin.example.com, port: 9411}}
+- {name: mine, envoyFileAccessLog: {path: /log}}
+""")
+TELEMETRY = document("Telemetry", "{%s}")
 
 
 @pytest.mark.parametrize(
@@ -38,8 +29,8 @@ spec: {%s}
     ],
 )
 def test_nobody_hears(spec: str, message: str) -> None:
-    [line] = lines(check_providers, MESH, TELEMETRY % spec)
-    assert line.startswith("MD0120 17:")
+    [line] = lines(check_providers, TELEMETRY % spec, MESH)
+    assert line.startswith("MD0120 4:")
     assert message in line
 
 

@@ -11,33 +11,14 @@ from meshd.analysis.analyzers.meshd.tls import check_backend_tls_policies
 from tests.support.builders.corpus import corpus_path
 from tests.support.builders.documents import documents
 from tests.support.builders.pki import make_ca
-from tests.support.builders.resources import resource
+from tests.support.builders.resources import joined, resource
 
-ROOTS = make_ca().root_pem.replace("\n", "\n    ").strip()
-THERE = f"""
-apiVersion: v1
-kind: Service
-metadata: {{name: pay, namespace: shop}}
-spec: {{ports: [{{port: 443, name: secure}}]}}
----
-apiVersion: v1
-kind: ConfigMap
-metadata: {{name: roots, namespace: shop}}
-data:
-  ca.crt: |
-    {ROOTS}
----
-apiVersion: v1
-kind: ConfigMap
-metadata: {{name: empty, namespace: shop}}
-data: {{a: b}}
----
-apiVersion: v1
-kind: Secret
-metadata: {{name: half, namespace: shop}}
-stringData: {{tls.crt: x}}
----
-"""
+THERE = joined(
+    resource("Service", "pay", "{ports: [{port: 443, name: secure}]}", namespace="shop"),
+    resource("ConfigMap", "roots", {"ca.crt": make_ca().root_pem}, namespace="shop"),
+    resource("ConfigMap", "empty", "{a: b}", namespace="shop"),
+    resource("Secret", "half", "{tls.crt: eA==}", namespace="shop"),
+)
 
 
 def policy(target: str, name: str = "p", roots: str = "roots", kind: str = "ConfigMap") -> str:

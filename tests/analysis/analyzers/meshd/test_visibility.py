@@ -7,18 +7,13 @@ import pytest
 from meshd.analysis.analyzers.meshd.services import services_without_endpoints
 from meshd.analysis.analyzers.meshd.visibility import check_wildcard_hosts, invisible_hosts
 from tests.analysis.analyzers.cases import assert_needs_all, lines, service, virtual_service, workload
-from tests.support.builders.resources import document, resource
+from tests.support.builders.resources import gateway, resource
 
 PORT = "{name: http, port: 80}"
 HIDDEN = service("a", PORT, namespace="other", metadata='annotations: {networking.istio.io/exportTo: "."}')
 TO = "route: [{destination: {host: a.other.svc.cluster.local}}]"
 MINE = "name: x, namespace: mine"
-GATEWAY = document(
-    "Gateway",
-    "{selector: {istio: edge}, servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ['*']}]}",
-    name="gw",
-    metadata="namespace: mine",
-)
+GATEWAY = gateway("{port: {number: 80, name: http, protocol: HTTP}, hosts: ['*']}", "gw", "mine", "istio: edge")
 
 
 def test_a_host_that_is_not_exported() -> None:

@@ -14,15 +14,15 @@ from meshd.analysis.traffic.proposals.registry import Proposal, propose
 from meshd.cli.propose.local import propose_from_files
 from meshd.errors import ConfigError, StartError
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
-from tests.support.builders.resources import resource
+from tests.support.builders.resources import app_service, resource
 from tests.support.builders.traffic import (
     GET,
     INBOUND,
     INGRESS,
     LOGGED_HOST,
-    LOGGED_MESH,
     OUTBOUND,
     PAGE,
+    SERVICE,
     SERVICES,
     THROUGH_INGRESS,
     allowed,
@@ -106,7 +106,7 @@ def test_the_root_namespace_is_never_closed() -> None:
 
 
 def test_another_service_of_the_same_workloads() -> None:
-    other = SERVICES.partition("---")[0].replace("name: reviews", "name: old").replace("app: reviews", "version: v1")
+    other = SERVICE.replace("name: reviews", "name: old").replace("app: reviews", "version: v1")
     kinds = [GET, attrs.evolve(path("/old"), service=GET.service.replace("reviews", "old"))]
     config = configuration(SERVICES, other, proposed(*kinds, more=other, name="reviews").text)
     assert allowed(config, kinds) == set(kinds)
@@ -158,7 +158,7 @@ def test_a_sidecar_does_not_replace_that_of_the_mesh() -> None:
 STOCK = LOGGED_HOST.replace("reviews", "stock")
 SHOP = "---".join((
     *(pod(name, f"10.0.0.{at}", ", security.istio.io/tlsMode: istio") for at, name in enumerate(("page", "reviews", "stock"), 1)),
-    *(LOGGED_MESH.split("---")[3].replace("reviews", name) for name in ("reviews", "stock")),
+    *(app_service(name, "{name: http, port: 80, targetPort: 9080}", namespace="shop") for name in ("reviews", "stock")),
 ))  # fmt: skip
 TO_STOCK = OUTBOUND | {"upstream_cluster": f"outbound|80||{STOCK}", "upstream_local_address": "10.0.0.2:1"}
 AT_STOCK = INBOUND | {

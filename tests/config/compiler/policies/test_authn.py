@@ -46,17 +46,10 @@ spec:
     forwardOriginalToken: true
     timeout: 2s
     spaceDelimitedClaims: [mine]
----
-apiVersion: security.istio.io/v1
-kind: RequestAuthentication
-metadata: {name: one, namespace: default}
-spec: {selector: {matchLabels: {app: web}}, jwtRules: [{issuer: me, jwksUri: "https://me/keys"}]}
----
-apiVersion: security.istio.io/v1
-kind: RequestAuthentication
-metadata: {name: elsewhere, namespace: other}
-spec: {jwtRules: [{issuer: them}]}
 """
+FOR_WEB = '{selector: {matchLabels: {app: web}}, jwtRules: [{issuer: me, jwksUri: "https://me/keys"}]}'
+TEXT += resource("RequestAuthentication", "one", FOR_WEB)
+TEXT += resource("RequestAuthentication", "elsewhere", "{jwtRules: [{issuer: them}]}", namespace="other")
 
 OWN = MeshIssuer.of("cluster.local", '{"keys": [{"kty": "EC", "x": "ours"}]}')
 

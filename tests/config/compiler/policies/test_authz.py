@@ -19,6 +19,7 @@ from meshd.protocol.snapshot.filters import Authorization, AuthorizationRule, Co
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import authorization_policy, resource
+from tests.support.builders.routes import exact
 
 WEB = ("default", (("app", "web"),), "istio-system")
 
@@ -44,10 +45,6 @@ def rule(
     assert policies is not None
     ((only,),) = (each.rules for each in policies)
     return only
-
-
-def exact(value: str) -> StringMatch:
-    return StringMatch(MatchKind.EXACT, value)
 
 
 @pytest.mark.parametrize(

@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from meshd.config.compiler.policies.selection import applies_to, provider_named, telemetries_for
-from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.mesh.providers import EnvoyFileAccessLogProvider, ExtensionProvider
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
+from tests.support.builders.compiled import compiled
 from tests.support.builders.documents import documents
-from tests.support.builders.resources import authorization_policy, joined, kubernetes_gateway, resource
+from tests.support.builders.resources import authorization_policy, kubernetes_gateway, resource
 
 WEB = {"app": "web"}
 SELECTOR = "selector: {matchLabels: {app: web}}"
@@ -88,25 +88,15 @@ SPECS = {
     "HeaderPolicy": "rules: [{headers: {request: {set: {x-a: b}}}}]",
     "Adapter": "file: rule.py",
 }
-DOOR = joined(
-    kubernetes_gateway("door"),
-    resource(
-        "KIND",
-        "one",
-        "{SPEC, targetRefs: [{group: gateway.networking.k8s.io, kind: Gateway, name: GATEWAY}]}",
-        api="meshd.dev/v1",
-    ),
-)
 
 
 @pytest.mark.parametrize("kind", SPECS)
 @pytest.mark.parametrize(("gateway", "held"), [("door", True), ("other", False)])
 def test_a_policy_for_a_gateway(kind: str, gateway: str, held: bool) -> None:
-    text = DOOR.replace("KIND", kind).replace("SPEC", SPECS[kind]).replace("GATEWAY", gateway)
+    target = f"{{group: gateway.networking.k8s.io, kind: Gateway, name: {gateway}}}"
+    text = kubernetes_gateway("door") + resource(kind, "one", f"{{{SPECS[kind]}, targetRefs: [{target}]}}")
     labels = (("gateway.networking.k8s.io/gateway-name", "door"), ("istio", "ingressgateway"))
-    snapshot = compile_snapshot(
-        Mesh.of(documents(text)), ProxyAttributes(kind="gateway", namespace="default", labels=labels)
-    )
+    snapshot = compiled(text, ProxyAttributes(kind="gateway", namespace="default", labels=labels))
     chains = [chain for listener in snapshot.listeners for chain in listener.chains if chain.http is not None]
     assert chains
     assert all(bool(chain.http.filters) is held for chain in chains if chain.http is not None)

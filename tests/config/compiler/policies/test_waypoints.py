@@ -7,7 +7,6 @@ import pytest
 from meshd.testing import Mesh
 from tests.support.builders.ambient import (
     FOR_WAYPOINT,
-    GATEWAY_API,
     SETTING,
     USES,
     USUAL,
@@ -22,7 +21,7 @@ from tests.support.builders.ambient import (
     to,
     waypoint,
 )
-from tests.support.builders.resources import resource
+from tests.support.builders.resources import kubernetes_gateway, resource
 
 pytestmark = pytest.mark.slow
 
@@ -82,10 +81,7 @@ async def test_tokens_and_logs(mesh: Mesh) -> None:
 
 
 async def test_a_listed_gateway_uses_no_waypoint(mesh: Mesh) -> None:
-    listeners = [{"name": "http", "port": 80, "protocol": "HTTP"}]
-    gateway = resource(
-        "Gateway", "public", {"gatewayClassName": "istio", "listeners": listeners}, api=f"{GATEWAY_API}/v1"
-    )
+    gateway = kubernetes_gateway("public")
     only_web = policy("Service/reviews", source(principals=WEB))
     mesh.apply(SETTING, gateway, waypoint(), only_web)
     mesh.put(service("reviews", USES), "case")

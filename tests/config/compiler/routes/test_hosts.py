@@ -17,13 +17,10 @@ SERVICES = joined(
 
 
 def rule(name: str, hosts: str, to: str = "", stamp: str = "", match: str = "", more: str = "") -> str:
-    return f"""
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {{name: {name}, creationTimestamp: "{stamp}"}}
-spec: {{hosts: [{hosts}], {more} http: [{{{match} route: [{{destination: {{host: {to or name}.example.com}}}}]}}]}}
-"""
+    spec = (
+        f"{{hosts: [{hosts}], {more} http: [{{{match} route: [{{destination: {{host: {to or name}.example.com}}}}]}}]}}"
+    )
+    return resource("VirtualService", name, spec, creationTimestamp=f'"{stamp}"')
 
 
 def hosts(snapshot: Snapshot, table: str) -> list[str]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from typing import Any
 
 import pytest
@@ -23,7 +22,7 @@ from meshd.protocol.snapshot.filters import Fault, FaultAbort, FaultDelay
 from meshd.protocol.snapshot.matches import HeaderOperations, MatchKind, Percent, StringMatch
 from meshd.protocol.snapshot.route import DirectResponse, Forward, Redirect, RetryPolicy, Route
 from tests.support.builders.compiled import SIDECAR, compiled, routes, shares, virtual_host
-from tests.support.builders.corpus import corpus_path
+from tests.support.builders.corpus import expectations
 from tests.support.builders.resources import joined, resource
 
 SERVICES = joined(
@@ -344,7 +343,7 @@ def in_envoys_words(policy: RetryPolicy) -> dict[str, Any]:
 
 
 def test_istios_cases() -> None:
-    cases = json.loads(corpus_path("expectations/retries.json").read_text())["cases"]
+    cases = expectations("retries")["cases"]
     checked = 0
     for case in cases:
         given = None if case["retries"] is None else retry_of(case["retries"])

@@ -10,6 +10,7 @@ from meshd.config.kinds.networking.virtual_service import Destination
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.route import Forward
 from tests.support.builders.compiled import compiled
+from tests.support.builders.resources import app_service, gateway, joined, route_to
 
 HOST = "frontend.default.svc.cluster.local"
 SERVICE = KnownService(HOST, (80, 8080), ("v1",))
@@ -49,35 +50,13 @@ def test_correct_destinations_need_no_data() -> None:
 
 
 SCOPE = ProxyAttributes("gateway", "edge", labels=(("istio", "edge"),))
-GATEWAY = """
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: shop, namespace: edge}
-spec:
-  selector: {istio: edge}
-  servers:
-  - port: {number: 443, name: https, protocol: HTTPS}
-    tls: {mode: SIMPLE, credentialName: shop}
-    hosts: [shop.example]
----
-apiVersion: v1
-kind: Service
-metadata: {name: frontend, namespace: default}
-spec:
-  selector: {app: frontend}
-  ports: [{name: http, port: 80}, {name: http-admin, port: 8080}]
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: shop, namespace: default}
-spec:
-  hosts: [shop.example]
-  gateways: [edge/shop]
-  http:
-  - match: [{uri: {prefix: /admin}}]
-    route: [{destination: {host: frontend, port: {number: 8080}}}]
-  - route: [{destination: {host: frontend}}]
-"""
+HTTPS = "{port: {number: 443, name: https, protocol: HTTPS}, hosts: [shop.example], tls: {mode: SIMPLE, credentialName: shop}}"
+ADMIN = "{match: [{uri: {prefix: /admin}}], route: [{destination: {host: frontend, port: {number: 8080}}}]}"
+GATEWAY = joined(
+    gateway(HTTPS, "shop", "edge", "istio: edge"),
+    app_service("frontend", "{name: http, port: 80}, {name: http-admin, port: 8080}"),
+    route_to("shop", "shop.example", "frontend", gateway="edge/shop").replace("http: [", f"http: [{ADMIN}, "),
+)
 
 
 def test_the_snapshot_of_a_gateway_has_the_reason() -> None:

@@ -207,7 +207,7 @@ def test_its_name_by_opentelemetrys_conventions() -> None:
 
 def test_a_tag_that_cannot_be_made_is_told_of() -> None:
     tag = "{tracing: [{customTags: {a: {formatter: {value: '%NOTHING%'}}}}]}"
-    (line,) = problem_lines(document("Telemetry", tag, api="telemetry.istio.io/v1"))
+    (line,) = problem_lines(document("Telemetry", tag))
     assert "spec.tracing[0].customTags.a.formatter.value: %NOTHING% is not supported" in line
     assert line.endswith("; spans do not get this tag")
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import attrs
 import pytest
 
 from meshd.config.model.mesh import Mesh
@@ -12,18 +13,14 @@ from meshd.control.sources.sidecars.workloads import (
     join_groups,
     refusal_of,
 )
-from meshd.protocol.messages.proxy import Registration
 from tests.support.builders.documents import documents as written
-from tests.support.builders.resources import app_service, resource
+from tests.support.builders.resources import app_service, deployment, resource
+from tests.support.builders.workloads import workload as registered_workload
 
 SERVICE = app_service("payments", "{port: 80, name: http, targetPort: 9080}", annotations="{ANNOTATIONS}")
-GROUP = """
-apiVersion: networking.istio.io/v1
-kind: WorkloadGroup
-metadata: {name: payments}
-spec: {metadata: {labels: {app: payments}}, template: {serviceAccount: payments}}
----
-"""
+GROUP = resource(
+    "WorkloadGroup", "payments", "{metadata: {labels: {app: payments}}, template: {serviceAccount: payments}}"
+)
 ENTRY = resource(
     "WorkloadEntry", "old-machine", "{address: 10.9.9.9, labels: {app: payments}, serviceAccount: payments}"
 )
@@ -40,28 +37,13 @@ spec:
   subjectAltNames: [SAN]
 ---
 """
-DEPLOYMENT = """
-apiVersion: apps/v1
-kind: Deployment
-metadata: {name: payments}
-spec:
-  template:
-    metadata: {labels: {app: payments}}
-    spec: {serviceAccountName: bookinfo-payments}
----
-"""
+DEPLOYMENT = deployment("payments", "app: payments", "serviceAccountName: bookinfo-payments")
 PLAIN = SERVICE.replace("ANNOTATIONS", "")
 
 
 def workload(account: str, number: int, **attributes: object) -> Workload:
-    settings = {
-        "service": "payments",
-        "address": f"10.0.0.{number}",
-        "inbound_port": 15006,
-        "app_port": 9080,
-        **attributes,
-    }
-    return Workload("default", account, f"{account}-{number}", Registration(**settings))  # type: ignore[arg-type]
+    content = {"service": "payments", "address": f"10.0.0.{number}", **attributes}
+    return registered_workload(f"{account}-{number}", account, **content)
 
 
 def mesh(text: str, *workloads: Workload) -> Mesh:
@@ -124,12 +106,7 @@ def test_a_refusal_says_why_and_what_to_do() -> None:
 def test_one_who_may_not_serve_has_no_say_in_what_the_service_is() -> None:
     known = mesh(GROUP, workload("payments", 2))
     stranger = workload("frontend", 1, service_port=7000, protocol="tcp")
-    stranger = Workload(
-        **{
-            **{name: getattr(stranger, name) for name in ("namespace", "service_account", "node", "registration")},
-            "refused": refusal_of(known, stranger),
-        }
-    )
+    stranger = attrs.evolve(stranger, refused=refusal_of(known, stranger))
     assert stranger.refused
     found = mesh(GROUP, stranger, workload("payments", 2))
     assert {port.number for port in found.services[0].ports} == {80, 9080}

@@ -9,27 +9,20 @@ from meshd.config.model.discovery.kubernetes import controller_of
 from meshd.config.model.discovery.workloads import Backend
 from meshd.config.model.mesh import Mesh
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import resource
 from tests.support.builders.workloads import HOST, SERVICE, endpoint, endpoint_slice, pod
 
-NODE = """
-apiVersion: v1
-kind: Node
-metadata: {name: worker, labels: {topology.kubernetes.io/region: r, topology.kubernetes.io/zone: z}}
----
-"""
+NODE = resource("Node", "worker", {}, labels="{topology.kubernetes.io/region: r, topology.kubernetes.io/zone: z}")
 
 
 def registration(address: str, account: str = "reviews", labels: str = "app: reviews") -> str:
-    return f"""
-apiVersion: networking.istio.io/v1
-kind: WorkloadEntry
-metadata:
-  name: reviews.{account}
-  labels: {{{labels}, security.istio.io/tlsMode: istio}}
-  annotations: {{meshd.dev/inbound-port: "15006", meshd.dev/app-port: "9080"}}
-spec: {{address: {address}, serviceAccount: {account}}}
----
-"""
+    return resource(
+        "WorkloadEntry",
+        f"reviews.{account}",
+        f"{{address: {address}, serviceAccount: {account}}}",
+        labels=f"{{{labels}, security.istio.io/tlsMode: istio}}",
+        annotations='{meshd.dev/inbound-port: "15006", meshd.dev/app-port: "9080"}',
+    )
 
 
 def backends(text: str, port: int = 80, host: str = HOST) -> tuple[Backend, ...]:

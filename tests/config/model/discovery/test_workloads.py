@@ -62,18 +62,9 @@ def test_the_tls_label_has_the_last_word() -> None:
     ],
 )
 def test_a_workload_that_is_probed_is_called_while_it_is_well(checked: str, status: str, unwell: str | None) -> None:
-    text = f"""
-apiVersion: v1
-kind: Service
-metadata: {{name: ratings}}
-spec: {{selector: {{app: ratings}}, ports: [{{port: 80}}]}}
----
-apiVersion: networking.istio.io/v1
-kind: WorkloadEntry
-metadata: {{name: vm, labels: {{app: ratings}}, annotations: {{proxy.istio.io/health-checks-enabled: "{checked}"}}}}
-spec: {{address: 10.0.0.1}}
-status: {status}
-"""
+    metadata = f'labels: {{app: ratings}}, annotations: {{proxy.istio.io/health-checks-enabled: "{checked}"}}'
+    text = app_service("ratings", "{port: 80}")
+    text += resource("WorkloadEntry", "vm", "{address: 10.0.0.1}", metadata=metadata, status=status)
     mesh = Mesh.of(documents(text))
     key = ("ratings.default.svc.cluster.local", "default")
     assert [each.host for _, listed in mesh.backends[key] for each in listed] == ([] if unwell else ["10.0.0.1"])
@@ -172,16 +163,8 @@ subsets:
 
 
 def test_service_entries() -> None:
-    text = """
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: se}
-spec:
-  hosts: [%s]
-  ports: [{number: 80, name: http, protocol: HTTP, targetPort: 8080}]
-  resolution: %s
-  %s
-"""
+    ports = "[{number: 80, name: http, protocol: HTTP, targetPort: 8080}]"
+    text = resource("ServiceEntry", "se", f"{{hosts: [%s], ports: {ports}, resolution: %s, %s}}")
     inline = text % ("a.com", "STATIC", "endpoints: [{address: 10.0.0.1, ports: {http: 7}}, {address: 10.0.0.2}]")
     assert addresses(backends(inline, 80, "a.com")) == [("10.0.0.1", 7), ("10.0.0.2", 8080)]
     selected = text % ("a.com", "STATIC", "workloadSelector: {labels: {app: reviews}}")

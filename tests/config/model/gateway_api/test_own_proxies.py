@@ -13,6 +13,7 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from tests.support.builders.documents import documents
 from tests.support.builders.gateway_api import CLASS, condition_texts
+from tests.support.builders.resources import resource
 
 KEY = frozenset({("default", "web")})
 OWN = 'conditions: [{type: meshd.dev/OwnProxies, status: "True"}]'
@@ -24,28 +25,17 @@ BY_ISTIO = 'conditions: [{type: Programmed, status: "True", message: Resource pr
 
 
 def gateway(status: str = "", annotations: str = "", more: str = "") -> str:
-    return f"""
-apiVersion: gateway.networking.k8s.io/v1
-kind: Gateway
-metadata: {{name: web, generation: 3, annotations: {{{annotations}}}}}
-spec:
-  gatewayClassName: meshd
-  listeners: [{{name: http, port: 80, protocol: HTTP}}]
-  {more}
-status: {{{status}}}
----
-"""
+    spec = f"{{gatewayClassName: meshd, listeners: [{{name: http, port: 80, protocol: HTTP}}], {more}}}"
+    metadata = f"generation: 3, annotations: {{{annotations}}}"
+    return resource(
+        "Gateway", "web", spec, api="gateway.networking.k8s.io/v1", metadata=metadata, status=f"{{{status}}}"
+    )
 
 
 def service(kind: str = "LoadBalancer", status: str = "") -> str:
-    return f"""
-apiVersion: v1
-kind: Service
-metadata: {{name: web-meshd}}
-spec: {{type: {kind}, clusterIP: 10.0.0.7, ports: [{{port: 80}}]}}
-status: {{{status}}}
----
-"""
+    return resource(
+        "Service", "web-meshd", f"{{type: {kind}, clusterIP: 10.0.0.7, ports: [{{port: 80}}]}}", status=f"{{{status}}}"
+    )
 
 
 def stands(text: str, known: GatewayDeployments, serving: Any = ()) -> ResourceStatus:

@@ -262,15 +262,12 @@ spec:
 
 
 MESH_SERVICES = "".join(
-    f"""
----
-apiVersion: v1
-kind: Service
-metadata: {{name: {name}, namespace: {namespace}}}
-spec:
-  clusterIP: 10.0.0.{number}
-  ports: [{{port: 80, name: http}}, {{port: 8080, name: http-alt}}]
-"""
+    resource(
+        "Service",
+        name,
+        f"{{clusterIP: 10.0.0.{number}, ports: [{{port: 80, name: http}}, {{port: 8080, name: http-alt}}]}}",
+        namespace=namespace,
+    )
     for number, (namespace, name) in enumerate([("shop", "cart"), ("shop", "cart-v2"), ("web", "front")], 1)
 )
 

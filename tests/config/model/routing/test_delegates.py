@@ -11,14 +11,7 @@ from meshd.config.model.routing.delegates import merge_matches, merge_route
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import resource
 
-ROOT = """
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: root, namespace: front}
-spec:
-  hosts: [web]
-  http: %s
-"""
+ROOT = resource("VirtualService", "root", "{hosts: [web], http: %s}", namespace="front")
 DELEGATE = resource("VirtualService", "%s", "{%s http: %s}", namespace="%s")
 TO = "route: [{destination: {host: %s}}]"
 

@@ -10,32 +10,28 @@ import pytest
 from meshd.config.kinds.mesh.config import IngressNginx, IngressNginxController, MeshConfig
 from meshd.config.model.routing.ingress_status import ingress_statuses
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import manifest
 
 GATEWAY = {"istio": "ingressgateway", "app": "door"}
 
 
-def resource(kind: str, name: str, metadata: dict[str, Any], **fields: Any) -> dict[str, Any]:
-    version = "networking.k8s.io/v1" if kind.startswith("Ingress") else "v1"
-    return {"apiVersion": version, "kind": kind, "metadata": {"name": name, **metadata}, **fields}
-
-
 def service(namespace: str, name: str, address: str, **spec: Any) -> dict[str, Any]:
     status = {"loadBalancer": {"ingress": [{"ip": address}] if address else []}}
-    return resource("Service", name, {"namespace": namespace}, spec={"ports": [{"port": 80}], **spec}, status=status)
+    return manifest("Service", name, {"ports": [{"port": 80}], **spec}, namespace=namespace) | {"status": status}
 
 
 def pod(namespace: str, labels: dict[str, str] = GATEWAY) -> dict[str, Any]:
-    metadata = {"namespace": namespace, "labels": labels}
-    return resource("Pod", "one", metadata, spec={"nodeName": "worker"}, status={"phase": "Running"})
+    status = {"phase": "Running"}
+    return manifest("Pod", "one", {"nodeName": "worker"}, namespace=namespace, labels=labels) | {"status": status}
 
 
 INGRESSES = (
-    resource("IngressClass", "istio", {}, spec={"controller": "istio.io/ingress-controller"}),
-    resource("IngressClass", "nginx", {}, spec={"controller": "k8s.io/ingress-nginx"}),
-    resource("Ingress", "ours", {}, spec={"ingressClassName": "istio"}),
-    resource("Ingress", "other", {}, spec={"ingressClassName": "nginx"}),
-    resource("Ingress", "none", {}, spec={}),
-    resource("Ingress", "next", {"labels": {"istio.io/rev": "next"}}, spec={"ingressClassName": "istio"}),
+    manifest("IngressClass", "istio", {"controller": "istio.io/ingress-controller"}),
+    manifest("IngressClass", "nginx", {"controller": "k8s.io/ingress-nginx"}),
+    manifest("Ingress", "ours", {"ingressClassName": "istio"}),
+    manifest("Ingress", "other", {"ingressClassName": "nginx"}),
+    manifest("Ingress", "none", {}),
+    manifest("Ingress", "next", {"ingressClassName": "istio"}, labels={"istio.io/rev": "next"}),
 )
 CHART = service("meshd-system", "meshd-gateway", "192.0.2.1", selector=GATEWAY)
 TEAM = service("shop", "door", "192.0.2.9", selector=GATEWAY)
@@ -71,7 +67,7 @@ def test_a_name_is_a_hostname() -> None:
 
 def test_without_a_service_name_the_nodes_count() -> None:
     addresses = [{"type": "InternalIP", "address": "10.0.0.1"}, {"type": "ExternalIP", "address": "192.0.2.5"}]
-    node = resource("Node", "worker", {}, status={"addresses": addresses})
+    node = manifest("Node", "worker") | {"status": {"addresses": addresses}}
     found = written(CHART, node, pod("meshd-system"), config=MeshConfig(ingressService=""))
     assert found == {"ours": [{"ip": "192.0.2.5"}]}
 

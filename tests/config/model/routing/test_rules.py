@@ -86,17 +86,8 @@ def test_a_host_index_goes_from_specific_to_general() -> None:
 def test_virtual_services_of_a_gateway_and_of_the_sidecars() -> None:
     spec = '{hosts: ["*", web, a.com], gateways: [%s], exportTo: [%s], http: [{route: [{destination: {host: x}}]}]}'
     text = resource("VirtualService", "%s", spec, namespace="%s")
-    mesh = Mesh.of(
-        documents(
-            "---".join(
-                [
-                    text % ("plain", "one", "", ""),
-                    text % ("both", "one", "gw, mesh", ""),
-                    text % ("private", "one", "one/gw", '"."'),
-                ]
-            )
-        )
-    )
+    rules = (("plain", "one", "", ""), ("both", "one", "gw, mesh", ""), ("private", "one", "one/gw", '"."'))
+    mesh = Mesh.of(documents("".join(text % each for each in rules)))
     assert [each.rule.name for each in virtual_services(mesh, "other")] == ["both", "plain"]
     assert [each.rule.name for each in virtual_services(mesh, "other", "one/gw")] == ["both"]
     assert [each.rule.name for each in virtual_services(mesh, "one", "one/gw")] == ["private", "both"]

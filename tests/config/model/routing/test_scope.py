@@ -164,15 +164,7 @@ def test_the_policy_for_hosts_nobody_knows() -> None:
 
 
 def test_the_meshs_defaults_for_who_sees_what() -> None:
-    mesh = """
----
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: istio, namespace: istio-system}
-data: {mesh: 'defaultServiceExportTo: ["."]
-
-    defaultVirtualServiceExportTo: ["."]'}
-"""
+    mesh = mesh_config('{defaultServiceExportTo: ["."], defaultVirtualServiceExportTo: ["."]}')
     text = mesh + virtual("v", "two", "a.two.svc.cluster.local", "a.two.svc.cluster.local")
     assert hosts(scope(text)) == ["a.one", "b.one"]
     assert scope(text).egress[0].rules == ()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from typing import Any
 
 import pytest
@@ -13,6 +12,7 @@ from meshd.config.model.unsupported.nginx_controller import is_read_by_controlle
 from meshd.config.model.unsupported.parts import ACCEPT_UNENFORCED
 from meshd.control.sources.kubernetes.cache import is_relevant_object
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import mesh_config, resource
 from tests.support.mesh.nginx import SETTING, ingress, serve
 
 LABELS = {"app.kubernetes.io/name": "ingress-nginx"}
@@ -22,22 +22,17 @@ CLOSED = {"MD0160 ConfigMap", "MD0160 Ingress"}
 WARNED = {"Warning ConfigMap"}
 
 
-def resource(api: str, kind: str, metadata: dict[str, Any], **rest: Any) -> str:
-    return f"\n---\n{json.dumps({'apiVersion': api, 'kind': kind, 'metadata': metadata, **rest})}\n"
+def settings(data: Any, name: str = "ingress-nginx-controller", namespace: str = "ingress-nginx", **more: Any) -> str:
+    return resource("ConfigMap", name, data, namespace=namespace, **more)
 
 
-def settings(data: Any, **metadata: Any) -> str:
-    usual = {"name": "ingress-nginx-controller", "namespace": "ingress-nginx"}
-    return resource("v1", "ConfigMap", usual | metadata, data=data)
-
-
-def controller(kind: str, api: str) -> str:
-    return resource(api, kind, {"name": "controller", "namespace": "edge", "labels": LABELS}, spec={})
+def controller(kind: str) -> str:
+    return resource(kind, "controller", {}, namespace="edge", labels=LABELS)
 
 
 def installed_in(namespace: str) -> str:
-    metadata = {"name": "nginx", "annotations": {"meta.helm.sh/release-namespace": namespace}}
-    return resource("networking.k8s.io/v1", "IngressClass", metadata, spec={"controller": "k8s.io/ingress-nginx"})
+    annotations = {"meta.helm.sh/release-namespace": namespace}
+    return resource("IngressClass", "nginx", {"controller": "k8s.io/ingress-nginx"}, annotations=annotations)
 
 
 def test_the_keys_for_which_an_invalid_configmap_closes() -> None:
@@ -61,8 +56,8 @@ CASES = {
     "label": (settings(LOGIN, name="other", namespace="kube-system", labels=LABELS), CLOSED),
     "another ConfigMap": (settings(LOGIN, name="other"), set()),
     "tenant": (ELSEWHERE, WARNED),
-    "pod of a tenant": (ELSEWHERE + controller("Pod", "v1"), WARNED),
-    "deployment of a tenant": (ELSEWHERE + controller("Deployment", "apps/v1"), WARNED),
+    "pod of a tenant": (ELSEWHERE + controller("Pod"), WARNED),
+    "deployment of a tenant": (ELSEWHERE + controller("Deployment"), WARNED),
     "release": (ELSEWHERE + installed_in("edge"), CLOSED),
     "release elsewhere": (ELSEWHERE + installed_in("ingress-nginx"), WARNED),
     "accepted": (settings(LOGIN, annotations=ACCEPTS), {"MD0161 ConfigMap"}),
@@ -86,8 +81,7 @@ def test_findings(case: str) -> None:
 
 @pytest.mark.parametrize(("namespace", "closed"), [("edge", True), ("ingress-nginx", False)])
 def test_the_setting_names_the_trusted_namespaces(namespace: str, *, closed: bool) -> None:
-    data = {"mesh": "ingressNginx: {controllerNamespaces: [edge]}"}
-    text = resource("v1", "ConfigMap", {"name": "istio", "namespace": "istio-system"}, data=data)
+    text = mesh_config("ingressNginx: {controllerNamespaces: [edge]}")
     found = unenforced(AnalyzerContext(documents(text + ingress() + settings(LOGIN, namespace=namespace))))
     assert any(each.resource.startswith("Ingress ") for each in found) == closed
 

@@ -9,6 +9,7 @@ import pytest
 from meshd.config.documents.source import read_entries
 from meshd.config.model.mesh import Mesh
 from tests.support.builders.documents import LOADER
+from tests.support.builders.envoy import patch
 from tests.support.builders.envoy_filters import (
     ACCEPTED,
     DISCOVERED,
@@ -24,7 +25,6 @@ from tests.support.builders.envoy_filters import (
     for_target,
     guard,
     old_rbac,
-    patch,
     security,
     wasm,
     waypoint_user,

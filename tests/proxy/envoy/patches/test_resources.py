@@ -20,7 +20,8 @@ from meshd.proxy.envoy.patches.merge import get
 from meshd.proxy.envoy.patches.resources import apply_patches
 from meshd.proxy.envoy.resources import LISTENERS
 from tests.support.builders.documents import documents
-from tests.support.builders.envoy_filters import ACCEPTED, LOGIN, RBAC, TYPES, envoy_filter, guard, login, patch
+from tests.support.builders.envoy import patch
+from tests.support.builders.envoy_filters import ACCEPTED, LOGIN, RBAC, TYPES, envoy_filter, guard, login
 
 MANAGER = "envoy.filters.network.http_connection_manager"
 HTTP = "envoy.filters.http."

@@ -42,10 +42,9 @@ from tests.support.builders.configurations import (
     bookinfo,
     scope_of,
 )
-from tests.support.builders.corpus import ROOT
+from tests.support.builders.corpus import ROOT, corpus_cases
 from tests.support.builders.gateway_api import (
     GATEWAY_NAME_LABEL,
-    conformance_cases,
     conformance_gateways,
     conformance_mesh,
 )
@@ -171,7 +170,7 @@ def snapshots() -> Iterator[tuple[str, Snapshot]]:
         yield path.stem, compiled(bookinfo("destination-rule-all", path.stem), PRODUCTPAGE)
     if ROOT.exists():
         yield "bookinfo-gateway", compiled(bookinfo("bookinfo-gateway"), GATEWAY)
-    for case in (each for each in conformance_cases() if each["name"].startswith("HTTPRoute")):
+    for case in (each for each in corpus_cases("gateway-api-conformance") if each["name"].startswith("HTTPRoute")):
         manifests = tuple(case["manifests"])
         for namespace, name in conformance_gateways(manifests):
             scope_there = ProxyAttributes(kind="gateway", namespace=namespace, labels=((GATEWAY_NAME_LABEL, name),))

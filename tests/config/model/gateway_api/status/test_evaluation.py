@@ -33,16 +33,12 @@ SERVICE = resource("Service", "web", "{ports: [{port: 80}]}")
 
 
 def route(parent: str = "name: door", hostname: str = "web.example.com", backend: str = "name: web, port: 80") -> str:
-    return f"""
-apiVersion: gateway.networking.k8s.io/v1
-kind: HTTPRoute
-metadata: {{name: web, generation: 2}}
-spec:
-  parentRefs: [{{{parent}}}]
-  hostnames: [{hostname}]
-  rules: [{{backendRefs: [{{{backend}}}]}}]
----
-"""
+    return resource(
+        "HTTPRoute",
+        "web",
+        f"{{parentRefs: [{{{parent}}}], hostnames: [{hostname}], rules: [{{backendRefs: [{{{backend}}}]}}]}}",
+        generation="2",
+    )
 
 
 def stands(text: str, kind: str, **serving: tuple[str, ...]) -> ResourceStatus:
