@@ -49,4 +49,5 @@ def test_names_of_the_admin_interface(caplog: pytest.LogCaptureFixture) -> None:
     assert not names.accepts("evil.example")
     assert not names.accepts("")
     assert WARNED in caplog.text
+    assert allowed_hosts(Address("Admin.test", 15000), "box").accepts("admin.test")
     assert allowed_hosts(None, "box") == AllowedHosts()

@@ -191,3 +191,19 @@ def test_a_file_that_cannot_get_its_name_is_an_error(tmp_path):
     with pytest.raises(IsADirectoryError):
         certs_files.write(tmp_path / "taken", b"secret")
     assert [path.name for path in tmp_path.iterdir()] == ["taken"]
+
+
+def test_a_pod_makes_only_its_own_files_private(tmp_path, monkeypatch):
+    (tmp_path / "file").touch()
+    tmp_path.chmod(0o2770)
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "a")
+    monkeypatch.setattr(os, "getegid", lambda: 54321)
+    with monkeypatch.context() as other_user:
+        other_user.setattr(os, "geteuid", lambda: 54321)
+        certs_files._make_private(tmp_path)
+    assert (mode(tmp_path), mode(certs_files.ensure_directory(tmp_path))) == (0o2770, 0o700)
+
+
+def test_another_process_may_create_a_parent_first(tmp_path, monkeypatch):
+    monkeypatch.setattr(Path, "exists", lambda path, **_: path != tmp_path)
+    assert certs_files.ensure_directory(tmp_path / "a").is_dir()

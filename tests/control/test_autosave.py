@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from meshd.control.autosave import RETRY_INTERVAL, SAVE_INTERVAL, load_json, save_json, save_on_change
+from meshd.control.replicas.changes import Step
 
 
 @pytest.mark.parametrize(("failures", "seconds"), [(0, SAVE_INTERVAL / 2), (2, 10 * RETRY_INTERVAL)])
@@ -21,3 +22,5 @@ def test_a_missing_or_invalid_file_is_no_value(tmp_path):
     assert load_json(tmp_path / "a", int, 9, "") is None
     save_json(tmp_path / "a", int, 1)
     assert [load_json(tmp_path / "a", kind, 9, "") for kind in (int, str)] == [1, None]
+    (tmp_path / "a").write_text('{"number": 1, "of_a_later_release": 2}')
+    assert load_json(tmp_path / "a", Step) == Step(1)

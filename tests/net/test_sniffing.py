@@ -19,6 +19,7 @@ from meshd.net.sniffing import (
     OPAQUE,
     PREFACE,
     ClientHello,
+    SniffResult,
     classify,
     guess_protocol,
     inspect,
@@ -367,3 +368,11 @@ async def test_a_request_without_its_line_end_is_http():
     await client.send(PREFACE[:-1])
     with pytest.raises(ConnectionLost):
         await relay_first_line(server, server, id)
+
+
+async def test_a_long_request_line_is_opaque_without_the_detection_of_http() -> None:
+    client, server = memory_pair()
+    await client.send(b"GET /" + MAX_LINE * b"a")
+    for result in (SniffResult(), await inspect(server, tls=True, http=False)):
+        assert (result.transport_protocol, result.server_name) == ("raw_buffer", "")
+        assert (result.is_http10, result.application_protocols) == (False, ())

@@ -54,6 +54,7 @@ async def test_policies_apply_to_the_connections_of_every_port(nursery: trio.Nur
     for text, is_served in (("", True), (authorization("DENY", {"ports": ["9080", "9081"]}), False)):
         proxy.load(text)
         assert [await proxy.forwards(port=each) for each in (9080, 9081)] == [is_served] * 2
+    assert 'reason="denied"} 2' in proxy.running.metrics()
 
 
 @pytest.mark.parametrize(

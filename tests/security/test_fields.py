@@ -244,3 +244,16 @@ def test_each_alternative_of_a_rule_counts(others: int) -> None:
 def test_the_index_finds_a_value_in_another_case() -> None:
     rule = AuthorizationRule(sources=(Source(namespaces=(StringMatch(MatchKind.EXACT, "DEFAULT", ignore_case=True),)),))
     assert matches(Authorization(deny=(OTHER_RULES, AuthorizationPolicy("a", (rule,))))) == [True, False]
+
+
+@pytest.mark.parametrize(
+    ("action", "field", "attributes"),
+    [
+        ("ALLOW", "operation.methods", {"method": "PUT", "headers": (("x-http-method", "GET"),)}),
+        ("DENY", "operation.methods", {"headers": (("x-http-method", "PUT"),)}),
+        ("DENY", "request.headers[x-role]", {"headers": (("x-role", "user,admin"),)}),
+    ],
+)
+def test_a_negated_field_denies_an_ambiguous_request(action: str, field: str, attributes: dict[str, Any]) -> None:
+    authorization = compile_authorization(policies(action, rule_for(field, negated=True)), DOMAINS, tcp=False)
+    assert RequestAuthorization(authorization).request(exchange(**attributes)) is not None

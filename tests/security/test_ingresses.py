@@ -81,7 +81,7 @@ async def test_passwords(nursery: trio.Nursery, autojump_clock) -> None:
         assert await proxy.status("/a", basic("ann:right")) == status
 
 
-async def test_the_authorization_service(nursery: trio.Nursery, autojump_clock) -> None:
+async def test_the_authorization_service(nursery: trio.Nursery, autojump_clock, caplog) -> None:
     proxy = await start_proxy(nursery, site(a=AUTH_URL), GATEWAY)
     forged = {
         "x-user": "forged",
@@ -101,6 +101,7 @@ async def test_the_authorization_service(nursery: trio.Nursery, autojump_clock) 
     for behaviour, status in ((answer(401), 401), (answer(403), 403), (answer(302), 500), (reset(), 500)):
         proxy.login.default = behaviour
         assert await proxy.status("/a") == status
+    assert not any(record.exc_info for record in caplog.records)
 
 
 async def test_several_checks(nursery: trio.Nursery, autojump_clock) -> None:
@@ -212,6 +213,11 @@ def test_the_certificate_of_a_backend(verify: str) -> None:
         TlsMode.MUTUAL,
         *expected,
     )
+    mesh = Mesh.of((*SERVICES, *documents(site(a={"backend-protocol": "HTTPS", **names, "proxy-ssl-secret": ""}))))
+    (tls,) = (
+        each.tls for each in compile_snapshot(mesh, GATEWAY).clusters if each.tls and each.tls.insecure_skip_verify
+    )
+    assert (tls.mode, tls.credential) == (TlsMode.SIMPLE, "")
 
 
 @pytest.mark.parametrize(
@@ -262,3 +268,9 @@ async def test_the_login_decides_about_the_headers_with_the_user(nursery, autoju
         [b"a"],
         [b"forged"],
     ]
+
+
+async def test_a_snippet_for_the_login_leaves_the_groups_of_the_path(nursery, autojump_clock) -> None:
+    snippets = {"auth-snippet": "if ($host ~ (test)) { set $a b; }", "configuration-snippet": "proxy_set_header a $1;"}
+    proxy = await start_proxy(nursery, SETTING + ingress(AUTH_URL | snippets | {"use-regex": "true"}, "~/(.)"), GATEWAY)
+    assert (await proxy.status("/x"), proxy.received("a")) == (200, "x")

@@ -17,7 +17,7 @@ from tests.support.mesh.proxies import CLIENT, GATEWAY, UNDECLARED, start_proxy
 
 KEY = "request.headers[x-key]"
 REQUESTS = {
-    "none": {},
+    "none": {"x_other": "a"},
     "listed": {"x-key": "a"},
     "other": {"x-key": "b"},
     "longer": {"x-key": "ab"},
@@ -38,11 +38,12 @@ def access_list(action: str, by: str, *entries: str, name: str = "a", **spec: An
     [
         (access_list("ALLOW", KEY, "a"), "listed"),
         (access_list("DENY", KEY, "a"), "none other longer"),
+        (access_list("DENY", KEY.replace("-", "_"), "a"), "none other longer"),
         (access_list("DENY", KEY, "ab") + access_list("DENY", KEY, "a", name="b"), "none other"),
         (access_list("ALLOW", KEY, "ab") + access_list("ALLOW", KEY, "a", name="b"), "listed longer"),
         (access_list("ALLOW", KEY, "a", "ab") + access_list("DENY", KEY, "a", name="b"), "longer"),
     ],
-    ids=["allow", "deny", "two deny", "two allow", "both"],
+    ids=["allow", "deny", "underscore", "two deny", "two allow", "both"],
 )
 async def test_keys(nursery: trio.Nursery, autojump_clock, text: str, served: str) -> None:
     proxy = await start_proxy(nursery, text)
@@ -60,6 +61,8 @@ async def test_identities(nursery: trio.Nursery, autojump_clock) -> None:
     proxy = await start_proxy(nursery, access_list("ALLOW", "source.principal", RATINGS))
     statuses = [await proxy.status(context=PEER_CONTEXTS[each]) for each in ("friend", "other namespace", "plaintext")]
     assert statuses == [200, 403, 403]
+    proxy.load(access_list("ALLOW", "source.principal", "*"))
+    assert await proxy.status() == 403
 
 
 @pytest.mark.parametrize(("by", "status"), [("remote.ip", 200), ("source.ip", 403)])

@@ -181,6 +181,24 @@ CASES = {
         ingress({"auth-tls-secret": "ca", "auth-tls-error-page": "https://b.test/"}),
         {"/": 302},
     ),
+    "redirect before a certificate": (ingress({"auth-tls-secret": "ca", "force-ssl-redirect": "true"}), {"/": 308}),
+    "optional certificate": (
+        ingress(OUTSIDE | {"auth-tls-secret": "ca", "auth-tls-verify-client": "optional"}),
+        {"/": 403},
+    ),
+    "list or login": (ingress(OUTSIDE | {"satisfy": "any", "auth-url": LOGIN}), {"/": 401}),
+    "any of one login": (ingress({"satisfy": "any", "auth-url": LOGIN, "auth-snippet": "return 403;"}), {"/": 403}),
+    "any of one list": (ingress({"satisfy": "any", "configuration-snippet": "deny all;"}), {"/": 403}),
+    "denial after a script of the server": (location("return 410;", server="set $a b;"), {"/": 410}),
+    "equality": (location("if ($arg_a != key) { return 410; }"), {"/?a=key": 200, "/?a=keys": 410}),
+    "groups of a failed condition": (location("if ($uri ~ (b)) { set $a b; } if ($1) { return 410; }"), {"/": 200}),
+    "replaced header": (
+        ingress(
+            {"configuration-snippet": "more_set_input_headers 'x-request-id: a';", "auth-url": LOGIN}
+            | {"auth-snippet": "if ($http_x_request_id = a) { return 200; }"}
+        ),
+        {"/": 200},
+    ),
     "limit of a body": (ingress({"proxy-body-size": "1"}), {"POST /": 413}),
 }
 # What meshd cannot enforce, with the statuses of its own path and of another Ingress for the host.
@@ -353,3 +371,6 @@ def test_only_a_lost_protection_closes_tls() -> None:
     assert protects(ingress(OUTSIDE | {"ssl-passthrough": "true"}, "/a")) == [], "only the path / passes TLS through"
     assert protects(ingress(tls=[{"hosts": ["a.test"]}])) == [False]
     assert protects(ingress({"auth-url": "http://$host/"})) == [True]
+    assert protects(ingress(BACKEND_TLS)) == []
+    assert protects(ingress(OUTSIDE, "/a") + ingress({"ssl-passthrough": "true"}, name="b")) == []
+    assert protects(config_map({"annotations-risk-level": "High"}) + ingress({"auth-snippet": ""})) == []

@@ -77,6 +77,7 @@ CASES = [
         at("b.example", "a.example.org", "a.example@b.example", "b.example,a.example", "a.example:80", ""),
         at("a.example", "A.example", "a.example."),
     ),
+    Case("all hosts allowed but one", ALLOW + to("notHosts", "b.example"), at("b.example:80"), at("a.example")),
     Case(
         "a host allowed",
         ALLOW + to("hosts", "a.example"),

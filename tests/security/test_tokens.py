@@ -234,3 +234,8 @@ async def test_keys_of_a_cluster_expire(
         await trio.sleep(pause)
         assert await proxy.status("/", token) == status
     assert [each.target for each in proxy.login.requests] == [target] * 3
+
+
+async def test_a_required_token_needs_no_policy(nursery: trio.Nursery, autojump_clock) -> None:
+    proxy = await start_proxy(nursery, authentication(jwks=OLD.jwks, presence="REQUIRED"))
+    assert [await proxy.status("/", each) for each in (bearer(OLD), {})] == [200, 401]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
+from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import attrs
@@ -290,6 +291,8 @@ async def test_outsiders_and_excluded_ports_are_passed_through_at_once(caller, a
     caller.see(web_peer(FIRST, excluded_ports=(81,)))
     for wanted in (("172.18.0.1", 80), ("10.0.0.1", 80), ("fd00::1", 80), (FIRST, 81), (FIRST, 15090)):
         assert (await caller.destination(*wanted), trio.current_time()) == (Address(*wanted), 0)
+    assert list(caller.network._passed_through) == ["172.18.0.1"]
+    assert await caller.network._prepare_outbound(Call(None)), "a connection that was not redirected"
 
 
 async def test_a_call_ends_if_a_labelled_container_gets_the_address_of_its_destination(nursery, autojump_clock):
@@ -365,3 +368,19 @@ async def test_the_port_of_the_machine_closes_all_other_connections(nursery, aut
         assert (await network.listen(Address("", INBOUND_PORT)).accept()).destination == Address(FIRST, 80)
     await trio.sleep(1)
     assert [each.close.called for each in clients] == [True, True, False]
+
+
+async def test_a_call_gets_the_address_that_the_operator_has_given_to_the_service(caller, autojump_clock):
+    spec = "{clusterIP: 10.96.0.1, selector: {app: web}, ports: [{port: 80}]}"
+    caller.register(text=f"{{apiVersion: v1, kind: Service, metadata: {{name: web}}, spec: {spec}}}")
+    assert [(await caller.destination(*each)).host for each in ((VIRTUAL, 80), (FIRST, 81))] == ["10.96.0.1", FIRST]
+
+
+async def test_a_connection_to_the_application_keeps_its_source(caller, autojump_clock):
+    async def connect(address, source=""):
+        return address, source
+
+    await caller.destination("172.18.0.1")
+    caller.network.network = SimpleNamespace(connect=connect)
+    for address in (Address(FIRST, 80), Address("172.18.0.1", 80)):
+        assert await caller.network.connect(address, source=SECOND) == (address, SECOND)

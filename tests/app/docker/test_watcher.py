@@ -412,3 +412,16 @@ async def test_an_agent_without_a_hold_changes_no_rule(engine, machine, autojump
     nursery.start_soon(watcher.EngineWatcher(Mock(engine=engine), DockerSettings(), "shop", float).run)
     await trio.sleep(1)
     assert (machine.saved(), is_healthy()) == ("", False)
+
+
+async def test_the_resolver_file_of_a_container_that_has_run_is_not_created(autojump_clock, engine, monkeypatch):
+    async def list_containers(_label=""):
+        return [each | {"State": each["Id"]} for each in state_of(*engine.containers.values()).summaries]
+
+    held = {}
+    monkeypatch.setattr(watcher.LookupGate, "hold", lambda _gate, name, is_new: held.update({name: is_new}))
+    await engine.start_agent()
+    engine.list_containers = list_containers
+    for state in ("created", "removing"):
+        await engine.start(state)
+    assert held == {"created": True, "removing": False}

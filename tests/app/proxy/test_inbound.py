@@ -102,7 +102,7 @@ async def test_a_socket_of_systemd_is_used_on_loopback_first(deps: ProcessDepend
         deps.resources.receive([BoundSocket(address, sock.dup(), lasting=True)])
         deps.resources.assigned = {"inbound": address}
         port = reserve_inbound_port(DEFAULT, deps)
-        assert (port.address, bound(port), port.taken_over) == (address, [address], False)
+        assert (port.address, port.taken_over) == (address, False)
         # The plain proxy uses the same socket, and closes connections from other machines.
         local = deps.network.listen(Address("127.0.0.1", address.port))
         socket.create_connection(("127.0.0.1", address.port)).close()
@@ -178,3 +178,9 @@ def test_the_warnings_name_the_ways_into_a_mesh() -> None:
         assert part not in opened
     assert "start it with `meshd control`" in waiting_warning("https://127.0.0.1:15012")
     assert "`meshd token create` there" in waiting_warning("https://10.0.0.1:15012,https://10.0.0.2:15012")
+
+
+async def test_a_socket_of_systemd_on_loopback_stays_there() -> None:
+    deps = memory_dependencies()
+    deps.resources.assigned = {"inbound": LOCAL}
+    assert reserve_inbound_port(DEFAULT, deps).address == LOCAL

@@ -59,7 +59,7 @@ def test_both_texts_come_back_as_they_were() -> None:
     assert dict(read_federated_roots("")) == {}
     text = write_banned([REVIEWS, REVIEWS], [0xAB, 1])
     assert text == f"{REVIEWS}\nserial 1\nserial ab"
-    assert (read_banned(text).identities, read_banned(text).serials) == ({REVIEWS}, {1, 0xAB})
+    assert (read_banned(f"{text}\n").identities, read_banned(text).serials) == ({REVIEWS}, {1, 0xAB})
 
 
 @pytest.mark.parametrize("text", ["reviews", "serial x", f"{REVIEWS}\nhttps://x"])
@@ -68,7 +68,7 @@ def test_what_is_no_text_of_bans(text: str) -> None:
         read_banned(text)
 
 
-@pytest.mark.parametrize("text", [OURS.pem, "# spiffe://a\nhello", f"hello\n{FOREIGN}"])
+@pytest.mark.parametrize("text", [OURS.pem, " ", "# spiffe://a\nhello", f"hello\n{FOREIGN}"])
 def test_what_is_no_text_of_roots(text: str) -> None:
     with pytest.raises(IdentityError):
         read_federated_roots(text)

@@ -10,6 +10,7 @@ import attrs
 import pytest
 
 from meshd.certs.spiffe.federation import write_federated_roots
+from meshd.certs.tls.chains import rebuild_chain
 from meshd.certs.tls.contexts import mesh_context
 from meshd.certs.tls.untrusted import is_client_chain_verified, trust_anyone
 from meshd.errors import IdentityError
@@ -87,3 +88,10 @@ def test_a_client_of_an_unknown_issuer_never_counts_as_verified(has_messages, mo
     assert is_verified(OURS)
     with contextlib.nullcontext() if has_messages else pytest.raises(ssl.SSLCertVerificationError):
         assert not is_verified(make_ca("unknown"))
+
+
+def test_a_chain_has_a_limited_length(monkeypatch):
+    assert len(rebuild_chain(ssl.PEM_cert_to_DER_cert(OURS.pem), ROOT.pem, "")) == 2
+    monkeypatch.setattr("meshd.certs.tls.chains.MAX_CHAIN_LENGTH", 0)
+    with pytest.raises(IdentityError, match="cannot be checked"):
+        rebuild_chain(ssl.PEM_cert_to_DER_cert(THEIRS.pem), ROOT.pem, "")

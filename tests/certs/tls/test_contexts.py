@@ -17,7 +17,15 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.tls import contexts as contexts_module
-from meshd.certs.tls.contexts import NO_CHECK_TIME, Credential, TlsContexts, TlsSettings, mesh_context, new_context
+from meshd.certs.tls.contexts import (
+    NO_CHECK_TIME,
+    Credential,
+    TlsContexts,
+    TlsSettings,
+    mesh_context,
+    new_context,
+    secret_file,
+)
 from meshd.certs.tls.peers import _matches, verify_names, verify_spiffe, verify_times
 from meshd.certs.tls.servers import gateway_server
 from meshd.errors import ConfigError, IdentityError, MeshdError
@@ -543,3 +551,11 @@ def test_without_chains_openssl_checks_the_real_time(monkeypatch, clock, is_chec
     monkeypatch.setattr("meshd.certs.tls.contexts.has_chains", lambda: False)
     context = TlsContexts(IdentityHolder(identity := issue(REVIEWS)), wall_clock=clock).mesh_server(alpn=())
     assert (not context.verify_flags & NO_CHECK_TIME, identity.chain_pem in context.chain_pem) == (is_checked, True)
+
+
+@pytest.mark.skipif(not hasattr(os, "memfd_create"), reason="only Linux has files in memory")
+@pytest.mark.parametrize("has_proc", [False, True])
+def test_a_key_stays_in_memory_if_that_is_possible(monkeypatch, has_proc: bool) -> None:
+    monkeypatch.setattr(Path, "exists", lambda _path, **_: has_proc)
+    with secret_file("key") as path:
+        assert path.startswith("/proc/") == has_proc

@@ -21,6 +21,7 @@ from meshd.control.api.context import ApiLimits
 from meshd.control.api.listener import ServingLimits
 from meshd.control.api.operator.roles import Role
 from meshd.control.api.requests import Caller, Refusal
+from meshd.control.api.server import bearer_credential
 from meshd.control.ca.authority import open_authority
 from meshd.control.ca.bundle import BundleEndpoint
 from meshd.control.ca.issuer import IssueRates
@@ -661,3 +662,17 @@ async def test_a_proxy_that_has_left_can_only_send_its_last_report(proxy: Client
     await proxy.ask("DELETE", "/v1/registration", meshd_node="n1")
     assert (await proxy.ask("GET", "/v1/config", meshd_node="n1")).code == "unregistered"
     assert (await proxy.ask("POST", "/v1/signals", {"seconds": 5.0, "seen": []}, meshd_node="n1")).status == 204
+
+
+@pytest.mark.parametrize(("value", "credential"), [(b"bearer  a", "a"), (b"Basic a", "")])
+def test_only_a_bearer_credential_counts(value: bytes, credential: str) -> None:
+    assert bearer_credential(Headers.of([(b"authorization", value)])) == credential
+
+
+async def test_a_poll_ends_with_its_connection(proxy: Client, control: RunningControl, autojump_clock) -> None:
+    await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="n1")
+    etag = (await proxy.ask("GET", "/v1/config", meshd_node="n1")).headers.get(b"etag").decode()
+    with trio.move_on_after(1):
+        await proxy.ask("GET", "/v1/config", meshd_node="n1", if_none_match=etag, prefer="wait=30")
+    await trio.sleep(5)
+    assert control.api.polling.waiting == 0

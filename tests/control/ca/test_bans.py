@@ -61,6 +61,7 @@ def test_trouble_with_the_disk_lets_nobody_in(tmp_path: Path, monkeypatch: pytes
         assert len(bans.all) == 1
         trouble.undo()
         bans.add(Ban(IDENTITY, REVIEWS, 1.0, "said anew"))
+        os.utime(tmp_path / "bans", (200, 200))
         trouble.setattr("meshd.certs.files.read", refuse)
         assert len(bans.all) == 1
     assert [each.reason for each in bans.all] == ["said anew"], "and is read as soon as it can be"
@@ -173,3 +174,16 @@ def test_only_an_old_directory_with_the_same_time_is_not_read_again(tmp_path, mo
 def test_only_the_ban_of_expired_certificates_ends():
     bans = (Ban(NODE, "a", 0), Ban(SERIAL, "b", 0, serials={"1": 1, "2": 3}), Ban(SERIAL, "c", 0, serials={"1": 1}))
     assert active_bans(bans, 2) == bans[:2]
+
+
+def test_too_many_bans_are_an_error_and_a_temporary_file_is_no_ban(tmp_path, monkeypatch):
+    bans = Bans(tmp_path, time.time)
+    bans.add(Ban(IDENTITY, REVIEWS, 1.0))
+    monkeypatch.setattr("meshd.control.ca.bans.MAX_PEM", 10)
+    with pytest.raises(IdentityError, match="more than proxies can receive"):
+        bans.text()
+    with monkeypatch.context() as removal:
+        removal.setattr("meshd.certs.files.read", lambda _path: None)
+        assert not Bans(tmp_path, time.time).all
+    next(tmp_path.glob("*.json")).rename(tmp_path / ".temporary")
+    assert not bans.all

@@ -12,7 +12,7 @@ import trio
 from meshd.app.control.ca import rotation_steps
 from meshd.certs import files
 from meshd.control.audit import AuditLog, unexpired_certificates
-from meshd.control.ca.authority import open_authority
+from meshd.control.ca.authority import SIGNING_ROOT, open_authority
 from meshd.control.ca.bans import IDENTITY, Ban, Bans
 from meshd.control.ca.tokens import TokenStore
 from meshd.control.replicas.mirror import Mirror, merge
@@ -179,7 +179,7 @@ async def test_a_quiet_mirror_exchanges_each_certificate_once(mirror, volume, mo
         assert (line in (volume / "audit.log").read_bytes()) == (line != lines[-1])
     await synchronize(mirror_of(volume, mirror.store.client.etcd))
     assert (volume / "audit.log").read_bytes() == b"".join(lines[:-1])
-    assert len(await mirror.store.read_log(0)) == len(lines)
+    assert [text for _, text in await mirror.store.read_log(0)] == lines
 
 
 @pytest.mark.parametrize("name", ["roots/b.pem", "audit.log"])
@@ -203,3 +203,19 @@ async def test_the_volume_remembers_its_mesh_and_is_flushed(mirror, volume, monk
     await other.store.initialize({"roots/b.pem": b"", "roots/common.txt": b"new"}, "other", 1)
     with pytest.raises(ConfigError, match="different meshes"):
         await other.synchronize()
+
+
+async def test_a_quiet_mirror_notices_an_older_or_empty_store(mirror, volume):
+    etcd = mirror.store.client.etcd
+    line = b'{"event":"certificate_issued","identity":"a","serial":"1","node":"","not_after":99999999999.0}\n'
+    etcd.revision += 100
+    await synchronize(mirror)
+    etcd.revision -= 100
+    await mirror.store.write_lines([(line, 10**11)])
+    await synchronize(mirror)
+    assert (volume / "audit.log").read_bytes() == line
+    etcd.items.clear()
+    assert not await mirror.synchronize()
+    # The directory of an external CA has no key.
+    (volume / "ca/key.pem").rename(volume / SIGNING_ROOT)
+    await synchronize(mirror_of(volume, FakeEtcd()))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import nullcontext
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -11,6 +12,7 @@ import trio
 from meshd.certs import files
 from meshd.certs.x509.ca_keys import make_root
 from meshd.control.ca.authority import SIGNING_ROOT
+from meshd.control.replicas.changes import MAX_NAMES_PER_STEP
 from meshd.control.replicas.state import NoEncryption, StateFiles, StateStore
 from meshd.control.replicas.sync import INITIAL_MARK, StateCopy, initialize_copy, is_copy_locked, lock_copy, read_mark
 from meshd.errors import ConfigError
@@ -116,17 +118,22 @@ async def test_an_empty_store_gets_everything_back(start, etcd):
     etcd.set_back((1, {}))
     await one.catch_up()
     assert (set(files_of(await start("other"))), one.mark.mesh, one.mark.number) == (OTHERS, before.mesh, 2)
+    await publish(await start("other"), {f"bans/{each}": b"1" for each in range(MAX_NAMES_PER_STEP + 1)})
+    await one.catch_up()
+    assert "bans/0" in files_of(one)
 
 
 @pytest.mark.parametrize(("is_away", "local"), [(False, {}), (True, {"bans/local": b"1"})])
 async def test_a_restarted_copy_gets_the_later_changes(autojump_clock, start, etcd, is_away, local):
     one = await start("one", "bans/lifted", "operators/a", "tokens/a.json")
-    put(await start("other"), "tokens/a.used", "operators/unknown")
+    put(await start("other"), "tokens/a.used", "tokens/b.used", "tokens/a", "operators/unknown")
     await publish(one, {"bans/lifted": None, "operators/a": b"2"})
     etcd.away = is_away
     with trio.fail_after(1):
         other = await start("other")
     if is_away:
+        other.remember()
+        await other.refresh()
         put(other, *local)
         put(other, "operators/a", data=b"3")
         with pytest.raises(trio.TooSlowError), trio.fail_after(3):
@@ -147,7 +154,7 @@ async def test_a_change_beside_the_control_planes_gives_no_access(start, etcd):
     before = files_of(one)
     forged = {"bans/a": None, "tokens/a.used": None, "operators/a": b"2", "operators/b": b"2"}
     for name, data in (
-        forged | dict.fromkeys(("in-use/../ca/b", "in-use/b/c", "in-use/\0", "in-use/", "a/b.used"), b"")
+        forged | dict.fromkeys(("in-use/../ca/b", "in-use/b/c", "in-use/\0", "in-use/", "in-use/.a", "a/b.used"), b"")
     ).items():
         etcd.put(folder + name, data)
         assert one.store.take(Event(folder + name, 99, data)) is None
@@ -161,3 +168,57 @@ def test_one_process_uses_a_copy(tmp_path):
     descriptor = lock_copy(tmp_path)
     assert is_copy_locked(tmp_path)
     os.close(descriptor)
+
+
+async def test_the_slower_of_two_keeps_its_protections_in_an_empty_store(start, etcd, monkeypatch):
+    async def change(*arguments):
+        monkeypatch.undo()
+        await other.catch_up()
+        return await FakeClient.change(*arguments)
+
+    one, other = await start("one"), await start("other")
+    await publish(one, {"in-use/a": b"1"})
+    etcd.set_back((1, {}))
+    monkeypatch.setattr(FakeClient, "change", change)
+    await one.catch_up()
+    assert set(files_of(one)) == {"in-use/a"}
+
+
+@pytest.mark.parametrize("is_foreign", [False, True])
+async def test_a_store_that_is_replaced_during_its_repair_changes_no_file(start, etcd, monkeypatch, is_foreign):
+    async def replace(*_):
+        etcd.set_back(foreign if is_foreign else (1, {}))
+
+    await start("foreign")
+    foreign = etcd.backup()
+    etcd.set_back((1, {}))
+    one = await start("one", "ca/a")
+    etcd.set_back((1, {}))
+    monkeypatch.setattr(FakeClient, "remove", replace)
+    with pytest.raises(ConfigError, match="another mesh") if is_foreign else nullcontext():
+        await one.catch_up()
+    assert set(files_of(one)) == {"ca/a"}
+
+
+async def test_a_copy_without_a_mark_reads_a_state_but_writes_none(start, etcd):
+    one = await start("one")
+    one.mark = one.store.past = None
+    await one.catch_up()
+    one.mark = None
+    etcd.set_back((1, {}))
+    with pytest.raises(ConfigError, match="no state"):
+        await one.catch_up()
+
+
+@pytest.mark.parametrize("result", ["lost response", "conflict"])
+async def test_only_the_files_of_the_first_complete_state_stay(etcd, monkeypatch, result):
+    async def change(client, compares, puts, original=FakeClient.change):
+        if not compares or result == "lost response":
+            await original(client, compares, puts)
+
+    for folder in ("0", "z"):
+        etcd.put(f"files/{folder}/ca/a", b"old")
+    monkeypatch.setattr(FakeClient, "change", change)
+    is_first = await StateStore(FakeClient(etcd), "", NoEncryption()).initialize({"ca/a": b"new"}, "mesh", 1)
+    stored = {item.value for key, item in etcd.items.items() if key.startswith("files/")}
+    assert (is_first, stored) == ((False, {b"old"}) if result == "conflict" else (True, {b"new"}))

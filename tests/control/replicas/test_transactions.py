@@ -21,6 +21,7 @@ from meshd.control.ca.tokens import TokenStore
 from meshd.control.replicas import receipts
 from meshd.control.replicas.agreement import SharedStateUnavailable
 from meshd.control.replicas.state import Encryption
+from meshd.control.replicas.sync import read_mark
 from meshd.errors import ConfigError
 from meshd.net.clients.etcd import WatchBatch
 from tests.control.replicas.nodes import SEAL, WEB, ReplicaNode
@@ -439,3 +440,40 @@ async def test_log_lines_outlast_a_compaction_and_their_certificates(two: Pair, 
     assert sum("/log/" in key for key in etcd.items) == 3
     await one.replica.copy.store.sweep(one.clock() + 29 * 86400)
     assert sum("/log/" in key for key in etcd.items) == 1
+
+
+async def test_a_replica_without_its_watch(two: Pair, autojump_clock, etcd, monkeypatch) -> None:
+    one, other = two
+    await trio.sleep(1)
+    monkeypatch.setattr(FakeClient, "wait_events", lambda *_: trio.Event().wait())
+    other.scope.cancel()
+    text, store = await one.create_token(), one.replica.copy.store
+    for number, act in enumerate((lambda: None, lambda: one.bans.add(Ban(IDENTITY, WEB, 1.0)))):
+        one.operators.add(f"user{number}", Role.ADMIN)
+        await one.replica.settle(act)
+        assert (read_mark(one.state).number, one.replica.copy.folder.differences()) == (store.past.newest.number, {})
+    receipt = receipts.request_replication(one.state, b'{"event":"banned"}\n')
+    await trio.sleep(1)
+    assert receipt.exists(), "the line is not in the local log yet"
+    # A used token is no step in the history, so only the revision shows that etcd has lost it.
+    backup = etcd.backup()
+    await one.redeem(text, "key")
+    await one.replica._read_all()
+    etcd.set_back(backup)
+    await one.replica.settle(lambda: None)
+    assert any(key.endswith(".used") for key in etcd.items)
+
+
+async def test_a_report_needs_a_lease_and_a_change_is_shared_at_once(two: Pair, autojump_clock, etcd) -> None:
+    one, other = two
+    await one.ban(WEB)
+    await trio.sleep(1)
+    one.replica.copy.store.lease = ""
+    await one.replica.settle(lambda: files.write(files.ensure_directory(one.state / "control-planes") / "a", b""))
+    one.bans.remove(IDENTITY, WEB)
+    await one.replica.settle(lambda: one.bans.add(Ban(IDENTITY, WEB, 1.0, "again")))
+    assert await other.replica.settle(other.bans.identities) == {WEB: "again"}
+    assert not any("control-planes" in key for key in etcd.items)
+    (one.state / "replica.json").unlink()
+    one.bans.add(Ban(IDENTITY, f"{WEB}2", 1.0))
+    assert await one.replica.settle(lambda: sum("/bans/" in key for key in etcd.items)) == 2

@@ -12,6 +12,7 @@ import pytest
 
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.documents.merge import apply_source_set, combine_sources
+from meshd.config.documents.source import SourceSet, read_entries
 from meshd.config.model.findings import LAST_GOOD_IN_FORCE
 from meshd.config.yaml.loader import Loader
 from meshd.control.sources.last_valid import INDEX, LastValidResourceStore
@@ -205,10 +206,10 @@ def test_what_a_full_disk_missed_is_kept_when_there_is_room(root: Path) -> None:
     write(root, policy())
     life = Life(root)
     life.read()
+    write(root, broken())
     life.read()
     (root / "state").unlink()
     life.read()
-    write(root, broken())
     assert Life(root).read() == {"p": "/a"}
 
 
@@ -266,3 +267,39 @@ def test_a_version_that_returns_after_a_full_disk_is_stored_again(root):
         assert life.memory.save()
     write(root, broken())
     assert Life(root).read() == {"p": "/a"}
+
+
+def keep(memory, text):
+    """The versions that a read restores. A text that begins with ``#`` is from a file that was not read completely."""
+    found = SourceSet("a", read_entries(Loader(), text, "f"), (), ("f",) * text.startswith("#"))
+    texts = {"f": (hashlib.sha256(text.encode()).hexdigest(), text.encode())} if "/a" in text else {}
+    return memory.keep(found, texts, Loader()).remembered
+
+
+@pytest.mark.parametrize(
+    ("texts", "count"),
+    [
+        (("#", "#" + policy() + policy("q"), "#" + policy("q", "/a/b")), 2),
+        ((policy(), "", "#"), 0),
+        ((policy(), "#", ""), 0),
+        (("kind: 1" + policy(),), 1),
+        ((policy(path="/b"),), 0),
+    ],
+    ids=["partly read", "removed first", "removed last", "after an error", "without its text"],
+)
+def test_the_versions_of_an_uncertain_file(tmp_path, texts, count):
+    memory = LastValidResourceStore(tmp_path)
+    assert memory.save()
+    for text in texts:
+        keep(memory, text)
+    memory.save()
+    assert len(json.loads((tmp_path / INDEX).read_text())) == len(keep(LastValidResourceStore(tmp_path), "#")) == count
+    assert not keep(LastValidResourceStore(tmp_path), "")
+
+
+@pytest.mark.parametrize(("name", "text"), [(64 * "x", policy()), (64 * "0", broken())], ids=["no digest", "invalid"])
+def test_a_wrong_copy_is_not_restored(tmp_path, name, text):
+    (tmp_path / name).write_text(text)
+    key = ["security.istio.io", "AuthorizationPolicy", "default", "p"]
+    (tmp_path / INDEX).write_text(json.dumps([[key, "f", name, 0]]))
+    assert not keep(LastValidResourceStore(tmp_path), "#")

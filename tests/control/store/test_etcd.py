@@ -313,3 +313,35 @@ async def test_a_backup_waits_for_a_slow_read(clock, monkeypatch):
         assert "web" in other.names
         await other.store.replace({"web": None}, {})
         assert other.store.shared.changes[0].objects == (("deleted", "Service default/web"),)
+
+
+async def test_a_slow_read_does_not_undo_a_change(clock, monkeypatch, tmp_path):
+    async def get_and_change(client, key):
+        monkeypatch.undo()
+        found = await client.get(key)
+        await one.store.replace({"web": SERVICE}, {})
+        return found
+
+    # The mark cannot be read, because it is a directory.
+    async with planes(FakeEtcd(), count=1, mark=tmp_path) as (one,):
+        await trio.sleep(1)
+        monkeypatch.setattr(FakeClient, "get", get_and_change)
+        await one.store._read_head(one.store._client)
+        assert one.store.read_text("web") == SERVICE
+        await trio.sleep(0.5)
+        assert one.names == ["web"]
+        await one.store.replace({"web": None}, {})
+        await one.store.catch_up()
+        assert one.names == []
+        one.store.refresh()
+        assert one.store.refreshing
+
+
+async def test_a_change_needs_a_head_of_limited_size(clock, monkeypatch):
+    async with planes(server := FakeEtcd(), count=1) as (one,):
+        await one.store.catch_up()
+        with pytest.raises(ConcurrentChange):
+            await one.store._revision_of(FakeClient(server), b"")
+        monkeypatch.setattr("meshd.control.store.etcd.MAX_VALUE_SIZE", 1)
+        with pytest.raises(NotWritable, match="the limit of etcd"):
+            await one.store.replace({"web": None}, {})

@@ -28,3 +28,8 @@ def test_the_message_format_stays_unchanged() -> None:
     head, names = exchange().request, (b":scheme", b"content-length", b"transfer-encoding", b"x-user")
     edit_request(head, Verdict(request=tuple(AuthorizerHeaderEdit(name, b"1") for name in names)))
     assert list(head.headers.items()) == [(b"x-user", b"1")]
+
+
+@pytest.mark.parametrize("field", ["request", "removed", "parameters", "dropped", "response"])
+def test_each_change_of_the_request_can_select_another_route(field: str) -> None:
+    assert Verdict(**{field: (b"a",)}).changes_request == (field != "response")

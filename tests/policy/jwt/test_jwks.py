@@ -7,7 +7,7 @@ import json
 import pytest
 import trio
 
-from meshd.policy.jwt.jwks import MAX_AGE
+from meshd.policy.jwt.jwks import MAX_AGE, KeySource
 from meshd.policy.outages import OUTAGE_DELAY
 from meshd.protocol.snapshot.filters import TokenRule, TokenRules
 from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, StringMatch
@@ -135,3 +135,9 @@ async def test_keys_also_age_while_the_machine_sleeps(nursery, autojump_clock, m
     await ask(proxy, SIGNER, exp=10**10)
     await trio.sleep(10)
     assert (await ask(proxy, SIGNER, exp=10**10))[0] == status
+
+
+async def test_keys_are_also_loaded_without_a_record_of_outages(nursery, autojump_clock, monkeypatch):
+    monkeypatch.setattr("meshd.policy.jwt.filter.KeySource", lambda *arguments, **_: KeySource(*arguments))
+    proxy, _ = await start(nursery, behaviour=keys(SIGNER))
+    assert (await ask(proxy, SIGNER))[0] == 200

@@ -116,6 +116,8 @@ async def test_a_saved_identity_must_have_the_configured_name(agent, clock):
     machine = "spiffe://cluster.local/meshd/node/a"
     assert [is_accepted(machine, {"of_node": True}, node=each) for each in "ab"] == [True, False]
     assert not is_accepted(REVIEWS, {"of_node": True}, node="")
+    clock.skew = 2 * 86400
+    assert not is_accepted(REVIEWS, {})
 
 
 async def test_a_new_root_from_the_future_leaves_the_others_trusted(control, agent, clock):

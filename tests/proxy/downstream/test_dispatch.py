@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
+from types import SimpleNamespace
 
 import attrs
 import pytest
@@ -28,6 +30,7 @@ from meshd.protocol.snapshot.listener import (
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.addresses import MAX_OWN_CONNECTIONS, OwnConnections
+from meshd.proxy.downstream import dispatch
 from meshd.proxy.envoy import listeners
 from meshd.proxy.envoy.context import EnvoySockets, TranslationContext
 from meshd.proxy.envoy.values import duration
@@ -35,7 +38,7 @@ from meshd.proxy.limits import ProxyLimits
 from tests.support.builders.compiled import SIDECAR, compiled
 from tests.support.builders.snapshots import A, B, assemble, forward, gateway, gateway_to, policy, route, table
 from tests.support.builders.tls import IdentityHolder, openssl_hello, proxy_tls, web_secret
-from tests.support.fakes.backends import RawUpstream, answer, get_on
+from tests.support.fakes.backends import RawUpstream, answer, get_on, upper_case
 from tests.support.fakes.connections import receive_all
 from tests.support.mesh.engine import RunningProxy, send_raw, with_backend
 
@@ -611,3 +614,68 @@ async def test_remembered_chains_are_limited_and_end_with_their_configuration(au
     assert 0 < len(selected) <= 24
     proxy.apply(by_server_name("app"))
     assert await server_of("14.one") == b"127.0.0.1:8080"
+
+
+ANY_HTTP = FilterChain("any", http=HttpManager("t"))
+DETECTED_HTTP = FilterChain("http", FilterChainMatch(application_protocols=("http/1.1",)), http=HttpManager("t"))
+
+
+async def start_outbound(nursery, *chains: FilterChain) -> RunningProxy:
+    """Unlike a gateway, this proxy probes the server for a silent client. The cluster ``b`` responds in capitals."""
+    listeners = (Listener("0.0.0.0_80", 80, Direction.OUTBOUND, chains),)
+    proxy = await RunningProxy.start(
+        nursery, attrs.evolve(snapshot("1"), listeners=listeners), backends=[A], tls=proxy_tls(IdentityHolder(None))
+    )
+    await proxy.raw_upstream(B, upper_case())
+    return proxy
+
+
+@pytest.mark.parametrize(
+    ("others", "pieces", "response"),
+    [
+        ((attrs.evolve(tcp("tls", "b"), tls=DownstreamTls()),), b"|\0", b""),
+        ((), b"|" + ASK + b"\r\n", b"HTTP/1.1 426"),
+        ((ANY_HTTP,), b"|" + ASK + b"\r\n", b"HTTP/1.1 426"),
+        ((ANY_HTTP,), GET.replace(b"GET", b"PUR|GE"), b"HTTP/1.1 200"),
+        ((tcp("port", "b", FilterChainMatch(destination_port=80)),), ASK, b"GET / HTTP/1"),
+        ((FilterChain("tcp", tcp=TcpProxy((("b", 1),), idle_timeout=1)),), b"", b""),
+    ],
+    ids=["TLS", "no chain", "HTTP", "divided method", "TCP", "idle timeout"],
+)
+async def test_a_slow_client_gets_only_the_chains_of_its_listener(
+    nursery, autojump_clock, caplog, others, pieces, response
+):
+    connection, received = await (await start_outbound(nursery, DETECTED_HTTP, *others)).connect(), b""
+    with suppress(ConnectionLost), trio.fail_after(60):
+        for piece in pieces.split(b"|"):
+            await connection.send(piece)
+            await trio.sleep(2)
+        received = await connection.receive()
+    assert (received[:12], any(record.exc_info for record in caplog.records)) == (response, False)
+
+
+async def test_a_listener_without_http_passes_requests_as_bytes(nursery, autojump_clock):
+    proxy = await start_outbound(nursery, tcp("one", "a", FilterChainMatch(server_names=("a",))), tcp("rest", "b"))
+    connection = await proxy.connect()
+    await trio.sleep(2)
+    for piece in (GET[:2], GET[2:]):
+        await connection.send(piece)
+        await trio.sleep(1)
+        assert connection.receive_nowait() == piece.upper()
+
+
+@pytest.mark.parametrize("data", [openssl_hello("a"), b""], ids=["TLS", "end"])
+async def test_data_that_arrives_with_the_deadline_is_detected(nursery, autojump_clock, data):
+    (listener,) = (await start_outbound(nursery, DETECTED_HTTP)).engine.config.listeners.values()
+    connection = SimpleNamespace(receive=trio.sleep_forever, receive_nowait=lambda: data, unread=len)
+    result = await dispatch._inspect_until(connection, dispatch.ListenerConnection(listener, 80, inspects=True), 0.0)
+    assert result.server_name == "a" * bool(data)
+
+
+async def test_only_the_first_silent_client_of_a_tcp_port_waits(nursery, autojump_clock) -> None:
+    proxy = await RunningProxy.start(nursery, sidecar("tcp"))
+    listener = proxy.network.listen(APPLICATION)
+    for _ in range(2):
+        await proxy.network.connect(proxy.address("virtualInbound"))
+        await listener.accept()
+    assert trio.current_time() < 1

@@ -78,10 +78,11 @@ class Server:
 
 
 @pytest.fixture
-async def server(nursery):
+async def server(nursery, caplog):
     found = Server(await start_proxy(nursery, SERVICE, UNDECLARED))
     nursery.start_soon(found.run, found.proxy.running.network.listen(Address(HOST, 1025)), nursery)
-    return found
+    yield found
+    assert not any(record.exc_info for record in caplog.get_records("call"))
 
 
 @both_sides
@@ -182,6 +183,8 @@ async def test_a_silent_client_gets_no_connection_that_was_refused(server, autoj
     with pytest.raises(ConnectionLost):
         await (await server.connect()).receive()
     assert server.connections == connections
+    await trio.sleep(1)
+    assert not any(each.usage.connections for each in server.proxy.running.engine.upstreams.values())
 
 
 @pytest.mark.parametrize("data", [REQUEST, b"\0query"])
@@ -263,3 +266,19 @@ async def test_after_a_greeting_the_client_may_send_anything(server, autojump_cl
     await connection.send(REQUEST)
     await trio.sleep(1)
     assert server.received == [REQUEST]
+
+
+@pytest.mark.parametrize("event", ["policy", "reset", "no listener"])
+async def test_a_silent_client_gets_no_late_greeting_after_a_change(server, autojump_clock, event):
+    server.greeting, server.delay, running = GREETING, 5, server.proxy.running
+    connection = await server.connect()
+    await trio.sleep(2)
+    server.proxy.load(STRICT)
+    if event == "no listener":
+        running.apply(attrs.evolve(running.engine.config.snapshot, version="2", listeners=()))
+    if event == "reset":
+        connection.abort(ConnectionLost("reset"))
+    with suppress(ConnectionLost, trio.ClosedResourceError):
+        await connection.send_eof()
+        assert not await connection.receive()
+    await trio.sleep(1)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import attrs
@@ -14,7 +15,7 @@ import trio.testing
 from meshd.config.compiler.clusters import connection_limits
 from meshd.errors import ConnectionLost
 from meshd.net.memory import MemoryNetwork
-from meshd.protocol.snapshot.cluster import Cluster
+from meshd.protocol.snapshot.cluster import Cluster, Discovery
 from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule, WatchedPolicy
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import AccessLog
@@ -269,3 +270,28 @@ async def test_the_server_can_tell_a_broken_upload_from_an_idle_connection(nurse
         connection.abort(ConnectionLost("reset"))
     await trio.sleep(1 if is_reset else 4000)
     assert [isinstance(each, outcome.Error) for each in received] == [is_reset]
+
+
+@pytest.mark.parametrize("seconds", [0.0, 10.0])
+async def test_a_slow_response_outlasts_the_end_of_its_request(nursery, autojump_clock, seconds):
+    async def respond(connection, _):
+        for _ in range(3):
+            await trio.sleep(9)
+            await connection.send(b"a")
+        await connection.send_eof()
+
+    limits = attrs.evolve(Cluster("c").limits, tcp_idle_timeout=0.0)
+    _, _, connection = await started(nursery, respond, idle_timeout=seconds, more=[Cluster("c", limits=limits)])
+    await connection.send_eof()
+    assert await receive_all(connection) == b"aaa"
+
+
+async def test_a_connection_waits_for_the_addresses_of_its_cluster(nursery, autojump_clock):
+    async def resolve(_host):
+        await trio.sleep(0.2)
+        return ("10.0.0.1",)
+
+    snapshot = tcp(("c", 1), endpoints={"c": ["api:80"]}, more=[cluster("c", discovery=Discovery.DNS)])
+    proxy = await RunningProxy.start(nursery, snapshot, resolver=SimpleNamespace(resolve=resolve))
+    await proxy.raw_upstream("10.0.0.1:80", upper_case())
+    assert await (await proxy.connect(b"a")).receive() == b"A"

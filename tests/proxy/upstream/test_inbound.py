@@ -40,6 +40,7 @@ def ingress(fields: str) -> str:
     [
         ("", Discovery.ORIGINAL_DESTINATION, 80, [], ""),
         ("defaultEndpoint: ':81'", Discovery.ORIGINAL_DESTINATION, 81, [], ""),
+        *((f"defaultEndpoint: ':{port}'", Discovery.ORIGINAL_DESTINATION, port, [], "") for port in (15001, 15006)),
         ("defaultEndpoint: '127.0.0.1:81'", Discovery.ENDPOINTS, 80, [("127.0.0.1", 81)], ""),
         ("defaultEndpoint: '[::1]:81'", Discovery.ENDPOINTS, 80, [("::1", 81)], ""),
         ("defaultEndpoint: '0.0.0.0:81'", Discovery.ENDPOINTS, 80, [("10.0.0.5", 81)], "127.0.0.6"),

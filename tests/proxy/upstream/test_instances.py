@@ -8,6 +8,7 @@ import pytest
 from meshd.net.address import Address
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint
 from meshd.proxy.upstream.cluster import Upstream
+from meshd.proxy.upstream.endpoint import Host, HostView
 from meshd.proxy.upstream.instances import DirectAddress, Instance
 from tests.support.builders.snapshots import A, tcp
 from tests.support.mesh.engine import RunningProxy
@@ -59,3 +60,14 @@ async def test_only_the_endpoints_of_its_identity_turn_mutual_tls_off(nursery, e
     assert (str(host.address), host.endpoint.identity, host.endpoint.mtls) == (str(ADDRESS), "web", has_mtls)
     assert isinstance(host.address, DirectAddress) != is_member
     assert (found is not upstream) == host.retired == found.cluster.client_protocol == (endpoints is None)
+    upstream.retired = True
+    assert attrs.evolve(INSTANCE, identity="new").find_host(lambda _: upstream, routed).host.retired
+    assert attrs.evolve(INSTANCE, accepts_mtls=False).find_host(lambda _: None, routed).upstream.cluster.tls is None
+
+
+async def test_earlier_calls_do_not_turn_mutual_tls_off(nursery):
+    upstream = (await RunningProxy.start(nursery, tcp(("c", 1), endpoints={"c": [A]}))).engine.upstreams["c"]
+    upstream.hosts[OTHER.host, 80, False, "view"] = HostView(Host(OTHER), "client", b"", "")
+    for accepts_mtls in (False, True):
+        _, host = attrs.evolve(INSTANCE, accepts_mtls=accepts_mtls).find_host(lambda _: upstream, upstream)
+        assert host.endpoint.mtls == accepts_mtls

@@ -1,5 +1,6 @@
 """What `meshd backup` may replace, and which access `meshd restore` gives back."""
 
+import inspect
 import io
 import os
 import shutil
@@ -45,7 +46,8 @@ class Machine:
         steps.forget(force=True)
 
     def backup(self, abandon_root=""):
-        commands.backup(file=str(self.file), **self.place, verify=False, abandon_root=abandon_root)
+        default = inspect.signature(commands.backup).parameters["verify"].default
+        commands.backup(file=str(self.file), **self.place, verify=default, abandon_root=abandon_root)
 
     def restore(self, **flags):
         flags = {"replace": None, "no_proxies": False, "keep_tokens": False, "dry_run": False} | flags

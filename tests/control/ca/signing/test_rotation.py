@@ -247,3 +247,15 @@ async def test_only_a_single_control_plane_repairs_its_root_after_a_jump(
     clock.now -= DAY
     await trio.sleep(clock_jumps.CHECK_INTERVAL)
     assert steps.own_ca.is_from_future() == is_shared
+
+
+def test_old_roots_stay_until_the_last_certificate_of_all_has_expired(tmp_path, clock):
+    steps = steps_at(tmp_path, clock)
+    for _ in range(2):
+        clock.now += 2 * DAY
+        open_at(tmp_path, clock).make_identity(Subject(REVIEWS))
+        steps.prepare()
+        steps.activate(force=True)
+    with pytest.raises(RotationRefused, match="may be in use until"):
+        steps.forget()
+    assert not steps.reports._is_alive(tmp_path / "removed")
