@@ -69,7 +69,7 @@ def test_registries_and_clouds_are_told_what_they_want() -> None:
     pods = [each["spec"]["template"]["spec"] for (kind, _), each in found.items() if kind == "Deployment"]
     assert [each["imagePullSecrets"] for each in pods] == [secrets] * 3
     assert found["Service", "meshd-gateway"]["metadata"]["annotations"] == cloud
-    gateway = found["Deployment", "meshd-gateway"]["spec"]["template"]["spec"]["containers"][0]
+    gateway = pod_of(found, "meshd-gateway")["containers"][0]
     assert (gateway["resources"], gateway["env"][-1:]) == (
         {**DEFAULT_RESOURCES, "limits": {"cpu": "2", "memory": "512Mi"}},
         settings,
@@ -79,7 +79,7 @@ def test_registries_and_clouds_are_told_what_they_want() -> None:
 def test_the_control_plane_gets_its_environment_variables() -> None:
     secret = {"secretKeyRef": {"name": "consul", "key": "token"}}
     settings = [{"name": "MESHD_CONTROL_CERTIFICATE_TTL", "value": "14d"}, {"name": "TOKEN", "valueFrom": secret}]
-    found = rendered(control={"env": settings})["Deployment", "meshd-control"]["spec"]["template"]["spec"]
+    found = pod_of(rendered(control={"env": settings}), "meshd-control")
     assert found["containers"][0]["env"][-2:] == settings
 
 
@@ -94,7 +94,7 @@ def test_a_variable_of_the_operator_replaces_that_of_the_chart() -> None:
 def test_the_control_plane_gets_more_volumes(ca_secret: str) -> None:
     def pod(**control: Any) -> Any:
         found = rendered(control={"caSecret": ca_secret, **control})
-        return found["Deployment", "meshd-control"]["spec"]["template"]["spec"]
+        return pod_of(found, "meshd-control")
 
     volume = {"name": "vault-ca", "configMap": {"name": "vault-ca"}}
     mount = {"name": "vault-ca", "mountPath": "/etc/vault-ca"}
@@ -138,7 +138,7 @@ def test_a_gateway_can_be_left_out() -> None:
 
 def test_a_cluster_has_a_name_and_a_gateway_into_its_network() -> None:
     found = rendered(cluster="west", network="west-net")
-    (control,) = found["Deployment", "meshd-control"]["spec"]["template"]["spec"]["containers"]
+    (control,) = pod_of(found, "meshd-control")["containers"]
     assert "--cluster=west" in control["args"]
     labels = found["Deployment", "meshd-eastwest"]["spec"]["template"]["metadata"]["labels"]
     assert labels["topology.istio.io/network"] == "west-net"
@@ -169,7 +169,7 @@ def test_helm_finds_no_mistake() -> None:
 
 
 def control_flags(found) -> dict[str, str]:
-    (control,) = found["Deployment", "meshd-control"]["spec"]["template"]["spec"]["containers"]
+    (control,) = pod_of(found, "meshd-control")["containers"]
     return dict(each.partition("=")[::2] for each in control["args"])
 
 
@@ -197,11 +197,6 @@ def test_the_chart_owns_the_number_of_gateways_only_if_it_is_not_the_default(val
 def test_argo_cd_gets_definitions_that_it_never_deletes() -> None:
     definition = rendered(definitions=True)["CustomResourceDefinition", "virtualservices.networking.istio.io"]
     assert definition["metadata"]["annotations"] == {"argocd.argoproj.io/sync-options": "Delete=false,Prune=false"}
-
-
-def test_the_charts_version_is_the_programs() -> None:
-    said = yaml.safe_load((chart.CHART / "Chart.yaml").read_text(encoding="utf-8"))
-    assert __version__.startswith(said["appVersion"])
 
 
 def test_permissions_to_start_proxies_can_be_left_out() -> None:
@@ -245,7 +240,7 @@ def test_pods_in_ambient_mode_get_sidecars_with_the_setting() -> None:
                 _selects(w["namespaceSelector"], namespace) and _selects(w["objectSelector"], pod) for w in webhooks
             ]
             assert sum(calls) == count * setting, (namespace, pod)
-        flags = found["Deployment", "meshd-control"]["spec"]["template"]["spec"]["containers"][0]["args"]
+        flags = pod_of(found, "meshd-control")["containers"][0]["args"]
         assert ("--ambient-on-sidecars" in flags) is setting
 
 

@@ -11,6 +11,7 @@ import pytest
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.traffic.addresses import NO_POD, NODE_ADDRESS, OTHER_TIME, SEVERAL_OWNERS, AddressOwners
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import manifest
 
 ADDRESS = "10.0.0.1"
 
@@ -20,13 +21,8 @@ def at(hour: int) -> str:
 
 
 def pod(name: str, spec: dict[str, Any] | None = None, **status: Any) -> dict[str, Any]:
-    return {
-        "apiVersion": "v1",
-        "kind": "Pod",
-        "metadata": {"name": name},
-        "spec": {"serviceAccountName": name, "containers": [{"name": "app"}], **(spec or {})},
-        "status": {"phase": "Running", "podIP": ADDRESS, **status},
-    }
+    spec = {"serviceAccountName": name, "containers": [{"name": "app"}], **(spec or {})}
+    return manifest("Pod", name, spec) | {"status": {"phase": "Running", "podIP": ADDRESS, **status}}
 
 
 def job(start: int, end: int) -> dict[str, Any]:

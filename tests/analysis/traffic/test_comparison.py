@@ -10,7 +10,7 @@ from meshd.analysis.traffic.comparison import Comparison, compare
 from meshd.analysis.traffic.report import comparison_text, comparison_to_json
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
 from tests.support.builders.documents import documents
-from tests.support.builders.resources import deployment, resource
+from tests.support.builders.resources import app_policy, deployment, ingress_routes, resource
 from tests.support.builders.traffic import (
     GATEWAY,
     GET,
@@ -123,13 +123,9 @@ def test_a_recorded_header_is_used() -> None:
 
 def test_tokens() -> None:
     rules = '[{from: [{source: {requestPrincipals: ["https://issuer/anna"]}}]}]'
-    tokens = """
----
-apiVersion: security.istio.io/v1
-kind: RequestAuthentication
-metadata: {name: reviews}
-spec: {selector: {matchLabels: {app: reviews}}, jwtRules: [{issuer: "https://issuer", jwks: '{"keys": []}'}]}
-"""
+    tokens = app_policy(
+        "RequestAuthentication", "reviews", """jwtRules: [{issuer: "https://issuer", jwks: '{"keys": []}'}]"""
+    )
     anna = attrs.evolve(GET, claims=(("iss", "https://issuer"), ("sub", "anna")))
     nobody = attrs.evolve(GET, claims=(("iss", ""), ("sub", "")))
     found = changed(policy(rules) + tokens, anna, nobody)
@@ -151,20 +147,8 @@ def test_strict_mode_refuses_clients_without_a_sidecar() -> None:
 
 
 def test_calls_through_a_gateway() -> None:
-    gateway = """
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: door}
-spec: {selector: {istio: ingressgateway}, servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}]}
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: shop}
-spec:
-  hosts: [shop.example.com]
-  gateways: [door]
-  http: [{match: [{uri: {prefix: PATH}}], route: [{destination: {host: reviews, port: {number: 9080}}}]}]
-"""
+    rule = "{match: [{uri: {prefix: PATH}}], route: [{destination: {host: reviews, port: {number: 9080}}}]}"
+    gateway = ingress_routes("shop.example.com", rule)
     kind = CallKind(
         "shop.example.com", 80, "", "GET", "/reviews/*", gateway="istio-system/istio-ingressgateway", status=200
     )

@@ -8,9 +8,7 @@ from __future__ import annotations
 
 from tests.support.builders.resources import document
 
-SECURITY = "security.istio.io/v1"
 TELEMETRY = "telemetry.istio.io/v1alpha1"
-EXTENSIONS = "extensions.istio.io/v1alpha1"
 OLD = "networking.istio.io/v1alpha3"
 SELECTOR = "selector: {matchLabels: {app: a}}"
 GATEWAY = "group: gateway.networking.k8s.io, kind: Gateway"
@@ -29,11 +27,11 @@ def _envoy(patch: str) -> str:
 
 
 def _peer(spec: str) -> str:
-    return document("PeerAuthentication", f"{{{spec}}}", api=SECURITY)
+    return document("PeerAuthentication", f"{{{spec}}}")
 
 
 def _request(spec: str) -> str:
-    return document("RequestAuthentication", f"{{{spec}}}", api=SECURITY)
+    return document("RequestAuthentication", f"{{{spec}}}")
 
 
 def _jwt(fields: str) -> str:
@@ -49,7 +47,7 @@ def _telemetry(spec: str) -> str:
 
 
 def _wasm(spec: str) -> str:
-    return document("WasmPlugin", spec, api=EXTENSIONS)
+    return document("WasmPlugin", spec)
 
 
 def _workload(spec: str) -> str:
@@ -66,9 +64,7 @@ _HTTP = "ports: [{number: 80, name: http, protocol: HTTP}]"
 
 DOCUMENTS: dict[tuple[str, int], str] = {
     ("authz-invalid", 0): document(
-        "AuthorizationPolicy",
-        "{rules: [{from: [{source: {serviceAccounts: [a/b], namespaces: [a]}}]}]}",
-        api=SECURITY,
+        "AuthorizationPolicy", "{rules: [{from: [{source: {serviceAccounts: [a/b], namespaces: [a]}}]}]}"
     ),
     ("destinationrule-invalid", 0): _warmup("duration: 1s, minimumPercent: 101"),
     ("destinationrule-invalid", 1): _warmup("minimumPercent: 10"),

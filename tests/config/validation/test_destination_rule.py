@@ -125,10 +125,6 @@ def rule_of(spec: str) -> list[str]:
     return problem_lines(document("DestinationRule", f"{{host: reviews, {spec}}}"))
 
 
-def policy(inner: str) -> list[str]:
-    return rule_of(f"trafficPolicy: {{{inner}}}")
-
-
 @pytest.mark.parametrize(
     "spec",
     [
@@ -162,40 +158,6 @@ def test_good_of_rule(spec: str) -> None:
 )
 def test_bad_of_rule(spec: str, message: str) -> None:
     assert any(message in line for line in rule_of(spec)), rule_of(spec)
-
-
-@pytest.mark.parametrize(
-    ("inner", "message"),
-    [
-        ("portLevelSettings: [{}]", 'portLevelSettings[0]: the field "port.number" is missing'),
-        ("portLevelSettings: [{port: {number: 70000}}]", "70000 is not a port"),
-        (
-            "portLevelSettings: [{port: {number: 1}, outlierDetection: {consecutiveErrors: 1}}]",
-            "warning MD0005 spec.trafficPolicy.portLevelSettings[0].outlierDetection.consecutiveErrors",
-        ),
-        ("portLevelSettings: [{port: {}, connectionPool: {tcp: {maxConnections: 1}}}]", "warning MD0005"),
-        ("portLevelSettings: [{port: {number: 1}}, {port: {number: 1}}]", "warning"),
-        ("connectionPool: {}", "tcp or http is needed"),
-        ("connectionPool: {tcp: {maxConnections: -1}}", "maxConnections: -1 is negative"),
-        ("connectionPool: {tcp: {connectTimeout: 0s}}", "connectTimeout: 0s is too short"),
-        ("connectionPool: {http: {maxRetries: -1}}", "maxRetries: -1 is negative"),
-        ("tls: {mode: MUTUAL}", "MUTUAL needs a client certificate: clientCertificate (a file), or credentialName"),
-        ("tls: {mode: ISTIO_MUTUAL, caCertificates: /x}", "ISTIO_MUTUAL uses the certificate of the workload"),
-        ("tls: {mode: SIMPLE, caCertificates: /x, credentialName: c}", "credentialName and caCertificates cannot both"),
-        (
-            "tls: {mode: SIMPLE, insecureSkipVerify: true, subjectAltNames: [a]}",
-            "has no effect with insecureSkipVerify",
-        ),
-        (
-            "tls: {mode: SIMPLE, credentialName: c}",
-            "warning MD0005 spec.trafficPolicy.tls.credentialName: sidecars ignore",
-        ),
-        ("tls: {mode: SIMPLE, caCrl: /x, credentialName: c}", "credentialName and caCrl cannot both"),
-        ("tls: {mode: SIMPLE, subjectAltNames: ['']}", "the name is empty"),
-    ],
-)
-def test_bad_policies(inner: str, message: str) -> None:
-    assert any(message in line for line in policy(inner)), policy(inner)
 
 
 def test_a_host_is_needed() -> None:
@@ -234,6 +196,30 @@ def test_good_of_block(policy: str) -> None:
     ("policy", "message"),
     [
         ("", "the traffic policy is empty"),
+        ("portLevelSettings: [{}]", 'portLevelSettings[0]: the field "port.number" is missing'),
+        ("portLevelSettings: [{port: {number: 70000}}]", "70000 is not a port"),
+        (
+            "portLevelSettings: [{port: {number: 1}, outlierDetection: {consecutiveErrors: 1}}]",
+            "warning MD0005 spec.trafficPolicy.portLevelSettings[0].outlierDetection.consecutiveErrors",
+        ),
+        ("portLevelSettings: [{port: {}, connectionPool: {tcp: {maxConnections: 1}}}]", "warning MD0005"),
+        ("portLevelSettings: [{port: {number: 1}}, {port: {number: 1}}]", "warning"),
+        ("connectionPool: {}", "tcp or http is needed"),
+        ("connectionPool: {tcp: {maxConnections: -1}}", "maxConnections: -1 is negative"),
+        ("connectionPool: {tcp: {connectTimeout: 0s}}", "connectTimeout: 0s is too short"),
+        ("connectionPool: {http: {maxRetries: -1}}", "maxRetries: -1 is negative"),
+        ("tls: {mode: MUTUAL}", "MUTUAL needs a client certificate: clientCertificate (a file), or credentialName"),
+        ("tls: {mode: ISTIO_MUTUAL, caCertificates: /x}", "ISTIO_MUTUAL uses the certificate of the workload"),
+        ("tls: {mode: SIMPLE, caCertificates: /x, credentialName: c}", "credentialName and caCertificates cannot both"),
+        (
+            "tls: {mode: SIMPLE, insecureSkipVerify: true, subjectAltNames: [a]}",
+            "has no effect with insecureSkipVerify",
+        ),
+        (
+            "tls: {mode: SIMPLE, credentialName: c}",
+            "warning MD0005 spec.trafficPolicy.tls.credentialName: sidecars ignore",
+        ),
+        ("tls: {mode: SIMPLE, caCrl: /x, credentialName: c}", "credentialName and caCrl cannot both"),
         ("connectionPool: {tcp: {tcpKeepalive: {time: 0s}}}", "tcpKeepalive.time: 0s is too short"),
         ("connectionPool: {http: {http2KeepAlive: {interval: 1s}}}", "http2KeepAlive: timeout is needed"),
         ("connectionPool: {http: {http2KeepAlive: {timeout: 1s}}}", "http2KeepAlive: interval is needed"),

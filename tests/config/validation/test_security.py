@@ -7,11 +7,9 @@ import pytest
 from tests.support.builders.documents import problem_lines
 from tests.support.builders.resources import document
 
-API = "security.istio.io/v1"
-
 
 def policy(spec: str, metadata: str = "") -> list[str]:
-    return problem_lines(document("AuthorizationPolicy", spec, api=API, metadata=metadata))
+    return problem_lines(document("AuthorizationPolicy", spec, metadata=metadata))
 
 
 def rule(inner: str) -> list[str]:
@@ -167,7 +165,7 @@ KEY = '{"kty": "RSA", "n": "a", "e": "AQAB"}'
 
 
 def of(kind: str, spec: str, metadata: str = "") -> list[str]:
-    found = problem_lines(document(kind, f"{{{spec}}}", api="security.istio.io/v1", metadata=metadata))
+    found = problem_lines(document(kind, f"{{{spec}}}", metadata=metadata))
     return [line for line in found if "MD0002" not in line and "MD0003" not in line]
 
 

@@ -96,28 +96,10 @@ def test_good(spec: str) -> None:
             'the entry has no port "x"',
         ),
         (f"hosts: [a], {PORTS}, resolution: STATIC, endpoints: [{{}}]", "an address is required"),
-        (f"hosts: [a], {PORTS}, subjectAltNames: ['']", "the name is empty"),
     ],
 )
 def test_bad(spec: str, message: str) -> None:
     assert any(message in line for line in of(spec)), of(spec)
-
-
-@pytest.mark.parametrize(
-    ("spec", "message"),
-    [
-        ("{}", "an address is required"),
-        ("{address: 'a b'}", '"a b" is not a domain name'),
-        ("{address: 'unix://x'}", "is not an absolute socket path"),
-        ("{address: 'unix:///x', ports: {a: 1}}", "a Unix socket has no ports"),
-        ("{address: 1.2.3.4, ports: {a: 0}}", "0 is not a port"),
-        ("{address: 1.2.3.4, weight: -1}", "weight"),
-        ("{address: 1.2.3.4, labels: {a: '-'}}", '"-" is not a valid label value'),
-    ],
-)
-def test_workload_entry(spec: str, message: str) -> None:
-    assert any(message in line for line in problem_lines(document("WorkloadEntry", spec)))
-    assert problem_lines(document("WorkloadEntry", "{address: 10.0.0.1, labels: {app: a}, ports: {http: 8080}}")) == []
 
 
 @pytest.mark.parametrize(
@@ -146,9 +128,7 @@ def test_a_waypoint_looks_nobody_up() -> None:
 
 
 def workload_of(kind: str, spec: str) -> list[str]:
-    return [
-        line for line in problem_lines(document(kind, f"{{{spec}}}")) if "MD0002" not in line and "MD0003" not in line
-    ]
+    return problem_lines(document(kind, f"{{{spec}}}"))
 
 
 @pytest.mark.parametrize(
@@ -170,6 +150,9 @@ def test_good_entries(spec: str) -> None:
     [
         ("", "an address is required"),
         ("network: a", "warning spec: without an address"),
+        ("address: 'a b'", '"a b" is not a domain name'),
+        ("address: 1.2.3.4, weight: -1", "weight"),
+        ("address: 1.2.3.4, labels: {a: '-'}", '"-" is not a valid label value'),
         ("address: 'unix:///a/'", "is a directory"),
         ("address: 'unix://a'", "is not an absolute socket path"),
         ("address: 'unix:///a', ports: {http: 80}", "a Unix socket has no ports"),

@@ -9,8 +9,7 @@ from tests.support.builders.resources import document
 
 
 def of(spec: str, kind: str = "Telemetry") -> list[str]:
-    api = "telemetry.istio.io/v1" if kind == "Telemetry" else "networking.istio.io/v1beta1"
-    found = problem_lines(document(kind, f"{{{spec}}}", api=api))
+    found = problem_lines(document(kind, f"{{{spec}}}"))
     return [line for line in found if "MD0002" not in line and "MD0003" not in line]
 
 

@@ -100,8 +100,7 @@ ROUTE = {"route": [{"destination": {"host": "a.b"}}]}
 
 
 def _object(kind: str, spec: object, namespace: str = "default") -> Case:
-    group = "telemetry.istio.io/v1" if kind == "Telemetry" else "networking.istio.io/v1"
-    return manifest(kind, "x", spec, api=group, namespace=namespace)
+    return manifest(kind, "x", spec, namespace=namespace)
 
 
 def _route(**fields: object) -> Case:

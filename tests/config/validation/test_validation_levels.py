@@ -8,7 +8,6 @@ from meshd.config.kinds.problems import Level
 from tests.support.builders.documents import findings
 from tests.support.builders.resources import document
 
-SECURITY = "security.istio.io/v1"
 HTTP = "ports: [{number: 80, protocol: HTTP, name: web}]"
 TCP = "ports: [{number: 80, protocol: TCP, name: db}]"
 
@@ -99,8 +98,7 @@ RSA = '{"kty": "RSA", "n": "x", "e": "AQAB"}'
     ],
 )
 def test_judgement(kind: str, spec: str, judgement: str) -> None:
-    api = SECURITY if kind in {"AuthorizationPolicy", "RequestAuthentication"} else "networking.istio.io/v1"
-    found = findings(document(kind, spec, api=api))
+    found = findings(document(kind, spec))
     refused = any(each.level is Level.ERROR for each in found)
     warned = any(each.code == "IST0133" for each in found)
     assert ("refused" if refused else "warned" if warned else "good") == judgement, [str(each) for each in found]

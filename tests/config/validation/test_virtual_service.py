@@ -39,6 +39,14 @@ def test_good(route: str) -> None:
     ("route", "message"),
     [
         ("", "the route has no action: set route, redirect or directResponse"),
+        ("route: [{destination: {host: '*'}}]", '"*" is not a valid destination: write the name of a service'),
+        ("route: [{destination: {host: a, subset: 'v 1'}}]", '"v 1" is not a valid subset name'),
+        ("route: [{destination: {host: a, port: {number: 70000}}}]", "70000 is not a port: 1 to 65535"),
+        ("route: [{destination: {host: a}, weight: -1}]", "route[0].weight: -1 is negative"),
+        (
+            "route: [{destination: {host: a}}, {destination: {host: b}, weight: 0}]",
+            "route: the sum of the weights is 0",
+        ),
         (f"{ROUTE}, redirect: {{uri: /x}}", "route and redirect cannot be combined: choose one"),
         ("redirect: {uri: /x}, directResponse: {status: 200}", "redirect and directResponse cannot be combined"),
         (
@@ -179,10 +187,6 @@ def service_of(spec: str) -> list[str]:
     return problem_lines(document("VirtualService", spec))
 
 
-def http(route: str) -> list[str]:
-    return service_of(f"{{hosts: [reviews], http: [{{{route}}}]}}")
-
-
 @pytest.mark.parametrize(
     "spec",
     [
@@ -250,23 +254,6 @@ def test_good_of_service(spec: str) -> None:
 )
 def test_bad_of_service(spec: str, message: str) -> None:
     assert any(message in line for line in service_of(spec)), service_of(spec)
-
-
-@pytest.mark.parametrize(
-    ("route", "message"),
-    [
-        ("route: [{destination: {host: '*'}}]", '"*" is not a valid destination: write the name of a service'),
-        ("route: [{destination: {host: a, subset: 'v 1'}}]", '"v 1" is not a valid subset name'),
-        ("route: [{destination: {host: a, port: {number: 70000}}}]", "70000 is not a port: 1 to 65535"),
-        ("route: [{destination: {host: a}, weight: -1}]", "route[0].weight: -1 is negative"),
-        (
-            "route: [{destination: {host: a}}, {destination: {host: b}, weight: 0}]",
-            "route: the sum of the weights is 0",
-        ),
-    ],
-)
-def test_bad_destinations(route: str, message: str) -> None:
-    assert any(message in line for line in http(route)), http(route)
 
 
 def test_claims_need_a_gateway() -> None:

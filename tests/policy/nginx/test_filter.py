@@ -11,14 +11,12 @@ from meshd.errors import MeshdError
 from meshd.net.address import Address
 from meshd.net.http.headers import ResponseHead
 from meshd.testing import Action, respond
+from tests.support.builders.resources import authorization_policy
 from tests.support.mesh.nginx import SETTING, ingress, mirror, seen, serve, without_sidecar
 
-DENY_ADMIN = """
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: admin, namespace: istio-system}
-spec: {action: DENY, rules: [{to: [{operation: {paths: ["/admin*"]}}]}]}
-"""
+DENY_ADMIN = authorization_policy(
+    '{action: DENY, rules: [{to: [{operation: {paths: ["/admin*"]}}]}]}', "admin", "istio-system"
+)
 
 
 @pytest.mark.slow

@@ -16,6 +16,7 @@ from meshd.errors import ConfigError
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.proxy.envoy.filters.chain import route_filters
 from meshd.testing.client import Call
+from tests.support.builders import resources
 from tests.support.builders.compiled import GATEWAY, compiled
 from tests.support.builders.documents import documents
 from tests.support.mesh.nginx import SETTING, TLS, TRUST, backend, certificate, ingress, mirror, secret, seen, serve
@@ -282,16 +283,10 @@ async def test_the_host_header_selects_the_ingress_whatever_the_server_name_is(m
         assert status != 200 or seen(answer)["host"] == f"{host}.test"
 
 
-OTHER_GATEWAY = """
----
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: own, namespace: istio-system}
-spec:
-  selector: {istio: ingressgateway}
-  servers:
-  - {port: {number: 443, name: https, protocol: HTTPS}, hosts: ["./*"], tls: {mode: MUTUAL, credentialName: own}}
-"""
+OTHER_SERVER = (
+    '{port: {number: 443, name: https, protocol: HTTPS}, hosts: ["./*"], tls: {mode: MUTUAL, credentialName: own}}'
+)
+OTHER_GATEWAY = resources.gateway(OTHER_SERVER, "own", "istio-system")
 
 
 @pytest.mark.slow
