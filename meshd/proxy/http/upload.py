@@ -274,7 +274,8 @@ class RequestUpload:
             exchange.touch()
             if data:
                 self._remember(data)
-            ended = body.ended
+            # mypy and mypyc assume that ``body.ended`` is still false.
+            ended = self._body.ended
             if ended:
                 self._mark_complete()
             try:
