@@ -331,10 +331,9 @@ class CompiledSnapshot:
 
     def is_own(self, address: Address) -> bool:
         """Whether a connection to this address would return to this proxy."""
-        for listening in self.listen_addresses:
-            if listening.port == address.port and (listening.host in WILDCARD_HOSTS or listening.host == address.host):
-                return listening.host == address.host or address.host.startswith("127.") or address.host == "::1"
-        return False
+        hosts = {each.host for each in self.listen_addresses if each.port == address.port}
+        is_loopback = address.host.startswith("127.") or address.host == "::1"
+        return address.host in hosts or (is_loopback and not hosts.isdisjoint(WILDCARD_HOSTS))
 
 
 def with_shared_tcp_ports(snapshot: Snapshot) -> Snapshot:

@@ -78,6 +78,15 @@ async def test_who_names_nothing_that_is_there_hears_it(nursery, autojump_clock,
     assert (reply.header("x-meshd-reason") or "").startswith(flag)
 
 
+async def test_a_wildcard_listener_does_not_hide_another_one_at_its_port(nursery, autojump_clock) -> None:
+    config = (await captured(nursery, 80)).engine.config
+    # The order of the set differs between ports.
+    for port in range(8000, 8030):
+        config.listen_addresses = frozenset({Address("0.0.0.0", port), Address("fd00::1", port)})
+        results = [config.is_own(Address(host, port)) for host in ("fd00::1", "127.0.0.2", "fd00::2")]
+        assert results == [True, True, False]
+
+
 async def test_a_handshake_goes_where_its_server_name_is(nursery, autojump_clock) -> None:
     proxy = await captured(nursery, 443)
     listener = proxy.network.listen(Address("10.0.0.2", 443))
