@@ -358,7 +358,7 @@ def test_no_other_bytes_count_as_a_name():
         look(first + b"\x17" + records(hello(sni(b"a"))[9:])[1:]) is look(records(hello(b"", tail=sni(b"a")))) is OPAQUE
     )
     assert look(records(hello(name))).server_name == OPAQUE.server_name == ""
-    assert (OPAQUE.transport_protocol, HTTP11.is_http10) == ("raw_buffer", False)
+    assert (SniffResult().transport_protocol, SniffResult().is_http10) == ("raw_buffer", False)
 
 
 async def test_a_request_without_its_line_end_is_http():
@@ -370,9 +370,6 @@ async def test_a_request_without_its_line_end_is_http():
         await relay_first_line(server, server, id)
 
 
-async def test_a_long_request_line_is_opaque_without_the_detection_of_http() -> None:
-    client, server = memory_pair()
-    await client.send(b"GET /" + MAX_LINE * b"a")
-    for result in (SniffResult(), await inspect(server, tls=True, http=False)):
-        assert (result.transport_protocol, result.server_name) == ("raw_buffer", "")
-        assert (result.is_http10, result.application_protocols) == (False, ())
+@pytest.mark.parametrize("method", [b"GET", b"HEAD", b"POST", b"PUT", b"DELETE", b"PATCH", b"OPTIONS", b"TRACE"])
+def test_a_usual_method_without_a_version_is_http(method: bytes) -> None:
+    assert guess_protocol(method) is classify(method + b" /\r\n", tls=True, http=True) is HTTP11

@@ -23,8 +23,6 @@ from tests.support.builders.packed import HTTP, SUBSETS, Sender, entry, mesh_tex
 from tests.support.builders.tls import openssl_hello
 from tests.support.mesh.engine import RunningProxy
 
-pytestmark = pytest.mark.slow
-
 OUTBOUND = Address("127.0.0.1", 15001)
 HTTP_SERVERS = (
     *(f"10.0.0.{number}:80" for number in (1, 2, 3, 8, 9)),
@@ -95,6 +93,7 @@ async def sender(tmp_path: Path) -> Sender:
     return Sender(tmp_path)
 
 
+@pytest.mark.slow
 async def test_all_kinds_of_calls_reach_the_same_servers(nursery, autojump_clock, sender: Sender) -> None:
     packed = await Sidecar.start(nursery, sender.send(mesh_text()))
     whole = await Sidecar.start(nursery, sender.whole())
@@ -144,6 +143,7 @@ async def test_all_kinds_of_calls_reach_the_same_servers(nursery, autojump_clock
     assert shown[0] == shown[1]
 
 
+@pytest.mark.slow
 async def test_a_change_of_other_services_compiles_nothing(nursery, autojump_clock, sender: Sender) -> None:
     sidecar = await Sidecar.start(nursery, sender.send(mesh_text()))
     await sidecar.get("web")
@@ -158,6 +158,7 @@ async def test_a_change_of_other_services_compiles_nothing(nursery, autojump_clo
     assert await sidecar.get("shop") == (200, "10.0.0.3:80")
 
 
+@pytest.mark.slow
 async def test_the_next_call_after_a_change_has_the_new_rule(nursery, autojump_clock, sender: Sender) -> None:
     sidecar = await Sidecar.start(nursery, sender.send(mesh_text()))
     assert await sidecar.get("web") == (200, "10.0.0.1:80")
@@ -174,6 +175,7 @@ async def test_the_next_call_after_a_change_has_the_new_rule(nursery, autojump_c
     assert await sidecar.reached("93.184.0.1:443", openssl_hello("new.example.com")) == "10.1.0.3:443"
 
 
+@pytest.mark.slow
 async def test_an_old_version_needs_no_garbage_collection(nursery, autojump_clock, sender: Sender) -> None:
     sidecar = await Sidecar.start(nursery, sender.send(mesh_text()))
     assert await sidecar.reached("10.96.0.1:80", request("web")) == "10.0.0.1:80"
@@ -188,6 +190,7 @@ async def test_an_old_version_needs_no_garbage_collection(nursery, autojump_cloc
         gc.enable()
 
 
+@pytest.mark.slow
 async def test_idle_services_leave_the_memory_and_open_connections_stay(
     nursery, autojump_clock, sender: Sender
 ) -> None:
@@ -218,6 +221,7 @@ async def test_idle_services_leave_the_memory_and_open_connections_stay(
     assert await sidecar.get("web.other") == (200, "10.0.0.3:80")
 
 
+@pytest.mark.slow
 async def test_calls_are_refused_if_their_packs_cannot_be_read(nursery, autojump_clock, sender: Sender) -> None:
     snapshot = sender.send(mesh_text())
     sidecar = await Sidecar.start(nursery, snapshot)
@@ -244,6 +248,7 @@ def web_routes(rule: str) -> str:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("packs", [True, False], ids=["packs", "whole"])
 @pytest.mark.parametrize("in_use", [True, False], ids=["in use", "not in use"])
 @pytest.mark.parametrize(
@@ -284,6 +289,7 @@ async def test_an_invalid_route_affects_only_its_requests(
     assert sidecar.problems[-1] == ""
 
 
+@pytest.mark.slow
 async def test_services_in_use_go_on_if_the_disk_loses_a_change(nursery, autojump_clock, sender) -> None:
     sidecar = await Sidecar.start(nursery, sender.send(mesh_text()))
     await sidecar.get("web")
@@ -295,6 +301,7 @@ async def test_services_in_use_go_on_if_the_disk_loses_a_change(nursery, autojum
     assert await sidecar.get("web") == (200, "10.0.0.1:80")
 
 
+@pytest.mark.slow
 async def test_loaded_listeners_have_the_limits_and_the_overload_of_the_proxy(nursery, autojump_clock, sender) -> None:
     snapshot = attrs.evolve(sender.send(mesh_text()), process=ProcessSettings(limits=HttpOverrides(max_headers=7)))
     sidecar = await Sidecar.start(nursery, snapshot)
@@ -303,8 +310,14 @@ async def test_loaded_listeners_have_the_limits_and_the_overload_of_the_proxy(nu
     assert sidecar.engine.config.listeners["0.0.0.0_80"].listener.chains[0].http.limits.max_headers == 7
 
 
+@pytest.mark.slow
 async def test_a_loaded_route_has_its_own_metrics(nursery, autojump_clock, sender: Sender) -> None:
     counted = route("web", "host: web, subset: v1", ", match: [{uri: {prefix: /}, statPrefix: counted}]")
     sidecar = await Sidecar.start(nursery, sender.send(mesh_text(web_route=counted)))
     await sidecar.get("web")
     assert "counted" in sidecar.proxy.metrics()
+
+
+async def test_a_server_name_loads_its_service(nursery, autojump_clock, sender: Sender) -> None:
+    sidecar = await Sidecar.start(nursery, sender.send(mesh_text()))
+    assert await sidecar.reached("93.184.0.1:443", openssl_hello("b.example.com")) == "10.1.0.2:443"

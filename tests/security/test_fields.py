@@ -47,6 +47,8 @@ FIELDS = {
     "connection.sni": "*.test",
     "request.headers[x-role]": "admin",
     "request.headers[:path]": "/reviews/0?x=1",
+    "request.headers[:method]": "GET",
+    "request.headers[:authority]": "reviews:9080",
     "request.auth.principal": "https://login.test/anna",
     "request.auth.audiences": "shop",
     "request.auth.presenter": "app",
@@ -216,7 +218,7 @@ def test_without_a_request_authentication_no_claim_counts() -> None:
     assert matches(for_http("ALLOW", rule)) == [False, False]
 
 
-@pytest.mark.parametrize("field", ["source.requestPrincipals", "request.auth.presenter", "request.headers[:path]"])
+@pytest.mark.parametrize("field", [each for each in FIELDS if each.startswith(HTTP_FIELDS)])
 def test_a_rule_for_requests_only_restricts_connections(field: str) -> None:
     for_requests = for_http("ALLOW", rule_for(field, negated=True), tokens=True)
     assert matches(for_requests, tcp=True) == [False, False]

@@ -178,6 +178,8 @@ async def test_client_certificates(
         FORWARDED.items() <= annotations.items(),
     )
     assert await proxy.status("/b") == (200 if results[-1] == "NONE" else 400)
+    proxy.load(SETTING + certificate("site", "a.test") + ingress(tls=TLS))
+    assert await proxy.status(port=443, context=tls_client(), server_name="a.test") == 200
 
 
 async def test_a_client_forges_no_header_of_a_snippet_or_of_the_common_login(nursery, autojump_clock) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import attrs
 import pytest
 
@@ -168,7 +170,7 @@ CASES = {
     "one run of the server": (server("if ($uri = /b) { return 410; } rewrite ^/a /b;"), {"/a": 200, "/b": 410}),
     "groups of a path": (
         ingress({"use-regex": "true", "configuration-snippet": "if ($1 = a) { return 410; }"}, "~/(.)"),
-        {"/a": 410, "/b": 200},
+        {"/a": 410, "/b": 200, "/%0A": 404},
     ),
     "denial before HTTPS": (
         ingress({"force-ssl-redirect": "true", "configuration-snippet": "return 410;"}),
@@ -183,8 +185,9 @@ CASES = {
     ),
     "redirect before a certificate": (ingress({"auth-tls-secret": "ca", "force-ssl-redirect": "true"}), {"/": 308}),
     "optional certificate": (
-        ingress(OUTSIDE | {"auth-tls-secret": "ca", "auth-tls-verify-client": "optional"}),
-        {"/": 403},
+        ingress(OUTSIDE | {"auth-tls-secret": "ca", "auth-tls-verify-client": "optional"})
+        + config_map({"location-snippet": "error_page 403 https://b.test/;"}),
+        {"/": 302},
     ),
     "list or login": (ingress(OUTSIDE | {"satisfy": "any", "auth-url": LOGIN}), {"/": 401}),
     "any of one login": (ingress({"satisfy": "any", "auth-url": LOGIN, "auth-snippet": "return 403;"}), {"/": 403}),
@@ -199,6 +202,11 @@ CASES = {
         ),
         {"/": 200},
     ),
+    "accepted digest": (accepted(ingress(BASIC | {"auth-type": "digest"})), {"/": 200}),
+    "accepted lack of users": (accepted(ingress({"auth-type": "basic"})), {"/": 200}),
+    "back reference": (config_map({"block-user-agents": r"~(a),~(b)\1"}) + ingress(), {"/ user-agent:bb": 403}),
+    "forbidden login": (config_map({}) + ingress({"auth-url": LOGIN, "auth-snippet": "return 200;"}), {"/": 403}),
+    "IPv6": (location("deny all;", http="set_real_ip_from 0.0.0.0/0;"), {"/ x-real-ip:fd00::1": 403}),
     "limit of a body": (ingress({"proxy-body-size": "1"}), {"POST /": 413}),
 }
 # What meshd cannot enforce, with the statuses of its own path and of another Ingress for the host.
@@ -249,20 +257,22 @@ CASES |= {
 
 
 @pytest.mark.parametrize("case", CASES)
-async def test_statuses(nursery, autojump_clock, case: str) -> None:
+async def test_statuses(nursery, autojump_clock, caplog, case: str) -> None:
     text, expected = CASES[case]
     proxy = await start_proxy(nursery, SETTING + text, GATEWAY)
     proxy.login.default = answer(401)
     for request, status in expected.items():
         method, target, *lines = (f"GET {request}" if request[0] == "/" else request).split()
-        headers, body = dict(each.split(":") for each in lines), b"body" * (method == "POST")
+        headers, body = dict(each.split(":", 1) for each in lines), b"body" * (method == "POST")
         assert await proxy.status(target, headers, method=method, body=body) == status, request
+    assert not any(record.exc_info for record in caplog.records)
 
 
 @pytest.mark.parametrize(
     "settings",
     [
-        config_map({"enable-modsecurity": "true"}),
+        "",
+        config_map({"enable-modsecurity": "true", "enable-opentelemetry": "true", "gzip-level": "a"}),
         config_map({"plugins": "a"}),
         config_map({"plugins": "a"}, annotations=ACCEPTED),
         config_map({})
@@ -272,13 +282,13 @@ async def test_statuses(nursery, autojump_clock, case: str) -> None:
             labels={"app.kubernetes.io/name": "ingress-nginx", "app.kubernetes.io/component": "controller"},
         ),
     ],
-    ids=range(4),
+    ids=range(5),
 )
 async def test_the_default_backend_needs_all_protections(nursery, autojump_clock, settings) -> None:
     service = "---\n{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {ports: [{port: 9080}]}}"
     text = SETTING.replace("{}", "{defaultBackend: default/web}") + ingress() + settings + service
     assert (await (await start_proxy(nursery, text, GATEWAY)).status(host="other.test") == 404) == (
-        "accept" not in settings
+        bool(settings) and "accept" not in settings
     )
 
 
@@ -374,3 +384,10 @@ def test_only_a_lost_protection_closes_tls() -> None:
     assert protects(ingress(BACKEND_TLS)) == []
     assert protects(ingress(OUTSIDE, "/a") + ingress({"ssl-passthrough": "true"}, name="b")) == []
     assert protects(config_map({"annotations-risk-level": "High"}) + ingress({"auth-snippet": ""})) == []
+
+
+@pytest.mark.parametrize(("mode", "limits"), [("on", {"3"}), ("optional_no_ca", {"None"}), ("off", set())])
+def test_the_limit_for_the_chain_of_a_client(mode: str, limits: set[str]) -> None:
+    text = ingress({"auth-tls-secret": "ca", "auth-tls-verify-client": mode, "auth-tls-verify-depth": "3"})
+    snapshot = compile_snapshot(Mesh.of(documents(SETTING + text)), GATEWAY)
+    assert set(re.findall(r"max_intermediates=(\w+)", repr(snapshot))) == limits

@@ -49,7 +49,7 @@ async def test_a_certificate_of_the_machine_gives_its_agent_one(
 ) -> None:
     client = Client(willing)
     joined = await with_certificate(client, "")
-    assert joined.json["node"] == "web-1"
+    assert (joined.json["node"], willing.tokens.list()[0].state(willing.clock() + 61)) == ("web-1", "expired")
     bearer = f"Bearer {joined.json['token']}"
     answer = await client.ask("POST", "/v1/certificates", request(), authorization=bearer)
     assert answer.json["spiffe_id"] == "spiffe://cluster.local/meshd/node/web-1"

@@ -131,11 +131,16 @@ async def test_commands_tell_everybody(two: Pair, autojump_clock: MockClock) -> 
     assert not asked.exists()
     assert one.log == other.log == 2 * ["banned"]
     assert [each.name for each in other.operators.list()] == ["anna"]
+    assert '"admin"' in (other.state / "operators/anna.json").read_text()
     assert one.operators.remove("anna")
     asked = receipts.request_replication(one.state, b'{"event":"removed"}\n')
     await trio.sleep(2)
     assert (asked.exists(), other.log[2:]) == (False, ["removed"])
     assert other.operators.list() == ()
+    # A command can end and remove its request while the control plane reads it.
+    asked.symlink_to("removed")
+    await trio.sleep(1)
+    assert not asked.is_symlink()
 
 
 async def test_who_removes_a_directory_lets_nobody_in(
@@ -440,6 +445,9 @@ async def test_log_lines_outlast_a_compaction_and_their_certificates(two: Pair, 
     assert sum("/log/" in key for key in etcd.items) == 3
     await one.replica.copy.store.sweep(one.clock() + 29 * 86400)
     assert sum("/log/" in key for key in etcd.items) == 1
+    other.replica.audit = None
+    await one.replica.settle(act)
+    await trio.sleep(1)
 
 
 async def test_a_replica_without_its_watch(two: Pair, autojump_clock, etcd, monkeypatch) -> None:

@@ -177,7 +177,8 @@ def test_a_body_of_another_length_than_declared_is_a_bug() -> None:
         LengthEncoder(3).encode(b"12", end=True)
     with pytest.raises(ValueError, match="length"):
         LengthEncoder(3).encode_trailers(Headers())
-    encoder = LengthEncoder(3)
+    encoder = LengthEncoder(5)
+    encoder.count_spliced(2)
     assert encoder.encode(b"12", end=False) + encoder.encode(b"3", end=True) == b"123"
 
 

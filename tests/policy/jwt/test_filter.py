@@ -95,7 +95,10 @@ FORM = "Jwt is not in the form of Header.Payload.Signature with two dots and 3 s
         (KEY.token(exp=NOW - 61), "Jwt is expired"),
         (KEY.token(exp=0), "Jwt is expired"),
         (KEY.token(nbf=NOW + 61), "Jwt not yet valid"),
-        (KEY.token(exp="soon"), "Jwt payload [exp] field is not an integer"),
+        *(
+            (KEY.token(**{each: "a"}), f"Jwt payload [{each}] field is not an integer")
+            for each in ("exp", "nbf", "iat")
+        ),
         (KEY.token(exp=True), "Jwt payload [exp] field is not an integer"),
         (KEY.token(exp=2**64), "Jwt payload [exp] field is not a positive 64 bit integer"),
         (KEY.token(aud=["a", 7]), "Jwt payload [aud] field is not a string or string list"),

@@ -637,7 +637,7 @@ async def start_outbound(nursery, *chains: FilterChain) -> RunningProxy:
         ((), b"|" + ASK + b"\r\n", b"HTTP/1.1 426"),
         ((ANY_HTTP,), b"|" + ASK + b"\r\n", b"HTTP/1.1 426"),
         ((ANY_HTTP,), GET.replace(b"GET", b"PUR|GE"), b"HTTP/1.1 200"),
-        ((tcp("port", "b", FilterChainMatch(destination_port=80)),), ASK, b"GET / HTTP/1"),
+        ((tcp("port", "b", attrs.evolve(DETECTED_HTTP.match, destination_port=80)),), ASK, b"GET / HTTP/1"),
         ((FilterChain("tcp", tcp=TcpProxy((("b", 1),), idle_timeout=1)),), b"", b""),
     ],
     ids=["TLS", "no chain", "HTTP", "divided method", "TCP", "idle timeout"],

@@ -14,6 +14,7 @@ from meshd.errors import ConnectionLost
 from meshd.net.address import Address
 from meshd.proxy.downstream.greetings import GreetingProbe, is_http_greeting
 from meshd.proxy.downstream.speakers import CLIENT_TTL, CallPath, FirstSpeakers, Speaker
+from tests.support.builders.resources import resource
 from tests.support.builders.tls import openssl_hello
 from tests.support.mesh.proxies import CLIENT, HOST, UNDECLARED, Proxy, start_proxy
 
@@ -282,3 +283,10 @@ async def test_a_silent_client_gets_no_late_greeting_after_a_change(server, auto
         await connection.send_eof()
         assert not await connection.receive()
     await trio.sleep(1)
+
+
+async def test_a_late_greeting_arrives_without_an_idle_timeout(server, autojump_clock):
+    spec = "{host: mail.test, trafficPolicy: {connectionPool: {tcp: {idleTimeout: 0s}}}}"
+    server.proxy.load(SERVICE + resource("DestinationRule", "a", spec))
+    server.greeting, server.delay = GREETING, 5
+    assert await server.greeting_time("virtualOutbound") < 6

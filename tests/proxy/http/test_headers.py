@@ -297,3 +297,4 @@ def test_a_trusted_proxy_is_not_the_client_and_may_name_the_request():
 def test_inside_the_mesh_the_first_scheme_counts():
     assert introduce(INBOUND).headers.get(b"x-forwarded-proto") == b"http"
     assert introduce(INBOUND, [(b"x-forwarded-proto", b"HTTPS, http, http")]).scheme == b"https"
+    assert introduce(INBOUND, [], TLS).scheme == introduce(INBOUND, [], TLS).headers.get(b"x-forwarded-proto")

@@ -16,6 +16,7 @@ from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD
 from meshd.protocol.snapshot.root import ACME_CERTIFICATE, root_file
+from meshd.proxy.tls import handshakes
 from meshd.proxy.tls.handshakes import check_client_settings, check_server_settings, connect
 from tests.support.builders.pki import RATINGS, REVIEWS, make_crl
 from tests.support.builders.snapshots import endpoint
@@ -153,3 +154,14 @@ async def test_a_server_without_its_secrets(tls: DownstreamTls, reason: str) -> 
 async def test_only_the_own_certificate_of_a_workload_names_the_server(tls: DownstreamTls, identity: str) -> None:
     _, served = await TlsListener(tls, SECRETS).meet(tls_client(MEMBER))
     assert served.tls.local_uri == identity
+
+
+@pytest.mark.parametrize("version", ["TLSv1_2", "TLSv1_3"])
+def test_servers_get_their_versions_and_ciphers(version: str) -> None:
+    cipher = "ECDHE-ECDSA-AES256-GCM-SHA384"
+    tls = DownstreamTls("own", minimum_version=version, maximum_version=version, cipher_suites=(cipher,))
+    for context in (handshakes._mesh_context(KEYS, tls), handshakes._gateway_context(KEYS, tls, "")):
+        assert context.minimum_version.name == context.maximum_version.name == version
+        assert [each["name"] for each in context.get_ciphers() if each["protocol"] != "TLSv1.3"] == [cipher]
+    without_identity = attrs.evolve(KEYS, source=IdentityHolder(None))
+    assert (without_identity.local_uri, without_identity.other_domains) == ("", ())

@@ -14,6 +14,7 @@ import attrs
 import pytest
 import trio
 
+from meshd.app.control.backup import archive
 from meshd.app.control.backup.archive import Backup, Permissions, check_ca, pack, unpack
 from meshd.app.control.backup.create import Installation, create_backup
 from meshd.app.control.backup.directory import read_directory, read_stable
@@ -74,7 +75,7 @@ def backup(tmp_path):
         "etc/systemd/system/other.service": b"other",
         "var/control/audit.log": b"one\ntwo\nincompl",
         "var/control/history/store.json": b"{}",
-        "var/control/replica.json": b"{}",
+        **{f"var/control/{name}": b"{}" for name in ("replica.json", "control-planes/a", "handing/a", "in-use.lock")},
     }
     installation = install(tmp_path / "old", "own", files)
     (installation.root / "etc/meshd/certs").chmod(0o750)
@@ -126,6 +127,7 @@ def test_other_data_is_replaced_only_on_request_and_after_a_backup(tmp_path, bac
     after = backup_of(used)
     assert (after.state, after.store, after.settings) == (backup.state, backup.store, backup.settings)
     assert sorted([*kept.state.values(), *kept.store.values(), *kept.settings.values()]) == sorted(before.values())
+    assert kept.settings.keys() <= kept.permissions.keys()
 
 
 def test_a_later_state_of_the_same_mesh_keeps_its_bans(tmp_path, backup):
@@ -289,3 +291,11 @@ def test_the_settings_get_their_owners_before_etcd_needs_them(tmp_path, monkeypa
         restore(backup, new)
     assert files_of(new) == backup.settings
     assert [each.kwargs for each in chown.call_args_list[-2:]] == [{"user": os.geteuid()}, {"group": os.getegid()}]
+
+
+def test_a_manifest_may_have_fields_of_a_later_release(backup):
+    with tarfile.open(fileobj=io.BytesIO(pack(backup))) as members:
+        manifest = members.extractfile(archive.MANIFEST).read()
+    assert archive._read_manifest(b'{"later": 1,' + manifest[1:]) == archive._read_manifest(manifest)
+    with pytest.raises(ConfigError, match="is damaged"):
+        archive._read_manifest(b"[]")

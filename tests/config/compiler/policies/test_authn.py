@@ -211,3 +211,9 @@ def test_who_decided() -> None:
     assert decided(80) == ("DISABLE", "PeerAuthentication default/w", 'spec.portLevelMtls["80"].mode')
     assert decided(81) == decided(82) == decided(80, ()) == by_mesh
     assert effective_mtls_mode((), "default", LABELS, 80) == EffectiveMtlsMode()
+
+
+def test_a_key_keeps_its_restrictions_and_loses_its_private_part() -> None:
+    public = dict.fromkeys(("kty", "kid", "alg", "use", "key_ops", "n", "e"), "a")
+    rule = JWTRule(issuer="me", jwks=json.dumps({"keys": [public | {"d": "private"}]}))
+    assert json.loads(compile_tokens((rule,), OWN, reroute=False).rules[0].keys) == {"keys": [public]}

@@ -92,6 +92,7 @@ def test_harmless_filters(value: Any) -> None:
         ({"require_client_certificate": True}, True),
         *(({each: [{"name": "envoy.ext_authz"}]}, True) for each in ("filters", "http_filters", "listener_filters")),
         ({"require_tls": "NONE", "require_client_certificate": False}, False),
+        ({"per_filter_config": {"envoy.filters.http.rbac": {"rbac": {"rules": {}}}}}, True),
         ({"typed_per_filter_config": {"a": {"@type": f"{HTTP}.cors.v3.CorsPolicy"}}}, False),
         ({"route": {"timeout": "5s", "rate_limits": [{"actions": []}]}}, False),
         ({"typed_per_filter_config": {"a": {"@type": f"{HTTP}.rbac.v3.RBACPerRoute", "rbac": {"rules": {}}}}}, True),

@@ -8,7 +8,7 @@ import pytest
 
 from meshd.config.documents.source import read_entries
 from meshd.config.model.mesh import Mesh
-from tests.support.builders.documents import LOADER
+from tests.support.builders.documents import LOADER, documents
 from tests.support.builders.envoy import patch
 from tests.support.builders.envoy_filters import (
     ACCEPTED,
@@ -66,6 +66,9 @@ PROTECTING = {
     "route of another namespace": PLAIN.replace("{name: a,", "{name: a, namespace: b,").replace("{name: b}", "{name: b, namespace: b}")
     .replace("[{name: site}]", "[{name: site, namespace: default}]") + attached("SecurityPolicy", "Gateway", "site"),
     "waypoint of a service in a known namespace": USED_WAYPOINT + waypoint_user("Namespace", {}) + for_target("Gateway", "waypoint"),
+    **{f"invalid {kind}": guard("rbac.istio.io/v1alpha1", kind, {"mode": "ON"}, labels=1) for kind in ("RbacConfig", "ClusterRbacConfig")},
+    "invalid MeshPolicy": guard("authentication.istio.io/v1alpha1", "MeshPolicy", {"peers": [{"mtls": {}}]}, labels=1),
+    "list of a service": security("AccessList", {**FOR_SERVICE, "entries": ["10.0.0.1"]}, "meshd.dev/v1"),
     "installation": installation(meshConfig=REGISTRY_ONLY),
     "values of an installation": installation(values={"meshConfig": REGISTRY_ONLY}),
     "invalid attached policy": PLAIN + attached("SecurityPolicy", "HTTPRoute", "a").replace('"guard"', '"guard", "labels": 1'),
@@ -98,3 +101,11 @@ def test_only_a_protection_causes_a_refusal(case: str) -> None:
     entries = read_entries(LOADER, (PROTECTING | HARMLESS)[case], "test.yaml")
     mesh = Mesh.of(tuple(filter(None, (each.document or each.stand_in for each in entries))))
     assert bool(mesh.refusals) == (case in PROTECTING)
+
+
+@pytest.mark.parametrize("name", ["site", "waypoint"])
+def test_a_filter_of_a_gateway_is_translated_unless_it_is_a_waypoint(name: str) -> None:
+    target = {"group": "gateway.networking.k8s.io", "kind": "Gateway", "name": name}
+    value = {"name": "a", "typed_config": {"@type": f"{TYPES}.http.rbac.v3.RBAC", "rules": {}}}
+    text = without_patches(targetRefs=[target], configPatches=[patch("HTTP_FILTER", "INSERT_FIRST", value, "ANY")])
+    assert [each.translated for each in Mesh.of(documents(PLAIN + WAYPOINT + text)).refusals] == [name == "site"]

@@ -143,7 +143,6 @@ async def test_a_control_plane_that_does_not_respond_is_named(autojump_clock, pa
     assert "right" not in one.endpoints
 
 
-@pytest.mark.slow
 async def test_one_of_them_counts_a_limit_and_the_other_continues(autojump_clock, pair):
     one, other = pair
     granted = [

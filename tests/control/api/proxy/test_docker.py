@@ -41,6 +41,7 @@ async def test_an_allowed_machine_gets_a_token_until_a_ban(control, banned):
     token = (await machine.ask("POST", TOKENS, SHOP)).json["token"]
     assert "container_admitted" in (control.state / "audit.log").read_text()
     assert control.tokens.check(token).identity == "ns/store/sa/shop"
+    assert control.tokens.check(token).state(control.clock() + 301) == "expired"
     control.authority.bans.add(Ban(*banned, 0.0, "stolen"))
     assert (await machine.ask("POST", TOKENS, SHOP)).status == 403
 
