@@ -24,7 +24,7 @@ from pathlib import Path
 
 import attrs
 
-from meshd.protocol.messages.proxy import MAX_BATCH, Registration, write
+from meshd.protocol.messages.proxy import MAX_BATCH_PARTS, Registration, write
 from meshd.protocol.snapshot.formats import FORMAT
 
 LENGTH = re.compile(rb"\r\ncontent-length: (\d+)")
@@ -268,8 +268,8 @@ class Sidecar:
         wanted = list(json.loads(manifest)["branches"].values())
         while missing := [each for each in wanted if each not in self._parts and each not in fleet.base]:
             wanted = []
-            for at in range(0, len(missing), MAX_BATCH):
-                some = missing[at : at + MAX_BATCH]
+            for at in range(0, len(missing), MAX_BATCH_PARTS):
+                some = missing[at : at + MAX_BATCH_PARTS]
                 _, _, body = yield self._request("POST", "/v1/parts", json.dumps({"digests": some}).encode())
                 fleet.received += len(body)
                 for part in body.splitlines():

@@ -77,17 +77,17 @@ def reject_json_constant(name: str) -> None:
 def json_object(data: bytes | str) -> dict[str, Any] | None:
     """The object in untrusted JSON; None for any other value, and for invalid JSON."""
     try:
-        found = json.loads(data)
+        value = json.loads(data)
     except (ValueError, RecursionError):
         return None
-    return found if isinstance(found, dict) else None
+    return value if isinstance(value, dict) else None
 
 
-def similar_names(name: str, known: Iterable[str], *, limit: int = 1, cutoff: float = 0.6) -> list[str]:
+def similar_names(name: str, names: Iterable[str], *, limit: int = 1, cutoff: float = 0.6) -> list[str]:
     """The known names that a misspelt name may mean, the most similar one first. ``cutoff`` is between 0 and 1."""
     from difflib import get_close_matches  # A process without such a problem does not load it.
 
-    return get_close_matches(name[:_MAX_COMPARED_LENGTH], known, n=limit, cutoff=cutoff)
+    return get_close_matches(name[:_MAX_COMPARED_LENGTH], names, n=limit, cutoff=cutoff)
 
 
 def to_base64url(data: bytes) -> str:
@@ -152,12 +152,12 @@ def encoding_of(source: bytes) -> str:
     return "utf-8"
 
 
-def format_count(number: int, one: str, many: str = "") -> str:
+def format_count(number: int, noun: str, many: str = "") -> str:
     """A number with its noun."""
-    return f"{number} {one if number == 1 else many or f'{one}s'}"
+    return f"{number} {noun if number == 1 else many or f'{noun}s'}"
 
 
 def first_names(names: Iterable[str], limit: int = 3) -> str:
     """The first names, and the number of the others."""
-    found = list(names)
-    return ", ".join(found[:limit]) + (f" and {len(found) - limit} more" if len(found) > limit else "")
+    listed = list(names)
+    return ", ".join(listed[:limit]) + (f" and {len(listed) - limit} more" if len(listed) > limit else "")

@@ -111,15 +111,15 @@ def _data_or_path(fields: Mapping[str, Any], name: str, directory: Path) -> str 
 
 
 def _path_field(fields: Mapping[str, Any], name: str, directory: Path) -> str | Path:
-    found = _text_field(fields, name)
-    return directory / found if found else ""
+    text = _text_field(fields, name)
+    return directory / text if text else ""
 
 
 def _text_field(fields: Mapping[str, Any], name: str) -> str:
-    found = fields.get(name, "")
-    if not isinstance(found, str):
+    value = fields.get(name, "")
+    if not isinstance(value, str):
         raise ConfigError("expected text", path=name)
-    return found
+    return value
 
 
 def api_server(access: KubeAccess, limits: Limits) -> Service:
@@ -142,5 +142,5 @@ def api_server(access: KubeAccess, limits: Limits) -> Service:
     )
 
 
-def _load_pem(found: str | Path) -> str:
-    return read_pem(found) if isinstance(found, Path) else found
+def _load_pem(source: str | Path) -> str:
+    return read_pem(source) if isinstance(source, Path) else source

@@ -89,8 +89,8 @@ class Setting:
 
 def fields() -> dict[str, attrs.Attribute[Any]]:
     """All fields that ``--limit`` can set, by name."""
-    found = (*attrs.fields(HttpLimits), *attrs.fields(ProxyLimits), *attrs.fields(DnsLimits))
-    return {field.name: field for field in found if field.name not in FIELDS_WITH_FLAG | SERVER_ONLY_FIELDS}
+    fields = (*attrs.fields(HttpLimits), *attrs.fields(ProxyLimits), *attrs.fields(DnsLimits))
+    return {field.name: field for field in fields if field.name not in FIELDS_WITH_FLAG | SERVER_ONLY_FIELDS}
 
 
 def parse(text: str) -> Setting:
@@ -101,12 +101,12 @@ def parse(text: str) -> Setting:
     """
     written, equals, value = text.partition("=")
     name = written.strip().replace("-", "_")
-    known = fields()
+    by_name = fields()
     if not equals:
         raise ConfigError(f"{text!r} is not a limit: expected NAME=VALUE, as in connections=1000")
-    field = known.get(name)
+    field = by_name.get(name)
     if field is None:
-        similar = similar_names(name, known)
+        similar = similar_names(name, by_name)
         hint = (
             f"did you mean {similar[0].replace('_', '-')}?" if similar else "docs/reference/limits.md lists all limits"
         )

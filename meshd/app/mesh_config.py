@@ -36,8 +36,8 @@ class MeshConfigOverrideStore:
 
     def read(self) -> SourceSet:
         """Invalid settings never replace valid ones."""
-        found = self.store.read()
-        entries = list(maps := self._maps(found.entries))
+        sources = self.store.read()
+        entries = list(maps := self._maps(sources.entries))
         findings: list[Finding] = []
         for name, file in self.files.named:
             apply_settings(self.loader, entries, findings, name, str(file))
@@ -46,8 +46,8 @@ class MeshConfigOverrideStore:
         elif entries and entries[-1].file in {str(file) for _, file in self.files.named}:
             # The same object as long as its content does not change: see ``FileSource``.
             self._last_valid = entries[-1] = self._last_valid if self._last_valid == entries[-1] else entries[-1]
-        every = concatenate(self._others(found.entries), entries)
-        return attrs.evolve(found, entries=every, findings=(*found.findings, *findings))
+        every = concatenate(self._others(sources.entries), entries)
+        return attrs.evolve(sources, entries=every, findings=(*sources.findings, *findings))
 
 
 def _is_map(entry: Entry) -> bool:

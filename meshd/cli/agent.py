@@ -60,9 +60,9 @@ class JoinFlags(NamedTuple):
             "--certificate": self.certificate,
             "--kubernetes-token": self.kubernetes_token,
         }
-        given = [flag for flag, value in proofs.items() if value]
-        if len(given) > 1:
-            raise typer.BadParameter(f"give {' or '.join(given)}, not both", param_hint=given[-1])
+        flags = [flag for flag, value in proofs.items() if value]
+        if len(flags) > 1:
+            raise typer.BadParameter(f"give {' or '.join(flags)}, not both", param_hint=flags[-1])
         if (self.certificate is None) != (self.key is None):
             raise typer.BadParameter("give --certificate and --key together", param_hint="--key")
         return None if self.certificate is None or self.key is None else MachineCertificate(self.certificate, self.key)

@@ -21,19 +21,19 @@ class Command(TyperCommand):
         self.old_names: dict[str, list[str]] = {}
         """The old names of flags, by the name of the parameter."""
         for option in self.params:
-            shown = shown_names(option.opts)
-            if option.param_type_name == "option" and len(shown) < len(option.opts):
-                self.old_names[str(option.name)] = option.opts[len(shown) :]
-                option.opts = shown
+            names = shown_names(option.opts)
+            if option.param_type_name == "option" and len(names) < len(option.opts):
+                self.old_names[str(option.name)] = option.opts[len(names) :]
+                option.opts = names
 
     def make_parser(self, ctx: Any) -> Any:
         """The parser, which also accepts the old names."""
         parser = super().make_parser(ctx)
         for option in self.params:
             if option.name in self.old_names:
-                shown, option.opts = option.opts, self.old_names[option.name]
+                names, option.opts = option.opts, self.old_names[option.name]
                 option.add_to_parser(parser, ctx)
-                option.opts = shown
+                option.opts = names
         return parser
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:

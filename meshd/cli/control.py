@@ -68,13 +68,13 @@ class CaFlags(NamedTuple):
             return CaFiles.inside(self.ca_dir, self.ca_crl)
         if self.ca_cert is not None and self.ca_key is not None:
             return CaFiles(self.ca_cert, self.ca_key, self.ca_chain, self.ca_crl)
-        for given, name, missing in (
+        for value, name, missing in (
             (self.ca_cert, "--ca-cert", "--ca-key"),
             (self.ca_key, "--ca-key", "--ca-cert"),
             (self.ca_chain, "--ca-chain", "--ca-cert and --ca-key"),
             (self.ca_crl, "--ca-crl", "--ca-cert and --ca-key"),
         ):
-            if given is not None:
+            if value is not None:
                 raise typer.BadParameter(f"this needs {missing}", param_hint=name)
         return None
 

@@ -94,7 +94,9 @@ def describe_from_control_plane(name: str, namespace: str, control: str) -> Desc
     fallback_hint = "describe files: `meshd describe NAME PATH`"
     service = resolve_control_plane(control, fallback_hint=fallback_hint)
     body = json.dumps({"describe": {"name": name, "namespace": namespace}}).encode()
-    return query_control_plane(service, Description, "describe", body, fallback_hint=fallback_hint, rejected=MeshdError)
+    return query_control_plane(
+        service, Description, "describe", body, fallback_hint=fallback_hint, make_error=MeshdError
+    )
 
 
 def describe_from_files(name: str, namespace: str, paths: Sequence[Path]) -> Description:

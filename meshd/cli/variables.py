@@ -52,9 +52,9 @@ def warnings_for(
             yield f"the variable {printable(name)} is unknown and has no effect; {hint}"
 
 
-def _is_known(name: str, known: Collection[str]) -> bool:
+def _is_known(name: str, names: Collection[str]) -> bool:
     # Each bind can have a variable of its own.
-    return name in known or ("_BIND_" in name and f"{name.partition('_BIND_')[0]}_BIND" in known)
+    return name in names or ("_BIND_" in name and f"{name.partition('_BIND_')[0]}_BIND" in names)
 
 
 def _nearest_name(name: str, accepted: Collection[str], others: Collection[str]) -> str:

@@ -199,12 +199,12 @@ def unexpired_certificates(log: Path, now: float) -> Iterator[IssuedCertificate]
     Raises:
         OSError: a file of the log cannot be read.
     """
-    return (found for _, found in _read_unexpired(log, now))
+    return (issued for _, issued in _read_unexpired(log, now))
 
 
 def unexpired_lines(log: Path, now: float) -> Iterator[tuple[bytes, float]]:
     """Yield the same certificates as log lines, each with its expiry time. Raises as ``unexpired_certificates``."""
-    return ((line, found.not_after) for line, found in _read_unexpired(log, now))
+    return ((line, issued.not_after) for line, issued in _read_unexpired(log, now))
 
 
 def _read_unexpired(log: Path, now: float) -> Iterator[tuple[bytes, IssuedCertificate]]:
@@ -214,12 +214,12 @@ def _read_unexpired(log: Path, now: float) -> Iterator[tuple[bytes, IssuedCertif
                 continue
             try:
                 row = json.loads(line)
-                found = IssuedCertificate(row["identity"], row["serial"], float(row["not_after"]), row["node"])
+                issued = IssuedCertificate(row["identity"], row["serial"], float(row["not_after"]), row["node"])
             except (ValueError, KeyError, TypeError):
                 # An incomplete line after a full disk.
                 continue
-            if found.not_after > now:
-                yield line, found
+            if issued.not_after > now:
+                yield line, issued
 
 
 def _read_lines(path: Path) -> Iterator[bytes]:

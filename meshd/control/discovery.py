@@ -137,7 +137,7 @@ def find(directory: Path) -> LocalDescriptor | None:
     """
     path = directory / FILE
     try:
-        found = path.lstat()
+        status = path.lstat()
         data = files.read(path, limit=MAX_DESCRIPTOR_SIZE)
     except PermissionError:
         _report_ignored(path, files.permission_problem(path))
@@ -146,7 +146,7 @@ def find(directory: Path) -> LocalDescriptor | None:
         return None
     if data is None:
         return None
-    if found.st_uid != os.geteuid() or found.st_mode & 0o077:
+    if status.st_uid != os.geteuid() or status.st_mode & 0o077:
         _report_ignored(path, "other users can read or write it")
         return None
     descriptor = _parse_descriptor(data)

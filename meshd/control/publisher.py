@@ -183,28 +183,28 @@ class Publisher(Generic[M, S]):
             yield part
 
     def new_parts(
-        self, scope: S, published: PublishedConfig, known: Collection[str], max_size: int
+        self, scope: S, published: PublishedConfig, versions: Collection[str], max_size: int
     ) -> tuple[bytes, ...]:
-        """Return the parts that are new compared with one of the ``known`` versions.
+        """Return the parts that are new compared with one of the ``versions`` versions.
 
         The result is () if they have more bytes than ``max_size``.
         """
-        before = self._known(scope, known)
+        before = self._known(scope, versions)
         found = () if before is None else published.joined.since(before.joined)
         return found if sum(map(len, found)) <= max_size else ()
 
     def new_packs(
-        self, scope: S, published: PublishedConfig, known: Collection[str], max_size: int
+        self, scope: S, published: PublishedConfig, versions: Collection[str], max_size: int
     ) -> tuple[bytes, ...]:
         """The same for packs, which are compressed."""
-        before = self._known(scope, known)
+        before = self._known(scope, versions)
         if published.packed is None or before is None or before.packed is None:
             return ()
-        found = tuple(pack.compressed() for pack in published.packed.since(before.packed))
-        return found if sum(map(len, found)) <= max_size else ()
+        packs = tuple(pack.compressed() for pack in published.packed.since(before.packed))
+        return packs if sum(map(len, packs)) <= max_size else ()
 
-    def _known(self, scope: S, known: Collection[str]) -> PublishedConfig | None:
-        return next((each for each in self._newest_first(scope) if each.version in known), None)
+    def _known(self, scope: S, versions: Collection[str]) -> PublishedConfig | None:
+        return next((each for each in self._newest_first(scope) if each.version in versions), None)
 
     def _newest_first(self, scope: S) -> Iterator[PublishedConfig]:
         entry = self._entries.get(scope)
@@ -225,14 +225,14 @@ class Publisher(Generic[M, S]):
         return None
 
     async def wait(
-        self, scope_of: Callable[[], S | None], known: Collection[str], seconds: float
+        self, scope_of: Callable[[], S | None], versions: Collection[str], seconds: float
     ) -> PublishedConfig | None:
         """Wait until a scope should run a version that is not one of the known versions.
 
         Args:
             scope_of: Returns the present scope, because a proxy may register again while it waits. None ends the
                 wait.
-            known: The versions that the caller has.
+            versions: The versions that the caller has.
             seconds: The longest wait.
 
         Returns:
@@ -246,7 +246,7 @@ class Publisher(Generic[M, S]):
                 changed = self.changed
                 scope = scope_of()
                 published = None if scope is None else self.current(scope)
-                if published is not None and published.version not in known:
+                if published is not None and published.version not in versions:
                     return published
                 if scope is None:
                     return None

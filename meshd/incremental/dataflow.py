@@ -337,7 +337,7 @@ class _UpdatedQuery(Query):
 def _fields_below(cells: Iterable[Cell], record: Record) -> dict[Input | Query, Any]:
     """The inputs and the fields of a record that these cells depend on, with their values."""
     fields, pending, visited = set(record.cells.values()), set(cells), set[Cell]()
-    found: dict[Input | Query, Any] = {}
+    values: dict[Input | Query, Any] = {}
     while pending:
         visited |= pending
         below: set[Cell] = set()
@@ -345,9 +345,9 @@ def _fields_below(cells: Iterable[Cell], record: Record) -> dict[Input | Query, 
             if isinstance(cell, Query) and cell not in fields:
                 below.update(cell.reads)
             elif isinstance(cell, (Input, Query)):
-                found[cell] = cell.peek()
+                values[cell] = cell.peek()
         pending = below - visited
-    return found
+    return values
 
 
 # Steps and their indexes.

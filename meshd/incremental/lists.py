@@ -47,9 +47,9 @@ class ListMapper:
             # Usually a few members are added or removed at one place.
             start, end = equal_ends(last.members, members)
             middle = slice(start, -end or None)
-            known = dict(zip(map(id, last.members[middle]), results[middle], strict=True))
+            cache = dict(zip(map(id, last.members[middle]), results[middle], strict=True))
             results[middle] = [
-                known[id(each)] if id(each) in known else function(each, *arguments) for each in members[middle]
+                cache[id(each)] if id(each) in cache else function(each, *arguments) for each in members[middle]
             ]
         self._lists[name] = _MappedList(arguments, members, tuple(results))
         return self._lists[name].results
@@ -59,9 +59,9 @@ class ListMapper:
     ) -> tuple[T, ...]:
         """``function(*arguments, *group)`` for each group. A new group with the same members is unchanged."""
         last, members = self._last(name, arguments), list(groups)
-        known, keys = dict(last.results), [(*map(id, group),) for group in members]
+        cache, keys = dict(last.results), [(*map(id, group),) for group in members]
         results = [
-            known[key] if key in known else function(*arguments, *members[index]) for index, key in enumerate(keys)
+            cache[key] if key in cache else function(*arguments, *members[index]) for index, key in enumerate(keys)
         ]
         self._lists[name] = _MappedList(arguments, members, tuple(zip(keys, results, strict=True)))
         return tuple(results)
@@ -100,14 +100,14 @@ def splice(
 
     A new item may be there already, because services share some items.
     """
-    found: list[T] | None = None
+    result: list[T] | None = None
     for name, old, new in changed_items(before, after, name_of):
         present = find_by_name(items, name, name_of)
         if old is None and present == new:
             continue
         if present != old:
             return None
-        found = list(items) if found is None else found
-        index = bisect_left(found, name, key=name_of)
-        found[index : index + (old is not None)] = () if new is None else (new,)
-    return items if found is None else tuple(found)
+        result = list(items) if result is None else result
+        index = bisect_left(result, name, key=name_of)
+        result[index : index + (old is not None)] = () if new is None else (new,)
+    return items if result is None else tuple(result)

@@ -118,10 +118,10 @@ class ChunkCache(Generic[V, R]):
 
     def __call__(self, members: Iterable[V]) -> Chunks[R]:
         """The results for all members."""
-        chunks, known = _chunks_of(members), self._last[1]
-        found = {id(each): known[id(each)] if id(each) in known else tuple(self._convert(each)) for each in chunks}
-        self._last = (chunks, found)
-        return Chunks(map(found.__getitem__, map(id, chunks)))
+        chunks, cache = _chunks_of(members), self._last[1]
+        converted = {id(each): cache[id(each)] if id(each) in cache else tuple(self._convert(each)) for each in chunks}
+        self._last = (chunks, converted)
+        return Chunks(map(converted.__getitem__, map(id, chunks)))
 
 
 class SortedMap(Mapping[K, V]):
@@ -157,9 +157,9 @@ class SortedMap(Mapping[K, V]):
             )
             keys[chunk_index : chunk_index + 1], values[chunk_index : chunk_index + 1] = new_keys, new_values
             lasts[chunk_index : chunk_index + 1] = [each[-1] for each in new_keys]
-        found: SortedMap[K, V] = SortedMap()
-        found._keys, found._lasts, found._values = keys, lasts, Chunks(values)
-        return found
+        result: SortedMap[K, V] = SortedMap()
+        result._keys, result._lasts, result._values = keys, lasts, Chunks(values)
+        return result
 
     def get(self, key: Any, default: Any = None) -> Any:
         """The value of a key, or the default."""
@@ -170,10 +170,10 @@ class SortedMap(Mapping[K, V]):
         return self._values.chunks[chunk][index] if self._keys[chunk][index] == key else default
 
     def __getitem__(self, key: K) -> V:
-        found: V | None = self.get(key)
-        if found is None:
+        value: V | None = self.get(key)
+        if value is None:
             raise KeyError(key)
-        return found
+        return value
 
     def __iter__(self) -> Iterator[K]:
         return chain.from_iterable(self._keys)

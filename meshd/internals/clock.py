@@ -70,13 +70,13 @@ class PollingClock(MonotonicClock):
 
 
 def _find_epolls() -> set[int]:
-    found = set()
+    epolls = set()
     with contextlib.suppress(OSError):
         for name in os.listdir(_DESCRIPTORS):  # noqa: PTH208 - pathlib is slower, and a process may inherit many sockets
             with contextlib.suppress(OSError):
                 if os.readlink(f"{_DESCRIPTORS}/{name}") == "anon_inode:[eventpoll]":  # noqa: PTH115 - as above
-                    found.add(int(name))
-    return found
+                    epolls.add(int(name))
+    return epolls
 
 
 async def _try_waiting(clock: PollingClock) -> bool:

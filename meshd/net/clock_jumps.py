@@ -18,7 +18,7 @@ from meshd.units import SECONDS
 
 CHECK_INTERVAL: Final = 4 * SECONDS
 """A multiple of the intervals of a sidecar's other checks, so that this one shares their wake-ups."""
-MIN_JUMP: Final = 5 * SECONDS
+MIN_CLOCK_JUMP: Final = 5 * SECONDS
 
 
 @attrs.define
@@ -71,7 +71,7 @@ async def watch(wall_clock: Callable[[], float]) -> NoReturn:
             await waits.watcher.park()
         await trio.sleep_until(next_tick(CHECK_INTERVAL))
         jump = wall_clock() - trio.current_time() - offset
-        if abs(jump) >= MIN_JUMP:
+        if abs(jump) >= MIN_CLOCK_JUMP:
             offset += jump
             waits.jumps += 1
             for scope in waits.scopes:

@@ -70,8 +70,8 @@ class Channel:
     def _credential(self, index: int) -> int | None:
         if not hasattr(socket, "SO_PEERCRED"):
             return None
-        found = self._sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-        return int(_CREDENTIALS.unpack(found)[index])
+        data = self._sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+        return int(_CREDENTIALS.unpack(data)[index])
 
     async def send(self, data: bytes, descriptors: Sequence[int] = ()) -> None:
         """Send a message. The descriptors stay open in this process.
@@ -167,9 +167,9 @@ async def send_sockets(channel: Channel, sockets: Iterable[BoundSocket]) -> None
     Raises:
         ConnectionLost: the other process has disconnected.
     """
-    given = tuple(sockets)
-    addresses = json.dumps([[each.address.host, each.address.port, each.lasting] for each in given])
-    await channel.send(addresses.encode(), [each.sock.fileno() for each in given])
+    bound = tuple(sockets)
+    addresses = json.dumps([[each.address.host, each.address.port, each.lasting] for each in bound])
+    await channel.send(addresses.encode(), [each.sock.fileno() for each in bound])
 
 
 async def receive_sockets(channel: Channel) -> tuple[BoundSocket, ...]:
@@ -182,19 +182,19 @@ async def receive_sockets(channel: Channel) -> tuple[BoundSocket, ...]:
     if message is None:
         raise ConnectionLost("the other process sent no sockets")
     unused = list(message.descriptors)
-    found: list[BoundSocket] = []
+    sockets: list[BoundSocket] = []
     try:
         addresses = [(Address(str(host), int(port)), bool(lasting)) for host, port, lasting in json.loads(message.data)]
         for (address, lasting), descriptor in zip(addresses, message.descriptors, strict=True):
-            found.append(BoundSocket(address, socket.socket(fileno=descriptor), lasting))
+            sockets.append(BoundSocket(address, socket.socket(fileno=descriptor), lasting))
             unused.remove(descriptor)
     except (ValueError, TypeError, RecursionError, OSError) as error:
-        for bound in found:
+        for bound in sockets:
             bound.sock.close()
         for descriptor in unused:
             os.close(descriptor)
         raise ConnectionLost("the other process sent a message without valid sockets and addresses") from error
-    return tuple(found)
+    return tuple(sockets)
 
 
 class TransferableResources:

@@ -35,7 +35,7 @@ async def connect_first(network: Network, addresses: Sequence[Address], *, sourc
     Raises:
         ConnectionLost: none did; the message has the reason for each.
     """
-    found: list[Connection] = []
+    connected: list[Connection] = []
     failures: list[tuple[Address, Exception]] = []
 
     async def attempt(address: Address, failed: trio.Event) -> None:
@@ -45,10 +45,10 @@ async def connect_first(network: Network, addresses: Sequence[Address], *, sourc
             failures.append((address, error))
             failed.set()
             return
-        if found:
+        if connected:
             connection.close()
             return
-        found.append(connection)
+        connected.append(connection)
         attempt_nursery.cancel_scope.cancel()
 
     try:
@@ -60,12 +60,12 @@ async def connect_first(network: Network, addresses: Sequence[Address], *, sourc
                 with trio.move_on_after(ATTEMPT_DELAY):
                     await failed.wait()
     except BaseException:
-        for connection in found:
+        for connection in connected:
             connection.close()
         raise
-    if not found:
+    if not connected:
         kind = (
             ConnectionRefused if any(isinstance(error, ConnectionRefused) for _, error in failures) else ConnectionLost
         )
         raise kind("; ".join(f"{address}: {error}" for address, error in failures))
-    return found[0]
+    return connected[0]

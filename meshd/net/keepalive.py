@@ -26,7 +26,7 @@ _DIAG_TIMER: Final = struct.Struct("=2xB49xI")
 """``idiag_timer`` and ``idiag_expires``."""
 _TCP_INFO: Final = struct.Struct("=2xBB52xI")
 """``tcpi_retransmits``, ``tcpi_probes`` and ``tcpi_last_ack_recv``."""
-MIN_UNANSWERED: Final = 2
+MIN_UNANSWERED_PACKETS: Final = 2
 
 
 def time_until_probe(source: Address, destination: Address) -> float | None:
@@ -61,7 +61,7 @@ def has_timed_out(sock: socket.socket) -> bool:
     with suppress(OSError):
         info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
         retransmissions, probes, silence_ms = _TCP_INFO.unpack(info)
-        if max(retransmissions, probes) >= MIN_UNANSWERED:
+        if max(retransmissions, probes) >= MIN_UNANSWERED_PACKETS:
             options = (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL, socket.TCP_KEEPCNT)
             idle, interval, count = (sock.getsockopt(socket.IPPROTO_TCP, each) for each in options)
             return bool(silence_ms / 1000 >= idle + interval * count)

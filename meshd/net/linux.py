@@ -50,8 +50,8 @@ def original_destination(sock: socket.socket, local: Address) -> Address | None:
     except OSError:
         # ENOENT: this connection is not tracked; ENOPROTOOPT: there is no connection tracking.
         return None
-    found = parse_sockaddr(raw)
-    return None if found == local else found
+    address = parse_sockaddr(raw)
+    return None if address == local else address
 
 
 def parse_sockaddr(raw: bytes) -> Address | None:
@@ -191,12 +191,12 @@ def _bound_addresses(kernel: socket.socket) -> Iterator[tuple[bytes, bool]]:
 
 def netlink_attributes(data: bytes) -> dict[int, bytes]:
     """The attributes at the end of a netlink message, by their type."""
-    found, offset = {}, 0
+    attributes, offset = {}, 0
     while offset + ATTRIBUTE.size <= len(data):
         length, kind = ATTRIBUTE.unpack_from(data, offset)
-        found[kind] = data[offset + ATTRIBUTE.size : offset + length]
+        attributes[kind] = data[offset + ATTRIBUTE.size : offset + length]
         offset += _aligned_length(max(length, ATTRIBUTE.size))
-    return found
+    return attributes
 
 
 def _aligned_length(length: int) -> int:
@@ -222,7 +222,7 @@ def own_addresses() -> tuple[str, ...]:
     """
     if sys.platform != "linux":
         return ()
-    found: list[str] = []
+    addresses: list[str] = []
     default_interface = ""
     with suppress(OSError):
         default_interface = default_route_interface(_ROUTES.read_text())
@@ -230,8 +230,8 @@ def own_addresses() -> tuple[str, ...]:
         for name in sorted((name for _, name in socket.if_nameindex()), key=lambda name: name != default_interface):
             with suppress(OSError):  # the interface has no address
                 answer = fcntl.ioctl(sock, _SIOCGIFADDR, struct.pack("256s", name.encode()[:15]))
-                found.append(socket.inet_ntoa(answer[20:24]))
-    return tuple(address for address in found if not is_loopback(address))
+                addresses.append(socket.inet_ntoa(answer[20:24]))
+    return tuple(address for address in addresses if not is_loopback(address))
 
 
 _SHARED_FILE_SYSTEMS: Final = (

@@ -201,18 +201,18 @@ class MemoryConnection:
     async def send(self, data: bytes) -> None:
         if self._sending:
             raise trio.BusyResourceError("another task is sending on this connection")
-        rest = memoryview(data)
+        unsent = memoryview(data)
         pipe = self._outgoing
         while True:
             self._check_sendable()
             room = self.wire.window - pipe.size
-            if room > 0 and rest:
-                piece = bytes(rest[:room])
-                rest = rest[room:]
+            if room > 0 and unsent:
+                piece = bytes(unsent[:room])
+                unsent = unsent[room:]
                 pipe.chunks.append((trio.current_time() + self.wire.latency, piece))
                 pipe.size += len(piece)
                 pipe.reader.unpark_all()
-            if not rest:
+            if not unsent:
                 return
             self._sending = True
             try:

@@ -196,10 +196,10 @@ def open_listener(address: Address, backlog: int | None, *, reuse_port: bool = F
 def _resolve(address: Address) -> tuple[socket.AddressFamily, tuple[str | int, ...]]:
     flags = socket.AI_PASSIVE | (socket.AI_NUMERICHOST if is_ip_literal(address.host) else 0)
     try:
-        found = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM, flags=flags)
+        infos = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM, flags=flags)
     except socket.gaierror as error:
         raise OSError(errno.EADDRNOTAVAIL, f"no address for {address.host!r}: {error.strerror}") from error
-    return found[0][0], found[0][4]  # type: ignore[return-value]  # int and bytes only without AI_NUMERIC support
+    return infos[0][0], infos[0][4]  # type: ignore[return-value]  # int and bytes only without AI_NUMERIC support
 
 
 def _bind(
@@ -403,8 +403,8 @@ def _sockaddr(address: Address) -> tuple[socket.AddressFamily, tuple[str, int] |
         raise OSError(errno.EINVAL, f"{address.host!r} is not an IP address")
     if ":" not in address.host:
         return socket.AF_INET, (address.host, address.port)
-    found = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
-    return found[0][0], found[0][4]  # type: ignore[return-value]
+    infos = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
+    return infos[0][0], infos[0][4]  # type: ignore[return-value]
 
 
 def to_address(name: tuple[str, int] | tuple[str, int, int, int]) -> Address:

@@ -30,12 +30,12 @@ def varint(number: int) -> bytes:
     if 0 <= number < 0x80:
         return bytes((number,))
     number &= UINT64_MASK
-    found = bytearray()
+    encoded = bytearray()
     while number > 0x7F:
-        found.append(number & 0x7F | 0x80)
+        encoded.append(number & 0x7F | 0x80)
         number >>= 7
-    found.append(number)
-    return bytes(found)
+    encoded.append(number)
+    return bytes(encoded)
 
 
 def tag(number: int, wire_type: int) -> bytes:
@@ -107,11 +107,11 @@ def read(data: bytes) -> Iterator[Field]:
 
 
 def _read_varint(data: bytes, offset: int) -> tuple[int, int]:
-    found = 0
+    number = 0
     for index, byte in enumerate(data[offset : offset + _MAX_VARINT_SIZE]):
-        found |= (byte & 0x7F) << 7 * index
+        number |= (byte & 0x7F) << 7 * index
         if byte < 0x80:
-            return found & UINT64_MASK, offset + index + 1
+            return number & UINT64_MASK, offset + index + 1
     raise InvalidMessage("it ends in the middle of a number, or a number has no end")
 
 
@@ -125,15 +125,15 @@ def fields_of(data: bytes) -> dict[int, int | bytes]:
     return {number: value for number, _, value in read(data)}
 
 
-def bytes_field(found: Mapping[int, int | bytes], number: int) -> bytes:
+def bytes_field(fields: Mapping[int, int | bytes], number: int) -> bytes:
     """The bytes of a string or message field; b"" if the field is missing or has another type."""
-    value = found.get(number, b"")
+    value = fields.get(number, b"")
     return value if isinstance(value, bytes) else b""
 
 
-def signed_field(found: Mapping[int, int | bytes], number: int) -> int:
+def signed_field(fields: Mapping[int, int | bytes], number: int) -> int:
     """The value of an integer field; 0 if the field is missing or has another type."""
-    value = found.get(number, 0)
+    value = fields.get(number, 0)
     if not isinstance(value, int):
         return 0
     return value - 2**64 if value >= 2**63 else value
@@ -141,8 +141,8 @@ def signed_field(found: Mapping[int, int | bytes], number: int) -> int:
 
 def read_seconds(data: bytes) -> float:
     """The seconds of a ``google.protobuf.Duration``, or of a ``Timestamp`` since the epoch. Raises as ``read``."""
-    found = fields_of(data)
-    return signed_field(found, 1) + signed_field(found, 2) / 1e9
+    fields = fields_of(data)
+    return signed_field(fields, 1) + signed_field(fields, 2) / 1e9
 
 
 def status_detail(status: bytes, type_name: bytes) -> bytes | None:

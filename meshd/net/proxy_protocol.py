@@ -22,7 +22,7 @@ SIGNATURE = b"\r\n\r\n\x00\r\nQUIT\n"
 MAX_V1_SIZE = 107
 """Maximum bytes of the line in version 1, including its end (section 2.1)."""
 V2_PREFIX_SIZE = 16
-MAX_HEADER = 4096
+MAX_HEADER_SIZE = 4096
 """Maximum bytes of a header in version 2 with its TLVs. The addresses need 52, and clouds add a few dozen."""
 _V1_LINE = re.compile(
     rb"PROXY (TCP4|TCP6) ([0-9a-fA-F:.]{2,39}) ([0-9a-fA-F:.]{2,39}) (0|[1-9]\d{0,4}) (0|[1-9]\d{0,4})\r\n"
@@ -46,7 +46,7 @@ class ProxyProtocolHeader:
     destination: Address | None = None
 
 
-def parse(data: bytes, max_size: int = MAX_HEADER) -> ProxyProtocolHeader | None:
+def parse(data: bytes, max_size: int = MAX_HEADER_SIZE) -> ProxyProtocolHeader | None:
     """Parse a header.
 
     Args:
@@ -122,7 +122,7 @@ def _parse_v2(data: bytes, max_size: int) -> ProxyProtocolHeader | None:
 
 
 async def read_header(
-    connection: Connection, max_size: int = MAX_HEADER, *, optional: bool = False
+    connection: Connection, max_size: int = MAX_HEADER_SIZE, *, optional: bool = False
 ) -> ProxyProtocolHeader:
     """Read the header of a new connection. The data after it stays unread. The caller sets the deadline.
 

@@ -276,11 +276,11 @@ def _skip_short_vector(data: bytes, offset: int, end: int) -> int:
     return stop
 
 
-MAX_BYTES: Final = 64 * KIB
+MAX_SNIFFED_SIZE: Final = 64 * KIB
 """Maximum bytes, as for Envoy's ``http_inspector`` and ``tls_inspector``."""
 
 
-async def inspect(connection: Connection, *, tls: bool, http: bool, max_bytes: int = MAX_BYTES) -> SniffResult:
+async def inspect(connection: Connection, *, tls: bool, http: bool, max_bytes: int = MAX_SNIFFED_SIZE) -> SniffResult:
     """Read until the protocol is clear, and then put all data back.
 
     The caller sets the deadline, because in some protocols the server sends first, and then the client sends nothing.

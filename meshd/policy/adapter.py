@@ -242,10 +242,10 @@ class Response:
             return None
         if not isinstance(response.body, _HeldBody):
             response.body = _HeldBody(response.body)
-        held = response.body
-        while not held.rest.ended and max(len(held.data), response.head.length or 0) <= most:
-            held.data += await held.rest.receive()
-        return bytes(held.data) if held.rest.ended and len(held.data) <= most else None
+        buffered = response.body
+        while not buffered.rest.ended and max(len(buffered.data), response.head.length or 0) <= most:
+            buffered.data += await buffered.rest.receive()
+        return bytes(buffered.data) if buffered.rest.ended and len(buffered.data) <= most else None
 
     def set_body(self, data: bytes) -> None:
         """Send this body instead of the one that ``body`` returned.

@@ -134,7 +134,7 @@ def _build_inserted(
     def build(specifications: Iterable[FilterSpec]) -> list[NamedFilter]:
         # The access log and ``meshd why`` show this name, which must not contain spaces.
         suffix = f"[{specification.resource.replace(' ', '/')}]"
-        filters = (one for each in specifications for one in build_filters((each,), context))
+        filters = (built for each in specifications for built in build_filters((each,), context))
         return [attrs.evolve(each, name=each.name + suffix) for each in filters]
 
     if not specification.variants:
@@ -246,7 +246,7 @@ def build_filters(specifications: Collection[FilterSpec], context: FilterContext
         ConfigError: a specification is invalid.
     """
     ordered = registrations_in_order(specifications)
-    return tuple(one for registration, each in ordered for one in registration.build(registration, each, context))
+    return tuple(built for registration, each in ordered for built in registration.build(registration, each, context))
 
 
 def build_connection_filters(

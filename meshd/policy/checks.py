@@ -44,24 +44,24 @@ def log_format_error(settings: AccessLog) -> str:
 
 def unknown_operators(layout: str) -> list[str]:
     """The names of the operators in a format that proxies do not have, or not with their arguments."""
-    return list(dict.fromkeys(found[1] for found in OPERATOR.finditer(layout) if _is_unknown(found)))
+    return list(dict.fromkeys(match[1] for match in OPERATOR.finditer(layout) if _is_unknown(match)))
 
 
-def _is_unknown(found: re.Match[str]) -> bool:
+def _is_unknown(match: re.Match[str]) -> bool:
     # In a JSON format, the quotes of an expression are still escaped here.
-    return found[1] not in (None, "CEL") and bool(log_format_error(AccessLog(layout=found[0])))
+    return match[1] not in (None, "CEL") and bool(log_format_error(AccessLog(layout=match[0])))
 
 
 def layout_for(layout: str, snapshot_format: int) -> str:
     """A format with ``-`` for the operators that a proxy of an older release would reject."""
     if snapshot_format >= 4:
         return layout
-    return OPERATOR.sub(lambda found: "-" if found[1] in FORMAT_4_OPERATORS else found[0], layout)
+    return OPERATOR.sub(lambda match: "-" if match[1] in FORMAT_4_OPERATORS else match[0], layout)
 
 
 def usable_layout(settings: AccessLog) -> str:
     """A format with ``-`` for its unknown operators; "" if it has another error."""
-    layout = OPERATOR.sub(lambda found: "-" if _is_unknown(found) else found[0], settings.layout)
+    layout = OPERATOR.sub(lambda match: "-" if _is_unknown(match) else match[0], settings.layout)
     return "" if log_format_error(attrs.evolve(settings, layout=layout)) else layout
 
 

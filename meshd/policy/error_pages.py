@@ -103,11 +103,11 @@ class EarlyErrorPages:
         return page
 
     def _pages_for(self, request: RequestHead) -> SelectedPages:
-        found = SelectedPages()
+        selected = SelectedPages()
         for path, rest, pages in self._pages:
             if (path is None or path(request.path)) and (rest is None or rest(request)):
-                found |= pages
-        return found
+                selected |= pages
+        return selected
 
 
 def _readable_part(partial_head: bytes, server_name: str) -> RequestHead:

@@ -36,10 +36,10 @@ class GrpcWebCalls:
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
         request = exchange.request
-        found = _WEB.fullmatch(request.headers.get(_CONTENT_TYPE) or b"") if request.method == b"POST" else None
-        if found is None:
+        match = _WEB.fullmatch(request.headers.get(_CONTENT_TYPE) or b"") if request.method == b"POST" else None
+        if match is None:
             return await next(exchange)
-        text, suffix = found[1] is not None, found[2] or b""
+        text, suffix = match[1] is not None, match[2] or b""
         if text:
             body = await exchange.hold_body(self._max_text_size)
             if body is None:
@@ -59,10 +59,10 @@ class GrpcWebCalls:
 def _translate_response(exchange: Exchange, response: Response, suffix: bytes, *, text: bool) -> Response:
     """Convert a gRPC response for a browser; other responses remain unchanged."""
     head, body = response.head, response.body
-    found = _GRPC.fullmatch(head.headers.get(_CONTENT_TYPE) or b"")
-    if found is None:
+    match = _GRPC.fullmatch(head.headers.get(_CONTENT_TYPE) or b"")
+    if match is None:
         return response
-    head.headers.set(_CONTENT_TYPE, b"application/grpc-web%b%b" % (b"-text" if text else b"", found[1] or suffix))
+    head.headers.set(_CONTENT_TYPE, b"application/grpc-web%b%b" % (b"-text" if text else b"", match[1] or suffix))
     if not body.ended or body.trailers is not None:
         head.length = None
         response.body = WebBody(exchange, body, text=text)

@@ -70,8 +70,8 @@ class _HeadStep(_Step):
 class _AsyncStep(_Step):
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
         item = self._items.get(self._choice.key(exchange))
-        found: Response | Reply = await (next(exchange) if item is None else item(exchange, next))
-        return found
+        response: Response | Reply = await (next(exchange) if item is None else item(exchange, next))
+        return response
 
 
 def route_variant_steps(name: str, variants: Mapping[str, Sequence[NamedFilter]]) -> Iterator[NamedFilter]:

@@ -16,12 +16,12 @@ CLAIMS_KEY: Final = "payload"
 
 def metadata_value(exchange: Exchange, path: Iterable[str]) -> Any:
     """The value at a path that begins with the name of a filter; None if there is none."""
-    found: Any = getattr(exchange, "metadata", {})
+    value: Any = getattr(exchange, "metadata", {})
     if (claims := getattr(exchange.request, "claims", None)) is not None:
-        found = {**found, TOKENS_NAME: {**found.get(TOKENS_NAME, {}), CLAIMS_KEY: claims}}
+        value = {**value, TOKENS_NAME: {**value.get(TOKENS_NAME, {}), CLAIMS_KEY: claims}}
     for key in path:
-        found = found.get(key) if isinstance(found, Mapping) else None
-    return found
+        value = value.get(key) if isinstance(value, Mapping) else None
+    return value
 
 
 def compile_metadata_match(match: MetadataMatch) -> Callable[[Exchange], bool]:
@@ -42,7 +42,7 @@ def compile_metadata_match(match: MetadataMatch) -> Callable[[Exchange], bool]:
 
     def test(exchange: Exchange) -> bool:
         value = metadata_value(exchange, match.path)
-        found = isinstance(value, list | tuple) and any(map(matches, value)) if match.in_list else matches(value)
-        return found != match.invert
+        matched = isinstance(value, list | tuple) and any(map(matches, value)) if match.in_list else matches(value)
+        return matched != match.invert
 
     return test

@@ -71,7 +71,7 @@ class Bindings:
         Raises:
             ConfigError: two listeners need the same address.
         """
-        found: dict[str, Binding] = {}
+        bindings: dict[str, Binding] = {}
         taken: dict[Address, str] = {}
         for listener in listeners:
             binding = self.of(listener)
@@ -85,8 +85,8 @@ class Bindings:
                     f"listener {other} uses {binding.address} too: give one of them another address",
                     origin=f"listener {listener.name}",
                 )
-            found[listener.name] = binding
-        return found
+            bindings[listener.name] = binding
+        return bindings
 
 
 MAX_OWN_CONNECTIONS = 1024
@@ -149,13 +149,13 @@ class ReservedNetwork:
         return connection
 
     def listen(self, address: Address, *, backlog: int = 1024) -> net.Listener:
-        found = self.reserved.pop(address, None) or self.network.listen(address, backlog=backlog)
+        listener = self.reserved.pop(address, None) or self.network.listen(address, backlog=backlog)
         if is_wildcard_host(address.host):
             # This port was reserved on loopback. Nothing would accept connections there any more.
             local = self.reserved.pop(Address("127.0.0.1", address.port), None)
             if local is not None:
                 local.close()
-        return found
+        return listener
 
     def open(self, address: Address) -> None:
         """Listen at an address that the next configuration will use. Until then, clients wait."""

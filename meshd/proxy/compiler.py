@@ -232,9 +232,9 @@ def _send_subrequest(
     outages: Outages, config: CompiledSnapshot, connection: ConnectionInfo, subrequest: Subrequest
 ) -> Awaitable[SubrequestResult]:
     # Few proxies send such requests.
-    from meshd.proxy.http.subrequests import send_callout_request
+    from meshd.proxy.http.subrequests import run_subrequest
 
-    return send_callout_request(outages, config, connection, subrequest)
+    return run_subrequest(outages, config, connection, subrequest)
 
 
 def _route_observers(router: Router, services: Services | None) -> Iterator[Observer]:
@@ -261,15 +261,15 @@ def _outbound_by_port(listeners: Iterable[Listener]) -> dict[int, tuple[Listener
     ``virtualInbound`` is included, as in Istio: outbound connections to that port end in its black hole.
     """
     fallbacks: list[Listener] = []
-    found: dict[int, list[Listener]] = {0: []}
+    by_port: dict[int, list[Listener]] = {0: []}
     for listener in listeners:
         if listener.name == VIRTUAL_OUTBOUND:
             fallbacks.append(listener)
         elif listener.name == VIRTUAL_INBOUND or (
             listener.direction is Direction.OUTBOUND and (listener.host or not listener.bound)
         ):
-            found.setdefault(listener.port, []).append(listener)
-    return {port: (*each, *fallbacks) for port, each in found.items()}
+            by_port.setdefault(listener.port, []).append(listener)
+    return {port: (*each, *fallbacks) for port, each in by_port.items()}
 
 
 def compile_listener(

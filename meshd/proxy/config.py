@@ -244,10 +244,10 @@ class CompiledSnapshot:
         """
         candidates = self.outbound.get(destination.port, self.outbound[0])
         if self.services is None:
-            found = select_listener(candidates, destination.host, destination.port)
+            listener = select_listener(candidates, destination.host, destination.port)
         else:
-            found = self.services.listener_for(destination, candidates)
-        return self.listeners[found.name] if found is not None else None
+            listener = self.services.listener_for(destination, candidates)
+        return self.listeners[listener.name] if listener is not None else None
 
     def with_server_name(self, listener: CompiledListener, server_name: str) -> CompiledListener:
         """A ``partial`` listener with its filter chains for a server name. Raises as ``listener_for``."""

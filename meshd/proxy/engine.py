@@ -89,8 +89,8 @@ class Engine:
         self._admission = ConnectionLimits(
             deps.limits,
             deps.others,
-            refused=lambda listener, reason: counters.refused.labels(listener, reason).inc(),
-            ended=counters.evicted.inc,
+            on_refused=lambda listener, reason: counters.refused.labels(listener, reason).inc(),
+            on_evicted=counters.evicted.inc,
         )
         self._acceptors = Acceptors(DownstreamContext(deps, counters, self._active, self._admission))
         self._upstreams = Upstreams(deps)
@@ -229,9 +229,9 @@ class Engine:
 
     def upstream(self, cluster: str) -> Upstream | None:
         """The current upstream of a cluster, which may be loaded now. None if it does not exist, or cannot be loaded."""
-        found, config = self._upstreams.present.get(cluster), self.config
-        if found is not None or config is None or self._services is None:
-            return found
+        upstream, config = self._upstreams.present.get(cluster), self.config
+        if upstream is not None or config is None or self._services is None:
+            return upstream
         try:
             members = self._services.members(cluster)
         except ConfigError as error:
@@ -239,12 +239,12 @@ class Engine:
             return None
         if members is None:
             return None
-        found = self._upstreams.add(*members)
-        if found.cluster.proxy_protocol:
+        upstream = self._upstreams.add(*members)
+        if upstream.cluster.proxy_protocol:
             config.sends_proxy_protocol = self._active.current.sends_proxy_protocol = True
-        if _uses_operator_certificates(found.cluster):
+        if _uses_operator_certificates(upstream.cluster):
             self._check_certificates(config)
-        return found
+        return upstream
 
     def _count_routes(self) -> None:
         """A route with metrics of its own was loaded, and needs their observer."""

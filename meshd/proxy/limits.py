@@ -191,14 +191,14 @@ class ConnectionLimits:
         limits: ProxyLimits,
         others: OtherWorkers,
         *,
-        refused: Callable[[str, str], None],
-        ended: Callable[[int], None],
+        on_refused: Callable[[str, str], None],
+        on_evicted: Callable[[int], None],
     ) -> None:
-        """``refused`` counts a refused connection with its listener and the reason, ``ended`` the ended idle ones."""
+        """``on_refused`` counts a refused connection with its listener and the reason, ``on_evicted`` the ended idle ones."""
         self._limits = limits
         self._others = others
-        self._count_refusal = refused
-        self._count_evictions = ended
+        self._count_refusal = on_refused
+        self._count_evictions = on_evicted
         self.on_first: Callable[[], None] = lambda: None
         """Called for a new connection while no other one is open."""
         self.open = 0

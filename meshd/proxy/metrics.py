@@ -102,13 +102,13 @@ def export_circuit_breaker_metrics(upstreams: Iterable[Upstream], registry: Regi
     for upstream in upstreams:
         usage, cluster = upstream.usage, upstream.cluster
         limits = cluster.limits.breakers()
-        for limit, (breaker, refused, what) in SERIES.items():
+        for limit, (breaker, refused, noun) in SERIES.items():
             if limit not in limits and (limit != "max_retries" or "retry_percent" not in limits):
                 continue
-            text = f"Whether the cluster has reached its limit of {what}: 1 or 0."
+            text = f"Whether the cluster has reached its limit of {noun}: 1 or 0."
             gauge = registry.gauge(f"envoy_cluster_circuit_breakers_default_{breaker}", text, ("cluster_name",))
             gauge.labels(cluster.name).follow(partial(_is_open, usage, breaker))
-            text = f"Refused by a circuit breaker: {what}."
+            text = f"Refused by a circuit breaker: {noun}."
             counter = registry.counter(f"envoy_cluster_{refused}", text, ("cluster_name",))
             counter.labels(cluster.name).follow(partial(_refusal_count, usage, limit))
 

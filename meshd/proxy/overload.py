@@ -45,10 +45,10 @@ EXCHANGE_SIZE = 256 * KIB
 
 
 class PausedExchanges:
-    """Ends paused exchanges when the memory is nearly used up. ``blocked`` returns those that wait for a receiver."""
+    """Ends paused exchanges when the memory is nearly used up. ``list_blocked`` returns those that wait for a receiver."""
 
-    def __init__(self, blocked: Callable[[], list[BlockedExchange]]) -> None:
-        self._blocked = blocked
+    def __init__(self, list_blocked: Callable[[], list[BlockedExchange]]) -> None:
+        self._list_blocked = list_blocked
         self._since: dict[BlockedExchange, float] = {}
         self._next_search = -math.inf
 
@@ -61,7 +61,7 @@ class PausedExchanges:
         if now < self._next_search:
             return 0
         self._next_search = now + SLOW_INTERVAL
-        since = self._since = {exchange: self._since.get(exchange, now) for exchange in self._blocked()}
+        since = self._since = {exchange: self._since.get(exchange, now) for exchange in self._list_blocked()}
         paused = sorted((exchange for exchange in since if now - since[exchange] >= MIN_PAUSE), key=since.__getitem__)
         del paused[max(0, math.ceil((used - END_PAUSED_THRESHOLD * limit) / EXCHANGE_SIZE)) :]
         for exchange in paused:
@@ -78,7 +78,7 @@ class Overload:
         memory: The source of the numbers.
         timers: Runs the checks.
         connections: Returns the number of open downstream connections.
-        changed: Called when ``active`` changes.
+        on_change: Called when ``active`` changes.
         paused: Frees memory before requests are refused.
     """
 
@@ -88,7 +88,7 @@ class Overload:
         memory: Memory,
         timers: Timers,
         connections: Callable[[], int],
-        changed: Callable[[], None],
+        on_change: Callable[[], None],
         *,
         paused: PausedExchanges,
     ) -> None:
@@ -97,7 +97,7 @@ class Overload:
         self._memory = memory
         self._timers = timers
         self._connections = connections
-        self._on_change = changed
+        self._on_change = on_change
         self.active = False
         """Whether requests are refused."""
         self._timer: Timer | None = None

@@ -33,12 +33,12 @@ def missing_destination_reason(clusters: Iterable[Cluster], cluster: str, missin
         cluster: The name of the missing one.
         missing: The reasons from the control plane (``Forward.missing``). Older control planes send none.
     """
-    if known := dict(missing).get(cluster):
-        return known
-    found = parse_cluster_name(cluster)
-    if found is None:
+    if reason := dict(missing).get(cluster):
+        return reason
+    parts = parse_cluster_name(cluster)
+    if parts is None:
         return f"the route's destination {cluster} does not exist: correct the destination"
-    _, port, subset, host = found
+    _, port, subset, host = parts
     clusters = tuple(clusters)
     service_clusters = [each for each in clusters if each.service == host and each.name.startswith(OUTBOUND)]
     if service_clusters and subset and any(str(each.port) == port for each in service_clusters):

@@ -73,9 +73,9 @@ class LoadedRoutes:
     Listeners refer to this object and not to ``LoadedServices``, so an old version needs no garbage collection.
     """
 
-    def __init__(self, catalog: TrackedCatalog, deps: ProxyDependencies, kept: FilterStateClaim) -> None:
+    def __init__(self, catalog: TrackedCatalog, deps: ProxyDependencies, claim: FilterStateClaim) -> None:
         self._deps = deps
-        self.context = filter_context(deps, kept)
+        self.context = filter_context(deps, claim)
         self.catalog = catalog
         """Replaced by a newer one with the same results."""
         self.hosts: dict[HostKey, CompiledVirtualHost] = {}
@@ -91,8 +91,8 @@ class LoadedRoutes:
         """The virtual host for the authority of a request, or the response."""
         try:
             hosts = self.catalog.hosts_for(host_of(authority).decode("utf-8", "surrogateescape"))
-            found = (self.catalog.table(name, hosts) for name in _table_names(manager, authority, hosts))
-            table = select_table({each.name: each for each in found if each is not None}, manager, authority)
+            tables = (self.catalog.table(name, hosts) for name in _table_names(manager, authority, hosts))
+            table = select_table({each.name: each for each in tables if each is not None}, manager, authority)
             if isinstance(table, NoRoute):
                 return not_found(table.reason, has_hint=table.has_hint)
             host = select_virtual_host(table, authority)
@@ -110,17 +110,17 @@ class LoadedRoutes:
         return None if host is None else self._compile(key[0], host, before)
 
     def _compile(self, table: str, host: VirtualHost, before: CompiledVirtualHost | None = None) -> CompiledVirtualHost:
-        found = self.hosts.get((table, host.name))
-        if found is None:
+        compiled = self.hosts.get((table, host.name))
+        if compiled is None:
             try:
-                found = compile_virtual_host(host, self.context, before)
+                compiled = compile_virtual_host(host, self.context, before)
             except Exception:  # noqa: BLE001 - each route is compiled again, and its error is reported
-                found = self._isolate(host, before)
-            self.hosts[table, host.name] = found
+                compiled = self._isolate(host, before)
+            self.hosts[table, host.name] = compiled
             if not self.counts_routes and any(route.stat_prefix for route in host.routes):
                 self.counts_routes = True
                 self.on_counted_route()
-        return found
+        return compiled
 
     def _isolate(self, host: VirtualHost, before: CompiledVirtualHost | None) -> CompiledVirtualHost:
         from meshd.proxy.isolation import isolate_routes
@@ -279,13 +279,13 @@ class LoadedServices:
         if packed is None:
             packed = self._listeners_at(host, port) or self._listeners_at("", port)
             put_or_reset(self._destinations, destination, packed, _MAX_CACHED_DESTINATIONS)
-        found = select_listener((*packed, *others), host, port)
+        selected = select_listener((*packed, *others), host, port)
         for listener in packed:
-            if listener is found:
+            if listener is selected:
                 self.routes.used.add((listener.name, ""))
                 if listener.name not in self.listeners:
                     self._compile(listener, set())
-        return found
+        return selected
 
     def add_server_name(self, name: str, server_name: str) -> None:
         """Add the filter chains for a server name to a listener that is ``partial``. Raises as ``listener_for``."""
@@ -300,9 +300,9 @@ class LoadedServices:
             raise Denied(self.report(error)) from error
 
     def _listeners_at(self, host: str, port: int) -> tuple[Listener, ...]:
-        found = self.catalog.listeners(host, port)
-        if found or not host.startswith(VIRTUAL_PREFIX):
-            return found
+        listeners = self.catalog.listeners(host, port)
+        if listeners or not host.startswith(VIRTUAL_PREFIX):
+            return listeners
         # Loaded here because only sidecars that resolve names of the mesh get such connections.
         from meshd.proxy.capture.records import packed_virtual_listeners
 

@@ -92,8 +92,8 @@ class FilterStateClaim:
             entry = entries[key] = _Entry(make(), on_release, stays)
         entry.claims += 1
         self._keys.append(key)
-        found: State = entry.value
-        return found
+        state: State = entry.value
+        return state
 
     def mark(self) -> int:
         """The number of keys requested so far: see ``since``."""

@@ -169,14 +169,14 @@ class _Label(str):
 
 def labels_of(peer: Peer) -> dict[str, str]:
     """The known labels of a workload."""
-    known = {
+    values = {
         "app": peer.app,
         "version": peer.version,
         "service.istio.io/canonical-name": peer.canonical_service,
         "service.istio.io/canonical-revision": peer.canonical_revision,
         **dict(peer.labels),
     }
-    return {name: _Label(value) for name, value in known.items() if value}
+    return {name: _Label(value) for name, value in values.items() if value}
 
 
 def _peer(peer: Peer | None) -> dict[str, Any] | None:
@@ -185,7 +185,7 @@ def _peer(peer: Peer | None) -> dict[str, Any] | None:
 
 def peer_state(peer: Peer) -> dict[str, Any]:
     """The workload at the other end, in the format of Istio's filter state in Envoy."""
-    known = {
+    values = {
         "workload": peer.workload,
         "name": peer.workload,
         "namespace": peer.namespace,
@@ -196,19 +196,19 @@ def peer_state(peer: Peer) -> dict[str, Any]:
         "cluster": peer.cluster,
         "identity": peer.principal,
     }
-    return {**{name: value for name, value in known.items() if value}, "labels": labels_of(peer)}
+    return {**{name: value for name, value in values.items() if value}, "labels": labels_of(peer)}
 
 
 def node_metadata(peer: Peer) -> dict[str, Any]:
     """This proxy, in the format of the metadata that Istio sends to Envoy."""
-    known = {
+    values = {
         "NAME": peer.workload,
         "WORKLOAD_NAME": peer.workload,
         "NAMESPACE": peer.namespace,
         "CLUSTER_ID": peer.cluster,
         "SERVICE_ACCOUNT": peer.principal.partition("/sa/")[2],
     }
-    return {**{name: value for name, value in known.items() if value}, "LABELS": labels_of(peer)}
+    return {**{name: value for name, value in values.items() if value}, "LABELS": labels_of(peer)}
 
 
 def _exchange_attribute(read: Read) -> Callable[[FinishedExchange], Any]:

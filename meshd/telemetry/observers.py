@@ -217,7 +217,7 @@ def compile_observers(observers: Iterable[Observer], context: ObserverContext, o
 def _combine(
     created: Sequence[Observe | Reader],
     backlog: Backlog | None,
-    failed: Callable[[Observe | Reader], None],
+    on_failure: Callable[[Observe | Reader], None],
     before: Backlog | None = None,
 ) -> Observe:
     """Combine the observers into one function.
@@ -225,7 +225,7 @@ def _combine(
     Args:
         created: The observers.
         backlog: Stores exchanges until they are processed in batches; None: they are processed immediately.
-        failed: Called for each failure.
+        on_failure: Called for each failure.
         before: Exchanges that must be processed first.
     """
     observers = tuple([each for each in created if not isinstance(each, Reader)])
@@ -233,12 +233,12 @@ def _combine(
 
     def read(exchanges: Sequence[Exchange], now: float) -> None:
         for reader in readers:
-            rest = iter(exchanges)
+            unread = iter(exchanges)
             for _ in exchanges:
                 try:
-                    reader.read(rest, now)
+                    reader.read(unread, now)
                 except Exception:  # noqa: BLE001 - a bug loses only the data of one observer about one exchange
-                    failed(reader)
+                    on_failure(reader)
                 else:
                     break
 
@@ -257,7 +257,7 @@ def _combine(
             try:
                 observe(exchange, now)
             except Exception:  # noqa: BLE001 - a bug in one observer must not affect the others
-                failed(observe)
+                on_failure(observe)
         if readers:
             enqueue(exchange, now)
 

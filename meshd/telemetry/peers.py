@@ -53,7 +53,7 @@ def decode(value: bytes, principal: str) -> Peer | None:
     """
     if len(value) > _MAX_HEADER_SIZE:
         return None
-    found: dict[str, str] = {}
+    values: dict[str, str] = {}
     labels: list[tuple[str, str]] = []
     for part in value.split(b","):
         key, equals, text = part.partition(b"=")
@@ -63,10 +63,10 @@ def decode(value: bytes, principal: str) -> Peer | None:
             labels.append((name, label))
         if not equals or field is None:
             continue
-        found[field] = _unquote(text)[:_MAX_VALUE_LENGTH]
-    if not found:
+        values[field] = _unquote(text)[:_MAX_VALUE_LENGTH]
+    if not values:
         return None
-    peer = Peer(**found, principal=f"spiffe://{principal}", labels=tuple(labels))
+    peer = Peer(**values, principal=f"spiffe://{principal}", labels=tuple(labels))
     namespace = namespace_of(principal)
     return attrs.evolve(peer, namespace=namespace) if namespace else peer
 

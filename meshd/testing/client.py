@@ -61,10 +61,10 @@ class Call:
         Raises:
             ValueError: the request is not valid; the message has an example.
         """
-        method, _, rest = request.strip().partition(" ")
-        if url and rest:
+        method, _, target = request.strip().partition(" ")
+        if url and target:
             raise ValueError(f"{request!r} already has a URL; write {EXAMPLE!r}, or method and URL separately")
-        url = url or rest.strip()
+        url = url or target.strip()
         if "://" in method or not method.isupper() or not url:
             raise ValueError(
                 f"{f'{request} {url}'.strip()!r} is not a request: expected a method and a URL, as in {EXAMPLE!r}"

@@ -29,15 +29,15 @@ def read_yaml_files(paths: Iterable[str | Path], beside: Path | None) -> list[tu
         FileNotFoundError: a path does not exist.
         ValueError: it is a YAML text instead of a path, or a directory without YAML.
     """
-    found: list[tuple[Path, bytes]] = []
+    contents: list[tuple[Path, bytes]] = []
     for each in paths:
         if isinstance(each, str) and ("\n" in each or each.startswith("{")):
             raise ValueError("load() takes paths; use apply() for YAML texts")
         files = yaml_files(_locate(Path(each), beside))
         if not files:
             raise ValueError(f"{each}: there is no YAML file in this directory")
-        found += [(path, path.read_bytes()) for path in files]
-    return found
+        contents += [(path, path.read_bytes()) for path in files]
+    return contents
 
 
 def yaml_files(path: Path) -> list[Path]:

@@ -87,13 +87,13 @@ class AccessRecord:
 class Records:
     """The records of one proxy, in the order in which the requests finished. It keeps the last 10,000."""
 
-    def __init__(self, note: Callable[[AccessRecord], None] | None = None) -> None:
+    def __init__(self, on_record: Callable[[AccessRecord], None] | None = None) -> None:
         """Start without any record.
 
         Args:
-            note: Called with every new record.
+            on_record: Called with every new record.
         """
-        self._note = note
+        self._note = on_record
         self._kept: deque[AccessRecord] = deque(maxlen=MAX_RECORDS)
         self._waiting: dict[Address, PendingRecord] = {}
 
@@ -142,11 +142,11 @@ class Journal:
     def __init__(self) -> None:
         self._arrivals: dict[str, list[tuple[float, str]]] = {}
 
-    def arrived(self, request_id: str, at: float, workload: str) -> None:
+    def arrived(self, request_id: str, time: float, workload: str) -> None:
         """Add a workload that received the request."""
         if request_id:
             arrivals = self._arrivals.get(request_id) or put_newest(self._arrivals, request_id, [], MAX_RECORDS)
-            arrivals.append((at, workload))
+            arrivals.append((time, workload))
 
     def hosts(self, request_id: str) -> tuple[str, ...]:
         """The workloads that received the request, ordered by time."""

@@ -32,8 +32,8 @@ P = TypeVar("P", bound=Program)
 class ProcessNetwork:
     """The sockets of one process on its machine (``Network``). They close when the process ends."""
 
-    def __init__(self, machine: Network) -> None:
-        self._machine = machine
+    def __init__(self, network: Network) -> None:
+        self._machine = network
         self._connections: list[Connection] = []
         self._listeners: list[Listener] = []
         self._prune_at = 64

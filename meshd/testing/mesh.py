@@ -148,8 +148,8 @@ class Mesh:
             ConfigError: a resource was rejected. The others are active.
             FileNotFoundError: there is no such file.
         """
-        found = read_yaml_files(paths, self._settings.beside)
-        return self._put((str(path), text) for path, text in found)
+        files = read_yaml_files(paths, self._settings.beside)
+        return self._put((str(path), text) for path, text in files)
 
     def apply(self, *documents: str | Path) -> Settling:
         """Add YAML texts (or files, as ``load``) to the store.
@@ -157,13 +157,13 @@ class Mesh:
         Raises:
             ConfigError: as ``load``.
         """
-        found: list[tuple[str, str | bytes]] = []
+        texts: list[tuple[str, str | bytes]] = []
         for each in documents:
             if isinstance(each, Path):
-                found += [(str(path), text) for path, text in read_yaml_files((each,), self._settings.beside)]
+                texts += [(str(path), text) for path, text in read_yaml_files((each,), self._settings.beside)]
             else:
-                found.append((next(self._file_names), each))
-        return self._put(found)
+                texts.append((next(self._file_names), each))
+        return self._put(texts)
 
     def put(self, document: str | Path, name: str = "") -> tuple[Finding, ...]:
         """Add resources to the store without waiting. Returns the errors."""
@@ -222,10 +222,10 @@ class Mesh:
         Raises:
             KeyError: there is no such workload.
         """
-        found = topology.find_workload(name, self.services)
-        if found is None:
+        workload = topology.find_workload(name, self.services)
+        if workload is None:
             raise UnknownWorkload(topology.unknown_workload_error(name, self.services, self.gateways))
-        return found
+        return workload
 
     def service(
         self,
@@ -382,15 +382,15 @@ class Mesh:
     def _caller(self, caller: str | Workload | Gateway) -> Workload | Gateway:
         if not isinstance(caller, str):
             return caller
-        found = topology.find_workload(caller, self.services) or next(
+        source = topology.find_workload(caller, self.services) or next(
             (each for each in self.gateways if each.name == caller), None
         )
-        if found is None and (declared := topology.caller_service(caller, self.store.documents, self.services)):
+        if source is None and (declared := topology.caller_service(caller, self.store.documents, self.services)):
             # The configuration declares this service. A caller needs no behaviour, so it is added automatically.
-            found = self.service(declared.name, namespace=declared.namespace).workload
-        if found is None:
+            source = self.service(declared.name, namespace=declared.namespace).workload
+        if source is None:
             raise UnknownWorkload(topology.unknown_workload_error(caller, self.services, self.gateways))
-        return found
+        return source
 
     def forgotten(self) -> tuple[str, ...]:
         """The positions of all calls without ``await``. They were never sent, and are now closed."""

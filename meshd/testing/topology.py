@@ -75,8 +75,8 @@ def version_scripts(
     twice = by_version.keys() & (versions or {}).keys()
     if twice:
         raise TypeError(f"service({name!r}): version {min(twice)} is given twice")
-    found = {**(versions or {}), **by_version}
-    return found or {"": behaviour}
+    merged = {**(versions or {}), **by_version}
+    return merged or {"": behaviour}
 
 
 def check_service(spec: WorkloadSpec, versions: Iterable[str], protocol: str, services: Mapping[str, Service]) -> None:
@@ -109,9 +109,9 @@ def name_error(name: str, namespace: str, account: str, versions: Iterable[str])
         ("a service account", account, ACCOUNT, "bookinfo-reviews"),
         *(("a version", version, VERSION, "v1") for version in versions if version),
     ]
-    for what, text, pattern, example in named:
+    for noun, text, pattern, example in named:
         if pattern.fullmatch(text) is None:
-            return f"{text!r} is not a valid name of {what}: expected letters, digits and dashes, as in {example}"
+            return f"{text!r} is not a valid name of {noun}: expected letters, digits and dashes, as in {example}"
     return ""
 
 
@@ -176,24 +176,24 @@ def declared_services(documents: Iterable[Document], services: Mapping[str, Serv
 
 
 def required_services(
-    names: Iterable[str], documents: Sequence[Document], known: Sequence[DeclaredService]
+    names: Iterable[str], documents: Sequence[Document], declared: Sequence[DeclaredService]
 ) -> tuple[DeclaredService, ...]:
     """The declared services that are necessary for a call to (or from) these names.
 
     Args:
         names: Services, workloads or hosts: ``reviews``, ``ratings-v1``, ``shop.example.com``.
         documents: The configuration.
-        known: The declared services that the test has not added.
+        declared: The declared services that the test has not added.
     """
     hosts = {resolve(name, "default") for name in names}
     required = set(hosts)
     for name in names:
         # The name of a workload consists of its service and a version.
-        required |= {service_host(each.name, each.namespace) for each in known if name in _workload_names(each)}
+        required |= {service_host(each.name, each.namespace) for each in declared if name in _workload_names(each)}
     for document in documents:
         if isinstance(document.resource, VirtualService) and _concerns_hosts(document, hosts):
             required |= {resolve(host, document.namespace) for host in _destination_hosts(document.resource)}
-    return tuple(each for each in known if service_host(each.name, each.namespace) in required)
+    return tuple(each for each in declared if service_host(each.name, each.namespace) in required)
 
 
 def _workload_names(service: DeclaredService) -> set[str]:
@@ -257,11 +257,11 @@ def find_workload(name: str, services: Mapping[str, Service]) -> Workload | None
 
 def unknown_workload_error(name: str, services: Mapping[str, Service], gateways: Sequence[Gateway]) -> str:
     """The error for an unknown name, with the existing names."""
-    known = [*services, *(workload.name for each in services.values() for workload in each)]
-    known = list(dict.fromkeys([*known, *(gateway.name for gateway in gateways)]))
-    hint = suggestion(name, known) if known else "; no service has been added yet"
-    if known and not hint:
-        hint = f"; there are {', '.join(sorted(known))}"
+    names = [*services, *(workload.name for each in services.values() for workload in each)]
+    names = list(dict.fromkeys([*names, *(gateway.name for gateway in gateways)]))
+    hint = suggestion(name, names) if names else "; no service has been added yet"
+    if names and not hint:
+        hint = f"; there are {', '.join(sorted(names))}"
     return f"no service or workload {name!r}{hint}: add it with mesh.service({name!r})"
 
 
@@ -283,8 +283,8 @@ def no_destination_hint(
     if answer.status < 400 or not {"DF", "NR", "UH"} & set(answer.flags):
         return ""
     host = (urlsplit(line.partition(" ")[2]).hostname or "").lower()
-    name, _, rest = host.partition(".")
-    outside = "." in rest and not rest.endswith(".svc.cluster.local")
+    name, _, domain = host.partition(".")
+    outside = "." in domain and not domain.endswith(".svc.cluster.local")
     if outside or any(each.name == name for each in services.values()) or DNS_LABEL.fullmatch(name) is None:
         return ""
     if any(name in _short_host_names(document) for document in documents):

@@ -137,9 +137,9 @@ class Workload:
         """
         bind = self.binds.get(service)
         if bind is None:
-            known = suggestion(service, self.binds) if self.binds else ""
+            hint = suggestion(service, self.binds) if self.binds else ""
             raise UnknownWorkload(
-                f"{self.name} has no local port for {service!r}{known}: mesh.service(..., binds=[{service!r}])"
+                f"{self.name} has no local port for {service!r}{hint}: mesh.service(..., binds=[{service!r}])"
             )
         await self._ready()
         return await self._client.connect(bind.address)
@@ -460,8 +460,8 @@ class Machines:
         return ip, self.network.machine(ip)
 
     def _name_of(self, endpoint: str) -> tuple[str, str]:
-        found = self._by_ip.get(Address.parse(endpoint).host)
-        return (found[0].name, found[1]) if found is not None else ("", "")
+        workload = self._by_ip.get(Address.parse(endpoint).host)
+        return (workload[0].name, workload[1]) if workload is not None else ("", "")
 
     def _busy(self) -> str:
         return "; ".join(

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from meshd.errors import ConnectionLost, ProtocolError
 from meshd.net.address import Address
 from meshd.net.memory import memory_pair
-from meshd.net.proxy_protocol import MAX_HEADER, SIGNATURE, ProxyProtocolHeader, parse, read_header, render
+from meshd.net.proxy_protocol import MAX_HEADER_SIZE, SIGNATURE, ProxyProtocolHeader, parse, read_header, render
 
 V4 = (Address("192.0.2.7", 56324), Address("198.51.100.1", 443))
 V6 = (Address("2001:db8::7", 56324), Address("2001:db8::1", 443))
@@ -114,6 +114,6 @@ async def test_an_end_before_its_end(autojump_clock):
 
 
 def test_the_longest_is_bounded():
-    assert parse(SIGNATURE + b"\x21\x11" + (MAX_HEADER - 16).to_bytes(2, "big")) is None
+    assert parse(SIGNATURE + b"\x21\x11" + (MAX_HEADER_SIZE - 16).to_bytes(2, "big")) is None
     with pytest.raises(ProtocolError, match="too long"):
-        parse(SIGNATURE + b"\x21\x11" + (MAX_HEADER - 15).to_bytes(2, "big"))
+        parse(SIGNATURE + b"\x21\x11" + (MAX_HEADER_SIZE - 15).to_bytes(2, "big"))

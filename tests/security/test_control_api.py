@@ -12,7 +12,7 @@ from meshd.control.api.operator.roles import Role
 from meshd.control.api.requests import Caller
 from meshd.control.api.server import bearer_credential
 from meshd.net.http.headers import Headers
-from meshd.protocol.messages.proxy import CONTROL_PATH, MAX_MESSAGE
+from meshd.protocol.messages.proxy import CONTROL_PATH, MAX_MESSAGE_SIZE
 from meshd.testing import Mesh
 from meshd.testing.processes import API
 from tests.support.mesh.control_client import Client
@@ -75,7 +75,7 @@ async def test_each_request_needs_its_documented_permission(mesh: Mesh) -> None:
             answers[request] = await client.ask(method, path.replace("{", "").replace("}", ""), body, **headers)
         assert not [request for request, answer in answers.items() if answer.status in {405, 429, 500}]
         if caller == "editor":
-            assert (await client.ask("POST", "/v1/apply", b"x" * (MAX_MESSAGE + 1), **headers)).status == 400
+            assert (await client.ask("POST", "/v1/apply", b"x" * (MAX_MESSAGE_SIZE + 1), **headers)).status == 400
         return {request for request, answer in answers.items() if answer.status >= 400 and answer.code in REFUSALS}
 
     permissions = {key: value for key, value in documented_permissions().items() if key not in TESTED_ELSEWHERE}

@@ -55,31 +55,33 @@ _PARTIAL: Final = "* partial"
 def destinations(service: VirtualService) -> Iterator[tuple[Path, Destination]]:
     """Every destination of every route, with its path."""
     for path, route in with_paths(service.http, "spec", "http"):
-        for at, each in enumerate(route.route):
-            yield (*path, "route", at, "destination"), each.destination
+        for position, each in enumerate(route.route):
+            yield (*path, "route", position, "destination"), each.destination
         if route.mirror is not None:
             yield (*path, "mirror"), route.mirror
-        for at, mirror in enumerate(route.mirrors):
-            yield (*path, "mirrors", at, "destination"), mirror.destination
+        for position, mirror in enumerate(route.mirrors):
+            yield (*path, "mirrors", position, "destination"), mirror.destination
     opaque_routes: tuple[tuple[str, Sequence[TLSRoute | TCPRoute]], ...] = (("tls", service.tls), ("tcp", service.tcp))
     for kind, routes in opaque_routes:
         for index, opaque in enumerate(routes):
-            for at, weighted in enumerate(opaque.route):
-                yield ("spec", kind, index, "route", at, "destination"), weighted.destination
+            for position, weighted in enumerate(opaque.route):
+                yield ("spec", kind, index, "route", position, "destination"), weighted.destination
 
 
 def tls_blocks(rule: DestinationRule) -> Iterator[tuple[Path, ClientTLSSettings, int | None]]:
     """Every ``tls`` block with its path and its port: 0 for all other ports, None if its port is missing."""
     policies: list[tuple[Path, TrafficPolicy | None]] = [(("spec", "trafficPolicy"), rule.trafficPolicy)]
-    policies += [(("spec", "subsets", at, "trafficPolicy"), each.trafficPolicy) for at, each in enumerate(rule.subsets)]
+    policies += [
+        (("spec", "subsets", index, "trafficPolicy"), each.trafficPolicy) for index, each in enumerate(rule.subsets)
+    ]
     for path, policy in policies:
         if policy is None:
             continue
         if policy.tls is not None:
             yield (*path, "tls"), policy.tls, 0
-        for at, each in enumerate(policy.portLevelSettings):
+        for index, each in enumerate(policy.portLevelSettings):
             if each.tls is not None:
-                yield (*path, "portLevelSettings", at, "tls"), each.tls, each.port.number if each.port else None
+                yield (*path, "portLevelSettings", index, "tls"), each.tls, each.port.number if each.port else None
 
 
 def _zero_weight_ids(service: VirtualService) -> set[int]:
@@ -98,11 +100,11 @@ def host_key(host: str) -> str:
 
 def covering_keys(host: str) -> list[str]:
     """The keys of all names that may cover a host, the most specific first."""
-    found, end = [] if is_wildcard(host) else [host], host
+    keys, end = [] if is_wildcard(host) else [host], host
     while end:
         _, _, end = end.partition(".")
-        found.append(f"*.{end}" if end else "*")
-    return [*found, _PARTIAL]
+        keys.append(f"*.{end}" if end else "*")
+    return [*keys, _PARTIAL]
 
 
 def used_covering_keys(index: GroupIndex[Any], host: str) -> list[str]:
@@ -171,13 +173,13 @@ class HostIndex:
         """The hosts of ``documents`` with a key in ``invalid`` exist, although the mesh does not have them."""
         self._resources, self._invalid = resources, invalid
         self.mesh = resources.mesh
-        known = set(known_hosts)
+        hosts = set(known_hosts)
         for document in (each for each in documents if invalid and each.key in invalid):
             if isinstance(document.resource, KubernetesService):
-                known.add(service_host(document.name, document.namespace))
+                hosts.add(service_host(document.name, document.namespace))
             elif isinstance(document.resource, ServiceEntry):
-                known.update(document.resource.hosts)
-        self._known = NameIndex((host, host) for host in known)
+                hosts.update(document.resource.hosts)
+        self._known = NameIndex((host, host) for host in hosts)
 
     def services(self, host: str) -> tuple[Service, ...]:
         """The services of a host, by its own name or by a wildcard."""
@@ -190,8 +192,8 @@ class HostIndex:
 
     def covered(self, pattern: str) -> list[Service]:
         """The services whose host a wildcard covers, the oldest first."""
-        found = self._resources.services.by(_services_by_end).get(host_key(pattern))
-        return [each for each in found if hosts.covers(pattern, each.host)]
+        services = self._resources.services.by(_services_by_end).get(host_key(pattern))
+        return [each for each in services if hosts.covers(pattern, each.host)]
 
     def named(self, name: str) -> str:
         """The host of the mesh that begins with a name, or "". Of several, it is the first in alphabetical order."""
@@ -202,8 +204,8 @@ class HostIndex:
         return self._resources.derived(self._names, limit)
 
     def _names(self, limit: int) -> Collection[str]:
-        found = self._resources.services.by(_services_by_name).all_keys()
-        return sorted(found, reverse=True) if len(found) <= limit else ()
+        names = self._resources.services.by(_services_by_name).all_keys()
+        return sorted(names, reverse=True) if len(names) <= limit else ()
 
     def hidden_reason(self, host: str, viewer: str) -> str:
         """Why a namespace cannot use an existing host; "" if it can, or if the host does not exist."""
@@ -223,19 +225,19 @@ class HostIndex:
 
     def rules(self, namespace: str, host: str) -> list[Document]:
         """The DestinationRules of a namespace for exactly this host."""
-        found = self._resources.documents.by(_rules_by_namespace, DestinationRule).get((namespace, host_key(host)))
-        return [each for each in found if rule_host(each) == host]
+        rules = self._resources.documents.by(_rules_by_namespace, DestinationRule).get((namespace, host_key(host)))
+        return [each for each in rules if rule_host(each) == host]
 
     def has_subset(self, host: str, subset: str) -> bool:
         """Whether some DestinationRule defines this subset of the host."""
         index = self._resources.documents.by(_rules_by_subset, DestinationRule)
-        found = (each for key in self._rule_keys(host) for each in index.get((key, subset)))
-        return any(hosts.covers(rule_host(each), host) for each in found)
+        rules = (each for key in self._rule_keys(host) for each in index.get((key, subset)))
+        return any(hosts.covers(rule_host(each), host) for each in rules)
 
     def subset_labels(self, host: str, subset: str) -> Mapping[str, str] | None:
         """The labels of a subset of exactly this host; None if no rule defines it."""
         rules = self._resources.documents.by(_rules_by_subset, DestinationRule).get((host_key(host), subset))
-        subsets = (one for each in reversed(rules) if rule_host(each) == host for one in each.resource.subsets[::-1])
+        subsets = (item for each in reversed(rules) if rule_host(each) == host for item in each.resource.subsets[::-1])
         return next((each.labels for each in subsets if each.name == subset), None)
 
     def is_routed(self, host: str, subset: str) -> bool:
@@ -248,13 +250,13 @@ class HostIndex:
         """The result of ``DestinationRules.find``, from only the rules that may apply."""
         index, config = self._resources.documents.by(_rules_by_namespace, DestinationRule), self.mesh.config
         namespaces = dict.fromkeys((viewer, service.namespace, config.rootNamespace))
-        found = (
+        candidates = (
             each
             for key in self._rule_keys(service.host)
             for namespace in namespaces
             for each in index.get((namespace, key))
         )
-        usable = sorted((each for each in found if each.key not in self._invalid), key=attrgetter("age_key"))
+        usable = sorted((each for each in candidates if each.key not in self._invalid), key=attrgetter("age_key"))
         rules = (named_resource(each, config.defaultDestinationRuleExportTo) for each in usable)
         return DestinationRules(self.mesh, rules).find(service, viewer, labels)
 
@@ -411,10 +413,10 @@ class PodLookup:
         ``namespace`` None means all namespaces.
         """
         index = self._resources.documents.by(_pods_by_label)
-        found = [*filter(None, map(self._workload_of, index.smallest(_selector_keys(namespace, selector))))]
+        workloads = [*filter(None, map(self._workload_of, index.smallest(_selector_keys(namespace, selector))))]
         if namespace in {None, DEFAULT_GATEWAY.namespace} and not index.has((None, ("istio", "ingressgateway"))):
-            found.append(DEFAULT_GATEWAY)
-        return tuple(each for each in found if selects(selector.items(), each.labels))
+            workloads.append(DEFAULT_GATEWAY)
+        return tuple(each for each in workloads if selects(selector.items(), each.labels))
 
     def _workload_of(self, document: Document) -> KnownWorkload | None:
         return self._resources.converted(known_workload, document)
@@ -466,23 +468,23 @@ class WorkloadLookup:
 
     def ports(self, workload: DescribedWorkload) -> list[ServedPort]:
         """The service ports on a workload."""
-        index, labels, found = self._resources.services.by(_services_by_selector), workload.mapping, []
+        index, labels, ports = self._resources.services.by(_services_by_selector), workload.mapping, []
         for names in self._resources.derived(self._selector_names).get(workload.namespace, ()):
             for service in index.get((workload.namespace, tuple((name, labels.get(name)) for name in names))):
-                found += [ServedPort(service, port, target_port_number(port)) for port in service.ports]
-        return found
+                ports += [ServedPort(service, port, target_port_number(port)) for port in service.ports]
+        return ports
 
     def _policies(self) -> dict[tuple[str, str, str], list[tuple[int, NamedResource[PeerAuthentication]]]]:
         """PeerAuthentications with their rank, by namespace and one label of their selector ("" for those without)."""
-        found: dict[tuple[str, str, str], list[tuple[int, NamedResource[PeerAuthentication]]]] = {}
+        policies: dict[tuple[str, str, str], list[tuple[int, NamedResource[PeerAuthentication]]]] = {}
         for rank, policy in enumerate(self._mesh.peer_authentications):
             selector = policy.resource.selector
             pairs = list(selector.matchLabels.items()) if selector is not None else []
             pair = min(
-                pairs, key=lambda each: len(found.get((policy.namespace, each[0], each[1]), ())), default=("", "")
+                pairs, key=lambda each: len(policies.get((policy.namespace, each[0], each[1]), ())), default=("", "")
             )
-            found.setdefault((policy.namespace, *pair), []).append((rank, policy))
-        return found
+            policies.setdefault((policy.namespace, *pair), []).append((rank, policy))
+        return policies
 
     def _peer_authentications(
         self, namespace: str, labels: SortedLabels
@@ -491,8 +493,8 @@ class WorkloadLookup:
         namespaces = dict.fromkeys((self._mesh.root_namespace, namespace))
         keys = [(each_namespace, *pair) for each_namespace in namespaces for pair in (("", ""), *labels)]
         policies = self._resources.derived(self._policies)
-        found = (each for key in keys for each in policies.get(key, ()))
-        return tuple(policy for _, policy in sorted(found, key=itemgetter(0)))
+        matching = (each for key in keys for each in policies.get(key, ()))
+        return tuple(policy for _, policy in sorted(matching, key=itemgetter(0)))
 
     def effective_mode(self, namespace: str, labels: SortedLabels, port: int) -> EffectiveMtlsMode:
         """The mTLS mode of a workload's port, with the PeerAuthentication that sets it."""

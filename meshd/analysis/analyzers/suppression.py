@@ -50,18 +50,18 @@ class Suppression:
 def _resource_spellings(resource: str) -> tuple[str, ...]:
     """A resource as meshd writes it, ``Pod default/x``, and as older releases of istioctl do, ``Pod x.default``."""
     kind, _, name = resource.partition(" ")
-    namespace, slash, plain = name.partition("/")
-    return (resource, f"{kind} {plain}.{namespace}") if slash else (resource,)
+    namespace, slash, short_name = name.partition("/")
+    return (resource, f"{kind} {short_name}.{namespace}") if slash else (resource,)
 
 
 def suppressions_from_annotations(documents: Iterable[Document]) -> dict[str, frozenset[str]]:
     """The codes that each resource suppresses, by the name of the resource in findings."""
-    found: dict[str, frozenset[str]] = {}
+    suppressions: dict[str, frozenset[str]] = {}
     for document in documents:
         value = document.annotations.get(SUPPRESS)
         if value:
-            found[str(document.key)] = frozenset(code.strip() for code in value.split(","))
-    return found
+            suppressions[str(document.key)] = frozenset(code.strip() for code in value.split(","))
+    return suppressions
 
 
 def is_suppressed_by_annotation(finding: Finding, by_annotation: Mapping[str, frozenset[str]]) -> bool:

@@ -303,9 +303,9 @@ def _format_routes(lines: Iterable[RoutingLine], *, gateways: bool) -> Iterator[
     for line in lines:
         if bool(line.gateways) is not gateways:
             continue
-        at = f" at {', '.join(line.gateways)}" if gateways else ""
+        place = f" at {', '.join(line.gateways)}" if gateways else ""
         hosts = f" for {', '.join(line.hosts)}" if line.hosts else ""
-        yield f"{line.resource}{at}{hosts}{_file_suffix(line.file)}"
+        yield f"{line.resource}{place}{hosts}{_file_suffix(line.file)}"
         for rule in line.rules:
             yield f"  {_format_rule(rule)}{_file_suffix(rule.file)}"
 

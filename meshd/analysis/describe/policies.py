@@ -31,13 +31,13 @@ MATCH_ALL_RULE = Rule()
 
 def mtls_lines(config: MeshConfiguration, subject: PolicySubject, ports: Iterable[int]) -> tuple[MtlsLine, ...]:
     """The mTLS mode of each port of a workload."""
-    found = []
+    lines = []
     for port in ports:
         effective = config.mtls_mode(subject.namespace, subject.labels, port)
         resource = str(effective.policy) if effective.policy is not None else ""
         file = config.places.of(resource, parse_path(effective.path)) if resource else ""
-        found.append(MtlsLine(port, effective.mode.value, resource, file))
-    return tuple(found)
+        lines.append(MtlsLine(port, effective.mode.value, resource, file))
+    return tuple(lines)
 
 
 def is_strict(lines: Iterable[MtlsLine]) -> bool:
@@ -59,14 +59,14 @@ def authentication_lines(config: MeshConfiguration, workloads: Iterable[PolicySu
 def policies_of(config: MeshConfiguration, workloads: Iterable[PolicySubject]) -> tuple[PolicyLine, ...]:
     """The other policies of some workloads."""
     subjects = tuple(workloads)
-    found = [
+    lines = [
         (_order_key(policy), line)
         for policy, line in _policy_lines(config, subjects, partial(_ordered_policies, config.mesh))
     ]
     # All workloads have the same order: by kind, then by namespace and name. A patch comes before its neighbour.
     order = {kind: rank for rank, kind in enumerate(_ORDER)}
-    ranked: list[tuple[float, PolicyLine]] = [(order.get(kind, len(order)), line) for kind, line in found]
-    for before, line in _patch_lines(config, subjects, {kind for kind, _ in found}):
+    ranked: list[tuple[float, PolicyLine]] = [(order.get(kind, len(order)), line) for kind, line in lines]
+    for before, line in _patch_lines(config, subjects, {kind for kind, _ in lines}):
         ranked.append((order.get(before, len(order) + 1) - 0.5, line))
     return (*_refusal_lines(config, subjects), *(line for _, line in sorted(ranked, key=itemgetter(0))))
 
@@ -125,17 +125,17 @@ def _policy_lines(
 ) -> Iterator[tuple[NamedResource[Any], PolicyLine]]:
     subjects = tuple(workloads)
     affected: dict[str, list[PolicySubject]] = {}
-    found: dict[str, NamedResource[Any]] = {}
+    policies: dict[str, NamedResource[Any]] = {}
     # Most workloads of a service have the same labels.
     by_labels: dict[tuple[str, Labels], dict[str, NamedResource[Any]]] = {}
     for subject in subjects:
         key = (subject.namespace, subject.labels)
         if key not in by_labels:
             by_labels[key] = {str(policy): policy for policy in policies_for(subject)}
-            found |= by_labels[key]
+            policies |= by_labels[key]
         for name in by_labels[key]:
             affected.setdefault(name, []).append(subject)
-    for name, policy in found.items():
+    for name, policy in policies.items():
         selected = affected[name]
         only = () if len(selected) == len(subjects) else tuple(dict.fromkeys(each.name for each in selected))
         endpoint_names = tuple(dict.fromkeys(each.endpoint_name for each in selected if each.endpoint_name))

@@ -41,11 +41,11 @@ def routes_to_service(config: MeshConfiguration, service: Service) -> tuple[Prox
     """The routes of requests to a service: in sidecars of its own namespace, then in the running gateways."""
     tables = config.snapshot(sidecar_scope(config, service)).route_tables
     hosts = (host for table in tables for host in table.virtual_hosts if host.service == service.host)
-    found = [ProxyRoute(SIDECARS, host.domains, route) for host in hosts for route in host.routes]
+    routes = [ProxyRoute(SIDECARS, host.domains, route) for host in hosts for route in host.routes]
     for scope in config.proxies:
         if scope.kind == GATEWAY:
-            found += (each for each in routes_of_gateway(config, scope) if _leads_to(each.route, service))
-    return tuple(found)
+            routes += (each for each in routes_of_gateway(config, scope) if _leads_to(each.route, service))
+    return tuple(routes)
 
 
 def routes_of_gateway(config: MeshConfiguration, scope: ProxyAttributes) -> tuple[ProxyRoute, ...]:
@@ -66,7 +66,7 @@ def route_lines(config: MeshConfiguration, proxy_routes: Iterable[ProxyRoute]) -
 
 def _route_line(config: MeshConfiguration, proxy_route: ProxyRoute) -> RouteLine:
     route = proxy_route.route
-    found = RouteLine(
+    line = RouteLine(
         proxy_route.at,
         proxy_route.hosts,
         describe_route_match(route.match),
@@ -78,12 +78,12 @@ def _route_line(config: MeshConfiguration, proxy_route: ProxyRoute) -> RouteLine
         case Forward(clusters=clusters):
             total = sum(each.weight for each in clusters) or 1
             return attrs.evolve(
-                found, to=tuple(ShareLine(each.cluster, 100.0 * each.weight / total) for each in clusters)
+                line, to=tuple(ShareLine(each.cluster, 100.0 * each.weight / total) for each in clusters)
             )
         case Redirect():
-            return attrs.evolve(found, instead="a redirect")
+            return attrs.evolve(line, instead="a redirect")
         case DirectResponse(status=status):
-            return attrs.evolve(found, instead=f"responds with {status}, without an upstream")
+            return attrs.evolve(line, instead=f"responds with {status}, without an upstream")
 
 
 def _route_position(config: MeshConfiguration, route: Route) -> str:
@@ -127,10 +127,10 @@ def _connection_lines(
     config: MeshConfiguration, service: Service, sidecar_lines: Iterable[RoutingLine]
 ) -> Iterator[RoutingLine]:
     """Rules for connections are not part of the HTTP routes."""
-    known = {each.resource for each in sidecar_lines}
+    resources = {each.resource for each in sidecar_lines}
     for bound in virtual_services(config.mesh, service.namespace):
         spec = bound.rule.resource
-        of_service = str(bound.rule) not in known and any(covers(each, service.host) for each in bound.hosts)
+        of_service = str(bound.rule) not in resources and any(covers(each, service.host) for each in bound.hosts)
         if of_service and (spec.tls or spec.tcp):
             yield RoutingLine(str(bound.rule), config.places.of(str(bound.rule)), hosts=bound.hosts)
 
@@ -156,16 +156,16 @@ def _leads_to(route: Route, service: Service) -> bool:
 
 
 def _rule_line(config: MeshConfiguration, route: Route, host: str) -> RuleLine:
-    found = RuleLine(
+    line = RuleLine(
         match_text(route.match, values=True),
         _target_text(route, host),
         _route_position(config, route),
         _route_faults(route),
     )
     if not isinstance(route.action, Forward):
-        return found
+        return line
     retries = retries_text(route.action.retry)
-    return attrs.evolve(found, timeout=route.action.timeout, retries="" if retries == DEFAULT_RETRIES else retries)
+    return attrs.evolve(line, timeout=route.action.timeout, retries="" if retries == DEFAULT_RETRIES else retries)
 
 
 def _target_text(route: Route, host: str) -> str:
@@ -178,18 +178,18 @@ def _target_text(route: Route, host: str) -> str:
 
 def _cluster_label(cluster: str, service_host: str) -> str:
     """``v2`` for a subset of the service itself, or the subset with its host for others."""
-    found = parse_cluster_name(cluster)
-    if found is None:
+    parts = parse_cluster_name(cluster)
+    if parts is None:
         return cluster
-    if found.host == service_host:
-        return found.subset or "all requests"
-    return f"{found.host} {found.subset}".rstrip()
+    if parts.host == service_host:
+        return parts.subset or "all requests"
+    return f"{parts.host} {parts.subset}".rstrip()
 
 
 def destination_lines(config: MeshConfiguration, service: Service) -> tuple[DestinationLine, ...]:
     """The DestinationRules of a service that its own namespace sees."""
     rules = config.view(sidecar_scope(config, service)).destination_rules(service)
-    found = []
+    lines = []
     for rule in rules:
         subsets = tuple(
             SubsetLine(each.name, dict(each.labels), _count_workloads(config, service, each.labels.items()))
@@ -198,8 +198,8 @@ def destination_lines(config: MeshConfiguration, service: Service) -> tuple[Dest
         policy = rule.resource.trafficPolicy
         names = ("loadBalancer", "connectionPool", "outlierDetection", "tls", "portLevelSettings", "tunnel")
         settings = tuple(name for name in names if policy is not None and getattr(policy, name))
-        found.append(DestinationLine(str(rule), config.places.of(str(rule)), subsets, settings))
-    return tuple(found)
+        lines.append(DestinationLine(str(rule), config.places.of(str(rule)), subsets, settings))
+    return tuple(lines)
 
 
 def _count_workloads(config: MeshConfiguration, service: Service, labels: Iterable[tuple[str, str]]) -> int:

@@ -52,15 +52,15 @@ def find_service(config: MeshConfiguration, name: str, namespace: str) -> Servic
     bare_name = bare_name.lower().removesuffix(".")
     matching = [host for host in config.mesh.by_host if bare_name in service_aliases(host, viewer)]
     # A service of the own namespace has priority over an external host that consists of one word.
-    found = (config.mesh.service(host, viewer) or config.mesh.by_host[host][0] for host in sorted(matching, key=len))
-    return next(found, None)
+    services = (config.mesh.service(host, viewer) or config.mesh.by_host[host][0] for host in sorted(matching, key=len))
+    return next(services, None)
 
 
 def find_unique_service(config: MeshConfiguration, name: str) -> Service | None:
     """The only service that callers of its own namespace know by this name."""
     alias = name.lower()
-    found = {each.host: each for each in config.mesh.services if alias in service_aliases(each.host, each.namespace)}
-    return next(iter(found.values())) if len(found) == 1 else None
+    services = {each.host: each for each in config.mesh.services if alias in service_aliases(each.host, each.namespace)}
+    return next(iter(services.values())) if len(services) == 1 else None
 
 
 def find_workload(config: MeshConfiguration, name: str, namespace: str) -> KnownWorkload | None:
@@ -102,18 +102,18 @@ def find_gateway(config: MeshConfiguration, name: str, namespace: str) -> ProxyA
 
 def unknown_name_error(config: MeshConfiguration, name: str, namespace: str) -> ConfigError:
     """Why a name is unknown, with similar names or all names."""
-    known = dict(_known_names(config))
+    names = dict(_known_names(config))
     bare = name.rpartition("/")[2].partition(".")[0][:MAX_COMPARED_LENGTH]
-    short_names, whole_name = set(known.values()), name.rpartition("/")[2][:MAX_COMPARED_LENGTH]
+    short_names, whole_name = set(names.values()), name.rpartition("/")[2][:MAX_COMPARED_LENGTH]
     similar = [
         each
         for part in (whole_name, bare)
         for each in similar_names(part, short_names, limit=MAX_SUGGESTIONS, cutoff=MIN_SIMILARITY)
     ]
-    candidates = [full_name for full_name, short_name in known.items() if short_name in similar]
-    candidates.sort(key=lambda full_name: known[full_name] != bare)
-    more = ", ..." if len(known) > MAX_LISTED_NAMES else ""
-    hint = f"there are: {', '.join([*known][:MAX_LISTED_NAMES])}{more}" if known else "there is none"
+    candidates = [full_name for full_name, short_name in names.items() if short_name in similar]
+    candidates.sort(key=lambda full_name: names[full_name] != bare)
+    more = ", ..." if len(names) > MAX_LISTED_NAMES else ""
+    hint = f"there are: {', '.join([*names][:MAX_LISTED_NAMES])}{more}" if names else "there is none"
     if candidates:
         hint = f"did you mean {' or '.join(candidates[:MAX_SUGGESTIONS])}?"
     location = "" if "/" in name or "." in name else f" in the namespace {namespace}"

@@ -50,8 +50,8 @@ def workloads_of_service(
     config: MeshConfiguration, service: Service, nodes: RunningProxies
 ) -> tuple[ServiceWorkload, ...]:
     """The workloads behind a service, or its endpoints if no workload is described."""
-    found = tuple(service_workload(config, each, nodes) for each in config.workloads_of(service))
-    return found or tuple(_bare_endpoint(config, service, each) for each in backends(config, service))
+    workloads = tuple(service_workload(config, each, nodes) for each in config.workloads_of(service))
+    return workloads or tuple(_bare_endpoint(config, service, each) for each in backends(config, service))
 
 
 def service_workload(config: MeshConfiguration, workload: KnownWorkload, nodes: RunningProxies) -> ServiceWorkload:

@@ -364,8 +364,8 @@ def _with_omitted_rules(
         steps.append(step)
     if decision.route is None and decision.verdict is Verdict.NO_ROUTE:
         steps += [each.step for each in pending]
-    found = attrs.evolve(decision, steps=tuple(steps))
-    return _insert_steps(found, "virtual_host", unused)
+    explained = attrs.evolve(decision, steps=tuple(steps))
+    return _insert_steps(explained, "virtual_host", unused)
 
 
 def _is_before(config: MeshConfiguration, omitted: OmittedRule, step: DecisionStep) -> bool:

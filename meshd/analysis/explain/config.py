@@ -228,7 +228,7 @@ class MeshConfiguration:
         """The configuration after a change of the resources. ``mesh`` is the mesh of the new ones."""
         config = attrs.evolve(self, documents=documents, mesh=mesh)
         old, new = ({id(each): each for each in listed} for listed in (self.documents, documents))
-        different = [each for one, other in ((old, new), (new, old)) for key, each in one.items() if key not in other]
+        different = [each for side, other in ((old, new), (new, old)) for key, each in side.items() if key not in other]
         if not any(map(known_workload, different)):
             config._pods = self.pods
         return config
@@ -288,8 +288,8 @@ class MeshConfiguration:
         """The workloads behind a service (and subset) in the resources, () if it selects none."""
         if not service.selector:
             return ()
-        found = self.pods.select(dict(service.selector), service.namespace)
-        return tuple(each for each in found if selects(subset, each.labels))
+        pods = self.pods.select(dict(service.selector), service.namespace)
+        return tuple(each for each in pods if selects(subset, each.labels))
 
     def endpoints_known(self, cluster: Cluster, scope: ProxyAttributes) -> bool:
         """Whether a cluster without endpoints really has none."""

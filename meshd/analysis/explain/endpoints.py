@@ -136,9 +136,9 @@ def select_endpoints(
         reason = missing_destination_reason(snapshot.clusters, name, decision.missing)
         return _fail_decision(decision, record, reason, status, "NC")
     endpoints = next((group.endpoints for group in snapshot.endpoints if group.cluster == name), ())
-    shown = tuple(str(Address(each.host, each.port)) for each in endpoints)
+    addresses = tuple(str(Address(each.host, each.port)) for each in endpoints)
     preferred = locality_preferences(cluster, [each for each in endpoints if not each.unready])
-    decision = attrs.evolve(decision, endpoints=shown, limits=cluster.limits, preferences=preferred)
+    decision = attrs.evolve(decision, endpoints=addresses, limits=cluster.limits, preferences=preferred)
     if info.direction is not Direction.INBOUND:
         decision = attrs.evolve(
             decision, mtls=upstream_connection_security(cluster, endpoints, by_requests=bool(decision.route_config))
@@ -148,9 +148,9 @@ def select_endpoints(
         return attrs.evolve(_fail_decision(decision, record, reason, status), verdict=Verdict.RESET)
     if cluster.discovery is not Discovery.ORIGINAL_DESTINATION and not endpoints and endpoints_known(cluster):
         return _fail_decision(decision, record, no_endpoints_reason(cluster), status)
-    detail = _endpoints_text(cluster, shown)
+    detail = _endpoints_text(cluster, addresses)
     if cluster.outlier_detection is not None:
-        detail += f"; {_outlier_detection_text(cluster.outlier_detection, 0 if cluster.discovery is Discovery.DNS else len(shown))}"
+        detail += f"; {_outlier_detection_text(cluster.outlier_detection, 0 if cluster.discovery is Discovery.DNS else len(addresses))}"
     record(Step("cluster", -1, matched=True, because=detail, name=name))
     return decision
 
@@ -163,10 +163,10 @@ def _fail_decision(decision: Decision, record: Recorder, reason: str, status: in
 
 def with_missing_mirrors(snapshot: Snapshot, decision: Decision) -> Decision:
     """The decision, with the reason for each mirror that does not exist. The proxy ignores such mirrors."""
-    known = {each.name for each in snapshot.clusters}
+    clusters = {each.name for each in snapshot.clusters}
     mirrors = (
         each
-        if each.cluster in known
+        if each.cluster in clusters
         else attrs.evolve(each, missing=missing_destination_reason(snapshot.clusters, each.cluster, decision.missing))
         for each in decision.mirrors
     )

@@ -234,8 +234,8 @@ def _proxy_for_mode(config: MeshConfiguration, request: ExplainRequest, mode: Di
         proxy = _sender_proxy(config, request)
         return attrs.evolve(proxy, mode=mode)
     scope = ProxyAttributes("sidecar", request.namespace or "default", labels=labels, address=request.proxy_ip)
-    shown = ",".join(f"{key}={value}" for key, value in labels)
-    return DecidingProxy(mode, scope, f"{scope.namespace}/{shown or 'anybody'}")
+    text = ",".join(f"{key}={value}" for key, value in labels)
+    return DecidingProxy(mode, scope, f"{scope.namespace}/{text or 'anybody'}")
 
 
 def _sender_proxy(config: MeshConfiguration, request: ExplainRequest) -> DecidingProxy:
@@ -300,9 +300,9 @@ def _proxy_by_status_name(config: MeshConfiguration, request: ExplainRequest) ->
     return _sender_proxy(config, attrs.evolve(request, sender=f"{workload.namespace}/{workload.name}"))
 
 
-def _merge_labels(given: Labels, known: Labels) -> Labels:
+def _merge_labels(labels: Labels, defaults: Labels) -> Labels:
     """The labels of a request. Labels for the locality are added to the known labels of the workload."""
-    return tuple(merge_locality_labels(dict(given), dict(known)).items())
+    return tuple(merge_locality_labels(dict(labels), dict(defaults)).items())
 
 
 def _workload_names(workload: KnownWorkload) -> set[str]:

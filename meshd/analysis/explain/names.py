@@ -30,14 +30,14 @@ def printed_name(name: str, namespace: str, account: str) -> str:
 
 def running_proxy(proxies: Iterable[ProxyAttributes], name: str, namespace: str) -> ProxyAttributes | None:
     """The running proxy with a name of ``proxy-status``; ``namespace`` applies to names without one."""
-    longest, found = 0, None
+    longest, best = 0, None
     for each in proxies:
         bare_name = _without_namespace(name, each.namespace, namespace)
         for alias in _proxy_names(each):
             # The longest name is the most specific one: ``shop-v2`` also begins like the proxy ``shop``.
             if bare_name and len(alias) > longest and _is_node(bare_name, alias):
-                longest, found = len(alias), each
-    return found
+                longest, best = len(alias), each
+    return best
 
 
 def described_workload(workloads: Iterable[KnownWorkload], name: str, namespace: str) -> KnownWorkload | None:
@@ -81,12 +81,12 @@ def _proxy_names(proxy: ProxyAttributes) -> Iterator[str]:
 
 def similar_proxy(config: MeshConfiguration, name: str, namespace: str) -> str:
     """The existing name that is most similar to a wrong one, as in ``default/reviews``; "" if there is none."""
-    known = {
+    names = {
         f"{each.namespace}/{alias}": None for each in config.proxies for alias in (each.name, each.service_account)
     }
-    known |= {
+    names |= {
         f"{each.namespace}/{alias}": None for each in config.pods.everything for alias in (each.name, account_of(each))
     }
     qualified_name = name if "/" in name else f"{namespace}/{name}"
-    found = similar_names(qualified_name, known, cutoff=MIN_SIMILARITY)
-    return found[0] if found else ""
+    similar = similar_names(qualified_name, names, cutoff=MIN_SIMILARITY)
+    return similar[0] if similar else ""

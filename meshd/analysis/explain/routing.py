@@ -110,7 +110,7 @@ def _filters_in_order(
             yield from build_filters((each,), context)
             continue
         key = dict(exchange.route.variants).get(each.name) if exchange.route is not None else None
-        filters = next((one.filters for one in each.variants if one.key == key), each.filters)
+        filters = next((variant.filters for variant in each.variants if variant.key == key), each.filters)
         reason = f"inserted by {each.resource}"
         if key is not None or not filters:
             reason += ", with the settings of this route" if filters else ", but not active on this route"
@@ -374,8 +374,8 @@ def _record_routes(host: VirtualHost, head: RequestHead, record: Recorder) -> No
 
     def record_with_origin(step: Step) -> None:
         origin = host.routes[step.rule].origin
-        found = attrs.evolve(step, rule=origin.rule, match=origin.match) if origin.resource else step
-        record(found)
+        located = attrs.evolve(step, rule=origin.rule, match=origin.match) if origin.resource else step
+        record(located)
 
     select_route_in(host, head, record_with_origin)
 
@@ -488,4 +488,4 @@ def main_destination(entry: RouteEntry, forward: Forward) -> tuple[Target, Weigh
 def _merge_operations(first: HeaderOperations, second: HeaderOperations) -> HeaderOperations:
     """The operations of ``first``, followed by those of ``second``."""
     fields = zip(attrs.astuple(first, recurse=False), attrs.astuple(second, recurse=False), strict=True)
-    return HeaderOperations(*((*one, *other) for one, other in fields))
+    return HeaderOperations(*((*values, *other) for values, other in fields))

@@ -252,9 +252,9 @@ def _upstream_lines(decision: Decision, call: Call, *, verbose: bool) -> Iterato
     if decision.limits.breakers():
         yield Line("limits", _limits_text(decision.limits.breakers()))
     for index, each in enumerate(decision.preferences):
-        shown = first_names(each.endpoints, 100 if verbose else 3)
+        addresses = first_names(each.endpoints, 100 if verbose else 3)
         location = f" in {printable(each.locality)}" if each.locality else ""
-        text = f"{shown}{location}: {printable(each.because)}"
+        text = f"{addresses}{location}: {printable(each.because)}"
         yield Line("" if index else "endpoints", text, mark="" if each.used else "-")
     for address, network in decision.gateways:
         yield Line("gateway", f"{address} is a gateway to the network {printable(network)}, and forwards mutual TLS")
@@ -289,10 +289,10 @@ def _ejection_text(ejected: EjectedEndpoint) -> str:
 
 def _limits_text(breakers: Mapping[str, int | float]) -> str:
     """The limits of concurrent requests to the cluster. Above them, this proxy responds with 503."""
-    shown = [f"{max_items} {LIMIT_LABELS[name]}" for name, max_items in breakers.items() if name in LIMIT_LABELS]
+    parts = [f"{max_items} {LIMIT_LABELS[name]}" for name, max_items in breakers.items() if name in LIMIT_LABELS]
     if "retry_percent" in breakers:
-        shown.append(f"{breakers['retry_percent']:g} % retries, but at least {breakers['least_retries']}")
-    return f"concurrently at most {', '.join(shown)}"
+        parts.append(f"{breakers['retry_percent']:g} % retries, but at least {breakers['least_retries']}")
+    return f"concurrently at most {', '.join(parts)}"
 
 
 def _mtls_line(decision: Decision) -> Line:
@@ -358,8 +358,8 @@ def _header_lines(decision: Decision, call: Call, *, verbose: bool) -> Iterator[
 
 def _shorten_value(value: str) -> str:
     """The value of a header. Tokens are shortened, because they are long."""
-    shown = printable(value)
-    return shown if len(shown) <= MAX_HEADER_LENGTH else f"{shown[:MAX_HEADER_LENGTH]}..."
+    text = printable(value)
+    return text if len(text) <= MAX_HEADER_LENGTH else f"{text[:MAX_HEADER_LENGTH]}..."
 
 
 def _response_header_lines(decision: Decision) -> Iterator[Line]:

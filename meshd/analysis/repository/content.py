@@ -101,9 +101,9 @@ class Content:
 
 def read_store(paths: Sequence[Path], loader: Loader) -> Content:
     """Read files, directories and standard input as a control plane does, which knows no packages."""
-    found = read_paths(paths, loader, standard_input() if Path(STDIN) in paths else None)
-    findings = (*found.findings, *empty_paths(paths, found.entries, found.findings))
-    return Content(Repository(), ((found.entries,),), findings)
+    sources = read_paths(paths, loader, standard_input() if Path(STDIN) in paths else None)
+    findings = (*sources.findings, *empty_paths(paths, sources.entries, sources.findings))
+    return Content(Repository(), ((sources.entries,),), findings)
 
 
 def read_content(paths: Sequence[Path], loader: Loader, *, recursive: bool, rendered: bool) -> Content:
@@ -128,15 +128,15 @@ def read_content(paths: Sequence[Path], loader: Loader, *, recursive: bool, rend
         for name, file_entries in entries.items()
     }
     results = [classify(each, FileContext(loader, repository, outputs, defined)) for each in listing.files]
-    plain = [entry for each in results for entry in each.entries]
-    plain += _input_entries(loader) if Path(STDIN) in paths else ()
-    groups = group_packages((plain, *entries.values()))
+    unrendered = [entry for each in results for entry in each.entries]
+    unrendered += _input_entries(loader) if Path(STDIN) in paths else ()
+    groups = group_packages((unrendered, *entries.values()))
     if left_out := {id(each) for group in groups[MAX_VARIANTS:] for each in group}:
         reason = f"the directories have more than {MAX_VARIANTS} variants of their resources: analyze it separately"
         for name in (name for name, file_entries in entries.items() if id(file_entries) in left_out):
             outputs[name] = RenderResult(findings=(packages[name].skipped(reason, Level.ERROR),))
         results = [classify(each, FileContext(loader, repository, outputs, defined)) for each in listing.files]
-    findings = [*listing.findings, *(one for each in results for one in each.findings)]
+    findings = [*listing.findings, *(finding for each in results for finding in each.findings)]
     for name, output in outputs.items():
         findings += (
             attrs.evolve(each, level=Level.ERROR) if _is_requested(name, local, results) else each
@@ -144,7 +144,7 @@ def read_content(paths: Sequence[Path], loader: Loader, *, recursive: bool, rend
         )
     with_content = {Outcome.SKIPPED, Outcome.RENDERED} if any(entries.values()) else {Outcome.SKIPPED}
     used = (Entry(file=each.path) for each in results if each.outcome in with_content)
-    findings += tuple(empty_paths(paths, (*plain, *used), findings))
+    findings += tuple(empty_paths(paths, (*unrendered, *used), findings))
     return Content(repository, groups[:MAX_VARIANTS], tuple(findings), results)
 
 

@@ -142,8 +142,8 @@ def _classify_by_content(file: ListedPath, real: str, context: FileContext) -> F
     size = Path(path).stat().st_size if os.access(path, os.R_OK) else 0
     if size > LARGE_FILE_SIZE and not begins_with_an_object(path):
         return FileResult(path, Outcome.FOREIGN, findings=(large_foreign_finding(path, size),))
-    found = read_paths((path,), context.loader, None)
-    entries = tuple(map(downgrade_foreign_file_findings, found.entries))
+    sources = read_paths((path,), context.loader, None)
+    entries = tuple(map(downgrade_foreign_file_findings, sources.entries))
     if _has_problems(entries):
         entries, text = _without_foreign_documents(entries, path, named=False), searchable_text(path)
         if file.in_project or has_foreign_tags(text):
@@ -151,7 +151,7 @@ def _classify_by_content(file: ListedPath, real: str, context: FileContext) -> F
     for package in repository.patched_packages(real):
         patch = Entry(findings=(UNLISTED.finding(path),), file=path)
         entries = tuple(patch if each.key in context.defined[package.directory] else each for each in entries)
-    return _classify_by_entries(path, entries, found.findings)
+    return _classify_by_entries(path, entries, sources.findings)
 
 
 def _may_have_resources(text: bytes) -> bool:

@@ -70,8 +70,8 @@ class Package:
 
     def skipped(self, reason: str, level: Level = Level.WARNING, summary: str = "") -> SkippedInput:
         """The finding that says why it is not analyzed."""
-        what = "Helm chart" if self.tool is Tool.HELM else "kustomization"
-        return SkipReason(what, reason, summary).finding(self.directory, level)
+        noun = "Helm chart" if self.tool is Tool.HELM else "kustomization"
+        return SkipReason(noun, reason, summary).finding(self.directory, level)
 
 
 @attrs.frozen
@@ -103,7 +103,7 @@ class Repository:
 
     def patched_packages(self, file: str) -> list[Package]:
         """The packages that an unlisted file could be a patch for."""
-        return [one for each in self._patch_owners(file) for one in self.packages_of(_kustomization_file(each))]
+        return [package for each in self._patch_owners(file) for package in self.packages_of(_kustomization_file(each))]
 
     def is_in_chart(self, file: str) -> bool:
         """Whether a file is anywhere below the directory of a chart."""
@@ -249,9 +249,9 @@ def _chart_skip_reason(directory: str) -> SkipReason | None:
     return None
 
 
-def _needs_network(what: str, needed: str, url: str, hint: str) -> SkipReason:
+def _needs_network(subject: str, needed: str, url: str, hint: str) -> SkipReason:
     problem = f"it needs the network for {needed}"
-    return SkipReason(what, f"{problem} ({url}): {hint}", f"{problem}: {hint}")
+    return SkipReason(subject, f"{problem} ({url}): {hint}", f"{problem}: {hint}")
 
 
 def _kustomize_packages(listed: Mapping[str, str]) -> Repository:

@@ -123,8 +123,8 @@ def analyse(request: Request, now: datetime | None = None, registered: tuple[Doc
             of_analyzers = downgrade_external_references(of_analyzers, context, content.skipped_words)
         all_findings = (*_validation_findings(loaded, request), *findings_of_lists(loaded.documents), *of_analyzers)
         unserved += (each for each in _unserved_ingresses(context) if each.origin.file not in variant.borrowed)
-        known = set(findings)
-        findings += (each for each in all_findings if each.origin.file not in variant.borrowed and each not in known)
+        seen = set(findings)
+        findings += (each for each in all_findings if each.origin.file not in variant.borrowed and each not in seen)
         by_annotation |= suppressions_from_annotations((*loaded.documents, *loaded.invalid))
         analyzed.update(each.key for each in (*loaded.documents, *loaded.invalid) if not each.derived)
         keys |= analyzed | loaded.unreadable_keys
@@ -164,14 +164,14 @@ def _unserved_ingresses(context: AnalyzerContext) -> Iterator[Finding]:
     for document in context.kind("Ingress", INGRESS):
         if not serves_ingress(document, classes, context.mesh.config):
             name = document.annotations.get(CLASS) or document.resource.get("spec", "ingressClassName")
-            what = f"the class {name}" if name else "Ingresses without a class"
+            subject = f"the class {name}" if name else "Ingresses without a class"
             replacement = f"keep their controller, or use the class {context.mesh.config.ingressClass}"
             is_nginx = "nginx" in f"{name} {classes.controllers.get(str(name))}"
             if is_nginx and context.mesh.config.ingressNginx is not None:
                 replacement = f"add {{className: {name}}} to ingressNginx.otherControllers in MeshConfig"
             elif is_nginx:
                 replacement = f"set ingressNginx: {{className: {name}}} in MeshConfig"
-            yield finding_of(document, NO_CLASS.problem((), f"meshd does not serve {what}: {replacement}"))
+            yield finding_of(document, NO_CLASS.problem((), f"meshd does not serve {subject}: {replacement}"))
 
 
 def _build_context(loaded: LoadedConfig, now: datetime | None, registered: tuple[Document, ...]) -> AnalyzerContext:
@@ -192,14 +192,14 @@ def select_findings(
     findings: Iterable[Finding], request: Request, by_annotation: Mapping[str, frozenset[str]] = MappingProxyType({})
 ) -> tuple[tuple[Finding, ...], int]:
     """The findings that the request selects, in order, and the number of suppressed ones."""
-    shown = _filter_namespace(sorted(findings, key=lambda finding: finding.sort_key), request)
+    listed = _filter_namespace(sorted(findings, key=lambda finding: finding.sort_key), request)
     selected = tuple(
         finding
-        for finding in shown
+        for finding in listed
         if not is_suppressed_by_annotation(finding, by_annotation)
         and not any(each.covers(finding) for each in request.suppress)
     )
-    return selected, len(shown) - len(selected)
+    return selected, len(listed) - len(selected)
 
 
 def is_unreadable(finding: Finding) -> bool:
@@ -229,7 +229,7 @@ def _validation_findings(loaded: LoadedConfig, request: Request) -> tuple[Findin
 def _select_analyzers(names: tuple[str, ...]) -> tuple[Analyzer, ...]:
     if not names:
         return ANALYZERS
-    return tuple(analysis for analysis in ALL_ANALYZERS if analysis.name in names)
+    return tuple(analyzer for analyzer in ALL_ANALYZERS if analyzer.name in names)
 
 
 def _filter_namespace(findings: list[Finding], request: Request) -> list[Finding]:
@@ -248,21 +248,21 @@ def _namespace(resource: str) -> str:
 
 def catalog() -> tuple[Analyzer, ...]:
     """All analyzers that a user can select: those of Istio and meshd, and the validation of each kind."""
-    known = {analysis.name for analysis in ALL_ANALYZERS}
+    names = {analyzer.name for analyzer in ALL_ANALYZERS}
     codes = (CODES[SCHEMA_ERROR], CODES[SCHEMA_WARNING])
     validations = [
         Analyzer(f"{VALIDATION_PREFIX}{name}", f"each {name} follows the rules of its kind", codes, _no_findings)
         # Istio's Gateway and the Gateway of the Gateway API have the same name.
         for name in dict.fromkeys(kind.name for kind in KINDS)
-        if f"{VALIDATION_PREFIX}{name}" not in known
+        if f"{VALIDATION_PREFIX}{name}" not in names
     ]
-    return tuple(sorted((*ALL_ANALYZERS, *validations), key=lambda analysis: analysis.name))
+    return tuple(sorted((*ALL_ANALYZERS, *validations), key=lambda analyzer: analyzer.name))
 
 
 def resolve_analyzer_name(name: str) -> str | None:
     """The name of an analyzer. istioctl's name is also accepted. None if there is no such analyzer."""
     meshd_name = ISTIOCTL_NAMES.get(name, name)
-    return meshd_name if meshd_name in {analysis.name for analysis in catalog()} else None
+    return meshd_name if meshd_name in {analyzer.name for analyzer in catalog()} else None
 
 
 def _no_findings(_: AnalyzerContext) -> tuple[Finding, ...]:

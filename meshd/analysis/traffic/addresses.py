@@ -81,8 +81,8 @@ class AddressOwners:
 
     def at(self, address: str, time: float) -> Owner | None:
         """The workload with an address; None if it is not known."""
-        found = self.find(address, time)
-        return None if isinstance(found, str) else found
+        owner = self.find(address, time)
+        return None if isinstance(owner, str) else owner
 
 
 def runs_proxy(config: MeshConfiguration, workload: KnownWorkload) -> bool:

@@ -88,7 +88,7 @@ def compare(
     before: MeshConfiguration,
     after: MeshConfiguration,
     calls: Iterable[RecordedCalls],
-    expired: Callable[[], bool] = lambda: False,
+    is_expired: Callable[[], bool] = lambda: False,
     progress: Progress = lambda _done, _total: None,
 ) -> Comparison:
     """What a change of the configuration would do to recorded calls.
@@ -97,7 +97,7 @@ def compare(
         before: The present configuration.
         after: The changed one.
         calls: The calls.
-        expired: Whether the time is over. Services with many calls are evaluated first.
+        is_expired: Whether the time is over. Services with many calls are evaluated first.
         progress: Called for each kind.
     """
     recorded = tuple(calls)
@@ -109,7 +109,7 @@ def compare(
     left_out: list[RecordedCalls] = []
     done = 0
     for hosts, group in group_by_host(concerned):
-        if expired():
+        if is_expired():
             left_out += group
             continue
         names = frozenset(filter(None, hosts))
@@ -117,7 +117,7 @@ def compare(
         parts = ComparedParts.of(*(side.config.mesh for side in sides))
         for each in group:
             progress(done := done + 1, len(concerned))
-            if expired():
+            if is_expired():
                 left_out.append(each)
                 continue
             try:

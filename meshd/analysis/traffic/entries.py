@@ -136,9 +136,9 @@ def _unwrap_members(document: dict[str, Any], depth: int) -> Mapping[str, Any] |
         raise UnusableLine(DAMAGED)
     for inner in map(document.get, WRAPPER_KEYS if depth else ()):
         if isinstance(inner, str | dict):
-            found = _parse_members(inner, depth - 1) if isinstance(inner, str) else _unwrap_members(inner, depth - 1)
-            if found is not None:
-                return found
+            members = _parse_members(inner, depth - 1) if isinstance(inner, str) else _unwrap_members(inner, depth - 1)
+            if members is not None:
+                return members
     return None
 
 

@@ -203,9 +203,9 @@ class AccessLogReader:
             self._add(entry)
         except UnusableLine as error:
             reason, *examples = error.args
-            known = self._count_skipped(reason, "calls", f"{file}:{number}").examples
-            if len(known) <= MAX_EXAMPLES:
-                known.update(dict.fromkeys(examples))
+            places = self._count_skipped(reason, "calls", f"{file}:{number}").examples
+            if len(places) <= MAX_EXAMPLES:
+                places.update(dict.fromkeys(examples))
 
     def skip(self, reason: str, file: str, number: int) -> None:
         """Count a line that is not used."""
@@ -238,8 +238,8 @@ class AccessLogReader:
         for reason, skipped in self._skipped.items():
             examples = [each[:100] for each in skipped.examples]
             more = ", ..." if len(examples) > MAX_EXAMPLES else ""
-            shown = f" ({', '.join(examples[:MAX_EXAMPLES])}{more})" if examples else ""
-            yield f"{skipped.count:,} {skipped.noun} are left out: {reason}{shown}; the first one is {skipped.place}"
+            suffix = f" ({', '.join(examples[:MAX_EXAMPLES])}{more})" if examples else ""
+            yield f"{skipped.count:,} {skipped.noun} are left out: {reason}{suffix}; the first one is {skipped.place}"
         sent = self._sent.kinds.values()
         if duplicates := sum(each.count for each in sent) - sum(each.count for each in self._only_sent(sent)):
             yield f"{duplicates:,} lines of callers are left out: the log of the service has the same calls"
@@ -344,20 +344,20 @@ class AccessLogReader:
 
     def _called_service(self, entry: LogEntry, server: Owner | None) -> tuple[str, int]:
         """The service and port of a call without the mesh's server name, from a client without a sidecar."""
-        found = self._services_at(server, _split_authority(entry.local)[1]) if server is not None else []
-        if not found:
+        services = self._services_at(server, _split_authority(entry.local)[1]) if server is not None else []
+        if not services:
             raise UnusableLine(NO_SERVICE, entry.local)
         host = _split_authority(entry.authority)[0]
-        service, port = next((each for each in found if not other_host(host, each[0].host)), found[0])
+        service, port = next((each for each in services if not other_host(host, each[0].host)), services[0])
         return service.host, port
 
     def _caller(self, entry: LogEntry) -> Owner:
         address = _split_authority(entry.remote)[0]
         # Envoy shows the port 0 for an address from a header, which the client may have invented.
-        found = FORWARDED if entry.remote.endswith(":0") else self._owners.find(address, entry.time)
-        if isinstance(found, str):
-            raise UnusableLine(found, address or "-")
-        return found
+        owner = FORWARDED if entry.remote.endswith(":0") else self._owners.find(address, entry.time)
+        if isinstance(owner, str):
+            raise UnusableLine(owner, address or "-")
+        return owner
 
     def _call_key(self, entry: LogEntry, ends: _CallEnds, *, inbound: bool) -> _CallKey:
         method, path = entry.method, ""
@@ -367,9 +367,9 @@ class AccessLogReader:
             has_only_variables = path.startswith("/*") and not path.strip("/*")
             if has_only_variables and PLACEHOLDER not in exact and len(exact) <= MAX_TEXT_LENGTH:
                 # The pattern would allow every path of this length. A few calls do not show that this is necessary.
-                known = self._unfolded_paths.setdefault((ends, method, path), set())
-                if (exact in known or len(known) < MAX_UNFOLDED_VALUES) and exact.isprintable():
-                    known.add(exact)
+                paths = self._unfolded_paths.setdefault((ends, method, path), set())
+                if (exact in paths or len(paths) < MAX_UNFOLDED_VALUES) and exact.isprintable():
+                    paths.add(exact)
                     path = exact
         headers = ((USER_AGENT, _folded_agent(entry.user_agent)),) if self._user_agent and method else ()
         service, port, caller, host, gateway = ends
@@ -425,9 +425,9 @@ _fold_cached: Final = lru_cache(maxsize=_CACHE_SIZE)(fold_path)
 
 def _parse_cluster(name: str) -> tuple[str, int, str]:
     """The direction, the port and the host of a cluster. The direction is "" without a cluster."""
-    found = _CLUSTER.fullmatch(name)
-    if found is not None:
-        return found[1], int(found[2] or 0), found[3] if found[1] == "outbound" else ""
+    match = _CLUSTER.fullmatch(name)
+    if match is not None:
+        return match[1], int(match[2] or 0), match[3] if match[1] == "outbound" else ""
     return ("inbound" if name.startswith("InboundPassthrough") else "outbound" if name else ""), 0, ""
 
 

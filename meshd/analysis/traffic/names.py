@@ -47,8 +47,8 @@ def short_caller(kind: CallKind) -> str:
 
 def destination_name(cluster: str, service: str) -> str:
     """A cluster in the words of operators: the subset, or the other service."""
-    found = parse_cluster_name(cluster)
-    if found is None or not found.host:
+    parts = parse_cluster_name(cluster)
+    if parts is None or not parts.host:
         return cluster
-    name = short_service(found.host) if found.host != service or not found.subset else ""
-    return " ".join(filter(None, (name, found.subset)))
+    name = short_service(parts.host) if parts.host != service or not parts.subset else ""
+    return " ".join(filter(None, (name, parts.subset)))

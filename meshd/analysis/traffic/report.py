@@ -45,10 +45,10 @@ def comparison_text(comparison: Comparison) -> Iterator[str]:
 
 
 def _limit_lines(lines: Iterable[str]) -> Iterator[str]:
-    found = list(lines)
-    yield from found[:MAX_SECTION_LINES]
-    if len(found) > MAX_SECTION_LINES:
-        yield f"{len(found) - MAX_SECTION_LINES} more lines: use -o json to see them."
+    all_lines = list(lines)
+    yield from all_lines[:MAX_SECTION_LINES]
+    if len(all_lines) > MAX_SECTION_LINES:
+        yield f"{len(all_lines) - MAX_SECTION_LINES} more lines: use -o json to see them."
 
 
 def _effect_lines(affected: Iterable[AffectedCalls]) -> Iterator[str]:
@@ -69,8 +69,8 @@ def _effect_lines(affected: Iterable[AffectedCalls]) -> Iterator[str]:
         reason = f", {rule.resource}{location}" if rule is not None else ""
         condition = f", {first.assumed}" if first.assumed else ""
         example = next((each.calls.example for each in group if each.calls.example), "")
-        shown = f" [{example}]" if example else ""
-        yield f"{share} {first.effect.text}: {call_label([each.calls for each in group])}{condition}{reason}{shown}"
+        suffix = f" [{example}]" if example else ""
+        yield f"{share} {first.effect.text}: {call_label([each.calls for each in group])}{condition}{reason}{suffix}"
 
 
 def minute_text(moment: float) -> str:

@@ -149,14 +149,14 @@ class CallConfiguration:
             return _outcome((self._at_gateway(kind.gateway, kind.service, kind.port, kind.method, request),))
         from_gateway = self.callers.is_gateway(kind.caller)
         path = self.arrived_path(kind, request) if from_gateway else request.path
-        method, rest = kind.method or "GET", f":{kind.port}{path}"
+        method, suffix = kind.method or "GET", f":{kind.port}{path}"
         scheme = "http" if kind.method else "tcp"
         self._check_workloads(kind.service)
         proxy = self.callers.view(kind.caller, self.config.trust_domain)
         if kind.caller and not from_gateway:
-            call = Call.of(method, f"{scheme}://{self._called_host(kind)}{rest}", options)
+            call = Call.of(method, f"{scheme}://{self._called_host(kind)}{suffix}", options)
             return self._at_every_destination(kind, proxy, call)
-        hops = _hops(self.without_routes, proxy, Call.of(method, f"{scheme}://{kind.service}{rest}", options))
+        hops = _hops(self.without_routes, proxy, Call.of(method, f"{scheme}://{kind.service}{suffix}", options))
         arrived = next((each for each in hops if each.view.mode is Direction.INBOUND), None)
         if arrived is not None and not kind.caller:
             anonymous = attrs.evolve(arrived.call, tls=Tls.PLAINTEXT, alpn=(), sni="", peer="", caller=None)
@@ -387,11 +387,11 @@ def _with_address(service: Service) -> Service:
 
 def _workload_labels(config: MeshConfiguration, services: Iterable[Service]) -> tuple[Mapping[str, str], ...]:
     """The labels of the workloads behind services, and of gateways."""
-    found: list[Mapping[str, str]] = [dict(each.labels) for each in config.proxies if each.kind == "gateway"]
-    found += [workload.labels for workload in config.pods.everything if is_gateway(config, dict(workload.labels))]
+    labels: list[Mapping[str, str]] = [dict(each.labels) for each in config.proxies if each.kind == "gateway"]
+    labels += [workload.labels for workload in config.pods.everything if is_gateway(config, dict(workload.labels))]
     for service in services:
-        found += _service_labels(config, service)
-    return tuple(found)
+        labels += _service_labels(config, service)
+    return tuple(labels)
 
 
 def _service_labels(config: MeshConfiguration, service: Service) -> list[Mapping[str, str]]:

@@ -88,10 +88,10 @@ def _combined_variants(kind: CallKind, parts: ComparedParts, first: PossibleRequ
 
 def _unrecorded_examples(recorded: Pairs, compared: Iterable[tuple[str, tuple[str, ...]]]) -> Iterator[tuple[str, str]]:
     """The examples for parts that are not in the record, or only as a folded value."""
-    known = dict(recorded)
+    values = dict(recorded)
     for name, examples in compared:
         for example in examples:
-            if name not in known or (known[name] == PLACEHOLDER and fold_value(example) == PLACEHOLDER):
+            if name not in values or (values[name] == PLACEHOLDER and fold_value(example) == PLACEHOLDER):
                 yield name, example
 
 

@@ -56,7 +56,7 @@ _COMMANDS: Final = {"ipv4": "iptables", "ipv6": "ip6tables"}
 class ProgramRunner(Protocol):
     """Runs a program of the system."""
 
-    def __call__(self, command: Sequence[str], given: str = "") -> str:
+    def __call__(self, command: Sequence[str], stdin: str = "") -> str:
         """The output of the program.
 
         Raises:
@@ -65,7 +65,7 @@ class ProgramRunner(Protocol):
         ...
 
 
-def run_program(command: Sequence[str], given: str = "") -> str:
+def run_program(command: Sequence[str], stdin: str = "") -> str:
     """Run a program of the system, and return its output (a ``ProgramRunner``)."""
     path = shutil.which(command[0], path=f"{os.environ.get('PATH', '')}:{PROGRAM_PATH}")
     if path is None:
@@ -74,7 +74,7 @@ def run_program(command: Sequence[str], given: str = "") -> str:
     try:
         done = subprocess.run(  # noqa: S603 - a fixed program; no shell
             [path, *command[1:]],
-            input=given,
+            input=stdin,
             capture_output=True,
             errors="surrogateescape",
             timeout=PROGRAM_TIMEOUT,
@@ -242,19 +242,19 @@ def remove_rules(machine: Machine) -> bool:
     """
     machine.check()
     notes = _read_notes(machine)
-    found = False
+    removed = False
     for family in FAMILIES:
         saved = _read_rules(family, machine) if family == "ipv4" else _try_read_rules(family, machine)
         text = render_rule_replacement(saved, notes.get(family, {}), NO_RULES) if saved is not None else ""
         if text:
-            found = True
+            removed = True
             _restore_rules(family, text, machine)
     for command in (("ip", *_DELETE_ADDRESS), *source_routes("delete", ipv6=True)):
         with contextlib.suppress(StartError):  # It may not exist.
             machine.run(command)
     if note := machine.note:
         note.unlink(missing_ok=True)
-    return found
+    return removed
 
 
 def _restore_rules(family: str, text: str, machine: Machine) -> None:

@@ -51,8 +51,8 @@ def enter_pod(network: int) -> None:
     _call_libc("prctl", PR_SET_NO_NEW_PRIVS, *map(ctypes.c_ulong, (1, 0, 0, 0)))
     header, sets = (ctypes.c_uint32 * 2)(CAPABILITY_VERSION, 0), (ctypes.c_uint32 * 6)()
     _call_libc("capget", header, sets)
-    kept = sets[1] & (1 << CAP_NET_ADMIN | 1 << CAP_NET_RAW)
-    _call_libc("capset", header, (ctypes.c_uint32 * 6)(kept, kept))
+    capabilities = sets[1] & (1 << CAP_NET_ADMIN | 1 << CAP_NET_RAW)
+    _call_libc("capset", header, (ctypes.c_uint32 * 6)(capabilities, capabilities))
 
 
 def _call_libc(function: str, *arguments: object) -> None:

@@ -86,10 +86,12 @@ def check_proxies(
     if not rows:
         hint = "start one with `meshd sidecar --upstream :8080 --service NAME`"
         yield Line(PROXIES, WARNING, "no proxy is connected", hint=hint)
-    for status, what, hint in _DISCONNECTED:
+    for status, description, hint in _DISCONNECTED:
         absent_rows = [f"{row['name']}: {row['absent']}" for row in rows if row["status"] == status]
         if absent_rows:
-            yield Line(PROXIES, ERROR, f"{len(absent_rows)} of {len(rows)} {what}", first_details(absent_rows), hint)
+            yield Line(
+                PROXIES, ERROR, f"{len(absent_rows)} of {len(rows)} {description}", first_details(absent_rows), hint
+            )
     if expired := [f"{row['name']}: {when}" for row in rows if row["absent"] and (when := _expiry(row, now))]:
         text = f"{len(expired)} of {len(rows)} are not connected, and their mesh certificate has expired"
         hint = "a proxy that has joined with a token must join again; `meshd check` on its machine shows how"
@@ -122,14 +124,12 @@ def check_proxies(
 
 def check_served_certificates(certificates: Sequence[CertificateStatus]) -> Iterator[Line]:
     """Check the certificates that gateways and sidecars serve to clients outside the mesh."""
-    for state, what in ((ERROR, "refuse"), (WARNING, "refuse, now or soon,")):
-        found = [each for each in certificates if each.state == state]
-        if found:
+    for state, verb in ((ERROR, "refuse"), (WARNING, "refuse, now or soon,")):
+        in_state = [each for each in certificates if each.state == state]
+        if in_state:
             affected = "clients" if state == ERROR else "some clients"
-            text = (
-                f"{affected} outside the mesh {what} {len(found)} of {format_count(len(certificates), 'certificate')}"
-            )
-            details = (f"{each.name}: {': '.join(filter(None, (each.problem, each.fix)))}" for each in found)
+            text = f"{affected} outside the mesh {verb} {len(in_state)} of {format_count(len(certificates), 'certificate')}"
+            details = (f"{each.name}: {': '.join(filter(None, (each.problem, each.fix)))}" for each in in_state)
             yield Line(PROXIES, state, text, first_details(tuple(details)), "`meshd proxy-status` shows the proxies")
     if certificates and all(each.state == OK for each in certificates):
         success_text = "is valid" if len(certificates) == 1 else "are all valid"
@@ -141,19 +141,19 @@ def check_served_certificates(certificates: Sequence[CertificateStatus]) -> Iter
 def _startup_waits(rows: Sequence[Row]) -> dict[str, str]:
     """What each new proxy still waits for, by name. Proxies with a real problem are left out."""
     served = {(row["namespace"], row["service"]) for row in rows if row["healthy"]}
-    found = {}
+    waits = {}
     for row in rows:
         if not row["starting"] or row["reason"] or row["held_back"] or row["status"] == "REFUSED":
             continue
         if row["status"] == "NEVER":
-            found[row["name"]] = "it waits for its first configuration"
+            waits[row["name"]] = "it waits for its first configuration"
         elif reason := _health_problem(row):
             # Without another instance, the callers of the service get errors now.
             if reason == NOT_PROBED or (row["namespace"], row["service"]) in served:
-                found[row["name"]] = reason
+                waits[row["name"]] = reason
         elif row["status"] == "STALE":
-            found[row["name"]] = "it waits for the newest configuration"
-    return found
+            waits[row["name"]] = "it waits for the newest configuration"
+    return waits
 
 
 def _refusal_reason(row: Row) -> str:

@@ -41,12 +41,12 @@ def status_rows(answer: NodesResponse, names: Sequence[str] = ()) -> list[dict[s
         absence = (
             _last_request_text(node, since) if since else absent.get(key, "" if node.last_seen else NOT_RECONNECTED)
         )
-        found = _row(node, behind.get(key), problems.get(key, ""))
+        cells = _row(node, behind.get(key), problems.get(key, ""))
         if absence:
-            found |= {"status": "SILENT" if since else "UNKNOWN", "healthy": False, "health": ""}
-        found["served_certificates"] = served.get(f"{node.name}.{node.namespace}", [])
+            cells |= {"status": "SILENT" if since else "UNKNOWN", "healthy": False, "health": ""}
+        cells["served_certificates"] = served.get(f"{node.name}.{node.namespace}", [])
         more = {"silent_since": _format_time(since), "cluster": placed.get(key, ""), "absent": absence}
-        return {**found, "ejected": ejecting.get(key, 0), **more, "starting": key in starting and not absence}
+        return {**cells, "ejected": ejecting.get(key, 0), **more, "starting": key in starting and not absence}
 
     # A proxy that returned with another identity has two rows.
     silent = sorted(answer.silent, key=lambda each: (each.node.namespace, each.node.name))

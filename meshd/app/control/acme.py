@@ -111,7 +111,7 @@ class SharedHosts:
 
     def exchange(self, local_hosts: tuple[str, ...]) -> tuple[str, ...]:
         """Write the hosts of this control plane if necessary. Returns the hosts of all control planes."""
-        found, now, directory = set(local_hosts), self.wall_clock(), self.state / ACME
+        hosts, now, directory = set(local_hosts), self.wall_clock(), self.state / ACME
         local_path = directory / f"{HOSTS_FILE_PREFIX}{sha256(self.name.encode()).hexdigest()[:12]}.json"
         if local_hosts != self._written or (local_hosts and not self._next_write - LEASE_TTL <= now < self._next_write):
             try:
@@ -122,8 +122,8 @@ class SharedHosts:
                 logger.debug("the hosts of the gateways cannot be stored: %s", error)
         for path in directory.glob(f"{HOSTS_FILE_PREFIX}*.json"):
             if path != local_path and (saved := load_json(path, _SavedHosts)) and now < saved.until:
-                found.update(saved.hosts)
-        return tuple(sorted(found))
+                hosts.update(saved.hosts)
+        return tuple(sorted(hosts))
 
 
 @attrs.define(eq=False)
@@ -147,8 +147,8 @@ class GatewayCertificates:
         return SnapshotHalf(with_additions(half.snapshot, additions), half.place)
 
     def secret(self, name: str) -> SecretResponse | None:
-        found = self.certificates.secret(name)
-        return None if found is None else SecretResponse(name, found.version, found.certificate_pem, found.key_pem)
+        secret = self.certificates.secret(name)
+        return None if secret is None else SecretResponse(name, secret.version, secret.certificate_pem, secret.key_pem)
 
     async def run(self) -> None:
         """Order the certificates of connected gateways until cancelled."""

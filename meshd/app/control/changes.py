@@ -91,9 +91,9 @@ def findings_of_change(
     The analysis gets no time, because a change is never rejected for an expired certificate.
     """
     changed = {str(document.key) for document in difference(before, after)[1]}
-    known = set(map(_without_position, analysis.update(before)))
-    found = filter(_is_actionable, analysis.update(after))
-    return tuple(each for each in found if each.resource in changed or _without_position(each) not in known)
+    existing = set(map(_without_position, analysis.update(before)))
+    findings = filter(_is_actionable, analysis.update(after))
+    return tuple(each for each in findings if each.resource in changed or _without_position(each) not in existing)
 
 
 def only_new_addresses(removed: Sequence[Document], added: Sequence[Document], mesh: Mesh) -> bool:
@@ -208,9 +208,9 @@ class BackgroundAnalysis:
         """``findings_of_change``, in the caller's thread."""
         # An analysis that has raised an exception, or that a cancelled caller still uses, must not be used again.
         analysis, self._plan_analysis = self._plan_analysis or IncrementalAnalysis(read_certificates_and_keys), None
-        found = findings_of_change(analysis, before, after)
+        findings = findings_of_change(analysis, before, after)
         self._plan_analysis = analysis
-        return found
+        return findings
 
     async def run(self, work: Work, is_relevant: Callable[[Finding], bool], wall_clock: Callable[[], float]) -> None:
         """Analyze after each change, until cancelled. Findings that do not concern this mesh are removed."""
@@ -236,8 +236,8 @@ class BackgroundAnalysis:
                     await trio.sleep(self.delay())
                 if first or is_repeated:
                     repeat_at = trio.current_time() + REPEAT_INTERVAL
-                found = await self._analyze(analysis, work, datetime.fromtimestamp(wall_clock(), UTC))
-                self.cross_findings = tuple(each for each in found if _is_actionable(each) and is_relevant(each))
+                findings = await self._analyze(analysis, work, datetime.fromtimestamp(wall_clock(), UTC))
+                self.cross_findings = tuple(each for each in findings if _is_actionable(each) and is_relevant(each))
                 if first:
                     self.on_first()
             log.update(self.findings)
@@ -245,8 +245,8 @@ class BackgroundAnalysis:
     async def _analyze(self, analysis: IncrementalAnalysis, work: Work, now: datetime) -> tuple[Finding, ...]:
         documents, updates, started = self.merged.documents, self._updates, trio.current_time()
         only_moves, self._only_moves = self._only_moves, True
-        found = await work(partial(analysis.update, documents, now, self._mesh))
+        findings = await work(partial(analysis.update, documents, now, self._mesh))
         if only_moves:
             self._is_slow = trio.current_time() - started > SLOW_ANALYSIS
         self._documents, self._analyzed_updates, self._analyzed_at = documents, updates, started
-        return found
+        return findings

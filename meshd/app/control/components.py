@@ -441,7 +441,7 @@ def _open_node_agents(
 ) -> NodeAgentService:
     authority, clock = ca.authority, deps.wall_clock
     signer = JwtAuthority(authority.state / "jwt", settings.trust_domain, clock)
-    workloads = NodeAgentApi(
+    api = NodeAgentApi(
         authority,
         signer,
         ca.audit,
@@ -454,9 +454,9 @@ def _open_node_agents(
     joining = NodeAttestation(ca.issuer, ca.tokens, ca.audit, clock, methods, agreement=authority.agreement)
     published = BundleEndpoint(authority.state / "published-bundle.json", authority, signer, clock)
     docker = DockerApi(
-        authority, ca.tokens, ca.audit, workloads.machine_of, settings.docker_nodes, nodes.silent.keep_containers
+        authority, ca.tokens, ca.audit, api.machine_of, settings.docker_nodes, nodes.silent.keep_containers
     )
-    return NodeAgentService(signer, workloads, joining, published, docker)
+    return NodeAgentService(signer, api, joining, published, docker)
 
 
 def _attestation_methods(settings: ControlSettings, deps: ProcessDependencies) -> AttestationMethods:

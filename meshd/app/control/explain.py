@@ -96,8 +96,8 @@ class Explainer:
             return await self._explain_calls(_read_calls(request))
         subject = _read_subject(request)
         async with self._configuration() as config:
-            found = await self.work(partial(describe, config, *subject, self.findings(), await self.nodes()))
-            return json.dumps(found.to_json()).encode()
+            description = await self.work(partial(describe, config, *subject, self.findings(), await self.nodes()))
+            return json.dumps(description.to_json()).encode()
 
     async def describe_service(self, host: str, namespace: str) -> bytes:
         """A service in the format of ``analysis/describe/service.py``.
@@ -106,10 +106,10 @@ class Explainer:
             Refusal: there is no such service.
         """
         async with self._configuration() as config:
-            found = await self.work(partial(service_view, config, host, namespace, await self.nodes()))
-            if found is None:
+            view = await self.work(partial(service_view, config, host, namespace, await self.nodes()))
+            if view is None:
                 raise Refusal(404, "no_service", f"there is no resource and no proxy of a service {host[:253]!r}")
-            return json.dumps(attrs.asdict(found)).encode()
+            return json.dumps(attrs.asdict(view)).encode()
 
     async def evaluate(self, task: Callable[[MeshConfiguration], bytes]) -> bytes:
         """Run a function with the present configuration in a thread.
@@ -148,15 +148,15 @@ class Explainer:
         return config
 
     async def _explain_calls(self, request: ExplainApiRequest) -> bytes:
-        found: list[bytes] = []
+        results: list[bytes] = []
         async with self._configuration() as config:
             deadline = trio.current_time() + self.budget
             for explain_request in request.calls:
-                if found and trio.current_time() > deadline:
-                    answered = f"{len(found)} of {len(request.calls)} calls were explained within {self.budget:g} s"
+                if results and trio.current_time() > deadline:
+                    answered = f"{len(results)} of {len(request.calls)} calls were explained within {self.budget:g} s"
                     raise Refusal(503, "too_expensive", answered, hint="send fewer calls at a time")
-                found.append(await self.work(partial(_explain_call, config, explain_request, request)))
-        return b"[" + b", ".join(found) + b"]"
+                results.append(await self.work(partial(_explain_call, config, explain_request, request)))
+        return b"[" + b", ".join(results) + b"]"
 
 
 def create_explainer(

@@ -274,10 +274,10 @@ class ConfigPipeline:
 
     def _findings_of_change(self, before: tuple[Document, ...], after: tuple[Document, ...]) -> tuple[Finding, ...]:
         removed, added = difference(before, after)
-        mesh, known = self._components.publisher.mesh, self._analysis.cross_findings
-        if mesh is not None and known is not None and only_new_addresses(removed, added, mesh):
+        mesh, existing = self._components.publisher.mesh, self._analysis.cross_findings
+        if mesh is not None and existing is not None and only_new_addresses(removed, added, mesh):
             changed = {str(each.key) for each in added}
-            return tuple(each for each in known if each.resource in changed)
+            return tuple(each for each in existing if each.resource in changed)
         return self._analysis.check_plan(before, after)
 
     def _audit(self, event: str, **fields: Any) -> None:

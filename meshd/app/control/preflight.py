@@ -205,12 +205,12 @@ def address_of(process: int, runtime: Path) -> str:
 
 def listening_ports(process: int) -> list[int]:
     """The TCP ports at which a process of this user listens (Linux)."""
-    found: set[int] = set()
+    ports: set[int] = set()
     with contextlib.suppress(OSError):
         sockets = {str(each.readlink()) for each in Path(f"/proc/{process}/fd").iterdir()}
         for table in ("tcp", "tcp6"):
             for line in Path(f"/proc/{process}/net/{table}").read_text(encoding="ascii").splitlines()[1:]:
                 words = line.split()
                 if words[3] == _LISTENING and f"socket:[{words[9]}]" in sockets:
-                    found.add(int(words[1].rpartition(":")[2], 16))
-    return sorted(found)
+                    ports.add(int(words[1].rpartition(":")[2], 16))
+    return sorted(ports)

@@ -451,5 +451,5 @@ def console_handlers(explainer: Callable[[], Explainer]) -> Mapping[str, Callabl
 
 async def finding_help(_: Query) -> bytes:
     """The meaning of each finding code, and how to fix it."""
-    known = {code: {"name": each.name, "meaning": each.meaning, "remedy": each.hint} for code, each in CODES.items()}
-    return json.dumps(known).encode()
+    codes = {code: {"name": each.name, "meaning": each.meaning, "remedy": each.hint} for code, each in CODES.items()}
+    return json.dumps(codes).encode()

@@ -84,10 +84,10 @@ def parse(text: str) -> RegistryUrl:
     Raises:
         ConfigError: there is no such registry.
     """
-    scheme, found, place = text.partition("://")
-    if not found or scheme not in SOURCE_FACTORIES:
-        known = ", ".join(f"{each}://" for each in SOURCE_FACTORIES)
-        raise ConfigError(f"{text!r:.200} is not a registry: expected a URL that begins with {known}")
+    scheme, separator, place = text.partition("://")
+    if not separator or scheme not in SOURCE_FACTORIES:
+        schemes = ", ".join(f"{each}://" for each in SOURCE_FACTORIES)
+        raise ConfigError(f"{text!r:.200} is not a registry: expected a URL that begins with {schemes}")
     return RegistryUrl(scheme, place)
 
 
@@ -155,32 +155,32 @@ def _parse_options(
 ) -> tuple[str, dict[str, str]]:
     """The address, and the value of each option and of ``token``."""
     address, _, query = place.partition("?")
-    given: dict[str, str] = {}
+    values: dict[str, str] = {}
     for name, value in parse_qsl(query, keep_blank_values=True):
         if name not in variables:
             hint = f"; give a token with {token_variable} or token-file" if name == "token" else ""
             raise ConfigError(f"there is no setting {name!r:.80}: expected {', '.join(variables)}{hint}")
         if not value:
             raise ConfigError(f"{name!r} needs a value")
-        if name in given:
+        if name in values:
             several = "datacenters" if name == "dc" else "values"
             raise ConfigError(f"{name!r} is there twice; for several {several}, give --registry several times")
-        given[name] = value
-    options = {name: given.get(name) or environ.get(variable, "") for name, variable in variables.items()}
+        values[name] = value
+    options = {name: values.get(name) or environ.get(variable, "") for name, variable in variables.items()}
     # A file in the URL is for this agent only. The variable is for all agents.
-    return address.rstrip("/"), options | {"token": "" if "token-file" in given else environ.get(token_variable, "")}
+    return address.rstrip("/"), options | {"token": "" if "token-file" in values else environ.get(token_variable, "")}
 
 
 def _agent_url(address: str, tls: str, *, ports: tuple[int, int]) -> str:
     """The URL of an agent. ``ports``: the default ones for HTTP and HTTPS."""
-    scheme, separated, rest = (address.rstrip("/") or f"127.0.0.1:{ports[0]}").rpartition("://")
+    scheme, separated, authority = (address.rstrip("/") or f"127.0.0.1:{ports[0]}").rpartition("://")
     if separated and scheme not in {"http", "https"}:
         raise ConfigError(f"{address!r:.200} is not supported: expected HOST:PORT, of HTTP or HTTPS")
     secure = scheme == "https" or tls.lower() in TRUE
-    has_port, parts = _has_port(rest), urlsplit(f"//{rest}")
+    has_port, parts = _has_port(authority), urlsplit(f"//{authority}")
     if parts.username is not None or parts.path:
         raise ConfigError("expected HOST:PORT, without a user or a path")
-    return f"{'https' if secure else 'http'}://{rest}{'' if has_port else f':{ports[secure]}'}"
+    return f"{'https' if secure else 'http'}://{authority}{'' if has_port else f':{ports[secure]}'}"
 
 
 def _has_port(address: str) -> bool:

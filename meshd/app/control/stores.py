@@ -176,15 +176,15 @@ class OpenStore:
     """Reads only the files of an operator's last change, if the store can do that."""
 
 
-def open_store(given: Source | None, settings: ControlSettings, state: Path, deps: ProcessDependencies) -> OpenStore:
+def open_store(source: Source | None, settings: ControlSettings, state: Path, deps: ProcessDependencies) -> OpenStore:
     """The store of the settings, unless a source is given.
 
     Raises:
         StartError: the store does not exist.
     """
-    if given is not None:
-        history = History(state / "history", given.name)
-        return OpenStore(given, Changes(VersionHistory(history, deps.work, deps.wall_clock, log_version)))
+    if source is not None:
+        history = History(state / "history", source.name)
+        return OpenStore(source, Changes(VersionHistory(history, deps.work, deps.wall_clock, log_version)))
     if is_kubernetes(settings.store):
         return _open_cluster(settings, state, deps)
     shared = _etcd_store(settings, state, deps)

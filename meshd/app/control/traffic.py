@@ -62,8 +62,8 @@ def evaluate(
         response = _compare_traffic(calls, request, config, simulation)
     else:
         gaps = Gaps(unknown, frozenset(each.namespace for each in silent if each.kind == "sidecar"))
-        found = propose(request.proposal, config, calls, request.service, gaps, simulation=simulation)
-        response = TrafficResponse(found.text, outside=found.outside, notes=found.notes)
+        proposal = propose(request.proposal, config, calls, request.service, gaps, simulation=simulation)
+        response = TrafficResponse(proposal.text, outside=proposal.outside, notes=proposal.notes)
     if others := sorted({each.name for each in silent if each.kind == "gateway"}):
         note = f"these gateways do not report their requests, so their routes are not tested: {first_names(others)}"
         response = attrs.evolve(response, notes=(*response.notes, note))
@@ -74,6 +74,6 @@ def _compare_traffic(
     calls: Sequence[RecordedCalls], request: TrafficRequest, config: MeshConfiguration, simulation: Simulation
 ) -> TrafficResponse:
     new = [each for file in request.files for each in valid_documents(file.text, file.name, request.namespace)]
-    found = compare(*config_pair(config, new, simulation.builder), calls, simulation.expired)
-    text, data = "\n".join(comparison_text(found)), json.dumps(comparison_to_json(found))
-    return TrafficResponse(text, data, found.failing, left_out=found.left_out)
+    comparison = compare(*config_pair(config, new, simulation.builder), calls, simulation.expired)
+    text, data = "\n".join(comparison_text(comparison)), json.dumps(comparison_to_json(comparison))
+    return TrafficResponse(text, data, comparison.failing, left_out=comparison.left_out)

@@ -82,7 +82,7 @@ MAX_USER_LENGTH = 40
 
 def details_body(version: str, product: int) -> Json:
     """The response of the details service. v2 gets more data from the publisher."""
-    known: Json = {
+    book: Json = {
         "id": product,
         "author": "William Shakespeare",
         "year": 1595,
@@ -94,8 +94,8 @@ def details_body(version: str, product: int) -> Json:
         "ISBN-13": "123-1234567890",
     }
     if version == "v2":
-        known |= {"publisher": "Dover Publications", "pages": 96, "ISBN-10": "0486424618", "ISBN-13": "978-0486424613"}
-    return known
+        book |= {"publisher": "Dover Publications", "pages": 96, "ISBN-10": "0486424618", "ISBN-13": "978-0486424613"}
+    return book
 
 
 def ratings_body(product: int) -> Json:
@@ -148,8 +148,8 @@ class Call:
     def _of_certificate(self, pattern: str) -> str:
         # Our own sidecar wrote the last element. Callers wrote those before it.
         last = self.headers.get(b"x-forwarded-client-cert", b"").decode("latin-1").rpartition(",")[2]
-        found = re.search(pattern, last)
-        return found[1] if found else ""
+        match = re.search(pattern, last)
+        return match[1] if match else ""
 
     def forwarded_headers(self) -> Headers:
         """The headers to forward with each call."""
@@ -271,27 +271,27 @@ class ProductPageApp:
             return self._static(call.path.removeprefix("/static/"))
         if call.path == "/api/v1/products":
             return Response.of_json(PRODUCTS)
-        if found := PRODUCT_PATH.fullmatch(call.path):
-            return await self._api(call, int(found[1]), found[2] or "")
+        if match := PRODUCT_PATH.fullmatch(call.path):
+            return await self._api(call, int(match[1]), match[2] or "")
         return health(call) or NOT_FOUND
 
     async def _page(self, call: Call) -> Response:
         user = self._user(call)
-        found: dict[str, dict[str, Any]] = {}
+        responses: dict[str, dict[str, Any]] = {}
 
         async def look_up(service: str, missing: dict[str, str]) -> None:
-            found[service] = await self._fetch(service, 0, self._headers(call, user)) or missing
+            responses[service] = await self._fetch(service, 0, self._headers(call, user)) or missing
 
         # Errors of the services raise nothing here. A bug in either function ends the process.
         async with trio.open_nursery() as page_nursery:
             page_nursery.start_soon(look_up, "details", DETAILS_UNAVAILABLE)
             page_nursery.start_soon(look_up, "reviews", REVIEWS_UNAVAILABLE)
         hops = [hop_info("productpage", self.version, call)]
-        hops += [*found["details"].get("hops", ()), *found["reviews"].get("hops", ())]
+        hops += [*responses["details"].get("hops", ()), *responses["reviews"].get("hops", ())]
         page = ProductPage(
             product=PRODUCTS[0],
-            details=found["details"],
-            reviews=found["reviews"],
+            details=responses["details"],
+            reviews=responses["reviews"],
             hops=[Hop(**entry) for entry in hops],
             user=user,
         )

@@ -101,8 +101,8 @@ def _render_year(details: Mapping[str, Any]) -> str:
     return f" · {escape(str(details['year']))}" if "year" in details else ""
 
 
-def _render_error(what: str, error: object) -> str:
-    return f"""<p class="trouble" role="alert"><strong>Error fetching product {what}!</strong><br>{escape(str(error))}</p>"""
+def _render_error(section: str, error: object) -> str:
+    return f"""<p class="trouble" role="alert"><strong>Error fetching product {section}!</strong><br>{escape(str(error))}</p>"""
 
 
 def _render_details(details: Mapping[str, Any]) -> str:

@@ -122,8 +122,8 @@ class Plan:
     @property
     def admins(self) -> dict[str, Address]:
         """The address of every proxy's admin interface, by process name."""
-        found = {f"{each.name}.sidecar": Address(HOST, each.admin) for each in self.workloads}
-        return found | {"gateway": Address(HOST, self.gateway_admin)}
+        addresses = {f"{each.name}.sidecar": Address(HOST, each.admin) for each in self.workloads}
+        return addresses | {"gateway": Address(HOST, self.gateway_admin)}
 
     def workload(self, name: str) -> Workload:
         """A workload by its name, as in ``reviews-v2``."""

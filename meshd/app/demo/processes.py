@@ -157,12 +157,12 @@ class PortReservations:
         Raises:
             StartError: there are not enough.
         """
-        found: list[int] = []
+        ports: list[int] = []
         for port in rng.sample(PORT_RANGE, len(PORT_RANGE)):
             if self._claim(port) and not _bind_problem(Address(HOST, port)):
-                found.append(port)
-            if len(found) == count:
-                return found
+                ports.append(port)
+            if len(ports) == count:
+                return ports
         raise StartError(f"no {count} free ports on {HOST}", exit_code=1)
 
     def gateway_address(self, listening: ListenAddress) -> Address:

@@ -79,16 +79,16 @@ class Page:
     @property
     def reviews(self) -> str:
         """The workload of the reviews: ``reviews-v2``; "" without reviews."""
-        found = re.search(r"served by <code>(reviews-v\d)</code>", self.text)
-        return found[1] if found else ""
+        match = re.search(r"served by <code>(reviews-v\d)</code>", self.text)
+        return match[1] if match else ""
 
     @property
     def stars(self) -> str:
         """``none``, ``black``, ``red`` or ``unavailable``."""
         if "Ratings service is currently unavailable" in self.text:
             return "unavailable"
-        found = re.search(r'class="rating (black|red)"', self.text)
-        return found[1] if found else "none"
+        match = re.search(r'class="rating (black|red)"', self.text)
+        return match[1] if match else "none"
 
     @property
     def hops(self) -> tuple[Hop, ...]:
@@ -172,18 +172,18 @@ class Visitor:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
         context.set_alpn_protocols(["istio-http/1.1"])
-        shown = b""
+        der = b""
 
         def keep_certificate(tls: ssl.SSLObject) -> str:
-            nonlocal shown
-            shown = tls.getpeercert(binary_form=True) or b""
+            nonlocal der
+            der = tls.getpeercert(binary_form=True) or b""
             return ""
 
         connection = await self.network.connect(Address(HOST, workload.inbound))
         try:
             with trio.move_on_after(PAGE_TIMEOUT):
                 await wrap_client(connection, context, verify=keep_certificate)
-                return hashlib.sha256(shown).hexdigest()
+                return hashlib.sha256(der).hexdigest()
         finally:
             connection.close()
         raise ConnectionLost(f"the TLS handshake with the sidecar of {workload.name} failed")
@@ -266,8 +266,8 @@ class Tour:
 
     async def route(self) -> str:
         with self._in_store("reviews-v3.yaml"):
-            took = await self._time_change(lambda page: page.reviews == "reviews-v3" and page.stars == "red")
-            return f"red stars for all users after {took}"
+            elapsed = await self._time_change(lambda page: page.reviews == "reviews-v3" and page.stars == "red")
+            return f"red stars for all users after {elapsed}"
 
     async def weights(self) -> str:
         seen: Counter[str] = Counter()
@@ -290,8 +290,8 @@ class Tour:
     async def abort(self) -> str:
         async with self._stable_start():
             with self._in_store("ratings-abort.yaml"):
-                took = await self._time_change(lambda page: page.stars == "unavailable" and page.is_complete)
-                return f"reviews without ratings after {took}, the rest of the page complete"
+                elapsed = await self._time_change(lambda page: page.stars == "unavailable" and page.is_complete)
+                return f"reviews without ratings after {elapsed}, the rest of the page complete"
 
     async def delay(self) -> str:
         async with self._stable_start():
@@ -311,11 +311,11 @@ class Tour:
             # Only reviews calls ratings. Other policies in the store may refuse this request of productpage.
             usual, _ = await fetch(productpage)
             with self._in_store("ratings-deny.yaml"):
-                took = await self._time_change(lambda page: page.stars == "unavailable")
+                elapsed = await self._time_change(lambda page: page.stars == "unavailable")
                 (other, _), (status, text) = await fetch(productpage), await fetch(reviews)
         if (other, status) != (usual, 403):
             raise FeatureCheckFailed(f"productpage got {other} (expected {usual}), reviews {status} (expected 403)")
-        return f"after {took} reviews gets 403 {text.strip()!r}, productpage {other} as before"
+        return f"after {elapsed} reviews gets 403 {text.strip()!r}, productpage {other} as before"
 
     async def sidecar(self) -> str:
         async with self._traffic() as traffic:
@@ -329,8 +329,8 @@ class Tour:
             with self._in_store("reviews-v3.yaml"):
                 started = trio.current_time()
                 await self._wait_stable(lambda page: page.reviews == "reviews-v3", "the change made after its return")
-                took = trio.current_time() - started
-        return f"SIGKILL to {old_pid}; a change was live {took:.1f} s after its return; {traffic.verdict()}"
+                elapsed = trio.current_time() - started
+        return f"SIGKILL to {old_pid}; a change was live {elapsed:.1f} s after its return; {traffic.verdict()}"
 
     async def rotation(self) -> str:
         # New connections get the new certificate. Existing ones keep the old one.
@@ -368,16 +368,16 @@ class Tour:
             )
             yield
 
-    async def _wait_page(self, is_expected: Callable[[Page], bool], what: str) -> Page:
+    async def _wait_page(self, is_expected: Callable[[Page], bool], subject: str) -> Page:
         with trio.move_on_after(STEP_TIMEOUT):
             while True:
                 page = await self.visitor.page()
                 if is_expected(page):
                     return page
                 await trio.sleep(POLL_INTERVAL)
-        raise FeatureCheckFailed(f"{what} did not come within {STEP_TIMEOUT:.0f} s")
+        raise FeatureCheckFailed(f"{subject} did not come within {STEP_TIMEOUT:.0f} s")
 
-    async def _wait_stable(self, is_expected: Callable[[Page], bool], what: str) -> float:
+    async def _wait_stable(self, is_expected: Callable[[Page], bool], subject: str) -> float:
         """The time (trio's clock) of the first of several correct pages in a row."""
         correct_pages, first = 0, 0.0
         with trio.move_on_after(STEP_TIMEOUT):
@@ -389,15 +389,15 @@ class Tour:
                     correct_pages = 0
                     await trio.sleep(POLL_INTERVAL)
             return first
-        raise FeatureCheckFailed(f"{what} did not come within {STEP_TIMEOUT:.0f} s")
+        raise FeatureCheckFailed(f"{subject} did not come within {STEP_TIMEOUT:.0f} s")
 
     async def _time_change(self, is_expected: Callable[[Page], bool]) -> str:
         """The time from now until every page is correct, as text."""
         started = trio.current_time()
-        took = max(0.0, await self._wait_stable(is_expected, "the change") - started)
-        if took > EXPECTED_APPLY_TIME:
-            return f"{took:.1f} s (an idle machine needs less than {EXPECTED_APPLY_TIME:.0f} s)"
-        return f"{took * 1000:.0f} ms"
+        elapsed = max(0.0, await self._wait_stable(is_expected, "the change") - started)
+        if elapsed > EXPECTED_APPLY_TIME:
+            return f"{elapsed:.1f} s (an idle machine needs less than {EXPECTED_APPLY_TIME:.0f} s)"
+        return f"{elapsed * 1000:.0f} ms"
 
     async def _kill(self, name: str) -> int:
         """Kill a process, and wait for its successor. Returns the old process ID."""
@@ -434,7 +434,7 @@ class Tour:
             await trio.sleep(traffic.pause)
 
 
-async def run_feature_checks(plan: Plan, children: Children, visitor: Visitor, report: Report, took: float) -> int:
+async def run_feature_checks(plan: Plan, children: Children, visitor: Visitor, report: Report, elapsed: float) -> int:
     """Run the tour.
 
     Args:
@@ -442,18 +442,18 @@ async def run_feature_checks(plan: Plan, children: Children, visitor: Visitor, r
         children: The running processes. Some steps kill one.
         visitor: Sends the requests.
         report: Prints a line.
-        took: Seconds until the demo was ready.
+        elapsed: Seconds until the demo was ready.
 
     Returns:
         0 when all steps had the expected result, else 1.
     """
     started = trio.current_time()
-    report(f"ok    the first page, {took:.1f} s after the start")
+    report(f"ok    the first page, {elapsed:.1f} s after the start")
     failed = 0
     done = 0
     tour = Tour(plan, children, visitor)
     steps = tour.steps()
-    with trio.move_on_after(TOUR_TIMEOUT - took):
+    with trio.move_on_after(TOUR_TIMEOUT - elapsed):
         for title, step in steps:
             failed += not await _run_step(title, step, report)
             done += 1
@@ -461,7 +461,7 @@ async def run_feature_checks(plan: Plan, children: Children, visitor: Visitor, r
         failed += 1
         report(f"FAIL  {steps[done][0]}: the tour took longer than {TOUR_TIMEOUT:.0f} s")
     report(
-        f"{'All steps passed' if not failed else f'{failed} steps failed'}, in {trio.current_time() - started + took:.0f} s."
+        f"{'All steps passed' if not failed else f'{failed} steps failed'}, in {trio.current_time() - started + elapsed:.0f} s."
     )
     return 1 if failed else 0
 

@@ -134,11 +134,11 @@ class DockerAgent:
         Raises:
             StartError: the container lacks a setting.
         """
-        found = _CONTAINER_ID.search(await trio.to_thread.run_sync(MOUNTS.read_text, "utf-8", "replace"))
-        if found is None:
+        match = _CONTAINER_ID.search(await trio.to_thread.run_sync(MOUNTS.read_text, "utf-8", "replace"))
+        if match is None:
             return None
         try:
-            container = await engine.inspect(found[1])
+            container = await engine.inspect(match[1])
         except MeshdError as error:
             raise StartError(f"the engine does not respond at {self.docker.socket}: {error}") from error
         if container is not None and (container.network_mode != "host" or os.getpid() == 1):

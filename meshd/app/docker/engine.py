@@ -71,10 +71,10 @@ class DockerEngine:
             body=b"" if body is None else json.dumps(body).encode(),
             max_body=MAX_RESPONSE_SIZE,
         )
-        plain = _parse(response.body or b"{}")
+        parsed = _parse(response.body or b"{}")
         if response.status >= 400:
-            raise EngineError(response.status, str(plain.get("message", response.status)))
-        return plain
+            raise EngineError(response.status, str(parsed.get("message", response.status)))
+        return parsed
 
     async def attempt(self, method: str, path: str, body: object = None) -> Any:
         """As ``request``. Returns None if the object does not exist, or another change of it is in progress."""
@@ -99,8 +99,8 @@ class DockerEngine:
 
     async def inspect(self, name: str) -> Container | None:
         """A container by its name or ID. If it is starting, the engine responds after the start."""
-        plain = await self.attempt("GET", f"/containers/{quote(name)}/json")
-        return None if plain is None else Container.of(plain)
+        response = await self.attempt("GET", f"/containers/{quote(name)}/json")
+        return None if response is None else Container.of(response)
 
     async def remove(self, name: str) -> None:
         """Kill and remove a container, if it exists."""
@@ -117,9 +117,9 @@ class DockerEngine:
             if response.status != 200:
                 raise EngineError(response.status, f"the request for events got the status {response.status}")
             on_open()
-            rest = b""
+            tail = b""
             while piece := await response.receive():
-                *lines, rest = (rest + piece).split(b"\n")
+                *lines, tail = (tail + piece).split(b"\n")
                 for line in filter(None, lines):
                     on_event(_parse(line))
 

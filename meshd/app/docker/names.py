@@ -31,10 +31,10 @@ class ContainerNames:
     """Takes a short name and its virtual address. Docker's name server answers for an absent service."""
 
     def find(self, name: str) -> tuple[str, ...] | None:
-        found = self.names.find(name)
-        if not found or "." in name:
-            return found
-        return None if self.is_absent(name, found[0]) else self.find_containers(found[0]) or found
+        addresses = self.names.find(name)
+        if not addresses or "." in name:
+            return addresses
+        return None if self.is_absent(name, addresses[0]) else self.find_containers(addresses[0]) or addresses
 
     def owner(self, address: str) -> str:
         return self.names.owner(address)

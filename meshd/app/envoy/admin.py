@@ -79,10 +79,10 @@ class EnvoyAdmin:
         """Counters and gauges whose names match. Empty if Envoy does not respond."""
         try:
             response = await self.get("/stats", {"format": "json", "filter": pattern})
-            found: list[dict[str, Any]] = json.loads(response.body)["stats"]
+            stats: list[dict[str, Any]] = json.loads(response.body)["stats"]
         except (MeshdError, ValueError, KeyError):
             return {}
-        return {each["name"]: each["value"] for each in found if "name" in each}
+        return {each["name"]: each["value"] for each in stats if "name" in each}
 
     async def _request(self, method: str, path: str, query: Mapping[str, str]) -> ClientResponse:
         target = f"{path}?{urlencode(query)}" if query else path
@@ -109,12 +109,12 @@ class EjectionReporter:
         if not self._reported and not any(value for name, value in stats.items() if name.endswith("_active")):
             # This is the usual case, and the page of all endpoints may be long.
             return
-        found = {each for each in await self._ejected() if each[0] in detections}
-        for cluster, host in self._reported - found:
+        ejected = {each for each in await self._ejected() if each[0] in detections}
+        for cluster, host in self._reported - ejected:
             self._on_ejection(cluster, host, None)
-        for cluster, host in found - self._reported:
+        for cluster, host in ejected - self._reported:
             self._on_ejection(cluster, host, _ejection(cluster, detections[cluster], stats))
-        self._reported = found
+        self._reported = ejected
 
     async def _ejected(self) -> list[tuple[str, str]]:
         try:
@@ -127,9 +127,9 @@ class EjectionReporter:
 def _ejected_endpoints(page: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     for cluster in page.get("cluster_statuses", ()):
         for host in cluster.get("host_statuses", ()):
-            at = host.get("address", {}).get("socket_address", {})
-            if at and host.get("health_status", {}).get("failed_outlier_check"):
-                yield cluster["name"], str(Address(at["address"], at["port_value"]))
+            address = host.get("address", {}).get("socket_address", {})
+            if address and host.get("health_status", {}).get("failed_outlier_check"):
+                yield cluster["name"], str(Address(address["address"], address["port_value"]))
 
 
 def _ejection(cluster: str, detection: OutlierDetection, stats: Mapping[str, int]) -> Ejection:
@@ -143,13 +143,13 @@ def _ejection(cluster: str, detection: OutlierDetection, stats: Mapping[str, int
 
 def count_activity(stats: Mapping[str, int]) -> tuple[int, int]:
     """Active requests and TCP connections, and the number of all requests since the start."""
-    found = dict.fromkeys(("listener.cx_active", "http.cx_active", "http.rq_active", "http.rq_total"), 0)
+    counts = dict.fromkeys(("listener.cx_active", "http.cx_active", "http.rq_active", "http.rq_total"), 0)
     for name, value in stats.items():
         key = f"{name.partition('.')[0]}.{name.rpartition('downstream_')[2]}"
-        if key in found and not _ADMIN_STATISTICS.match(name):
-            found[key] += value
-    tcp_connections = max(0, found["listener.cx_active"] - found["http.cx_active"])
-    return found["http.rq_active"] + tcp_connections, found["http.rq_total"]
+        if key in counts and not _ADMIN_STATISTICS.match(name):
+            counts[key] += value
+    tcp_connections = max(0, counts["listener.cx_active"] - counts["http.cx_active"])
+    return counts["http.rq_active"] + tcp_connections, counts["http.rq_total"]
 
 
 async def wait_idle(admin: EnvoyAdmin) -> None:

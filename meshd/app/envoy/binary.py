@@ -55,13 +55,13 @@ def find(named: str) -> EnvoyProgram:
         )
     except (OSError, subprocess.TimeoutExpired) as error:
         raise StartError(f"--envoy {path}: it does not print its version: {error}") from error
-    found = re.search(r"version: [^/\s]*/((\d+)\.(\d+)[^/\s]*)/", result.stdout)
+    match = re.search(r"version: [^/\s]*/((\d+)\.(\d+)[^/\s]*)/", result.stdout)
     oldest = ".".join(map(str, MIN_ENVOY_VERSION))
-    if found is None:
+    if match is None:
         raise StartError(f"--envoy {path}: this is not an Envoy; give one of release {oldest} or newer")
-    if (int(found[2]), int(found[3])) < MIN_ENVOY_VERSION:
-        raise StartError(f"--envoy {path}: this is Envoy {found[1]}, and meshd needs {oldest} or newer")
-    return EnvoyProgram(path, found[1])
+    if (int(match[2]), int(match[3])) < MIN_ENVOY_VERSION:
+        raise StartError(f"--envoy {path}: this is Envoy {match[1]}, and meshd needs {oldest} or newer")
+    return EnvoyProgram(path, match[1])
 
 
 def command(program: EnvoyProgram, bootstrap: str, *, workers: int, level: str) -> list[str]:

@@ -49,7 +49,7 @@ async def load(module: WasmModule, context: ClientContext) -> bytes:
         MeshdError: it cannot be loaded, or its checksum is wrong.
         OSError: its file cannot be read.
     """
-    scheme, _, rest = module.url.partition("://") if "://" in module.url else ("oci", "", module.url)
+    scheme, _, location = module.url.partition("://") if "://" in module.url else ("oci", "", module.url)
     dialer, tls = Dialer(context.network, context.resolver), context.tls(Trust(), ALPN, context.wall_clock)
 
     async def connect(origin: Origin) -> Connection:
@@ -59,9 +59,9 @@ async def load(module: WasmModule, context: ClientContext) -> bytes:
     client = HttpClient(connect, context.timers)
     try:
         if scheme == "file":
-            data = await trio.to_thread.run_sync(_read_module_file, Path(rest))
+            data = await trio.to_thread.run_sync(_read_module_file, Path(location))
         elif scheme == "oci":
-            data = await _Registry(client, rest).pull(module.sha256)
+            data = await _Registry(client, location).pull(module.sha256)
         else:
             data = _success_body(await _get(client, module.url, MAX_MODULE_SIZE))
     finally:
@@ -80,8 +80,8 @@ def _read_module_file(path: Path) -> bytes:
 
 
 def _verify_sha256(data: bytes, sha256: str) -> None:
-    if sha256 and (found := hashlib.sha256(data).hexdigest()) != sha256.removeprefix("sha256:").lower():
-        raise ConfigError(f"its sha256 is {found} instead of {sha256}")
+    if sha256 and (actual := hashlib.sha256(data).hexdigest()) != sha256.removeprefix("sha256:").lower():
+        raise ConfigError(f"its sha256 is {actual} instead of {sha256}")
 
 
 def unpack(data: bytes, sha256: str = "") -> bytes:
@@ -131,10 +131,10 @@ def _success_body(response: ClientResponse) -> bytes:
 
 
 def _parse_object(data: bytes) -> dict[str, Any]:
-    found = json_object(data)
-    if found is None:
+    value = json_object(data)
+    if value is None:
         raise ConfigError("the registry does not respond with a JSON object")
-    return found
+    return value
 
 
 def split_image(image: str) -> tuple[str, str]:

@@ -67,15 +67,15 @@ class SeriesCounts:
 
 def read(page: str) -> dict[Series, SeriesCounts]:
     """Parse Envoy's page of metrics, but only the metrics for this module."""
-    found: dict[Series, SeriesCounts] = {}
+    by_series: dict[Series, SeriesCounts] = {}
     for match in _LINE.finditer(page):
         name, kind, *tags, _, number = match.groups()
-        counted = found.setdefault(tuple(tags), SeriesCounts())
+        counted = by_series.setdefault(tuple(tags), SeriesCounts())
         if kind == "_bucket":
             counted.buckets.setdefault(name, []).append(int(number))
         elif kind != "_count":
             counted.numbers[name] = float(number)
-    return found
+    return by_series
 
 
 def counts_since(now: SeriesCounts, before: SeriesCounts) -> SeriesCounts:
@@ -83,21 +83,21 @@ def counts_since(now: SeriesCounts, before: SeriesCounts) -> SeriesCounts:
     numbers = {name: value - before.numbers.get(name, 0.0) for name, value in now.numbers.items()}
     buckets: dict[str, list[int]] = {}
     for name, counts in now.buckets.items():
-        known = before.buckets.get(name, [0] * len(counts))
-        fresh = [count - old for count, old in zip(counts, known, strict=True)]
+        previous = before.buckets.get(name, [0] * len(counts))
+        fresh = [count - old for count, old in zip(counts, previous, strict=True)]
         buckets[name] = [fresh[0], *(upper - lower for lower, upper in pairwise(fresh))]
     return SeriesCounts(numbers, buckets)
 
 
 class EnvoyMetrics:
-    """Adds Envoy's counts to the proxy's metrics. ``known`` has the workloads of the endpoints."""
+    """Adds Envoy's counts to the proxy's metrics. ``get_identities`` has the workloads of the endpoints."""
 
     def __init__(
-        self, registry: Registry, admin: EnvoyAdmin, known: Callable[[], Mapping[str, EndpointIdentity]]
+        self, registry: Registry, admin: EnvoyAdmin, get_identities: Callable[[], Mapping[str, EndpointIdentity]]
     ) -> None:
         self._registry = registry
         self._admin = admin
-        self._known = known
+        self._get_identities = get_identities
         self._before: dict[Series, SeriesCounts] = {}
         self._requests: RequestMetrics | None = None
         self._connections: TcpMetrics | None = None
@@ -119,12 +119,12 @@ class EnvoyMetrics:
             response = await self._admin.get(STATS, {"filter": FILTER, "usedonly": ""})
         except MeshdError:
             return
-        before, known = self._before, self._known()
+        before, identities = self._before, self._get_identities()
         self._before = now = read(response.body.decode("utf-8", "replace"))
         for series, counted in now.items():
             last = before.get(series, SeriesCounts())
             if counted != last:
-                self._add(_exchange(series, known, self._callers), counts_since(counted, last))
+                self._add(_exchange(series, identities, self._callers), counts_since(counted, last))
 
     def _add(self, exchange: Exchange, counted: SeriesCounts) -> None:
         assert self._requests is not None
@@ -148,7 +148,7 @@ class EnvoyMetrics:
                 family.labels(*labels).add(counted.buckets[name], numbers.get(name, 0.0))  # type: ignore[union-attr]
 
 
-def _exchange(series: Series, known: Mapping[str, EndpointIdentity], callers: Callers) -> Exchange:
+def _exchange(series: Series, identities: Mapping[str, EndpointIdentity], callers: Callers) -> Exchange:
     """The labels that all requests of a series share."""
     side, cluster, endpoint, code, flags, grpc, identity = series
     principal = identity.removeprefix("spiffe://") if identity.startswith("spiffe://") else ""
@@ -163,7 +163,7 @@ def _exchange(series: Series, known: Mapping[str, EndpointIdentity], callers: Ca
         tls=bool(principal),
         mtls=bool(principal),
     )
-    peer = known.get(endpoint)
+    peer = identities.get(endpoint)
     return Exchange(
         info,
         RequestHead(b"GET", b"/"),
@@ -237,5 +237,5 @@ class EnvoyAdminPages:
 
 def _page_chunks(meshd_page: Iterator[bytes], envoy_page: bytes) -> Iterator[bytes]:
     yield from meshd_page
-    for at in range(0, len(envoy_page), CHUNK_SIZE):
-        yield envoy_page[at : at + CHUNK_SIZE]
+    for start in range(0, len(envoy_page), CHUNK_SIZE):
+        yield envoy_page[start : start + CHUNK_SIZE]

@@ -92,13 +92,13 @@ class EnvoyPatcher:
 
     def _with_loaded_modules(self, patches: tuple[EnvoyPatch, ...]) -> tuple[EnvoyPatch, ...]:
         """A changed resource keeps its old patches during the first attempt to load its new module."""
-        known = {each.resource for each in self._patches}
-        waiting = {each.resource for each in patches if not modules_of([each]) <= self._downloads.keys()} & known
+        resources = {each.resource for each in self._patches}
+        waiting = {each.resource for each in patches if not modules_of([each]) <= self._downloads.keys()} & resources
         result = [
-            one
+            patch
             for resource in dict.fromkeys(each.resource for each in patches)
-            for one in (self._patches if resource in waiting else patches)
-            if one.resource == resource
+            for patch in (self._patches if resource in waiting else patches)
+            if patch.resource == resource
         ]
         modules = modules_of((*patches, *result))
         if modules != self._modules:
@@ -129,7 +129,7 @@ class EnvoyPatcher:
         singles = [without([each]) for each in candidates[:MAX_OMIT_ATTEMPTS]]
         both = [{**each, **before} for each in (without(()), *singles)] if before else singles
         attempts = [*both, without(of_kind), without(every if of_kind else ())]
-        return [each for at, each in enumerate(attempts) if each != self._rejected and each not in attempts[:at]]
+        return [each for index, each in enumerate(attempts) if each != self._rejected and each not in attempts[:index]]
 
     def _report(self, problems: Mapping[str, str]) -> None:
         protecting = {each.resource for each in self._patches if each.protects}

@@ -111,11 +111,11 @@ class EnvoyProcess:
             self.ended.set()
 
     async def _read_log(self, stream: trio.lowlevel.FdStream) -> None:
-        rest = b""
+        tail = b""
         async for piece in stream:
-            *lines, rest = (rest + piece).split(b"\n")
-            if len(rest) > MAX_LINE_SIZE:
-                lines, rest = [*lines, rest], b""
+            *lines, tail = (tail + piece).split(b"\n")
+            if len(tail) > MAX_LINE_SIZE:
+                lines, tail = [*lines, tail], b""
             for line in lines:
                 self._log_line(line.decode("utf-8", "replace"))
 
@@ -201,8 +201,8 @@ class EnvoyManager:
         while self._applied_serial < serial:
             await self._progress.wait()
 
-    async def run(self, restarted: Callable[[], None]) -> None:
-        """Run an Envoy until cancelled, or until it ends on request. ``restarted`` is called for each new process.
+    async def run(self, on_restart: Callable[[], None]) -> None:
+        """Run an Envoy until cancelled, or until it ends on request. ``on_restart`` is called for each new process.
 
         Raises:
             StartError: it cannot be started at all.
@@ -215,7 +215,7 @@ class EnvoyManager:
             exit_reason = await self._run_once()
             if self.ending:
                 return
-            restarted()
+            on_restart()
             delay = backoff.record_exit(trio.current_time() - started)
             if backoff.exhausted and not self._has_served:
                 raise StartError(
@@ -269,17 +269,17 @@ class EnvoyManager:
 
     async def change(self, xds: XdsServer, sent: SentConfiguration, wanted: EnvoyConfiguration) -> bool:
         """Replace the configuration. Returns whether Envoy has accepted it."""
-        all_resources, known = wanted.all_resources, sent.clusters
-        sent.clusters = clusters = {**known, **wanted.resources.clusters}
+        all_resources, sent_clusters = wanted.all_resources, sent.clusters
+        sent.clusters = clusters = {**sent_clusters, **wanted.resources.clusters}
         first = {key: each for key, each in all_resources.items() if key[0] in {"endpoints", "secrets"}}
-        changed = [name for name, each in clusters.items() if known.get(name) != each]
+        changed = [name for name, each in clusters.items() if sent_clusters.get(name) != each]
         xds.show(first | {CLUSTERS: discovery_response("clusters", clusters.values())})
         accepted = await self._wait_accepted(xds, [CLUSTERS])
         if not accepted:
             # Otherwise each later response would contain the rejected cluster.
-            sent.clusters = known
+            sent.clusters = sent_clusters
         if changed:
-            xds.endpoints.repeat(name for name in changed if name in known)
+            xds.endpoints.repeat(name for name in changed if name in sent_clusters)
             await self._wait_warm()
         xds.show({key: each for key, each in all_resources.items() if key != CLUSTERS})
         if not await self._wait_accepted(xds, [LISTENERS]):
@@ -319,8 +319,8 @@ class EnvoyManager:
     async def _wait_for_stats(self, pattern: str, wanted: int) -> None:
         delay = MIN_POLL_INTERVAL
         while True:
-            found = await self._admin.stats(pattern)
-            if found and all(value == wanted for value in found.values()):
+            stats = await self._admin.stats(pattern)
+            if stats and all(value == wanted for value in stats.values()):
                 return
             await trio.sleep(delay)
             delay = min(2 * delay, MAX_POLL_INTERVAL)

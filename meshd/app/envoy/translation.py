@@ -83,8 +83,8 @@ class SnapshotTranslator:
             snapshot = with_shared_tcp_ports(snapshot)
         if VIRTUAL_OUTBOUND_IPV6 in addresses:
             # A listener of Envoy can have a second address, so it needs no copy.
-            kept = tuple(each for each in snapshot.listeners if each.name != VIRTUAL_OUTBOUND_IPV6)
-            snapshot = attrs.evolve(snapshot, listeners=kept)
+            others = tuple(each for each in snapshot.listeners if each.name != VIRTUAL_OUTBOUND_IPV6)
+            snapshot = attrs.evolve(snapshot, listeners=others)
         logs = access_loggers(snapshot.telemetry, LogOutput(self.log, TEXT_FORMAT, JSON_FORMAT), self.log_unsupported)
         context = TranslationContext(
             sockets=self.sockets,
@@ -104,7 +104,7 @@ class SnapshotTranslator:
         return self.translator.translate(snapshot, bound, context)
 
     def _with_counters(
-        self, telemetry: Telemetry, logs: Mapping[Direction, list[Json]], count: Callable[[Direction], Json]
+        self, telemetry: Telemetry, logs: Mapping[Direction, list[Json]], counter_of: Callable[[Direction], Json]
     ) -> dict[Direction, list[Json]]:
         """The access loggers of each direction, with the logger that counts for the metrics."""
         counted = set(Direction) if telemetry.metrics else set()
@@ -112,29 +112,29 @@ class SnapshotTranslator:
             self.log_unsupported("changes of metric tags by a Telemetry, and single disabled metrics")
             counted -= {Direction.INBOUND} if telemetry.measures.server.disabled else set()
             counted -= {Direction.OUTBOUND, Direction.GATEWAY} if telemetry.measures.client.disabled else set()
-        return {each: [*logs.get(each, ()), *([count(each)] if each in counted else [])] for each in Direction}
+        return {each: [*logs.get(each, ()), *([counter_of(each)] if each in counted else [])] for each in Direction}
 
     def _peers_of(self, identity: Identity | None) -> AcceptedIdentities:
         """The same object as long as its content does not change, because other caches depend on it."""
-        found = accepted_identities(identity)
-        if found.serials:
+        accepted = accepted_identities(identity)
+        if accepted.serials:
             self.log_unsupported("bans of single certificates of servers: you can ban their identities instead")
-        if found != self._peers:
-            self._peers = found
+        if accepted != self._peers:
+            self._peers = accepted
         return self._peers
 
-    def log_unsupported(self, what: str) -> None:
+    def log_unsupported(self, feature: str) -> None:
         """Log a feature that is left out, once."""
-        if what not in self._unsupported:
-            self._unsupported.add(what)
-            logger.info("Envoy does not support: %s", what)
+        if feature not in self._unsupported:
+            self._unsupported.add(feature)
+            logger.info("Envoy does not support: %s", feature)
 
 
 def secrets_for(
     snapshot: Snapshot, identity: Identity | None, materials: Mapping[str, SecretMaterial]
 ) -> dict[Key, Resource]:
     """The secrets of a snapshot, if they are available."""
-    found: dict[Key, Resource] = {}
+    resources: dict[Key, Resource] = {}
     for name in secrets_of(snapshot):
         try:
             envoy_secret = secret(name, identity, materials, trust_domains=names_of_mesh(snapshot))
@@ -143,8 +143,8 @@ def secrets_for(
             envoy_secret = None
         # Envoy rejects a response without the secret. It waits for a missing one, but not for long.
         if envoy_secret is not None:
-            found["secrets", name] = discovery_response("secrets", [encode_resource("secrets", envoy_secret)])
-    return found
+            resources["secrets", name] = discovery_response("secrets", [encode_resource("secrets", envoy_secret)])
+    return resources
 
 
 def _has_ipv6() -> bool:

@@ -193,23 +193,23 @@ class XdsServer:
         request = await _read_request(stream)
         kind = path.removeprefix(PATH)
         key = (kind, next(iter(request.get("resource_names", ())), ""))
-        found: Resource | None = None
+        resource: Resource | None = None
         with trio.move_on_after(HOLD_TIMEOUT) as cancel_scope:
             stream.on_abort = lambda _error: cancel_scope.cancel()
-            found = await self.next_version(key, request.get("version_info", ""))
+            resource = await self.next_version(key, request.get("version_info", ""))
         if stream.aborted:
             return
-        if found is None:
+        if resource is None:
             await stream.respond(ResponseHead(304, Headers(), length=0), end=True)
             return
         headers = Headers.of([(b"content-type", b"application/json")])
-        await stream.respond(ResponseHead(200, headers, length=len(found.body)), found.body, end=True)
+        await stream.respond(ResponseHead(200, headers, length=len(resource.body)), resource.body, end=True)
 
-    async def next_version(self, key: Key, known: str) -> Resource:
+    async def next_version(self, key: Key, version: str) -> Resource:
         """The current version, as soon as it differs from Envoy's."""
         state = self._state(key)
-        if state.sent and known == state.sent:
-            state.accepted, state.refusals = known, 0
+        if state.sent and version == state.sent:
+            state.accepted, state.refusals = version, 0
             state.notify()
         elif state.sent and (shown := self._shown.get(key)) and shown.version == state.sent:
             # A new subscriber also needs it, for example after a cluster was created again. The pauses between
@@ -219,8 +219,8 @@ class XdsServer:
                 state.notify()
             await self._wait_other(key, state)
         # Envoy keeps the valid parts of a rejected response, so it needs its old version again, too.
-        partly_applied = key in SINGLE_SUBSCRIBER_TYPES and state.sent not in {"", known}
-        while (resource := self._shown.get(key)) is None or (resource.version == known and not partly_applied):
+        partly_applied = key in SINGLE_SUBSCRIBER_TYPES and state.sent not in {"", version}
+        while (resource := self._shown.get(key)) is None or (resource.version == version and not partly_applied):
             await self._state(key).changed.wait()
         state = self._state(key)
         if state.sent != resource.version:

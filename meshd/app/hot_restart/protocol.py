@@ -112,10 +112,10 @@ class HandedOverResources:
         Raises:
             ConnectionLost: it is not valid.
         """
-        plain = json_object(data) or {}
+        fields = json_object(data) or {}
         try:
-            addresses = {str(flag): Address.parse(text) for flag, text in plain["addresses"].items()}
-            return cls(addresses, tuple(str(path) for path in plain["locks"]))
+            addresses = {str(flag): Address.parse(text) for flag, text in fields["addresses"].items()}
+            return cls(addresses, tuple(str(path) for path in fields["locks"]))
         except (KeyError, TypeError, AttributeError, ConfigError) as error:
             raise ConnectionLost("the received data about the sockets is not valid") from error
 
@@ -147,7 +147,7 @@ def create_handover_socket(directory: Path) -> tuple[Path, socket.socket]:
 
 def connect_running_processes(directory: Path) -> list[socket.socket]:
     """Connections to all running processes. Sockets of ended processes are removed."""
-    found: list[socket.socket] = []
+    sockets: list[socket.socket] = []
     for path in sorted(directory.glob("*.sock")):
         sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
@@ -159,8 +159,8 @@ def connect_running_processes(directory: Path) -> list[socket.socket]:
                 with suppress(OSError):
                     path.unlink()
         else:
-            found.append(sock)
-    return found
+            sockets.append(sock)
+    return sockets
 
 
 @contextmanager

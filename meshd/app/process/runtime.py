@@ -160,16 +160,16 @@ def _collect_loaded() -> None:
 def expected_error(group: BaseExceptionGroup[BaseException]) -> MeshdError | None:
     """The first single exception, if all exceptions of the group are errors that we raise on purpose."""
     leaves: list[BaseException] = list(group.exceptions)
-    found: list[MeshdError] = []
+    errors: list[MeshdError] = []
     while leaves:
         leaf = leaves.pop(0)
         if isinstance(leaf, BaseExceptionGroup):
             leaves[:0] = leaf.exceptions
         elif isinstance(leaf, MeshdError):
-            found.append(leaf)
+            errors.append(leaf)
         else:
             return None
-    return next((error for error in found if isinstance(error, StartError)), found[0])
+    return next((error for error in errors if isinstance(error, StartError)), errors[0])
 
 
 async def _main(program: Program) -> None:
@@ -307,8 +307,8 @@ def _candidate_addresses(
     # The kernel would allow the same port twice in one process, on loopback and on all interfaces. Clients could not
     # distinguish them.
     avoided = DEFAULT_PORTS - {address.port} | set(bound_ports)
-    found = [Address(address.host, port) for port in ports if port not in avoided] or [address]
-    return found if before is None or before.host != address.host else [before, *found]
+    addresses = [Address(address.host, port) for port in ports if port not in avoided] or [address]
+    return addresses if before is None or before.host != address.host else [before, *addresses]
 
 
 def _bind_error_reason(error: OSError, *, fixed: bool) -> str:

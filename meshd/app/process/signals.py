@@ -130,13 +130,13 @@ class RedirectedStreams:
     @classmethod
     def of_process(cls, descriptors: tuple[int, ...] = (1, 2)) -> RedirectedStreams:
         """The files of this process (Linux)."""
-        found: dict[int, Path] = {}
+        paths: dict[int, Path] = {}
         for descriptor in descriptors:
             with contextlib.suppress(OSError):
                 path = Path(f"/proc/self/fd/{descriptor}").readlink()
                 if stat.S_ISREG(os.fstat(descriptor).st_mode) and _is_same_file(path, descriptor):
-                    found[descriptor] = path
-        return cls(found)
+                    paths[descriptor] = path
+        return cls(paths)
 
     def reopen(self) -> None:
         """Continue in new files if the old ones were renamed or removed. A file that cannot be opened stays in use."""

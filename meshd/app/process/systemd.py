@@ -50,8 +50,8 @@ def take_activated_sockets(
         return
     sockets: list[BoundSocket] = []
     addresses: dict[str, Address] = {}
-    for at, name in zip(range(int(count)), [*names.split(":"), *[""] * int(count)], strict=False):
-        bound = _adopt_socket(first + at)
+    for index, name in zip(range(int(count)), [*names.split(":"), *[""] * int(count)], strict=False):
+        bound = _adopt_socket(first + index)
         sockets.append(bound)
         if name not in DEFAULT_SOCKET_NAMES and not name.endswith(".socket"):
             addresses[name] = bound.address

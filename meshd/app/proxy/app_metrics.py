@@ -51,17 +51,17 @@ def _metrics_probe(port: int, path: str) -> Probe:
 
 
 async def _merged_metrics(probes: tuple[Probe, ...], deps: ProcessDependencies, _query: Query) -> Page:
-    found: list[bytes] = []
+    pages: list[bytes] = []
     for each in probes:
         reason = f"no response within {METRICS_TIMEOUT:g} s"
         try:
             with trio.move_on_after(METRICS_TIMEOUT):
-                found += await _fetch(each, deps)
+                pages += await _fetch(each, deps)
                 continue
         except (MeshdError, ValueError) as error:
             reason = str(error)
-        found.append(f"# the metrics at port {each.port} are missing: {reason}\n".encode())
-    return Page(found, content_type=f"{METRICS_TYPE}; charset=utf-8")
+        pages.append(f"# the metrics at port {each.port} are missing: {reason}\n".encode())
+    return Page(pages, content_type=f"{METRICS_TYPE}; charset=utf-8")
 
 
 async def _fetch(probe: Probe, deps: ProcessDependencies) -> list[bytes]:
@@ -71,7 +71,7 @@ async def _fetch(probe: Probe, deps: ProcessDependencies) -> list[bytes]:
 
     place = Address(probe.host, probe.port)
     connection = await Dialer(deps.network, deps.resolver, METRICS_TIMEOUT).connect(place.host, place.port)
-    head, found = await fetch(connection, request_of(probe, place), MAX_METRICS_SIZE)
+    head, body = await fetch(connection, request_of(probe, place), MAX_METRICS_SIZE)
     if head.status != 200:
         raise ConfigError(f"status {head.status}")
-    return found if not found or found[-1].endswith(b"\n") else [*found, b"\n"]
+    return body if not body or body[-1].endswith(b"\n") else [*body, b"\n"]

@@ -28,13 +28,13 @@ def with_binds(snapshot: Snapshot, binds: Iterable[ServiceBind]) -> Snapshot:
     Requests for an unknown service get status 404, and the connection is closed.
     """
     binds = tuple(binds)
-    known = with_bound_services(snapshot, binds)
-    by_name = {cluster.name: (cluster, group) for bind in binds for cluster, group in _workload_cluster(known, bind)}
+    extended = with_bound_services(snapshot, binds)
+    by_name = {cluster.name: (cluster, group) for bind in binds for cluster, group in _workload_cluster(extended, bind)}
     if by_name:
         clusters, groups = zip(*by_name.values(), strict=True)
         snapshot = attrs.evolve(snapshot, clusters=snapshot.clusters + clusters, endpoints=snapshot.endpoints + groups)
-        known = attrs.evolve(known, clusters=known.clusters + clusters)
-    added = tuple(_listener(known, bind) for bind in binds)
+        extended = attrs.evolve(extended, clusters=extended.clusters + clusters)
+    added = tuple(_listener(extended, bind) for bind in binds)
     return attrs.evolve(snapshot, listeners=snapshot.listeners + added) if added else snapshot
 
 
@@ -113,11 +113,11 @@ def _listener(snapshot: Snapshot, bind: ServiceBind) -> Listener:
     name = listener_name(bind)
     cluster = _service_cluster(snapshot, bind)
     http = _http_chain(snapshot, bind)
-    rest = _tcp_chain(snapshot, cluster, name)
+    fallback = _tcp_chain(snapshot, cluster, name)
     if http is None or cluster is None or not cluster.client_protocol:
-        return Listener(name, bind.port, Direction.OUTBOUND, (http or rest,))
+        return Listener(name, bind.port, Direction.OUTBOUND, (http or fallback,))
     # The protocol is unknown, so it is detected from the first bytes.
-    return Listener(name, bind.port, Direction.OUTBOUND, (attrs.evolve(http, match=HTTP),), default_chain=rest)
+    return Listener(name, bind.port, Direction.OUTBOUND, (attrs.evolve(http, match=HTTP),), default_chain=fallback)
 
 
 def _http_chain(snapshot: Snapshot, bind: ServiceBind) -> FilterChain | None:
@@ -137,7 +137,7 @@ def _virtual_host(table: RouteTable, bind: ServiceBind) -> VirtualHost | None:
 def _service_cluster(snapshot: Snapshot, bind: ServiceBind) -> Cluster | None:
     """The service's own cluster. A short name first means a service in the same namespace."""
     wanted = bind.host.lower()
-    found = [
+    clusters = [
         cluster
         for cluster in snapshot.clusters
         if cluster.port == bind.port
@@ -146,7 +146,9 @@ def _service_cluster(snapshot: Snapshot, bind: ServiceBind) -> Cluster | None:
         and wanted in names_of_service(cluster)
     ]
     proxy_namespace = snapshot.telemetry.node.namespace
-    return next((each for each in found if each.service_namespace == proxy_namespace), found[0] if found else None)
+    return next(
+        (each for each in clusters if each.service_namespace == proxy_namespace), clusters[0] if clusters else None
+    )
 
 
 def names_of_service(cluster: Cluster) -> tuple[str, ...]:

@@ -55,11 +55,11 @@ def find_local_token(access: ControlAccess, environ: Mapping[str, str]) -> str:
     return found.secret if found is not None and _is_local_control(access, ControlAccess(found.url)) else ""
 
 
-def _is_local_control(named: ControlAccess, local_access: ControlAccess) -> bool:
+def _is_local_control(access: ControlAccess, local_access: ControlAccess) -> bool:
     """Whether the flags name this user's own control plane on this machine. It then needs no credential."""
-    one, other = named.addresses[0], local_access.addresses[0]
-    both_local = is_loopback(one.host) and is_loopback(other.host)
-    return len(named.addresses) == 1 and one.port == other.port and (both_local or one.host == other.host)
+    address, other = access.addresses[0], local_access.addresses[0]
+    both_local = is_loopback(address.host) and is_loopback(other.host)
+    return len(access.addresses) == 1 and address.port == other.port and (both_local or address.host == other.host)
 
 
 def has_joined(environ: Mapping[str, str]) -> bool:

@@ -127,17 +127,17 @@ def _serve_at(
 ) -> tuple[Callable[[], Awaitable[None]], ...]:
     """Bind UDP at the address of a listener. Returns the tasks for both protocols."""
     try:
-        given = deps.resources.take(listener.address, socket.SOCK_DGRAM)
-        plain = given if given is not None else _bind(listener.address)
-        sock = trio.socket.from_stdlib_socket(plain)
+        inherited = deps.resources.take(listener.address, socket.SOCK_DGRAM)
+        std_socket = inherited if inherited is not None else _bind(listener.address)
+        sock = trio.socket.from_stdlib_socket(std_socket)
     except OSError as error:
         listener.close()
         reason = describe_os_error(error)
         raise StartError(f"--dns {listener.address} by UDP: {reason}") from error
-    deps.resources.use(BoundSocket(listener.address, plain), server.stop)
+    deps.resources.use(BoundSocket(listener.address, std_socket), server.stop)
 
     async def serve_udp() -> None:
-        if given is not None and deps.resources.opening is not None:
+        if inherited is not None and deps.resources.opening is not None:
             await deps.resources.opening.wait()
         await server.serve_udp(sock)
 
@@ -149,10 +149,10 @@ def other_name_servers(resolv: ResolvConf, listen_address: Address) -> ResolvCon
     if listen_address.port != PORT:
         return resolv
     is_wildcard = is_wildcard_host(listen_address.host)
-    kept = tuple(
+    servers = tuple(
         each for each in resolv.servers if each != listen_address.host and not (is_wildcard and is_loopback(each))
     )
-    return attrs.evolve(resolv, servers=kept)
+    return attrs.evolve(resolv, servers=servers)
 
 
 def _bind(address: Address) -> socket.socket:
@@ -160,12 +160,12 @@ def _bind(address: Address) -> socket.socket:
     if not is_ip_literal(host):
         raise OSError(errno.EADDRNOTAVAIL, "it needs an IP address")
     ipv6 = ":" in host
-    plain = socket.socket(socket.AF_INET6 if ipv6 else socket.AF_INET, socket.SOCK_DGRAM)
+    sock = socket.socket(socket.AF_INET6 if ipv6 else socket.AF_INET, socket.SOCK_DGRAM)
     try:
         if ipv6:
-            plain.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0 if host == "::" else 1)
-        plain.bind((host, address.port))
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0 if host == "::" else 1)
+        sock.bind((host, address.port))
     except BaseException:
-        plain.close()
+        sock.close()
         raise
-    return plain
+    return sock

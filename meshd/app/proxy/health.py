@@ -107,20 +107,20 @@ class Application:
             from meshd.proxy.health.probes import describe
 
             probe = describe(self._probe, self.upstream)
-        shown = {
+        fields = {
             "upstream": str(self.upstream),
             "healthy": not self.problem,
             "trouble": self.problem,
             "probe": probe,
         }
-        return json_page(shown)
+        return json_page(fields)
 
-    async def run(self, deps: ProcessDependencies, current: Callable[[], Snapshot | None]) -> None:
-        """Run both checks until cancelled. ``current`` returns the current configuration."""
+    async def run(self, deps: ProcessDependencies, get_snapshot: Callable[[], Snapshot | None]) -> None:
+        """Run both checks until cancelled. ``get_snapshot`` returns the current configuration."""
         # Neither task ends, and no behaviour of the application makes them fail.
         async with trio.open_nursery() as application_nursery:
             application_nursery.start_soon(self._check_port, deps)
-            application_nursery.start_soon(self._follow, deps, current)
+            application_nursery.start_soon(self._follow, deps, get_snapshot)
 
     async def _check_port(self, deps: ProcessDependencies) -> None:
         is_local = is_loopback(self.upstream.host)
@@ -157,7 +157,7 @@ class Application:
         if (self.healthy, self.problem) != before:
             self._on_change(self.healthy, self.problem)
 
-    async def _follow(self, deps: ProcessDependencies, current: Callable[[], Snapshot | None]) -> None:
+    async def _follow(self, deps: ProcessDependencies, get_snapshot: Callable[[], Snapshot | None]) -> None:
         """Probe with the settings of the current configuration."""
         if deps.resources.opening is not None:
             # The predecessor of this process has already found it healthy.
@@ -167,7 +167,7 @@ class Application:
         async with trio.open_nursery() as probe_nursery:
             while True:
                 self._probe_changed = trio.Event()
-                snapshot = current()
+                snapshot = get_snapshot()
                 wanted = self._allowed(snapshot.probe) if snapshot is not None else None
                 if snapshot is not None and (wanted != self._probe or not self._probe_known):
                     probing.cancel()

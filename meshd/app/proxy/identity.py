@@ -59,40 +59,40 @@ def with_joined_identity(settings: S, environ: Mapping[str, str]) -> S:
     """
     if settings.control.url or settings.is_standalone or discovery.find_running(environ) is not None:
         return settings
-    known = tuple(_stored_identities(environ))
-    if not known:
+    identities = tuple(_stored_identities(environ))
+    if not identities:
         return settings
-    found = _choose_identity(known, settings.workload)
-    if found is None:
-        names = ", ".join(f"{each.spiffe.namespace}/{each.spiffe.service_account}" for each in known)
+    identity = _choose_identity(identities, settings.workload)
+    if identity is None:
+        names = ", ".join(f"{each.spiffe.namespace}/{each.spiffe.service_account}" for each in identities)
         wanted = settings.workload
         account = wanted.service_account or wanted.service or "NAME"
         raise StartError(
             f"this machine has joined as {names}, not as {wanted.namespace}/{account}: run `meshd token create --namespace "
             f"{wanted.namespace} --service-account {account}` on the control plane's machine, and here the `meshd join` that it prints"
         )
-    account = found.spiffe.service_account
+    account = identity.spiffe.service_account
     serves = isinstance(settings, SidecarSettings) and settings.upstream is not None and account != "default"
     workload = attrs.evolve(
         settings.workload,
-        namespace=found.spiffe.namespace,
+        namespace=identity.spiffe.namespace,
         service_account=account,
         service=settings.workload.service or (account if serves else ""),
     )
-    return attrs.evolve(settings, control=found.access, workload=workload)
+    return attrs.evolve(settings, control=identity.access, workload=workload)
 
 
-def _choose_identity(known: tuple[JoinedIdentity, ...], workload: Workload) -> JoinedIdentity | None:
+def _choose_identity(identities: tuple[JoinedIdentity, ...], workload: Workload) -> JoinedIdentity | None:
     """The first identity of a proxy.
 
     It is the one that its flags name, else the one with the name of its service, else the last one.
     """
     if workload.namespace != Workload().namespace:
-        known = tuple(each for each in known if each.spiffe.namespace == workload.namespace)
-    accounts = {each.spiffe.service_account: each for each in reversed(known)}
+        identities = tuple(each for each in identities if each.spiffe.namespace == workload.namespace)
+    accounts = {each.spiffe.service_account: each for each in reversed(identities)}
     if workload.service_account:
         return accounts.get(workload.service_account)
-    return accounts.get(workload.service) or next(iter(known), None)
+    return accounts.get(workload.service) or next(iter(identities), None)
 
 
 def _stored_identities(environ: Mapping[str, str]) -> Iterator[JoinedIdentity]:
@@ -115,19 +115,19 @@ def seed_proxy_identity(access: ControlAccess, state: Path, now: float) -> None:
     if first is None:
         return
     stored, before = _read_identity(state), read_control(state)
-    known = before is not None and before.url == access.url
-    if known and stored is not None and _is_valid(stored, first, now):
+    is_same = before is not None and before.url == access.url
+    if is_same and stored is not None and _is_valid(stored, first, now):
         return
     others = (each for each in state.parent.glob("*") if each != state and _belongs_to(each, access))
-    found = {
+    identities = {
         directory: identity
         for directory in (access.identity, *others)
         if (identity := _read_identity(directory)) is not None
     }
-    valid = [directory for directory, identity in found.items() if _is_valid(identity, first, now)]
+    valid = [directory for directory, identity in identities.items() if _is_valid(identity, first, now)]
     if not valid:
         return
-    best = max(valid, key=lambda directory: found[directory].not_after)
+    best = max(valid, key=lambda directory: identities[directory].not_after)
     files.ensure_directory(state)
     for name in (IDENTITY, JOINED_WITH):
         if (data := files.read(best / name)) is not None:
@@ -144,35 +144,37 @@ def seed_for_control_flag(
     """
     if has_valid_identity(state, now):
         return
-    known = tuple(_stored_identities(environ))
-    for each in known:
+    identities = tuple(_stored_identities(environ))
+    for each in identities:
         named = (each.spiffe.namespace, each.spiffe.service_account) == (workload.namespace, workload.service_account)
         if named and not set(each.access.addresses).isdisjoint(access.addresses):
             seed_proxy_identity(attrs.evolve(access, identity=each.access.identity), state, now)
             return
-    if known:
+    if identities:
         logger.warning(
             "`meshd join` stored no identity for %s/%s at %s, only for %s; to use a stored identity, "
             "remove --control or its variable, for example MESHD_SIDECAR_CONTROL",
             workload.namespace,
             workload.service_account,
             access.url,
-            ", ".join(f"{each.spiffe.namespace}/{each.spiffe.service_account} at {each.access.url}" for each in known),
+            ", ".join(
+                f"{each.spiffe.namespace}/{each.spiffe.service_account} at {each.access.url}" for each in identities
+            ),
         )
 
 
 def has_valid_identity(state: Path, now: float) -> bool:
     """Whether a proxy has stored a certificate that has not expired."""
-    found = _read_identity(state)
-    return found is not None and found.not_after > now
+    identity = _read_identity(state)
+    return identity is not None and identity.not_after > now
 
 
 def _belongs_to(directory: Path, access: ControlAccess) -> bool:
     try:
-        known = read_control(directory)
+        stored = read_control(directory)
     except StartError:
         return False
-    return known is not None and known.url == access.url
+    return stored is not None and stored.url == access.url
 
 
 def _is_valid(identity: Identity, like: Identity, now: float) -> bool:

@@ -40,10 +40,10 @@ def parse(text: str) -> AppProbes:
     Raises:
         ConfigError: it is not valid.
     """
-    found = parse_json(text, "is not JSON: {}")
-    if not isinstance(found, dict) or len(found) > MAX_PROBES:
+    parsed = parse_json(text, "is not JSON: {}")
+    if not isinstance(parsed, dict) or len(parsed) > MAX_PROBES:
         raise ConfigError(f"expected a JSON object with at most {MAX_PROBES} probes, by their paths")
-    return AppProbes(tuple((path, _parse_probe(path, value)) for path, value in sorted(found.items())))
+    return AppProbes(tuple((path, _parse_probe(path, value)) for path, value in sorted(parsed.items())))
 
 
 def _parse_probe(path: str, value: Any) -> Probe:

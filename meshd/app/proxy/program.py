@@ -302,10 +302,10 @@ class Proxy:
     def _log_worker_count(self, concurrency: int) -> None:
         """Log once when the configuration needs another number of workers than the running one."""
         running = self._data_plane.count if self._data_plane is not None else 1
-        found = worker_count_mismatch(concurrency, running, AUTO if self.settings.workers else self._max_workers)
-        if found and found != self._worker_warning:
-            logger.info("%s", found)
-        self._worker_warning = found
+        mismatch = worker_count_mismatch(concurrency, running, AUTO if self.settings.workers else self._max_workers)
+        if mismatch and mismatch != self._worker_warning:
+            logger.info("%s", mismatch)
+        self._worker_warning = mismatch
 
     def open_port(self, address: Address) -> None:
         """Listen at an address that the next configuration will use, unless the current one already uses it."""
@@ -508,23 +508,23 @@ class Proxy:
             pages = {"/quitquitquit": Action(admin.quitquitquit, changes=True)}
             names = allowed_hosts(self.istio_agent.address, deps.hostname)
             servers.append(("istio-agent", self.istio_agent, health_server(not_ready, timers, more=pages, names=names)))
-        found: list[tuple[PageServer, Listener]] = []
+        bound: list[tuple[PageServer, Listener]] = []
         for flag, listening, server in servers:
             listener = listen(deps, listening, flag)
             if listener is not None:
-                found.append((server, listener))
+                bound.append((server, listener))
                 self._server_addresses[flag] = str(listener.address)
-        return found
+        return bound
 
     def _status(self, started: float) -> Page:
         """The admin interface's page for `meshd check`."""
         agent = self.agent_status()
-        shown = {
+        fields = {
             "uptime": trio.current_time() - started,
             "was_ready": self.accepts_traffic.is_set(),
             "agent": attrs.asdict(agent) if agent is not None else None,
         }
-        return json_page(shown)
+        return json_page(fields)
 
     async def _report_ready(self, engine: Engine, feed: Feed) -> None:
         logged = ""

@@ -50,8 +50,8 @@ class EjectedEndpoints:
 
     def headers(self) -> tuple[tuple[bytes, bytes], ...]:
         """The data about them for a request to the control plane."""
-        found = self.ejections()
-        return ((EJECTED_HEADER, write(found)),) if found else ()
+        ejections = self.ejections()
+        return ((EJECTED_HEADER, write(ejections)),) if ejections else ()
 
 
 async def recorded_requests(
@@ -70,5 +70,5 @@ async def recorded_requests(
         deps = engine.deps
         wall = deps.wall_clock()
         body = render_records(deps.recorder, RecordFilter.read(query, wall), now=trio.current_time(), wall=wall)
-    found: list[dict[str, Any]] = json.loads(body if isinstance(body, bytes) else b"".join(body))["requests"]
-    return found
+    rows: list[dict[str, Any]] = json.loads(body if isinstance(body, bytes) else b"".join(body))["requests"]
+    return rows

@@ -377,8 +377,8 @@ class SidecarRole:
                 snapshot = with_original_sources(snapshot)
                 self._log_loopback_ports(snapshot)
         else:
-            kept = tuple(each for each in snapshot.listeners if each.name != INBOUND)
-            snapshot = attrs.evolve(snapshot, listeners=kept)
+            others = tuple(each for each in snapshot.listeners if each.name != INBOUND)
+            snapshot = attrs.evolve(snapshot, listeners=others)
         if self._has_ipv6_outbound:
             snapshot = with_ipv6_outbound(snapshot)
         snapshot = with_binds(snapshot, self.settings.binds)
@@ -452,12 +452,12 @@ def create_sidecar(settings: SidecarSettings) -> Sidecar:
 
     def health_pages(deps: ProcessDependencies) -> Mapping[str, Action]:
         advertised = settings.advertise.host if settings.captured and settings.advertise else ""
-        found = pages(settings.app_probes, deps, advertised if is_ip_literal(advertised) else "")
+        probe_pages = pages(settings.app_probes, deps, advertised if is_ip_literal(advertised) else "")
         if settings.app_metrics is None:
-            return found
+            return probe_pages
         from meshd.app.proxy import app_metrics
 
-        return {**found, **app_metrics.pages(settings.app_metrics, settings.stats.address, deps)}
+        return {**probe_pages, **app_metrics.pages(settings.app_metrics, settings.stats.address, deps)}
 
     proxy = Proxy(
         settings,

@@ -40,8 +40,8 @@ def exposure_warning(snapshot: Snapshot, inbound: Address, upstream: Address, *,
     if is_loopback(inbound.host):
         return ""
     listener = next((each for each in snapshot.listeners if each.name == VIRTUAL_INBOUND), None)
-    plain = ConnectionProperties(upstream.port, application_protocols=("http/1.1",))
-    chain = select_chain(listener, plain) if listener is not None else None
+    plaintext = ConnectionProperties(upstream.port, application_protocols=("http/1.1",))
+    chain = select_chain(listener, plaintext) if listener is not None else None
     if chain is None or chain.tls is not None:
         return ""
     exposure = f"every client that can connect to port {inbound.port} of this machine can use {upstream}, even without being part of the mesh"

@@ -326,14 +326,14 @@ async def _send_packs(channel: Channel, catalog: Catalog | None, sent: frozenset
     """Send the new packs of a configuration. Returns those that the worker then has."""
     if catalog is None:
         return frozenset()
-    found = set()
+    digests = set()
     for pack in filter(None, catalog.places):
         # The worker refuses the calls that need a pack which cannot be read, and reports them.
         with suppress(ConfigError):
             if pack.digest not in sent:
                 await channel.send(messages.encode(messages.Pack(catalog.directory), pack.compressed()))
-            found.add(pack.digest)
-    return frozenset(found)
+            digests.add(pack.digest)
+    return frozenset(digests)
 
 
 async def _wait_or_kill(process: trio.Process) -> None:

@@ -119,8 +119,8 @@ class SharedNotes:
             notes.append((passed, level, counted, moment) if number == item else self._search(item, table + first))
         return notes
 
-    def _search(self, item: int, at: int) -> Note:
-        for place in range(at, at + PROBE_LENGTH * _ENTRY.size, _ENTRY.size):
+    def _search(self, item: int, start: int) -> Note:
+        for place in range(start, start + PROBE_LENGTH * _ENTRY.size, _ENTRY.size):
             number, passed, level, counted, moment = _ENTRY.unpack_from(self._memory, place)
             if number == item:
                 return passed, level, counted, moment
@@ -130,14 +130,14 @@ class SharedNotes:
         return EMPTY_NOTE
 
     def write(self, item: int, note: Note) -> None:
-        at = self._local_table + item % NOTES_PER_WORKER * _ENTRY.size
-        if _ENTRY.unpack_from(self._memory, at)[0] != item:
-            at = self._place_for(item, at)
-        _ENTRY.pack_into(self._memory, at, item, *note)
+        offset = self._local_table + item % NOTES_PER_WORKER * _ENTRY.size
+        if _ENTRY.unpack_from(self._memory, offset)[0] != item:
+            offset = self._place_for(item, offset)
+        _ENTRY.pack_into(self._memory, offset, item, *note)
 
-    def _place_for(self, item: int, at: int) -> int:
+    def _place_for(self, item: int, start: int) -> int:
         """The place of the item's own note, else a free one, else that of the oldest note."""
-        places = range(at, at + PROBE_LENGTH * _ENTRY.size, _ENTRY.size)
+        places = range(start, start + PROBE_LENGTH * _ENTRY.size, _ENTRY.size)
         taken = {place: _ENTRY.unpack_from(self._memory, place) for place in places}
         return min(taken, key=lambda place: (taken[place][0] != item, taken[place][0] != 0, taken[place][-1]))
 
@@ -155,17 +155,17 @@ class Slots:
         """
         wanted = [f"listener {each.name}" for each in snapshot.listeners]
         wanted += [f"cluster {each.name}" for each in snapshot.clusters if each.limits.breakers()]
-        kept = {name: self._taken[name] for name in wanted if name in self._taken}
-        used = set(kept.values())
+        assigned = {name: self._taken[name] for name in wanted if name in self._taken}
+        used = set(assigned.values())
         free = (slot for slot in range(len(THRESHOLDS), ASSIGNED_SLOTS, len(THRESHOLDS)) if slot not in used)
         for name in wanted:
-            if name not in kept:
+            if name not in assigned:
                 slot = next(free, None)
                 if slot is None:
                     break
-                kept[name] = slot
-        self._taken = kept
-        return tuple(kept.items())
+                assigned[name] = slot
+        self._taken = assigned
+        return tuple(assigned.items())
 
 
 def make_memory(count: int) -> int:
@@ -240,10 +240,10 @@ class SharedCounts(trio.abc.Instrument):
         fcntl.lockf(self._lock, fcntl.LOCK_EX)
         try:
             for step in range(MAX_PACK_CLUSTERS):
-                at = (owner + step) % MAX_PACK_CLUSTERS
-                if self._owners[at] in (0, owner):
-                    self._owners[at] = owner
-                    return ASSIGNED_SLOTS + at * len(THRESHOLDS)
+                slot = (owner + step) % MAX_PACK_CLUSTERS
+                if self._owners[slot] in (0, owner):
+                    self._owners[slot] = owner
+                    return ASSIGNED_SLOTS + slot * len(THRESHOLDS)
         finally:
             fcntl.lockf(self._lock, fcntl.LOCK_UN)
         return None
@@ -265,8 +265,8 @@ class SharedCounts(trio.abc.Instrument):
         )
         for slot in before.difference(slot for slot, _ in self._usages):
             # Other workers may still have this cluster.
-            for at in range(slot, slot + len(THRESHOLDS)):
-                self._local_row[at] = 0
+            for index in range(slot, slot + len(THRESHOLDS)):
+                self._local_row[index] = 0
 
     def before_io_wait(self, timeout: float) -> None:  # noqa: ARG002 - trio's form
         """Write this worker's row. Trio calls this at the end of each cycle."""

@@ -262,8 +262,8 @@ def read_report(data: bytes) -> tuple[Report, bytes]:
 
 def _decode(kind: Any, data: bytes) -> tuple[Any, bytes]:
     line, _, payload = data.partition(b"\n")
-    plain = parse_json(line, "not a message between supervisor and worker")
-    return cached_codec(kind).read(plain, "message"), payload
+    value = parse_json(line, "not a message between supervisor and worker")
+    return cached_codec(kind).read(value, "message"), payload
 
 
 def merge_recordings(answers: Iterable[bytes], limit: int) -> dict[str, Any]:
@@ -275,6 +275,6 @@ def merge_recordings(answers: Iterable[bytes], limit: int) -> dict[str, Any]:
         ValueError: a page is not JSON.
     """
     pages = [json.loads(response) for response in answers]
-    found = [{"worker": at, **record} for at, page in enumerate(pages, 1) for record in page["requests"]]
-    found.sort(key=lambda record: record["ended"], reverse=True)
-    return {"recorded": sum(page["recorded"] for page in pages), "requests": found[:limit]}
+    records = [{"worker": number, **record} for number, page in enumerate(pages, 1) for record in page["requests"]]
+    records.sort(key=lambda record: record["ended"], reverse=True)
+    return {"recorded": sum(page["recorded"] for page in pages), "requests": records[:limit]}

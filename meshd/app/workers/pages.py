@@ -90,8 +90,8 @@ def _merge_values(key: str, values: Sequence[Any]) -> Any:
 
 
 def _entry_key(entry: Any) -> str:
-    found = [str(entry[key]) for key in KEY_FIELDS if key in entry] if isinstance(entry, dict) else []
-    return " ".join(found) or json.dumps(entry)
+    parts = [str(entry[key]) for key in KEY_FIELDS if key in entry] if isinstance(entry, dict) else []
+    return " ".join(parts) or json.dumps(entry)
 
 
 class WorkerAdminPages:
@@ -147,14 +147,14 @@ class WorkerAdminPages:
 
     async def _fetch_pages(self, path: str, *, as_json: bool = False) -> list[bytes]:
         """The responses of the workers that respond, in their order."""
-        found: dict[int, bytes] = {}
+        pages: dict[int, bytes] = {}
 
         async def fetch_page(worker: WorkerHandle) -> None:
             response = await worker.fetch_page(path, as_json=as_json)
             if response is not None:
-                found[worker.position.index] = response
+                pages[worker.position.index] = response
 
         async with trio.open_nursery() as fetch_nursery:
             for worker in self._workers():
                 fetch_nursery.start_soon(fetch_page, worker)
-        return [found[index] for index in sorted(found)]
+        return [pages[index] for index in sorted(pages)]

@@ -248,7 +248,7 @@ class Worker:
             self._spool = Spool(Path(directory) if directory else None)
         return self._spool
 
-    def _configure(self, order: Configuration, manifest: bytes) -> None:
+    def _configure(self, message: Configuration, manifest: bytes) -> None:
         used: dict[str, bytes] = {}
 
         def get_part(digest: str) -> bytes:
@@ -258,11 +258,11 @@ class Worker:
         try:
             snapshot = decoder.decode(manifest, get_part, self._memo)
             snapshot = self._open_spool().attach(snapshot) if snapshot.packs else snapshot
-            snapshot = attrs.evolve(snapshot, version=order.version)
+            snapshot = attrs.evolve(snapshot, version=message.version)
             prepared = self._engine.prepare(snapshot, isolate=True)
-            logs.set_config_version(order.version)
+            logs.set_config_version(message.version)
             self._engine.commit(prepared)
-            self._counts.watch(self._engine, dict(order.slots))
+            self._counts.watch(self._engine, dict(message.slots))
         except ConfigError as error:
             self._config_error = str(error)
             return

@@ -366,10 +366,10 @@ class WorkerSupervisor:
 
 
 def _materials(secrets: Mapping[str, SecretMaterial]) -> tuple[SecretMaterial, ...]:
-    found = ((name, secrets.get(name)) for name in secrets)
+    pairs = ((name, secrets.get(name)) for name in secrets)
     return tuple(
         SecretMaterial(name, "", secret.certificate_pem, secret.key_pem, secret.ca_pem, secret.crl_pem)
-        for name, secret in found
+        for name, secret in pairs
         if secret is not None
     )
 

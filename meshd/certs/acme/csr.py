@@ -86,8 +86,8 @@ def check_issued(host: str, chain_pem: str, key_pem: str, now: float, draw: floa
 
 def _renewal_id(leaf: x509.Certificate) -> str:
     """Return the name of a certificate for the authority (RFC 9773, section 4.1); "" if it has none."""
-    found = extension(leaf, x509.AuthorityKeyIdentifier)
-    if found is None or (issuer := found.key_identifier) is None:
+    identifier = extension(leaf, x509.AuthorityKeyIdentifier)
+    if identifier is None or (issuer := identifier.key_identifier) is None:
         return ""
     number = leaf.serial_number
     # DER: the first bit is the sign, so some numbers begin with a zero byte.

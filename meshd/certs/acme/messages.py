@@ -79,8 +79,8 @@ class Authorization:
     @property
     def error(self) -> AcmeError:
         """Why the proof failed."""
-        found = next((each.error for each in self.challenges if each.error is not None), None)
-        return found or AcmeError(UNAUTHORIZED, f"the authorization for {self.host} is {self.status}", validation=True)
+        error = next((each.error for each in self.challenges if each.error is not None), None)
+        return error or AcmeError(UNAUTHORIZED, f"the authorization for {self.host} is {self.status}", validation=True)
 
 
 @attrs.frozen
@@ -189,5 +189,5 @@ def _url(data: Mapping[str, Any], name: str) -> str:
 
 
 def _error(data: Mapping[str, Any], *, validation: bool = False) -> AcmeError | None:
-    found = data.get("error")
-    return error_from_document(found, validation=validation) if isinstance(found, dict) else None
+    error = data.get("error")
+    return error_from_document(error, validation=validation) if isinstance(error, dict) else None

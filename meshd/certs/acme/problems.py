@@ -115,10 +115,10 @@ def error_from_document(
     subproblems = data.get("subproblems")
     if isinstance(subproblems, list):
         # An authority can report several reasons, each with its own type (RFC 8555, section 6.7.1).
-        found = [each for each in subproblems if isinstance(each, dict)]
-        if kind == "compound" and found:
-            kind = _one_line(found[0].get("type")).removeprefix(PREFIX) or kind
-        details = (detail, *(_one_line(each.get("detail")) for each in found))
+        problems = [each for each in subproblems if isinstance(each, dict)]
+        if kind == "compound" and problems:
+            kind = _one_line(problems[0].get("type")).removeprefix(PREFIX) or kind
+        details = (detail, *(_one_line(each.get("detail")) for each in problems))
         detail = "; ".join(filter(None, details))[:MAX_DETAIL_LENGTH]
     return AcmeError(kind, detail, retry_after=retry_after, validation=validation, status=status)
 

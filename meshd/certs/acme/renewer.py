@@ -146,9 +146,9 @@ class AutomaticCertificates:
         for host in sorted(problems.keys() - self._host_problems.keys()):
             logger.warning("no certificate can be ordered for %s: %s", host, problems[host])
         self._host_problems = problems
-        known = self._records
-        self._records = {host: known.get(host) or self._read(host) for host in hosts if host not in problems}
-        if known.keys() != self._records.keys():
+        before = self._records
+        self._records = {host: before.get(host) or self._read(host) for host in hosts if host not in problems}
+        if before.keys() != self._records.keys():
             self._metrics.clear_expiry()
             for record in self._records.values():
                 self._export_expiry(record)
@@ -186,11 +186,11 @@ class AutomaticCertificates:
 
     def _credential(self, host: str, proof: Proof) -> Credential:
         """The certificate for a challenge. It stays the same until the next challenge of the host."""
-        known = self._credentials.get(host)
-        if known is None or known[0] != proof:
-            found = create_challenge_certificate(host, proof.key_authorization, self._context.wall_clock())
-            known = self._credentials[host] = (proof, found)
-        return known[1]
+        cached = self._credentials.get(host)
+        if cached is None or cached[0] != proof:
+            certificate = create_challenge_certificate(host, proof.key_authorization, self._context.wall_clock())
+            cached = self._credentials[host] = (proof, certificate)
+        return cached[1]
 
     def secret(self, name: str) -> SecretMaterial | None:
         """The certificate with this name, None if there is none yet."""
@@ -199,12 +199,14 @@ class AutomaticCertificates:
         if record is None:
             return None
         if name.startswith(ACME_CHALLENGE):
-            found = None if record.proof is None else self._credential(host, record.proof)
+            credential = None if record.proof is None else self._credential(host, record.proof)
         else:
             issued = record.certificate
-            found = None if issued is None else Credential(issued.chain_pem, issued.key_pem)
+            credential = None if issued is None else Credential(issued.chain_pem, issued.key_pem)
         return (
-            None if found is None else SecretMaterial(name, _version(found.chain_pem), found.chain_pem, found.key_pem)
+            None
+            if credential is None
+            else SecretMaterial(name, _version(credential.chain_pem), credential.chain_pem, credential.key_pem)
         )
 
     def names(self) -> Iterator[str]:
@@ -475,8 +477,8 @@ class AutomaticCertificates:
                 self._unsaved.discard(host)
 
     def _export_expiry(self, record: CertificateRecord) -> None:
-        found = record.certificate
-        self._metrics.set_expiry(record.host, found.not_after if found is not None else 0)
+        issued = record.certificate
+        self._metrics.set_expiry(record.host, issued.not_after if issued is not None else 0)
 
 
 def _version(chain_pem: str) -> str:

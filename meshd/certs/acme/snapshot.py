@@ -196,8 +196,8 @@ def _with_redirect(snapshot: Snapshot, secure: Listener, *, opens_port: bool) ->
 
 def _is_served(table: RouteTable, host: str) -> bool:
     """Whether a server on port 80 already decides about a host. Tables without any host have an empty one for ``*``."""
-    found = select_virtual_host(table, host.encode())
-    return found is not None and (bool(found.routes) or found.require_tls)
+    virtual_host = select_virtual_host(table, host.encode())
+    return virtual_host is not None and (bool(virtual_host.routes) or virtual_host.require_tls)
 
 
 T = TypeVar("T", RouteTable, VirtualHost, Listener)

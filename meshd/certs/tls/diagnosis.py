@@ -88,16 +88,16 @@ def faults_of(chain: Sequence[x509.Certificate], expected: ExpectedCertificate) 
     """Return all faults of a chain (leaf first), the most important first; empty if it is accepted."""
     expected = _restrict_roots(chain[0], expected)
     path, root = path_of(chain, expected.roots)
-    found = [*_validity_faults(path, expected.now), *_strength_faults(path)]
+    faults = [*_validity_faults(path, expected.now), *_strength_faults(path)]
     if root is None:
-        found.append(_signer_fault(path[-1], expected))
-    found += _authority_faults(path)
-    found += _host_faults(chain[0], expected.host) if expected.host else _identity_faults(chain[0], expected)
-    found += _usage_faults(chain[0], expected.purpose)
+        faults.append(_signer_fault(path[-1], expected))
+    faults += _authority_faults(path)
+    faults += _host_faults(chain[0], expected.host) if expected.host else _identity_faults(chain[0], expected)
+    faults += _usage_faults(chain[0], expected.purpose)
     if root is not None and expected.revocations:
-        found += _revocation_faults([*path, root], expected)
-    found += _ban_faults(chain[0], expected.banned)
-    return tuple(found)
+        faults += _revocation_faults([*path, root], expected)
+    faults += _ban_faults(chain[0], expected.banned)
+    return tuple(faults)
 
 
 def _restrict_roots(leaf: x509.Certificate, expected: ExpectedCertificate) -> ExpectedCertificate:
@@ -180,17 +180,17 @@ def _signer_fault(top: x509.Certificate, expected: ExpectedCertificate) -> Fault
         return Fault(
             "other-root", f"{message}, which is not trusted here (the trusted roots are {trusted})", BUNDLE_HINT
         )
-    known = next((each for each in expected.known if issued_by(top, each.certificate)), None)
-    if known is not None and path_of([known.certificate], expected.roots)[1] is not None:
+    signer = next((each for each in expected.known if issued_by(top, each.certificate)), None)
+    if signer is not None and path_of([signer.certificate], expected.roots)[1] is not None:
         return Fault(
             "missing-intermediate",
             f"the certificate of the intermediate authority {issuer!r}, which signed it, is missing in the chain",
             "add that certificate after the first one in the certificate file of the server",
         )
-    if known is not None:
+    if signer is not None:
         return Fault(
             "other-root",
-            f"it was signed by {issuer!r}, the authority of {known.where}; the trusted roots here are {trusted}",
+            f"it was signed by {issuer!r}, the authority of {signer.where}; the trusted roots here are {trusted}",
             BUNDLE_HINT,
         )
     return Fault(
@@ -435,12 +435,12 @@ def diagnose(
     """
     steps: list[Step] = []
     faults: list[Fault] = []
-    for name, text, found in _steps(attempt, expected, client_chain, alpn):
-        steps.append(Step(name, not found, found[0].message if found else text))
-        faults += found
+    for name, text, step_faults in _steps(attempt, expected, client_chain, alpn):
+        steps.append(Step(name, not step_faults, step_faults[0].message if step_faults else text))
+        faults += step_faults
     reached = {step.name for step in steps}
-    rest = [Step(name, None, "") for name in (CONNECTION, TLS, SERVER, CLIENT, PROTOCOL) if name not in reached]
-    return Diagnosis((*steps, *rest), tuple(faults))
+    skipped = [Step(name, None, "") for name in (CONNECTION, TLS, SERVER, CLIENT, PROTOCOL) if name not in reached]
+    return Diagnosis((*steps, *skipped), tuple(faults))
 
 
 def _steps(

@@ -109,8 +109,8 @@ def problems_of_certificate(served: ServedCertificate, now: float | None) -> tup
         lifetimes, permanent = _examine(served)
     except IdentityError as error:
         return (CertificateProblem(CertificateFault.UNREADABLE, str(error), "replace it with a PEM certificate"),)
-    found = [problem for each in lifetimes if now is not None for problem in each.problems(now)]
-    return tuple(sorted((*found, *permanent), key=lambda each: list(CertificateFault).index(each.fault)))
+    problems = [problem for each in lifetimes if now is not None for problem in each.problems(now)]
+    return tuple(sorted((*problems, *permanent), key=lambda each: list(CertificateFault).index(each.fault)))
 
 
 @lru_cache(maxsize=256)
@@ -152,10 +152,10 @@ def _chain(pem: str) -> list[x509.Certificate]:
 
     A server may have them in another order.
     """
-    found = _load(pem)
-    signers = {id(each) for each in found if any(each is not one and each.subject == one.issuer for one in found)}
-    leaf = next((each for each in found if id(each) not in signers), found[0])
-    rest = [each for each in found if each is not leaf]
+    loaded = _load(pem)
+    signers = {id(each) for each in loaded if any(each is not one and each.subject == one.issuer for one in loaded)}
+    leaf = next((each for each in loaded if id(each) not in signers), loaded[0])
+    rest = [each for each in loaded if each is not leaf]
     return path_of([leaf, *rest], ())[0]
 
 

@@ -176,14 +176,14 @@ def units_of(cgroups: str) -> frozenset[str] | None:
     if "/.." in path:
         # The unit is outside our own view.
         return None
-    found = set()
+    units = set()
     for each in path.split("/")[1:]:
         name = each.removeprefix("_")
         if name.endswith(UNIT_SUFFIXES):
-            found.add(name)
+            units.add(name)
         if not name.endswith(".slice"):
             break
-    return frozenset(found)
+    return frozenset(units)
 
 
 def _fields(status: str) -> dict[str, list[str]]:
@@ -252,9 +252,9 @@ class ProgramHashes:
         try:
             with program.open("rb", buffering=0) as file:
                 version = _version(file.fileno())
-                known = self._known.get(version)
-                if known is not None or version.size > MAX_PROGRAM_SIZE:
-                    return known
+                cached = self._known.get(version)
+                if cached is not None or version.size > MAX_PROGRAM_SIZE:
+                    return cached
                 digest = hashlib.sha256()
                 while data := file.read(MIB):
                     digest.update(data)
@@ -264,15 +264,15 @@ class ProgramHashes:
                     return None
         except OSError:
             return None
-        found = digest.hexdigest()
+        sha256 = digest.hexdigest()
         if version.ctime_ns / 1e9 < self.wall_clock() - MIN_FILE_AGE:
-            put_newest(self._known, version, found, MAX_CACHED_HASHES)
-        return found
+            put_newest(self._known, version, sha256, MAX_CACHED_HASHES)
+        return sha256
 
 
 def _version(descriptor: int) -> _FileVersion:
-    found = os.fstat(descriptor)
-    return _FileVersion(found.st_dev, found.st_ino, found.st_size, found.st_ctime_ns)
+    status = os.fstat(descriptor)
+    return _FileVersion(status.st_dev, status.st_ino, status.st_size, status.st_ctime_ns)
 
 
 @attrs.frozen
@@ -397,21 +397,21 @@ class Process:
 
     async def attest(self, snapshot: KeyringSnapshot, before: Attestation | None = None) -> Attestation:
         check_ready(snapshot)
-        known = before.caller if before is not None else None
+        last_caller = before.caller if before is not None else None
         try:
             with trio.fail_after(TIMEOUT):
-                found = await self.work(lambda: self.attestor.attest(self.peer, snapshot.entries, known))
+                attestation = await self.work(lambda: self.attestor.attest(self.peer, snapshot.entries, last_caller))
         except (IdentityError, trio.TooSlowError) as error:
             reason = str(error) or f"the identification took longer than {TIMEOUT:.0f} s"
             self._warn("a caller cannot be identified", {"pid": self.peer.pid, "why": reason})
             raise CallFailed(Code.UNAVAILABLE, f"workload attestation failed: {reason}") from error
-        if not found.entries:
+        if not attestation.entries:
             self._warn(
                 "no WorkloadIdentity for this machine matches a calling program, so it has no identity",
-                _selector_fields(found.caller),
+                _selector_fields(attestation.caller),
             )
             raise CallFailed(Code.PERMISSION_DENIED, NO_IDENTITY)
-        return found
+        return attestation
 
     def _warn(self, message: str, extra: dict[str, object]) -> None:
         self.log_limit.log(log, logging.WARNING, message, extra=extra)
@@ -420,10 +420,10 @@ class Process:
 def _selector_fields(caller: Caller | None) -> dict[str, object]:
     """Return the properties of a caller in the words of selectors, to help operators find the difference."""
     assert caller is not None
-    found = attrs.asdict(caller, filter=lambda _, value: value not in (None, "", frozenset()))
+    fields = attrs.asdict(caller, filter=lambda _, value: value not in (None, "", frozenset()))
     # In selectors, this name means the group's name.
     renamed = {"groups": "gids", "group_names": "groups"}
     return {
         renamed.get(name, name): sorted(value) if isinstance(value, frozenset) else value
-        for name, value in found.items()
+        for name, value in fields.items()
     }

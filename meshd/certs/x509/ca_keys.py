@@ -231,9 +231,9 @@ def load_certificate(material: CaMaterial, public: bytes) -> tuple[x509.Certific
     Raises:
         IdentityError: there is none that may sign.
     """
-    given = load_certificates(material.certificate_pem)
-    others = given + (load_certificates(material.chain_pem) if material.chain_pem.strip() else [])
-    certificate = next((item for item in given if spki(item) == public), None)
+    certificates = load_certificates(material.certificate_pem)
+    others = certificates + (load_certificates(material.chain_pem) if material.chain_pem.strip() else [])
+    certificate = next((item for item in certificates if spki(item) == public), None)
     if certificate is None:
         raise IdentityError(
             "the CA's key does not match its certificate: provide the key and the certificate of the same pair"
@@ -278,8 +278,8 @@ def path_above(
 
 def key_id(certificate: x509.Certificate) -> x509.SubjectKeyIdentifier:
     """Return the ID by which issued certificates refer to the key."""
-    found = extension(certificate, x509.SubjectKeyIdentifier)
-    return found or x509.SubjectKeyIdentifier.from_public_key(certificate.public_key())
+    identifier = extension(certificate, x509.SubjectKeyIdentifier)
+    return identifier or x509.SubjectKeyIdentifier.from_public_key(certificate.public_key())
 
 
 def usage(*, signs: bool, encipher: bool = False) -> x509.KeyUsage:

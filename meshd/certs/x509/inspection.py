@@ -195,10 +195,10 @@ def read_certificate_file(source: bytes) -> CertificateFileContents:
     if source.startswith(_JAVA_KEYSTORE_MAGIC):
         raise IdentityError("it is a Java key store: export the certificate with `keytool -exportcert -rfc`")
     binary = source[0] == SEQUENCE and source[1:2] >= b"\x80"
-    found = _parse_der(source) if binary else _parse_text(_text_of(source))
-    if not found.certificates:
+    contents = _parse_der(source) if binary else _parse_text(_text_of(source))
+    if not contents.certificates:
         raise IdentityError("it is a certificate container without a certificate")
-    return found
+    return contents
 
 
 def _text_of(source: bytes) -> str:
@@ -228,16 +228,16 @@ def _parse_text(text: str) -> CertificateFileContents:
 
 
 def _parse_blocks(blocks: list[re.Match[str]], notes: list[str]) -> CertificateFileContents:
-    found: list[x509.Certificate] = []
+    certificates: list[x509.Certificate] = []
     keys: list[bytes] = []
     for label, body in (match.groups() for match in blocks):
         if label.endswith("PRIVATE KEY"):
             keys += _public_keys(f"{_BEGIN}{label}-----{body}-----END {label}-----\n", notes)
         elif label in _CERTIFICATES or label == "PKCS7":
-            found += _parse_der(_decode_block(body, len(found) + 1)).certificates
-    if not found:
+            certificates += _parse_der(_decode_block(body, len(certificates) + 1)).certificates
+    if not certificates:
         raise IdentityError(_wrong_content([match[1] for match in blocks]))
-    return CertificateFileContents(tuple(found), tuple(keys), tuple(notes))
+    return CertificateFileContents(tuple(certificates), tuple(keys), tuple(notes))
 
 
 def _wrong_content(labels: list[str]) -> str:
@@ -274,9 +274,9 @@ def _parse_bare_base64(text: str) -> CertificateFileContents:
         except binascii.Error:
             inner = b""
         if inner.startswith(_BEGIN.encode()) or inner[:1] == bytes([SEQUENCE]):
-            found = read_certificate_file(inner)
+            contents = read_certificate_file(inner)
             note = "it is encoded in base64 a second time, as in Kubernetes Secrets: decode it with `base64 -d`"
-            return attrs.evolve(found, notes=(note, *found.notes))
+            return attrs.evolve(contents, notes=(note, *contents.notes))
     raise IdentityError(
         "there is no certificate in it: expected PEM text with BEGIN CERTIFICATE and END CERTIFICATE lines"
     )
@@ -306,9 +306,9 @@ def _parse_der(source: bytes) -> CertificateFileContents:
                 warnings.catch_warnings(),
             ):
                 warnings.simplefilter("ignore")
-                found = pkcs7.load_der_pkcs7_certificates(source)
+                certificates = pkcs7.load_der_pkcs7_certificates(source)
                 return CertificateFileContents(
-                    tuple(load_der(each.public_bytes(serialization.Encoding.DER)) for each in found)
+                    tuple(load_der(each.public_bytes(serialization.Encoding.DER)) for each in certificates)
                 )
         raise IdentityError(_wrong_der_type(source) or str(error) or "it is incomplete") from error
 

@@ -95,7 +95,7 @@ def _read(der: bytes) -> CertificateFields:
 
 def items(data: bytes) -> list[tuple[int, bytes]]:
     """Return the (tag, content) pairs in ``data``."""
-    found: list[tuple[int, bytes]] = []
+    elements: list[tuple[int, bytes]] = []
     offset = 0
     while offset < len(data):
         tag, length = data[offset], data[offset + 1]
@@ -108,9 +108,9 @@ def items(data: bytes) -> list[tuple[int, bytes]]:
             offset += size
         if offset + length > len(data):
             raise ValueError("cut short")
-        found.append((tag, data[offset : offset + length]))
+        elements.append((tag, data[offset : offset + length]))
         offset += length
-    return found
+    return elements
 
 
 def encode_item(tag: int, content: bytes) -> bytes:
@@ -167,20 +167,20 @@ def leaf_first(pem: str) -> str:
     Raises:
         IdentityError, ValueError: as ``certificates_of``.
     """
-    found = certificates_of(pem)
+    certificates = certificates_of(pem)
     ordered: list[tuple[str, CertificateFields]] = []
-    current = next((each for each in found if not _signs_another(each[1], found)), None)
+    current = next((each for each in certificates if not _signs_another(each[1], certificates)), None)
     while current is not None:
         ordered.append(current)
         issuer = current[1].issuer
-        current = next((each for each in found if each not in ordered and each[1].subject == issuer), None)
-    if ordered == found[: len(ordered)]:
+        current = next((each for each in certificates if each not in ordered and each[1].subject == issuer), None)
+    if ordered == certificates[: len(ordered)]:
         return pem
-    return "\n".join(text for text, _ in (*ordered, *(each for each in found if each not in ordered)))
+    return "\n".join(text for text, _ in (*ordered, *(each for each in certificates if each not in ordered)))
 
 
-def _signs_another(one: CertificateFields, found: Iterable[tuple[str, CertificateFields]]) -> bool:
-    return any(other is not one and other.issuer == one.subject != other.subject for _, other in found)
+def _signs_another(fields: CertificateFields, certificates: Iterable[tuple[str, CertificateFields]]) -> bool:
+    return any(other is not fields and other.issuer == fields.subject != other.subject for _, other in certificates)
 
 
 def fault_of_leaf(pem: str, now: float) -> str:

@@ -132,15 +132,15 @@ def pinned_roots(bundle: TrustBundle, summaries: Iterable[CertificateSummary], p
         IdentityError: no root of the bundle has this public key.
     """
     expected = check_pin_format(pin)
-    kept = [
+    pinned = [
         root
         for root, summary in zip(bundle.roots, summaries, strict=True)
         if summary.is_ca and hmac.compare_digest(summary.pin, expected)
     ]
-    if not kept:
+    if not pinned:
         raise IdentityError(
             f"the control plane's CA does not match the CA hash {expected[:19]}…: "
             "either the address belongs to the control plane of another mesh, or the connection is intercepted. "
             "Compare the hash with the ca_hash that the control plane logs when it starts"
         )
-    return attrs.evolve(bundle, roots=tuple(kept))
+    return attrs.evolve(bundle, roots=tuple(pinned))

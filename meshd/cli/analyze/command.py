@@ -174,8 +174,8 @@ def analyze(
         raise typer.BadParameter("give PATH or --control, not both", param_hint="--control")
     request = analysis_flags.request(paths)
     report, subject = _analyze_files(request) if paths else _fetch_report(control, request)
-    shown = [each for each in report.findings if _reaches_threshold(each, output_flags.output_threshold)]
-    _print_report(report, subject, shown, output_flags.output, complete=bool(paths) and not request.analyzers)
+    findings = [each for each in report.findings if _reaches_threshold(each, output_flags.output_threshold)]
+    _print_report(report, subject, findings, output_flags.output, complete=bool(paths) and not request.analyzers)
     if report.unreadable:
         raise typer.Exit(UNUSABLE)
     if any(_reaches_threshold(each, output_flags.failure_threshold) for each in report.findings):
@@ -222,8 +222,8 @@ def _fetch_report(control: str, request: Request) -> _Analysis:
         "--render": request.render,
         "--no-recursive": not request.recursive,
     }
-    for flag, given in file_flags.items():
-        if given:
+    for flag, value in file_flags.items():
+        if value:
             raise typer.BadParameter(
                 "needs PATH: a control plane has analyzed its configuration already", param_hint=flag
             )
@@ -241,8 +241,8 @@ def _list_analyzers(output: str) -> None:
     from meshd.analysis.repository.runner import catalog
 
     rows = [
-        {"name": analysis.name, "codes": [each.code for each in analysis.codes], "checks_that": analysis.about}
-        for analysis in catalog()
+        {"name": analyzer.name, "codes": [each.code for each in analyzer.codes], "checks_that": analyzer.about}
+        for analyzer in catalog()
     ]
     if output in {"table", "log"}:
         table_rows = [{**row, "codes": " ".join(row["codes"])} for row in rows]
@@ -251,7 +251,7 @@ def _list_analyzers(output: str) -> None:
         emit_data(output, rows)
 
 
-def _print_report(report: Report, subject: str, shown: list[Finding], output: str, *, complete: bool) -> None:
+def _print_report(report: Report, subject: str, findings: list[Finding], output: str, *, complete: bool) -> None:
     """Print the findings. Only a ``complete`` analysis, with all resources and all analyzers, has a verdict."""
     from meshd.cli.analyze.report import Style, grouped_lines, log_lines, summary
     from meshd.cli.analyze.verdict import coverage_lines, has_verdict, skipped_text, verdict_lines, without_repetition
@@ -263,15 +263,15 @@ def _print_report(report: Report, subject: str, shown: list[Finding], output: st
             width = shutil.get_terminal_size().columns if sys.stdout.isatty() else 0
             style = Style(use_colour(sys.stdout), width)
             with_verdict = complete and (report.of_repository or has_verdict(report.unsuppressed))
-            for line in grouped_lines(without_repetition(shown) if with_verdict else shown, CODES, style):
+            for line in grouped_lines(without_repetition(findings) if with_verdict else findings, CODES, style):
                 print(line)
             if with_verdict:
                 for line in verdict_lines(report.unsuppressed, report.resources, CODES, style):
                     print(line)
                 print(*coverage_lines(report.checked, report.unchecked, style), "", sep="\n")
-            print(summary(shown, subject, report.suppressed, skipped_text(report.unsuppressed)))
+            print(summary(findings, subject, report.suppressed, skipped_text(report.unsuppressed)))
         case "log":
-            for line in log_lines(shown):
+            for line in log_lines(findings):
                 print(line)
         case _:
-            emit_data(output, [finding.to_json() for finding in shown])
+            emit_data(output, [finding.to_json() for finding in findings])

@@ -46,24 +46,24 @@ class Style:
 
 def report_lines(findings: Sequence[Finding], known_codes: Mapping[str, Code], style: Style) -> Iterator[str]:
     """The whole report without its last line."""
-    counted, shown = _split_counted(findings)
-    yield from _lines_by_file(shown, known_codes, style)
-    yield from _footer_lines(counted, shown, known_codes, style)
+    counted, listed = _split_counted(findings)
+    yield from _lines_by_file(listed, known_codes, style)
+    yield from _footer_lines(counted, listed, known_codes, style)
 
 
 def grouped_lines(findings: Sequence[Finding], known_codes: Mapping[str, Code], style: Style) -> Iterator[str]:
     """Like ``report_lines``, but the findings of a code are shown together if they are many, or if some are equal."""
-    counted, shown = _split_counted(findings)
-    infos = Counter(each.code for each in shown if each.level is Level.INFO)
+    counted, listed = _split_counted(findings)
+    infos = Counter(each.code for each in listed if each.level is Level.INFO)
     if infos.total() > MAX_INFO_FINDINGS:
-        shown = [each for each in shown if each.level is not Level.INFO]
+        listed = [each for each in listed if each.level is not Level.INFO]
     groups: dict[tuple[Level, str], dict[str, list[Finding]]] = {}
-    for finding in sorted(shown, key=lambda each: each.sort_key):
+    for finding in sorted(listed, key=lambda each: each.sort_key):
         groups.setdefault((finding.level, finding.code), {}).setdefault(_finding_text(finding), []).append(finding)
     ungrouped = {
         key for key, group in groups.items() if len(group) == sum(map(len, group.values())) <= MAX_SIMILAR_FINDINGS
     }
-    yield from _lines_by_file([each for each in shown if (each.level, each.code) in ungrouped], known_codes, style)
+    yield from _lines_by_file([each for each in listed if (each.level, each.code) in ungrouped], known_codes, style)
     for (level, code), group in groups.items():
         if (level, code) not in ungrouped:
             yield f"{style.paint(level, COLOURS[level])}  {code}  {style.paint(_code_name(code, known_codes), BOLD)}".rstrip()
@@ -74,7 +74,7 @@ def grouped_lines(findings: Sequence[Finding], known_codes: Mapping[str, Code], 
     if infos.total() > MAX_INFO_FINDINGS:
         names = [f"{number} {code} {_code_name(code, known_codes)}".rstrip() for code, number in infos.most_common()]
         yield from wrap_text("", f"{infos.total()} infos: {printable_names(names)} (all with -o log).", style)
-    yield from _footer_lines(counted, shown, known_codes, style)
+    yield from _footer_lines(counted, listed, known_codes, style)
 
 
 def _group_lines(by_message: Mapping[str, Sequence[Finding]], limit: int, style: Style) -> Iterator[str]:
@@ -96,10 +96,10 @@ def _finding_text(finding: Finding) -> str:
     return f"{finding.path}: {finding.message}" if finding.path else finding.message
 
 
-def _lines_by_file(shown: Sequence[Finding], known_codes: Mapping[str, Code], style: Style) -> Iterator[str]:
+def _lines_by_file(findings: Sequence[Finding], known_codes: Mapping[str, Code], style: Style) -> Iterator[str]:
     files: dict[str, list[Finding]] = {}
-    common = _common_messages(shown)
-    for finding in sorted(shown, key=lambda each: (each.origin, each.sort_key)):
+    common = _common_messages(findings)
+    for finding in sorted(findings, key=lambda each: (each.origin, each.sort_key)):
         if _message_key(finding) not in common:
             files.setdefault(finding.origin.file, []).append(finding)
     for file, file_findings in files.items():
@@ -115,7 +115,7 @@ def _lines_by_file(shown: Sequence[Finding], known_codes: Mapping[str, Code], st
 
 
 def _footer_lines(
-    counted: Sequence[Finding], shown: Sequence[Finding], known_codes: Mapping[str, Code], style: Style
+    counted: Sequence[Finding], listed: Sequence[Finding], known_codes: Mapping[str, Code], style: Style
 ) -> Iterator[str]:
     """The number of findings that are only counted, and the advice."""
     if counted:
@@ -123,7 +123,7 @@ def _footer_lines(
         yield ""
     hints = [
         (code, known_codes[code].hint)
-        for code in _sorted_codes(shown)
+        for code in _sorted_codes(listed)
         if code in known_codes and known_codes[code].hint
     ]
     if hints:
@@ -179,11 +179,11 @@ def _sorted_codes(findings: Iterable[Finding]) -> list[str]:
 
 
 def _file_lines(findings: Sequence[Finding], known_codes: Mapping[str, Code], style: Style) -> Iterator[str]:
-    shown, hidden = _condense_findings(findings)
-    places = [_position_text(finding) for finding in shown]
+    listed, hidden = _condense_findings(findings)
+    places = [_position_text(finding) for finding in listed]
     place_width = max((len(place) for place in places), default=0)
-    level_width = max((len(finding.level) for finding in shown), default=0)
-    for place, finding in zip(places, shown, strict=True):
+    level_width = max((len(finding.level) for finding in listed), default=0)
+    for place, finding in zip(places, listed, strict=True):
         level = style.paint(f"{finding.level:<{level_width}}", COLOURS[finding.level])
         yield f"  {style.paint(f'{place:<{place_width}}', DIM)}  {level}  {finding.code}  {finding.resource}".rstrip()
         indent = " " * (place_width + 4)
@@ -201,15 +201,15 @@ def _position_text(finding: Finding) -> str:
 
 def _condense_findings(findings: Sequence[Finding]) -> tuple[list[Finding], dict[str, int]]:
     """The findings to show, and the number of hidden findings per code."""
-    shown: list[Finding] = []
+    listed: list[Finding] = []
     seen = Counter[str]()
     for finding in findings:
         if finding.level is Level.INFO or finding.code in UNSUPPORTED_CODES:
             seen[finding.code] += 1
             if seen[finding.code] > MAX_SIMILAR_FINDINGS:
                 continue
-        shown.append(finding)
-    return shown, {
+        listed.append(finding)
+    return listed, {
         code: number - MAX_SIMILAR_FINDINGS for code, number in seen.items() if number > MAX_SIMILAR_FINDINGS
     }
 
@@ -243,8 +243,8 @@ def summary(findings: Sequence[Finding], subject: str, suppressed: int, skipped:
 
 def log_lines(findings: Sequence[Finding]) -> Iterator[str]:
     """One line per finding, and one line per code for findings that are only counted."""
-    counted, shown = _split_counted(findings)
-    yield from map(log_line, shown)
+    counted, listed = _split_counted(findings)
+    yield from map(log_line, listed)
     for code in _sorted_codes(counted):
         same_code = [each for each in counted if each.code == code]
         yield f"{Level.INFO.value} [{code}] ({_file_names_text(same_code)}) {_no_effect_text(same_code)} (all with -o json)"

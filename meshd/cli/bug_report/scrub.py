@@ -37,7 +37,7 @@ _BRACKETED_NAME: Final = re.compile(r"\[([^\]]+)\]$")
 
 def scrub(text: str) -> str:
     """The text without parts that look like a secret."""
-    text = _PRIVATE_KEY.sub(lambda found: f"-----{found[1]}PRIVATE KEY {MASK}-----", text)
+    text = _PRIVATE_KEY.sub(lambda match: f"-----{match[1]}PRIVATE KEY {MASK}-----", text)
     text = _MESHD_CREDENTIAL.sub(rf"\1.{MASK}", text)
     text = _HEADER.sub(rf"\1{MASK}", text)
     text = _NAMED_SECRET.sub(rf"\1{MASK}", text)
@@ -78,10 +78,10 @@ def scrub_json(value: Any, *, hidden: bool = False) -> Any:
 def scrub_document(text: str) -> str:
     """A body that may be JSON."""
     try:
-        plain = json.loads(text)
+        value = json.loads(text)
     except (ValueError, RecursionError):
         return scrub(text)
-    return json.dumps(scrub_json(plain), indent=1)
+    return json.dumps(scrub_json(value), indent=1)
 
 
 def _scrub_value(text: str) -> str:

@@ -340,12 +340,12 @@ def servers_of(dns_flags: DnsFlags) -> tuple[str, ...] | None:
     """The name servers whose queries are captured; None means all."""
     from meshd.app.capture.kernel import name_servers
 
-    given = names_or_all(dns_flags.dns_servers)
+    names = names_or_all(dns_flags.dns_servers)
     if not dns_flags.dns:
         return ()
-    if given is None:
+    if names is None:
         return None
-    servers = given or name_servers()
+    servers = names or name_servers()
     if not servers:
         raise typer.BadParameter("/etc/resolv.conf has no name server: give --dns-servers", param_hint="--dns")
     return servers

@@ -72,8 +72,8 @@ class CaptureRequest:
 
 def find_pod(control_groups: bytes) -> str:
     """Return the UID of a process's pod, or "". A pod may create groups below its own, so the first UID counts."""
-    found = _POD.search(control_groups)
-    return "" if found is None else found[1].decode().replace("_", "-")
+    match = _POD.search(control_groups)
+    return "" if match is None else match[1].decode().replace("_", "-")
 
 
 def find_request(command_line: bytes, control_groups: bytes) -> CaptureRequest | None:

@@ -87,13 +87,13 @@ class PodSchedule:
 
     def due(self, now: float) -> list[tuple[str, str]]:
         """Return each pod that can be served with one of its processes. The pod that has waited longest is the first."""
-        found = []
+        due = []
         for uid, pod in sorted(self._pods.items(), key=lambda item: item[1].attempts.next_at):
             if pod.processes and now >= pod.attempts.next_at:
                 next_at, process = min((attempts.next_at, each) for each, attempts in pod.processes.items())
                 if now >= next_at:
-                    found.append((uid, process))
-        return found
+                    due.append((uid, process))
+        return due
 
     def finish(self, uid: str, process: str, outcome: Outcome, now: float) -> None:
         """Note the result for a process."""

@@ -352,12 +352,12 @@ def list_(
         raise typer.Exit(PROBLEMS_FOUND)
 
 
-def _ban_request(what: str, node: str, reason: str = "") -> BanRequest:
-    if bool(what) == bool(node):
+def _ban_request(target: str, node: str, reason: str = "") -> BanRequest:
+    if bool(target) == bool(node):
         raise typer.BadParameter("give an identity or serial number, or --node NAME")
     from meshd.protocol.messages.operator import BanRequest
 
-    return BanRequest(what, node, reason)
+    return BanRequest(target, node, reason)
 
 
 def _print_steps(diagnosis: Diagnosis) -> None:
@@ -381,7 +381,7 @@ def certificate_json(certificate: Any) -> dict[str, Any]:
     """The data of a certificate for programs: times as text, names as lists."""
     from meshd.certs.spiffe.svid import utc_text
 
-    plain = {
+    fields = {
         name: list(value) if isinstance(value, tuple) else value for name, value in attrs.asdict(certificate).items()
     }
-    return plain | {"not_before": utc_text(certificate.not_before), "not_after": utc_text(certificate.not_after)}
+    return fields | {"not_before": utc_text(certificate.not_before), "not_after": utc_text(certificate.not_after)}

@@ -77,13 +77,13 @@ class IdentityFiles:
             raise StartError(f"--then {self.then!r} has failed with exit code {process.returncode}", exit_code=1)
 
 
-def agent_socket(given: str) -> str:
+def agent_socket(flag_value: str) -> str:
     """The agent's socket: the given one, or this machine's default.
 
     Raises:
         StartError: there is none (exit code 69).
     """
-    path = given or find_agent(os.environ)
+    path = flag_value or find_agent(os.environ)
     if not path:
         hint = "run `meshd agent`, or give its socket with --socket or SPIFFE_ENDPOINT_SOCKET"
         raise StartError(f"no agent runs on this machine for this user: {hint}", exit_code=UNREACHABLE)
@@ -206,5 +206,5 @@ def _select_identity(identities: Sequence[Identity], spiffe_id: str) -> Identity
     for each in identities:
         if spiffe_id in ("", each.spiffe_id):
             return each
-    shown = ", ".join(each.spiffe_id for each in identities)
-    raise StartError(f"this process does not have the identity {spiffe_id}, but {shown}", exit_code=1)
+    names = ", ".join(each.spiffe_id for each in identities)
+    raise StartError(f"this process does not have the identity {spiffe_id}, but {names}", exit_code=1)

@@ -303,12 +303,12 @@ def check_proxy_readiness(reasons: Mapping[str, str]) -> Line:
     return Line(HERE, OK, f"{format_count(len(reasons), 'proxy', 'proxies')} of yours, ready for traffic")
 
 
-def check_local_proxies(machine: Machine, known: Container[str], *, reachable: bool) -> Iterator[Line]:
+def check_local_proxies(machine: Machine, reported: Container[str], *, reachable: bool) -> Iterator[Line]:
     """Check the programs of this machine.
 
     Args:
         machine: Their state.
-        known: The proxies that the control plane has already reported about.
+        reported: The proxies that the control plane has already reported about.
         reachable: False if another line says that the control plane cannot be used, or if it has just started.
     """
     if starting := [each.name for each in machine.proxies if each.is_starting]:
@@ -330,7 +330,7 @@ def check_local_proxies(machine: Machine, known: Container[str], *, reachable: b
         yield Line(HERE, OK, f"{format_count(machine.unseen, 'proxy', 'proxies')} with --admin off, not checked here")
     problems: dict[tuple[str, str], list[str]] = {}
     for proxy in proxies:
-        for text, detail, hint in _proxy_problems(proxy, reported=proxy.node in known, reachable=reachable):
+        for text, detail, hint in _proxy_problems(proxy, reported=proxy.node in reported, reachable=reachable):
             problems.setdefault((text, hint), []).append(f"{proxy.name}: {detail}")
     for (text, hint), details in problems.items():
         yield Line(HERE, ERROR, f"{len(details)} of {len(proxies)} {text}", first_details(details), hint)

@@ -117,15 +117,15 @@ def check_mesh(control: str, now: float) -> Iterator[Line]:
     return iter(sorted(lines, key=lambda line: parts.index(line.part) if line.part in parts else len(parts)))
 
 
-def _fetch_until_stable(fetch: Callable[[], T], changing: Callable[[T], bool]) -> T:
+def _fetch_until_stable(fetch: Callable[[], T], is_changing: Callable[[T], bool]) -> T:
     """Fetch again while something is starting or getting a change, but only for a moment."""
-    found = fetch()
+    result = fetch()
     for _ in range(MAX_ATTEMPTS):
-        if not changing(found):
+        if not is_changing(result):
             break
         time.sleep(RETRY_DELAY)  # noqa: TID251 - a one-shot command has no event loop here
-        found = fetch()
-    return found
+        result = fetch()
+    return result
 
 
 def _check_as_operator(control: str, now: float, reported: _ReportedState) -> Iterator[Line]:

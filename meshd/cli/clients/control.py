@@ -222,7 +222,7 @@ def query_control_plane(
     request: object = None,
     *,
     fallback_hint: str = "",
-    rejected: Callable[[str], MeshdError] | None = None,
+    make_error: Callable[[str], MeshdError] | None = None,
 ) -> T:
     """Send a request, and wait for the response.
 
@@ -232,10 +232,10 @@ def query_control_plane(
         path: The name of the request: ``nodes``, ``findings``, ``explain``.
         request: A message, or its JSON; None for no body.
         fallback_hint: What the user can do if the control plane is too old for the request.
-        rejected: Creates the error for a request that is not valid (status 400) from the control plane's text.
+        make_error: Creates the error for a request that is not valid (status 400) from the control plane's text.
 
     Raises:
-        ServiceError: the request is not valid, and ``rejected`` is None.
+        ServiceError: the request is not valid, and ``make_error`` is None.
         StartError: there is no usable response (exit code 69).
     """
     body = request if request is None or isinstance(request, bytes) else write(request)
@@ -247,18 +247,18 @@ def query_control_plane(
     try:
         return run_async(send)
     except MeshdError as error:
-        raise request_error(service, fallback_hint, error, rejected) from error
+        raise request_error(service, fallback_hint, error, make_error) from error
 
 
 def request_error(
-    service: Service, fallback_hint: str, error: MeshdError, rejected: Callable[[str], MeshdError] | None = None
+    service: Service, fallback_hint: str, error: MeshdError, make_error: Callable[[str], MeshdError] | None = None
 ) -> MeshdError:
     """The error when a control plane does not answer a request. Parameters as for ``query_control_plane``."""
     text = str(error)
     if isinstance(error, ServiceError):
         field = UNKNOWN_FIELD.match(response_error_message(error.body)) if error.status == 400 else None
         if error.status == 400 and field is None:
-            return rejected(response_error_message(error.body, MAX_ERROR_LENGTH)) if rejected else error
+            return make_error(response_error_message(error.body, MAX_ERROR_LENGTH)) if make_error else error
         # The errors of a control plane have these two members.
         if field or (error.status == 404 and {"code", "message"} <= set(json_object(error.body) or ())):
             missing = f"the option {field[1]}" if field else "the request"
@@ -293,4 +293,4 @@ def send_operator_request(
         StartError: it does not respond, or the operator's role does not allow it (exit code 69).
     """
     service = resolve_control_plane(control, fallback_hint=fallback_hint)
-    return query_control_plane(service, kind, path, request, rejected=MeshdError)
+    return query_control_plane(service, kind, path, request, make_error=MeshdError)

@@ -157,8 +157,8 @@ def _not_found_message(name: str, user_proxies: Sequence[Proxy]) -> str:
             "you have no running proxy on this machine (or its admin interface is off): give the address of an admin interface,"
             " as in 127.0.0.1:15000; with MESHD_RUNTIME_DIR set, only proxies that were started with it are found"
         )
-    known = ", ".join(dict.fromkeys(f"{proxy.namespace}/{proxy.name}" for proxy in user_proxies))
-    return f"you have no proxy {name!r} on this machine; there are: {known}"
+    names = ", ".join(dict.fromkeys(f"{proxy.namespace}/{proxy.name}" for proxy in user_proxies))
+    return f"you have no proxy {name!r} on this machine; there are: {names}"
 
 
 @asynccontextmanager

@@ -96,19 +96,19 @@ async def _wait_for_replication(state: Path) -> None:
     )
 
 
-def control_state(given: Path | None) -> Path:
+def control_state(flag_value: Path | None) -> Path:
     """The state directory: the given one, that of this user's running control plane, the default one, or the demo's.
 
     Raises:
         StartError: it has no state of a control plane.
     """
-    state = given or _local_state()
+    state = flag_value or _local_state()
     if not (state / SIGNING_ROOT).exists():
-        if given is None and belongs_to_systemd():
+        if flag_value is None and belongs_to_systemd():
             raise StartError(
                 "systemd runs the control plane of this machine as another user: write `sudo` before this command"
             )
-        if given is None and runs_as_service_user():
+        if flag_value is None and runs_as_service_user():
             raise StartError(NO_SERVICE)
         raise StartError(f"{state} is not the state directory of a control plane: give it with --state DIR")
     return state

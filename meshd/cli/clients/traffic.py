@@ -26,7 +26,7 @@ def evaluate_traffic(request: TrafficRequest, control: str) -> TrafficResponse:
     service = resolve_control_plane(control, fallback_hint=FALLBACK_HINT, limits=LIMITS)
     rejected = partial(StartError, exit_code=UNUSABLE)
     return query_control_plane(
-        service, TrafficResponse, "traffic", request, fallback_hint=FALLBACK_HINT, rejected=rejected
+        service, TrafficResponse, "traffic", request, fallback_hint=FALLBACK_HINT, make_error=rejected
     )
 
 

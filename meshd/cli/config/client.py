@@ -57,8 +57,8 @@ class LabelRequirement:
 
     def matches(self, labels: Mapping[str, str]) -> bool:
         """Whether the labels match. A missing label matches all conditions that exclude values."""
-        found = self.key in labels if self.values is None else labels.get(self.key) in self.values
-        return found is not self.negated
+        matches = self.key in labels if self.values is None else labels.get(self.key) in self.values
+        return matches is not self.negated
 
 
 def read_selector(text: str) -> tuple[LabelRequirement, ...]:
@@ -71,14 +71,14 @@ def read_selector(text: str) -> tuple[LabelRequirement, ...]:
 
 
 def _read_requirement(part: str) -> LabelRequirement:
-    if found := _SET.fullmatch(part):
-        key, word, values = found.groups()
+    if match := _SET.fullmatch(part):
+        key, word, values = match.groups()
         return LabelRequirement(key, frozenset(each.strip() for each in values.split(",")), word == "notin")
-    if found := _EQUAL.fullmatch(part):
-        key, sign, value = found.groups()
+    if match := _EQUAL.fullmatch(part):
+        key, sign, value = match.groups()
         return LabelRequirement(key, frozenset({value}), sign == "!=")
-    if found := _EXISTS.fullmatch(part):
-        return LabelRequirement(found[2], None, bool(found[1]))
+    if match := _EXISTS.fullmatch(part):
+        return LabelRequirement(match[2], None, bool(match[1]))
     raise ConfigError(f"{part[:80]!r} is not a label selector: expected KEY=VALUE, as in app=reviews,version!=v1")
 
 
@@ -163,7 +163,7 @@ def find_resources(
         MeshdError: a named resource does not exist. Otherwise as ``send_request``.
     """
     requirements = read_selector(selector)
-    found: list[ObjectRow] = []
+    selected: list[ObjectRow] = []
     for kind, names in objects.items():
         name = names[0] if len(names) == 1 else ""
         request = ObjectsRequest(kind, name, namespace, texts or bool(requirements))
@@ -171,8 +171,8 @@ def find_resources(
         for missing in {*names} - {row.name for row in rows}:
             where = f" in the namespace {namespace}" if namespace else ""
             raise MeshdError(f"there is no {kind} {missing}{where}{_suggestion(control, kind, missing)}")
-        found += (row for row in rows if not names or row.name in names)
-    return tuple(row for row in found if not requirements or _has_labels(row, requirements))
+        selected += (row for row in rows if not names or row.name in names)
+    return tuple(row for row in selected if not requirements or _has_labels(row, requirements))
 
 
 def _suggestion(control: str, kind: str, name: str) -> str:

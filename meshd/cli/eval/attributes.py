@@ -25,15 +25,15 @@ def evaluate_expression(text: str, attributes: Path | None, types: Path | None) 
     """
     vocabulary = read_vocabulary(_read_mapping(types), str(types)) if types is not None else VOCABULARY
     expression = compile_expression(text, vocabulary)
-    given = _read_mapping(attributes) if attributes is not None else {}
-    return to_plain(expression.type, expression.evaluate(FileAttributes(given, vocabulary)))
+    values = _read_mapping(attributes) if attributes is not None else {}
+    return to_plain(expression.type, expression.evaluate(FileAttributes(values, vocabulary)))
 
 
 class FileAttributes(Mapping[str, Any]):
     """Attributes from a file. Each one is converted to its type when the expression uses it."""
 
-    def __init__(self, plain: Mapping[str, object], vocabulary: Mapping[str, ValueType]) -> None:
-        self._plain = plain
+    def __init__(self, fields: Mapping[str, object], vocabulary: Mapping[str, ValueType]) -> None:
+        self._plain = fields
         self._vocabulary = vocabulary
 
     def __getitem__(self, name: str) -> Any:
@@ -46,13 +46,13 @@ class FileAttributes(Mapping[str, Any]):
         return len(self._plain)
 
 
-def read_vocabulary(plain: Mapping[str, object], origin: str) -> Mapping[str, ValueType]:
+def read_vocabulary(fields: Mapping[str, object], origin: str) -> Mapping[str, ValueType]:
     """Types by attribute name: ``a.b: STRING``, or the form of an attributemanifest.
 
     Raises:
         ConfigError: a type is not valid.
     """
-    spec = plain.get("spec", plain)
+    spec = fields.get("spec", fields)
     entries = spec.get("attributes", spec) if isinstance(spec, Mapping) else {}
     vocabulary: dict[str, ValueType] = {}
     for name, entry in entries.items() if isinstance(entries, Mapping) else ():
@@ -78,7 +78,7 @@ def _read_mapping(path: Path) -> Mapping[str, object]:
                 data = file.read(MAX_FILE_SIZE + 1)
         if len(data) > MAX_FILE_SIZE:
             raise ConfigError(f"has more than {MAX_FILE_SIZE} bytes", origin=str(path))
-        plain = yaml.safe_load(read_text(data))
+        value = yaml.safe_load(read_text(data))
     except OSError as error:
         raise ConfigError(f"cannot be read: {describe_os_error(error)}", origin=str(path)) from error
     except NotText as error:
@@ -87,8 +87,8 @@ def _read_mapping(path: Path) -> Mapping[str, object]:
         raise ConfigError(f"is neither YAML nor JSON: {str(error).splitlines()[0]}", origin=str(path)) from error
     except RecursionError:
         raise ConfigError("is nested too deeply", origin=str(path)) from None
-    if plain is None:
+    if value is None:
         return {}
-    if not isinstance(plain, Mapping):
+    if not isinstance(value, Mapping):
         raise ConfigError("expected a map of attributes", origin=str(path))
-    return plain
+    return value

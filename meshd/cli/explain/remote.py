@@ -47,7 +47,7 @@ def fetch_explanations(
         attrs.asdict(each, recurse=False)
         for body in bodies
         for each in query_control_plane(
-            service, tuple[RemoteExplanation, ...], "explain", body, rejected=InvalidRequestSpec
+            service, tuple[RemoteExplanation, ...], "explain", body, make_error=InvalidRequestSpec
         )
     ]
 

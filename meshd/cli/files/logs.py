@@ -48,7 +48,7 @@ class _Source(io.RawIOBase):
         return len(data)
 
 
-def read_lines(stream: BinaryIO, name: str, progress: Callable[[str], None]) -> Iterator[tuple[int, str | None]]:
+def read_lines(stream: BinaryIO, name: str, on_progress: Callable[[str], None]) -> Iterator[tuple[int, str | None]]:
     """The lines that are not empty, with their numbers. A line above ``MAX_LINE_LENGTH`` is None.
 
     Raises:
@@ -62,7 +62,7 @@ def read_lines(stream: BinaryIO, name: str, progress: Callable[[str], None]) -> 
         while line := text.readline(MAX_LINE_LENGTH + 1):
             number += 1
             if number % PROGRESS_LINES == 0:
-                progress(f"read {number:,} lines of {name}{f' ({100 * source.count // size} %)' if size else ''}")
+                on_progress(f"read {number:,} lines of {name}{f' ({100 * source.count // size} %)' if size else ''}")
             if len(line) > MAX_LINE_LENGTH and not line.endswith("\n"):
                 _skip_line(text, f"{name}:{number}")
                 yield number, None

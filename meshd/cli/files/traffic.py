@@ -73,7 +73,7 @@ class RecordedTraffic:
         cls,
         files: Sequence[Path],
         config: MeshConfiguration,
-        progress: Callable[[str], None],
+        on_progress: Callable[[str], None],
         headers: frozenset[str] | None = None,
     ) -> RecordedTraffic:
         """The calls of records and access logs. The first line shows which one a file is.
@@ -81,7 +81,7 @@ class RecordedTraffic:
         Args:
             files: The files; ``-`` is standard input.
             config: The configuration with the services and workloads. It gets the trust domain of the calls.
-            progress: Gets messages about the progress.
+            on_progress: Gets messages about the progress.
             headers: For a comparison, the headers that rules compare. None for a proposal.
 
         Raises:
@@ -93,7 +93,7 @@ class RecordedTraffic:
         for file in dict.fromkeys(files):
             try:
                 with sys.stdin.buffer if str(file) == STDIN else file.open("rb") as stream:
-                    recorded += _read_calls(stream, str(file), reader, progress)
+                    recorded += _read_calls(stream, str(file), reader, on_progress)
             except OSError as error:
                 reason = describe_os_error(error)
                 raise StartError(f"{file}: cannot be read: {reason}", exit_code=UNUSABLE) from error
@@ -113,12 +113,12 @@ class RecordedTraffic:
 
 
 def _read_calls(
-    stream: BinaryIO, name: str, reader: AccessLogReader, progress: Callable[[str], None]
+    stream: BinaryIO, name: str, reader: AccessLogReader, on_progress: Callable[[str], None]
 ) -> list[RecordedCalls]:
     """The calls of a record. Those of an access log are added to the reader."""
-    rest = read_lines(stream, name, progress)
-    first = next(rest, (0, ""))
-    lines = chain([first], rest)
+    more_lines = read_lines(stream, name, on_progress)
+    first = next(more_lines, (0, ""))
+    lines = chain([first], more_lines)
     if _is_record(first[1] or ""):
         return [read_call((line or "").encode(), f"{name}:{number}") for number, line in lines]
     before, too_long = reader.lines, ""
@@ -136,10 +136,10 @@ def _read_calls(
 
 def _is_record(line: str) -> bool:
     try:
-        found = json.loads(line)
+        value = json.loads(line)
     except (ValueError, RecursionError):
         return line.startswith('{"count":')
-    return isinstance(found, dict) and "count" in found and isinstance(found.get("kind"), dict)
+    return isinstance(value, dict) and "count" in value and isinstance(value.get("kind"), dict)
 
 
 def read_documents(paths: Sequence[Path], namespace: str) -> tuple[Document, ...]:

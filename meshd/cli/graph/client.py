@@ -61,8 +61,8 @@ def unknown_names(graph: GraphResponse, names: tuple[str, ...]) -> list[str]:
 
 def _node_ids(graph: GraphResponse, name: str) -> set[str]:
     """The nodes with this name, or the workload of the proxy with this name in `meshd proxy-status`."""
-    if found := {node.id for node in graph.nodes if _has_name(node, name)}:
-        return found
+    if ids := {node.id for node in graph.nodes if _has_name(node, name)}:
+        return ids
     workloads = [node for node in graph.nodes if _is_proxy_of(name, node)]
     # ``shop.eu.host-7.15006`` begins like the workload ``shop``, too.
     longest = max((len(node.name) for node in workloads), default=0)
@@ -88,8 +88,8 @@ def no_calls_message(graph: GraphResponse, names: tuple[str, ...]) -> str:
         names_text = f" from or to {', '.join(names)}" if names else ""
         suffix = f"; {note}" if (note := absent_note(graph, names)) else ""
         return f"there were no requests{names_text} in the last {graph.seconds:.0f} s; new ones appear after some seconds{suffix}"
-    known = {word for node in graph.nodes for word in (node.name, node.service.partition(".")[0]) if word}
-    similar = dict.fromkeys(each for name in unknown for each in similar_names(name, known))
+    words = {word for node in graph.nodes for word in (node.name, node.service.partition(".")[0]) if word}
+    similar = dict.fromkeys(each for name in unknown for each in similar_names(name, words))
     hint = f"; did you mean {' or '.join(similar)}?" if similar else ""
     return f"the requests of the last {graph.seconds:.0f} s have no workload or service with the name {', '.join(unknown)}{hint}"
 

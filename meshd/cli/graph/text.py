@@ -22,12 +22,12 @@ def sort_edges_by_call_order(edges: Iterable[GraphEdge]) -> list[GraphEdge]:
     called = {edge.target for each in calls.values() for edge in each}
     # In a cycle, one node must be the first.
     waiting = [*(source for source in calls if source not in called), *calls]
-    found: list[GraphEdge] = []
+    result: list[GraphEdge] = []
     while waiting:
         ordered = sorted(calls.pop(waiting.pop(0), ()), key=lambda edge: -edge.rate)
-        found += ordered
+        result += ordered
         waiting[:0] = [edge.target for edge in ordered if edge.target in calls]
-    return found
+    return result
 
 
 _EMPTY_CELL: Final = "-"
@@ -160,9 +160,9 @@ def mermaid_lines(graph: GraphResponse) -> Iterator[str]:
     for edge in graph.edges:
         yield f'  {ids[edge.source]} -->|"{_escape_mermaid(_edge_label(edge))}"| {ids[edge.target]}'
     for colour in ("red", "orange"):
-        found = [str(number) for number, edge in enumerate(graph.edges) if _colour(edge) == colour]
-        if found:
-            yield f"  linkStyle {','.join(found)} stroke:{colour}"
+        numbers = [str(number) for number, edge in enumerate(graph.edges) if _colour(edge) == colour]
+        if numbers:
+            yield f"  linkStyle {','.join(numbers)} stroke:{colour}"
 
 
 def _colour(edge: GraphEdge) -> str:

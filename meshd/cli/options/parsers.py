@@ -63,10 +63,10 @@ def remote_address(text: str) -> Address:
     """Parse ``HOST[:PORT]``. Without a port, it is 0."""
     if is_ip_literal(text.strip("[]")):
         return Address(text.strip("[]"), 0)
-    found = address(text if ":" in text or text.isdigit() else f"{text}:0")
-    if not found.host:
+    parsed = address(text if ":" in text or text.isdigit() else f"{text}:0")
+    if not parsed.host:
         raise typer.BadParameter(f"{text!r} is not an address: expected HOST[:PORT], as in 10.0.0.5")
-    return found
+    return parsed
 
 
 def listen_address(text: str) -> ListenAddress:
@@ -224,15 +224,15 @@ def control_url(text: str) -> str:
     """Parse ``https://HOST:PORT``. Scheme and port are optional. "" (the default) is allowed."""
     if not text:
         return ""
-    scheme, separator, rest = text.partition("://")
+    scheme, separator, location = text.partition("://")
     if not separator:
-        scheme, rest = "https", text
-    rest = rest.rstrip("/")
-    if scheme != "https" or not rest or "/" in rest:
+        scheme, location = "https", text
+    location = location.rstrip("/")
+    if scheme != "https" or not location or "/" in location:
         raise typer.BadParameter(
             f"{text!r} is not a control plane: expected https://HOST:PORT, as in https://10.0.0.1:15012"
         )
-    authority = address(rest if rest.rpartition(":")[2].isdigit() else f"{rest}:15012")
+    authority = address(location if location.rpartition(":")[2].isdigit() else f"{location}:15012")
     return f"https://{authority}"
 
 

@@ -330,12 +330,12 @@ class ProxyFlags(NamedTuple):
 
     def apply_to(self, settings: Settings) -> Settings:
         """The settings with the values of these flags."""
-        for flag, given in (
+        for flag, value in (
             ("--adapters", self.adapters),
             ("--lists", self.lists),
             ("--redis-logins", self.redis_logins),
         ):
-            if self.envoy and given is not None:
+            if self.envoy and value is not None:
                 raise typer.BadParameter(
                     "does not work with --envoy: only meshd's own proxy supports it", param_hint=flag
                 )
@@ -374,8 +374,8 @@ def expand_flag_groups(command: Callable[..., None]) -> Callable[..., None]:
     declared = inspect.signature(command, eval_str=True).parameters.values()
 
     @wraps(command)
-    def flat(**given: Any) -> None:
-        command(**_group_values(declared, given))
+    def flat(**values: Any) -> None:
+        command(**_group_values(declared, values))
 
     options = list(_flat_parameters(declared))
     vars(flat)["__signature__"] = inspect.Signature(options)
@@ -395,10 +395,10 @@ def _flat_parameters(declared: Iterable[Parameter]) -> Iterator[Parameter]:
         yield from list(_flat_parameters(_group_parameters(each.annotation))) or [each]
 
 
-def _group_values(declared: Iterable[Parameter], given: dict[str, Any]) -> dict[str, Any]:
+def _group_values(declared: Iterable[Parameter], values: dict[str, Any]) -> dict[str, Any]:
     return {
-        each.name: each.annotation(**_group_values(fields, given))
+        each.name: each.annotation(**_group_values(fields, values))
         if (fields := list(_group_parameters(each.annotation)))
-        else given[each.name]
+        else values[each.name]
         for each in declared
     }

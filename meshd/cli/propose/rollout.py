@@ -50,8 +50,8 @@ def apply_in_dry_run(text: str, control: str) -> ChangeResponse:
 
 def _filter_dry_run(rows: Iterable[ObjectRow]) -> list[Resource]:
     """The proposed policies that refuse nothing yet."""
-    found: list[Resource] = [json.loads(row.value) for row in rows if row.value]
-    return [each for each in found if PROPOSED_ANNOTATION in (each["metadata"].get("annotations") or {})]
+    resources: list[Resource] = [json.loads(row.value) for row in rows if row.value]
+    return [each for each in resources if PROPOSED_ANNOTATION in (each["metadata"].get("annotations") or {})]
 
 
 def evaluate_dry_run(control: str) -> TrafficResponse:

@@ -41,9 +41,9 @@ def proxy_config(
     if wanted not in _SPELLINGS:
         raise typer.BadParameter(f"{wanted!r} is not valid: expected {', '.join(KIND_NAMES)}", param_hint="KIND")
     wanted = _SPELLINGS[wanted]
-    snapshot, plain = fetch_configuration(proxy, control)
+    snapshot, dump = fetch_configuration(proxy, control)
     if wanted == "all":
-        emit_data("json" if output == "table" else output, plain)
+        emit_data("json" if output == "table" else output, dump)
         return
     rows, columns = KINDS[wanted]
     emit(output, columns, list(rows(snapshot)), empty=f"meshd: {proxy} has no {wanted}")

@@ -31,10 +31,10 @@ def fetch_configuration(proxy: str, control: str) -> tuple[Snapshot, Any]:
     """
     service = resolve_control_plane(control, fallback_hint="ask the proxy itself: its admin address has /config_dump")
     request = ConfigurationRequest(proxy)
-    response = query_control_plane(service, ConfigurationResponse, "configuration", request, rejected=MeshdError)
-    plain = json.loads(response.snapshot)
+    response = query_control_plane(service, ConfigurationResponse, "configuration", request, make_error=MeshdError)
+    dump = json.loads(response.snapshot)
     try:
-        return Codecs().of(Snapshot).read(plain, "snapshot"), plain
+        return Codecs().of(Snapshot).read(dump, "snapshot"), dump
     except ConfigError as error:
         raise StartError(
             f"{service.name} sent a configuration that this release cannot read: {error}", exit_code=UNREACHABLE

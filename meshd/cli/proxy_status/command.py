@@ -62,10 +62,10 @@ def _problems_cell(row: dict[str, Any], now: float) -> str:
     count = row["ejected"]
     ejected = f"has ejected {count} endpoint{'s' * (count > 1)} (`meshd explain` shows which)" if count else ""
     ignored = f"ignores {', '.join(row['left_out'])}: its release does not know it" if row["left_out"] else ""
-    held = f"keeps its old configuration: {row['held_back']}" if row["held_back"] else ""
-    newer = f"{row['published']} is published" if row["published"] else "" if held else "nothing is published yet"
+    held_back = f"keeps its old configuration: {row['held_back']}" if row["held_back"] else ""
+    newer = f"{row['published']} is published" if row["published"] else "" if held_back else "nothing is published yet"
     stale = f"runs {row['version']}, {newer}" if newer and row["status"] == "STALE" else ""
     is_expired = row["certificate"] and datetime.datetime.fromisoformat(row["certificate"]).timestamp() <= now
     expired = f"its certificate expired at {row['certificate']}" if is_expired else ""
     served = "; ".join(row["served_certificates"])
-    return "; ".join(filter(None, (row["trouble"], served, ejected, row["reason"], stale, held, ignored, expired)))
+    return "; ".join(filter(None, (row["trouble"], served, ejected, row["reason"], stale, held_back, ignored, expired)))

@@ -41,7 +41,7 @@ class ResourcePositions:
 
     def add_to(self, text: str) -> str:
         """The text with the file and the line after each resource, if they are known."""
-        return RESOURCE_PATTERN.sub(lambda found: found[0] + self._position(found[1], found[2], found[3]), text)
+        return RESOURCE_PATTERN.sub(lambda match: match[0] + self._position(match[1], match[2], match[3]), text)
 
     def _look_up(self, kind: str, namespace: str, name: str) -> str:
         # `meshd tap` calls this from an event loop, and the request needs its own.

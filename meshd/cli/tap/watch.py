@@ -63,16 +63,16 @@ async def tap(options: TapOptions, show: ShowRecord, notify: Notify) -> None:
     """
     path = hot_restart_directory(os.environ, announce=True)
     async with open_dependencies() as deps, AsyncExitStack() as clients:
-        known: set[Address] = set()
+        tapped: set[Address] = set()
 
         async def find_new() -> list[TappedProxy]:
-            if known:
+            if tapped:
                 # A proxy that hangs is reported only at the start, and must not delay the requests of others.
-                found = await find_proxies(options.names, path, lambda _pid: None, POLL_INTERVAL)
+                running = await find_proxies(options.names, path, lambda _pid: None, POLL_INTERVAL)
             else:
-                found = await find_proxies(options.names, path, report_hanging(notify))
-            new_proxies = {proxy.admin: proxy for proxy in found if proxy.admin not in known}
-            known.update(new_proxies)
+                running = await find_proxies(options.names, path, report_hanging(notify))
+            new_proxies = {proxy.admin: proxy for proxy in running if proxy.admin not in tapped}
+            tapped.update(new_proxies)
             return [
                 TappedProxy(each, await clients.enter_async_context(client_of(deps, each)))
                 for each in new_proxies.values()
@@ -266,7 +266,7 @@ class MeshTapOutput:
         ]
         for proxy, record in sorted(records, key=lambda each: each[1]["ended"]):
             self.show(proxy, record)
-        missed = response.more if first else not filtered and any(shown.missed for shown in self._cursors.values())
+        missed = response.more if first else not filtered and any(cursor.missed for cursor in self._cursors.values())
         if missed and not self._overflow_reported:
             self._overflow_reported = True
             self.notify(OVERFLOW_MESSAGE)
@@ -280,8 +280,8 @@ class MeshTapOutput:
         self._error = problem
 
     def _new_records(self, proxy: ProxyTapResult) -> Iterable[Record]:
-        shown = self._cursors.setdefault((proxy.namespace, proxy.name), RecordCursor())
-        return shown.take([{"node": proxy.name, **attrs.asdict(record)} for record in proxy.requests])
+        cursor = self._cursors.setdefault((proxy.namespace, proxy.name), RecordCursor())
+        return cursor.take([{"node": proxy.name, **attrs.asdict(record)} for record in proxy.requests])
 
 
 def _response_notices(response: TapResponse, *, live: bool) -> Iterable[str]:

@@ -78,9 +78,9 @@ def create(
         print_message(f"use it with --ca-hash {created['ca_hash']}")
         if join := created.get("join"):
             # If the output goes to a file, the token must not appear on the screen.
-            shown = created["token"] if sys.stdout.isatty() else "TOKEN"
+            token = created["token"] if sys.stdout.isatty() else "TOKEN"
             where = "this machine" if is_local(join) else "another machine"
-            print_message(f"on {where}: {join_command(join, shown, upstream)}")
+            print_message(f"on {where}: {join_command(join, token, upstream)}")
             if upstream is None and not is_gateway(namespace, service_account):
                 print_message("with sudo and --upstream :PORT, that command also starts the sidecar")
             warn_if_local(join)

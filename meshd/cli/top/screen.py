@@ -125,8 +125,8 @@ def alternate_screen() -> Iterator[None]:
 
 def draw(lines: Sequence[str], height: int) -> None:
     """Write a page over the old one, without flicker."""
-    shown = f"{_REST_OF_LINE}\n".join(lines[: max(height, 1)])
-    sys.stdout.write(f"{_HOME}{shown}{_REST_OF_LINE}{_REST_OF_SCREEN}")
+    text = f"{_REST_OF_LINE}\n".join(lines[: max(height, 1)])
+    sys.stdout.write(f"{_HOME}{text}{_REST_OF_LINE}{_REST_OF_SCREEN}")
     sys.stdout.flush()
 
 

@@ -30,10 +30,10 @@ WhyMeshOption = Annotated[
 
 def id_of(text: str) -> str:
     """Extract the ID from copied text: a whole header, a traceparent, quotes, or hexadecimal digits in upper case."""
-    found = text.rpartition(":")[2].strip(" \t\r\n\"'")
-    if (parent := TRACEPARENT.fullmatch(found)) is not None:
+    identifier = text.rpartition(":")[2].strip(" \t\r\n\"'")
+    if (parent := TRACEPARENT.fullmatch(identifier)) is not None:
         return parent[1]
-    return found.lower() if HEXADECIMAL.fullmatch(found) else found
+    return identifier.lower() if HEXADECIMAL.fullmatch(identifier) else identifier
 
 
 def why(

@@ -52,7 +52,7 @@ def find_mesh_hops(request: str, control: str, notify: Notify) -> list[Hop]:
         raise StartError(f"{request[:80]!r}: {error.message}", exit_code=WRONG_USAGE) from error
     service = resolve_control_plane(control, fallback_hint="ask the proxies directly: omit --mesh and --control")
     response = query_control_plane(
-        service, RecallResponse, "recall", recall_request, rejected=partial(StartError, exit_code=WRONG_USAGE)
+        service, RecallResponse, "recall", recall_request, make_error=partial(StartError, exit_code=WRONG_USAGE)
     )
     if response.silent:
         notify(f"{response.silent} of {response.queried} proxies did not respond (ended, or of an older release)")
@@ -75,13 +75,13 @@ async def collect_request_hops(request: str, proxies: Mapping[Proxy, ServiceClie
         notify(problem)
     if not responses:
         raise StartError("no proxy responds", exit_code=UNREACHABLE)
-    found = [Hop(str(proxy), record) for proxy, response in responses.items() for record in response.requests]
-    return _single_request_hops(request, found, len(responses))
+    hops = [Hop(str(proxy), record) for proxy, response in responses.items() for record in response.requests]
+    return _single_request_hops(request, hops, len(responses))
 
 
-def _single_request_hops(request: str, found: Sequence[Hop], responses: int) -> list[Hop]:
+def _single_request_hops(request: str, unsorted: Sequence[Hop], responses: int) -> list[Hop]:
     """The hops in order, if they belong to one request."""
-    hops = sort_hops(found)
+    hops = sort_hops(unsorted)
     if not hops:
         proxies_text = f"{responses} {'proxy remembers' if responses == 1 else 'proxies remember'}"
         raise StartError(

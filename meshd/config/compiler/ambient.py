@@ -34,21 +34,21 @@ def pod_addresses(mesh: Mesh, cluster: str, trust_domain: str) -> EndpointGroup:
     """The pods in ambient mode that have a sidecar, with the port 0. ``cluster`` is "" for the control plane's."""
     waypoints = mesh.waypoints
     assert waypoints is not None
-    found: dict[str, Document] = {}
+    pods: dict[str, Document] = {}
     for pod in mesh.pods.values():
         if pod.cluster == cluster and pod.status.get("phase") not in ("Succeeded", "Failed"):
             pod_ips = (each.get("ip") for each in pod.status.get("podIPs") or () if isinstance(each, Map))
             for address in map(str, filter(None, (pod.status.get("podIP"), *pod_ips))):
                 # A new pod can get the address of one that is still listed.
-                found[address] = max(found.get(address, pod), pod, key=lambda each: each.age_key)
+                pods[address] = max(pods.get(address, pod), pod, key=lambda each: each.age_key)
     without_mtls = {
         namespace
-        for namespace in {pod.namespace for pod in found.values()}
+        for namespace in {pod.namespace for pod in pods.values()}
         if not waypoints.is_ambient(namespace, {})
         and any(map(disables_mtls, peer_authentications_for(mesh.peer_authentications, namespace, mesh.root_namespace)))
     }
     endpoints = []
-    for address, pod in sorted(found.items()):
+    for address, pod in sorted(pods.items()):
         if pod.namespace not in without_mtls and waypoints.is_ambient(pod.namespace, pod.labels):
             workload = from_pod(pod)
             if workload.mtls:

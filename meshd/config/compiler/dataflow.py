@@ -97,11 +97,11 @@ def backends_of(mesh: Mesh, service: Service) -> Backends:
 
 def _filter_of(field: str) -> Updatable[tuple[Any, ...]]:
     def update(
-        found: tuple[Any, ...], before: Fields, mesh: Mesh, is_wanted: Callable[[Any], object], flow: MeshDataflow
+        selected: tuple[Any, ...], before: Fields, mesh: Mesh, is_wanted: Callable[[Any], object], flow: MeshDataflow
     ) -> tuple[Any, ...]:
         members = getattr(mesh, field)
         removed, added = ([*filter(is_wanted, each)] for each in flow.difference(before[field], members))
-        return (*filter({*found, *added}.__contains__, members),) if removed or added else found
+        return (*filter({*selected, *added}.__contains__, members),) if removed or added else selected
 
     return Updatable(lambda mesh, is_wanted, _flow: (*filter(is_wanted, getattr(mesh, field)),), (field,), update)
 

@@ -53,24 +53,24 @@ class StaticOutbound:
 
     @cached_property
     def _positions(self) -> Mapping[tuple[str, str], list[int]]:
-        found: dict[tuple[str, str], list[int]] = {}
+        positions: dict[tuple[str, str], list[int]] = {}
         for index, cluster in enumerate(self.half.snapshot.clusters):
             if cluster.name not in self.refused:
-                found.setdefault((cluster.service, cluster.service_namespace), []).append(index)
-        return found
+                positions.setdefault((cluster.service, cluster.service_namespace), []).append(index)
+        return positions
 
     def clusters(self, problems: Mapping[tuple[str, str], str]) -> tuple[Cluster, ...]:
         """The clusters with these reasons. Those whose reason is the same as the last time stay the same objects."""
-        plain = self.half.snapshot.clusters
-        before, clusters = self._last[0] if self._last else ({}, plain)
+        base = self.half.snapshot.clusters
+        before, clusters = self._last[0] if self._last else ({}, base)
         changed = [(index, key) for key in changed_keys(before, problems) for index in self._positions.get(key, ())]
         if changed:
-            found = list(clusters)
+            result = list(clusters)
             for index, key in changed:
-                found[index] = (
-                    attrs.evolve(plain[index], health_problem=problems[key]) if key in problems else plain[index]
+                result[index] = (
+                    attrs.evolve(base[index], health_problem=problems[key]) if key in problems else base[index]
                 )
-            clusters = tuple(found)
+            clusters = tuple(result)
         self._last[:] = [(problems, clusters)]
         return clusters
 
@@ -79,14 +79,14 @@ class StaticOutbound:
         added = self.half.snapshot.endpoints
         if not added and not self.refused:
             return of_services
-        found = list(of_services)
+        groups = list(of_services)
         for empty in self._empty:
-            if (index := _position(found, empty.cluster)) is not None:
-                found[index] = empty
+            if (index := _position(groups, empty.cluster)) is not None:
+                groups[index] = empty
         for group in added:
-            if _position(found, group.cluster) is None:
-                insort(found, group, key=_CLUSTER)
-        return tuple(found)
+            if _position(groups, group.cluster) is None:
+                insort(groups, group, key=_CLUSTER)
+        return tuple(groups)
 
     @cached_property
     def _empty(self) -> tuple[EndpointGroup, ...]:

@@ -61,9 +61,9 @@ def with_cluster_and_network(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataf
     cluster_name = labels.get(CLUSTER, "") or mesh.home
     cluster = "" if cluster_name == mesh.home else cluster_name
     network = mesh.networks.network_of(labels, scope.address, cluster)
-    known = {name: value for name, value in ((CLUSTER, cluster_name), (NETWORK, network)) if value}
-    if known.items() - labels.items():
-        scope = attrs.evolve(scope, labels=(labels | known).items())
+    defaults = {name: value for name, value in ((CLUSTER, cluster_name), (NETWORK, network)) if value}
+    if defaults.items() - labels.items():
+        scope = attrs.evolve(scope, labels=(labels | defaults).items())
     return (flow.view(mesh, _CLUSTER_FIELDS, _cluster_fields, cluster) if mesh.clusters else mesh), scope
 
 
@@ -99,7 +99,7 @@ class _GatewayShare:
 
 
 def replace_remote_endpoints(
-    found: Sequence[tuple[Backend, Endpoint]], network_access: NetworkAccess, *, headless: bool = False
+    endpoints: Sequence[tuple[Backend, Endpoint]], network_access: NetworkAccess, *, headless: bool = False
 ) -> list[tuple[Backend, Endpoint]]:
     """The endpoints of a cluster for a proxy: those of its own network, and gateways instead of the others.
 
@@ -110,7 +110,7 @@ def replace_remote_endpoints(
     scale = networks.scale
     direct: list[tuple[Backend, Endpoint]] = []
     shares: dict[tuple[str, str, NetworkGateway], _GatewayShare] = {}
-    for backend, endpoint in found:
+    for backend, endpoint in endpoints:
         network = networks.network_of(backend.labels, backend.host, backend.cluster)
         gateways = networks.gateways_to(network, backend.cluster) if network != proxy_network else ()
         if not gateways or (network_access.is_entry and not proxy_network):
@@ -139,8 +139,8 @@ def merge_duplicate_gateways(endpoints: tuple[Endpoint, ...]) -> tuple[Endpoint,
     A proxy identifies endpoints by address, so the gateway cannot appear twice. It gets the first of the priorities,
     and the sum of the weights of all localities there.
     """
-    found = grouped(((each.host, each.port, each.identity), each) for each in endpoints)
-    return tuple(same[0] if len(same) == 1 else _merge_endpoints(same) for same in found.values())
+    groups = grouped(((each.host, each.port, each.identity), each) for each in endpoints)
+    return tuple(same[0] if len(same) == 1 else _merge_endpoints(same) for same in groups.values())
 
 
 def _merge_endpoints(duplicates: Sequence[Endpoint]) -> Endpoint:
@@ -156,8 +156,8 @@ def _merge_endpoints(duplicates: Sequence[Endpoint]) -> Endpoint:
 
 def _common_locality(localities: Sequence[Locality]) -> str:
     same = [len(set(each)) == 1 for each in zip(*localities, strict=True)]
-    known = same.index(False) if False in same else len(same)
-    return format_locality(*(part if index < known else "" for index, part in enumerate(localities[0])))
+    common = same.index(False) if False in same else len(same)
+    return format_locality(*(part if index < common else "" for index, part in enumerate(localities[0])))
 
 
 SubsetLabels = tuple[tuple[str, tuple[tuple[str, str], ...]], ...]

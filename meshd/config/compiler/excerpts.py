@@ -67,10 +67,10 @@ def _hosts_of(field: str, member: Any) -> tuple[str, ...]:
 
 def _names_of(field: str, member: Any) -> set[str]:
     """Two members may compete for a domain or an address only if they have one of these names in common."""
-    found = () if field == RULES else _hosts_of(field, member)
+    hosts = () if field == RULES else _hosts_of(field, member)
     if field == SERVICES:
-        found += (member.alias, *(each for port in member.ports for each in member.addresses_at(port.number)))
-    return {_shortest_name(each) for each in found if each}
+        hosts += (member.alias, *(each for port in member.ports for each in member.addresses_at(port.number)))
+    return {_shortest_name(each) for each in hosts if each}
 
 
 def _shortest_name(host: str) -> str:
@@ -175,14 +175,14 @@ class MeshChange:
 
     def service_hosts(self, depends_on_endpoints: Callable[[Service], bool]) -> set[str] | None:
         """The hosts whose service or DestinationRules have changed, or whose endpoints count and have moved."""
-        found = {host for field in (SERVICES, RULES) for each in self.changed[field] for host in _hosts_of(field, each)}
-        found |= {host for host in self.moved if any(map(depends_on_endpoints, self.links.select(SERVICES, (host,))))}
-        return None if len(found) > MAX_HOSTS or any(map(is_wildcard, found)) else found
+        hosts = {host for field in (SERVICES, RULES) for each in self.changed[field] for host in _hosts_of(field, each)}
+        hosts |= {host for host in self.moved if any(map(depends_on_endpoints, self.links.select(SERVICES, (host,))))}
+        return None if len(hosts) > MAX_HOSTS or any(map(is_wildcard, hosts)) else hosts
 
     def routed_hosts(self, service_hosts: Collection[str]) -> set[str] | None:
         """All hosts whose routes for sidecars may have changed; None if other hosts influence them."""
-        found = self._connected_hosts(ROUTES, self._affected_routes(ROUTES, service_hosts), service_hosts)
-        return found if found is not None and self._are_separate(found) else None
+        hosts = self._connected_hosts(ROUTES, self._affected_routes(ROUTES, service_hosts), service_hosts)
+        return hosts if hosts is not None and self._are_separate(hosts) else None
 
     def gateway_hosts(
         self, service_hosts: Collection[str], gateways: frozenset[str], changed: Iterable[str]
@@ -214,15 +214,15 @@ class MeshChange:
 
     def _connected_hosts(self, side: str, routes: Iterable[Any], hosts: Iterable[str] = ()) -> set[str] | None:
         """These hosts, those of the routes, and all that have a VirtualService in common with them."""
-        pending, found = [*hosts, *(host for each in routes for host in _hosts_of(side, each))], set[str]()
+        pending, reached = [*hosts, *(host for each in routes for host in _hosts_of(side, each))], set[str]()
         while pending:
             host = pending.pop()
-            if is_wildcard(host) or len(found) > MAX_HOSTS:
+            if is_wildcard(host) or len(reached) > MAX_HOSTS:
                 return None
-            if host not in found:
-                found.add(host)
-                pending += (one for each in self.links.get(side, host) for one in _hosts_of(side, each))
-        return found
+            if host not in reached:
+                reached.add(host)
+                pending += (name for each in self.links.get(side, host) for name in _hosts_of(side, each))
+        return reached
 
     def _are_separate(self, hosts: Collection[str]) -> bool:
         links, fields = self.links, (SERVICES, ROUTES)
@@ -232,9 +232,9 @@ class MeshChange:
             return False
         # In its own namespace, a service also has the first part of its name.
         names |= {each.lower().partition(".")[0] for each in hosts}
-        known = {id(each) for _, each in selected}
+        ids = {id(each) for _, each in selected}
         wildcards = [pattern for field in fields for pattern in self.wildcards(field)]
-        return all(id(each) in known for name in names for each in links.get("name", name)) and not any(
+        return all(id(each) in ids for name in names for each in links.get("name", name)) and not any(
             overlaps(pattern.lower(), host.lower()) for pattern in wildcards for host in hosts
         )
 

@@ -337,24 +337,24 @@ def _separate_by_transport(
     chains: tuple[FilterChain, ...], placed: list[GatewayServerOnPort]
 ) -> tuple[FilterChain, ...]:
     """One server for all hosts in plain text, and one with TLS: the proxy distinguishes them by the first bytes."""
-    plain = {each.table for each in placed if each.kind in {servers.HTTP, servers.TCP}}
-    if not plain or not any(chain.name in plain for chain in chains):
+    plaintext = {each.table for each in placed if each.kind in {servers.HTTP, servers.TCP}}
+    if not plaintext or not any(chain.name in plaintext for chain in chains):
         return chains
     tls_match = FilterChainMatch(transport_protocol="tls")
     any_connection = FilterChainMatch()
     return tuple(
-        attrs.evolve(each, match=tls_match) if each.match == any_connection and each.name not in plain else each
+        attrs.evolve(each, match=tls_match) if each.match == any_connection and each.name not in plaintext else each
         for each in chains
     )
 
 
 def _chains(context: _Context, placed: list[GatewayServerOnPort]) -> tuple[FilterChain, ...]:
     """The filter chains of one address. The context gets them, too, and the servers of their route tables."""
-    found: list[FilterChain] = []
-    if plain := [each for each in placed if each.kind == servers.HTTP]:
-        context.tables[plain[0].table] = TableServers(plain)
-        chain, additions = _http_chain(context, plain[0], None), _server_additions(plain)
-        found.append(with_server_settings(chain, additions[0]) if additions else chain)
+    all_chains: list[FilterChain] = []
+    if plaintext := [each for each in placed if each.kind == servers.HTTP]:
+        context.tables[plaintext[0].table] = TableServers(plaintext)
+        chain, additions = _http_chain(context, plaintext[0], None), _server_additions(plaintext)
+        all_chains.append(with_server_settings(chain, additions[0]) if additions else chain)
     # Only one server of a port can get the connections for unknown names.
     default = next((each for each in placed if each.server.tls and not each.server_names), None)
     taken: set[str] = set()
@@ -362,15 +362,15 @@ def _chains(context: _Context, placed: list[GatewayServerOnPort]) -> tuple[Filte
         of_nginx = each.kind == servers.HTTPS and each.gateway.server_additions is not None
         if each.kind == servers.HTTP or (of_nginx and not each.server_names and each is not default):
             continue
-        known = context.earlier.chains.get(id(each))
-        chains = context.chains[id(each)] = tuple(_server_chains(context, each, taken)) if known is None else known
-        found += chains
+        cached = context.earlier.chains.get(id(each))
+        chains = context.chains[id(each)] = tuple(_server_chains(context, each, taken)) if cached is None else cached
+        all_chains += chains
         http = chains[0].http if chains else None
         if http is not None and not http.shares_hosts:
-            context.tables[each.table] = context.earlier.tables[each.table] if known else TableServers([each])
+            context.tables[each.table] = context.earlier.tables[each.table] if cached else TableServers([each])
         elif http is not None and http.route_table not in context.tables:
             context.tables[http.route_table] = _servers_of_controller(context, each)
-    return tuple(found)
+    return tuple(all_chains)
 
 
 def _server_chains(context: _Context, placed: GatewayServerOnPort, taken: set[str]) -> Iterable[FilterChain]:
@@ -406,14 +406,14 @@ def _nginx_chain(chain: FilterChain, additions: ServerAdditions, namespace: str)
 def _servers_of_controller(context: _Context, https_server: GatewayServerOnPort) -> TableServers:
     """All hosts of a controller have a server for plain HTTP, so these servers also give its routes for HTTPS."""
     [additions] = _server_additions((https_server,))
-    plain = [
+    plaintext = [
         each
         for each in context.placed
         if each.kind == servers.HTTP
         and (other := each.gateway.server_additions)
         and other.class_name == additions.class_name
     ]
-    return TableServers(plain, https_server.server.port.number)
+    return TableServers(plaintext, https_server.server.port.number)
 
 
 def _server_tls(context: _Context, placed: GatewayServerOnPort) -> DownstreamTls | None:
@@ -500,14 +500,14 @@ def _needs_empty_host(bound: VisibleVirtualService) -> bool:
 def _merge_hosts(hosts: dict[str, _Host], flow: MeshDataflow) -> list[VirtualHost]:
     """The virtual hosts. Names with the same routes become one, with the most specific as its name (Istio)."""
     by_routes = grouped((hosts[name].key, name) for name in sorted(hosts, key=specificity))
-    found = []
+    merged = []
     for domains in by_routes.values():
         host = hosts[domains[0]]
         empty = VirtualHost(
             names.virtual_host(domains[0], host.port), tuple(domains), routes=(), require_tls=host.requires_tls
         )
-        found.append(flow.call(_with_routes, empty, tuple(host.parts.values())))
-    return found
+        merged.append(flow.call(_with_routes, empty, tuple(host.parts.values())))
+    return merged
 
 
 def _with_routes(host: VirtualHost, parts: tuple[tuple[Route, ...], ...]) -> VirtualHost:

@@ -254,13 +254,13 @@ class _TableUpdate:
 
     def count(self, before: Counter[str], references: Callable[[list[VirtualHost]], Iterable[str]]) -> Counter[str]:
         """The numbers of some references in the new tables."""
-        found = before.copy()
-        found.update(references(self._added))
+        counts = before.copy()
+        counts.update(references(self._added))
         for name in references(self._removed):
-            found[name] -= 1
-            if not found[name]:
-                del found[name]
-        return found
+            counts[name] -= 1
+            if not counts[name]:
+                del counts[name]
+        return counts
 
 
 def _splice_table(table: RouteTable, before: Iterable[VirtualHost], after: Iterable[VirtualHost]) -> RouteTable | None:

@@ -95,21 +95,21 @@ def served_ports(view: ProxyView, sidecar: NamedResource[Sidecar] | None) -> tup
     if sidecar is not None and sidecar.resource.ingress:
         # Of two listeners with the same port, the first one counts.
         listeners = reversed(sidecar.resource.ingress)
-        found = {each.port.number: _ingress_port(each, sidecar.resource, view.scope) for each in listeners}
+        ports = {each.port.number: _ingress_port(each, sidecar.resource, view.scope) for each in listeners}
     else:
-        found = _service_ports(view, sidecar.resource if sidecar is not None else None)
-    return tuple(found[number] for number in sorted(found))
+        ports = _service_ports(view, sidecar.resource if sidecar is not None else None)
+    return tuple(ports[number] for number in sorted(ports))
 
 
 def _service_ports(view: ProxyView, sidecar: Sidecar | None) -> dict[int, InboundPort]:
     """The ports of the workload's services. If several services have a port, the oldest one decides the protocol (Istio)."""
     scope = view.scope
     pool = sidecar.inboundConnectionPool if sidecar is not None else None
-    found: dict[int, InboundPort] = {}
+    ports: dict[int, InboundPort] = {}
     for target in view.targets:
-        if target.number not in found:
+        if target.number not in ports:
             service, port = target.service, target.port
-            found[target.number] = InboundPort(
+            ports[target.number] = InboundPort(
                 target.number,
                 port.protocol,
                 scope.app_host,
@@ -122,8 +122,8 @@ def _service_ports(view: ProxyView, sidecar: Sidecar | None) -> dict[int, Inboun
                 any_version=port.any_version,
             )
     for number in scope.app_ports:
-        found.setdefault(number, InboundPort(number, Protocol.AUTO, scope.app_host, number, pool=pool))
-    return found
+        ports.setdefault(number, InboundPort(number, Protocol.AUTO, scope.app_host, number, pool=pool))
+    return ports
 
 
 def _ingress_port(listener: IstioIngressListener, sidecar: Sidecar, scope: ProxyAttributes) -> InboundPort:
@@ -438,8 +438,8 @@ def compile_served_ports(view: ProxyView) -> tuple[ServedPort, ...]:
     """If several services have a port, the oldest one counts, as in all other modules. Gateways have no inbound ports."""
     if view.is_gateway:
         return ()
-    found: dict[int, ServedPort] = {}
+    ports: dict[int, ServedPort] = {}
     for target in view.targets:
         service, cluster = target.service, names.inbound_cluster(target.number)
-        found.setdefault(target.number, ServedPort(cluster, service.host, service.name, service.namespace))
-    return tuple(found[number] for number in sorted(found))
+        ports.setdefault(target.number, ServedPort(cluster, service.host, service.name, service.namespace))
+    return tuple(ports[number] for number in sorted(ports))

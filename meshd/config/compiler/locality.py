@@ -185,12 +185,12 @@ def caller_kind(labels: Mapping[str, str], name: str, namespace: str, locality: 
 
 def count_callers(mesh: Mesh, target: Target) -> Mapping[CallerKind, tuple[tuple[str, int], ...]]:
     """The number of workloads that serve a service's port, by locality. They send requests together with this proxy."""
-    found: dict[CallerKind, Counter[str]] = defaultdict(Counter)
+    callers: dict[CallerKind, Counter[str]] = defaultdict(Counter)
     backends = dict(backends_of(mesh, target.service))
     for backend in (each for each in backends.get(target.port.number, ()) if not each.unready):
         locality = split_locality(backend.locality)
-        found[caller_kind(backend.labels, backend.name, backend.namespace, locality)][format_locality(*locality)] += 1
-    return {kind: tuple(sorted(counts.items())) for kind, counts in found.items()}
+        callers[caller_kind(backend.labels, backend.name, backend.namespace, locality)][format_locality(*locality)] += 1
+    return {kind: tuple(sorted(counts.items())) for kind, counts in callers.items()}
 
 
 def with_zones(
@@ -205,10 +205,10 @@ def with_zones(
 
 
 def prioritize_endpoints(
-    found: Sequence[tuple[Backend, Endpoint]], settings: ProxyLocalitySettings
+    endpoints: Sequence[tuple[Backend, Endpoint]], settings: ProxyLocalitySettings
 ) -> tuple[Endpoint, ...]:
     """A cluster's endpoints with the priorities and weights of a view; some may get no requests."""
-    located = [_with_proxy_region(backend, endpoint, settings.locality) for backend, endpoint in found]
+    located = [_with_proxy_region(backend, endpoint, settings.locality) for backend, endpoint in endpoints]
     localities = [split_locality(endpoint.locality) for endpoint in located]
     if settings.shares:
         shared = _distribute(located, localities, settings.shares)
@@ -216,7 +216,7 @@ def prioritize_endpoints(
     levels = [
         _LOCALITY_LEVELS * _label_level(with_locality(backend.labels, locality, backend.node), settings.preferred)
         + _locality_level(locality, settings)
-        for (backend, _), locality in zip(found, localities, strict=True)
+        for (backend, _), locality in zip(endpoints, localities, strict=True)
     ]
     # Priorities must be 0, 1, 2..., without gaps.
     order = {level: index for index, level in enumerate(sorted(set(levels)))}

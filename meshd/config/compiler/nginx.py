@@ -79,9 +79,9 @@ def compile_backends(view: ProxyView, used: Iterable[str]) -> ExtraClusters:
     for name in sorted(used):
         port, subset, host = name.split("|", 3)[1:] if name.count("|") >= 3 else ("", "", "")
         backend = view.mesh.nginx.backends.get(subset)
-        found = None if backend is None else _destination(view, view.aliases.get(host, host), int(port))
-        if backend is not None and found is not None:
-            cluster, endpoints = found
+        destination = None if backend is None else _destination(view, view.aliases.get(host, host), int(port))
+        if backend is not None and destination is not None:
+            cluster, endpoints = destination
             clusters.append(_with_settings(attrs.evolve(cluster, name=name, addresses=()), backend))
             groups += (attrs.evolve(each, cluster=name) for each in endpoints)
     return ExtraClusters(tuple(clusters), tuple(groups))

@@ -178,8 +178,8 @@ class _Builder:
             served = {
                 one for each in taken if each == connection_match((), each.prefix_ranges) for one in each.prefix_ranges
             }
-            rest = FilterChainMatch(prefix_ranges=tuple(each for each in ranges if each not in served))
-            return (FilterChain(_NOT_FOR_WAYPOINT, rest, tcp=_BLACK_HOLE),) if rest.prefix_ranges else ()
+            others = FilterChainMatch(prefix_ranges=tuple(each for each in ranges if each not in served))
+            return (FilterChain(_NOT_FOR_WAYPOINT, others, tcp=_BLACK_HOLE),) if others.prefix_ranges else ()
 
         for entry in self.entries.values() if ranges else ():
             if entry.host in addresses:
@@ -451,8 +451,8 @@ def _update_capture(
     captured: _Capture, before: Fields, mesh: Mesh, shared_view: SharedView, flow: MeshDataflow
 ) -> _Capture | None:
     view = ProxyView(mesh, shared_view.scope, flow, shared_view)
-    if view.sees_all_hosts and (found := _splice_capture(captured, MeshChange(before, mesh, flow), view)) is not None:
-        return found
+    if view.sees_all_hosts and (spliced := _splice_capture(captured, MeshChange(before, mesh, flow), view)) is not None:
+        return spliced
     # If only routes changed, the listeners stay the same.
     if before[SERVICES] is not mesh.services or before[RULES] is not mesh.destination_rules:
         return None

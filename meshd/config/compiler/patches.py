@@ -86,8 +86,8 @@ def patches_for(view: ProxyView, direction: Direction) -> tuple[TranslatedPatch,
     if view.scope.reads < refusals.PATCHES_SINCE:
         return ()
     patches = (each for envoy_filter in envoy_filters_for(view) for each in envoy_filter.patches if each.effects)
-    found = tuple(each for each in patches if direction in each.patch.directions or _adds_cluster(each))
-    return () if all(map(_adds_cluster, found)) else found
+    matching = tuple(each for each in patches if direction in each.patch.directions or _adds_cluster(each))
+    return () if all(map(_adds_cluster, matching)) else matching
 
 
 def _adds_cluster(patch: TranslatedPatch) -> bool:
@@ -107,7 +107,7 @@ def apply_patches(
 
 def patch_clusters(snapshot: Snapshot, patches: tuple[TranslatedPatch, ...], kind: str) -> Snapshot:
     """Change the clusters for one direction: ``inbound`` or ``outbound``."""
-    changes = [(each.patch, one) for each in patches for one in each.effects if _changes_part(one, Cluster)]
+    changes = [(each.patch, effect) for each in patches for effect in each.effects if _changes_part(effect, Cluster)]
     if not changes:
         return snapshot
 
@@ -142,7 +142,7 @@ def _log_targets(snapshot: Snapshot, chains: Chains, log: AddedLog, direction: D
     if direction is not Direction.OUTBOUND:
         test = refusals.chain_test(snapshot, chains)
         selected = tuple(
-            (each.name, one.kind) for each in snapshot.listeners for one in each.every_chain if test(each, one)
+            (each.name, chain.kind) for each in snapshot.listeners for chain in each.every_chain if test(each, chain)
         )
         if not selected:
             return
@@ -179,7 +179,7 @@ def _apply_changes(part: Part, effects: Iterable[Any]) -> Part:
 
 
 def _effects(patches: Iterable[TranslatedPatch]) -> Iterator[Any]:
-    return (one for each in patches for one in each.effects)
+    return (effect for each in patches for effect in each.effects)
 
 
 @attrs.frozen
@@ -227,14 +227,14 @@ def _place_filters(builtin: Iterable[type], patches: Iterable[TranslatedPatch]) 
                 ]
             elif isinstance(effect, Insertion):
                 _insert(entries, _InsertedFilter(each.patch, effect))
-    found, position = [], ""
+    placed, position = [], ""
     for entry in reversed(entries):
         if isinstance(entry, _BuiltInFilter):
             is_authorizer = entry.name == "envoy.filters.http.ext_authz" and entry.present
             position = _AFTER_RULES if is_authorizer else entry.position
         elif not any(_is_superseded(entry, each) for each in entries):
-            found.append((entry, position))
-    return found[::-1]
+            placed.append((entry, position))
+    return placed[::-1]
 
 
 def _insert(entries: list[_InsertedFilter | _BuiltInFilter], new: _InsertedFilter) -> None:
@@ -314,10 +314,10 @@ class _Patcher:
             for chain in listener.every_chain:
                 if chain.http is None:
                     continue
-                if found := _place_filters(map(type, chain.http.filters), self._for_chain(listener, chain)):
+                if placed := _place_filters(map(type, chain.http.filters), self._for_chain(listener, chain)):
                     outbound = self._direction is Direction.OUTBOUND
                     for table in (chain.http.route_table, *((str(listener.port),) if outbound else ())):
-                        inserted.setdefault(table, {}).update(dict.fromkeys(found))
+                        inserted.setdefault(table, {}).update(dict.fromkeys(placed))
         ports = refusals.table_ports(snapshot)
         if self._direction is Direction.OUTBOUND:
             for name in ports.keys() - inserted.keys():
@@ -482,11 +482,11 @@ class _Patcher:
         wanted = next((each for each in added if each.cluster.name == wanted), wanted)
         if isinstance(wanted, AddedCluster):
             name = wanted.cluster.name
-            found = ServiceCluster(wanted.host or name, name, (), (wanted.cluster,), (wanted.endpoints,))
+            cluster = ServiceCluster(wanted.host or name, name, (), (wanted.cluster,), (wanted.endpoints,))
         else:
-            found = _service_cluster(self._view, wanted)
-        self._clusters[found.cluster] = ExtraClusters(found.clusters, found.endpoints)
-        return found
+            cluster = _service_cluster(self._view, wanted)
+        self._clusters[cluster.cluster] = ExtraClusters(cluster.clusters, cluster.endpoints)
+        return cluster
 
 
 def _with_clusters(snapshot: Snapshot, added: Collection[ExtraClusters], view: ProxyView) -> Snapshot:
@@ -513,8 +513,8 @@ def with_named_clusters(snapshot: Snapshot, patches: Iterable[EnvoyPatch], view:
         for name in sorted(set(_OUTBOUND_CLUSTER.findall(text))):
             # Envoy treats a missing cluster as a failure of its service.
             with suppress(ConfigError):
-                found = _service_cluster(view, name)
-                added.append(ExtraClusters(found.clusters, found.endpoints))
+                cluster = _service_cluster(view, name)
+                added.append(ExtraClusters(cluster.clusters, cluster.endpoints))
     return _with_clusters(snapshot, added, view) if added else snapshot
 
 
@@ -523,20 +523,20 @@ def _service_cluster(view: ProxyView, name: str) -> ServiceCluster:
     if parts is None or parts.direction != "outbound" or not (parts.port.isascii() and parts.port.isdecimal()):
         raise ConfigError(f"there is no cluster {name}")
     service = find_service(view.mesh, parts.host, int(parts.port[:6]), view.scope.namespace)
-    found = service_cluster(view, service, int(parts.port), parts.subset)
-    if parts.subset and not any(each.name == name for each in found.clusters):
+    cluster = service_cluster(view, service, int(parts.port), parts.subset)
+    if parts.subset and not any(each.name == name for each in cluster.clusters):
         raise ConfigError(f"the service {service.host} has no subset {parts.subset}")
-    return found
+    return cluster
 
 
 def _disabled_builtin_filters(patches: list[TranslatedPatch]) -> Iterator[tuple[str, Patch]]:
     """The filters of CUSTOM policies and RequestAuthentications that the patches of one route disable."""
-    found: dict[str, tuple[RouteSetting, Patch]] = {}
+    by_filter: dict[str, tuple[RouteSetting, Patch]] = {}
     # The most specific part counts, and of its patches the last one.
     for each in sorted(patches, key=lambda one: -ROUTE_PARTS.index(one.patch.apply_to)):
         settings = (one for one in each.effects if isinstance(one, RouteSetting) and one.name in _SWITCHABLE_FILTERS)
-        found.update((one.name, (one, each.patch)) for one in settings)
-    return ((name, patch) for name, (setting, patch) in found.items() if setting.settings == DISABLED)
+        by_filter.update((one.name, (one, each.patch)) for one in settings)
+    return ((name, patch) for name, (setting, patch) in by_filter.items() if setting.settings == DISABLED)
 
 
 def _split_switchable(http: HttpManager, disabling: dict[str, Patch]) -> tuple[HttpManager, list[InsertedFilter]]:
@@ -577,17 +577,17 @@ def _separate_hosts(
 def _settings_for(insertion: Insertion, patches: list[TranslatedPatch], part_names: dict[str, str]) -> Settings:
     """A later entry of ``typed_per_filter_config`` replaces an earlier one of the same part."""
     translator = insertion.translator
-    found: dict[object, tuple[RouteSetting | RouteValue, str]] = {}
+    settings: dict[object, tuple[RouteSetting | RouteValue, str]] = {}
     for each in patches:
         part = each.patch.apply_to
         part_name = part_names[part] if translator is not None and translator.has_state else ""
         name = f"{each.patch.resource} {each.patch.index} {part_name}".rstrip()
         for effect in each.effects:
             if isinstance(effect, RouteSetting) and effect.name == insertion.name:
-                found[part] = (effect, name)
+                settings[part] = (effect, name)
             elif isinstance(effect, RouteValue) and translator is not None and effect.filter == translator.name:
-                found[len(found)] = (attrs.evolve(effect, level=part), name)
-    return tuple(found.values())
+                settings[len(settings)] = (attrs.evolve(effect, level=part), name)
+    return tuple(settings.values())
 
 
 def _could_refuse(patch: Patch, view: ProxyView) -> bool:

@@ -20,7 +20,7 @@ BUILTIN_LISTENERS = frozenset({names.VIRTUAL_INBOUND, names.VIRTUAL_OUTBOUND})
 
 def bindable_listeners(listeners: Iterable[Listener]) -> tuple[Listener, ...]:
     """The listeners without those that cannot be bound; of two with the same address, the first one by name stays."""
-    kept: list[Listener] = []
+    bindable: list[Listener] = []
     taken: dict[int, set[str]] = {}
     for listener in sorted(listeners, key=lambda each: (each.name not in BUILTIN_LISTENERS, each.name)):
         if listener.bound:
@@ -29,8 +29,8 @@ def bindable_listeners(listeners: Iterable[Listener]) -> tuple[Listener, ...]:
             if not is_builtin and (listener.port in PROXY_PORTS or _has_conflict(listener.host, hosts)):
                 continue
             hosts.add(listener.host)
-        kept.append(listener)
-    return tuple(kept)
+        bindable.append(listener)
+    return tuple(bindable)
 
 
 def _has_conflict(host: str, taken: set[str]) -> bool:

@@ -12,10 +12,10 @@ MIN_WINDOW_SIZE = 65_535
 
 def process_settings(config: ProxyConfig) -> ProcessSettings | None:
     """None if the configuration has no such setting."""
-    found = ProcessSettings(
+    settings = ProcessSettings(
         _seconds(config.terminationDrainDuration), _seconds(config.drainDuration), _limits(config.connectionSettings)
     )
-    return None if found == ProcessSettings() else found
+    return None if settings == ProcessSettings() else settings
 
 
 def _seconds(duration: float | None) -> float | None:
@@ -29,7 +29,7 @@ def _at_least(minimum: int, value: int | None) -> int | None:
 def _limits(settings: ConnectionSettings | None) -> HttpOverrides | None:
     if settings is None:
         return None
-    found = HttpOverrides(
+    limits = HttpOverrides(
         header_timeout=_seconds(settings.httpRequestHeadersTimeout),
         idle_timeout=_seconds(settings.httpIdleTimeout),
         stream_idle_timeout=_seconds(settings.httpStreamIdleTimeout),
@@ -38,4 +38,4 @@ def _limits(settings: ConnectionSettings | None) -> HttpOverrides | None:
         h2_stream_window=_at_least(MIN_WINDOW_SIZE, settings.http2InitialStreamWindowSize),
         h2_connection_window=_at_least(MIN_WINDOW_SIZE, settings.http2InitialConnectionWindowSize),
     )
-    return None if found == HttpOverrides() else found
+    return None if limits == HttpOverrides() else limits

@@ -27,12 +27,12 @@ from meshd.protocol.snapshot.tracing import Collector, Form
 
 def service_cluster(view: ProxyView, service: Service, port: int, subset: str = "") -> ServiceCluster:
     """The cluster for a filter or a collector, whose requests have the host of the service."""
-    found = view.flow.call(_target_cluster, view.mesh, view.shared_view, (service, port, subset), view.flow)
+    cluster = view.flow.call(_target_cluster, view.mesh, view.shared_view, (service, port, subset), view.flow)
     # If the proxy's workload is the service itself, a request to it about its own requests would cause an endless loop.
     own_ports = tuple(
-        each.number for each in view.targets if (each.service.host, each.port.number) == (found.host, port)
+        each.number for each in view.targets if (each.service.host, each.port.number) == (cluster.host, port)
     )
-    return attrs.evolve(found, host=service.host, own_ports=own_ports)
+    return attrs.evolve(cluster, host=service.host, own_ports=own_ports)
 
 
 def _target_cluster(
@@ -103,8 +103,8 @@ def _with_request_settings(
 def _trace_collector(
     view: ProxyView, reference: str, port: int, form: Form, tls: ClientTLSSettings | None = None
 ) -> TraceCollectorClusters:
-    found = find_collector_cluster(view, reference, port, http2=form is Form.OTLP_GRPC, tls=tls)
-    return TraceCollectorClusters(Collector(form, found.cluster, found.host), found.clusters, found.endpoints)
+    cluster = find_collector_cluster(view, reference, port, http2=form is Form.OTLP_GRPC, tls=tls)
+    return TraceCollectorClusters(Collector(form, cluster.cluster, cluster.host), cluster.clusters, cluster.endpoints)
 
 
 def find_collector_cluster(

@@ -62,14 +62,14 @@ class GatewayServerOnPort:
     @cached_property
     def hosts(self) -> tuple[tuple[str, str], ...]:
         """For each host, the namespace of the accepted VirtualServices (``*`` for any) and the name."""
-        found = []
+        hosts = []
         for entry in self.server.hosts:
             namespace, slash, host = entry.rpartition("/")
             if namespace == ".":
                 namespace = self.gateway.namespace
-            found.append((namespace if slash else "*", host))
+            hosts.append((namespace if slash else "*", host))
         # "*/*" accepts everything, whatever the other entries are (Istio).
-        return (("*", "*"),) if "*/*" in self.server.hosts else tuple(found)
+        return (("*", "*"),) if "*/*" in self.server.hosts else tuple(hosts)
 
     @cached_property
     def kind(self) -> str:
@@ -171,14 +171,14 @@ def _target_port(number: int, targets: Iterable[Target]) -> int:
 
     This is the port itself if no service has it, or if no service wants the translation.
     """
-    found = (each.number for each in targets if each.port.number == number and each.service.translates_ports)
-    return next(found, number)
+    numbers = (each.number for each in targets if each.port.number == number and each.service.translates_ports)
+    return next(numbers, number)
 
 
 def merge_servers(placed: Iterable[GatewayServerOnPort]) -> dict[tuple[str, int], list[GatewayServerOnPort]]:
     """Servers by address and port. In a conflict, the first one counts."""
-    found: dict[tuple[str, int], list[GatewayServerOnPort]] = {}
-    plain: dict[tuple[str, int], GatewayServerOnPort] = {}
+    by_address: dict[tuple[str, int], list[GatewayServerOnPort]] = {}
+    plaintext: dict[tuple[str, int], GatewayServerOnPort] = {}
     taken: dict[tuple[str, int], set[tuple[str, str]]] = {}
     tables: set[str] = set()
     for each in placed:
@@ -193,12 +193,12 @@ def merge_servers(placed: Iterable[GatewayServerOnPort]) -> dict[tuple[str, int]
                 continue
             tables.add(each.table)
         # After a plain-text server, only HTTP can be added to HTTP.
-        if address in plain and not plain[address].kind == each.kind == HTTP:
+        if address in plaintext and not plaintext[address].kind == each.kind == HTTP:
             continue
         if each.kind in {HTTP, TCP}:
-            plain.setdefault(address, each)
-        found.setdefault(address, []).append(each)
-    return found
+            plaintext.setdefault(address, each)
+        by_address.setdefault(address, []).append(each)
+    return by_address
 
 
 def served_gateways(
@@ -212,7 +212,7 @@ def served_gateways(
         proxies: All running proxies; only gateways count.
     """
     balancers = {(each.namespace, each.name): balancer_addresses(each) for each in services}
-    found: dict[tuple[str, str], dict[str, None]] = {}
+    gateways: dict[tuple[str, str], dict[str, None]] = {}
     for scope in proxies:
         if scope.kind != GATEWAY:
             continue
@@ -221,8 +221,8 @@ def served_gateways(
         for placed in servers_of(mesh.gateways, scope, targets):
             if placed.gateway.gateway_api:
                 key = (_gateway_namespace(placed.gateway), placed.gateway.annotations.get(GATEWAY_NAME, ""))
-                found.setdefault(key, {}).update(dict.fromkeys(addresses))
-    return {key: tuple(sorted(addresses)) for key, addresses in found.items()}
+                gateways.setdefault(key, {}).update(dict.fromkeys(addresses))
+    return {key: tuple(sorted(addresses)) for key, addresses in gateways.items()}
 
 
 def _addresses(

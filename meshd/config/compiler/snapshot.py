@@ -195,7 +195,7 @@ def _with_raw_patches(snapshot: Snapshot, view: ProxyView) -> Snapshot:
         for each in view.mesh.raw_resources
         if any(selects_proxy(workloads, view) for workloads in each.workloads)
         for patch in each.patches
-        if (directions := tuple(one for one in patch.directions if one in proxy_directions))
+        if (directions := tuple(side for side in patch.directions if side in proxy_directions))
     )
     if patches and view.is_gateway:
         from meshd.config.compiler.patches import with_named_clusters
@@ -277,8 +277,8 @@ def _compile_port_policies(view: ProxyView) -> tuple[InboundPolicies, CompiledAu
     compiled = {each: _compile_policies(view, each) for each in dict.fromkeys(attached.values())}
     by_port = tuple((port, compiled[each][0]) for port, each in attached.items() if each != attached[0])
     return attrs.evolve(compiled[attached[0]][0], by_port=by_port), CompiledAuthorizers(
-        clusters=tuple(one for _, each in compiled.values() for one in each.clusters),
-        endpoints=tuple(one for _, each in compiled.values() for one in each.endpoints),
+        clusters=tuple(item for _, each in compiled.values() for item in each.clusters),
+        endpoints=tuple(item for _, each in compiled.values() for item in each.endpoints),
     )
 
 
@@ -287,7 +287,7 @@ def _patch_verifies_tokens(view: ProxyView) -> bool:
     # Most meshes have no EnvoyFilter.
     from meshd.config.compiler.patches import envoy_filters_for
 
-    effects = (one for each in envoy_filters_for(view) for patch in each.patches for one in patch.effects)
+    effects = (effect for each in envoy_filters_for(view) for patch in each.patches for effect in patch.effects)
     return any(isinstance(each, Insertion) and each.translator is JWT_AUTHN for each in effects)
 
 
@@ -318,12 +318,12 @@ def _compile_policies(
         view,
         domains,
         tokens=verifies,
-        attached=tuple(dict.fromkeys(one for each in attached for one in each.extensions)),
+        attached=tuple(dict.fromkeys(policy for each in attached for policy in each.extensions)),
     )
     mixer = compile_mixer(view)
     policy_filters = sorted(extensions.http if mixer is None else (*extensions.http, mixer), key=_filter_position)
     reroutes = any(getattr(each, "reroute", False) for each in (tokens, *extensions.http))
-    all_policies = dict.fromkeys((*policies, *(one for each in attached for one in each.authorization)))
+    all_policies = dict.fromkeys((*policies, *(policy for each in attached for policy in each.authorization)))
     authorizers = compile_external_authorization(view, all_policies, domains, unrouted=reroutes)
     http = (authorizers.http, tokens, *authorizations(view, http_authz, attached, tcp=False), *policy_filters)
     tcp = (authorizers.tcp, *authorizations(view, tcp_authz, attached, tcp=True), *extensions.tcp)

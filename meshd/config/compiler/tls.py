@@ -59,8 +59,8 @@ def secret_refs(
     For a file, and for a missing Secret, the version is "".
     """
     wanted = sorted({single for each in secret_names for single in single_secrets(each)})
-    found = ((name, secret_at(secrets, name, namespace)) for name in wanted if name.startswith(_SECRET_PREFIXES))
-    return tuple([_secret_ref(name, "" if secret is None else version(secret)) for name, secret in found])
+    pairs = ((name, secret_at(secrets, name, namespace)) for name in wanted if name.startswith(_SECRET_PREFIXES))
+    return tuple([_secret_ref(name, "" if secret is None else version(secret)) for name, secret in pairs])
 
 
 _SECRET_PREFIXES = (
@@ -103,7 +103,7 @@ def plaintext_reason(policies: tuple[Policy, ...], namespace: str, passthrough: 
             destination: then there must be some, and all of them must support mTLS. Else None.
     """
     if passthrough is not None:
-        listed = [backend for _, found in passthrough for backend in found]
+        listed = [backend for _, group in passthrough for backend in group]
         if not listed or not all(backend.mtls for backend in listed):
             return PLAIN_WORKLOADS
     without_selector = tuple(each for each in policies if each.resource.selector is None)
@@ -134,7 +134,7 @@ def upstream_tls(
 ) -> tuple[UpstreamTls | None, str]:
     """The TLS settings for one cluster, None for plain text, and the reason; the reason is "" for automatic mTLS."""
     service_names = tuple(name for each in service.subject_alt_names for name in names_of(each, client.trust_domains))
-    mesh = UpstreamTls(
+    mtls = UpstreamTls(
         mode=TlsMode.AUTO,
         sni=names.server_name(port, subset, service.host),
         subject_alt_names=service_names,
@@ -142,7 +142,7 @@ def upstream_tls(
     )
     if settings is None or (client.ambient and settings.mode is ClientTLSmode.DISABLE):
         plain = EXTERNAL_SERVICE if service.external else client.plaintext_reason
-        return (None, plain) if plain else (mesh, "")
+        return (None, plain) if plain else (mtls, "")
     reason = f"{client.rule} says {settings.mode.value}"
     if settings.mode is ClientTLSmode.DISABLE:
         return None, reason
@@ -150,7 +150,7 @@ def upstream_tls(
     if settings.mode is ClientTLSmode.ISTIO_MUTUAL:
         mode = TlsMode.ISTIO_MUTUAL
         sans_of_mesh = settings.subjectAltNames or service_names
-        return attrs.evolve(mesh, mode=mode, sni=settings.sni or mesh.sni, subject_alt_names=sans_of_mesh), reason
+        return attrs.evolve(mtls, mode=mode, sni=settings.sni or mtls.sni, subject_alt_names=sans_of_mesh), reason
     return web_tls(settings, sans, client.tls_defaults, credentials=client.credentials), reason
 
 
@@ -295,13 +295,13 @@ def _certificate_hashes(settings: ServerTLSSettings) -> tuple[str, ...]:
 
 def _key_hashes(settings: ServerTLSSettings) -> tuple[str, ...]:
     """Hexadecimal. An invalid value stays unchanged and matches no certificate."""
-    found = []
+    hashes = []
     for each in settings.verifyCertificateSpki:
         try:
-            found.append(base64.b64decode(each, validate=True).hex())
+            hashes.append(base64.b64decode(each, validate=True).hex())
         except binascii.Error:
-            found.append(each)
-    return tuple(found)
+            hashes.append(each)
+    return tuple(hashes)
 
 
 def _revocation_lists(settings: ServerTLSSettings) -> str:

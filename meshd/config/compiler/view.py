@@ -139,7 +139,7 @@ def _lacks_address(service: Service) -> bool:
 def _depends_on_caller(rule: NamedResource[DestinationRule]) -> bool:
     """Whether it selects callers, or has settings for localities."""
     balancers = (each.loadBalancer for each in policies_of((rule,)) if each.loadBalancer is not None)
-    settings = (one for each in balancers for one in (each.localityLbSetting, each.zoneAwareLbSetting))
+    settings = (setting for each in balancers for setting in (each.localityLbSetting, each.zoneAwareLbSetting))
     return rule.resource.workloadSelector is not None or any(each is not None for each in settings)
 
 
@@ -366,11 +366,11 @@ class ProxyView:
 
     def destinations(self, rule: NamedResource[VirtualService]) -> Destinations:
         """The data about services that a rule needs."""
-        known = self._destination_cache.destinations
-        found = known.get(id(rule))
-        if found is None or found[0] is not rule:
-            found = put_or_reset(known, id(rule), (rule, self._find_destinations(rule)), MAX_CACHED_RULES)
-        return found[1]
+        cache = self._destination_cache.destinations
+        cached = cache.get(id(rule))
+        if cached is None or cached[0] is not rule:
+            cached = put_or_reset(cache, id(rule), (rule, self._find_destinations(rule)), MAX_CACHED_RULES)
+        return cached[1]
 
     @cached_property
     def _destination_cache(self) -> _DestinationCache:
@@ -383,7 +383,7 @@ class ProxyView:
         aliases: list[tuple[str, str]] = []
         hashed: list[str] = []
         sessions: list[tuple[str, Session]] = []
-        known: list[KnownService] = []
+        services: list[KnownService] = []
         for host, routed in self.flow.call(destinations_by_host, rule):
             target = self.aliases.get(host)
             if target is not None:
@@ -397,10 +397,10 @@ class ProxyView:
             if service.session is not None:
                 sessions.append((service.host, service.session))
             numbers = (port.number for port in service.ports)
-            found = known_service(service.host, numbers, partial(self._subsets, service), routed)
-            if found is not None:
-                known.append(found)
-        return Destinations(tuple(ports), tuple(aliases), tuple(hashed), self.retries, tuple(sessions), tuple(known))
+            entry = known_service(service.host, numbers, partial(self._subsets, service), routed)
+            if entry is not None:
+                services.append(entry)
+        return Destinations(tuple(ports), tuple(aliases), tuple(hashed), self.retries, tuple(sessions), tuple(services))
 
     def _subsets(self, service: Service) -> Iterator[str]:
         return (subset.name for subset in rules_of(self.destination_rules(service)).subsets)
@@ -411,12 +411,12 @@ class ProxyView:
 
     def destination_rules(self, service: Service) -> tuple[NamedResource[DestinationRule], ...]:
         """The DestinationRules for a service."""
-        found = self._destination_rules.get(service.host)
-        if found is None:
+        merged = self._destination_rules.get(service.host)
+        if merged is None:
             rules = self.flow.call(DestinationRules, self.mesh)
-            found = rules.find(service, self.scope.namespace, self.scope.labels)
-            self._destination_rules[service.host] = found
-        return found
+            merged = rules.find(service, self.scope.namespace, self.scope.labels)
+            self._destination_rules[service.host] = merged
+        return merged
 
     def inbound_rules(self, service: Service) -> tuple[NamedResource[DestinationRule], ...]:
         """The same for a service that the proxy itself serves. Rules for other workloads do not count."""
@@ -447,13 +447,13 @@ class ProxyView:
 
     def clusters(self, service: Service, backend_certificate: str = "") -> tuple[Cluster, ...]:
         """All clusters of a service; ``backend_certificate`` as in ``Client``."""
-        found = self._clusters(service, backend_certificate)
+        clusters = self._clusters(service, backend_certificate)
         min_sizes = tuple(
             (name, locality.min_size) for name, locality in self.localities(service) if locality.min_size is not None
         )
         if not min_sizes or not self._zones.callers:
-            return found
-        return self.flow.call(with_zones, found, self._zones, min_sizes)
+            return clusters
+        return self.flow.call(with_zones, clusters, self._zones, min_sizes)
 
     def _clusters(self, service: Service, certificate: str = "") -> tuple[Cluster, ...]:
         client = attrs.evolve(self.client, backend_certificate=certificate) if certificate else self.client
@@ -464,10 +464,10 @@ class ProxyView:
         """The proxy's locality settings for those clusters of a service that have any."""
         if not self._uses_locality:
             return ()
-        found = self._localities.get(service.host)
-        if found is None:
+        localities = self._localities.get(service.host)
+        if localities is None:
             rules = self.destination_rules(service)
-            found = ()
+            localities = ()
             if service.distribution or self._mesh_uses_locality or uses_locality(rules):
                 ejecting = {each.name for each in self._clusters(service) if each.outlier_detection is not None}
                 for name, balancer in self.flow.call(balancers, service, rules):
@@ -475,9 +475,9 @@ class ProxyView:
                     settings = locality_settings(
                         self.viewer, balancer, service.distribution, self.config, ejects=ejects
                     )
-                    found += () if settings is None else ((name, settings),)
-            self._localities[service.host] = found
-        return found
+                    localities += () if settings is None else ((name, settings),)
+            self._localities[service.host] = localities
+        return localities
 
     @cached_property
     def _uses_locality(self) -> bool:
@@ -517,10 +517,10 @@ class ProxyView:
         policies = self.policies(namespace)
         if service.source is Source.CLIENT:
             return self.flow.call(plaintext_reason, policies, namespace, backends_of(self.mesh, service))
-        found = self._plaintext_reasons.get(namespace)
-        if found is None:
-            found = self._plaintext_reasons[namespace] = self.flow.call(plaintext_reason, policies, namespace, None)
-        return found
+        reason = self._plaintext_reasons.get(namespace)
+        if reason is None:
+            reason = self._plaintext_reasons[namespace] = self.flow.call(plaintext_reason, policies, namespace, None)
+        return reason
 
     @cached_property
     def _network_access(self) -> NetworkAccess | None:
@@ -547,16 +547,16 @@ class ProxyView:
 
     def policies(self, namespace: str) -> tuple[authn.Policy, ...]:
         """The PeerAuthentications that may apply to a workload of a namespace."""
-        found = self._policies.get(namespace)
-        if found is None:
+        policies = self._policies.get(namespace)
+        if policies is None:
             root = self.mesh.root_namespace
-            found = authn.peer_authentications_for(self.mesh.peer_authentications, namespace, root)
-            if any(map(authn.disables_mtls, found)):
+            policies = authn.peer_authentications_for(self.mesh.peer_authentications, namespace, root)
+            if any(map(authn.disables_mtls, policies)):
                 waypoints = self.mesh.waypoints
                 if waypoints is not None and waypoints.is_ambient(namespace, {}):
-                    found = tuple(map(authn.without_disable, found))
-            self._policies[namespace] = found
-        return found
+                    policies = tuple(map(authn.without_disable, policies))
+            self._policies[namespace] = policies
+        return policies
 
 
 def _destination_cache(

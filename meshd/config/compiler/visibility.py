@@ -148,13 +148,13 @@ def _with_aliases(listed: Iterable[Service]) -> VisibleServices:
 def _alias_target(alias: Service, services: Mapping[str, Service]) -> str:
     """The host for which an alias stands, possibly through other aliases, whether this service exists or not."""
     seen: set[str] = set()
-    found = alias
-    while found.host not in seen:
-        seen.add(found.host)
-        target = services.get(found.alias)
+    service = alias
+    while service.host not in seen:
+        seen.add(service.host)
+        target = services.get(service.alias)
         if target is None or not target.alias:
-            return found.alias
-        found = target
+            return service.alias
+        service = target
     return ""
 
 

@@ -102,13 +102,13 @@ Texts = Mapping[str, tuple[str, bytes]]
 class LastGoodStore(Protocol):
     """Stores the configuration in force, so that it is available after a restart."""
 
-    def keep(self, found: SourceSet, texts: Texts, loader: Loader) -> SourceSet:
+    def keep(self, sources: SourceSet, texts: Texts, loader: Loader) -> SourceSet:
         """Note the valid documents.
 
         The first time, add documents that were valid before the restart and are not any more.
 
         Args:
-            found: The content of the store.
+            sources: The content of the store.
             texts: For every file that was read: its digest and its text.
             loader: Converts texts to documents.
         """
@@ -193,8 +193,8 @@ class DirectoryStore:
             *(path for path, file in irregular.items() if file.uncertain),
             *self._uncertain(entries),
         )
-        found = SourceSet(self.name, entries, findings, tuple(sorted(set(uncertain))))
-        return found if self._last_good is None else self._last_good.keep(found, self._texts, self._loader)
+        sources = SourceSet(self.name, entries, findings, tuple(sorted(set(uncertain))))
+        return sources if self._last_good is None else self._last_good.keep(sources, self._texts, self._loader)
 
     def _update(self, files: Mapping[str, _File | None]) -> None:
         before = dict(self._files.items()) if len(files) > CHUNK_SIZE else self._files
@@ -226,18 +226,18 @@ class DirectoryStore:
             statuses = {path: _status_of(path) for path in paths}
         except (OSError, StopIteration):
             return None
-        found: dict[str, _File | None] = {}
+        files: dict[str, _File | None] = {}
         for path, file_status in statuses.items():
             is_plain = file_status is None or (stat.S_ISREG(file_status.st_mode) and file_status.st_nlink == 1)
             if not is_plain or path in scan.directories or str(Path(path).parent) not in scan.directories:
                 return None
             if is_config_name(Path(path).name):
-                found[path] = None if file_status is None else self._read_file(path, file_status)
+                files[path] = None if file_status is None else self._read_file(path, file_status)
             elif file_status is None:
                 scan.other_files.pop(path, None)
             else:
                 self._add_other_file(scan, path, file_status)
-        return found if len(self._files) + len(found) < self._limits.max_files else None
+        return files if len(self._files) + len(files) < self._limits.max_files else None
 
     def _add_path(
         self, scan: _Scan, path: str, stat_of: Callable[[], os.stat_result], *, level: int, named: bool = False
@@ -277,8 +277,8 @@ class DirectoryStore:
             scan.uncertain.append(f"{path}/")
             return
         try:
-            with os.scandir(path) as found:
-                inner = sorted(found, key=attrgetter("name"))
+            with os.scandir(path) as entries:
+                inner = sorted(entries, key=attrgetter("name"))
         except OSError as error:
             self._add_unreadable(scan, path, error, directory=True)
             return
@@ -291,10 +291,10 @@ class DirectoryStore:
                     self._add_other_file(scan, each.path.removeprefix("./"), each.stat())
 
     def _add_other_file(self, scan: _Scan, path: str, status: os.stat_result) -> None:
-        stamp, known = _stamp_of(status), self._other_files.get(path)
+        stamp, cached = _stamp_of(status), self._other_files.get(path)
         if len(scan.other_files) < self._limits.max_files:
             scan.other_files[path] = (
-                known if known and known.stamp == stamp else _OtherFile(stamp, skipped_reason(path))
+                cached if cached and cached.stamp == stamp else _OtherFile(stamp, skipped_reason(path))
             )
 
     def _add_unreadable(self, scan: _Scan, path: str, error: OSError, *, directory: bool) -> None:

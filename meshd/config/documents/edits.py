@@ -70,25 +70,25 @@ def parse_edited(
     if texts is None:
         return parse(text, 0)
     old, new = texts
-    start, kept = _unchanged_lengths(old, new)
+    start, suffix = _unchanged_lengths(old, new)
     lines_before = old.count("\n", 0, start)
-    middle = parse(new[start : len(new) - kept], lines_before)
+    middle = parse(new[start : len(new) - suffix], lines_before)
     if not middle.is_divisible:
         return parse(text, 0)
-    old_lines, new_lines = (each.count("\n", start, len(each) - kept) for each in texts)
+    old_lines, new_lines = (each.count("\n", start, len(each) - suffix) for each in texts)
     first = bisect_right(before.lines, lines_before)
-    last = bisect_right(before.lines, lines_before + old_lines) if kept else len(before.lines)
+    last = bisect_right(before.lines, lines_before + old_lines) if suffix else len(before.lines)
     shift = new_lines - old_lines
     lines = (*before.lines[:first], *middle.lines, *map(shift.__add__, before.lines[last:]))
     reported = lines
     if shift or before.has_old_lines:
         reported = (*before.reported[:first], *middle.lines, *before.reported[last:])
     entries = (*before.entries[:first], *middle.entries, *before.entries[last:])
-    found = ParsedText(text, entries, lines, reported, is_divisible=True)
-    removed, added = ([each.document for each in some] for some in (before.entries[first:last], middle.entries))
+    parsed = ParsedText(text, entries, lines, reported, is_divisible=True)
+    removed, added = ([each.document for each in side] for side in (before.entries[first:last], middle.entries))
     is_costly = before.has_old_lines or len(before.lines) - last > MAX_SHIFTED_ENTRIES
     can_wait = is_costly and changes_only_endpoints(removed, added)
-    return found if can_wait else found.with_present_lines()
+    return parsed if can_wait else parsed.with_present_lines()
 
 
 def _decode_texts(old: bytes, new: bytes) -> tuple[str, str] | None:

@@ -183,7 +183,7 @@ def _priority_reason(loser: Entry, winner: Entry) -> str:
         "has the later file name",
     )
     differences = zip(entry_precedence(loser), entry_precedence(winner), reasons, strict=True)
-    return next((reason for one, other, reason in differences if one != other), "belongs to a later source")
+    return next((reason for first, other, reason in differences if first != other), "belongs to a later source")
 
 
 def _duplicate_finding(loser: Entry, winner: Entry, reason: str) -> Finding:
@@ -251,7 +251,7 @@ class _Source:
         """Take a new set. Return the keys whose entries in force may have changed."""
         remembered = () if self.good else incoming.remembered
         keys = self._index(incoming.entries) | self._irregular | {None, *(each.key for each in remembered)}
-        known = {key for key in keys if key is not None}
+        known_keys = {key for key in keys if key is not None}
         entries = [entry for key in keys for entry in self._by_key.get(key, ())]
         slots = [(each.key, each.file) for each in entries if each.key]
         if len(set(slots)) < len(slots):
@@ -259,23 +259,23 @@ class _Source:
             wanted = set(map(id, entries))
             entries = list(compress(incoming.entries, map(wanted.__contains__, map(id, incoming.entries))))
         part = attrs.evolve(incoming, entries=entries, remembered=remembered)
-        settled = apply_source_set(self.part(known).good, part, self._files)
+        settled = apply_source_set(self.part(known_keys).good, part, self._files)
         valid = grouped((key, entry) for (key, _), entry in settled.good.items())
         self._irregular = set()
-        for key in known:
-            previous, found = self._by_key.get(key, ()), tuple(valid.get(key, ()))
-            if len(previous) == len(found) and all(map(is_, previous, found)):
-                found = previous
+        for key in known_keys:
+            previous, documents = self._by_key.get(key, ()), tuple(valid.get(key, ()))
+            if len(previous) == len(documents) and all(map(is_, previous, documents)):
+                documents = previous
             else:
                 self._irregular.add(key)
-            if found:
-                self.good[key] = found
+            if documents:
+                self.good[key] = documents
             else:
                 self.good.pop(key, None)
         of_entries = {id(each) for entry in entries for each in entry.findings}
         others = (each for each in settled.findings if id(each) not in of_entries)
         self.findings, self.repeated = (*self._findings_of(incoming.entries), *others), settled.repeated
-        return known
+        return known_keys
 
     def _index(self, entries: Sequence[Entry]) -> set[Key | None]:
         removed, added = difference(self._entries, entries)
@@ -336,11 +336,11 @@ class IncrementalMerge:
         keys, self._changed = self._changed | self._irregular, set()
         # The choice between two equally new objects must not depend on the order in which the sources have responded.
         sources = [self._sources[name] for name in sorted(self._sources)]
-        found = tuple(chain.from_iterable(each.findings for each in sources))
+        findings = tuple(chain.from_iterable(each.findings for each in sources))
         parts = [each.part(keys) for each in sources]
         if any(map(_is_operator, keys)):
             # The settings of an operator depend on the findings about the ConfigMap.
-            parts.append(EffectiveSourceSet(findings=found))
+            parts.append(EffectiveSourceSet(findings=findings))
         merged = combine_sources(parts, self._lists)
         duplicates = {each.resource for each in merged.findings if each.code == DEFINED_TWICE}
         self._irregular = {SETTINGS_KEY} | {
@@ -354,9 +354,9 @@ class IncrementalMerge:
         self._documents = self._documents.updated(
             {sort_key: new for sort_key, new in changes.items() if not _is_same(self._documents.get(sort_key), new)}
         )
-        found = (*found, *merged.findings)
-        if found != self._findings[0]:
-            self._findings = (found, tuple(sorted(set(found), key=lambda finding: finding.sort_key)))
+        findings = (*findings, *merged.findings)
+        if findings != self._findings[0]:
+            self._findings = (findings, tuple(sorted(set(findings), key=lambda finding: finding.sort_key)))
         return MergeResult(self._documents.values(), self._findings[1])
 
 

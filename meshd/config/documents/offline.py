@@ -65,9 +65,9 @@ def load(
         namespace: The namespace of resources that do not name one.
     """
     loader = offline_loader(namespace)
-    found = read_paths(paths, loader, stdin)
-    findings = (*found.findings, *empty_paths(paths, found.entries, found.findings))
-    return merge_entries(loader, found.entries, findings, mesh_config, mesh_networks)
+    sources = read_paths(paths, loader, stdin)
+    findings = (*sources.findings, *empty_paths(paths, sources.entries, sources.findings))
+    return merge_entries(loader, sources.entries, findings, mesh_config, mesh_networks)
 
 
 def offline_loader(namespace: str) -> Loader:

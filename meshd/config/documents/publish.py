@@ -71,10 +71,10 @@ def parse_site(text: str) -> Site:
     Raises:
         ConfigError: the text has another form.
     """
-    scheme, _, rest = text.strip().rpartition("://")
+    scheme, _, authority = text.strip().rpartition("://")
     if scheme.lower() not in {"", "http", "https"}:
         raise ConfigError(f"{text!r} must begin with the host, or with http:// or https://")
-    host, slash, path = rest.partition("/")
+    host, slash, path = authority.partition("/")
     host = _to_ascii(host)
     if re.fullmatch(r"[^:]*:[0-9]+", host):
         raise ConfigError(f"{text!r} has a port: write only the host, and change the ports of the gateway with --port")
@@ -96,13 +96,13 @@ def parse_server(text: str) -> Destination:
     Raises:
         ConfigError: the text has another form.
     """
-    found = re.fullmatch(r"(?:http://)?(?:(?:\[(.+)\]|([^:/]*)):)?([0-9]{1,5})/?", text.strip().lower())
-    if found is None or not 0 < int(found[3]) < 65536:
+    match = re.fullmatch(r"(?:http://)?(?:(?:\[(.+)\]|([^:/]*)):)?([0-9]{1,5})/?", text.strip().lower())
+    if match is None or not 0 < int(match[3]) < 65536:
         raise ConfigError(f"{text!r} is not the address of an HTTP server: expected [HOST]:PORT, as in :3000")
-    host = _to_ascii(found[1] or found[2] or LOCAL_HOST)
+    host = _to_ascii(match[1] or match[2] or LOCAL_HOST)
     if not is_ip(host) and (problem := next(check_fqdn(host, ()), None)):
         raise ConfigError(problem.message)
-    return Destination(host, int(found[3]))
+    return Destination(host, int(match[3]))
 
 
 def _to_ascii(host: str) -> str:

@@ -104,18 +104,18 @@ def read_written(
         source: The text.
         file: The name of the file in origins.
     """
-    found = loader.load(source, file)
+    results = loader.load(source, file)
     try:
         parts = [(line + 1, part) for line, part in split_documents(read_text(source))]
     except NotText:
         parts = []
     starts = [line for line, _ in parts]
-    indexes = [bisect_right(starts, loaded.origin.line) - 1 for loaded in found]
+    indexes = [bisect_right(starts, loaded.origin.line) - 1 for loaded in results]
     counts = Counter(indexes)
     list_items = _ListItemTexts(parts)
     objects: list[WrittenResource] = []
     others: list[Entry] = []
-    for loaded, index in zip(found, indexes, strict=True):
+    for loaded, index in zip(results, indexes, strict=True):
         entry = entry_of(loader, loaded)
         if loaded.key is None or loaded.value is None:
             others.append(entry)
@@ -149,13 +149,13 @@ class _ListItemTexts:
         if not width or not _FIRST_FIELD.fullmatch(lines[start], 0, width):
             return ""
         margin = " " * width
-        found = [lines[start][width:]]
+        body = [lines[start][width:]]
         for number in range(start + 1, len(lines)):
             line = lines[number]
             if not line.startswith(margin) and line.strip():
                 break
-            found.append(line[width:])
-        cut = "\n".join(found).rstrip() + "\n"
+            body.append(line[width:])
+        cut = "\n".join(body).rstrip() + "\n"
         return cut if _value_of(cut) == item.value else ""
 
 
@@ -223,20 +223,20 @@ def _with_line(text: str, name: str, value: str) -> str | None:
     marks, lines = trees[0].marks, text.split("\n")
     if marks.has(("metadata", name)):
         line, column = marks.locate(("metadata", name))
-        before, rest = lines[line - 1][: column - 1], _FIELD.sub("", lines[line - 1][column - 1 :], count=1)
-        if before.strip() or rest.strip():
-            lines[line - 1] = before + rest
+        before, after = lines[line - 1][: column - 1], _FIELD.sub("", lines[line - 1][column - 1 :], count=1)
+        if before.strip() or after.strip():
+            lines[line - 1] = before + after
         else:
             del lines[line - 1]
     if value:
         # Line by line, or within braces.
         line, column = trees[0].marks.locate(("metadata", "name"))
-        before, rest = lines[line - 1][: column - 1], lines[line - 1][column - 1 :]
+        before, after = lines[line - 1][: column - 1], lines[line - 1][column - 1 :]
         if not before.strip():
             lines.insert(line - 1, f"{before}{name}: {value}")
         else:
-            quote = '"' if rest.startswith('"') else ""
-            lines[line - 1] = f"{before}{quote}{name}{quote}: {quote}{value}{quote}, {rest}"
+            quote = '"' if after.startswith('"') else ""
+            lines[line - 1] = f"{before}{quote}{name}{quote}: {quote}{value}{quote}, {after}"
     return "\n".join(lines)
 
 
@@ -251,11 +251,11 @@ def as_object(document: Document) -> dict[str, Any]:
     for name in ("labels", "annotations"):
         if values := to_plain_data(getattr(document, name)):
             metadata[name] = values
-    found = {"apiVersion": document.api_version, "kind": document.kind, "metadata": metadata}
+    value = {"apiVersion": document.api_version, "kind": document.kind, "metadata": metadata}
     if isinstance(document.resource, UntypedResource):
-        return found | cast("dict[str, Any]", to_plain_data(document.resource.content))
+        return value | cast("dict[str, Any]", to_plain_data(document.resource.content))
     body = to_plain_data(document.resource)
-    return found | ({"spec": body} if kind_of(document.resource, KINDS).in_spec else body)
+    return value | ({"spec": body} if kind_of(document.resource, KINDS).in_spec else body)
 
 
 def stamp_of(document: Document) -> str:
@@ -309,21 +309,21 @@ def without_secrets(value: Mapping[str, Any], before: Mapping[str, Any] | None =
     """
     if value.get("kind") != "Secret":
         return value
-    shown = dict(value)
+    redacted = dict(value)
     for name in SECRET_FIELDS:
         data = value.get(name)
         if isinstance(data, dict):
             previous = (before or {}).get(name)
             old = previous if isinstance(previous, dict) else data
-            shown[name] = {key: HIDDEN if old.get(key, each) == each else CHANGED for key, each in data.items()}
+            redacted[name] = {key: HIDDEN if old.get(key, each) == each else CHANGED for key, each in data.items()}
         elif data is not None:
-            shown[name] = HIDDEN
+            redacted[name] = HIDDEN
     metadata = _metadata_of(value)
     annotations = metadata.get("annotations")
     if isinstance(annotations, dict) and LAST_APPLIED in annotations:
         others = {key: each for key, each in annotations.items() if key != LAST_APPLIED}
-        shown["metadata"] = {**metadata, "annotations": others}
-    return shown
+        redacted["metadata"] = {**metadata, "annotations": others}
+    return redacted
 
 
 def is_hidden(value: Mapping[str, Any]) -> bool:
@@ -331,9 +331,9 @@ def is_hidden(value: Mapping[str, Any]) -> bool:
     return value.get("kind") == "Secret" and any(each in (HIDDEN, CHANGED) for each in _values(value))
 
 
-def is_same_secret(shown: WrittenResource, real: WrittenResource) -> bool:
+def is_same_secret(redacted: WrittenResource, real: WrittenResource) -> bool:
     """Whether the output of ``meshd get`` for a Secret is unchanged, so that applying it has no effect."""
-    return is_hidden(shown.value) and without_secrets(real.content) == shown.content
+    return is_hidden(redacted.value) and without_secrets(real.content) == redacted.content
 
 
 def _values(value: Mapping[str, Any]) -> Iterator[object]:

@@ -48,7 +48,7 @@ def pause_after_move(documents: int) -> float:
 
 def changes_only_endpoints(removed: Iterable[Document | None], added: Iterable[Document | None]) -> bool:
     """Whether a change affects only endpoints and line numbers. None stands for an invalid document."""
-    before, after = ({each and each.key: each for each in some} for some in (removed, added))
+    before, after = ({each and each.key: each for each in side} for side in (removed, added))
     pairs = ((before.get(key), after.get(key)) for key in before.keys() | after.keys())
     if None in before or None in after:
         return False

@@ -191,8 +191,8 @@ def _check_immutable_headers(edits: Headers | None, path: Path) -> Iterator[Prob
             for index, name in enumerate(getattr(operations, verb)):
                 reason = immutable_header_reason(name, request=side == "request")
                 if reason:
-                    at = index if verb == "remove" else name
-                    yield error((*path, side, verb, at), f'"{name}" cannot be changed: it {reason}', at_value=False)
+                    key = index if verb == "remove" else name
+                    yield error((*path, side, verb, key), f'"{name}" cannot be changed: it {reason}', at_value=False)
 
 
 def _check_redirect(redirect: HTTPRedirect, rewrite: HTTPRewrite | None, path: Path) -> Iterator[Problem]:
@@ -208,8 +208,8 @@ def _check_redirect(redirect: HTTPRedirect, rewrite: HTTPRewrite | None, path: P
         reason = "it redirects to the same URL: set uri, authority, scheme, port or prefixRewrite"
         yield error(path, reason, at_value=False)
     if redirect.redirectCode and redirect.redirectCode not in REDIRECT_CODES:
-        known = ", ".join(map(str, REDIRECT_CODES))
-        yield error((*path, "redirectCode"), f"{redirect.redirectCode} is not a redirect status: {known}")
+        codes = ", ".join(map(str, REDIRECT_CODES))
+        yield error((*path, "redirectCode"), f"{redirect.redirectCode} is not a redirect status: {codes}")
 
 
 # Compilation.

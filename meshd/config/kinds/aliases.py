@@ -53,15 +53,15 @@ def kinds_named(word: str) -> tuple[Kind, ...]:
     """
     name, _, group = word.partition(".")
     wanted = KINDS_BY_SHORT_NAME.get(name.lower(), name).lower()
-    found = tuple(
+    kinds = tuple(
         kind
         for kind in (*KINDS, *FOREIGN_KINDS)
         if wanted in (kind.name.lower(), plural(kind.name)) and (not group or kind.group == group)
     )
-    if not found:
-        known = {kind.name for kind in (*KINDS, *FOREIGN_KINDS)}
-        raise ConfigError(f"there is no kind {word[:80]!r}{suggestion(name, known)}")
-    return found
+    if not kinds:
+        names = {kind.name for kind in (*KINDS, *FOREIGN_KINDS)}
+        raise ConfigError(f"there is no kind {word[:80]!r}{suggestion(name, names)}")
+    return kinds
 
 
 def plural(kind: str) -> str:

@@ -53,17 +53,17 @@ _MAX_DIGITS = 20
 """The number of digits of the largest number in protocol buffers."""
 
 
-def closest_name(word: str, known: Iterable[str]) -> str:
+def closest_name(word: str, names: Iterable[str]) -> str:
     """The known name that a word probably means, or ""."""
-    choices = sorted(known)
+    choices = sorted(names)
     lower = {choice.lower(): choice for choice in choices}
     flat = word.replace("_", "").replace("-", "").lower()
     return lower[flat] if flat in lower else next(iter(similar_names(word, choices)), "")
 
 
-def suggestion(word: str, known: Iterable[str], otherwise: str | None = None) -> str:
+def suggestion(word: str, names: Iterable[str], otherwise: str | None = None) -> str:
     """``; did you mean "weight"?``. Without a similar name: ``otherwise``, or the list of choices if it is short, or ""."""
-    choices = sorted(known)
+    choices = sorted(names)
     if close := closest_name(word, choices):
         return f'; did you mean "{close}"?'
     if otherwise is not None:
@@ -178,17 +178,17 @@ def parse_base64(value: object) -> str:
 
     The document may have line breaks, as in Kubernetes, because the tool ``base64`` adds them.
     """
-    found = parse_text(value)
-    if "\n" in found or "\r" in found:
-        found = found.replace("\r", "").replace("\n", "")
+    text = parse_text(value)
+    if "\n" in text or "\r" in text:
+        text = text.replace("\r", "").replace("\n", "")
     try:
-        base64.b64decode(found, validate=True)
+        base64.b64decode(text, validate=True)
     except (binascii.Error, ValueError):
         hint = "encode the value, or use a field for plain text if there is one"
-        if re.fullmatch(r"[A-Za-z0-9+/]+(?: [A-Za-z0-9+/]+)*={0,2} ?", found):
+        if re.fullmatch(r"[A-Za-z0-9+/]+(?: [A-Za-z0-9+/]+)*={0,2} ?", text):
             hint = 'it has spaces, because YAML replaces line breaks with spaces: write "|" before the text, or write it in one line'
         raise ValueError(f"expected base64; {hint}") from None
-    return found
+    return text
 
 
 def _integer_parser(allowed: Range, *, protobuf: bool) -> Parse:
@@ -237,10 +237,10 @@ def _enum_parser(cls: type[StrEnum]) -> Parse:
 T = TypeVar("T")
 
 
-def unknown_field(path: Path, name: str, known: Collection[str]) -> Problem:
+def unknown_field(path: Path, name: str, names: Collection[str]) -> Problem:
     """The error for a field that is not one of the known ones."""
-    missing = MissingTarget(MissingKind.FIELD, name, closest_name(name, known))
-    return Problem(SCHEMA_ERROR, Level.ERROR, path, f"unknown field{suggestion(name, known)}", missing=missing)
+    missing = MissingTarget(MissingKind.FIELD, name, closest_name(name, names))
+    return Problem(SCHEMA_ERROR, Level.ERROR, path, f"unknown field{suggestion(name, names)}", missing=missing)
 
 
 def is_newer_field(missing: MissingTarget | None) -> bool:
@@ -298,10 +298,10 @@ class Converter:
 
     def _shape(self, cls: Any) -> _Shape:
         cls = _without_none(cls)
-        known = self._shapes.get(cls)
-        if known is None:
-            known = self._shapes[cls] = self._compile(cls)
-        return known
+        shape = self._shapes.get(cls)
+        if shape is None:
+            shape = self._shapes[cls] = self._compile(cls)
+        return shape
 
     def _compile(self, cls: Any) -> _Shape:
         origin = get_origin(cls)
@@ -390,12 +390,12 @@ class _List:
             hint = '; write it as an item: "- ..."' if not isinstance(value, dict) else ""
             problems.append(error(path, f"expected a list, found {describe(value)}{hint}"))
             return _DROP
-        found = []
+        items = []
         for each, item_path in with_paths(value, path):
             if each is None and self.nulls:
                 problems.append(info(item_path, "an empty item matches everything"))
-            found.append(self.item.check({} if each is None and self.nulls else each, item_path, problems))
-        return _DROP if any(each is _DROP for each in found) else tuple(found)
+            items.append(self.item.check({} if each is None and self.nulls else each, item_path, problems))
+        return _DROP if any(each is _DROP for each in items) else tuple(items)
 
 
 @attrs.frozen
@@ -474,25 +474,25 @@ class _Class:
         if type(value) is not dict:
             raise ValueError
         plain_fields = self.plain_fields
-        found: dict[str, Any] = {}
+        arguments: dict[str, Any] = {}
         for key, each in value.items():
-            known = plain_fields.get(key)
-            if known is None:
+            field = plain_fields.get(key)
+            if field is None:
                 if key in self.bookkeeping:
                     continue
                 raise ValueError
             if each is not None:  # As in the JSON of Kubernetes, null means that the field is absent.
-                found[known[0]] = known[1](each)
+                arguments[field[0]] = field[1](each)
         for attribute in self.required:
-            if attribute not in found:
+            if attribute not in arguments:
                 raise ValueError
-        return self.resource(**found)
+        return self.resource(**arguments)
 
     def check(self, value: object, path: Path, problems: list[Problem]) -> Any:
         if not isinstance(value, dict):
             problems.append(error(path, _not_a_mapping(value, self.fields)))
             return _DROP
-        found: dict[str, Any] = {}
+        entries: dict[str, Any] = {}
         complete = True
         for key, each in value.items():
             name = self._name(key)
@@ -502,17 +502,17 @@ class _Class:
                 self._report_field(name, each, field_path, problems)
                 continue
             start = len(problems)
-            converted = found[field.attribute] = field.shape.check(each, field_path, problems)
+            converted = entries[field.attribute] = field.shape.check(each, field_path, problems)
             complete = complete and converted is not _DROP
             if field.required or converted != field.default:  # A default value changes nothing, so it needs no finding.
                 field_problems: list[Problem] = []
                 self._report_field(name, each, field_path, field_problems)
                 problems[start:start] = field_problems
         for name, field in self.fields.items():
-            if field.required and field.attribute not in found:
+            if field.required and field.attribute not in entries:
                 problems.append(error(path, f'the field "{name}" is missing'))
                 complete = False
-        return self.resource(**found) if complete else _DROP
+        return self.resource(**entries) if complete else _DROP
 
     def _name(self, key: str) -> str:
         """The name of a field in JSON; with protocol buffers, a document may also use the original name."""
@@ -567,6 +567,6 @@ def _no_effect_problems(names: Collection[str] | Map[str, str]) -> dict[str, Pro
 def _without_none(cls: Any) -> Any:
     """``X`` of ``X | None``; ``IntOrString`` is returned unchanged."""
     if get_origin(cls) in (Union, types.UnionType):
-        rest = tuple(each for each in get_args(cls) if each is not type(None))
-        return rest[0] if len(rest) == 1 else IntOrString
+        others = tuple(each for each in get_args(cls) if each is not type(None))
+        return others[0] if len(others) == 1 else IntOrString
     return cls

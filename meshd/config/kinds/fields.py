@@ -296,28 +296,28 @@ def thaw(value: Any) -> Any:
 
 def look_up_list(value: Any, *path: str | int) -> tuple[Any, ...]:
     """The list at a path in frozen plain data; empty if there is none."""
-    found = look_up(value, *path)
-    return found if isinstance(found, tuple) else ()
+    inner = look_up(value, *path)
+    return inner if isinstance(inner, tuple) else ()
 
 
 def look_up_map(value: Any, *path: str | int) -> Map[str, Any]:
     """The object at a path in frozen plain data; empty if there is none."""
-    return found if isinstance(found := look_up(value, *path), Map) else Map()
+    return inner if isinstance(inner := look_up(value, *path), Map) else Map()
 
 
 def look_up_text(value: Any, *path: str | int) -> str:
     """The text at a path in frozen plain data; "" if there is none."""
-    return found if isinstance(found := look_up(value, *path), str) else ""
+    return inner if isinstance(inner := look_up(value, *path), str) else ""
 
 
 def look_up_port(value: Any, *path: str | int) -> int:
     """The port at a path in frozen plain data; 0 if there is none."""
-    return found if type(found := look_up(value, *path)) is int and found > 0 else 0
+    return inner if type(inner := look_up(value, *path)) is int and inner > 0 else 0
 
 
 def grouped(pairs: Iterable[tuple[K, V]]) -> dict[K, list[V]]:
     """The values by their keys, both in their order."""
-    found: dict[K, list[V]] = {}
+    groups: dict[K, list[V]] = {}
     for key, value in pairs:
-        found.setdefault(key, []).append(value)
-    return found
+        groups.setdefault(key, []).append(value)
+    return groups

@@ -115,21 +115,21 @@ MAX_ERRORS = 100
 def condense_problems(problems: list[Problem]) -> list[Problem]:
     """The findings, with equal warnings for the items of a list reported once, and a limited number of errors."""
     counts: dict[object, int] = {}
-    kept: list[Problem] = []
+    condensed: list[Problem] = []
     errors = 0
     for problem in problems:
         if problem.level is Level.ERROR:
             errors += 1
             if errors <= MAX_ERRORS:
-                kept.append(problem)
+                condensed.append(problem)
             continue
         shape = (problem.code, tuple(0 if isinstance(step, int) else step for step in problem.path), problem.message)
         counts[shape] = counts.get(shape, 0) + 1
         if counts[shape] == 1:
-            kept.append(problem)
+            condensed.append(problem)
     if errors > MAX_ERRORS:
-        kept.append(error((), f"there are {errors - MAX_ERRORS} more mistakes", at_value=False))
-    return kept
+        condensed.append(error((), f"there are {errors - MAX_ERRORS} more mistakes", at_value=False))
+    return condensed
 
 
 def with_paths(items: Iterable[_Item], path: Path) -> Iterator[tuple[_Item, Path]]:

@@ -86,10 +86,10 @@ def convert(texts: Iterable[Text], *, namespace: str, root_namespace: str) -> Co
         usable = [each.document for each in loaded if each.document is not None]
         pods += [pod for each in usable if (pod := known_workload(each)) is not None]
         services += [from_kubernetes(each) for each in usable if isinstance(each.resource, KubernetesService)]
-        known = {each.origin: each for each in loaded}
+        by_origin = {each.origin: each for each in loaded}
         for value, _, origin in objects_of(parse(text.text).trees, text.name):
             if _group(value) in {MIXER, *OLD_SECURITY_GROUPS}:
-                old.append(_old_resource(value, origin, known.get(origin), namespace))
+                old.append(_old_resource(value, origin, by_origin.get(origin), namespace))
     workloads = MeshWorkloads(tuple(services), tuple(pods), root_namespace)
     documents, notes = _convert_mixer([each for each in old if _group(each.value) == MIXER], workloads)
     security = SecurityConverter([each for each in old if _group(each.value) != MIXER], workloads)
@@ -169,13 +169,13 @@ def _referenced_resources(
         named = [("handler", mixer.handlers, action.handler)]
         named += [("instance", mixer.instances, reference) for reference in action.instances]
         for general, parts, reference in named:
-            found = find_part(parts, reference, rule.namespace)
-            quota = quota or (found is not None and found.kind == "quota")
+            part = find_part(parts, reference, rule.namespace)
+            quota = quota or (part is not None and part.kind == "quota")
             # Mixer's parts do not contain resources of an unknown adapter.
             name, namespace = (
-                (reference.partition(".")[0], rule.namespace) if found is None else (found.name, found.namespace)
+                (reference.partition(".")[0], rule.namespace) if part is None else (part.name, part.namespace)
             )
-            kind = found.kind if found is not None and found.istio_name.count(".") > 1 else general
+            kind = part.kind if part is not None and part.istio_name.count(".") > 1 else general
             if (kind, namespace, name) in by_name:
                 yield by_name[kind, namespace, name]
     if quota:

@@ -83,10 +83,10 @@ def disjunction(*alternatives: Clauses) -> Clauses:
     Raises:
         NotConvertible: The result is too large for a policy.
     """
-    found = list(dict.fromkeys(clause for clauses in alternatives for clause in clauses))
-    if len(found) > MAX_ALTERNATIVES:
+    merged = list(dict.fromkeys(clause for clauses in alternatives for clause in clauses))
+    if len(merged) > MAX_ALTERNATIVES:
         raise NotConvertible(f"its match has more than {MAX_ALTERNATIVES} alternatives")
-    return tuple(each for each in found if not any(other < each for other in found))
+    return tuple(each for each in merged if not any(other < each for other in merged))
 
 
 def conjunction(one: Clauses, other: Clauses) -> Clauses:

@@ -72,8 +72,8 @@ class Rate:
 
     def to_spec(self) -> dict[str, Any]:
         """The fields of a limit, without a ``burst`` that is the default."""
-        found = {"requests": self.requests, "per": self.per}
-        return found if self.burst == self.requests else {**found, "burst": self.burst}
+        fields = {"requests": self.requests, "per": self.per}
+        return fields if self.burst == self.requests else {**fields, "burst": self.burst}
 
 
 @attrs.frozen
@@ -110,8 +110,8 @@ def _bound_workloads(
 ) -> SelectedWorkloads:
     if service.service == "*":
         return SelectedWorkloads(rule_namespace)
-    name, _, rest = (service.service or service.name).partition(".")
-    return workloads.of_service(name, rest.partition(".")[0] or service.namespace or namespace)
+    name, _, domain = (service.service or service.name).partition(".")
+    return workloads.of_service(name, domain.partition(".")[0] or service.namespace or namespace)
 
 
 def narrow_conditions(clauses: Clauses, selection: SelectedWorkloads) -> Clauses:
@@ -121,18 +121,18 @@ def narrow_conditions(clauses: Clauses, selection: SelectedWorkloads) -> Clauses
         NotConvertible: A condition needs unknown data of the workload.
     """
     labels = dict(selection.labels)
-    found = []
+    narrowed = []
     for clause in clauses:
-        rest = []
+        remaining = []
         for condition in clause:
-            known = _evaluate_at_server(condition, labels, selection.namespace)
-            if known is None:
-                rest.append(condition)
-            elif not known:
+            result = _evaluate_at_server(condition, labels, selection.namespace)
+            if result is None:
+                remaining.append(condition)
+            elif not result:
                 break
         else:
-            found.append(frozenset(rest))
-    return tuple(found)
+            narrowed.append(frozenset(remaining))
+    return tuple(narrowed)
 
 
 def _evaluate_at_server(condition: Condition, labels: Mapping[str, str], namespace: str) -> bool | None:
@@ -185,7 +185,7 @@ def limits_of(
     assert isinstance(instance.settings, QuotaInstance)
     dimensions = {name: dimension(parse(text), target.selection) for name, text in instance.settings.dimensions.items()}
     by = sorted({each.by for each in dimensions.values() if each.by})
-    found = []
+    limits = []
     not_earlier_limits: list[Condition] = []
     for quota in _limits(settings, instance):
         conditions = _request_conditions(dimensions, sorted(quota.dimensions.items()))
@@ -196,9 +196,9 @@ def limits_of(
         limit = Rate.of(quota.maxAmount // target.charge, quota.validDuration).to_spec()
         if by:
             limit["by"] = [*by]
-        found.append({**limit, **rule_of([*sorted(clause, key=str), *conditions, *not_earlier_limits])})
+        limits.append({**limit, **rule_of([*sorted(clause, key=str), *conditions, *not_earlier_limits])})
         if not conditions:
-            return found
+            return limits
         if len(conditions) > 1:
             raise NotConvertible("a limit for two dimensions of requests cannot be separated from the limits after it")
         not_earlier_limits.append(~conditions[0])
@@ -211,12 +211,12 @@ def _request_conditions(
     """The conditions on requests for a limit; None if it never applies."""
     conditions = []
     for name, value in wanted:
-        known = dimensions.get(name, Dimension(""))
-        if known.by:
-            conditions.append(Condition(known.attribute, Comparison.EQUAL, (value,)))
-        elif known.value == "":
+        dimension = dimensions.get(name, Dimension(""))
+        if dimension.by:
+            conditions.append(Condition(dimension.attribute, Comparison.EQUAL, (value,)))
+        elif dimension.value == "":
             raise NotConvertible(f"it has a limit for {name} {value}, but the workload with this value is unknown")
-        elif known.value != value:
+        elif dimension.value != value:
             return None
     return conditions
 

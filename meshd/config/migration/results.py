@@ -45,9 +45,9 @@ class NotConvertible(Exception):
     """No current kind has this effect. The reason completes the sentence "it stays, because"."""
 
 
-def require_known(fields: Iterable[str], known: Iterable[str], message: str) -> None:
+def require_known(fields: Iterable[str], names: Iterable[str], message: str) -> None:
     """Refuse fields that cannot be converted. Their names replace ``{}`` in the message."""
-    if unknown := sorted(set(fields).difference(known)):
+    if unknown := sorted(set(fields).difference(names)):
         raise NotConvertible(message.format(", ".join(unknown)))
 
 
@@ -87,5 +87,5 @@ class OldResource:
     @property
     def spec(self) -> PlainResource:
         """Its ``spec`` in the original form."""
-        found = self.value.get("spec")
-        return found if isinstance(found, Mapping) else {}
+        spec = self.value.get("spec")
+        return spec if isinstance(spec, Mapping) else {}

@@ -64,8 +64,8 @@ def matches_of(clauses: Clauses) -> list[dict[str, Any]]:
     Raises:
         NotConvertible: A HeaderPolicy does not support a condition.
     """
-    found = [_match(clause) for clause in clauses]
-    return [] if {} in found else found
+    matches = [_match(clause) for clause in clauses]
+    return [] if {} in matches else matches
 
 
 def _match(clause: Clause) -> dict[str, Any]:
@@ -101,7 +101,7 @@ def rewrite_of(operations: tuple[HeaderOperation, ...]) -> dict[str, Any]:
     Raises:
         NotConvertible: The new path is not the same for all requests.
     """
-    found: dict[str, Any] = {}
+    rewrite: dict[str, Any] = {}
     for operation in operations:
         if operation.name.lower() not in {*PATH, *HOST}:
             continue
@@ -109,12 +109,12 @@ def rewrite_of(operations: tuple[HeaderOperation, ...]) -> dict[str, Any]:
             raise NotConvertible(f"a request has only one {operation.name}")
         text = text_of(parse(operation.values[0]))
         if operation.name.lower() in HOST:
-            found["authority"] = text
+            rewrite["authority"] = text
         elif "%" in text:
             raise NotConvertible("it computes a path from several values")
         else:
-            found["uriRegexRewrite"] = {"match": "^.*$", "rewrite": text.replace("\\", "\\\\")}
-    return found
+            rewrite["uriRegexRewrite"] = {"match": "^.*$", "rewrite": text.replace("\\", "\\\\")}
+    return rewrite
 
 
 def edits_of(operations: tuple[HeaderOperation, ...], *, request: bool) -> dict[str, Any]:
@@ -123,7 +123,7 @@ def edits_of(operations: tuple[HeaderOperation, ...], *, request: bool) -> dict[
     Raises:
         NotConvertible: A value cannot be written with operators, or the mesh itself needs the header.
     """
-    found: dict[str, Any] = {}
+    edits: dict[str, Any] = {}
     for operation in operations:
         name = operation.name.lower()
         if request and name in {*PATH, *HOST}:
@@ -131,21 +131,21 @@ def edits_of(operations: tuple[HeaderOperation, ...], *, request: bool) -> dict[
         reason = immutable_header_reason(name, request=request)
         if reason:
             raise NotConvertible(f"a HeaderPolicy cannot change {name}: it {reason}")
-        if any(name in found.get(verb, ()) for verb in ("set", "add", "remove")):
+        if any(name in edits.get(verb, ()) for verb in ("set", "add", "remove")):
             raise NotConvertible(f"it changes {name} twice")
         values = [] if operation.operation is Operation.REMOVE else [text_of(parse(each)) for each in operation.values]
         if len(values) > 1:
             raise NotConvertible(f"it sets several values of {name}")
         if operation.operation is Operation.APPEND:
-            found.setdefault("add", {})[name] = values[0] if values else ""
+            edits.setdefault("add", {})[name] = values[0] if values else ""
         elif not values or "%" in values[0].replace("%%", ""):
             # If the new value does not exist, the old one must not remain.
-            found.setdefault("remove", []).append(name)
+            edits.setdefault("remove", []).append(name)
             if values:
-                found.setdefault("add", {})[name] = values[0]
+                edits.setdefault("add", {})[name] = values[0]
         else:
-            found.setdefault("set", {})[name] = values[0]
-    return found
+            edits.setdefault("set", {})[name] = values[0]
+    return edits
 
 
 def text_of(node: Node) -> str:
@@ -199,7 +199,7 @@ class RuleConverter:
         """
         resource = rule.resource
         clauses = tuple(clause for clause in match_clauses(resource.match) if _is_inbound(clause))
-        found = ConvertedResources()
+        converted = ConvertedResources()
         for action in resource.actions:
             handler = find_part(self._mixer.handlers, action.handler, rule.namespace)
             if handler is None:
@@ -210,10 +210,10 @@ class RuleConverter:
                 instance = find_part(self._mixer.instances, reference, rule.namespace)
                 if instance is None:
                     raise NotConvertible(f"its instance {reference} does not exist")
-                found += self._action(rule, clauses, handler, instance)
+                converted += self._action(rule, clauses, handler, instance)
         if resource.requestHeaderOperations or resource.responseHeaderOperations:
-            found += self._headers(rule, clauses)
-        return found
+            converted += self._headers(rule, clauses)
+        return converted
 
     def _action(
         self, rule: NamedResource[api.Rule], clauses: Clauses, handler: HandlerOrInstance, instance: HandlerOrInstance
@@ -252,7 +252,7 @@ class RuleConverter:
         for clause in sorted(clauses, key=lambda each: sorted(map(str, each))):
             selection, conditions = selected_workloads(sorted(clause, key=str), rule.namespace, self._workloads)
             selection, conditions = convert_caller_labels(conditions, selection, self._workloads)
-            found = rule_of(conditions)
+            denial = rule_of(conditions)
             accounts = [", ".join(condition.values) for condition in conditions if condition.attribute == ACCOUNT]
             notes += [
                 (ConversionEffect.NOTE, f"callers are identified by their service account: {each}") for each in accounts
@@ -261,10 +261,10 @@ class RuleConverter:
                 ports = self._workloads.opaque_ports(selection)
                 if ports is None:
                     notes.append((ConversionEffect.DIFFERS, NOT_HTTP))
-                found = exclude_tcp_ports(found, ports or ())
+                denial = exclude_tcp_ports(denial, ports or ())
             if selection.reason:
                 notes.append((ConversionEffect.DIFFERS, selection.reason))
-            rules.setdefault(selection, []).append(found)
+            rules.setdefault(selection, []).append(denial)
         documents = tuple(
             selection.policy(SECURITY, "AuthorizationPolicy", rule.name, {"action": "DENY", "rules": each})
             for selection, each in rules.items()
@@ -289,26 +289,26 @@ class RuleConverter:
         if settings.overrides:
             spec["entries"] = [*settings.overrides]
         spec |= {"url": settings.providerUrl, "refresh": format_duration(settings.refreshInterval)}
-        found = []
+        policies = []
         for clause in clauses:
             selection, conditions = selected_workloads(sorted(clause, key=str), rule.namespace, self._workloads)
             if conditions:
                 raise NotConvertible(
                     "its list is loaded from a URL, and an AccessList with a URL applies to every request of a workload"
                 )
-            found.append(selection.policy(MESHD, "AccessList", rule.name, spec))
+            policies.append(selection.policy(MESHD, "AccessList", rule.name, spec))
         differences = [
             "before the list is loaded, an AccessList refuses requests with 403 or allows them, instead of 503"
         ]
         if not settings.blacklist:
             differences.append("if a workload has several such lists, a caller needs to be on only one of them")
-        return ConvertedResources(tuple(found), tuple((ConversionEffect.DIFFERS, each) for each in differences))
+        return ConvertedResources(tuple(policies), tuple((ConversionEffect.DIFFERS, each) for each in differences))
 
     def _limits(
         self, rule: NamedResource[api.Rule], clauses: Clauses, settings: api.MemQuota, instance: HandlerOrInstance
     ) -> ConvertedResources:
         notes: list[tuple[ConversionEffect, str]] = []
-        found = []
+        policies = []
         targets = quota_targets(self._mixer, instance.name, rule.namespace, self._workloads)
         if not targets:
             reason = f"no QuotaSpecBinding charges requests for {instance.name}, so it limits nothing"
@@ -320,11 +320,11 @@ class RuleConverter:
             if len(remaining) > 1:
                 raise NotConvertible("its match has alternatives, and each would have a separate limit")
             limits = limits_of(settings, instance, target, remaining[0])
-            found.append(target.selection.policy(MESHD, "RateLimit", rule.name, {"limits": limits}))
+            policies.append(target.selection.policy(MESHD, "RateLimit", rule.name, {"limits": limits}))
             if target.selection.reason:
                 notes.append((ConversionEffect.DIFFERS, target.selection.reason))
         difference = "the limit recovers continuously, request by request, instead of completely after its duration"
-        return ConvertedResources(tuple(found), (*notes, (ConversionEffect.DIFFERS, difference)) if found else ())
+        return ConvertedResources(tuple(policies), (*notes, (ConversionEffect.DIFFERS, difference)) if policies else ())
 
     def _headers(self, rule: NamedResource[api.Rule], clauses: Clauses) -> ConvertedResources:
         resource = rule.resource
@@ -338,17 +338,17 @@ class RuleConverter:
         for clause in clauses:
             selection, conditions = selected_workloads(sorted(clause, key=str), rule.namespace, self._workloads)
             selections.setdefault(selection, []).append(frozenset(conditions))
-        found = []
+        policies = []
         for selection, remaining in selections.items():
             match = matches_of(disjunction(tuple(remaining)))
             header_rule = {name: each for name, each in {"match": match, **changes}.items() if each}
             spec = {"rules": [header_rule]}
-            found.append(selection.policy(MESHD, "HeaderPolicy", rule.name, spec))
+            policies.append(selection.policy(MESHD, "HeaderPolicy", rule.name, spec))
         order_note = "policies see the changed headers; Mixer changed them after all policies"
         notes = [(ConversionEffect.NOTE, order_note)] if edits["request"] or changes["rewrite"] else []
         if "uriRegexRewrite" in changes["rewrite"]:
             notes.append((ConversionEffect.DIFFERS, "the new path keeps the query of the request"))
-        return ConvertedResources(tuple(found), tuple(notes))
+        return ConvertedResources(tuple(policies), tuple(notes))
 
 
 def _is_inbound(clause: Clause) -> bool:

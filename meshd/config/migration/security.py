@@ -50,17 +50,17 @@ def convert_policy(name: str, namespace: str, spec: Mapping[str, Any], workloads
         NotConvertible: No current kind has the same effect.
     """
     require_known(spec.keys(), POLICY_FIELDS, "it has the unknown fields {}")
-    found = ConvertedResources()
+    converted = ConvertedResources()
     for target in _targets(spec, namespace, workloads):
         mode = {"mode": _mode(spec)}
         mtls: dict[str, Any] = {"mtls": mode}
         if target.ports:
             mtls = {"portLevelMtls": {str(port): mode for port in target.ports}}
         notes = ((ConversionEffect.DIFFERS, target.selection.reason),) if target.selection.reason else ()
-        found += ConvertedResources((target.selection.policy(SECURITY, "PeerAuthentication", name, mtls),), notes)
+        converted += ConvertedResources((target.selection.policy(SECURITY, "PeerAuthentication", name, mtls),), notes)
         if spec.get("origins"):
-            found += _tokens(name, spec, target, workloads)
-    return found
+            converted += _tokens(name, spec, target, workloads)
+    return converted
 
 
 def _mode(spec: Mapping[str, Any]) -> str:
@@ -121,11 +121,11 @@ def _tokens(name: str, spec: Mapping[str, Any], target: Target, workloads: MeshW
 
 def _operation(trigger: Mapping[str, Any]) -> dict[str, Any]:
     """The paths that require a token."""
-    found = {}
+    operation = {}
     for field, name in (("includedPaths", "paths"), ("excludedPaths", "notPaths")):
         if trigger.get(field):
-            found[name] = [_path(each) for each in trigger[field]]
-    return found
+            operation[name] = [_path(each) for each in trigger[field]]
+    return operation
 
 
 def _path(match: Mapping[str, str]) -> str:
@@ -219,7 +219,7 @@ def convert_binding(
     rules = [*((role.spec.get("rules") or ()) if role is not None else ()), *(spec.get("actions") or ())]
     if not rules:
         raise NotConvertible("its role does not exist")
-    found: dict[SelectedWorkloads, list[dict[str, Any]]] = {}
+    by_selection: dict[SelectedWorkloads, list[dict[str, Any]]] = {}
     notes: list[tuple[ConversionEffect, str]] = []
     subjects = [_subject(each) for each in spec.get("subjects") or ()]
     for rule in rules:
@@ -229,13 +229,13 @@ def convert_binding(
                 note = f"roles are not enabled for {_describe_workloads(wanted)}, so it has no effect there"
                 notes.append((ConversionEffect.NOTE, note))
             for selection in selections:
-                found.setdefault(selection, []).extend(
+                by_selection.setdefault(selection, []).extend(
                     written_rule(source, operation, [*conditions, *when]) for source, conditions in subjects
                 )
             if wanted.reason:
                 notes.append((ConversionEffect.DIFFERS, wanted.reason))
     documents = []
-    for index, (selection, allowed) in enumerate(found.items()):
+    for index, (selection, allowed) in enumerate(by_selection.items()):
         document = selection.policy(
             SECURITY, "AuthorizationPolicy", name if not index else f"{name}-{index + 1}", {"rules": allowed}
         )
@@ -279,10 +279,10 @@ def _workloads_of_host(host: str, namespace: str, workloads: MeshWorkloads) -> S
     """The workloads of ``details.default.svc.cluster.local``; ``*`` means every service of the role's namespace."""
     if host == "*" and namespace:
         return SelectedWorkloads(namespace)
-    name, _, rest = host.partition(".")
+    name, _, domain = host.partition(".")
     if "*" in host:
         raise NotConvertible(f"it refers to services by a pattern: {host}")
-    return workloads.of_service(name, rest.partition(".")[0] or namespace)
+    return workloads.of_service(name, domain.partition(".")[0] or namespace)
 
 
 def _subject(subject: Mapping[str, Any]) -> tuple[dict[str, Any], list[dict[str, Any]]]:

@@ -66,17 +66,17 @@ class MeshWorkloads:
         """Ports of these workloads without HTTP; None if no service of them is known."""
         wanted = set(selection.labels)
         everywhere = selection.namespace == self.root_namespace
-        found = [
+        services = [
             service
             for service in self.services
             if (everywhere or service.namespace == selection.namespace)
             and service.selector
             and (wanted <= set(service.selector) or set(service.selector) <= wanted)
         ]
-        if not found:
+        if not services:
             return None
-        ports = {port.target for service in found for port in service.ports if not port.protocol.http}
-        sniffed = {port.target for service in found for port in service.ports if port.protocol is Protocol.AUTO}
+        ports = {port.target for service in services for port in service.ports if not port.protocol.http}
+        sniffed = {port.target for service in services for port in service.ports if port.protocol is Protocol.AUTO}
         return tuple(sorted(port for port in ports - sniffed if isinstance(port, int)))
 
 
@@ -89,14 +89,14 @@ def selected_workloads(
         NotConvertible: A selector cannot express the conditions.
     """
     labels: dict[str, str] = {}
-    rest: list[Condition] = []
+    remaining: list[Condition] = []
     reason = ""
     for condition in conditions:
         name, _, key = condition.attribute.partition("[")
         if name == "context.reporter.kind":
             continue
         if not name.startswith("destination.") or name == "destination.port":
-            rest.append(condition)
+            remaining.append(condition)
             continue
         if condition.comparison is Comparison.PRESENT and condition.holds:
             continue
@@ -111,12 +111,12 @@ def selected_workloads(
             parts = value.split(".")
             if len(parts) == 1 and namespace == workloads.root_namespace:
                 raise NotConvertible(f"it refers to service {value} of every namespace")
-            found = workloads.of_service(parts[0], parts[1] if len(parts) > 1 else namespace)
-            labels |= dict(found.labels)
-            namespace, reason = found.namespace, found.reason
+            selection = workloads.of_service(parts[0], parts[1] if len(parts) > 1 else namespace)
+            labels |= dict(selection.labels)
+            namespace, reason = selection.namespace, selection.reason
         else:
             raise NotConvertible(f"a selector cannot express the condition on {condition.attribute}")
-    return SelectedWorkloads(namespace, tuple(sorted(labels.items())), reason), tuple(rest)
+    return SelectedWorkloads(namespace, tuple(sorted(labels.items())), reason), tuple(remaining)
 
 
 def convert_caller_labels(
@@ -131,16 +131,16 @@ def convert_caller_labels(
     if not labelled:
         return selection, conditions
     key, value = GATEWAY
-    rest = tuple(condition for condition in conditions if condition not in labelled)
+    others = tuple(condition for condition in conditions if condition not in labelled)
     if labelled != [Condition(f"source.labels[{key}]", Comparison.EQUAL, (value,))]:
-        return selection, (*rest, _caller_accounts(labelled, workloads))
+        return selection, (*others, _caller_accounts(labelled, workloads))
     if selection != SelectedWorkloads(workloads.root_namespace) or any(
-        condition.attribute.startswith("source.") for condition in rest
+        condition.attribute.startswith("source.") for condition in others
     ):
         raise NotConvertible(
             "only the called workload can decide it, but it does not know that a caller is the gateway"
         )
-    return SelectedWorkloads(workloads.root_namespace, (GATEWAY,)), rest
+    return SelectedWorkloads(workloads.root_namespace, (GATEWAY,)), others
 
 
 def _caller_accounts(labelled: list[Condition], workloads: MeshWorkloads) -> Condition:
@@ -165,10 +165,10 @@ def _caller_accounts(labelled: list[Condition], workloads: MeshWorkloads) -> Con
         if matches and (not account or any(condition.comparison is not Comparison.EQUAL for condition in labelled)):
             raise NotConvertible(hint)
         accounts.setdefault(f"{pod.namespace}/{account or 'default'}", set()).add(matches)
-    found = tuple(sorted(account for account, matches in accounts.items() if True in matches))
-    shared = [account for account in found if False in accounts[account]]
+    callers = tuple(sorted(account for account, matches in accounts.items() if True in matches))
+    shared = [account for account in callers if False in accounts[account]]
     if shared:
         raise NotConvertible(f"{hint} (other workloads also have {shared[0]})")
-    if not found:
+    if not callers:
         raise NotConvertible(f"{hint}, and also pass their Deployments")
-    return Condition(ACCOUNT, Comparison.EQUAL, found)
+    return Condition(ACCOUNT, Comparison.EQUAL, callers)

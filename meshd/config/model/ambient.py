@@ -105,27 +105,27 @@ class Waypoints:
                     each.annotations.get(ACCOUNT) or each.name,
                     labels.get(WAYPOINT_FOR) or "service",
                 )
-        found = cls(
+        waypoints = cls(
             gateways,
             {each.name: each.labels for each in kind("Namespace", CORE)},
             tuple((each.namespace, account(each)) for each in served),
         )
         return attrs.evolve(
-            found, services=found._services((*kind("Service", CORE), *kind("ServiceEntry", NETWORKING)))
+            waypoints, services=waypoints._services((*kind("Service", CORE), *kind("ServiceEntry", NETWORKING)))
         )
 
     def _services(self, documents: Iterable[Document]) -> dict[tuple[str, str], Binding]:
-        found: dict[tuple[str, str], Binding] = {}
+        bindings: dict[tuple[str, str], Binding] = {}
         for each in documents:
             new = self.binding(each.namespace, each.labels, "service")
             service_hosts = (service_host(each.name, each.namespace),)
             for host in service_hosts if each.kind == "Service" else each.resource.hosts:
                 # Several ServiceEntries with one host are one service.
-                old = found.get((host, each.namespace), new)
-                found[host, each.namespace] = attrs.evolve(
+                old = bindings.get((host, each.namespace), new)
+                bindings[host, each.namespace] = attrs.evolve(
                     old if old.waypoint else new, targets=old.targets | {(each.kind, each.name)}
                 )
-        return found
+        return bindings
 
     def is_ambient(self, namespace: str, labels: Mapping[str, str]) -> bool:
         """Whether a workload runs in ambient mode."""

@@ -65,16 +65,16 @@ def covers(pattern: str, host: str) -> bool:
     return host.endswith(pattern[1:])
 
 
-def overlaps(one: str, other: str) -> bool:
+def overlaps(host: str, other: str) -> bool:
     """Whether there is a name that both match."""
-    return covers(one, other) or covers(other, one)
+    return covers(host, other) or covers(other, host)
 
 
-def narrower_host(one: str, other: str) -> str | None:
+def narrower_host(host: str, other: str) -> str | None:
     """The more specific of two overlapping hosts; None if they do not overlap."""
-    if covers(one, other):
+    if covers(host, other):
         return other
-    return one if covers(other, one) else None
+    return host if covers(other, host) else None
 
 
 def specificity(host: str) -> tuple[bool, int, str]:
@@ -97,8 +97,8 @@ def gateway_name(name: str, namespace: str) -> str:
     owner, slash, short = name.partition("/")
     if slash:
         return f"{namespace}/{short}" if owner == "." else name
-    short, dot, rest = name.partition(".")
-    return f"{rest.partition('.')[0]}/{short}" if dot else f"{namespace}/{name}"
+    short, dot, domain = name.partition(".")
+    return f"{domain.partition('.')[0]}/{short}" if dot else f"{namespace}/{name}"
 
 
 def is_visible(export_to: tuple[str, ...], owner: str, viewer: str) -> bool:
@@ -120,17 +120,17 @@ def domains(host: str, viewer: str) -> tuple[str, ...]:
     ``reviews.default.svc`` in all.
     """
     name = host.lower()
-    found = [name]
+    domains = [name]
     suffix = f".svc.{DOMAIN}"
     if name.endswith(suffix):
         short = name.removesuffix(suffix)
         service, _, namespace = short.partition(".")
-        found.append(f"{name}.")
+        domains.append(f"{name}.")
         if namespace == viewer and service != "*":
-            found.append(service)
+            domains.append(service)
         if namespace:
-            found += [short, f"{short}.svc"]
-    return tuple(found)
+            domains += [short, f"{short}.svc"]
+    return tuple(domains)
 
 
 def service_aliases(host: str, viewer: str) -> tuple[str, ...]:
@@ -213,13 +213,13 @@ class NameIndex(Generic[Value]):
     @cached_property
     def _by_end(self) -> dict[str, list[Value]]:
         """All values by each end of their names: "b.c" and "c" for "a.b.c"."""
-        found: dict[str, list[Value]] = {}
+        by_end: dict[str, list[Value]] = {}
         for name, value in self._everything():
             end = name
             while end:
                 _, _, end = end.partition(".")
-                found.setdefault(end, []).append(value)
-        return found
+                by_end.setdefault(end, []).append(value)
+        return by_end
 
     def _everything(self) -> Iterator[tuple[str, Value]]:
         yield from ((host, value) for host, values in self._exact.items() for value in values)
@@ -232,8 +232,8 @@ _SPIFFE_ID: Final = re.compile(r"spiffe://[^/]+/ns/(?P<namespace>[^/]+)/sa/(?P<a
 
 def without_spiffe(name: str) -> str:
     """``NAMESPACE/SERVICE-ACCOUNT`` for a SPIFFE ID, which certificates and logs show; other names are unchanged."""
-    found = _SPIFFE_ID.fullmatch(name)
-    return name if found is None else f"{found['namespace']}/{found['account']}"
+    match = _SPIFFE_ID.fullmatch(name)
+    return name if match is None else f"{match['namespace']}/{match['account']}"
 
 
 def matches_workload_name(typed: str, name: str, namespace: str, *others: str, service_account: str = "") -> bool:

@@ -74,13 +74,13 @@ class _DocumentIndex:
     @classmethod
     def of(cls, tables: Mapping[_Table, SortedMap[Any, Document]]) -> _DocumentIndex:
         """The index of these tables."""
-        found = cls()
+        index = cls()
         for (section, kind), table in tables.items():
             if not kind:
-                setattr(found, section, list(table.values()))
+                setattr(index, section, list(table.values()))
             elif table:
-                getattr(found, section)[kind] = list(table.values())
-        return found
+                getattr(index, section)[kind] = list(table.values())
+        return index
 
     def kind(self, name: str, group: str) -> list[Document]:
         """The documents of a kind that has its own class, or the EnvoyFilters."""
@@ -266,8 +266,8 @@ class Mesh:
 
     def visible_services(self, viewer: str) -> tuple[Service, ...]:
         """The services that a namespace sees, by host, with one service for each host."""
-        found = (self.service(host, viewer) for host in sorted(self.by_host))
-        return tuple(service for service in found if service is not None)
+        services = (self.service(host, viewer) for host in sorted(self.by_host))
+        return tuple(service for service in services if service is not None)
 
 
 class TrackedMesh(Mesh, Record):

@@ -75,13 +75,13 @@ def service_of(mesh: Mesh, authorizer: Authorizer) -> Service:
         ConfigError: There is no such service, or there are several.
     """
     namespace, slash, host = authorizer.service.rpartition("/")
-    found = [each for each in mesh.by_host.get(host, ()) if not slash or each.namespace == namespace]
-    if len(found) == 1:
-        return found[0]
-    if not found:
+    services = [each for each in mesh.by_host.get(host, ()) if not slash or each.namespace == namespace]
+    if len(services) == 1:
+        return services[0]
+    if not services:
         where = f" in namespace {namespace}" if slash else ""
         raise ConfigError(f"there is no service {host}{where}")
-    namespaces = ", ".join(sorted(each.namespace for each in found))
+    namespaces = ", ".join(sorted(each.namespace for each in services))
     raise ConfigError(f"there are services {host} in several namespaces ({namespaces}): write NAMESPACE/{host}")
 
 
@@ -115,13 +115,13 @@ def find_service(mesh: Mesh, name: str, port: int, namespace: str) -> Service:
         ConfigError: There is no such service, or it does not have this port.
     """
     host = resolve(name, namespace)
-    found = sorted(mesh.by_host.get(host, ()), key=lambda each: (each.namespace != namespace, each.namespace))
-    if not found:
+    services = sorted(mesh.by_host.get(host, ()), key=lambda each: (each.namespace != namespace, each.namespace))
+    if not services:
         raise ConfigError(f"there is no service {host}")
-    if found[0].port(port) is None:
-        ports = ", ".join(str(each.number) for each in found[0].ports)
+    if services[0].port(port) is None:
+        ports = ", ".join(str(each.number) for each in services[0].ports)
         raise ConfigError(f"the service {host} has no port {port}; it has {ports or 'none'}")
-    return found[0]
+    return services[0]
 
 
 PEER_FILTER_STATES: Final = ("upstream_peer", "downstream_peer")

@@ -20,7 +20,7 @@ from meshd.config.kinds.kubernetes import Secret
 from meshd.config.model.gateway_api.annotations import CONFIG_MAP, CREDENTIAL
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
-from meshd.protocol.messages.proxy import MAX_PEM, SecretResponse
+from meshd.protocol.messages.proxy import MAX_PEM_SIZE, SecretResponse
 from meshd.text import NotText, read_text
 
 KUBERNETES_PREFIX: Final = "kubernetes://"
@@ -76,7 +76,7 @@ def _password_file(secret: Secret, name: str) -> str:
     """The hashes in the form of htpasswd; "" if they are too large. Proxies protect them like a private key."""
     lines = (f"{user}:{value_of(secret, user).strip()}" for user in sorted({*secret.data, *secret.stringData}))
     text = "\n".join(lines) if name.startswith(PASSWORD_MAP) else value_of(secret, "auth")
-    return text if len(text) <= MAX_PEM else ""
+    return text if len(text) <= MAX_PEM_SIZE else ""
 
 
 def secret_at(secrets: Mapping[tuple[str, str], Secret], name: str, namespace: str) -> Secret | None:
@@ -84,10 +84,10 @@ def secret_at(secrets: Mapping[tuple[str, str], Secret], name: str, namespace: s
     key = split_secret_name(name, namespace)
     if key is None:
         return None
-    found = secrets.get(key)
-    if found is None and name.endswith(CA_SUFFIX):
-        found = secrets.get((key[0], key[1].removesuffix(CA_SUFFIX)))
-    return found
+    secret = secrets.get(key)
+    if secret is None and name.endswith(CA_SUFFIX):
+        secret = secrets.get((key[0], key[1].removesuffix(CA_SUFFIX)))
+    return secret
 
 
 def available_secret_names(
@@ -156,9 +156,9 @@ _VERSIONS: WeakKeyDictionary[Secret, str] = WeakKeyDictionary()
 
 def version(secret: Secret) -> str:
     """A digest that changes with the content and does not reveal it."""
-    found = _VERSIONS.get(secret)
-    if found is None:
+    version = _VERSIONS.get(secret)
+    if version is None:
         content = json.dumps([sorted(secret.data.items()), sorted(secret.stringData.items())])
         digest = hashlib.sha256(b"meshd secret version\0" + content.encode())
-        found = _VERSIONS[secret] = digest.hexdigest()[:VERSION_LENGTH]
-    return found
+        version = _VERSIONS[secret] = digest.hexdigest()[:VERSION_LENGTH]
+    return version

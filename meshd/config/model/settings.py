@@ -65,15 +65,15 @@ def concurrency_values(
     config: MeshConfig, proxy_configs: Iterable[NamedResource[ProxyConfig]]
 ) -> tuple[tuple[str, Mapping[str, str], int], ...]:
     """Each value of ``concurrency`` with its namespace ("" for all) and its selector, the highest priority first."""
-    found = [
+    values = [
         ("" if each.namespace == config.rootNamespace and not labels else each.namespace, labels, value)
         for each in proxy_configs
         if (value := each.resource.concurrency) is not None
         for labels in (selector_labels(each.resource),)
     ]
-    found.sort(key=lambda each: (not each[1], not each[0]))
+    values.sort(key=lambda each: (not each[1], not each[0]))
     default = config.defaultConfig.concurrency
-    return tuple(found) if default is None else (*found, ("", Map(), default))
+    return tuple(values) if default is None else (*values, ("", Map(), default))
 
 
 def _applicable_configs(

@@ -127,8 +127,8 @@ def _check_common_fields(document: Document, shape: Fields) -> Iterator[Problem]
 
 def check_selector_or_targets(spec: Any, path: Path) -> Iterator[Problem]:
     """The selector or the targets, in plain data that may have errors."""
-    given = [name for name in ("selector", "targetRef", "targetRefs") if look_up(spec, name) is not None]
-    yield from selectors.check_one_selection(given, path)
+    present = [name for name in ("selector", "targetRef", "targetRefs") if look_up(spec, name) is not None]
+    yield from selectors.check_one_selection(present, path)
     labels = look_up(spec, "selector", "matchLabels") or Map()
     if look_up(spec, "selector") is not None and isinstance(labels, Map):
         plain = Map({key: value for key, value in labels.items() if isinstance(value, str)})

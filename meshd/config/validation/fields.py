@@ -95,10 +95,10 @@ def as_warnings(problems: Iterable[Problem]) -> Iterator[Problem]:
         yield attrs.evolve(problem, level=Level.WARNING, code=FIELD_WITHOUT_EFFECT)
 
 
-def check_at_most_one(given: list[str], path: Path) -> Iterator[Problem]:
-    """Fields that exclude each other; ``given`` are the names of those that are set."""
-    if len(given) > 1:
-        yield error(path, f"{' and '.join(given)} cannot both be given: choose one", at_value=False)
+def check_at_most_one(present: list[str], path: Path) -> Iterator[Problem]:
+    """Fields that exclude each other; ``present`` are the names of those that are set."""
+    if len(present) > 1:
+        yield error(path, f"{' and '.join(present)} cannot both be given: choose one", at_value=False)
 
 
 def check_exclusive(block: object, path: Path, *names: str) -> Iterator[Problem]:
@@ -152,21 +152,21 @@ def check_foreign_namespace(name: str, path: Path) -> Iterator[Problem]:
 
 def check_fqdn(name: str, path: Path, *, full_name: str = "") -> Iterator[Problem]:
     """A DNS name without a wildcard. If ``name`` is only a part of the value, ``full_name`` is the text for messages."""
-    shown = full_name or name
-    plain = name.removesuffix(".")
-    if not plain:
+    text = full_name or name
+    bare = name.removesuffix(".")
+    if not bare:
         yield error(path, "the host (a domain name) is missing")
     elif len(name) > MAX_NAME_LENGTH:
         yield error(path, f"the domain name is longer than {MAX_NAME_LENGTH}")
     else:
-        labels = plain.split(".")
+        labels = bare.split(".")
         for label in labels:
             if not LABEL.fullmatch(label):
-                yield error(path, f'"{shown}" is not a domain name{_host_problem(shown, label)}')
+                yield error(path, f'"{text}" is not a domain name{_host_problem(text, label)}')
                 return
         if labels[-1].isdecimal() and not name.endswith("."):
-            reason = "an IP address is not allowed here" if is_ip(shown) else "its last part is a number"
-            yield error(path, f'"{shown}" is not a domain name: {reason}')
+            reason = "an IP address is not allowed here" if is_ip(text) else "its last part is a number"
+            yield error(path, f'"{text}" is not a domain name: {reason}')
 
 
 def _host_problem(name: str, label: str) -> str:
@@ -183,13 +183,13 @@ def _host_problem(name: str, label: str) -> str:
 
 def check_wildcard_host(name: str, path: Path) -> Iterator[Problem]:
     """A DNS name, ``*``, ``*.example.com``, ``*-x.example.com`` or ``*x.example.com``."""
-    first, _, rest = name.partition(".")
+    first, _, domain = name.partition(".")
     if not _WILDCARD_LABEL.fullmatch(first):
         yield from check_fqdn(name, path)
     elif len(name) > MAX_NAME_LENGTH:
         yield error(path, f"the domain name is longer than {MAX_NAME_LENGTH}")
-    elif rest:
-        yield from check_fqdn(rest, path, full_name=name)
+    elif domain:
+        yield from check_fqdn(domain, path, full_name=name)
     elif name.endswith("."):
         yield error(path, f'"{name}" is not a domain name')
 
@@ -229,8 +229,8 @@ def check_scoped_host(text: str, path: Path, *, sidecar: bool = False) -> Iterat
         yield error(path, f'"{text}" needs both a namespace and a host')
         return
     elif namespace not in ("*", ".") and not (sidecar and namespace == "~"):
-        plain = namespace.removeprefix("~") if sidecar else namespace
-        if not LABEL.fullmatch(plain):
+        bare = namespace.removeprefix("~") if sidecar else namespace
+        if not LABEL.fullmatch(bare):
             yield error(path, f'invalid namespace value "{namespace}": a namespace, "." (its own) or "*" (all)')
     yield from _check_qualified_host(name, path, sidecar=sidecar)
 

@@ -96,12 +96,12 @@ def _check_client_restrictions(tls: ServerTLSSettings, path: Path) -> Iterator[P
                 message += f", and {', '.join(ignored)} has no effect"
             yield no_effect((*path, "insecureSkipVerify"), message)
         elif tls.mode is ServerTLSmode.OPTIONAL_MUTUAL and (
-            given := [name for name in _CLIENT_RESTRICTIONS if getattr(tls, name)]
+            present := [name for name in _CLIENT_RESTRICTIONS if getattr(tls, name)]
         ):
             message = (
                 "this restricts the certificates, so clients must send one: write mode: MUTUAL, or remove this field"
             )
-            yield no_effect((*path, given[0]), message)
+            yield no_effect((*path, present[0]), message)
         return
     for name in _CLIENT_RESTRICTIONS:
         if getattr(tls, name):
@@ -156,14 +156,14 @@ def _check_passthrough(tls: ServerTLSSettings, path: Path) -> Iterator[Problem]:
 
 def _check_certificates(tls: ServerTLSSettings, path: Path) -> Iterator[Problem]:
     """Exactly one complete way to set the certificates."""
-    given = [name for name in (*_CREDENTIAL_FIELDS, "tlsCertificates") if getattr(tls, name)]
+    present = [name for name in (*_CREDENTIAL_FIELDS, "tlsCertificates") if getattr(tls, name)]
     if tls.serverCertificate and tls.privateKey:
-        given.append("serverCertificate")
-    if len(given) > 1:
+        present.append("serverCertificate")
+    if len(present) > 1:
         yield error(
-            (*path, given[-1]),
+            (*path, present[-1]),
             "only one of credential_name, credential_names, server certificate and key, or tls_certificates can be set "
-            f"(here: {' and '.join(given)})",
+            f"(here: {' and '.join(present)})",
             at_value=False,
         )
     if len(tls.tlsCertificates) > MAX_CERTIFICATES:

@@ -239,26 +239,26 @@ def _check_targets(targets: Sequence[LocalPolicyTargetReferenceWithSectionName],
         yield error(path, "there are no targets: add a Service", at_value=False)
     sections: dict[tuple[str, str, str], set[str]] = {}
     for index, each in enumerate(targets):
-        known = sections.setdefault((each.group, each.kind, each.name), set())
+        seen = sections.setdefault((each.group, each.kind, each.name), set())
         section = each.sectionName or ""
-        if section in known or (known and "" in (*known, section)):
+        if section in seen or (seen and "" in (*seen, section)):
             yield error(
                 (*path, index),
                 f"{each.name} is already a target: give each of them its own sectionName, which is the name of a port",
             )
-        known.add(section)
+        seen.add(section)
 
 
 def _check_backend_validation(validation: BackendTLSPolicyValidation, path: Path) -> Iterator[Problem]:
     yield from HOST.check(validation.hostname, (*path, "hostname"))
-    known, references = validation.wellKnownCACertificates, validation.caCertificateRefs
-    if bool(known) == bool(references):
+    well_known, references = validation.wellKnownCACertificates, validation.caCertificateRefs
+    if bool(well_known) == bool(references):
         message = "set either caCertificateRefs or wellKnownCACertificates, so that the gateway can verify the backend"
         yield error(path, message, at_value=False)
-    if known and not WELL_KNOWN_CA_NAME.fullmatch(known):
-        message = f'"{known}" is not a known set of certificate authorities: write {SYSTEM_CERTIFICATES}, or DOMAIN/PATH of another implementation'
+    if well_known and not WELL_KNOWN_CA_NAME.fullmatch(well_known):
+        message = f'"{well_known}" is not a known set of certificate authorities: write {SYSTEM_CERTIFICATES}, or DOMAIN/PATH of another implementation'
         yield error((*path, "wellKnownCACertificates"), message)
-    elif known and known != SYSTEM_CERTIFICATES:
+    elif well_known and well_known != SYSTEM_CERTIFICATES:
         message = f"meshd does not know this set of certificate authorities and sends no requests: write {SYSTEM_CERTIFICATES}"
         yield warning((*path, "wellKnownCACertificates"), message, at_value=True)
     for index, each in enumerate(validation.subjectAltNames):
@@ -387,21 +387,21 @@ def _check_parents(parents: Sequence[ParentReference]) -> Iterator[Problem]:
     parts: dict[ParentReference, set[tuple[str, int]]] = {}
     for index, parent in enumerate(parents):
         part = (parent.sectionName or "", parent.port or 0)
-        known = parts.setdefault(attrs.evolve(parent, sectionName=None, port=None), set())
-        if part in known or (known and ("", 0) in {part, *known}):
+        seen = parts.setdefault(attrs.evolve(parent, sectionName=None, port=None), set())
+        if part in seen or (seen and ("", 0) in {part, *seen}):
             message = f"{parent.name} is already a parent: use sectionName to select a different part each time"
             yield error(("spec", "parentRefs", index), message)
-        known.add(part)
+        seen.add(part)
 
 
 def _check_filters(filters: Sequence[Any], path: Path) -> Iterator[Problem]:
     used: set[str] = set()
     for each, item_path in with_paths(filters, path):
-        given = [name for name in FILTER_FIELDS.values() if getattr(each, name, None) is not None]
+        present = [name for name in FILTER_FIELDS.values() if getattr(each, name, None) is not None]
         required = FILTER_FIELDS[each.type.value]
-        if required not in given:
+        if required not in present:
             yield error(item_path, f'a filter of type {each.type.value} needs the field "{required}"')
-        for name in given:
+        for name in present:
             if name != required:
                 yield error(
                     (*item_path, name),
@@ -459,9 +459,9 @@ def _check_http_rule(rule: HTTPRouteRule, path: Path) -> Iterator[Problem]:
     prefixes = all(kind is PathMatchType.PATH_PREFIX for kind in kinds)
     for index, each in enumerate(rule.filters):
         for name in ("requestRedirect", "urlRewrite"):
-            found = getattr(each, name)
-            if found is not None and found.path is not None:
-                yield from _check_modifier(found.path, (*path, "filters", index, name, "path"), prefixes=prefixes)
+            value = getattr(each, name)
+            if value is not None and value.path is not None:
+                yield from _check_modifier(value.path, (*path, "filters", index, name, "path"), prefixes=prefixes)
         redirect = each.requestRedirect
         if redirect is not None and redirect.statusCode not in REDIRECT_CODES:
             code_path = (*path, "filters", index, "requestRedirect", "statusCode")

@@ -120,22 +120,22 @@ def check_gateway_host(name: str, path: Path) -> Iterator[Problem]:
 
     The definitions also accept an address, which never matches.
     """
-    plain = name.removeprefix("*.")
-    if is_ip(plain):
+    domain = name.removeprefix("*.")
+    if is_ip(domain):
         yield warning(path, f"{name} is an address: it never matches, because clients send host names")
         return
     problem = next(fields.check_wildcard_host(name, path), None)
     if problem is not None:
         yield problem
-    elif not re.fullmatch(_NAME, plain):
+    elif not re.fullmatch(_NAME, domain):
         yield error(path, f'"{name}" is not a valid host: use lower-case letters, and "*" only for whole first parts')
 
 
-def _check_unique(values: Iterable[str], path: Path, what: str) -> Iterator[Problem]:
+def _check_unique(values: Iterable[str], path: Path, noun: str) -> Iterator[Problem]:
     seen: set[str] = set()
     for index, value in enumerate(values):
         if value in seen:
-            yield error((*path, index), f'{what} "{value}" is already here: remove one of the two')
+            yield error((*path, index), f'{noun} "{value}" is already here: remove one of the two')
         seen.add(value)
 
 

@@ -37,8 +37,8 @@ def validate_service(document: Document) -> Iterator[Problem]:
                 yield error(address_path, f'"{address}" is not an IP address')
     distribution = service.trafficDistribution
     if distribution and distribution not in DISTRIBUTIONS:
-        known = ", ".join(DISTRIBUTIONS)
-        yield _rejected_by_kubernetes((*path, "trafficDistribution"), f'"{distribution}" is not one of {known}')
+        names = ", ".join(DISTRIBUTIONS)
+        yield _rejected_by_kubernetes((*path, "trafficDistribution"), f'"{distribution}" is not one of {names}')
     policy = service.internalTrafficPolicy
     if policy not in ("", "Cluster", "Local"):
         yield _rejected_by_kubernetes((*path, "internalTrafficPolicy"), f'"{policy}" is not one of Cluster, Local')

@@ -77,7 +77,7 @@ def _check_match_header_name(name: str, path: Path) -> Iterator[Problem]:
 def check_gateway_names(names: Sequence[str], path: Path) -> Iterator[Problem]:
     """``name``, ``namespace/name`` or ``mesh``. The old form ``name.namespace.svc.cluster.local`` causes a warning."""
     for name, name_path in with_paths(names, path):
-        namespace, slash, plain = name.partition("/")
+        namespace, slash, short_name = name.partition("/")
         if not slash:
             yield from fields.check_fqdn(name, name_path)
             parts = name.split(".")
@@ -85,12 +85,12 @@ def check_gateway_names(names: Sequence[str], path: Path) -> Iterator[Problem]:
                 yield warning(
                     name_path, f'"{name}" is the old form of a gateway name: write {parts[1]}/{parts[0]}', at_value=True
                 )
-        elif not namespace or not plain:
+        elif not namespace or not short_name:
             yield error(name_path, f'"{name}" is not a gateway: write namespace/name')
         else:
             yield from fields.check_foreign_namespace(namespace, name_path)
-            if not fields.LABEL.fullmatch(plain):
-                yield error(name_path, f'"{plain}" is not a valid gateway name')
+            if not fields.LABEL.fullmatch(short_name):
+                yield error(name_path, f'"{short_name}" is not a valid gateway name')
 
 
 _HOST_NAMES = (":authority", "host")
@@ -130,15 +130,18 @@ def _check_operation_header_name(name: str, path: Path, *, host: bool) -> Iterat
 
 
 def _check_header_edit(side: str, verb: str, name: str, value: str, path: Path) -> Iterator[Problem]:
-    found = [*_check_operation_header_name(name, path, host=side == "request"), *fields.check_header_value(value, path)]
-    yield from found
-    if found:
+    problems = [
+        *_check_operation_header_name(name, path, host=side == "request"),
+        *fields.check_header_value(value, path),
+    ]
+    yield from problems
+    if problems:
         return
     if name.lower() in _HOST_NAMES:
         # In a route, "add" also replaces the host.
         verb = "set"
-        if "%" not in value and (found := list(fields.check_host_header(value, path))):
-            yield from found
+        if "%" not in value and (problems := list(fields.check_host_header(value, path))):
+            yield from problems
             return
     # The YAML loader imports this module, and does not need the filters.
     from meshd.policy.headers.edits import check_operations

@@ -195,13 +195,13 @@ def check_proxy_config(proxy: ProxyConfig, path: Path, namespace: str) -> Iterat
 def _check_address(text: str, path: Path) -> Iterator[Problem]:
     """``host:port``."""
     host, colon, port = text.rpartition(":")
-    plain = host[1:-1] if host.startswith("[") and host.endswith("]") else host
+    bare = host[1:-1] if host.startswith("[") and host.endswith("]") else host
     if not colon:
         yield error(path, f'"{text}" has no port: write HOST:PORT')
         return
     yield from fields.check_port_text(port, path)
-    if not is_ip(plain):
-        yield from fields.check_fqdn(plain, path)
+    if not is_ip(bare):
+        yield from fields.check_fqdn(bare, path)
 
 
 def _check_tracing(tracing: Tracing, path: Path, namespace: str) -> Iterator[Problem]:
@@ -217,10 +217,10 @@ def _check_tracing(tracing: Tracing, path: Path, namespace: str) -> Iterator[Pro
 
 
 def _check_key_provider(provider: PrivateKeyProvider, path: Path) -> Iterator[Problem]:
-    given = fields.given_fields(provider, ("cryptomb", "qat"))
-    if len(given) != 1:
+    present = fields.given_fields(provider, ("cryptomb", "qat"))
+    if len(present) != 1:
         yield error(path, "exactly one of cryptomb and qat is needed", at_value=False)
-    for name in given:
+    for name in present:
         delay = getattr(provider, name).pollDelay
         if not delay:
             yield error((*path, name), "pollDelay is needed, and it must not be 0", at_value=False)
@@ -243,12 +243,12 @@ def _check_providers(providers: Sequence[ExtensionProvider], path: Path) -> Iter
             )
             yield no_effect((*provider_path, "name"), f'the provider "{provider.name}" is here twice: {effect}')
         seen.add(provider.name)
-        given = fields.given_fields(provider, kinds)
-        if len(given) != 1:
+        present = fields.given_fields(provider, kinds)
+        if len(present) != 1:
             yield no_effect(
-                provider_path, f"exactly one kind of provider is needed, not {' and '.join(given) or 'none'}"
+                provider_path, f"exactly one kind of provider is needed, not {' and '.join(present) or 'none'}"
             )
-        for kind in given:
+        for kind in present:
             if isinstance(remote := getattr(provider, kind), ServiceProvider):
                 yield from _check_provider_service(kind, remote.service, remote.port, provider_path)
         if provider.envoyFileAccessLog is not None:
@@ -297,12 +297,12 @@ def _check_provider_service(kind: str, service: str, port: int, path: Path) -> I
     """``[namespace/]host`` and a port."""
     namespace, slash, host = service.rpartition("/")
     host_problems = [] if kind in _COLLECTORS and is_ip(host) else fields.check_fqdn(host, ())
-    found = [*host_problems, *fields.check_port(port, ())]
+    problems = [*host_problems, *fields.check_port(port, ())]
     if slash:
-        found += fields.check_namespace(namespace, ())
-    if found:
+        problems += fields.check_namespace(namespace, ())
+    if problems:
         yield no_effect(
-            (*path, kind), f'"{service}" with port {port} is not a service and its port: {found[0].message}'
+            (*path, kind), f'"{service}" with port {port} is not a service and its port: {problems[0].message}'
         )
 
 

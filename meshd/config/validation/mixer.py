@@ -33,11 +33,11 @@ def check_template(document: Document) -> Iterator[Problem]:
     """The rules for a template."""
     path = (*SPEC, "descriptor")
     try:
-        found = read_template(document.resource.descriptor)
+        template = read_template(document.resource.descriptor)
     except ConfigError as cause:
         yield error(path, cause.message, at_value=False)
         return
-    if found.variety is Variety.ATTRIBUTE_GENERATOR:
+    if template.variety is Variety.ATTRIBUTE_GENERATOR:
         reason = "it is for adapters that produce attributes, which meshd does not use: proxies know the attributes of requests"
         yield warning(path, reason)
 
@@ -75,15 +75,15 @@ def header_operation_attributes(resource: Rule, text: str) -> Mapping[str, Value
     Only templates define the type of an output, so this check accepts any type that makes the expression valid.
     """
     names = "|".join(re.escape(each.name) for each in resource.actions if each.name)
-    found = set(re.findall(rf"(?<![\w.])(?:{names})\.output\.\w+", text)) if names else set()
-    for kind in ValueType if found else ():
-        vocabulary = {**VOCABULARY, **dict.fromkeys(found, kind)}
+    outputs = set(re.findall(rf"(?<![\w.])(?:{names})\.output\.\w+", text)) if names else set()
+    for kind in ValueType if outputs else ():
+        vocabulary = {**VOCABULARY, **dict.fromkeys(outputs, kind)}
         try:
             compile_expression(text, vocabulary)
         except ConfigError:
             continue
         return vocabulary
-    return {**VOCABULARY, **dict.fromkeys(found, ValueType.STRING)}
+    return {**VOCABULARY, **dict.fromkeys(outputs, ValueType.STRING)}
 
 
 def _check_metric(params: api.Metric, path: Path) -> Iterator[Problem]:
@@ -153,12 +153,12 @@ def _check_expression(
     text: str, path: Path, wanted: Collection[ValueType] = (), vocabulary: Mapping[str, ValueType] = VOCABULARY
 ) -> Iterator[Problem]:
     try:
-        found = compile_expression(text, vocabulary)
+        expression = compile_expression(text, vocabulary)
     except ConfigError as cause:
         yield error(path, f"{cause.path}: {cause.message}")
         return
-    if wanted and found.type not in wanted:
-        yield error(path, f"the expression has the type {found.type} and must be {' or '.join(sorted(wanted))}")
+    if wanted and expression.type not in wanted:
+        yield error(path, f"the expression has the type {expression.type} and must be {' or '.join(sorted(wanted))}")
 
 
 def check_handler(document: Document) -> Iterator[Problem]:
@@ -176,10 +176,10 @@ def check_instance(document: Document) -> Iterator[Problem]:
         yield from _check_handler_or_instance(instance, instance.compiledTemplate, "compiledTemplate", TEMPLATES)
 
 
-def _check_handler_or_instance(resource: Any, name: str, field: str, known: Iterable[str]) -> Iterator[Problem]:
+def _check_handler_or_instance(resource: Any, name: str, field: str, names: Iterable[str]) -> Iterator[Problem]:
     path = (*SPEC, "params")
-    if name not in known:
-        yield unsupported_problem((*SPEC, field), field.removeprefix("compiled").lower(), name, known)
+    if name not in names:
+        yield unsupported_problem((*SPEC, field), field.removeprefix("compiled").lower(), name, names)
         return
     settings, _, problems = read_params(resource, path)
     yield from problems

@@ -76,12 +76,12 @@ def validate(document: Document, without_certificate: Level | None = Level.ERROR
 
     ``without_certificate`` is the level of the finding for a server without a certificate; None for no finding.
     """
-    found: list[Problem] = []
+    problems: list[Problem] = []
     if without_certificate is not Level.ERROR and isinstance(document.resource, Gateway):
         if without_certificate is not None:
-            found += gateway.missing_certificate_warnings(document.resource)
+            problems += gateway.missing_certificate_warnings(document.resource)
         document = attrs.evolve(document, resource=gateway.with_any_certificates(document.resource))
-    return tuple(islice(chain(found, _all_problems(document)), MAX_ERRORS))
+    return tuple(islice(chain(problems, _all_problems(document)), MAX_ERRORS))
 
 
 def _all_problems(document: Document) -> Iterator[Problem]:

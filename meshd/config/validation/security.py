@@ -371,8 +371,8 @@ def _check_path(text: str, path: Path) -> Iterator[Problem]:
 
 def _template_problem(text: str) -> str:
     operators = _TEMPLATE.findall(text)
-    rest = _TEMPLATE.sub("", text)
-    if "*" in rest or "{" in rest or "}" in rest:
+    literal = _TEMPLATE.sub("", text)
+    if "*" in literal or "{" in literal or "}" in literal:
         return 'it may only contain {*} (one segment) and {**} (the rest), no other "*" or braces'
     if "{**}" in operators[:-1]:
         return "{**} must be the last operator"
@@ -380,7 +380,7 @@ def _template_problem(text: str) -> str:
         return "{*} and {**} must be whole segments"
     if "//" in text.strip("/"):
         return "it has an empty segment"
-    if not _LITERAL.fullmatch(rest):
+    if not _LITERAL.fullmatch(literal):
         return f"the path of a request can only contain {_UNESCAPED}; write other characters as %XX"
     return ""
 
@@ -401,8 +401,8 @@ def _check_condition(condition: Condition, path: Path) -> Iterator[Problem]:
     yield from _check_not_empty({"values": condition.values, "notValues": condition.notValues}, path)
     key = condition.key
     if key not in CONDITION_KEYS and not _BRACKETED_KEY.fullmatch(key):
-        known = ", ".join((*CONDITION_KEYS, "request.headers[name]", "request.auth.claims[name]"))
-        yield error((*path, "key"), f'"{key}" is not an attribute of a request; known: {known}')
+        keys = ", ".join((*CONDITION_KEYS, "request.headers[name]", "request.auth.claims[name]"))
+        yield error((*path, "key"), f'"{key}" is not an attribute of a request; known: {keys}')
         return
     header = key[len(_HEADER_KEY) : -1] if key.startswith(_HEADER_KEY) else ":path"
     if header not in _PSEUDO_HEADERS and any(fields.check_header_name(header, ())):

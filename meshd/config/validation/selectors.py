@@ -44,19 +44,19 @@ class WorkloadPolicy(Protocol):
 
 def check_selector_or_target_refs(policy: WorkloadPolicy, path: Path) -> Iterator[Problem]:
     """A selector or targets, but not both, and each of them valid."""
-    given = [name for name in ("selector", "targetRef", "targetRefs") if getattr(policy, name, None)]
-    yield from check_one_selection(given, path)
+    present = [name for name in ("selector", "targetRef", "targetRefs") if getattr(policy, name, None)]
+    yield from check_one_selection(present, path)
     yield from check_workload_selector(policy.selector, (*path, "selector"))
     yield from fields.check_optional(check_target, getattr(policy, "targetRef", None), (*path, "targetRef"))
     yield from fields.check_count(policy.targetRefs, MAX_TARGETS, (*path, "targetRefs"), "targets")
     yield from fields.check_each(check_target, policy.targetRefs, (*path, "targetRefs"))
 
 
-def check_one_selection(given: Sequence[str], path: Path) -> Iterator[Problem]:
-    """``given``: the fields that select the workloads of a policy."""
-    if len(given) > 1:
-        reason = f"only one of targetRefs or selector (the workload selector) can be set, not {' and '.join(given)}"
-        yield error((*path, given[0]), reason, at_value=False)
+def check_one_selection(present: Sequence[str], path: Path) -> Iterator[Problem]:
+    """``present``: the fields that select the workloads of a policy."""
+    if len(present) > 1:
+        reason = f"only one of targetRefs or selector (the workload selector) can be set, not {' and '.join(present)}"
+        yield error((*path, present[0]), reason, at_value=False)
 
 
 def check_target(reference: PolicyTargetReference, path: Path) -> Iterator[Problem]:

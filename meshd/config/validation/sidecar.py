@@ -105,8 +105,8 @@ def _check_default_endpoint(text: str, path: Path) -> Iterator[Problem]:
         yield not_supported(path, reason)
         return
     host, colon, port = text.rpartition(":")
-    plain = host[1:-1] if host.startswith("[") and host.endswith("]") else host
-    if not colon or plain not in _LOCAL or (":" in host and plain == host):
+    bare = host[1:-1] if host.startswith("[") and host.endswith("]") else host
+    if not colon or bare not in _LOCAL or (":" in host and bare == host):
         yield error(
             path,
             f'"{text}" is not an address of the workload: 127.0.0.1:PORT, 0.0.0.0:PORT, [::1]:PORT, [::]:PORT or unix://PATH',

@@ -58,9 +58,9 @@ def _check_tracing(tracing: Tracing, path: Path) -> Iterator[Problem]:
 
 
 def _check_tag(tag: CustomTag, path: Path) -> Iterator[Problem]:
-    given = fields.given_fields(tag, _TAGS)
-    yield from fields.check_at_most_one(given, path)
-    for kind in given:
+    present = fields.given_fields(tag, _TAGS)
+    yield from fields.check_at_most_one(present, path)
+    for kind in present:
         field = _TAGS[kind]
         if not getattr(getattr(tag, kind), field):
             yield error((*path, kind, field), f"the {field} of a {kind} tag is empty")

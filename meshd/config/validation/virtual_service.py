@@ -140,9 +140,9 @@ def _check_delay(delay: Delay, path: Path) -> Iterator[Problem]:
 
 
 def _check_abort(abort: Abort, path: Path) -> Iterator[Problem]:
-    given = fields.given_fields(abort, ("httpStatus", "grpcStatus", "http2Error"))
-    yield from fields.check_at_most_one(given, path)
-    if not given:
+    present = fields.given_fields(abort, ("httpStatus", "grpcStatus", "http2Error"))
+    yield from fields.check_at_most_one(present, path)
+    if not present:
         yield warning(path, "without httpStatus or grpcStatus there is no abort")
     if abort.http2Error is not None:
         yield _rejected_by_istio((*path, "http2Error"))

@@ -58,13 +58,13 @@ def parse_path(text: str) -> Path:
     """The opposite of ``format_path``."""
     steps: list[str | int] = []
     for match in _STEP.finditer(text):
-        index, quoted, plain = match.groups()
+        index, quoted, unquoted = match.groups()
         if index is not None:
             steps.append(int(index))
         elif quoted is not None:
             steps.append(re.sub(r"\\(.)", r"\1", quoted))
         else:
-            steps.append(plain)
+            steps.append(unquoted)
     return tuple(steps)
 
 

@@ -54,8 +54,8 @@ def lookalike_hint(line: str) -> str:
     """How to correct a line that is invalid YAML because of such a character; "" if it has none."""
     if line.isascii():
         return ""
-    if found := _SPACE.search(line):
-        return f"replace the {_character_name(found[0])} with a normal space"
+    if match := _SPACE.search(line):
+        return f"replace the {_character_name(match[0])} with a normal space"
     if _DASH.match(line):
         return 'start list items with a normal hyphen "-"'
     if _COLON.match(line):
@@ -83,8 +83,8 @@ def _text_warning(text: str) -> str:
         return "this looks like a template without its values: meshd uses the text unchanged"
     if text.isascii():
         return ""
-    if _OUTER_INVISIBLE.match(text) and (found := _SPACE.search(text)):
-        return f"this text contains a {_character_name(found[0])}; remove it, or replace it with a normal space"
+    if _OUTER_INVISIBLE.match(text) and (match := _SPACE.search(text)):
+        return f"this text contains a {_character_name(match[0])}; remove it, or replace it with a normal space"
     if _QUOTED.fullmatch(text):
         return 'this text contains typographic quotes; replace them with normal ones (")'
     return ""

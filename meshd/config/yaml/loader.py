@@ -234,11 +234,11 @@ class Loader:
         parsed = parse(source, self.limits, lines_before)
         self._settings.forget()
         text = _Text(file, source, lines_before)
-        found = [self._object(*each, text) for each in objects_of(parsed.trees, file)]
+        results = [self._object(*each, text) for each in objects_of(parsed.trees, file)]
         for syntax_problem in parsed.problems:
             problem = Problem(SYNTAX_ERROR, Level.ERROR, (), str(syntax_problem))
-            found.append(LoadResult(Origin(file, syntax_problem.line, syntax_problem.column), problems=(problem,)))
-        return tuple(sorted(found, key=lambda loaded: (loaded.origin.line, loaded.origin.column)))
+            results.append(LoadResult(Origin(file, syntax_problem.line, syntax_problem.column), problems=(problem,)))
+        return tuple(sorted(results, key=lambda loaded: (loaded.origin.line, loaded.origin.column)))
 
     def load_settings(self, source: str, file: str, name: str) -> LoadResult:
         """A file that contains only a MeshConfig or MeshNetworks, as the ConfigMap that would contain it.
@@ -281,8 +281,8 @@ class Loader:
                 return attrs.evolve(loaded, problems=(problem, *loaded.problems))
             return self._load_unknown(value, problem, marks, origin)
         if version not in kind.versions and kind.resource is not UntypedResource:
-            known = ", ".join(f"{kind.group}/{each}" if kind.group else each for each in kind.versions)
-            problem = error(("apiVersion",), f"{kind_name} has no version {version}; known: {known}")
+            kinds = ", ".join(f"{kind.group}/{each}" if kind.group else each for each in kind.versions)
+            problem = error(("apiVersion",), f"{kind_name} has no version {version}; known: {kinds}")
             return self._load_unknown(value, problem, marks, origin)
         loaded = self._load_known(kind, api_version, value, marks, origin)
         if kind.in_spec and kind.resource is not UntypedResource and text.may_have_lookalikes:
@@ -324,13 +324,13 @@ class Loader:
     def _load_known(
         self, kind: Kind, api_version: str, value: dict[str, Any], marks: Positions, origin: Origin
     ) -> LoadResult:
-        metadata, found = self._converter.structure(value.get("metadata"), Metadata, ("metadata",))
-        problems = [*found, *_metadata_problems(kind, metadata)]
+        metadata, new_problems = self._converter.structure(value.get("metadata"), Metadata, ("metadata",))
+        problems = [*new_problems, *_metadata_problems(kind, metadata)]
         key = key_of(kind, value, self.namespace)
         body, path = body_of(kind, value)
         problems += self._unknown_top_fields(kind, value)
-        resource, found = self._resource(kind, body, path)
-        problems += found
+        resource, new_problems = self._resource(kind, body, path)
+        problems += new_problems
         document = without_resource = readable = None
         if metadata is not None and key is not None:
             document = Document(
@@ -382,8 +382,8 @@ class Loader:
         """Errors for fields beside ``metadata`` that do not belong to the kind."""
         if not kind.in_spec:
             return
-        known = {*ENVELOPE, "spec"}
-        yield from (unknown_field((name,), name, known) for name in value if name not in known)
+        fields = {*ENVELOPE, "spec"}
+        yield from (unknown_field((name,), name, fields) for name in value if name not in fields)
 
     def _kinds_in(self, group: str) -> set[str]:
         """The names that a misspelt kind of this group may mean."""
@@ -429,9 +429,9 @@ def _created_secret(value: dict[str, Any], default_namespace: str) -> Key | None
     path = SECRET_SOURCES.get((value["apiVersion"].rpartition("/")[0], value["kind"]))
     if path is None:
         return None
-    plain = freeze(value)
-    name = look_up(plain, *path) or look_up(plain, "metadata", "name")
-    return Key(CORE, "Secret", str(look_up(plain, "metadata", "namespace") or default_namespace), str(name))
+    frozen = freeze(value)
+    name = look_up(frozen, *path) or look_up(frozen, "metadata", "name")
+    return Key(CORE, "Secret", str(look_up(frozen, "metadata", "namespace") or default_namespace), str(name))
 
 
 def _is_attached(value: dict[str, Any]) -> bool:

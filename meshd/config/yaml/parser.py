@@ -71,7 +71,7 @@ def split_documents(text: str) -> Iterator[tuple[int, str]]:
 def _objects(text: str) -> list[tuple[int, str]]:
     """All JSON objects of a text; for any other text, the text itself."""
     decoder = json.JSONDecoder()
-    found = []
+    objects = []
     start = _end_of_space(text, 0)
     while start < len(text):
         try:
@@ -80,9 +80,9 @@ def _objects(text: str) -> list[tuple[int, str]]:
             return [(0, text)]
         # Spaces replace the text before the object in its line, so that columns stay correct.
         column = start - (text.rfind("\n", 0, start) + 1)
-        found.append((text.count("\n", 0, start), " " * column + _join_surrogates(text[start:end])))
+        objects.append((text.count("\n", 0, start), " " * column + _join_surrogates(text[start:end])))
         start = _end_of_space(text, end)
-    return found
+    return objects
 
 
 def _end_of_space(text: str, start: int) -> int:
@@ -154,8 +154,8 @@ def _hint(line: str, before: str, column: int, problem: str) -> str:
         return 'write a line "---" between two documents, without spaces before it'
     if line.startswith("```"):
         return "this is Markdown around YAML: remove the lines that begin with ```"
-    if found := lookalike_hint(line) or lookalike_hint(before):
-        return found
+    if hint := lookalike_hint(line) or lookalike_hint(before):
+        return hint
     if "alias" in problem:
         return 'write a value that begins with "*" in quotes'
     if character in ("@", "`", "%"):

@@ -45,12 +45,12 @@ def resolve(text: str) -> Scalar:
         return text
     if _NOT_A_NUMBER.fullmatch(text):
         raise ValueError(f"{text} is not a valid number for a field")
-    plain = text.replace("_", "")
-    if (match := _INTEGER.fullmatch(plain)) is not None:
+    digits = text.replace("_", "")
+    if (match := _INTEGER.fullmatch(digits)) is not None:
         name = match.lastgroup or "dec"
         return int(match["sign"] + match[name], _BASES[name])
-    if _FLOAT.fullmatch(plain):
-        number = float(plain)
+    if _FLOAT.fullmatch(digits):
+        number = float(digits)
         return number if math.isfinite(number) else text
     return text
 

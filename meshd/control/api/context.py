@@ -26,7 +26,7 @@ from meshd.control.sources.sidecars.workloads import Workload
 from meshd.control.store.apply import ConfigurationChanger
 from meshd.net.token_bucket import Rate
 from meshd.protocol.messages.health import HealthResponse, Line
-from meshd.protocol.messages.proxy import MAX_MESSAGE, NodeStatus, SecretResponse
+from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, NodeStatus, SecretResponse
 from meshd.protocol.snapshot.encoder import SnapshotHalf
 from meshd.protocol.snapshot.formats import FIRST_FORMAT
 from meshd.units import SECONDS
@@ -36,7 +36,7 @@ from meshd.units import SECONDS
 class ApiLimits:
     """Limits for a client of the API."""
 
-    max_body: int = MAX_MESSAGE
+    max_body: int = MAX_MESSAGE_SIZE
     """The size limit of a request's body in bytes."""
     body_timeout: float = 15 * SECONDS
     per_caller: Rate = Rate(50.0, 500.0)
@@ -136,9 +136,9 @@ class ApiContext:
 
         This includes bans that its release cannot apply.
         """
-        found = self.publisher.deviation(node.scope)
+        deviation = self.publisher.deviation(node.scope)
         if node.scope.reads > FIRST_FORMAT:
-            return found
+            return deviation
         bundle = self.authority.bundle
         lists = ((bundle.revocations, REVOCATION), (bundle.banned, BANNED), (bundle.foreign, OTHER_DOMAINS))
-        return attrs.evolve(found, left_out=(*found.left_out, *(name for text, name in lists if text)))
+        return attrs.evolve(deviation, left_out=(*deviation.left_out, *(name for text, name in lists if text)))

@@ -40,7 +40,7 @@ class ServerCertificates:
 
 def server_certificates(*halves: Snapshot) -> tuple[ServerCertificates, ...]:
     """Return the certificates that the listeners of a configuration serve, except that of the workload."""
-    found: dict[tuple[str, ...], set[str]] = {}
+    by_names: dict[tuple[str, ...], set[str]] = {}
     for listener in (each for half in halves for each in half.listeners):
         for chain in listener.every_chain:
             if chain.tls is None or chain.tls.certificate == WORKLOAD:
@@ -50,8 +50,8 @@ def server_certificates(*halves: Snapshot) -> tuple[ServerCertificates, ...]:
                 continue
             named = (chain.tls.certificate, *chain.tls.certificates)
             names = tuple(single for each in named for single in single_secrets(each))
-            found.setdefault(names, set()).update(chain.match.server_names or ("*",))
-    return tuple(ServerCertificates(names, tuple(sorted(hosts))) for names, hosts in found.items())
+            by_names.setdefault(names, set()).update(chain.match.server_names or ("*",))
+    return tuple(ServerCertificates(names, tuple(sorted(hosts))) for names, hosts in by_names.items())
 
 
 @attrs.frozen
@@ -91,11 +91,11 @@ def certificate_statuses(proxies: Iterable[ServingProxy], now: float) -> tuple[C
         for each in _served_certificates(proxy):
             if each in served or len(served) < MAX_LISTED_CERTIFICATES:
                 served.setdefault(each, []).append(proxy.name)
-    found = (
+    statuses = (
         status_of_certificate(each, tuple(sorted(set(names)))[:MAX_LISTED_PROXIES], now)
         for each, names in served.items()
     )
-    return tuple(sorted(found, key=certificate_order))
+    return tuple(sorted(statuses, key=certificate_order))
 
 
 def certificate_order(status: CertificateStatus) -> tuple[int, float, str]:
@@ -106,7 +106,7 @@ def certificate_order(status: CertificateStatus) -> tuple[int, float, str]:
 def _served_certificates(proxy: ServingProxy) -> Iterator[NamedCertificate]:
     files = {each.name: each for each in proxy.files}
     for server in proxy.servers:
-        found = [
+        served = [
             _file_certificate(name, files[name], proxy.name)
             if name.startswith(FILE_CERTIFICATE)
             else _secret_certificate(name, proxy)
@@ -114,26 +114,26 @@ def _served_certificates(proxy: ServingProxy) -> Iterator[NamedCertificate]:
             # An older proxy does not report its files, so nothing is known about them.
             if not name.startswith(FILE_CERTIFICATE) or name in files
         ]
-        chains = tuple(each.certificate.chain for each in found)
-        for at, each in enumerate(found):
+        chains = tuple(each.certificate.chain for each in served)
+        for index, each in enumerate(served):
             # The first one is responsible for the hosts for which none of them is valid.
-            others = (*chains[:at], *chains[at + 1 :])
-            certificate = attrs.evolve(each.certificate, hosts=() if at else server.hosts, others=others)
+            others = (*chains[:index], *chains[index + 1 :])
+            certificate = attrs.evolve(each.certificate, hosts=() if index else server.hosts, others=others)
             yield attrs.evolve(each, certificate=certificate)
 
 
 def _secret_certificate(name: str, proxy: ServingProxy) -> NamedCertificate:
-    found = proxy.secret(name)
+    secret = proxy.secret(name)
     if name.startswith(ACME_CERTIFICATE):
         place = f"the automatic certificate of {name.removeprefix(ACME_CERTIFICATE)}"
-        if found is None:
+        if secret is None:
             problem = "there is none yet; `meshd cert list` shows the reason"
             return NamedCertificate(place, ServedCertificate(chain=""), problem, missing=True)
-        return NamedCertificate(place, ServedCertificate(chain=found.certificate, key=found.key))
+        return NamedCertificate(place, ServedCertificate(chain=secret.certificate, key=secret.key))
     place = f"Secret {proxy.place(name)}"
-    if found is None or not found.certificate:
+    if secret is None or not secret.certificate:
         return NamedCertificate(place, ServedCertificate(chain=""), missing=True)
-    return NamedCertificate(place, ServedCertificate(chain=found.certificate, key=found.key))
+    return NamedCertificate(place, ServedCertificate(chain=secret.certificate, key=secret.key))
 
 
 def _file_certificate(name: str, report: FileCertificate, proxy: str) -> NamedCertificate:

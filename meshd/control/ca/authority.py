@@ -34,7 +34,7 @@ from meshd.control.ca.signing.roots import OwnCa, Roots, root_id, valid_roots
 from meshd.control.ca.signing.source import Source
 from meshd.control.replicas.agreement import Agreement, SingleControlPlane
 from meshd.errors import ConfigError, IdentityError
-from meshd.protocol.messages.proxy import CONTROL_PATH, MAX_PEM
+from meshd.protocol.messages.proxy import CONTROL_PATH, MAX_PEM_SIZE
 from meshd.protocol.snapshot.formats import FIRST_FORMAT
 from meshd.text import NotText, read_text
 
@@ -117,9 +117,9 @@ class RevocationLists:
             text = "\n".join([*list_blocks(read_text(self.path.read_bytes())), ""])
         except NotText as error:
             raise IdentityError("the file is not text: expected PEM") from error
-        if len(text) > MAX_PEM:
+        if len(text) > MAX_PEM_SIZE:
             raise IdentityError(
-                f"the file has {len(text)} characters; the limit is {MAX_PEM}, because every proxy receives it"
+                f"the file has {len(text)} characters; the limit is {MAX_PEM_SIZE}, because every proxy receives it"
             )
         ca.check_lists(text)
         lists = read_lists(text)

@@ -25,7 +25,7 @@ from meshd.certs.spiffe.federation import write_banned
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.control.ca.serials import machine_prefix, prefix_of
 from meshd.errors import ConfigError, IdentityError
-from meshd.protocol.messages.proxy import CONTROL_PATH, MAX_PEM, MAX_REASON, is_name
+from meshd.protocol.messages.proxy import CONTROL_PATH, MAX_PEM_SIZE, MAX_REASON_LENGTH, is_name
 from meshd.protocol.snapshot.codec import read_json
 from meshd.text import mask_unprintable
 
@@ -181,7 +181,7 @@ class Bans:
         self._sent_stamp = self._read_stamp
         serials = {int(serial, 16) for ban in bans for serial, end in ban.serials.items() if end > now}
         found = write_banned((ban.name for ban in bans if ban.kind == IDENTITY), serials)
-        if len(found) > MAX_PEM:
+        if len(found) > MAX_PEM_SIZE:
             raise IdentityError(
                 f"{len(found.splitlines())} bans are more than proxies can receive: create a new root certificate "
                 "instead"
@@ -251,7 +251,7 @@ def _read_ban(path: Path) -> Ban | None:
 
 def sanitize_reason(text: str) -> str:
     """Return the reason on one line, with printable characters only."""
-    return mask_unprintable(text[:MAX_REASON], " ")
+    return mask_unprintable(text[:MAX_REASON_LENGTH], " ")
 
 
 def active_bans(bans: Iterable[Ban], now: float) -> tuple[Ban, ...]:

@@ -31,7 +31,7 @@ from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.errors import IdentityError, MeshdError
 from meshd.net import clock_jumps
-from meshd.protocol.messages.proxy import MAX_PEM
+from meshd.protocol.messages.proxy import MAX_PEM_SIZE
 
 log = logging.getLogger(__name__)
 
@@ -130,9 +130,9 @@ class FederatedDomains:
             source = await self.fetch(self._endpoint(url))
             bundle = read_bundle(source)
         except MeshdError as error:
-            known = self._bundles.get(url)
+            previous = self._bundles.get(url)
             self._set_problem(url, str(error))
-            self._schedule(url, min(known.refresh, MAX_RETRY_INTERVAL) if known else FIRST_RETRY_INTERVAL)
+            self._schedule(url, min(previous.refresh, MAX_RETRY_INTERVAL) if previous else FIRST_RETRY_INTERVAL)
             return
         self._set_problem(url, "")
         self._schedule(url, bundle.refresh)
@@ -196,12 +196,12 @@ class FederatedDomains:
 
     def _update_trust(self) -> None:
         """Compute the resulting trust, and report it if it has changed."""
-        found: dict[str, str] = {}
+        roots: dict[str, str] = {}
         for domain, pem in self._roots():
-            found[domain] = found.get(domain, "") + pem
-        local_roots = found.pop(self.trust_domain, "")
+            roots[domain] = roots.get(domain, "") + pem
+        local_roots = roots.pop(self.trust_domain, "")
         others = FederatedTrust(
-            split_pem(local_roots) if local_roots else (), _limit_roots(found), tuple(self._tokens())
+            split_pem(local_roots) if local_roots else (), _limit_roots(roots), tuple(self._tokens())
         )
         if others != self._others:
             self._others = others
@@ -236,14 +236,14 @@ def _ca_certificates(pem: str) -> str:
 
 def _limit_roots(roots: Mapping[str, str]) -> str:
     """Leave out the roots that exceed the limit of the proxies."""
-    found: dict[str, str] = {}
+    unique: dict[str, str] = {}
     for domain in sorted(roots):
-        text = write_federated_roots({**found, domain: roots[domain]})
-        if len(text) > MAX_PEM:
+        text = write_federated_roots({**unique, domain: roots[domain]})
+        if len(text) > MAX_PEM_SIZE:
             log.error(
                 "the roots of a trust domain are ignored: they exceed the size that proxies accept",
                 extra={"domain": domain},
             )
             continue
-        found[domain] = roots[domain]
-    return write_federated_roots(found)
+        unique[domain] = roots[domain]
+    return write_federated_roots(unique)

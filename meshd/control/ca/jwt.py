@@ -99,9 +99,9 @@ class JwtAuthority:
         today = int(self._wall_clock() // DAYS)
         if today != self._today:
             days = (today - 1, today, today + 1)
-            found = {day: key for day in days if (key := self._key(day, make=day >= today)) is not None}
-            self._keys, self._today = found, today
-            self._jwks = json.dumps({"keys": [key.public for key in found.values()]}, separators=(",", ":"))
+            keys = {day: key for day in days if (key := self._key(day, make=day >= today)) is not None}
+            self._keys, self._today = keys, today
+            self._jwks = json.dumps({"keys": [key.public for key in keys.values()]}, separators=(",", ":"))
             self._remove_keys(before=today - 1)
         return self._keys.get(today)
 

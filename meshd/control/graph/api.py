@@ -144,19 +144,19 @@ class ServiceGraphApi:
         self, nodes: Mapping[str, GraphNode], present: Window, graph_query: GraphQuery
     ) -> Sequence[tuple[ReportedGraphEdge, GraphEdge]]:
         """Return the edges with traffic in the window, or within the last hour if the history is requested."""
-        found = []
+        edges = []
         for number, each in enumerate(build_graph_edges(self._reports.accounts, {**self._reports.nodes, **nodes})):
             edge = edge_traffic(each, present)
             if edge.rate or edge.bytes_rate or graph_query.history:
-                found.append((each, edge))
+                edges.append((each, edge))
             await _checkpoint(number, edge)
         if graph_query.history:
-            busiest = sorted(range(len(found)), key=lambda at: found[at][1].rate, reverse=True)
-            for number, at in enumerate(busiest[:MAX_EDGE_HISTORIES]):
-                each, edge = found[at]
-                found[at] = each, attrs.evolve(edge, minutes=tuple(edge_history(each)))
-                await _checkpoint(number, found[at][1])
-        return found
+            busiest = sorted(range(len(edges)), key=lambda index: edges[index][1].rate, reverse=True)
+            for number, index in enumerate(busiest[:MAX_EDGE_HISTORIES]):
+                each, edge = edges[index]
+                edges[index] = each, attrs.evolve(edge, minutes=tuple(edge_history(each)))
+                await _checkpoint(number, edges[index][1])
+        return edges
 
     def _connected(self) -> set[str]:
         """Return the IDs of the workloads that have a connected proxy."""
@@ -167,12 +167,12 @@ class ServiceGraphApi:
 
     def _registered(self) -> dict[str, GraphNode]:
         """Return the workloads of all proxies by ID, including those without calls and those of silent proxies."""
-        found = {
+        nodes = {
             node.id: node for node in (*self._nodes.silent.workloads, *map(workload_of, self._nodes.local_and_remote))
         }
-        for name, node in found.items():
-            known = self._reports.nodes.get(name)
-            if known is not None and known.service:
+        for name, node in nodes.items():
+            reported = self._reports.nodes.get(name)
+            if reported is not None and reported.service:
                 # After the first call, the graph knows better by which service the workload is called.
-                found[name] = attrs.evolve(node, service=known.service)
-        return found
+                nodes[name] = attrs.evolve(node, service=reported.service)
+        return nodes

@@ -70,7 +70,7 @@ PLAIN_NAMES: Final = {"": NO_ROUTE, "PassthroughCluster": UNKNOWN_HOSTS, "BlackH
 
 def counters_of(seen: TrafficRow) -> Counters:
     """Return the counters in a proxy's report."""
-    found = {
+    counters = {
         REQUESTS: seen.requests,
         ERRORS: min(seen.errors, seen.requests),
         SECURE: seen.requests if seen.secure else 0,
@@ -80,8 +80,8 @@ def counters_of(seen: TrafficRow) -> Counters:
     }
     for bucket_bound, count in zip(seen.times, seen.counts, strict=True):
         bucket = FIRST_BUCKET + bisect_left(TIMES, bucket_bound)
-        found[bucket] = found.get(bucket, 0) + count
-    return {counter: count for counter, count in found.items() if count}
+        counters[bucket] = counters.get(bucket, 0) + count
+    return {counter: count for counter, count in counters.items() if count}
 
 
 def add_counters(to: Counters, more: Mapping[int, int]) -> None:
@@ -132,12 +132,12 @@ def duration_quantile(counters: Mapping[int, int], share: float) -> float:
     for bucket in buckets:
         count = counters[bucket]
         if count >= wanted:
-            at = bucket - FIRST_BUCKET
-            if at == len(TIMES):
+            index = bucket - FIRST_BUCKET
+            if index == len(TIMES):
                 return TIMES[-1]
-            low = TIMES[at - 1] if at else 0.0
+            low = TIMES[index - 1] if index else 0.0
             # Assume an even distribution within the bucket.
-            return low + (TIMES[at] - low) * wanted / count
+            return low + (TIMES[index] - low) * wanted / count
         wanted -= count
     return 0.0
 
@@ -287,11 +287,11 @@ class Account:
 
     def within(self, window: Window) -> Counters:
         """Return the traffic within a window."""
-        found: Counters = {}
+        counters: Counters = {}
         for series, numbers in ((self._minutes, window.minutes), (self._slots, window.slots)):
             for number in numbers:
-                add_counters(found, series.of(number))
-        return found
+                add_counters(counters, series.of(number))
+        return counters
 
     def minutes(self) -> Iterator[tuple[int, Counters]]:
         """Yield the traffic of each stored minute."""
@@ -330,9 +330,9 @@ class CallReports:
         if now >= self._due:
             self._expire(now)
         self._reported_at[key] = now
-        known = self.nodes.get(reporter.id, reporter).service
+        service = self.nodes.get(reporter.id, reporter).service
         # The callers' reports contain the service by which they call it.
-        called = next((seen.service for seen in signals.seen if seen.way == SERVER and seen.service), known)
+        called = next((seen.service for seen in signals.seen if seen.way == SERVER and seen.service), service)
         self.nodes[reporter.id] = attrs.evolve(reporter, service=called or reporter.service)
         begin = now - min(signals.seconds, HOUR)
         for seen in signals.seen:
@@ -411,15 +411,15 @@ def merge_edge_counters(reports: EdgeReports) -> Counters:
     ways: dict[str, Counters] = {}
     for way, counters in reports:
         add_counters(ways.setdefault(way, {}), counters)
-    found, held = ways.pop(SERVER, {}), ways.get(HELD, {})
-    if found:
+    total, held = ways.pop(SERVER, {}), ways.get(HELD, {})
+    if total:
         ways.pop(CLIENT, None)
         if held:
             # The server has counted these calls, too, but without the delay.
-            found = slice_counters(found, 0.0, 1 - min(1.0, held.get(REQUESTS, 0) / max(found.get(REQUESTS, 0), 1)))
+            total = slice_counters(total, 0.0, 1 - min(1.0, held.get(REQUESTS, 0) / max(total.get(REQUESTS, 0), 1)))
     for counters in ways.values():
-        add_counters(found, counters)
-    return found
+        add_counters(total, counters)
+    return total
 
 
 def build_graph_edges(accounts: Iterable[Account], nodes: Mapping[str, GraphNode]) -> tuple[ReportedGraphEdge, ...]:
@@ -450,12 +450,12 @@ def build_graph_edges(accounts: Iterable[Account], nodes: Mapping[str, GraphNode
 
 def _tcp_callers(accounts: Iterable[Account]) -> Mapping[tuple[str, str], set[str]]:
     """Return the callers that report TCP connections to each workload."""
-    found: dict[tuple[str, str], set[str]] = {}
+    callers: dict[tuple[str, str], set[str]] = {}
     for account in accounts:
         key = account.key
         if key.protocol == "tcp" and key.way != SERVER:
-            found.setdefault((key.target, key.protocol), set()).add(key.source)
-    return found
+            callers.setdefault((key.target, key.protocol), set()).add(key.source)
+    return callers
 
 
 def _is_reported_by_callers(source: str, clients: Iterable[str]) -> bool:
@@ -472,12 +472,12 @@ def _workload_finder(nodes: Mapping[str, GraphNode]) -> Callable[[str], GraphNod
     serving = grouped((node.service, node) for node in nodes.values() if node.service)
 
     def find(service: str) -> GraphNode:
-        found = serving.get(service, ())
-        if len(found) == 1:
-            return found[0]
+        candidates = serving.get(service, ())
+        if len(candidates) == 1:
+            return candidates[0]
         if service in PLAIN_NAMES:
             return PLAIN_NAMES[service]
-        return GraphNode(service, service, "", "service" if found else "outside", service)
+        return GraphNode(service, service, "", "service" if candidates else "outside", service)
 
     return find
 

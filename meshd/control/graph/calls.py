@@ -113,12 +113,12 @@ class RecordedCallsApi:
         since = self._wall_clock() - request.seconds if request.seconds else 0.0
         assert self.evaluate is not None
         calls = await _collect_in_slices(self.record.since(since))
-        found = await self.evaluate(tuple(calls), request)
+        result = await self.evaluate(tuple(calls), request)
         if self.record.left_out:
-            response = read(TrafficResponse, found, limit=len(found))
+            response = read(TrafficResponse, result, limit=len(result))
             note = f"the record was full, so {self.record.left_out:,} kinds of old calls are missing"
-            found = write(attrs.evolve(response, notes=(note, *response.notes)))
-        return uncached_response(found)
+            result = write(attrs.evolve(response, notes=(note, *response.notes)))
+        return uncached_response(result)
 
     def load(self) -> None:
         """Restore the record of the previous process."""
@@ -161,12 +161,12 @@ class RecordedCallsApi:
 
 async def _collect_in_slices(items: Iterator[T]) -> list[T]:
     """Collect items. Other tasks run in the meantime, so that a large record does not block the event loop."""
-    found = []
+    collected = []
     for number, item in enumerate(items, 1):
-        found.append(item)
+        collected.append(item)
         if number % KINDS_PER_CHECKPOINT == 0:
             await trio.lowlevel.checkpoint()
-    return found
+    return collected
 
 
 def is_sidecar_of(proxy: ProxyAttributes, service: Service) -> bool:

@@ -35,10 +35,10 @@ def recent_requests(
     # The calls to a gateway are those that it forwards. Calls without a route are no failure of a service.
     routed = (edge for edge in edges if edge.target.kind != "gateway" and edge.target not in (NO_ROUTE, BLOCKED))
     by_service = grouped((edge.target.service or edge.target.id, edge) for edge in routed)
-    for service, found in sorted(by_service.items()):
-        external = service not in services and all(edge.target.kind == "outside" for edge in found)
-        whole = _count_requests(service, found, now, interval, external=external)
-        partly_failed = found if whole.failed and whole.state != ERROR else ()
+    for service, requests in sorted(by_service.items()):
+        external = service not in services and all(edge.target.kind == "outside" for edge in requests)
+        whole = _count_requests(service, requests, now, interval, external=external)
+        partly_failed = requests if whole.failed and whole.state != ERROR else ()
         workloads = grouped((edge.target.id, edge) for edge in partly_failed if edge.target.kind == "sidecar")
         # A failing canary gets too few requests to show in the numbers of its service.
         parts = (

@@ -105,10 +105,10 @@ class StatusWriter:
         """Write one status. Read the object first, because others may have written to it."""
         path = path_of(update.document)
         existing = await self.server.exchange("GET", path)
-        metadata, known = existing["metadata"], update.document
+        metadata, document = existing["metadata"], update.document
         # An annotation can set the class of an Ingress, and does not change the generation.
-        has_same_class = (metadata.get("annotations") or {}).get(CLASS) == known.annotations.get(CLASS)
-        if metadata.get("generation", 0) != known.generation or not has_same_class:
+        has_same_class = (metadata.get("annotations") or {}).get(CLASS) == document.annotations.get(CLASS)
+        if metadata.get("generation", 0) != document.generation or not has_same_class:
             # The object has changed in the meantime. Its new version is handled later.
             return
         before = existing.get("status") or {}

@@ -12,7 +12,7 @@ import attrs
 
 from meshd.certs import files
 from meshd.control.peers.table import Peer, Record, parse_peer
-from meshd.protocol.messages.proxy import MAX_MESSAGE, write
+from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, write
 
 
 @attrs.define(eq=False)
@@ -29,7 +29,7 @@ class DirectoryRoster:
         for path in self.directory.glob("*.json"):
             # NFS caches the timestamps of files, but not after they are opened.
             with suppress(FileNotFoundError), path.open("rb") as file:
-                if (peer := parse_peer(file.read(MAX_MESSAGE))) is not None and path == self._path(peer.name):
+                if (peer := parse_peer(file.read(MAX_MESSAGE_SIZE))) is not None and path == self._path(peer.name):
                     records.append(Record(peer, str(os.fstat(file.fileno()).st_mtime_ns)))
         self._peers = frozenset(each.peer for each in records)
         return records

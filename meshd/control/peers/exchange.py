@@ -163,9 +163,9 @@ class PeerExchange:
         # Each link handles the errors that it expects.
         async with trio.open_nursery() as link_nursery:
             while True:
-                known = {_identity(link.peer) for link in self._links}
+                linked = {_identity(link.peer) for link in self._links}
                 for peer in self.peers.running:
-                    if _identity(peer) not in known:
+                    if _identity(peer) not in linked:
                         self._links.append(Link(peer, self.connect(peer)))
                         link_nursery.start_soon(self._follow, self._links[-1])
                 await trio.sleep(CHECK_INTERVAL)

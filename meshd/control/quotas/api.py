@@ -95,11 +95,11 @@ class QuotaUsageApi:
 
     def _find(self, name: str) -> list[Quota]:
         every = sorted(self.counters.quotas(), key=lambda quota: quota.allowance.name)
-        found = [quota for quota in every if name in ("", _quota_name(quota))]
-        if name and not found:
-            known = ", ".join(_quota_name(quota) for quota in every[:20]) or "none"
-            raise Refusal(400, "no_quota", f"there is no Quota {name[:80]!r}; the existing ones are: {known}")
-        return found
+        quotas = [quota for quota in every if name in ("", _quota_name(quota))]
+        if name and not quotas:
+            names = ", ".join(_quota_name(quota) for quota in every[:20]) or "none"
+            raise Refusal(400, "no_quota", f"there is no Quota {name[:80]!r}; the existing ones are: {names}")
+        return quotas
 
     def _row(self, quota: Quota, message: QuotaRequest) -> QuotaRow:
         allowance = quota.allowance

@@ -127,13 +127,13 @@ def read_rows(data: bytes) -> Iterator[Row]:
 
 def _parse_lines(data: bytes) -> Iterable[Any]:
     """Return the value of each line, None for an invalid one."""
-    found = [line for line in data.split(b"\n") if line]
+    lines = [line for line in data.split(b"\n") if line]
     try:
         # Parsing all lines together is ten times faster, and nearly always works.
-        every = json.loads(b"[" + b",".join(found) + b"]")
+        every = json.loads(b"[" + b",".join(lines) + b"]")
     except (ValueError, RecursionError):
-        return map(_parse_line, found)
-    return every if len(every) == len(found) else map(_parse_line, found)
+        return map(_parse_line, lines)
+    return every if len(every) == len(lines) else map(_parse_line, lines)
 
 
 def _parse_line(line: bytes) -> Any:
@@ -143,8 +143,8 @@ def _parse_line(line: bytes) -> Any:
         return None
 
 
-def _parse_row(plain: Any) -> Row | None:
-    match plain:
+def _parse_row(row: Any) -> Row | None:
+    match row:
         case [str(name), str(key), int(begun), int(used)]:
             return Row(name, key, begun, used)
     return None

@@ -350,8 +350,8 @@ class Accounts:
         for name, limit in list(self._limits.items()):
             if limit.allowance is None or limit.allowance.period:
                 keys = list(limit.accounts)
-                for at in range(0, len(keys), KEYS_PER_SLICE):
-                    rows = (self._row(name, key) for key in keys[at : at + KEYS_PER_SLICE])
+                for start in range(0, len(keys), KEYS_PER_SLICE):
+                    rows = (self._row(name, key) for key in keys[start : start + KEYS_PER_SLICE])
                     yield tuple(row for row in rows if row is not None and row.used)
 
     def used(self, allowance: Allowance, wall: float) -> dict[str, int]:

@@ -48,8 +48,8 @@ class PodLabels:
         """The workload without the labels that its pod has lost."""
         if not self.lost:
             return workload
-        kept = tuple(each for each in workload.registration.labels if each[0] not in self.lost)
-        return attrs.evolve(workload, registration=attrs.evolve(workload.registration, labels=kept))
+        labels = tuple(each for each in workload.registration.labels if each[0] not in self.lost)
+        return attrs.evolve(workload, registration=attrs.evolve(workload.registration, labels=labels))
 
     def of_proxy(self, workload: Workload) -> tuple[tuple[str, str], ...]:
         """The labels by which policies select the proxy."""
@@ -70,8 +70,8 @@ class PodIndex:
     def updated(self, documents: Sequence[Document], home: str) -> PodIndex:
         """The index of other resources. The mappings stay the same objects if no pod has changed."""
         removed, added = (
-            [each for each in some if each.kind == "Pod" and each.status.get("phase") not in TERMINAL_PHASES]
-            for some in difference(self.documents, documents)
+            [each for each in side if each.kind == "Pod" and each.status.get("phase") not in TERMINAL_PHASES]
+            for side in difference(self.documents, documents)
         )
         by_address = update_groups(
             self.by_address, _index_entries(removed, _addresses), _index_entries(added, _addresses)
@@ -112,15 +112,15 @@ class PodIndex:
             return False
         cluster = dict(workload.registration.labels).get(CLUSTER, "")
         # A proxy that names no cluster may be in any of them.
-        known = cluster in {name or self.home for name in listed.names} if cluster else listed.complete
-        return known and not self.has(workload)
+        is_known = cluster in {name or self.home for name in listed.names} if cluster else listed.complete
+        return is_known and not self.has(workload)
 
     def _at(self, workload: Workload, index: Mapping[Key, Sequence[Document]], place: str) -> list[Document]:
         cluster = dict(workload.registration.labels).get(CLUSTER, "")
-        found = index.get((workload.namespace, workload.service_account, place), ())
-        in_cluster = [pod for pod in found if (pod.cluster or self.home) == (cluster or self.home)]
+        pods = index.get((workload.namespace, workload.service_account, place), ())
+        in_cluster = [pod for pod in pods if (pod.cluster or self.home) == (cluster or self.home)]
         # A proxy need not name its cluster, nor the control plane its own.
-        return in_cluster or [pod for pod in found if not cluster or not (pod.cluster or self.home)]
+        return in_cluster or [pod for pod in pods if not cluster or not (pod.cluster or self.home)]
 
     def _named(self, workload: Workload) -> list[Document]:
         hostname, index = _hostname(workload), self.by_hostname
@@ -130,14 +130,14 @@ class PodIndex:
     def _find(self, workload: Workload) -> Document | None:
         registration = workload.registration
         named = self._named(workload)
-        found = self._at(workload, self.by_address, registration.address)
-        if len(found) > 1:
-            found = [pod for pod in found if pod in named]
-        elif not found:
+        pods = self._at(workload, self.by_address, registration.address)
+        if len(pods) > 1:
+            pods = [pod for pod in pods if pod in named]
+        elif not pods:
             # Gateways register no address, and a sidecar may register before the kubelet has reported the address.
-            found = [pod for pod in named if not (registration.address and pod.status.get("podIP"))]
+            pods = [pod for pod in named if not (registration.address and pod.status.get("podIP"))]
         # Pods with the same hostname are replicas. The newest one replaces the others.
-        return max(found, key=lambda pod: pod.age_key, default=None)
+        return max(pods, key=lambda pod: pod.age_key, default=None)
 
 
 def is_injected(workload: Workload) -> bool:

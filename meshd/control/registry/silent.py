@@ -83,8 +83,8 @@ class SilentNodes:
     def workloads(self) -> tuple[GraphNode, ...]:
         """The workloads of the silent proxies, for the service graph."""
         oldest = self._wall_clock() - RETENTION_PERIOD
-        found = (each.workload for each in self._silent.values() if each.listed_since > oldest)
-        return tuple(each for each in found if each != NO_WORKLOAD)
+        workloads = (each.workload for each in self._silent.values() if each.listed_since > oldest)
+        return tuple(each for each in workloads if each != NO_WORKLOAD)
 
     def load(self) -> None:
         """Restore the list of the previous process."""

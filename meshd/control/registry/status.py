@@ -22,7 +22,7 @@ from meshd.protocol.messages.proxy import AbsentNode, EjectingNode, NodeStatus, 
 from meshd.protocol.messages.reports import NO_EJECTIONS, Ejections, FailedLinks, ProblemReport
 from meshd.text import first_names
 
-MAX_OVERLAP = 12.0
+MAX_OVERLAP_TIME = 12.0
 """Seconds in which the old and the new process of a hot restart may both register."""
 
 RENEWALS_PER_TTL = 3
@@ -109,7 +109,7 @@ class Node:
     alternating_since: float = math.inf
     """trio's clock: since when two processes register in turn."""
     duplicate_at: float = -math.inf
-    """trio's clock: when they last did so for longer than ``MAX_OVERLAP``."""
+    """trio's clock: when they last did so for longer than ``MAX_OVERLAP_TIME``."""
 
     @property
     def full_name(self) -> str:
@@ -151,7 +151,7 @@ class Node:
             return False
         if (address, connection) != (self.moved_from, self.previous_connection) or now - self.moved_at >= ttl:
             self.alternating_since = now
-        elif now - self.alternating_since >= MAX_OVERLAP:
+        elif now - self.alternating_since >= MAX_OVERLAP_TIME:
             self.duplicate_at = now
         self.moved_from, self.previous_connection, self.moved_at = before, last, now
         return self.duplicate_at == now and now - duplicate_at >= ttl

@@ -24,13 +24,13 @@ class SharedStateUnavailable(AuditWriteError):
 class Agreement(Protocol):
     """Changes a state directory as if the mesh had only one control plane."""
 
-    async def settle(self, act: Callable[[], T]) -> T:
+    async def settle(self, action: Callable[[], T]) -> T:
         """Run a function, and return when its result is valid for all control planes.
 
-        Errors of ``act`` are raised unchanged.
+        Errors of ``action`` are raised unchanged.
 
         Args:
-            act: Reads and writes the state directory. It is called again when another control plane was faster.
+            action: Reads and writes the state directory. It is called again when another control plane was faster.
 
         Raises:
             SharedStateUnavailable: the result is unknown. Either nothing has changed, or a retry repeats the action safely.
@@ -52,8 +52,8 @@ class SingleControlPlane:
     Every write takes effect immediately.
     """
 
-    async def settle(self, act: Callable[[], T]) -> T:
-        return act()
+    async def settle(self, action: Callable[[], T]) -> T:
+        return action()
 
     async def wait_log(self) -> None:
         """Return immediately, because there is only one audit log."""

@@ -32,8 +32,8 @@ class Step:
     @classmethod
     def after(cls, before: Step, identifier: str, names: Iterable[str]) -> Step:
         """Return the next step."""
-        found = tuple(sorted(names))
-        return cls(before.number + 1, identifier, found if len(found) <= MAX_NAMES_PER_STEP else None)
+        ordered = tuple(sorted(names))
+        return cls(before.number + 1, identifier, ordered if len(ordered) <= MAX_NAMES_PER_STEP else None)
 
 
 @attrs.frozen
@@ -55,15 +55,15 @@ class ChangeLog:
         """Return the history with another step."""
         return attrs.evolve(self, steps=(*self.steps, step)[-MAX_STEPS:])
 
-    def has(self, known: Step) -> bool:
+    def has(self, last: Step) -> bool:
         """Whether this history contains a step, as far as it is known. If not, etcd has lost data."""
-        stored = next((step for step in self.steps if step.number == known.number), None)
-        return known.number <= self.newest.number and (stored is None or stored.id == known.id)
+        stored = next((step for step in self.steps if step.number == last.number), None)
+        return last.number <= self.newest.number and (stored is None or stored.id == last.id)
 
-    def since(self, known: Step) -> frozenset[str] | None:
+    def since(self, last: Step) -> frozenset[str] | None:
         """Return the files that have changed since a step; None: any file may have changed."""
-        later = [step for step in self.steps if step.number > known.number]
-        if known.number < self.steps[0].number or any(step.names is None for step in later):
+        later = [step for step in self.steps if step.number > last.number]
+        if last.number < self.steps[0].number or any(step.names is None for step in later):
             return None
         return frozenset(name for step in later for name in step.names or ())
 

@@ -60,11 +60,11 @@ class QuotaUsageSync:
                 await self._write()
 
     def _enqueue(self, rows: Iterable[Row]) -> None:
-        for end, found in grouped((self.accounts.end_of(row), row) for row in rows).items():
-            for at in range(0, len(found), MAX_ROWS_PER_KEY):
+        for end, group in grouped((self.accounts.end_of(row), row) for row in rows).items():
+            for start in range(0, len(group), MAX_ROWS_PER_KEY):
                 self._number += 1
                 self._waiting[f"{USAGE_PREFIX}{end:011d}-{self.name}-{self._number}"] = encode_rows(
-                    found[at : at + MAX_ROWS_PER_KEY]
+                    group[start : start + MAX_ROWS_PER_KEY]
                 )
 
     async def _write(self) -> None:

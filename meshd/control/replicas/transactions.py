@@ -88,8 +88,8 @@ class Replica:
     _saved_at: float = attrs.field(default=-FULL_CHECK_INTERVAL, init=False)
     _advanced: trio.Event = attrs.field(factory=trio.Event, init=False)
 
-    async def settle(self, act: Callable[[], T]) -> T:
-        transaction = _Transaction(act)
+    async def settle(self, action: Callable[[], T]) -> T:
+        transaction = _Transaction(action)
         self._pending.append(transaction)
         self._wake.set()
         try:
@@ -245,11 +245,11 @@ class Replica:
         Return False if another control plane has just changed the same files.
         """
         folder, now = self.copy.folder, trio.current_time()
-        found: dict[str, bytes | None] = {
+        files: dict[str, bytes | None] = {
             name: folder.known[name] for name in self.copy.store.old & folder.known.keys()
         }
-        found |= {name: data for name, data in folder.differences().items() if self._is_shared(name)}
-        gone = [name for name, data in found.items() if data is None]
+        files |= {name: data for name, data in folder.differences().items() if self._is_shared(name)}
+        gone = [name for name, data in files.items() if data is None]
         if gone and not (folder.state / FILE).exists():
             # If the whole directory is removed, this does not mean that the bans are lifted.
             log.error(
@@ -264,7 +264,7 @@ class Replica:
         # When a directory is being removed, its files may disappear before its mark.
         confirmed = {
             name: data
-            for name, data in found.items()
+            for name, data in files.items()
             if data is not None or now - self._missing[name] >= CHECK_INTERVAL
         }
         if not confirmed:
@@ -318,8 +318,8 @@ class Replica:
         # A restored etcd has no lines that this control plane does not know.
         fresh = await copy.store.read_log(before) if before <= latest else []
         if fresh and self.audit is not None:
-            known = self.audit.tail(LOG_TAIL_SIZE)
-            self._append(line for _, text in fresh for line in text.splitlines(keepends=True) if line not in known)
+            tail = self.audit.tail(LOG_TAIL_SIZE)
+            self._append(line for _, text in fresh for line in text.splitlines(keepends=True) if line not in tail)
         await copy.refresh()
         # Write back the missing files immediately.
         await self._push_local_changes()

@@ -342,17 +342,17 @@ class ConsulSource:
     async def _read_service(
         self, agent: Agent, name: str, read: dict[str, tuple[Instance, ...]], *, missing: bool, unmarked: bool
     ) -> None:
-        response, known = await agent.instances(name), self._instances.get(name, ())
-        found = response.instances
-        if response.filtered or unmarked or (missing and not found and self._may_exist(name)):
-            found = add_hidden(found, known)
-            if len(found) > len(response.instances):
+        response, previous = await agent.instances(name), self._instances.get(name, ())
+        instances = response.instances
+        if response.filtered or unmarked or (missing and not instances and self._may_exist(name)):
+            instances = add_hidden(instances, previous)
+            if len(instances) > len(response.instances):
                 self._hidden.add(name)
         else:
             self._absent.pop(name, None)
-        if found:
+        if instances:
             # Keep the same object for unchanged services, so that their resources are not created again.
-            read[name] = known if known == found else found
+            read[name] = previous if previous == instances else instances
 
     def _may_exist(self, name: str) -> bool:
         """Whether a service without instances may exist, although an incomplete catalog leaves it out."""

@@ -57,10 +57,10 @@ def read_instances(body: bytes) -> tuple[Instance, ...]:
     Raises:
         ConfigError: the response is not a list of instances, or too long.
     """
-    found = expect_type(list, parse_json(body), "a list of instances")
-    if len(found) > MAX_INSTANCES:
-        raise ConfigError(f"a service has {len(found)} instances; the limit is {MAX_INSTANCES}")
-    instances = (_parse_instance(expect_type(dict, each, "an instance")) for each in found)
+    entries = expect_type(list, parse_json(body), "a list of instances")
+    if len(entries) > MAX_INSTANCES:
+        raise ConfigError(f"a service has {len(entries)} instances; the limit is {MAX_INSTANCES}")
+    instances = (_parse_instance(expect_type(dict, each, "an instance")) for each in entries)
     return tuple(sorted(instances, key=lambda each: (each.node, each.id)))
 
 
@@ -78,17 +78,17 @@ def read_checks(body: bytes) -> frozenset[Check]:
     Raises:
         ConfigError: the response is not a list of checks.
     """
-    found = (expect_type(dict, each, "a check") for each in expect_type(list, parse_json(body), "a list of checks"))
+    checks = (expect_type(dict, each, "a check") for each in expect_type(list, parse_json(body), "a list of checks"))
     return frozenset(
-        Check(*(get_member(each, name, str) for name in ("ServiceName", "Node", "CheckID"))) for each in found
+        Check(*(get_member(each, name, str) for name in ("ServiceName", "Node", "CheckID"))) for each in checks
     )
 
 
-def add_hidden(found: tuple[Instance, ...], known: tuple[Instance, ...]) -> tuple[Instance, ...]:
+def add_hidden(instances: tuple[Instance, ...], previous: tuple[Instance, ...]) -> tuple[Instance, ...]:
     """Return the instances of an incomplete response, and the known ones that it leaves out."""
-    shown = {(each.node, each.id) for each in found}
-    hidden = (each for each in known if (each.node, each.id) not in shown)
-    return tuple(sorted((*found, *hidden), key=lambda each: (each.node, each.id)))
+    listed = {(each.node, each.id) for each in instances}
+    hidden = (each for each in previous if (each.node, each.id) not in listed)
+    return tuple(sorted((*instances, *hidden), key=lambda each: (each.node, each.id)))
 
 
 def _parse_instance(entry: Mapping[str, Any]) -> Instance:

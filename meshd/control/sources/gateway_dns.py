@@ -53,9 +53,9 @@ class GatewayNames:
             self._changed = trio.Event()
             names = sorted(self._names)
             findings = [finding for name in names if (finding := await self._look_up(name)) is not None]
-            known = Map({name: self._known[name] for name in names if name in self._known})
+            addresses = Map({name: self._known[name] for name in names if name in self._known})
             document = Document.of(
-                ConfigMap(known), ADDRESSES_CONFIG_MAP, namespace=SYSTEM_NAMESPACES[-1], origin=Origin(NAME)
+                ConfigMap(addresses), ADDRESSES_CONFIG_MAP, namespace=SYSTEM_NAMESPACES[-1], origin=Origin(NAME)
             )
             publish(SourceSet(NAME, SourceSet.of(NAME, [document]).entries, tuple(findings)))
             with trio.move_on_after(REFRESH_INTERVAL):

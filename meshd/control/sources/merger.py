@@ -50,9 +50,9 @@ class SourceMerger:
             It must be synchronous and quick. It is not called when resources and findings are unchanged.
         required: Names of the sources without which nothing is passed on.
         expected: Names of the other sources that a start waits for.
-        known: The configuration that the process already uses. None: no configuration, so that even an empty set is a
+        delivered: The configuration that the process already uses. None: no configuration, so that even an empty set is a
             change.
-        settled: The origin of ``known``, by source name. An invalid first version from a source does not replace it.
+        settled: The origin of ``delivered``, by source name. An invalid first version from a source does not replace it.
     """
 
     def __init__(
@@ -61,14 +61,14 @@ class SourceMerger:
         *,
         required: Collection[str] = (),
         expected: Collection[str] = (),
-        known: MergeResult | None = None,
+        delivered: MergeResult | None = None,
         settled: Mapping[str, EffectiveSourceSet] = MappingProxyType({}),
     ) -> None:
         self._on_merged = on_merged
         self._required = set(required)
         self._expected = set(expected)
         self._merging = IncrementalMerge(settled)
-        self._delivered = known
+        self._delivered = delivered
         self._flushed_at = -math.inf
         self._changed = trio.Event()
         self._pending = False

@@ -166,14 +166,14 @@ class NomadSource:
         async def read(service: ServiceName) -> None:
             path = f"service/{quote(service.name, safe='')}"
             try:
-                found, _ = await api.get(path, partial(read_registrations, service), namespace=service.namespace)
+                instances, _ = await api.get(path, partial(read_registrations, service), namespace=service.namespace)
             except ServiceError as error:
                 if error.status != HTTPStatus.FORBIDDEN:
                     raise
-                found = self._services.get(service, ())
+                instances = self._services.get(service, ())
                 hidden.add(service)
-            if found:
-                services[service] = found
+            if instances:
+                services[service] = instances
 
         async with trio.open_nursery() as services_nursery:
             for service in names.union(self._services):
@@ -191,7 +191,7 @@ class NomadSource:
                 publish(self._source_set())
 
     async def _read_checks(self, api: NomadApi) -> None:
-        allocations = {each.allocation for found in self._services.values() for each in found}
+        allocations = {each.allocation for group in self._services.values() for each in group}
         self._checks = {each: checks for each, checks in self._checks.items() if each in allocations}
         # New allocations come first, because they get no requests until their checks are known.
         waiting = iter(sorted(allocations, key=lambda each: (each in self._checks, each)))

@@ -84,10 +84,10 @@ def read_registrations(service: ServiceName, body: bytes) -> tuple[ServiceRegist
     Raises:
         ConfigError: the response is not a list of instances, or too long.
     """
-    found = _expect_objects(parse_json(body), "instances")
-    if len(found) > MAX_INSTANCES:
-        raise ConfigError(f"a service has {len(found)} instances; the limit is {MAX_INSTANCES}")
-    return tuple(sorted((_parse_registration(service, each) for each in found), key=lambda each: each.instance.id))
+    entries = _expect_objects(parse_json(body), "instances")
+    if len(entries) > MAX_INSTANCES:
+        raise ConfigError(f"a service has {len(entries)} instances; the limit is {MAX_INSTANCES}")
+    return tuple(sorted((_parse_registration(service, each) for each in entries), key=lambda each: each.instance.id))
 
 
 def read_checks(body: bytes) -> Checks:
@@ -111,10 +111,10 @@ def with_health(registration: ServiceRegistration, checks: Checks | None) -> Ins
     return attrs.evolve(registration.instance, problem=problem) if problem else registration.instance
 
 
-def _expect_objects(value: Any, what: str) -> list[Mapping[str, Any]]:
+def _expect_objects(value: Any, noun: str) -> list[Mapping[str, Any]]:
     # Go encodes some empty lists as null.
-    found = expect_type(list, [] if value is None else value, f"a list of {what}")
-    return [expect_type(dict, each, f"{what} to be objects") for each in found]
+    items = expect_type(list, [] if value is None else value, f"a list of {noun}")
+    return [expect_type(dict, each, f"{noun} to be objects") for each in items]
 
 
 def _parse_registration(service: ServiceName, entry: Mapping[str, Any]) -> ServiceRegistration:
@@ -134,6 +134,6 @@ def _parse_registration(service: ServiceName, entry: Mapping[str, Any]) -> Servi
 def _labels(tags: Iterable[Any]) -> Iterator[tuple[str, str]]:
     """Yield the tags that are valid labels. Other programs, such as Traefik, keep their settings in tags, too."""
     for tag in tags:
-        found = _TAG.fullmatch(expect_type(str, tag, "a tag"))
-        if found and not any(fields.check_labels({found[1]: found[2]}, ())):
-            yield found[1], found[2]
+        match = _TAG.fullmatch(expect_type(str, tag, "a tag"))
+        if match and not any(fields.check_labels({match[1]: match[2]}, ())):
+            yield match[1], match[2]

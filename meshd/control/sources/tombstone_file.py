@@ -89,10 +89,10 @@ class ServiceMemory:
         """Return the resources, and one for each known service that none of them declares."""
         removed, added = difference(self._documents, documents)
         self._documents = documents
-        old, new, known = declared_hosts(removed), declared_hosts(added), self._hosts
+        old, new, hosts = declared_hosts(removed), declared_hosts(added), self._hosts
         if old != new and old == DeclaredHosts():
             self._hosts = DeclaredHosts(
-                known.active | new.active, known.silent | new.silent, {**known.clusters, **new.clusters}
+                hosts.active | new.active, hosts.silent | new.silent, {**hosts.clusters, **new.clusters}
             )
         elif old != new:
             self._hosts = declared_hosts(documents)
@@ -122,19 +122,21 @@ class ServiceMemory:
         if before is not None:
             hosts = sorted(filter(mesh.by_host.__contains__, _changed_hosts(before, self._learned)))
         changed = False
-        for found in map(mesh.by_host.__getitem__, hosts):
+        for services in map(mesh.by_host.__getitem__, hosts):
             # If several services have the same host, always remember the same one.
-            is_shared = len(found) > 1
-            service = next((each for each in found if is_protected(mesh, each)), found[0]) if is_shared else found[0]
+            is_shared = len(services) > 1
+            service = (
+                next((each for each in services if is_protected(mesh, each)), services[0]) if is_shared else services[0]
+            )
             if self._learned_services.get(service.host) is service or not is_protected(mesh, service):
                 continue
             if service.host in self._silent:
                 # An operator may just have removed it, together with its silent sidecars.
                 continue
             self._learned_services[service.host] = service
-            known = KnownService.of(service)
-            if self._known.get(service.host) != known:
-                self._known[service.host] = known
+            entry = KnownService.of(service)
+            if self._known.get(service.host) != entry:
+                self._known[service.host] = entry
                 changed = True
             cluster = self._hosts.clusters.get(service.host)
             # A remembered service keeps the cluster that it came from.
@@ -192,12 +194,12 @@ class ServiceMemory:
 
 def _changed_hosts(before: tuple[DeclaredHosts, Mesh], after: tuple[DeclaredHosts, Mesh]) -> set[str]:
     (old, old_mesh), (new, mesh) = before, after
-    found = {host for host, _ in changed_keys(old_mesh.backends, mesh.backends)}
-    found.update(each.host for some in difference(old_mesh.services, mesh.services) for each in some)
+    hosts = {host for host, _ in changed_keys(old_mesh.backends, mesh.backends)}
+    hosts.update(each.host for side in difference(old_mesh.services, mesh.services) for each in side)
     if old is not new:
-        found.update(old.active ^ new.active, old.silent ^ new.silent)
-        found.update(host for host, _ in old.clusters.items() ^ new.clusters.items())
-    return found
+        hosts.update(old.active ^ new.active, old.silent ^ new.silent)
+        hosts.update(host for host, _ in old.clusters.items() ^ new.clusters.items())
+    return hosts
 
 
 def _to_json(service: KnownService) -> str:

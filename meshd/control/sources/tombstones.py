@@ -146,6 +146,6 @@ def declared_hosts(documents: Iterable[Document]) -> DeclaredHosts:
     return DeclaredHosts(frozenset(active), frozenset(silent), clusters)
 
 
-def undeclared_services(known: Mapping[str, KnownService], declared: Collection[str]) -> tuple[KnownService, ...]:
+def undeclared_services(services: Mapping[str, KnownService], declared: Collection[str]) -> tuple[KnownService, ...]:
     """Return the known services (by host) that no resource declares."""
-    return tuple(known[host] for host in sorted(known.keys() - declared))
+    return tuple(services[host] for host in sorted(services.keys() - declared))

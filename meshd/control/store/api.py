@@ -78,9 +78,9 @@ class RolloutWaiter:
         with trio.move_on_after(min(request.seconds, MAX_WAIT)):
             while True:
                 started = trio.current_time()
-                found = self._check()
-                if found.done or found.is_final:
-                    return found
+                response = self._check()
+                if response.done or response.is_final:
+                    return response
                 await trio.sleep(max(CHECK_INTERVAL, CHECK_PAUSE_FACTOR * (trio.current_time() - started)))
         return self._check()
 
@@ -132,8 +132,8 @@ class ChangeApi:
                 Role.VIEWER, "see the configuration", lambda request, by: self.answer(operation, request.body, by)
             )
 
-        found = {(b"POST", f"/v1/{name}"): handle(operation) for name, operation in self.by_name.items()}
-        return {**found, (b"GET", "/v1/history"): handle(self._history)}
+        handlers = {(b"POST", f"/v1/{name}"): handle(operation) for name, operation in self.by_name.items()}
+        return {**handlers, (b"GET", "/v1/history"): handle(self._history)}
 
     async def answer(self, operation: Operation, body: bytes, operator: Operator) -> Response:
         """Respond to a request, also when the change fails.
@@ -146,8 +146,8 @@ class ChangeApi:
             return Response(200, write(await operation(body, operator)), headers)
         except ChangeRefused as refused:
             error_body = {"code": refused.code, "message": str(refused), "mend": HINTS.get(refused.code, "")}
-            found = [attrs.asdict(each) for each in finding_rows(refused.findings)]
-            return Response(400, json.dumps({**error_body, "findings": found}).encode(), headers)
+            rows = [attrs.asdict(each) for each in finding_rows(refused.findings)]
+            return Response(400, json.dumps({**error_body, "findings": rows}).encode(), headers)
         except ChangeNotPossible as error:
             raise Refusal(400, error.code, str(error), hint=HINTS.get(error.code, "")) from error
         except ConcurrentChange as error:
@@ -168,8 +168,8 @@ class ChangeApi:
             if request.name in ("", each.name) and (not request.namespace or each.namespace in ("", request.namespace))
         )
         present = StoreView(deps.content(), str, deps.name_of, deps.read_text)
-        found = await deps.work(partial(resource_rows, documents, kinds, present, texts=request.texts))
-        return ObjectsResponse(self.changer.history.version, tuple(found))
+        rows = await deps.work(partial(resource_rows, documents, kinds, present, texts=request.texts))
+        return ObjectsResponse(self.changer.history.version, tuple(rows))
 
     async def _apply(self, body: bytes, operator: Operator) -> ChangeResponse:
         request = read(ChangeRequest, body, limit=MAX_UPLOAD_SIZE)
@@ -200,14 +200,14 @@ class ChangeApi:
         index = _find_version(past, read(HistoryRequest, body).version)
         change = past.changes[index]
         steps = await self.changer.deps.work(partial(self.changer.steps_of, change)) if change.texts else ()
-        shown = past_change(change)
+        row = past_change(change)
         if steps:
             changes = tuple(map(change_of, steps))
             names = {each.object for each in changes}
             # There are no texts for a cluster's own objects.
-            others = tuple(each for each in shown.objects if each.object not in names)
-            shown = attrs.evolve(shown, objects=(*changes, *others), count=len(changes) + len(others))
-        return HistoryResponse(past.version, (shown,))
+            others = tuple(each for each in row.objects if each.object not in names)
+            row = attrs.evolve(row, objects=(*changes, *others), count=len(changes) + len(others))
+        return HistoryResponse(past.version, (row,))
 
     async def _rollback(self, body: bytes, operator: Operator) -> ChangeResponse:
         request = read(RollbackRequest, body)

@@ -337,16 +337,16 @@ class ConfigurationChanger:
             result = await self._dry_run(plan, options)
             plan, resource_findings = result.plan, (*resource_findings, *result.refused)
             _raise_on_errors(resource_findings)
-            found = (*resource_findings, *(cross_findings := (*result.found, *await self._analyze(plan))))
+            reported = (*resource_findings, *(cross_findings := (*result.found, *await self._analyze(plan))))
             if options.dry_run:
-                return ChangeResult(plan, found)
+                return ChangeResult(plan, reported)
             if _has_errors(cross_findings) and not options.force:
                 raise ChangeRefused(
-                    "refused", "nothing was changed, because the change would cause these errors", found
+                    "refused", "nothing was changed, because the change would cause these errors", reported
                 )
             if plan.texts:
                 await self._write(result, options)
-            return ChangeResult(plan, found)
+            return ChangeResult(plan, reported)
 
     async def _dry_run(self, plan: Plan, options: ChangeOptions) -> DryRunResult:
         """Let the store validate the plan, if it can."""

@@ -28,7 +28,7 @@ UNKNOWN: Final = "unknown"
 Marks = Mapping[str, str]
 Digests = Mapping[str, str]
 
-MAX_RESPONSE_TEXT: Final = 32 * MIB
+MAX_RESPONSE_LENGTH: Final = 32 * MIB
 """The highest number of characters in one response."""
 INVALID_VERSION_NOTE: Final = "this version has errors and is not in force; the last valid version stays in force"
 
@@ -81,8 +81,8 @@ class ConfigurationHistory:
 
     def find(self, version: str) -> int | None:
         """Return the latest change that created a version. The first digits of the version are sufficient."""
-        found = (index for index, change in enumerate(self.changes) if version and change.version.startswith(version))
-        return next(found, None)
+        indexes = (index for index, change in enumerate(self.changes) if version and change.version.startswith(version))
+        return next(indexes, None)
 
     def texts_after(self, index: int) -> dict[str, str]:
         """Return the texts that were different after a change, with their digests at that time."""
@@ -212,7 +212,7 @@ def resource_rows(
     Raises:
         ChangeNotPossible: the response would be too large.
     """
-    found: list[ObjectRow] = []
+    rows: list[ObjectRow] = []
     size = 0
     for document in documents:
         key = document.key
@@ -222,11 +222,11 @@ def resource_rows(
         if texts:
             text, value, note = _render_resource(document, present)
             size += len(text)
-            if size > MAX_RESPONSE_TEXT:
+            if size > MAX_RESPONSE_LENGTH:
                 raise ChangeNotPossible("too_many", ["the response would be too large: name a kind or a namespace"])
         origin = present.name_of(str(document.origin))
-        found.append(ObjectRow(key.kind, document.api_version, key.namespace, key.name, origin, text, value, note))
-    return found
+        rows.append(ObjectRow(key.kind, document.api_version, key.namespace, key.name, origin, text, value, note))
+    return rows
 
 
 def _render_resource(document: Document, present: StoreView) -> tuple[str, str, str]:

@@ -271,8 +271,8 @@ class VersionHistory:
 
     def _record(self, documents: Sequence[Document], digests: Digests) -> ConfigurationHistory:
         old, new = (
-            object_digests(each for each in some if each.origin != ORIGIN)
-            for some in difference(self._documents, documents)
+            object_digests(each for each in side if each.origin != ORIGIN)
+            for side in difference(self._documents, documents)
         )
         self._documents = documents
         if old != new:

@@ -70,15 +70,15 @@ class RecordingMemory:
     content: StoreContent = attrs.field(factory=StoreContent, init=False)
     _texts: Texts = attrs.field(factory=dict, init=False)
 
-    def keep(self, found: SourceSet, texts: Texts, loader: Loader) -> SourceSet:
+    def keep(self, sources: SourceSet, texts: Texts, loader: Loader) -> SourceSet:
         changed = {file: texts.get(file) for file in changed_keys(self._texts, texts)}
         self._texts = texts
         digests = SortedMap.of(self.content.digests).updated(
             {self.name_of(file): None if text is None else text[0] for file, text in changed.items()}
         )
         self.keep_texts(digests, dict(filter(None, changed.values())))
-        self.content = StoreContent(found.entries, digests)
-        return self.memory.keep(found, texts, loader)
+        self.content = StoreContent(sources.entries, digests)
+        return self.memory.keep(sources, texts, loader)
 
     def save(self) -> bool:
         return self.memory.save()
@@ -140,9 +140,9 @@ class ChangeNotPossible(MeshdError):
     """The change is not possible in this way. ``code`` as in a response of the API."""
 
     def __init__(self, code: str, reasons: Iterable[str]) -> None:
-        found = list(reasons)
-        more = len(found) - MAX_LISTED_REASONS
-        super().__init__("; ".join(found[:MAX_LISTED_REASONS]) + (f"; and {more} more" if more > 0 else ""))
+        listed = list(reasons)
+        more = len(listed) - MAX_LISTED_REASONS
+        super().__init__("; ".join(listed[:MAX_LISTED_REASONS]) + (f"; and {more} more" if more > 0 else ""))
         self.code = code
 
 
@@ -249,11 +249,11 @@ class StoreView:
         default_place = self.place_of(key)
         names = list(dict.fromkeys(self.name_of(entry.file) for entry in self.content.places(key)))
         for name in sorted(names, key=lambda name: (name == default_place) is not applied_first):
-            found = self.resource_in(name, key)
-            if found is None:
+            resource = self.resource_in(name, key)
+            if resource is None:
                 raise ChangeNotPossible("conflict", [f"{name} is being changed: try again"])
             is_manual = name != default_place or len(self.objects(name)) > 1
-            return StoredResource(name, found, found.origin if is_manual else None)
+            return StoredResource(name, resource, resource.origin if is_manual else None)
         return StoredResource(default_place, self.resource_in(default_place, key))
 
 
@@ -382,12 +382,12 @@ def plan_texts(texts: Mapping[str, bytes | None], present: StoreView) -> Plan:
     for name, text in texts.items():
         before = {each.key: each for each in present.objects(name)}
         after = {} if text is None else {each.key: each for each in read_written(present.loader, text, name)[0]}
-        found = [
+        planned = [
             Step(key, action_of(before.get(key), after.get(key)), name, before.get(key), after.get(key))
             for key in sorted({*before, *after}, key=str)
         ]
-        steps += found
-        if any(step.action is not Action.UNCHANGED for step in found):
+        steps += planned
+        if any(step.action is not Action.UNCHANGED for step in planned):
             changed[name] = text
     return Plan(tuple(steps), changed, dict(present.expected))
 
@@ -428,4 +428,4 @@ def _handwritten_message(key: Key, origin: Origin) -> str:
 
 def _raise_on_problems(problems: Mapping[str, list[str]]) -> None:
     if problems:
-        raise ChangeNotPossible(next(iter(problems)), [each for found in problems.values() for each in found])
+        raise ChangeNotPossible(next(iter(problems)), [each for group in problems.values() for each in group])

@@ -201,12 +201,12 @@ class EtcdClient:
             ServiceError: no server responds.
         """
         response = await self._post("kv/range", {"key": _encode_key(key)})
-        found = response.get("kvs") or ()
-        return (_parse_item(found[0]) if found else None), int(response["header"]["revision"])
+        items = response.get("kvs") or ()
+        return (_parse_item(items[0]) if items else None), int(response["header"]["revision"])
 
     async def get_all(self, prefix: str, after: int = 0) -> dict[str, Item]:
         """All keys with this prefix, without the prefix; only those that changed after a revision. Raises as ``get``."""
-        found: dict[str, Item] = {}
+        items: dict[str, Item] = {}
         start = prefix
         while True:
             request = {
@@ -219,9 +219,9 @@ class EtcdClient:
             page = await self._post("kv/range", request)
             for each in page.get("kvs") or ():
                 start = b64decode(each["key"]).decode("utf-8", "replace")
-                found[start.removeprefix(prefix)] = _parse_item(each)
+                items[start.removeprefix(prefix)] = _parse_item(each)
             if not page.get("more"):
-                return found
+                return items
             start += "\0"
 
     async def get_some(self, keys: Sequence[str]) -> tuple[dict[str, Item], int]:
@@ -314,12 +314,14 @@ class EtcdClient:
         body = json.dumps({"create_request": {**key_range, "start_revision": str(revision + 1)}}).encode()
 
         async def follow(client: StreamingServiceClient, headers: RequestHeaders) -> WatchBatch:
-            def take(line: bytes) -> None:
+            def on_line(line: bytes) -> None:
                 if (batch := _watch_batch(_parse_response(client, line), revision)) is not None:
                     raise _EndOfWatch(batch)
 
             with trio.move_on_after(WATCH_TIMEOUT):
-                await client.follow("watch", take, lasts=2 * WATCH_TIMEOUT, body=body, headers=(*headers, *HAS_LEADER))
+                await client.follow(
+                    "watch", on_line, duration=2 * WATCH_TIMEOUT, body=body, headers=(*headers, *HAS_LEADER)
+                )
                 return WatchBatch(None, revision)
             return WatchBatch((), revision)
 
@@ -457,8 +459,8 @@ def _watch_batch(message: Mapping[str, Any], revision: int) -> WatchBatch | None
 
 
 def _parse_response(client: StreamingServiceClient, body: bytes) -> dict[str, Any]:
-    found = json_object(body) or {}
-    error, result = found.get("error"), found.get("result")
+    fields = json_object(body) or {}
+    error, result = fields.get("error"), fields.get("result")
     if isinstance(error, dict):
         code = int(error.get("grpc_code") or error.get("code") or 0)
         raise _error_in_body(client, body, str(error.get("message")), GRPC_STATUS.get(code, 500))
@@ -466,9 +468,9 @@ def _parse_response(client: StreamingServiceClient, body: bytes) -> dict[str, An
     # Without a reason, the watch has ended because of a compaction.
     if reason and "compacted" not in reason:
         raise _error_in_body(client, body, reason, 403)
-    if not found.keys() & {"header", "result"}:
+    if not fields.keys() & {"header", "result"}:
         raise ServiceError(client.name, "did not respond like an etcd server", hint="check the address")
-    return found
+    return fields
 
 
 def _error_in_body(client: StreamingServiceClient, body: bytes, text: str, status: int) -> ServiceError:
@@ -477,13 +479,13 @@ def _error_in_body(client: StreamingServiceClient, body: bytes, text: str, statu
     return ServiceError(client.name, problem, status=status, body=body, temporary=status >= 500)
 
 
-def _parse_item(found: Mapping[str, Any]) -> Item:
-    return Item(b64decode(found.get("value", "")), int(found["mod_revision"]))
+def _parse_item(fields: Mapping[str, Any]) -> Item:
+    return Item(b64decode(fields.get("value", "")), int(fields["mod_revision"]))
 
 
-def _parse_event(found: Mapping[str, Any]) -> Event:
-    item = found["kv"]
-    value = None if found.get("type") == "DELETE" else b64decode(item.get("value", ""))
+def _parse_event(event: Mapping[str, Any]) -> Event:
+    item = event["kv"]
+    value = None if event.get("type") == "DELETE" else b64decode(item.get("value", ""))
     return Event(b64decode(item["key"]).decode("utf-8", "replace"), int(item["mod_revision"]), value)
 
 

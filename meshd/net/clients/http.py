@@ -231,21 +231,21 @@ class StreamingServiceClient(ServiceClient):
     async def follow(
         self,
         path: str,
-        take: Callable[[bytes], None],
+        on_line: Callable[[bytes], None],
         *,
-        lasts: float,
-        answered: Callable[[], None] = lambda: None,
+        duration: float,
+        on_response: Callable[[], None] = lambda: None,
         body: bytes | None = None,
         headers: Iterable[tuple[str, str]] = (),
     ) -> None:
-        """Send a request and pass every line of the response to ``take`` until the response ends.
+        """Send a request and pass every line of the response to ``on_line`` until the response ends.
 
         Args:
             path: The path after the URL of the service.
-            take: Gets each line without its line end; empty lines are left out. An exception from it ends the
+            on_line: Gets each line without its line end; empty lines are left out. An exception from it ends the
                 response.
-            lasts: Seconds after which the response counts as lost. Its head must come within ``Limits.answer``.
-            answered: Called when the response starts. Its first line may come much later.
+            duration: Seconds after which the response counts as lost. Its head must come within ``Limits.answer``.
+            on_response: Called when the response starts. Its first line may come much later.
             body: JSON to post; None for GET.
             headers: Additional headers to those of the service.
 
@@ -261,41 +261,41 @@ class StreamingServiceClient(ServiceClient):
         started = trio.current_time()
         try:
             with trio.move_on_after(service.limits.answer) as until_head:
-                async with self._stream(method, url, all_headers, body or b"", lasts) as response:
+                async with self._stream(method, url, all_headers, body or b"", duration) as response:
                     if response.status != 200:
                         check_response(service, await response.read(service.limits.body), self._context.wall_clock())
                     until_head.deadline = math.inf
-                    answered()
-                    await _split_lines(response, take, service.limits.body)
+                    on_response()
+                    await _split_lines(response, on_line, service.limits.body)
                     return
         except ServiceError:
             raise
         except DeadlineExceeded as error:
-            problem = f"did not end its response within {lasts:g} s"
+            problem = f"did not end its response within {duration:g} s"
             raise ServiceError(service.name, problem, temporary=True) from error
         except MeshdError as error:
             raise to_service_error(service, error) from error
         raise self.report_silence(f"timeout after {service.limits.answer:g} s", started)
 
     def _stream(
-        self, method: str, url: str, headers: Iterable[tuple[str, str]], body: bytes, lasts: float
+        self, method: str, url: str, headers: Iterable[tuple[str, str]], body: bytes, duration: float
     ) -> AbstractAsyncContextManager[StreamingResponse]:
-        return self._http.stream(method, url, timeout=lasts, headers=headers, body=body)
+        return self._http.stream(method, url, timeout=duration, headers=headers, body=body)
 
 
-async def _split_lines(response: StreamingResponse, take: Callable[[bytes], None], max_line_size: int) -> None:
+async def _split_lines(response: StreamingResponse, on_line: Callable[[bytes], None], max_line_size: int) -> None:
     partial_line = bytearray()
     while piece := await response.receive():
-        *lines, rest = piece.split(b"\n")
+        *lines, tail = piece.split(b"\n")
         for line in lines:
             partial_line += line
             if partial_line:
-                take(bytes(partial_line))
+                on_line(bytes(partial_line))
             partial_line.clear()
-        partial_line += rest
+        partial_line += tail
         if len(partial_line) > max_line_size:
             raise ProtocolError(
                 f"the response has a line of more than {max_line_size} bytes", status=502, detail="body_too_large"
             )
     if partial_line:
-        take(bytes(partial_line))
+        on_line(bytes(partial_line))

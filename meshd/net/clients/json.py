@@ -41,11 +41,11 @@ def decode_json(data: bytes, kind: type[T]) -> T:
         ConfigError: the text has another structure; the path names the wrong value.
     """
     try:
-        plain = json.loads(data, parse_constant=reject_json_constant)
+        value = json.loads(data, parse_constant=reject_json_constant)
     except (ValueError, RecursionError) as error:
         raise ConfigError("expected JSON") from error
     try:
-        return _converter().structure(plain, kind)
+        return _converter().structure(value, kind)
     except (BaseValidationError, _WrongType) as error:
         path, message = next(_problems(error, ""))
         raise ConfigError(message, path=path.lstrip(".")) from error

@@ -45,25 +45,25 @@ class MultiplexedClient(StreamingServiceClient):
 
     @asynccontextmanager
     async def _stream(
-        self, method: str, url: str, headers: Iterable[tuple[str, str]], body: bytes, lasts: float
+        self, method: str, url: str, headers: Iterable[tuple[str, str]], body: bytes, duration: float
     ) -> AsyncIterator[StreamingResponse]:
         origin, head = build_request(method, url, headers, len(body))
         shared = await self._shared_connection(origin)
         if shared is None:
-            async with super()._stream(method, url, headers, body, lasts) as response:
+            async with super()._stream(method, url, headers, body, duration) as response:
                 yield response
             return
         # Ordinary requests may have connected to another address in the meantime.
         self._last_peer = origin.host, shared.connection.peer.host
         stream = shared.open()
         try:
-            with trio.move_on_after(lasts):
+            with trio.move_on_after(duration):
                 await stream.send_head(head, body, end=True)
                 yield StreamingResponse(await stream.receive_head(), stream)
                 return
         finally:
             stream.finish()
-        raise DeadlineExceeded(f"{method} {url}: {lasts:g} seconds")
+        raise DeadlineExceeded(f"{method} {url}: {duration:g} seconds")
 
     async def _shared_connection(self, origin: Origin) -> H2ClientConnection | None:
         if origin.scheme != "https":

@@ -37,7 +37,7 @@ from meshd.net.clients.resp import (
     encode,
     with_credentials,
 )
-from meshd.net.clients.service import MAX_ERROR_TEXT, ServiceError, Trust
+from meshd.net.clients.service import MAX_ERROR_LENGTH, ServiceError, Trust
 from meshd.text import mask_unprintable
 from meshd.units import SECONDS
 
@@ -90,7 +90,7 @@ def describe_redis_failure(error: MeshdError) -> str:
 
 def describe_error_reply(error_reply: RedisErrorReply) -> str:
     """An error of Redis, with the fix if it is known."""
-    text = mask_unprintable(error_reply.text[:MAX_ERROR_TEXT])
+    text = mask_unprintable(error_reply.text[:MAX_ERROR_LENGTH])
     if error_reply.code in {"NOAUTH", "WRONGPASS", "NOPERM"}:
         return f"{text}; check the user and the password"
     return text

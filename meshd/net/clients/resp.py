@@ -71,11 +71,11 @@ def with_credentials(server: RedisServer, logins: str, origin: str = "") -> Redi
         if not line.strip() or line.startswith("#"):
             continue
         try:
-            known = _parse_url(line.strip())
+            stored = _parse_url(line.strip())
         except ConfigError as error:
             raise ConfigError(error.message, origin=f"{origin}:{number}") from error
-        if (known.host, known.port) == (server.host, server.port):
-            return attrs.evolve(server, user=known.user, password=known.password, tls=server.tls or known.tls)
+        if (stored.host, stored.port) == (server.host, server.port):
+            return attrs.evolve(server, user=stored.user, password=stored.password, tls=server.tls or stored.tls)
     return server
 
 
@@ -161,19 +161,19 @@ class ReplyReader:
             RedisFault: the server is not Redis, or a result is too large. The reader cannot be used any more.
         """
         self._unread += data
-        found: list[RedisReply] = []
+        replies: list[RedisReply] = []
         while (length := self._next_length()) >= 0:
             piece = bytes(self._unread[:length])
             del self._unread[: length + 2]
             self._size += length + 2
             if self._string_length >= 0:
                 self._string_length = -1
-                self._add(piece, found)
+                self._add(piece, replies)
             else:
-                self._read_line(piece, found)
+                self._read_line(piece, replies)
         if self._size + len(self._unread) > self._max_size + 2:
             raise RedisFault(f"sent a result of more than {self._max_size} bytes")
-        return found
+        return replies
 
     def _next_length(self) -> int:
         """The length of the line or string at the beginning; -1 if it is incomplete."""
@@ -187,28 +187,28 @@ class ReplyReader:
             raise _protocol_error("a string without a line end")
         return self._string_length
 
-    def _read_line(self, line: bytes, found: list[RedisReply]) -> None:
-        kind, rest = line[:1], line[1:]
+    def _read_line(self, line: bytes, replies: list[RedisReply]) -> None:
+        kind, payload = line[:1], line[1:]
         if kind == b"+":
-            self._add(rest, found)
+            self._add(payload, replies)
         elif kind == b"-":
-            self._add(RedisErrorReply(rest.decode("utf-8", "replace")), found)
+            self._add(RedisErrorReply(payload.decode("utf-8", "replace")), replies)
         elif kind == b":":
-            self._add(_parse_integer(rest), found)
-        elif (size := _parse_integer(rest)) < 0:
-            self._add(None, found)
+            self._add(_parse_integer(payload), replies)
+        elif (size := _parse_integer(payload)) < 0:
+            self._add(None, replies)
         elif size * (1 if kind == b"$" else MIN_ELEMENT_SIZE) > self._max_size - self._size:
             raise RedisFault(f"sent a result of more than {self._max_size} bytes")
         elif kind == b"$":
             self._string_length = size
         elif not size:
-            self._add((), found)
+            self._add((), replies)
         elif len(self._arrays) == MAX_DEPTH:
             raise _protocol_error("too many nested arrays")
         else:
             self._arrays.append((size, []))
 
-    def _add(self, reply: RedisReply, found: list[RedisReply]) -> None:
+    def _add(self, reply: RedisReply, replies: list[RedisReply]) -> None:
         """Add a complete value to the innermost array. This can complete the array."""
         while self._arrays:
             size, items = self._arrays[-1]
@@ -217,7 +217,7 @@ class ReplyReader:
                 return
             self._arrays.pop()
             reply = tuple(items)
-        found.append(reply)
+        replies.append(reply)
         self._size = 0
 
 
@@ -236,5 +236,5 @@ def _not_redis_error(first: int) -> RedisFault:
     return _protocol_error("another protocol than that of Redis")
 
 
-def _protocol_error(what: str) -> RedisFault:
-    return RedisFault(f"sent {what}")
+def _protocol_error(content: str) -> RedisFault:
+    return RedisFault(f"sent {content}")

@@ -82,16 +82,16 @@ def origin_of(url: str) -> Origin:
     Raises:
         ConfigError: the text is not a usable URL. The error does not repeat a password.
     """
-    shown = repr(url.rpartition("@")[2])
+    quoted = repr(url.rpartition("@")[2])
     try:
         parts = urlsplit(url)
         port = parts.port or {"http": 80, "https": 443}.get(parts.scheme, 0)
     except ValueError as error:
-        raise ConfigError(f"{shown} is not a URL: {error}") from error
+        raise ConfigError(f"{quoted} is not a URL: {error}") from error
     if not port or not parts.hostname or not url.isascii():
-        raise ConfigError(f"{shown} is not a URL of a service; expected https://HOST[:PORT]/PATH")
+        raise ConfigError(f"{quoted} is not a URL of a service; expected https://HOST[:PORT]/PATH")
     if parts.username is not None:
-        raise ConfigError(f"the URL of {shown} contains a user; send the credentials in a header instead")
+        raise ConfigError(f"the URL of {quoted} contains a user; send the credentials in a header instead")
     return Origin(parts.scheme, parts.hostname, port)
 
 
@@ -172,7 +172,7 @@ def suppress_status(*statuses: int) -> Iterator[None]:
 IDEMPOTENT_METHODS = frozenset({"GET", "HEAD", "OPTIONS", "PUT", "DELETE"})
 """Idempotent (RFC 9110, section 9.2.2)."""
 REDIRECTS = frozenset({301, 302, 303, 307, 308})
-MAX_ERROR_TEXT = 300
+MAX_ERROR_LENGTH = 300
 """The maximum number of characters from a service's response in an error."""
 
 
@@ -270,7 +270,7 @@ def to_service_error(service: Service, error: MeshdError) -> ServiceError:
     return ServiceError(service.name, problem, hint=hint)
 
 
-def response_error_message(body: bytes, max_length: int = MAX_ERROR_TEXT) -> str:
+def response_error_message(body: bytes, max_length: int = MAX_ERROR_LENGTH) -> str:
     """The error message in a response, in one line: the JSON members that APIs use for it, or the first line."""
     text = body[: 64 * 1024].decode("utf-8", "replace").strip()
     try:
@@ -292,6 +292,6 @@ def _text_of(value: Any) -> str:
     return value if isinstance(value, str) else ""
 
 
-def _one_line(text: str, max_length: int = MAX_ERROR_TEXT) -> str:
-    shown = mask_unprintable(text[:max_length])
-    return shown if len(text) <= max_length else f"{shown}..."
+def _one_line(text: str, max_length: int = MAX_ERROR_LENGTH) -> str:
+    masked = mask_unprintable(text[:max_length])
+    return masked if len(text) <= max_length else f"{masked}..."

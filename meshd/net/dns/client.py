@@ -178,12 +178,12 @@ async def query_ttl(name: str, kinds: Iterable[Kind], resolv: ResolvConf, *, por
             for kind in kinds:
                 try:
                     query = make_query(full, kind, int.from_bytes(os.urandom(2), "big"))
-                    found = await query_servers(query, resolv.servers, send_query, resolv.timeout)
-                    ttls.append(min_ttl(found) if found else None)
+                    response = await query_servers(query, resolv.servers, send_query, resolv.timeout)
+                    ttls.append(min_ttl(response) if response else None)
                 except ValueError:
                     # With a search domain, the name is too long; or the response is invalid.
                     continue
-            known = [each for each in ttls if each is not None]
-            if known:
-                return float(min(known))
+            known_ttls = [each for each in ttls if each is not None]
+            if known_ttls:
+                return float(min(known_ttls))
     return 0.0

@@ -40,7 +40,7 @@ TIMEOUT = 30 * SECONDS
 (resolv.conf(5)). Otherwise a machine whose first server has failed could not resolve any name."""
 MAX_ENTRIES = 1024
 CONCURRENCY = 8
-MAX_NAME = 253
+MAX_NAME_LENGTH = 253
 """Maximum length of a name as text (RFC 1035, section 2.3.4)."""
 
 MAX_RESULT_AGE = 1 * SECONDS
@@ -63,8 +63,8 @@ def system_look_up(host: str) -> tuple[str, ...]:
 
     Clusters use each address as an endpoint, so half of them could otherwise be unreachable.
     """
-    found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    addresses = tuple(dict.fromkeys(_with_zone(name) for *_, name in found))
+    infos = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    addresses = tuple(dict.fromkeys(_with_zone(name) for *_, name in infos))
     first = {":" in address: address for address in reversed(addresses)}
     if len(first) < 2:
         return addresses
@@ -281,6 +281,6 @@ def _normalize_name(host: str) -> str:
         ConnectionLost: the name is invalid.
     """
     name = host.lower().rstrip(".")
-    if not name or len(name) > MAX_NAME or not name.isascii():
-        raise ConnectionLost(f"{host[:MAX_NAME]!r} is no valid host name")
+    if not name or len(name) > MAX_NAME_LENGTH or not name.isascii():
+        raise ConnectionLost(f"{host[:MAX_NAME_LENGTH]!r} is no valid host name")
     return name

@@ -63,19 +63,19 @@ def decode(kind: Any, data: bytes) -> Any:
 
 def to_json(message: Any) -> dict[str, Any]:
     """A message in its JSON form; a ``Struct`` as its content."""
-    found: dict[str, Any] = MessageToDict(message)
-    return found
+    fields: dict[str, Any] = MessageToDict(message)
+    return fields
 
 
 def _add_field(message: Any, name: str, number: int, kind: str, full_name: str) -> None:
     """Add a field to the description of a message."""
     label = _FIELD.LABEL_OPTIONAL
-    if found := _MAP.fullmatch(kind):
+    if match := _MAP.fullmatch(kind):
         # A map is a repeated field of pairs with their own message type (protocol buffers' language guide).
         entry = message.nested_type.add(name=f"{name.title().replace('_', '')}Entry")
         entry.options.map_entry = True
-        _add_field(entry, "key", 1, found[1], full_name)
-        _add_field(entry, "value", 2, found[2], full_name)
+        _add_field(entry, "key", 1, match[1], full_name)
+        _add_field(entry, "value", 2, match[2], full_name)
         label, kind = _FIELD.LABEL_REPEATED, f"{full_name}.{entry.name}"
     elif kind.startswith("repeated "):
         label, kind = _FIELD.LABEL_REPEATED, kind.removeprefix("repeated ")

@@ -128,20 +128,20 @@ class FrameDecoder:
         Raises:
             CallFailed: the message is too large or compressed.
         """
-        held = self._held
-        if len(held) < _PREFIX_SIZE:
+        buffer = self._held
+        if len(buffer) < _PREFIX_SIZE:
             return None
-        if held[0]:
+        if buffer[0]:
             raise CallFailed(Code.UNIMPLEMENTED, "the message is compressed, which was not offered")
-        size = int.from_bytes(held[1:_PREFIX_SIZE], "big")
+        size = int.from_bytes(buffer[1:_PREFIX_SIZE], "big")
         if size > self._max_size:
             raise CallFailed(
                 Code.RESOURCE_EXHAUSTED, f"the message has {size} bytes, more than the limit of {self._max_size}"
             )
-        if len(held) < _PREFIX_SIZE + size:
+        if len(buffer) < _PREFIX_SIZE + size:
             return None
-        message = bytes(held[_PREFIX_SIZE : _PREFIX_SIZE + size])
-        del held[: _PREFIX_SIZE + size]
+        message = bytes(buffer[_PREFIX_SIZE : _PREFIX_SIZE + size])
+        del buffer[: _PREFIX_SIZE + size]
         return message
 
     def end(self) -> None:

@@ -26,11 +26,11 @@ from meshd.net.timers import Timers
 from meshd.net.tls.connection import Verify
 from meshd.units import MIB, SECONDS
 
-MAX_BODY = 16 * MIB
+MAX_BODY_SIZE = 16 * MIB
 """The maximum size of a response, unless the caller sets another one."""
 MIN_TIMER_DELAY = 0.001
 """Seconds. The minimum delay of a timer. With the frozen clock of tests, a timer with a shorter delay would never end."""
-MAX_IDLE = 4
+MAX_IDLE_CONNECTIONS = 4
 IDLE_TIMEOUT = 30 * SECONDS
 """Seconds until an idle connection is closed. This is less than the idle timeout of most servers (except Node, with 5
 s)."""
@@ -119,7 +119,11 @@ class HttpClient:
     """
 
     def __init__(
-        self, connect: Callable[[Origin], Awaitable[Connection]], timers: Timers, *, max_idle: int = MAX_IDLE
+        self,
+        connect: Callable[[Origin], Awaitable[Connection]],
+        timers: Timers,
+        *,
+        max_idle: int = MAX_IDLE_CONNECTIONS,
     ) -> None:
         self._connect = connect
         self._timers = timers
@@ -134,7 +138,7 @@ class HttpClient:
         timeout: float,  # noqa: ASYNC109 - one number for the whole request, which the caller knows best
         headers: Iterable[tuple[str, str]] = (),
         body: bytes = b"",
-        max_body: int = MAX_BODY,
+        max_body: int = MAX_BODY_SIZE,
     ) -> ClientResponse:
         """Send a request and read its response.
 

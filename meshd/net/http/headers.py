@@ -129,22 +129,22 @@ class Headers:
 
     def get(self, name: bytes) -> bytes | None:
         """The value of a header. Several values are joined with ``,``, as in Envoy. None when absent."""
-        found = -1
-        for index, known in enumerate(self.names):
-            if known == name:
-                if found >= 0:
+        position = -1
+        for index, other in enumerate(self.names):
+            if other == name:
+                if position >= 0:
                     return b",".join(self.get_all(name))
-                found = index
-        return None if found < 0 else value_of(self.lines[found], name)
+                position = index
+        return None if position < 0 else value_of(self.lines[position], name)
 
     def get_all(self, name: bytes) -> list[bytes]:
         """All values of a header, in order."""
-        return [value_of(self.lines[index], name) for index, known in enumerate(self.names) if known == name]
+        return [value_of(self.lines[index], name) for index, other in enumerate(self.names) if other == name]
 
     def has(self, name: bytes) -> bool:
         """The same as ``in``, which takes longer in compiled modules."""
-        for known in self.names:  # noqa: SIM110 - faster than a generator
-            if known == name:
+        for other in self.names:  # noqa: SIM110 - faster than a generator
+            if other == name:
                 return True
         return False
 
@@ -212,9 +212,9 @@ class Headers:
     def take(self, groups: NameGroups) -> dict[int, bytes]:
         """Remove all lines whose names match, and return their values as ``sort`` does."""
         values: dict[int, bytes] = {}
-        names, known = self.names, groups.known
+        names, cache = self.names, groups.known
         for index in range(len(names) - 1, -1, -1):
-            if known.get(names[index]) != 0 and (group := groups.group(names[index])):
+            if cache.get(names[index]) != 0 and (group := groups.group(names[index])):
                 value, after = value_of(self.lines.pop(index), names.pop(index)), values.get(group)
                 values[group] = b"%b,%b" % (value, after) if value and after else after or value
         return values
@@ -225,9 +225,9 @@ class Headers:
         Several values of one group are joined with ``,``, without empty ones, as in Envoy.
         """
         values: dict[int, bytes] = {}
-        known = groups.known
+        cache = groups.known
         for index, name in enumerate(self.names):
-            if known.get(name) != 0 and (group := groups.group(name)):
+            if cache.get(name) != 0 and (group := groups.group(name)):
                 value, before = value_of(self.lines[index], name), values.get(group)
                 if not before:
                     values[group] = value

@@ -82,27 +82,27 @@ def first_error(group: BaseExceptionGroup[MeshdError]) -> MeshdError:
 
 
 def next_receiver(
-    body: Source, sink: PieceSink, touch: Callable[[], None], size: int
+    body: Source, sink: PieceSink, on_activity: Callable[[], None], size: int
 ) -> Callable[[], Awaitable[bytes]]:
     """The function that receives the next piece for ``sink``, after one of this size was sent.
 
-    After a small piece, more small ones are likely. The function then forwards those itself, and calls ``touch`` for each.
+    After a small piece, more small ones are likely. The function then forwards those itself, and calls ``on_activity`` for each.
     """
     if size >= MAX_HELD_SIZE or body.ended or not isinstance(body, (H1Body, LengthBody)):
         return body.receive
     is_direct = isinstance(sink, (H1ServerStream, H1ClientStream)) and socket_of(sink.connection) is not None
-    return PieceForwarder(body, sink, touch, wakes_tasks=not is_direct).receive
+    return PieceForwarder(body, sink, on_activity, wakes_tasks=not is_direct).receive
 
 
 async def _pump(source: TunnelEndpoint, sink: TunnelEndpoint, on_progress: Callable[[], None] | None) -> None:
-    body, touch = source.body, on_progress or (lambda: None)
+    body, on_activity = source.body, on_progress or (lambda: None)
     receive: Callable[[], Awaitable[bytes]] = body.receive
     while not body.ended:
         data = await receive()
         if data:
             await sink.send(data)
-            touch()
-        receive = next_receiver(body, sink, touch, len(data))
+            on_activity()
+        receive = next_receiver(body, sink, on_activity, len(data))
     await sink.send(b"", end=True)
 
 
@@ -110,14 +110,16 @@ MIN_SPLICE_SIZE = CHUNK
 """The size of a piece after which ``splice_body`` is useful."""
 
 
-async def splice_body(body: Body, sink: ServerStream | ClientStream, pipes: Pipes, touch: Callable[[], None]) -> None:
+async def splice_body(
+    body: Body, sink: ServerStream | ClientStream, pipes: Pipes, on_activity: Callable[[], None]
+) -> None:
     """Transfer the available data of ``body``, except its end. Does nothing when the kernel cannot do it.
 
     Args:
         body: The received body. No other code may read it.
         sink: The stream that sends the body. It must have sent all earlier data.
         pipes: The pipes for the transfer.
-        touch: Called whenever data was transferred.
+        on_activity: Called whenever data was transferred.
 
     Raises:
         MeshdError: as ``sink.send`` does.
@@ -129,4 +131,4 @@ async def splice_body(body: Body, sink: ServerStream | ClientStream, pipes: Pipe
         and isinstance(sink.connection, SocketConnection)
         and isinstance(sink.encoder, LengthEncoder)
     ):
-        await transfer_available_data(body, sink, pipes, lambda _size: touch())
+        await transfer_available_data(body, sink, pipes, lambda _size: on_activity())

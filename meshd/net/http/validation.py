@@ -25,7 +25,7 @@ MAX_LENGTH_DIGITS: Final = 18
 MAX_STATUS: Final = 999
 """RFC 9110 section 15 defines statuses up to 599, but applications use all numbers with three digits."""
 
-MAX_AUTHORITY: Final = 255 + len(":65535")
+MAX_AUTHORITY_LENGTH: Final = 255 + len(":65535")
 """Host names have at most 255 octets (RFC 1035 section 2.3.4)."""
 
 _STRAY: Final = re.compile(rb"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]|\r(?!\n)|(?<!\r)\n")
@@ -185,7 +185,7 @@ def check_authority(authority: bytes) -> None:
         ProtocolError: with status 400.
     """
     match = _AUTHORITY.fullmatch(authority)
-    if match is None or len(authority) > MAX_AUTHORITY or (match[1] and int(match[1]) > 65535):
+    if match is None or len(authority) > MAX_AUTHORITY_LENGTH or (match[1] and int(match[1]) > 65535):
         raise ProtocolError("the host of the request is invalid", detail="invalid_authority")
 
 
@@ -218,10 +218,10 @@ def split_target(method: bytes, target: bytes, *, secure: bool = True) -> tuple[
         detail = "path_normalization_failed" if b"#" in target else "http1.invalid_url"
         raise ProtocolError("the target of the request is invalid or not supported", detail=detail)
     check_authority(match[2])
-    rest = match[3]
-    if not rest:
+    path = match[3]
+    if not path:
         return (b"*" if method == b"OPTIONS" else b"/"), match[2]
-    return (rest if rest.startswith(b"/") else b"/" + rest), match[2]
+    return (path if path.startswith(b"/") else b"/" + path), match[2]
 
 
 def keeps_underscored(name: bytes, *, allowed: bool) -> bool:
@@ -292,18 +292,18 @@ def read_length(value: bytes) -> int:
 def _refuse_stray_bytes(data: bytes, stray: re.Pattern[bytes], start: int = 0) -> None:
     match = stray.search(data, start)
     if match is not None:
-        what = {b"\r": "a bare CR", b"\n": "a bare LF"}.get(match[0], "a control character")
-        raise ProtocolError(f"the head has {what}", detail="http1.codec_error")
+        name = {b"\r": "a bare CR", b"\n": "a bare LF"}.get(match[0], "a control character")
+        raise ProtocolError(f"the head has {name}", detail="http1.codec_error")
 
 
 def _request_line(line: bytes, *, accept_http_10: bool) -> tuple[bytes, bytes, bytes]:
     match = _REQUEST_LINE.fullmatch(line)
     if match is None:
         # curl and other clients send the URL without encoding it.
-        plain = line.isascii() and line.count(b" ") <= 2
+        is_simple = line.isascii() and line.count(b" ") <= 2
         problem = (
             "the request line is invalid"
-            if plain
+            if is_simple
             else "the URL has a space or a letter that must be percent-encoded, such as %20"
         )
         raise ProtocolError(problem, detail="http1.codec_error")

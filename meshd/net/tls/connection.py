@@ -47,7 +47,7 @@ SEND_CHUNK: Final = 64 * KIB
 """Bytes that are encrypted at a time. This limits the second copy of data that a slow peer does not accept."""
 MAX_UNSENT_OUTPUT: Final = 4 * KIB
 """Maximum bytes of OpenSSL's responses while this side only receives: more than 50 key updates."""
-MAX_OVERHEAD: Final = MAX_UNSENT_OUTPUT + 1 * KIB
+MAX_OVERHEAD_SIZE: Final = MAX_UNSENT_OUTPUT + 1 * KIB
 """Maximum bytes that encryption adds to a message of a few records, including earlier responses."""
 MAX_HELD_TICKETS_SIZE: Final = 1 * KIB
 """Maximum bytes of session tickets that wait for the first response. They count towards ``MAX_UNSENT_OUTPUT``."""
@@ -209,14 +209,14 @@ class TlsConnection:
 
         Encrypted data must be sent completely, so this works only when the transport has room.
         """
-        if not self.transport.holds(len(data) + MAX_OVERHEAD):
+        if not self.transport.holds(len(data) + MAX_OVERHEAD_SIZE):
             return 0
         self._write(data)
         self.transport.send_nowait(self._outgoing.read())
         return len(data)
 
     def holds(self, size: int) -> bool:
-        return self._error is None and not self._eof_sent and self.transport.holds(size + MAX_OVERHEAD)
+        return self._error is None and not self._eof_sent and self.transport.holds(size + MAX_OVERHEAD_SIZE)
 
     async def send(self, data: bytes) -> None:
         """See ``Connection.send``. Data is encrypted and sent in pieces of ``SEND_CHUNK``."""
@@ -227,10 +227,10 @@ class TlsConnection:
             if sent < len(wire):
                 await self.transport.send(wire[sent:])
             return
-        rest = memoryview(data)
-        while rest:
-            self._write(rest[:SEND_CHUNK])
-            rest = rest[SEND_CHUNK:]
+        unsent = memoryview(data)
+        while unsent:
+            self._write(unsent[:SEND_CHUNK])
+            unsent = unsent[SEND_CHUNK:]
             await self.transport.send(self._outgoing.read())
 
     def _write(self, data: bytes | memoryview) -> None:
@@ -254,10 +254,10 @@ class TlsConnection:
 
     def _close_notify(self) -> None:
         """Write close_notify into the outgoing BIO. Keep data that has already arrived."""
-        kept: list[bytes] = []
+        pieces: list[bytes] = []
         while data := self._read_record_or_none():
-            kept.append(data)
-        self._put_back += b"".join(kept)
+            pieces.append(data)
+        self._put_back += b"".join(pieces)
         self._eof_sent = True
         # OpenSSL waits for the peer's close_notify, which ``receive`` will read; or TLS has already failed, and nothing
         # can be sent.

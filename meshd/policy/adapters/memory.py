@@ -23,7 +23,7 @@ class MemoryUsage:
     """The estimate for one adapter. The caller uses ``begin`` and ``end`` around each call.
 
     Args:
-        used: Returns the memory of the process in bytes; 0 if it is unknown.
+        read_memory: Returns the memory of the process in bytes; 0 if it is unknown.
         on_exceeded: Called when the adapter exceeds the limit.
     """
 
@@ -37,8 +37,8 @@ class MemoryUsage:
         "_read_memory",
     )
 
-    def __init__(self, used: Callable[[], int], on_exceeded: Callable[[], None]) -> None:
-        self._read_memory = used
+    def __init__(self, read_memory: Callable[[], int], on_exceeded: Callable[[], None]) -> None:
+        self._read_memory = read_memory
         self._on_exceeded = on_exceeded
         self._code: object = None
         self._memory_at_load = 0

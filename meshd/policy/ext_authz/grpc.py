@@ -246,19 +246,19 @@ def _set_address(peer: Any, address: Address) -> None:
 
 def _all_headers(request: RequestHead) -> dict[str, str]:
     """All headers with each name once, including the pseudo-headers of HTTP/2."""
-    found = {
+    headers = {
         ":method": _text(request.method),
         ":path": _text(request.target),
         ":authority": _text(request.authority),
         ":scheme": _text(request.scheme),
     }
     if request.length:
-        found["content-length"] = str(request.length)
+        headers["content-length"] = str(request.length)
     for name, value in request.headers.items():
         key = _text(name)
-        found[key] = f"{found[key]},{_text(value)}" if key in found else _text(value)
-    found.pop(PARTIAL_BODY_HEADER.decode(), None)
-    return found
+        headers[key] = f"{headers[key]},{_text(value)}" if key in headers else _text(value)
+    headers.pop(PARTIAL_BODY_HEADER.decode(), None)
+    return headers
 
 
 def _text(data: bytes) -> str:

@@ -172,8 +172,8 @@ class Batch:
         for bits, all_hold in self._rest:
             if candidates & bits and not all_hold(head):
                 candidates &= ~bits
-        found = self._cache.get(candidates)
-        return self._combine(candidates) if found is None else found
+        cached = self._cache.get(candidates)
+        return self._combine(candidates) if cached is None else cached
 
     def _combine(self, matching: Bits) -> Edits:
         rules = [
@@ -234,12 +234,12 @@ class _HeaderConditions:
         exact = self.exact
         candidates = -1
         if exact.mask:
-            found = 0 if value is None else exact.satisfied.get(value, 0)
+            mask = 0 if value is None else exact.satisfied.get(value, 0)
             if value is not None and b"," in value:
                 # Several lines count as one value joined by commas, and each of them also counts alone.
                 for each in headers.get_all(self.name):
-                    found |= exact.satisfied.get(each, 0)
-            candidates = found | ~exact.mask
+                    mask |= exact.satisfied.get(each, 0)
+            candidates = mask | ~exact.mask
         for bits, holds in self.others:
             if not holds(headers):
                 candidates &= ~bits
@@ -297,18 +297,18 @@ Template = Callable[[Exchange], bytes | None]
 
 def _split_format(template: str) -> list[bytes | Value]:
     """The literal parts and the operators of a format."""
-    found: list[bytes | Value] = []
+    parts: list[bytes | Value] = []
     end = 0
     for match in OPERATOR.finditer(template):
-        found.append(template[end : match.start()].encode())
-        found += [part for part in parse_format(match[0], HEADER_OPERATORS) if not isinstance(part, str)]
+        parts.append(template[end : match.start()].encode())
+        parts += [part for part in parse_format(match[0], HEADER_OPERATORS) if not isinstance(part, str)]
         end = match.end()
-    return [piece for piece in (*found, template[end:].encode()) if piece != b""]
+    return [piece for piece in (*parts, template[end:].encode()) if piece != b""]
 
 
 def _read(value: Value, exchange: Exchange) -> bytes:
-    found = value(exchange, 0.0, 0.0)
-    return b"" if found is None else str(found).encode("utf-8", "surrogateescape")
+    result = value(exchange, 0.0, 0.0)
+    return b"" if result is None else str(result).encode("utf-8", "surrogateescape")
 
 
 def compile_path(template: str) -> Template:

@@ -22,7 +22,7 @@ from meshd.certs.tls.clients import client_context
 from meshd.errors import ConfigError, MeshdError
 from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Limits, Service
-from meshd.net.clock_jumps import MIN_JUMP
+from meshd.net.clock_jumps import MIN_CLOCK_JUMP
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.request.exchange import Exchange, Subrequest
 from meshd.units import MINUTES
@@ -85,7 +85,7 @@ class KeySource:
         """Whether the keys must be loaded again. They also age while the machine sleeps and Trio's clock stands still."""
         offset = self._deps.wall_clock() - now
         slept, self._clock_offset = offset - self._clock_offset, offset
-        if slept >= MIN_JUMP:
+        if slept >= MIN_CLOCK_JUMP:
             self.next_fetch -= slept
             self._last_fetch -= slept
             self._confirmed_at -= slept

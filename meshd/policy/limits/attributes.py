@@ -72,13 +72,13 @@ def _token_reader(brackets: str) -> Reader:
         return lambda exchange: b"".join(principal(claims_of(exchange.request))).replace(b"\0", b"/")
 
     def read(exchange: Exchange) -> bytes:
-        found: Any = claims_of(exchange.request)
+        claim: Any = claims_of(exchange.request)
         for name in path:
-            found = found.get(name) if isinstance(found, dict) else None
-        if isinstance(found, str):
+            claim = claim.get(name) if isinstance(claim, dict) else None
+        if isinstance(claim, str):
             # The line feed separates the values that are counted together. It is replaced by a byte that no text
             # contains.
-            return found.encode("utf-8", "surrogatepass").replace(b"\n", b"\xff")
-        return b"" if found is None else json.dumps(found, sort_keys=True).encode()
+            return claim.encode("utf-8", "surrogatepass").replace(b"\n", b"\xff")
+        return b"" if claim is None else json.dumps(claim, sort_keys=True).encode()
 
     return read

@@ -131,7 +131,7 @@ def _claim(brackets: str) -> Key:
     path = claim_path(brackets)
 
     def read(exchange: Exchange) -> bytes | None:
-        found = texts(claims_of(exchange.request), path)
-        return found[0] if len(found) == 1 else None if found else b""
+        values = texts(claims_of(exchange.request), path)
+        return values[0] if len(values) == 1 else None if values else b""
 
     return read

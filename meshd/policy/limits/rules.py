@@ -181,14 +181,14 @@ class Limits:
         Returns:
             None if the request is allowed; else the reached limit with the longest wait, and its remaining number.
         """
-        found: list[tuple[bytes, tuple[LimitCounter, ...]]] = []
+        charges: list[tuple[bytes, tuple[LimitCounter, ...]]] = []
         for key_of, counters in self._always if self._choose is None else (*self._always, *self._choose(exchange)):
             key = key_of(exchange)
             for counter in counters:
                 if counter.left(key, exchange) < 1.0:
                     return max(self.matching(exchange), key=lambda each: (1.0 - each[1]) / each[0].counter.rate)
-            found.append((key, counters))
-        for key, counters in found:
+            charges.append((key, counters))
+        for key, counters in charges:
             for counter in counters:
                 counter.take(key, exchange)
         return None

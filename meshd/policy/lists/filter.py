@@ -62,14 +62,14 @@ def kind_of(by: str) -> EntryType:
 def _lookup_functions(by: str, *, allows: bool) -> tuple[Find, DescribeCaller]:
     if by == "source.principal":
         return (
-            lambda members, subject: members.find(found) if (found := attributes.principal(subject)) else 0,
-            lambda subject: f"{by} {text(found)}" if (found := attributes.principal(subject)) else "",
+            lambda members, subject: members.find(key) if (key := attributes.principal(subject)) else 0,
+            lambda subject: f"{by} {text(key)}" if (key := attributes.principal(subject)) else "",
         )
     if by in ATTRIBUTES:
         read = attributes.remote_ip if by == "remote.ip" else attributes.source_ip
         return (
             lambda members, subject: members.find(read(subject)),
-            lambda subject: f"{by} {found}" if (found := read(subject)) else "",
+            lambda subject: f"{by} {key}" if (key := read(subject)) else "",
         )
     header = HEADER_KEY.fullmatch(by)
     assert header is not None
@@ -95,11 +95,11 @@ def _header_values(subject: Subject, name: bytes) -> Iterator[bytes]:
     These are also the members of comma-separated lists, and the values of names that CGI treats as equal.
     """
     headers = subject.request.headers
-    found = headers.get_all(name)
+    values = headers.get_all(name)
     if headers.has_any(UNDERSCORED) or b"_" in name:
         normalized = name.replace(b"_", b"-")
-        found = [value for other, value in headers.items() if other.replace(b"_", b"-") == normalized]
-    for value in found:
+        values = [value for other, value in headers.items() if other.replace(b"_", b"-") == normalized]
+    for value in values:
         yield value
         if b"," in value:
             yield from (member.strip(b" \t") for member in value.split(b","))

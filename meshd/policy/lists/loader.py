@@ -69,8 +69,8 @@ class UrlOrigin:
         if response.status != 200:
             raise ServiceError(self._service.name, f"responded with status {response.status} and no list")
         validators = ((b"etag", "if-none-match"), (b"last-modified", "if-modified-since"))
-        found = ((name, response.headers.get(header)) for header, name in validators)
-        self._conditions = tuple((name, value.decode("ascii")) for name, value in found if value and value.isascii())
+        pairs = ((name, response.headers.get(header)) for header, name in validators)
+        self._conditions = tuple((name, value.decode("ascii")) for name, value in pairs if value and value.isascii())
         return response.body
 
 

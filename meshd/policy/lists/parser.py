@@ -163,9 +163,9 @@ def read_block(text: str) -> Block:
     Raises:
         InvalidListEntry: the text is not an address or a block.
     """
-    plain = _SIMPLE_IPV4.fullmatch(text)
-    if plain is not None:
-        a, b, c, d, prefix = plain.groups("32")
+    match = _SIMPLE_IPV4.fullmatch(text)
+    if match is not None:
+        a, b, c, d, prefix = match.groups("32")
         one, two, three, four, bits = int(a), int(b), int(c), int(d), int(prefix)
         if one < 256 and two < 256 and three < 256 and four < 256 and bits <= 32:
             host_bits = 32 - bits
@@ -270,10 +270,10 @@ class _Prefixes:
 
     __slots__ = ("_lines", "_texts")
 
-    def __init__(self, found: dict[bytes, int]) -> None:
+    def __init__(self, lines: dict[bytes, int]) -> None:
         self._texts: list[bytes] = []
         self._lines: list[int] = []
-        for text, line in sorted(found.items()):
+        for text, line in sorted(lines.items()):
             if not self._texts or not text.startswith(self._texts[-1]):
                 self._texts.append(text)
                 self._lines.append(line)

@@ -18,15 +18,15 @@ def check_url(url: str) -> None:
     Raises:
         ConfigError: the URL is invalid. The error does not repeat a password.
     """
-    shown = repr(url.rpartition("@")[2].partition("?")[0])
+    quoted = repr(url.rpartition("@")[2].partition("?")[0])
     try:
         parts = urlsplit(url)
         usable = parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port != 0
     except ValueError as error:
-        raise ConfigError(f"{shown} is not a URL: {error}") from error
+        raise ConfigError(f"{quoted} is not a URL: {error}") from error
     if not usable or not url.isascii() or not url.isprintable() or " " in url:
-        raise ConfigError(f"{shown} is not a URL of a list; expected https://HOST[:PORT]/PATH")
+        raise ConfigError(f"{quoted} is not a URL of a list; expected https://HOST[:PORT]/PATH")
     if parts.username is not None:
         raise ConfigError(
-            f"the URL of {shown} contains a user, which everybody with access to the configuration can read"
+            f"the URL of {quoted} contains a user, which everybody with access to the configuration can read"
         )

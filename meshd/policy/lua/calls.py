@@ -84,7 +84,7 @@ def _result(result: SubrequestResult, *, lists: bool) -> tuple[object, bytes | N
         if result.timed_out:
             return {b":status": b"504"}, b"upstream request timeout"
         return {b":status": b"503"}, b"upstream connect error or disconnect/reset before headers"
-    found: dict[bytes, list[bytes]] = {}
+    values: dict[bytes, list[bytes]] = {}
     for name, value in all_headers(result.head):
-        found.setdefault(name, []).append(value)
-    return {name: each if lists and len(each) > 1 else each[-1] for name, each in found.items()}, result.body or None
+        values.setdefault(name, []).append(value)
+    return {name: each if lists and len(each) > 1 else each[-1] for name, each in values.items()}, result.body or None

@@ -33,16 +33,16 @@ def _pseudo_headers(message: Message) -> dict[bytes, bytes]:
     if isinstance(message, Headers):
         return {}
     if isinstance(message, RequestHead):
-        found = {name: getattr(message, field) for name, field in _REQUEST_FIELDS.items()}
+        headers = {name: getattr(message, field) for name, field in _REQUEST_FIELDS.items()}
         has_length = bool(message.length) or message.method in (b"POST", b"PUT", b"PATCH")
     else:
-        found = {b":status": b"%d" % message.status}
+        headers = {b":status": b"%d" % message.status}
         has_length = message.status != 204
     if has_length and message.length is not None:
-        found[b"content-length"] = b"%d" % message.length
+        headers[b"content-length"] = b"%d" % message.length
     if message.upgrade:
-        found |= {b"connection": b"upgrade", b"upgrade": message.upgrade}
-    return found
+        headers |= {b"connection": b"upgrade", b"upgrade": message.upgrade}
+    return headers
 
 
 def _lines(message: Message) -> Headers:

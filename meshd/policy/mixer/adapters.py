@@ -57,8 +57,8 @@ def _list_predicate(action: MixerAction) -> Callable[[str], bool]:
         case "IP_ADDRESSES":
             return compile_blocks(entries)
         case "REGEX":
-            found = [search(entry) for entry in entries]
-            return lambda text: any(each(text.encode("utf-8", "surrogateescape")) for each in found)
+            searches = [search(entry) for entry in entries]
+            return lambda text: any(each(text.encode("utf-8", "surrogateescape")) for each in searches)
         case "CASE_INSENSITIVE_STRINGS":
             lower = frozenset(entry.lower() for entry in entries)
             return lambda text: text.lower() in lower

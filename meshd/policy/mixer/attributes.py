@@ -78,11 +78,11 @@ class RequestAttributes(Mapping[str, Any]):
 
 def headers_to_dict(headers: Headers) -> dict[str, str]:
     """The headers as a map with each name once."""
-    found: dict[str, str] = {}
+    values: dict[str, str] = {}
     for name, value in headers.items():
         key, text = _text(name).lower(), _text(value)
-        found[key] = f"{found[key]},{text}" if key in found else text
-    return found
+        values[key] = f"{values[key]},{text}" if key in values else text
+    return values
 
 
 def _address(host: str) -> Any:
@@ -193,8 +193,8 @@ FINDERS: Final[Mapping[str, Finder]] = {
 
 def service_of(attributes: RequestAttributes) -> str:
     """The host of the service to which the request goes."""
-    found = parse_cluster_name(attributes.exchange.cluster or first_cluster(attributes.exchange.route))
-    return "" if found is None else found.host
+    parts = parse_cluster_name(attributes.exchange.cluster or first_cluster(attributes.exchange.route))
+    return "" if parts is None else parts.host
 
 
 def _part_of_service(index: int) -> Finder:
@@ -215,8 +215,8 @@ def _upstream_labels(attributes: RequestAttributes) -> dict[str, str] | None:
     peer = attributes.exchange.upstream_peer
     if peer is None:
         return None
-    known = {"app": peer.app, "version": peer.version, **dict(peer.labels)}
-    return {name: value for name, value in known.items() if value}
+    labels = {"app": peer.app, "version": peer.version, **dict(peer.labels)}
+    return {name: value for name, value in labels.items() if value}
 
 
 def _upstream_principal(attributes: RequestAttributes) -> str | None:

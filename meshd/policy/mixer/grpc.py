@@ -255,9 +255,9 @@ def read_verdict(remote: MixerRemote, data: bytes) -> Verdict:
         InvalidMessage: the data is not such a message.
         ValueError: it defines an invalid reply for the client.
     """
-    found = fields_of(data) if remote.gives else {1: data}
-    result = fields_of(bytes_field(found, 1))
-    outputs = read_outputs(bytes_field(found, 2), remote.outputs) if remote.outputs else {}
+    fields = fields_of(data) if remote.gives else {1: data}
+    result = fields_of(bytes_field(fields, 1))
+    outputs = read_outputs(bytes_field(fields, 2), remote.outputs) if remote.outputs else {}
     return Verdict(
         _refusal(bytes_field(result, 1)),
         tuple((f"{remote.name}.output.{name}", value) for name, value in outputs.items()),
@@ -280,8 +280,8 @@ def _refusal(data: bytes) -> Refusal | None:
 
 def _reply(data: bytes) -> Reply:
     """The reply in a ``DirectHttpResponse``; the status 0 stands for the default status of the code."""
-    found = fields_of(data)
-    status = signed_field(found, 1)
+    fields = fields_of(data)
+    status = signed_field(fields, 1)
     if status and not 200 <= status <= 599:
         raise ValueError(f"the status {status} is not valid for a reply")
     headers = []
@@ -291,4 +291,4 @@ def _reply(data: bytes) -> Reply:
             raise ValueError(f"the header {name!r:.80} is not valid for a reply")
         # As in Mixer, several cookies are one text with commas.
         headers += [(key, each) for each in value.split(b",")] if key == _COOKIES else [(key, value)]
-    return Reply(status, bytes_field(found, 2), tuple(headers))
+    return Reply(status, bytes_field(fields, 2), tuple(headers))

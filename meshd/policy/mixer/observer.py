@@ -130,8 +130,8 @@ class ReportedMetric:
                     "a Mixer metric is not counted because its name is already used; give it another name",
                     extra={"error": str(error)},
                 )
-        found: Counter | Gauge | Histogram | None = self._family.labels(*labels) if self._family is not None else None
-        return found
+        child: Counter | Gauge | Histogram | None = self._family.labels(*labels) if self._family is not None else None
+        return child
 
     def end(self) -> None:
         """No configuration uses the metric any more."""

@@ -81,7 +81,7 @@ def error_handlers(
     redirects: Iterable[ErrorRedirect], location: NginxLocation, names: Names
 ) -> dict[int, ErrorHandler]:
     """The first handler for each status."""
-    found: dict[int, ErrorHandler] = {}
+    handlers: dict[int, ErrorHandler] = {}
     for each in redirects:
-        found = dict.fromkeys(each.statuses, ErrorHandler(each, location, names)) | found
-    return found
+        handlers = dict.fromkeys(each.statuses, ErrorHandler(each, location, names)) | handlers
+    return handlers

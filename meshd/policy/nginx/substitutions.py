@@ -60,13 +60,13 @@ class SubstitutedBody:
         end = len(data) if self._body.ended else self._undecided(lower)
         search = self._pattern().search
         while self._replacements and len(part) < MAX_PART_SIZE:
-            found = search(lower, position)
-            if found is None or found.start() >= end:
+            match = search(lower, position)
+            if match is None or match.start() >= end:
                 break
-            part += data[position : found.start()] + self._replacements[found[0]]
-            position = found.end()
+            part += data[position : match.start()] + self._replacements[match[0]]
+            position = match.end()
             if self._once:
-                del self._replacements[found[0]]
+                del self._replacements[match[0]]
                 search = self._pattern().search
         self._needs_data = len(part) < MAX_PART_SIZE
         end = max(position, end) if self._needs_data else position

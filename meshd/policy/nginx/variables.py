@@ -154,12 +154,12 @@ def compile_text(text: str, names: Names = (), safe: bytes = b"", *, decoded: bo
     """
     parts: list[bytes | Template] = []
     end = 0
-    for found in _VARIABLE.finditer(text):
-        number = found[1] or found[2]
-        part = _group(int(number)) if number else _variable(found[3] or found[4], names)
+    for match in _VARIABLE.finditer(text):
+        number = match[1] or match[2]
+        part = _group(int(number)) if number else _variable(match[3] or match[4], names)
         encodes = safe and (number or decoded or part is _uri)
-        parts += (text[end : found.start()].encode(), _quote_template(part, safe) if encodes else part)
-        end = found.end()
+        parts += (text[end : match.start()].encode(), _quote_template(part, safe) if encodes else part)
+        end = match.end()
     parts = [each for each in (*parts, text[end:].encode()) if each]
     if len(parts) == 1 and not isinstance(parts[0], bytes):
         return parts[0]
@@ -169,7 +169,7 @@ def compile_text(text: str, names: Names = (), safe: bytes = b"", *, decoded: bo
 def compile_header(text: str, names: Names = ()) -> Template:
     """The same as ``compile_text``, for the value of a header."""
     template = compile_text(text, names)
-    return lambda request: _CONTROL.sub(lambda found: b"%%%02X" % found[0][0], template(request)).strip(b" \t")
+    return lambda request: _CONTROL.sub(lambda match: b"%%%02X" % match[0][0], template(request)).strip(b" \t")
 
 
 def compile_url(text: str, names: Names = ()) -> Template:

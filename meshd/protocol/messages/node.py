@@ -11,7 +11,7 @@ from typing import Any
 import attrs
 
 from meshd.errors import ConfigError
-from meshd.protocol.messages.proxy import MAX_PEM
+from meshd.protocol.messages.proxy import MAX_PEM_SIZE
 from meshd.protocol.messages.validators import (
     at_most,
 )
@@ -71,7 +71,7 @@ MAX_CERTIFICATE_BATCH = 32
 its limit."""
 MAX_AUDIENCES = 32
 MAX_AUDIENCE_LENGTH = 1024
-MAX_PROOF = 48 * 1024
+MAX_PROOF_SIZE = 48 * 1024
 
 
 def _audiences(_: Any, attribute: attrs.Attribute[Any], value: tuple[str, ...]) -> None:
@@ -103,10 +103,10 @@ class JoinRequest:
 
     node: str = ""
     """The expected name of the node; "" accepts the name in the proof."""
-    certificate: str = attrs.field(default="", validator=at_most(MAX_PROOF))
+    certificate: str = attrs.field(default="", validator=at_most(MAX_PROOF_SIZE))
     challenge: str = attrs.field(default="", validator=at_most(512))
     signature: str = attrs.field(default="", validator=at_most(4096))
-    service_account_token: str = attrs.field(default="", repr=False, validator=at_most(MAX_PROOF))
+    service_account_token: str = attrs.field(default="", repr=False, validator=at_most(MAX_PROOF_SIZE))
 
 
 @attrs.frozen
@@ -123,7 +123,7 @@ class EntriesResponse:
 
     node: str
     entries: tuple[Entry, ...] = attrs.field(default=(), validator=at_most(MAX_NODE_ENTRIES))
-    jwks: str = attrs.field(default="", validator=at_most(MAX_PEM))
+    jwks: str = attrs.field(default="", validator=at_most(MAX_PEM_SIZE))
     """A JSON Web Key Set (RFC 7517), as text."""
     other_jwks: tuple[tuple[str, str], ...] = ()
     """The key sets of other trust domains."""
@@ -140,11 +140,11 @@ def read_entries(data: bytes) -> tuple[EntriesResponse, tuple[str, ...]]:
     """
     if len(data) > MAX_ENTRIES_SIZE:
         raise ConfigError(f"a message of {len(data)} bytes; the limit is {MAX_ENTRIES_SIZE}")
-    plain = json_object(data)
-    if plain is None:
+    fields = json_object(data)
+    if fields is None:
         raise ConfigError("expected a JSON object")
-    listed = plain.pop("entries", [])
-    response: EntriesResponse = cached_codec(EntriesResponse, lenient=True).read(plain, "")
+    listed = fields.pop("entries", [])
+    response: EntriesResponse = cached_codec(EntriesResponse, lenient=True).read(fields, "")
     strict = cached_codec(Entry)
     entries, reasons = [], []
     for each in listed if isinstance(listed, list) else ():
@@ -162,7 +162,7 @@ class WorkloadRequest:
     """A request for a certificate with the identity of an entry, for the key of this signing request."""
 
     entry: str
-    csr: str = attrs.field(validator=at_most(MAX_PEM))
+    csr: str = attrs.field(validator=at_most(MAX_PEM_SIZE))
 
 
 @attrs.frozen
@@ -177,7 +177,7 @@ class WorkloadCertificate:
     """The response to one request: a chain (leaf first, without the root), or the reason why there is none."""
 
     entry: str
-    chain: str = attrs.field(default="", validator=at_most(MAX_PEM))
+    chain: str = attrs.field(default="", validator=at_most(MAX_PEM_SIZE))
     refused: str = ""
 
 

@@ -34,7 +34,7 @@ from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT
 from meshd.text import parse_json
 from meshd.units import KIB
 
-MAX_MESSAGE = 64 * KIB
+MAX_MESSAGE_SIZE = 64 * KIB
 """The maximum size in bytes of all messages except those with certificates for many names."""
 MAX_LABELS = 64
 """Maximum number of labels that a proxy can register."""
@@ -45,11 +45,11 @@ WORKLOAD_NAME = "service.istio.io/workload-name"
 """The label with the name of a workload in telemetry. Both ends of a call must use the same name."""
 MAX_WORKERS = 256
 """The highest value of a proxy's ``--workers``."""
-MAX_REASON = 512
+MAX_REASON_LENGTH = 512
 """The maximum number of characters of a reason in a status header. Most servers accept at most 8 KiB of headers."""
-MAX_BATCH = 512
+MAX_BATCH_PARTS = 512
 """The maximum number of parts in one request."""
-MAX_PEM = 256 * KIB
+MAX_PEM_SIZE = 256 * KIB
 
 NODE_HEADER = b"meshd-node"
 """The name of the node, on every request of an agent. It distinguishes the proxies of one identity and is unique among
@@ -157,7 +157,9 @@ class Registration:
     """Whether the proxy listens on all addresses of its machine; ``address`` is the one that it knows."""
     group: str = attrs.field(default="", validator=_name_or_none)
     """The WorkloadGroup of the same namespace with further settings."""
-    problem: str = attrs.field(default="", validator=[at_most(MAX_REASON), one_line], metadata={"key": "trouble"})
+    problem: str = attrs.field(
+        default="", validator=[at_most(MAX_REASON_LENGTH), one_line], metadata={"key": "trouble"}
+    )
     """A problem of the application as text. If a healthy workload has one, it gets requests only if there is no other."""
     envoy: bool = False
     """Whether an Envoy handles its traffic, and applies EnvoyFilters itself."""
@@ -185,7 +187,7 @@ class CertificateRequest:
     local control plane is an exception: its owner can have any identity.
     """
 
-    csr: str = attrs.field(validator=at_most(MAX_PEM))
+    csr: str = attrs.field(validator=at_most(MAX_PEM_SIZE))
     ttl: int = attrs.field(default=0, validator=between(0, 10 * 365 * 86400))
     """Seconds; 0 for the default of the control plane."""
     namespace: str = attrs.field(default="", validator=_name_or_none)
@@ -196,13 +198,13 @@ class CertificateRequest:
 class CertificateResponse:
     """A certificate chain (leaf first, without the root), and the content of a ``BundleResponse``."""
 
-    chain: str = attrs.field(validator=at_most(MAX_PEM))
-    bundle: str = attrs.field(validator=at_most(MAX_PEM))
+    chain: str = attrs.field(validator=at_most(MAX_PEM_SIZE))
+    bundle: str = attrs.field(validator=at_most(MAX_PEM_SIZE))
     trust_domain: str = attrs.field(validator=at_most(255))
     spiffe_id: str = attrs.field(validator=at_most(2048))
-    revocations: str = attrs.field(default="", repr=False, validator=at_most(MAX_PEM))
-    foreign: str = attrs.field(default="", repr=False, validator=at_most(MAX_PEM))
-    banned: str = attrs.field(default="", repr=False, validator=at_most(MAX_PEM))
+    revocations: str = attrs.field(default="", repr=False, validator=at_most(MAX_PEM_SIZE))
+    foreign: str = attrs.field(default="", repr=False, validator=at_most(MAX_PEM_SIZE))
+    banned: str = attrs.field(default="", repr=False, validator=at_most(MAX_PEM_SIZE))
 
 
 @attrs.frozen
@@ -215,10 +217,10 @@ class BundleResponse:
     """
 
     trust_domain: str = attrs.field(validator=at_most(255))
-    bundle: str = attrs.field(validator=at_most(MAX_PEM))
-    revocations: str = attrs.field(default="", repr=False, validator=at_most(MAX_PEM))
-    foreign: str = attrs.field(default="", repr=False, validator=at_most(MAX_PEM))
-    banned: str = attrs.field(default="", repr=False, validator=at_most(MAX_PEM))
+    bundle: str = attrs.field(validator=at_most(MAX_PEM_SIZE))
+    revocations: str = attrs.field(default="", repr=False, validator=at_most(MAX_PEM_SIZE))
+    foreign: str = attrs.field(default="", repr=False, validator=at_most(MAX_PEM_SIZE))
+    banned: str = attrs.field(default="", repr=False, validator=at_most(MAX_PEM_SIZE))
 
 
 @attrs.frozen
@@ -230,14 +232,14 @@ class PollStatus:
 
     applied: str = attrs.field(default="", validator=_version_or_none)
     refused: str = attrs.field(default="", validator=_version_or_none)
-    reason: str = attrs.field(default="", validator=at_most(MAX_REASON))
+    reason: str = attrs.field(default="", validator=at_most(MAX_REASON_LENGTH))
 
 
 @attrs.frozen
 class PartsRequest:
     """A request for several parts."""
 
-    digests: tuple[str, ...] = attrs.field(validator=at_most(MAX_BATCH))
+    digests: tuple[str, ...] = attrs.field(validator=at_most(MAX_BATCH_PARTS))
 
 
 @attrs.frozen
@@ -249,10 +251,10 @@ class SecretResponse:
 
     name: str = attrs.field(validator=at_most(512))
     version: str = attrs.field(validator=at_most(128))
-    certificate: str = attrs.field(default="", validator=at_most(MAX_PEM))
-    key: str = attrs.field(default="", repr=False, validator=at_most(MAX_PEM))
-    ca: str = attrs.field(default="", validator=at_most(MAX_PEM))
-    crl: str = attrs.field(default="", validator=at_most(MAX_PEM))
+    certificate: str = attrs.field(default="", validator=at_most(MAX_PEM_SIZE))
+    key: str = attrs.field(default="", repr=False, validator=at_most(MAX_PEM_SIZE))
+    ca: str = attrs.field(default="", validator=at_most(MAX_PEM_SIZE))
+    crl: str = attrs.field(default="", validator=at_most(MAX_PEM_SIZE))
 
 
 @attrs.frozen
@@ -452,11 +454,11 @@ def write(message: object, reader: int | None = None) -> bytes:
     ``reader`` is the format that its reader knows; newer parts are left out. None is for responses, which have
     everything.
     """
-    plain = cached_codec(cast("Hashable", type(message)), reader).write(message)
-    return json.dumps(plain, sort_keys=True, separators=(",", ":"), allow_nan=False).encode("ascii")
+    data = cached_codec(cast("Hashable", type(message)), reader).write(message)
+    return json.dumps(data, sort_keys=True, separators=(",", ":"), allow_nan=False).encode("ascii")
 
 
-def read(kind: type[T], data: bytes, *, limit: int = MAX_MESSAGE, lenient: bool = False) -> T:
+def read(kind: type[T], data: bytes, *, limit: int = MAX_MESSAGE_SIZE, lenient: bool = False) -> T:
     """Read a message from JSON.
 
     Args:
@@ -470,7 +472,7 @@ def read(kind: type[T], data: bytes, *, limit: int = MAX_MESSAGE, lenient: bool 
     """
     if len(data) > limit:
         raise ConfigError(f"a message of {len(data)} bytes; the limit is {limit}")
-    plain = parse_json(data)
-    message = cached_codec(cast("Hashable", kind), lenient=lenient).read(plain, "")
+    value = parse_json(data)
+    message = cached_codec(cast("Hashable", kind), lenient=lenient).read(value, "")
     assert isinstance(message, kind)
     return message

@@ -88,8 +88,8 @@ def value_name(attribute: str, value: bytes) -> str:
     text = value.decode("latin-1")
     if len(text) <= limit and not secret and _is_plain(text):
         return text
-    shown = text[:4] if len(text) > MAX_PLAIN_LENGTH and _is_plain(text[:4]) and not secret else ""
-    return f"{shown}~{_hash(value)}"
+    prefix = text[:4] if len(text) > MAX_PLAIN_LENGTH and _is_plain(text[:4]) and not secret else ""
+    return f"{prefix}~{_hash(value)}"
 
 
 def _is_plain(text: str) -> bool:

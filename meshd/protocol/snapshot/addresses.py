@@ -69,7 +69,7 @@ def from_virtual_ipv6(address: str) -> str:
 def allocate(hosts: Iterable[str]) -> dict[str, str]:
     """A virtual address for each host, computed from its hash. When it is taken, the next free address."""
     taken: set[int] = set()
-    found: dict[str, str] = {}
+    addresses: dict[str, str] = {}
     for host in sorted(set(hosts)):
         if len(taken) >= SLOTS:
             break
@@ -77,5 +77,5 @@ def allocate(hosts: Iterable[str]) -> dict[str, str]:
         while slot in taken:
             slot = (slot + 1) % SLOTS
         taken.add(slot)
-        found[host] = f"{VIRTUAL_PREFIX}{slot // 254}.{slot % 254 + 1}"
-    return found
+        addresses[host] = f"{VIRTUAL_PREFIX}{slot // 254}.{slot % 254 + 1}"
+    return addresses

@@ -95,8 +95,8 @@ class Catalog:
 
     def cluster(self, name: str) -> Cluster | None:
         """A cluster by its name."""
-        found: Cluster | None = self.first(packs.CLUSTER, name)
-        return found
+        cluster: Cluster | None = self.first(packs.CLUSTER, name)
+        return cluster
 
     def endpoints(self, cluster: str) -> tuple[Endpoint, ...]:
         """The endpoints of a cluster."""
@@ -159,8 +159,8 @@ class Catalog:
 
 def merge_chains(listener: Listener, more: Iterable[FilterChain]) -> Listener:
     """A listener with further filter chains. The conditions of a listener's chains differ, so they identify a chain."""
-    known = {chain.match for chain in listener.chains}
-    added = {chain.match: chain for chain in more if chain.match not in known}
+    matches = {chain.match for chain in listener.chains}
+    added = {chain.match: chain for chain in more if chain.match not in matches}
     return attrs.evolve(listener, chains=(*listener.chains, *added.values())) if added else listener
 
 

@@ -34,7 +34,7 @@ def select_listener(listeners: Iterable[Listener], host: str, port: int) -> List
         host: The IP address to which the client connected; "" if it is unknown.
         port: The port to which it connected.
     """
-    rest: Listener | None = None
+    fallback: Listener | None = None
     of_port: Listener | None = None
     for listener in listeners:
         if listener.direction is Direction.INBOUND and listener.name != VIRTUAL_INBOUND:
@@ -44,8 +44,8 @@ def select_listener(listeners: Iterable[Listener], host: str, port: int) -> List
         elif listener.port == port and same_ip(listener.host, host):
             return listener
         if listener.name == VIRTUAL_OUTBOUND:
-            rest = listener
-    return of_port or rest
+            fallback = listener
+    return of_port or fallback
 
 
 def is_any_address(host: str) -> bool:
@@ -53,9 +53,9 @@ def is_any_address(host: str) -> bool:
     return host in {"0.0.0.0", "::"}  # noqa: S104 - compared, not bound
 
 
-def same_ip(one: str, other: str) -> bool:
+def same_ip(ip: str, other: str) -> bool:
     """Tell whether two IP literals mean the same address, even if they are written differently."""
-    return one == other or canonical_ip(one) == canonical_ip(other) != ""
+    return ip == other or canonical_ip(ip) == canonical_ip(other) != ""
 
 
 @attrs.frozen
@@ -92,10 +92,10 @@ def select_chain(
         narrowed = narrow(chains, connection)
         if not narrowed:
             if record is not None:
-                rest = listener.default_chain
-                reason = f"no {'other ' if rest is not None else ''}filter chain is for {missing(connection)}"
-                name = rest.name if rest is not None else ""
-                record(Step("chain", -1, matched=rest is not None, because=reason, name=name))
+                default = listener.default_chain
+                reason = f"no {'other ' if default is not None else ''}filter chain is for {missing(connection)}"
+                name = default.name if default is not None else ""
+                record(Step("chain", -1, matched=default is not None, because=reason, name=name))
             return listener.default_chain
         if record is not None:
             for chain in chains:
@@ -241,9 +241,9 @@ def chains_for_server_name(chains: Chains, server_name: str) -> Chains:
     labels = name.split(".")
     candidates += ["*." + ".".join(labels[index:]) for index in range(1, len(labels))]
     for candidate in candidates:
-        found = tuple(chain for chain in chains if candidate in chain.match.server_names)
-        if found:
-            return found
+        matching = tuple(chain for chain in chains if candidate in chain.match.server_names)
+        if matching:
+            return matching
     return tuple(chain for chain in chains if not chain.match.server_names or "*" in chain.match.server_names)
 
 
@@ -254,9 +254,9 @@ def _by_transport(chains: Chains, connection: ConnectionProperties) -> Chains:
 
 def _by_application(chains: Chains, connection: ConnectionProperties) -> Chains:
     for protocol in connection.application_protocols:
-        found = tuple(chain for chain in chains if protocol in chain.match.application_protocols)
-        if found:
-            return found
+        matching = tuple(chain for chain in chains if protocol in chain.match.application_protocols)
+        if matching:
+            return matching
     return tuple(chain for chain in chains if not chain.match.application_protocols)
 
 

@@ -29,14 +29,14 @@ def claims_of(request: object) -> Mapping[str, Any] | None:
 
 def texts(claims: Mapping[str, Any] | None, path: tuple[str, ...]) -> list[bytes]:
     """The strings of a claim; [] if it is missing or has another type."""
-    found: Any = claims
+    claim: Any = claims
     for name in path:
-        if not isinstance(found, dict):
+        if not isinstance(claim, dict):
             return []
-        found = found.get(name)
-    if isinstance(found, str):
-        return [found.encode()]
-    return [each.encode() for each in found if isinstance(each, str)] if isinstance(found, list) else []
+        claim = claim.get(name)
+    if isinstance(claim, str):
+        return [claim.encode()]
+    return [each.encode() for each in claim if isinstance(each, str)] if isinstance(claim, list) else []
 
 
 def principal(claims: Mapping[str, Any] | None) -> list[bytes]:

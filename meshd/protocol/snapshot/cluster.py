@@ -173,13 +173,13 @@ class ConnectionLimits:
 
     def breakers(self) -> dict[str, int | float]:
         """The thresholds for connections, requests and retries by name; empty if no circuit breaker can open."""
-        found: dict[str, int | float] = {
+        limits: dict[str, int | float] = {
             name: limit for name in THRESHOLDS if (limit := getattr(self, name)) < UNLIMITED
         }
         if self.retry_percent is not None:
-            found.pop("max_retries", None)
-            found |= {"retry_percent": self.retry_percent, "least_retries": self.least_retries}
-        return found
+            limits.pop("max_retries", None)
+            limits |= {"retry_percent": self.retry_percent, "least_retries": self.least_retries}
+        return limits
 
 
 THRESHOLDS: Final = ("max_connections", "max_pending_requests", "max_requests", "max_retries")

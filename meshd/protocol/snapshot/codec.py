@@ -122,10 +122,10 @@ class Codecs:
         Raises:
             TypeError: for any other type; this is an error in the classes of the snapshot.
         """
-        found = self._known.get(kind)
-        if found is None:
-            found = self._known[kind] = self._make(kind)
-        return found
+        codec = self._known.get(kind)
+        if codec is None:
+            codec = self._known[kind] = self._make(kind)
+        return codec
 
     def _make(self, kind: typing.Any) -> Codec:
         if kind is float and self.lenient:
@@ -305,10 +305,10 @@ def _tagged_union(members: list[type], codecs: Codecs) -> Codec:
         if name in unknown_features:
             codecs.leave_out(unknown_features[name])
             raise OmittedValue(name)
-        plain = codecs.of(by_name[name]).write(value)
-        assert isinstance(plain, dict)
-        plain[TAG] = wire_names[name]
-        return plain
+        fields = codecs.of(by_name[name]).write(value)
+        assert isinstance(fields, dict)
+        fields[TAG] = wire_names[name]
+        return fields
 
     def read(value: Json, path: str) -> typing.Any:
         if type(value) is not dict:
@@ -380,7 +380,7 @@ def _record_writer(kind: type, fields: Fields, codecs: Codecs) -> Write:
     ]
 
     def write(value: typing.Any) -> Json:
-        plain: dict[str, Json] = {}
+        written: dict[str, Json] = {}
         for name, _, codec, default, wire_name, unknown_feature in planned:
             each = getattr(value, name)
             if each is default or each == default:
@@ -389,11 +389,11 @@ def _record_writer(kind: type, fields: Fields, codecs: Codecs) -> Write:
                 codecs.leave_out(unknown_feature)
                 continue
             try:
-                plain[wire_name] = codec.write(each)
+                written[wire_name] = codec.write(each)
             except OmittedValue:
                 if default is attrs.NOTHING:
                     raise
-        return plain
+        return written
 
     return write
 

@@ -106,12 +106,12 @@ def decode(
     """
     memo = memo or DecodeMemo()
     parsed_manifest = _read_manifest(manifest, limits)
-    reader = TreeReader(get_part, limits, known=memo.listed.get)
-    found = {branch: _read_branch(branch, root, reader, memo) for branch, root in parsed_manifest.branches.items()}
-    snapshot = _assemble(parsed_manifest, digest(manifest), found, memo)
-    memo.listed, memo.branches = reader.listed, found
+    reader = TreeReader(get_part, limits, find_cached=memo.listed.get)
+    branches = {branch: _read_branch(branch, root, reader, memo) for branch, root in parsed_manifest.branches.items()}
+    snapshot = _assemble(parsed_manifest, digest(manifest), branches, memo)
+    memo.listed, memo.branches = reader.listed, branches
     memo.ignored = tuple(
-        sorted({*parsed_manifest.ignored, *(name for each in found.values() for name in each.ignored)})
+        sorted({*parsed_manifest.ignored, *(name for each in branches.values() for name in each.ignored)})
     )
     return snapshot
 
@@ -134,11 +134,11 @@ def _read_branch(branch: str, root: str, reader: TreeReader, memo: DecodeMemo) -
     listed = reader.leaves(root)
     if before is not None and before.root == root:
         return before
-    known = before.leaves if before is not None else {}
+    old_leaves = before.leaves if before is not None else {}
     leaves: dict[str, tuple[object, tuple[str, ...]]] = {}
     values: dict[str, Any] = {}
     for name, leaf in listed:
-        known_leaf = known.get(leaf)
+        known_leaf = old_leaves.get(leaf)
         if known_leaf is None:
             known_leaf = _read_leaf(memo.codecs, branch, reader.plain(leaf), f"{branch}[{name}]")
         leaves[leaf] = known_leaf
@@ -147,10 +147,10 @@ def _read_branch(branch: str, root: str, reader: TreeReader, memo: DecodeMemo) -
     return Branch(root, leaves, values, ordered, frozenset(name for _, names in leaves.values() for name in names))
 
 
-def _read_leaf(codecs: Codecs, branch: str, plain: Json, path: str) -> tuple[object, tuple[str, ...]]:
+def _read_leaf(codecs: Codecs, branch: str, data: Json, path: str) -> tuple[object, tuple[str, ...]]:
     codecs.take_omitted()
     try:
-        value = codecs.of(BRANCHES[branch]).read(plain, path)
+        value = codecs.of(BRANCHES[branch]).read(data, path)
     except OmittedValue as error:
         raise UnknownPart(
             f"this release does not know {error}, which it must not ignore; upgrade it", path=path
@@ -160,7 +160,7 @@ def _read_leaf(codecs: Codecs, branch: str, plain: Json, path: str) -> tuple[obj
 
 def missing_digests(
     manifest: bytes,
-    held: Callable[[str], bytes | None],
+    find_part: Callable[[str], bytes | None],
     limits: Limits = Limits(),
     *,
     whole: Collection[str] = (),
@@ -172,7 +172,7 @@ def missing_digests(
 
     Args:
         manifest: The bytes of the manifest.
-        held: Returns an existing part.
+        find_part: Returns an existing part.
         limits: The limits of the snapshot.
         whole: Digests of parts that exist with everything below them, so they are not checked again.
 
@@ -182,13 +182,13 @@ def missing_digests(
     missing: dict[str, None] = {}
 
     def get_part(name: str) -> bytes:
-        content = held(name)
+        content = find_part(name)
         if content is None or digest(content) != name:
             missing[name] = None
             return b""
         return content
 
-    reader = TreeReader(get_part, limits, partial=True, known=lambda node: () if node in whole else None)
+    reader = TreeReader(get_part, limits, partial=True, find_cached=lambda node: () if node in whole else None)
     for root in _read_manifest(manifest, limits).branches.values():
         for _, leaf in reader.leaves(root):
             if leaf not in whole:
@@ -207,18 +207,18 @@ class _Manifest:
 def _read_manifest(manifest: bytes, limits: Limits) -> _Manifest:
     if len(manifest) > limits.manifest_size:
         raise ConfigError(f"the manifest has {len(manifest)} bytes, more than {limits.manifest_size}")
-    plain = parse(manifest, "manifest")
-    if not isinstance(plain, dict) or set(plain) != {"branches", "format", "trust_domain"}:
+    fields = parse(manifest, "manifest")
+    if not isinstance(fields, dict) or set(fields) != {"branches", "format", "trust_domain"}:
         raise ConfigError("not a manifest: expected branches, format and trust_domain", path="manifest")
-    if plain["format"] != MANIFEST:
+    if fields["format"] != MANIFEST:
         raise UnknownPart(
-            f"the manifest has the format {plain['format']!r:.40} instead of {MANIFEST}; use the same release for proxy and control plane",
+            f"the manifest has the format {fields['format']!r:.40} instead of {MANIFEST}; use the same release for proxy and control plane",
             path="manifest",
         )
-    trust_domain = plain["trust_domain"]
+    trust_domain = fields["trust_domain"]
     if not isinstance(trust_domain, str):
         raise ConfigError("trust_domain is not a string", path="manifest")
-    written = read_names(plain["branches"], "manifest")
+    written = read_names(fields["branches"], "manifest")
     unknown = sorted(branch for branch in written if branch.removesuffix(OPTIONAL_MARK) not in BRANCHES)
     if refused := [branch for branch in unknown if not branch.endswith(OPTIONAL_MARK)]:
         raise UnknownPart(f"unknown branch {refused[0]!r:.80}", path="manifest")
@@ -231,13 +231,13 @@ def _read_manifest(manifest: bytes, limits: Limits) -> _Manifest:
 _EMPTY_BRANCH: Final = Branch("", {}, {}, (), frozenset())
 
 
-def _assemble(manifest: _Manifest, version: str, found: Mapping[str, Branch], memo: DecodeMemo) -> Snapshot:
+def _assemble(manifest: _Manifest, version: str, branches: Mapping[str, Branch], memo: DecodeMemo) -> Snapshot:
     def every(branch: str) -> tuple[Any, ...]:
-        return found.get(branch, _EMPTY_BRANCH).ordered
+        return branches.get(branch, _EMPTY_BRANCH).ordered
 
     if len(every("telemetry")) > 1:
         raise ConfigError("the snapshot has more than one telemetry")
-    routes, hosts = found.get("routes", _EMPTY_BRANCH), found.get("virtual_hosts", _EMPTY_BRANCH)
+    routes, hosts = branches.get("routes", _EMPTY_BRANCH), branches.get("virtual_hosts", _EMPTY_BRANCH)
     if memo.tables[0] != (routes.root, hosts.root):
         memo.tables = ((routes.root, hosts.root), _tables(routes, hosts))
     return Snapshot(
@@ -265,11 +265,11 @@ def _tables(routes: Branch, hosts: Branch) -> tuple[RouteTable, ...]:
         if leaf.table not in hosts_by_table:
             raise ConfigError(f"virtual host {leaf.host.name!r:.80} belongs to no route table")
         hosts_by_table[leaf.table].append(leaf.host)
-    found = []
+    tables = []
     for name, table in sorted(routes.values.items()):
         with_hosts = attrs.evolve(table, virtual_hosts=tuple(sorted(hosts_by_table[name], key=lambda host: host.name)))
-        found.append(with_hosts)
-    return tuple(found)
+        tables.append(with_hosts)
+    return tuple(tables)
 
 
 NEWS_HEADER: Final = b"meshd-news"

@@ -94,11 +94,11 @@ class EncodeMemo:
     def leaf(self, place: tuple[int, str, str], key: object, make: Callable[[], Leaf]) -> Leaf:
         """The written form of ``key`` for the format of a reader, in a branch, under a name."""
         cache_key = (*place, id(key))
-        found = self._now.get(cache_key) or self._before.get(cache_key)
-        if found is None:
-            found = make()
-        self._now[cache_key] = found
-        return found
+        leaf = self._now.get(cache_key) or self._before.get(cache_key)
+        if leaf is None:
+            leaf = make()
+        self._now[cache_key] = leaf
+        return leaf
 
 
 def encode(snapshot: Snapshot, memo: EncodeMemo | None = None, reader: int = FORMAT) -> Encoded:
@@ -161,10 +161,10 @@ def _write_leaf(codecs: Codecs, branch: str, key: object, value: object) -> Leaf
     return Leaf(key, digest(content), content, codecs.take_omitted())
 
 
-def _write_large_listener(listener: Listener, known: Mapping[int, bytes]) -> Leaf:
+def _write_large_listener(listener: Listener, cache: Mapping[int, bytes]) -> Leaf:
     """The same as ``_write_leaf``. A gateway has a chain for each certificate, and a change affects few of them."""
     write_chain, write_listener = _CURRENT_CODECS.of(FilterChain).write, _CURRENT_CODECS.of(Listener).write
-    chains = [known.get(id(each)) or canonical(write_chain(each)) for each in listener.chains]
+    chains = [cache.get(id(each)) or canonical(write_chain(each)) for each in listener.chains]
     without_chains = write_listener(attrs.evolve(listener, chains=()))
     assert isinstance(without_chains, dict)
     fields = {name: canonical(value) for name, value in without_chains.items()}
@@ -221,16 +221,18 @@ _LEAVES: Final[Mapping[str, Callable[[tuple[Any, ...]], Leaves]]] = {
 
 def allowances_of(snapshot: Snapshot) -> Mapping[str, Allowance]:
     """The shared limits by name. A proxy may ask only for leases of these."""
-    found: dict[str, Allowance] = {}
+    allowances: dict[str, Allowance] = {}
     for listener in snapshot.listeners:
         for chain in listener.every_chain:
             for each in chain.http.filters if chain.http is not None else ():
                 if isinstance(each, RateLimits):
                     shared = (limit.allowance for limit in each.limits if limit.shared and not limit.redis)
-                    found.update((allowance.name, allowance) for allowance in shared)
+                    allowances.update((allowance.name, allowance) for allowance in shared)
                 elif isinstance(each, Quotas):
-                    found.update((quota.allowance.name, quota.allowance) for quota in each.quotas if not quota.redis)
-    return found
+                    allowances.update(
+                        (quota.allowance.name, quota.allowance) for quota in each.quotas if not quota.redis
+                    )
+    return allowances
 
 
 T = TypeVar("T")
@@ -326,13 +328,13 @@ class SnapshotHalf:
 
     def written(self, memo: EncodeMemo, reader: int) -> EncodedHalf:
         """The written form of this half. Raises as ``encode``."""
-        found = self._written.get(reader)
-        if found is None:
+        half = self._written.get(reader)
+        if half is None:
             before = None if self.place is None else memo.last((reader, self.place))
-            found = self._written[reader] = self._write(memo, reader, before.branches if before is not None else {})
+            half = self._written[reader] = self._write(memo, reader, before.branches if before is not None else {})
         if self.place is not None:
-            memo.note((reader, self.place), found)
-        return found
+            memo.note((reader, self.place), half)
+        return half
 
     def _write(self, memo: EncodeMemo, reader: int, before: Mapping[str, _Branch]) -> EncodedHalf:
         branches: dict[str, _Branch] = {}
@@ -348,7 +350,7 @@ class SnapshotHalf:
 def _write_branch(
     memo: EncodeMemo, reader: int, kind: str, collection: tuple[Any, ...], before: _Branch | None
 ) -> _Branch:
-    codecs, known = memo.codecs(reader), before.leaves if before is not None else {}
+    codecs, old_leaves = memo.codecs(reader), before.leaves if before is not None else {}
     if (feature := codecs.unknown_feature(f"Snapshot.{kind}")) is not None:
         if collection:
             codecs.leave_out(feature)
@@ -358,10 +360,10 @@ def _write_branch(
             return before if before.collection is collection else attrs.evolve(before, collection=collection)
         if len(pairs) <= MAX_REPLACEMENTS and kind in _UPDATED:
             old, new = zip(*pairs, strict=True)
-            leaves = _write_leaves(memo, reader, kind, new, known)
+            leaves = _write_leaves(memo, reader, kind, new, old_leaves)
             if (found := before.updated(collection, (name for name, _, _ in _LEAVES[kind](old)), leaves)) is not None:
                 return found
-    leaves = _write_leaves(memo, reader, kind, collection, known)
+    leaves = _write_leaves(memo, reader, kind, collection, old_leaves)
     parts = {leaf.digest: leaf.content for leaf in leaves.values()}
     left_out = {name for leaf in leaves.values() for name in leaf.left_out}
     names = {name: leaf.digest for name, leaf in leaves.items()}
@@ -430,10 +432,10 @@ def join(proxy_half: SnapshotHalf, shared: SnapshotHalf | None, memo: EncodeMemo
 
 def _proxy_leaves(names: Collection[str], proxy_branch: _Branch, kind: str) -> Names:
     """The leaves of the proxy's own half that the shared half does not have."""
-    found = tuple((name, leaf.digest) for name, leaf in proxy_branch.leaves.items() if name not in names)
-    if len(found) < len(proxy_branch.leaves) and kind not in OVERLAPPING:
+    leaves = tuple((name, leaf.digest) for name, leaf in proxy_branch.leaves.items() if name not in names)
+    if len(leaves) < len(proxy_branch.leaves) and kind not in OVERLAPPING:
         raise ConfigError(f"a snapshot cannot contain two {kind} with the same name")
-    return found
+    return leaves
 
 
 def merge_halves(proxy_half: Snapshot, shared: Snapshot) -> Snapshot:

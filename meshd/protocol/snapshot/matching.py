@@ -118,15 +118,15 @@ def decoded_path(path: bytes) -> bytes:
     from urllib.parse import unquote_to_bytes
 
     segments = unquote_to_bytes(path).split(b"/")
-    kept: list[bytes] = []
+    resolved: list[bytes] = []
     for segment in segments:
         if segment == b"..":
-            del kept[-1:]
+            del resolved[-1:]
         elif segment not in (b"", b"."):
-            kept.append(segment)
+            resolved.append(segment)
     if segments[-1] in (b"", b".", b".."):
-        kept.append(b"")
-    return b"/" + b"/".join(kept)
+        resolved.append(b"")
+    return b"/" + b"/".join(resolved)
 
 
 def host_of(authority: bytes) -> bytes:
@@ -166,11 +166,11 @@ def select_virtual_host(table: RouteTable, authority: bytes, record: Recorder | 
             if rank > best_rank:
                 best, best_rank, best_domain = virtual_host, rank, domain
     if record is not None:
-        shown = text(host)
+        name = text(host)
         if best is None:
-            record(Step("virtual_host", -1, matched=False, because=f"{table.name} has no virtual host for {shown!r}"))
+            record(Step("virtual_host", -1, matched=False, because=f"{table.name} has no virtual host for {name!r}"))
         else:
-            reason = f"host {shown!r} {'is' if best_rank == _EXACT else 'matches'} {best_domain!r}"
+            reason = f"host {name!r} {'is' if best_rank == _EXACT else 'matches'} {best_domain!r}"
             index = table.virtual_hosts.index(best)
             record(Step("virtual_host", index, matched=True, because=reason, name=best.name))
     return best
@@ -199,12 +199,12 @@ def no_virtual_host_reason(table: RouteTable, authority: bytes) -> str:
     similar = [name for name in names if name[:SIMILAR_PREFIX] == start or (end and name.partition(".")[2] == end)]
     others = len(table.virtual_hosts) - MAX_HOSTS_SHOWN
     more = f" and {others} more" if others > 0 else ""
-    known = (
+    hint = (
         f"similar hosts are {', '.join(similar[:MAX_HOSTS_SHOWN])}"
         if similar
         else f"its hosts are {', '.join(names[:MAX_HOSTS_SHOWN])}{more}"
     )
-    return f"route table {table.name} has no virtual host for {host!r}; {known if names else 'it is empty'}"
+    return f"route table {table.name} has no virtual host for {host!r}; {hint if names else 'it is empty'}"
 
 
 def select_route_in(
@@ -250,11 +250,11 @@ def mismatch_reason(match: RouteMatch, request: Request) -> str:
         if not compile_header(header)(headers):
             return _header_failure(header, headers)
     for parameter in match.query:
-        found = query_value(query, parameter.name.encode())
-        if found is None:
+        actual = query_value(query, parameter.name.encode())
+        if actual is None:
             return f"query parameter {parameter.name}: {describe(parameter.match)}, but it is absent"
-        if not compile_string(parameter.match)(found):
-            return f"query parameter {parameter.name}: {describe(parameter.match)} != {text(found)!r}"
+        if not compile_string(parameter.match)(actual):
+            return f"query parameter {parameter.name}: {describe(parameter.match)} != {text(actual)!r}"
     return next(filter(None, (_claim_failure(claim, request) for claim in match.claims)), "")
 
 
@@ -266,8 +266,8 @@ def _claim_failure(claim: HeaderMatch, request: Request) -> str:
     values = texts(claims_of(request), claim_path(claim.name))
     if any(map(compile_string(claim.match), values)) != claim.invert:
         return ""
-    shown = repr(text(b", ".join(values))) if values else "absent"
-    return f"claim {claim.name}: {'not ' if claim.invert else ''}{describe(claim.match)}, but it is {shown}"
+    actual = repr(text(b", ".join(values))) if values else "absent"
+    return f"claim {claim.name}: {'not ' if claim.invert else ''}{describe(claim.match)}, but it is {actual}"
 
 
 def describe_route_match(match: RouteMatch) -> str:
@@ -282,12 +282,12 @@ def describe_route_match(match: RouteMatch) -> str:
 
 def _header_failure(header: HeaderMatch, headers: HeaderList) -> str:
     values = headers.get_all(header.name.encode())
-    shown = repr(text(b",".join(values))) if values else "absent"
+    actual = repr(text(b",".join(values))) if values else "absent"
     if header.invert:
-        return f"header {header.name}: not {describe(header.match)}, but it is {shown}"
+        return f"header {header.name}: not {describe(header.match)}, but it is {actual}"
     if not values:
         return f"header {header.name}: {describe(header.match)}, but it is absent"
-    return f"header {header.name}: {describe(header.match)} != {shown}"
+    return f"header {header.name}: {describe(header.match)} != {actual}"
 
 
 def describe(match: StringMatch) -> str:
@@ -300,8 +300,8 @@ def describe(match: StringMatch) -> str:
 
 def text(value: bytes) -> str:
     """Bytes from a client for a message: invalid UTF-8 is escaped, and the length is limited."""
-    shown = value[:256].decode("utf-8", "backslashreplace")
-    return shown + "..." if len(value) > 256 else shown
+    text = value[:256].decode("utf-8", "backslashreplace")
+    return text + "..." if len(value) > 256 else text
 
 
 def query_value(query: bytes, name: bytes) -> bytes | None:
@@ -343,8 +343,8 @@ def _other_ports(tables: Mapping[str, RouteTable], authority: bytes, port: bytes
     listed = with_host or sorted((name for name in tables if name.isdigit()), key=int)
     more = ", ..." if len(listed) > MAX_PORTS_SHOWN else ""
     where = f"{text(host_of(authority))} has the ports" if with_host else "the known ports are"
-    known = f"; {where} {', '.join(listed[:MAX_PORTS_SHOWN])}{more}" if listed else ""
-    return f"the mesh has no HTTP service on port {text(port)}{known}"
+    hint = f"; {where} {', '.join(listed[:MAX_PORTS_SHOWN])}{more}" if listed else ""
+    return f"the mesh has no HTTP service on port {text(port)}{hint}"
 
 
 def tables_with_host(tables: Iterable[RouteTable], authority: bytes) -> list[RouteTable]:
@@ -424,11 +424,11 @@ def compile_any(matches: Iterable[StringMatch]) -> Predicate:
         return frozenset(exact).__contains__
     if len(others) == 1 and not exact:
         return others[0]
-    known = frozenset(exact)
+    exact_set = frozenset(exact)
 
     # A loop, because the generator of ``any`` would need as much time as the conditions.
     def one_holds(value: bytes) -> bool:
-        if value in known:
+        if value in exact_set:
             return True
         for holds in others:  # noqa: SIM110
             if holds(value):

@@ -105,12 +105,12 @@ class Node:
 
     def joined(self, added: Names) -> tuple[Node, dict[str, bytes]]:
         """The node with these additional leaves, and its new parts. The node must not contain any of them yet."""
-        found = self._joined.get(added)
-        if found is None:
+        joined = self._joined.get(added)
+        if joined is None:
             # A node may exist for a long time, while proxies start and stop.
-            found = self._join(dict(added)) if added else (self, {})
-            put_or_reset(self._joined, added, found, MAX_CACHED_JOINS)
-        return found
+            joined = self._join(dict(added)) if added else (self, {})
+            put_or_reset(self._joined, added, joined, MAX_CACHED_JOINS)
+        return joined
 
     def _join(self, added: dict[str, str]) -> tuple[Node, dict[str, bytes]]:
         parts: dict[str, bytes] = {}
@@ -144,10 +144,10 @@ class Node:
         earlier = before.name if before is not None else ""
         if earlier == self.name:
             return ()
-        found = self._since.get(earlier)
-        if found is None:
-            found = self._since[earlier] = (self.name, *self._below_since(before))
-        return found
+        names = self._since.get(earlier)
+        if names is None:
+            names = self._since[earlier] = (self.name, *self._below_since(before))
+        return names
 
     def _below_since(self, before: Node | None) -> Iterator[str]:
         for shard, each in self.children.items():
@@ -183,16 +183,16 @@ def _place(name: str) -> str:
     return digest(name.encode("utf-8", "surrogatepass"))
 
 
-def read_names(plain: Json, path: str) -> dict[str, str]:
+def read_names(data: Json, path: str) -> dict[str, str]:
     """Read the names and digests of a node or a manifest.
 
     Raises:
         ConfigError: the value has another form.
     """
-    if not isinstance(plain, dict):
+    if not isinstance(data, dict):
         raise ConfigError("expected names and digests", path=path)
     names = {}
-    for name, value in plain.items():
+    for name, value in data.items():
         if not (isinstance(value, str) and len(value) == DIGEST_LENGTH and set(value) <= set("0123456789abcdef")):
             raise ConfigError(f"{name!r:.80} has no SHA-256 digest", path=path)
         names[name] = value
@@ -206,10 +206,10 @@ def parse(content: bytes, path: str) -> Json:
         ConfigError: the part is not valid JSON.
     """
     try:
-        plain: Json = json.loads(content)
+        value: Json = json.loads(content)
     except (ValueError, RecursionError) as error:
         raise ConfigError(f"not JSON: {error!s:.200}", path=path) from error
-    return plain
+    return value
 
 
 class TreeReader:
@@ -219,7 +219,7 @@ class TreeReader:
         self,
         get_part: Callable[[str], bytes],
         limits: Limits,
-        known: Callable[[str], Names | None],
+        find_cached: Callable[[str], Names | None],
         *,
         partial: bool = False,
     ) -> None:
@@ -228,13 +228,13 @@ class TreeReader:
         Args:
             get_part: Returns the bytes of a part.
             limits: The limits of the tree.
-            known: Returns the leaves below a node that need not be read again, or None.
+            find_cached: Returns the leaves below a node that need not be read again, or None.
             partial: Ignore missing nodes, for which ``get_part`` returns nothing.
         """
         self._get_part = get_part
         self._limits = limits
         self._partial = partial
-        self._known = known
+        self._find_cached = find_cached
         self.listed: dict[str, Names] = {}
         """The leaves below each node that was read."""
         self._parts = 0
@@ -242,13 +242,13 @@ class TreeReader:
 
     def leaves(self, root: str, depth: int = 0) -> Names:
         """The names and digests of all leaves below ``root``; missing nodes are ignored if ``partial`` is set."""
-        found = self._known(root)
-        if found is None:
-            found = tuple(self._read(root, depth))
+        leaves = self._find_cached(root)
+        if leaves is None:
+            leaves = tuple(self._read(root, depth))
         else:
-            self._count(len(found))
-        self.listed[root] = found
-        return found
+            self._count(len(leaves))
+        self.listed[root] = leaves
+        return leaves
 
     def _read(self, root: str, depth: int) -> Iterator[tuple[str, str]]:
         content = self._content(root)

@@ -40,12 +40,12 @@ def parse_cluster_name(name: str) -> ClusterName | None:
 
 def cluster_text(name: str) -> str:
     """``outbound|9080|v2|reviews.default.svc.cluster.local`` in a readable form."""
-    found = parse_cluster_name(name)
-    if found is None:
+    parts = parse_cluster_name(name)
+    if parts is None:
         return SPECIAL.get(name, name)
-    if found.direction == "inbound":
-        return f"the application at port {found.port}"
-    return f"{found.host} port {found.port}{f', subset {found.subset}' if found.subset else ''}"
+    if parts.direction == "inbound":
+        return f"the application at port {parts.port}"
+    return f"{parts.host} port {parts.port}{f', subset {parts.subset}' if parts.subset else ''}"
 
 
 def is_editable_header(name: str) -> bool:

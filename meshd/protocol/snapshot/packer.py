@@ -79,11 +79,11 @@ class _Summary:
 
 
 def _first_services(prefix: str, clusters: Iterable[Cluster]) -> tuple[Cluster, ...]:
-    found: dict[tuple[str, str], Cluster] = {}
+    by_service: dict[tuple[str, str], Cluster] = {}
     for each in sorted(clusters, key=_NAME):
-        if len(found) < (MAX_SIMILAR_SERVICES if prefix else MAX_LISTED_SERVICES):
-            found.setdefault((each.service_name, each.service_namespace), each)
-    return tuple(found.values())
+        if len(by_service) < (MAX_SIMILAR_SERVICES if prefix else MAX_LISTED_SERVICES):
+            by_service.setdefault((each.service_name, each.service_namespace), each)
+    return tuple(by_service.values())
 
 
 @attrs.frozen(eq=False, slots=False)
@@ -179,8 +179,8 @@ def _pairs(before: Sequence[T], after: Sequence[T]) -> Iterator[tuple[T | None, 
 
 def _is_packed(listener: Listener) -> bool:
     """Whether a sidecar needs a listener only after a connection to its address."""
-    plain = all(chain.tls is None for chain in listener.every_chain)
-    return plain and not listener.bound and listener.direction is Direction.OUTBOUND
+    plaintext = all(chain.tls is None for chain in listener.every_chain)
+    return plaintext and not listener.bound and listener.direction is Direction.OUTBOUND
 
 
 def _has_filters(value: VirtualHost | Listener | None) -> bool:
@@ -253,9 +253,9 @@ class _Change:
             raise ConfigError(f"some services need more than {MAX_PACK_SIZE} bytes together: hide them with a Sidecar")
         name = digest(content)
         # Most changes give the same pack for all groups of proxies.
-        found: Pack = self._memo.last(("pack", name)) or Pack(name, zlib.compress(content, COMPRESSION_LEVEL))
-        self._memo.note(("pack", name), found)
-        return found
+        rewritten: Pack = self._memo.last(("pack", name)) or Pack(name, zlib.compress(content, COMPRESSION_LEVEL))
+        self._memo.note(("pack", name), rewritten)
+        return rewritten
 
     def _entries(self, kind: EntryType, value: object, names: Iterable[str], *scope: str) -> list[Entry]:
         """The entries of one value, with each name as the last one of a key."""
@@ -343,7 +343,7 @@ class _Change:
 
     def _change_listeners(self, listeners: tuple[Listener, ...]) -> tuple[Listener, ...]:
         """Returns the listeners that are not in packs."""
-        rest = self._before.rest.listeners
+        unpacked = self._before.rest.listeners
         for old, new in _pairs(self._before.whole.listeners, listeners):
             previous, current = (each if each is not None and _is_packed(each) else None for each in (old, new))
             old_chains, chains = (each.chains if each else () for each in (previous, current))
@@ -351,10 +351,10 @@ class _Change:
             self._replace(self._listener(previous, removed), self._listener(current, added))
             self._filtered += _has_filters(current) - _has_filters(previous)
             if old is not None and previous is None:
-                rest = tuple(each for each in rest if each.name != old.name)
+                unpacked = tuple(each for each in unpacked if each.name != old.name)
             if new is not None and current is None:
-                rest = (*rest, new)
-        return rest if rest is self._before.rest.listeners else tuple(sorted(rest, key=_NAME))
+                unpacked = (*unpacked, new)
+        return unpacked if unpacked is self._before.rest.listeners else tuple(sorted(unpacked, key=_NAME))
 
     def _listener(self, listener: Listener | None, chains: Iterable[FilterChain]) -> Iterator[Entry]:
         """The entries of a listener and of some of its filter chains."""

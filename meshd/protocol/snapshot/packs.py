@@ -165,10 +165,10 @@ def inflate(compressed: bytes) -> Iterator[bytes]:
 
 def digest_of(compressed: bytes) -> str:
     """The name of a pack. Raises as ``inflate``."""
-    found = hashlib.sha256()
+    digest = hashlib.sha256()
     for piece in inflate(compressed):
-        found.update(piece)
-    return found.hexdigest()
+        digest.update(piece)
+    return digest.hexdigest()
 
 
 def join_packs(packs: Iterable[bytes]) -> bytes:

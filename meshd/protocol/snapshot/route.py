@@ -177,8 +177,8 @@ def operation_name(route: Route, virtual_host: str) -> str:
     """The operation name in traces for requests of a route: ``reviews.default.svc.cluster.local:9080/*``."""
     forward, path = route.action, route.match.path
     only = forward.clusters[0].cluster if isinstance(forward, Forward) and len(forward.clusters) == 1 else ""
-    found = parse_cluster_name(only)
-    authority = f"{found.host}:{found.port}" if found is not None and found.host else virtual_host
+    parts = parse_cluster_name(only)
+    authority = f"{parts.host}:{parts.port}" if parts is not None and parts.host else virtual_host
     if path is None:
         return f"{authority}/*"
     return f"{authority}{path.value}{'*' if path.kind in {MatchKind.PREFIX, MatchKind.PATH_PREFIX} else ''}"

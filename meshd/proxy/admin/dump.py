@@ -60,10 +60,10 @@ def _dump_tables(catalog: Catalog) -> Iterator[Pieces]:
 
 def _by_owner(catalog: Catalog, kind: packs.EntryType) -> dict[str, dict[bytes, None]]:
     """The different texts of a kind by the first name of their keys: that of a listener or a table."""
-    found: dict[str, dict[bytes, None]] = defaultdict(dict)
+    by_owner: dict[str, dict[bytes, None]] = defaultdict(dict)
     for key, text in catalog.entries(kind):
-        found[key.decode("unicode_escape").split(" ")[1]][text] = None
-    return found
+        by_owner[key.decode("unicode_escape").split(" ")[1]][text] = None
+    return by_owner
 
 
 def _dump_value(catalog: Catalog, value: object) -> Pieces:

@@ -280,8 +280,8 @@ class Admin:
             from meshd.proxy.admin.dump import dump_with_packs
 
             return Page(dump_with_packs(config.snapshot), content_type=_JSON)
-        plain: Any = Codecs().of(Snapshot).write(config.snapshot)
-        return json_page({"version": config.snapshot.version, "snapshot": plain})
+        dump: Any = Codecs().of(Snapshot).write(config.snapshot)
+        return json_page({"version": config.snapshot.version, "snapshot": dump})
 
     def clusters(self, query: Query) -> Page:
         """The hosts with health and load: text in Envoy's format, or JSON with ``?format=json``."""
@@ -384,7 +384,7 @@ class Admin:
 
 
 def health_server(
-    ready: Callable[[], str],
+    readiness: Callable[[], str],
     timers: Timers,
     *,
     more: Mapping[str, Action] | None = None,
@@ -397,11 +397,11 @@ def health_server(
 
     async def wait_ready() -> Page:
         with trio.move_on_after(READY_TIMEOUT):
-            while ready():  # noqa: ASYNC110 - readiness has several sources, and no event
+            while readiness():  # noqa: ASYNC110 - readiness has several sources, and no event
                 await trio.sleep(READY_TIMEOUT / 100)
-        return ready_page(ready())
+        return ready_page(readiness())
 
-    action = Action(lambda query: wait_ready() if query.get("wait") == "true" else ready_page(ready()))
+    action = Action(lambda query: wait_ready() if query.get("wait") == "true" else ready_page(readiness()))
     return PageServer({**(more or {}), "/healthz/ready": action}, timers, names=names)
 
 
@@ -463,10 +463,10 @@ def _cluster_json(upstream: Upstream, ejection_of: Callable[[Host], dict[str, st
 
 def _connections(upstream: Upstream) -> Counter[Host]:
     """The connections of a host and of its views."""
-    found = Counter[Host]()
+    counts = Counter[Host]()
     for host in upstream.hosts.values():
-        found[host.base or host] += host.pool.open
-    return found
+        counts[host.base or host] += host.pool.open
+    return counts
 
 
 def _cluster_text(upstreams: Iterable[Upstream], ejection_of: Callable[[Host], dict[str, str]]) -> Iterator[bytes]:

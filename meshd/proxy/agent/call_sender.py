@@ -17,11 +17,11 @@ class CallKindSender:
     """Created by the component that counts the calls.
 
     Args:
-        take: Returns the calls since the last time.
+        take_calls: Returns the calls since the last time.
     """
 
-    def __init__(self, take: Callable[[], Awaitable[Sequence[RecordedCalls]]]) -> None:
-        self._take = take
+    def __init__(self, take_calls: Callable[[], Awaitable[Sequence[RecordedCalls]]]) -> None:
+        self._take_calls = take_calls
         self._pending: list[RecordedCalls] = []
 
     async def send(self, channels: Sequence[Channel]) -> None:
@@ -30,7 +30,7 @@ class CallKindSender:
         Raises:
             Unreachable, ControlError: None of them responds. The calls are sent later.
         """
-        self._pending = [*self._pending, *await self._take()][-MAX_PENDING_ROWS:]
+        self._pending = [*self._pending, *await self._take_calls()][-MAX_PENDING_ROWS:]
         while self._pending:
             count, body = fill_message(tuple(self._pending[:MAX_REPORTED_KINDS]), CallReport)
             await request_all(channels, ControlPlaneRequest(b"POST", "/v1/calls", body, timeout=TIMEOUT))

@@ -46,7 +46,15 @@ from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.retry_after import retry_after
 from meshd.net.tls.connection import Verify, wrap_client
 from meshd.protocol.messages.heartbeat import HEARTBEAT_HEADER, HEARTBEAT_TIMEOUT
-from meshd.protocol.messages.proxy import CONTROL_PATH, MAX_MESSAGE, NODE_HEADER, ErrorBody, PartsRequest, read, write
+from meshd.protocol.messages.proxy import (
+    CONTROL_PATH,
+    MAX_MESSAGE_SIZE,
+    NODE_HEADER,
+    ErrorBody,
+    PartsRequest,
+    read,
+    write,
+)
 from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
 
 log = logging.getLogger(__name__)
@@ -501,7 +509,7 @@ def bearer_headers(token: str) -> tuple[tuple[bytes, bytes], ...]:
 def fill_message(rows: tuple[T, ...], message: Callable[[tuple[T, ...]], object]) -> tuple[int, bytes]:
     """The number of rows that fit into one message, from the first one, and this message."""
     count = len(rows)
-    while len(body := write(message(rows[:count]))) > MAX_MESSAGE:
+    while len(body := write(message(rows[:count]))) > MAX_MESSAGE_SIZE:
         count //= 2
     return count, body
 

@@ -305,13 +305,13 @@ class Enrolment:
             raise IdentityError(
                 f"the certificate belongs to the trust domain {spiffe.trust_domain}, but its mesh has {trust_domain}"
             )
-        for what, expected, found in (
+        for field, expected, actual in (
             ("namespace", config.namespace, spiffe.namespace),
             ("service account", config.service_account, spiffe.service_account),
         ):
-            if expected and expected != found:
+            if expected and expected != actual:
                 raise IdentityError(
-                    f"the certificate is for {what} {found!r}, but this proxy is configured with {expected!r}"
+                    f"the certificate is for {field} {actual!r}, but this proxy is configured with {expected!r}"
                 )
         freshness = config.rotation.freshness(certificate.not_before, certificate.not_after, self._deps.wall_clock())
         if freshness in (Freshness.EXPIRED, Freshness.NOT_YET):

@@ -11,7 +11,7 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.protocol.messages.proxy import MAX_MESSAGE, read, write
+from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, read, write
 from meshd.protocol.messages.quota import AllowanceRequest, AllowanceResponse, LeaseRequest, LeaseResponse
 from meshd.protocol.snapshot.limits import MAX_LEASE_KEYS, Allowance, Lease, LeaseReport
 from meshd.proxy.agent.client import Channel, ControlPlaneRequest, Unreachable
@@ -73,10 +73,10 @@ class ControlPool:
                 batch.append(each)
                 size += len(each.request.reports)
         body = write(LeaseRequest(tuple(each.request for each in batch)))
-        request = ControlPlaneRequest(b"POST", "/v1/leases", body, limit=4 * MAX_MESSAGE, timeout=TIMEOUT)
+        request = ControlPlaneRequest(b"POST", "/v1/leases", body, limit=4 * MAX_MESSAGE_SIZE, timeout=TIMEOUT)
         try:
             response = await self._channel.request(request)
-            replies = read(LeaseResponse, response.body, limit=4 * MAX_MESSAGE, lenient=True).replies
+            replies = read(LeaseResponse, response.body, limit=4 * MAX_MESSAGE_SIZE, lenient=True).replies
         finally:
             self._next_request_at = trio.current_time() + REQUEST_INTERVAL
         if len(replies) != len(batch):

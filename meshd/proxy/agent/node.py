@@ -341,11 +341,11 @@ ChallengeResponder = Callable[[str], JoinRequest]
 IdentityError."""
 
 
-def attestation_token_getter(answer: ChallengeResponder, *, challenged: bool = False, bearer: str = "") -> GetToken:
+def attestation_token_getter(responder: ChallengeResponder, *, challenged: bool = False, bearer: str = "") -> GetToken:
     """Return a function that gets a join token.
 
     Args:
-        answer: Creates the proof.
+        responder: Creates the proof.
         challenged: Whether the proof signs a challenge.
         bearer: A credential to send with it.
     """
@@ -356,7 +356,7 @@ def attestation_token_getter(answer: ChallengeResponder, *, challenged: bool = F
             if challenged:
                 challenge_request = ControlPlaneRequest(b"POST", "/v1/node/challenge")
                 challenge = read(Challenge, (await channel.request(challenge_request)).body, lenient=True).challenge
-            request = ControlPlaneRequest(b"POST", "/v1/node/join", write(answer(challenge)), bearer_headers(bearer))
+            request = ControlPlaneRequest(b"POST", "/v1/node/join", write(responder(challenge)), bearer_headers(bearer))
             return read(JoinToken, (await channel.request(request)).body, lenient=True).token
         except ConfigError as error:
             raise Unreachable(f"the control plane's response is invalid: {error}") from error

@@ -147,7 +147,7 @@ class NodeKeys:
         """
         snapshot = self.snapshot
         present = {entry.name: entry for entry in entries}
-        kept = {
+        unchanged = {
             name: identity
             for name, identity in snapshot.identities.items()
             if name in present and present[name].spiffe_id == identity.spiffe_id
@@ -155,11 +155,11 @@ class NodeKeys:
         # An entry with new DNS names keeps its certificate until there is a new one.
         before = {_certificate_fields(entry) for entry in snapshot.entries}
         self._plans = {
-            name: self._plans[name] if name in kept and _certificate_fields(entry) in before else _RenewalPlan()
+            name: self._plans[name] if name in unchanged and _certificate_fields(entry) in before else _RenewalPlan()
             for name, entry in present.items()
         }
         keys = {**dict(other_jwks), snapshot.trust_domain: jwks}
-        self._replace(attrs.evolve(snapshot, has_entries=True, entries=entries, identities=kept, jwks=keys))
+        self._replace(attrs.evolve(snapshot, has_entries=True, entries=entries, identities=unchanged, jwks=keys))
 
     def restore(self, entries: tuple[Entry, ...], identities: Mapping[str, Identity], jwks: str) -> None:
         """Restore the valid data from before a restart."""
@@ -173,11 +173,11 @@ class NodeKeys:
             if not local_roots.isdisjoint(split_pem(roots))
         }
         valid = {
-            entry.name: self._with_node_trust(found)
+            entry.name: self._with_node_trust(identity)
             for entry in entries
-            if (found := identities.get(entry.name)) is not None
-            and found.not_after > now
-            and found.bundle_pem in trusted
+            if (identity := identities.get(entry.name)) is not None
+            and identity.not_after > now
+            and identity.bundle_pem in trusted
         }
         for name, each in valid.items():
             self._plans[name] = _RenewalPlan(
@@ -355,12 +355,12 @@ class NodeTokens:
 
     async def get(self, entry: Entry, audiences: tuple[str, ...]) -> JwtIdentity:
         key = entry.name, entry.spiffe_id, tuple(sorted(set(audiences)))
-        if (found := self._cached(key)) is not None:
-            return found
+        if (cached := self._cached(key)) is not None:
+            return cached
         async with self._lock:
             # Another task may have requested the same token while this one waited for the lock.
-            if (found := self._cached(key)) is not None:
-                return found
+            if (cached := self._cached(key)) is not None:
+                return cached
             try:
                 issued = await self._request(entry, key[2])
             except (Unreachable, TokenUnavailable) as error:
@@ -375,10 +375,10 @@ class NodeTokens:
         self._channel.close()
 
     def _cached(self, key: _TokenKey) -> JwtIdentity | None:
-        found = self._tokens.get(key)
-        if found is None or abs(self._wall_clock() - found.issued_at) >= (found.expires_at - found.issued_at) / 2:
+        cached = self._tokens.get(key)
+        if cached is None or abs(self._wall_clock() - cached.issued_at) >= (cached.expires_at - cached.issued_at) / 2:
             return None
-        return put_newest(self._tokens, key, found, MAX_CACHED_TOKENS)
+        return put_newest(self._tokens, key, cached, MAX_CACHED_TOKENS)
 
     async def _request(self, entry: Entry, audiences: tuple[str, ...]) -> JwtIdentity:
         if wait := self._rate_limit.take(entry.name, trio.current_time()):

@@ -14,7 +14,7 @@ from meshd.proxy.agent.client import Channel, ControlPlaneRequest
 
 
 async def fetch_parts(channel: Channel, digests: tuple[str, ...]) -> dict[str, bytes]:
-    """Return parts by their digests; at most ``MAX_BATCH``.
+    """Return parts by their digests; at most ``MAX_BATCH_PARTS``.
 
     Raises:
         ConfigError: the response contains something else.
@@ -22,25 +22,25 @@ async def fetch_parts(channel: Channel, digests: tuple[str, ...]) -> dict[str, b
     lines = (await channel.fetch_digests("/v1/parts", digests)).split(b"\n")
     if len(lines) != len(digests) + 1 or lines[-1]:
         raise ConfigError(f"the response has {len(lines) - 1} parts, the request was for {len(digests)}")
-    found = dict(zip(digests, lines, strict=False))
-    for digest, part in found.items():
+    parts = dict(zip(digests, lines, strict=False))
+    for digest, part in parts.items():
         if merkle.digest(part) != digest:
             raise ConfigError(f"the content of the part {digest[:12]} does not match its digest")
-    return found
+    return parts
 
 
 async def fetch_secrets(
-    channel: Channel, refs: Iterable[SecretRef], held: Mapping[str, SecretMaterial]
+    channel: Channel, refs: Iterable[SecretRef], loaded: Mapping[str, SecretMaterial]
 ) -> dict[str, SecretMaterial]:
     """Return secrets by name. Those that are not available in the wanted version are fetched."""
-    found: dict[str, SecretMaterial] = {}
+    secrets: dict[str, SecretMaterial] = {}
     for ref in refs:
-        cached = held.get(ref.name)
+        cached = loaded.get(ref.name)
         if cached is not None and cached.version == ref.version:
-            found[ref.name] = cached
+            secrets[ref.name] = cached
             continue
         reply = await channel.request(ControlPlaneRequest(b"GET", "/v1/secrets/" + quote(ref.name, safe="")))
         secret = read(SecretResponse, reply.body, limit=channel.limits.max_message, lenient=True)
         texts = (secret.certificate, secret.key, secret.ca, secret.crl)
-        found[ref.name] = SecretMaterial(ref.name, secret.version, *texts)
-    return found
+        secrets[ref.name] = SecretMaterial(ref.name, secret.version, *texts)
+    return secrets

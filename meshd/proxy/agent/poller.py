@@ -23,8 +23,8 @@ from meshd.protocol.messages.proxy import (
     BUNDLE_HEADER,
     FORMAT_HEADER,
     GENERATION_HEADER,
-    MAX_BATCH,
-    MAX_REASON,
+    MAX_BATCH_PARTS,
+    MAX_REASON_LENGTH,
     RECALL_HEADER,
     STATUS_HEADER,
     TAP_HEADER,
@@ -131,14 +131,14 @@ class Poller:
         manifest = self._keystore.load_manifest() if self._keystore else None
         if self._keystore is None or manifest is None:
             return False
-        found: dict[str, bytes] = {}
+        parts: dict[str, bytes] = {}
 
         def get_part(digest: str) -> bytes:
             assert self._keystore is not None
             part = self._keystore.load_part(digest)
             if part is None:
                 raise KeyError(digest)
-            found[digest] = part
+            parts[digest] = part
             return part
 
         self.secrets = self._keystore.load_secrets()
@@ -149,7 +149,7 @@ class Poller:
         except ConfigError as error:
             log.warning("the stored configuration cannot be used", extra={"error": str(error)})
             return False
-        self._parts = found
+        self._parts = parts
         if self._packs is not None:
             self._packs.adopt(snapshot)
         self.saved = snapshot
@@ -188,16 +188,16 @@ class Poller:
         limits = self._limits
         saved = "" if self.saved is None else self.saved.version
         complete = "" if self._lacks_secrets else self.applied or saved
-        known = [version for version in (complete, self.refused) if version]
+        versions = [version for version in (complete, self.refused) if version]
         waits = waits and not saved
         started = trio.current_time()
-        reply = await channel.request(self._poll_request(known, waits=waits))
+        reply = await channel.request(self._poll_request(versions, waits=waits))
         try:
             body, packs = split_off_packs(reply.body, reply.headers.get(PACKS_HEADER))
             manifest, included = split_response(body, reply.headers.get(NEWS_HEADER))
             reply = attrs.evolve(reply, body=manifest)
             version = self._version_of(reply)
-            changed = self._is_changed(reply, version, known)
+            changed = self._is_changed(reply, version, versions)
             if version == saved:
                 self.use_saved(is_current=True)
             with trio.fail_after(limits.fetch_timeout):
@@ -223,7 +223,7 @@ class Poller:
         status = PollStatus(self.applied, self.refused, self.refused_reason)
         return (FORMAT_HEADER, str(FORMAT).encode()), (STATUS_HEADER, write(status))
 
-    def _poll_request(self, known: list[str], *, waits: bool) -> ControlPlaneRequest:
+    def _poll_request(self, versions: list[str], *, waits: bool) -> ControlPlaneRequest:
         limits = self._limits
         headers = [
             *self.status_headers(),
@@ -233,10 +233,10 @@ class Poller:
             *self.report_headers(),
         ]
         wait = 0.0
-        if known:
+        if versions:
             # Without a known version, the control plane responds immediately.
             wait = limits.poll_wait if waits else 0.0
-            headers.append((b"if-none-match", ", ".join(f'"{version}"' for version in known).encode()))
+            headers.append((b"if-none-match", ", ".join(f'"{version}"' for version in versions).encode()))
             headers.append((b"prefer", f"wait={wait:.0f}".encode()))
         timeout = wait + limits.request_timeout
         return ControlPlaneRequest(b"GET", "/v1/config", b"", tuple(headers), limits.max_manifest, timeout)
@@ -250,10 +250,10 @@ class Poller:
             raise ConfigError("the control plane sent an older configuration than before")
         return version
 
-    def _is_changed(self, reply: Reply, version: str, known: list[str]) -> bool:
+    def _is_changed(self, reply: Reply, version: str, versions: list[str]) -> bool:
         if reply.status == 200:
-            return version not in known
-        if reply.status != 304 or version not in known:
+            return version not in versions
+        if reply.status != 304 or version not in versions:
             raise ConfigError(
                 "the control plane reports an unchanged configuration, but of a version that this proxy does not have"
             )
@@ -297,7 +297,7 @@ class Poller:
         await self._settled()
 
     def _refuse(self, version: str, reason: str) -> None:
-        self.refused, self.refused_reason = version, reason[:MAX_REASON]
+        self.refused, self.refused_reason = version, reason[:MAX_REASON_LENGTH]
         log.warning("configuration refused", extra={"version": version[:12], "reason": reason})
 
     def _decode(self, manifest: bytes, get_part: Callable[[str], bytes]) -> Snapshot:
@@ -342,8 +342,8 @@ class Poller:
             # Usually the response already contains all new parts.
             from meshd.proxy.agent.parts import fetch_parts
 
-            for offset in range(0, len(missing), MAX_BATCH):
-                fetched.update(await fetch_parts(channel, missing[offset : offset + MAX_BATCH]))
+            for offset in range(0, len(missing), MAX_BATCH_PARTS):
+                fetched.update(await fetch_parts(channel, missing[offset : offset + MAX_BATCH_PARTS]))
         else:
             raise ConfigError("the configuration has more levels than the limit")
         all_parts = self._parts | fetched

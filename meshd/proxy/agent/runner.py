@@ -32,7 +32,7 @@ from meshd.certs.storage import Keystore
 from meshd.errors import StartError
 from meshd.net.address import Address
 from meshd.net.timers import next_tick
-from meshd.protocol.messages.proxy import MAX_REASON, ContainerPort, Registration, write
+from meshd.protocol.messages.proxy import MAX_REASON_LENGTH, ContainerPort, Registration, write
 from meshd.proxy.agent.client import (
     EXPECTED_ERRORS,
     REJOIN_ACTIVITY,
@@ -229,7 +229,7 @@ class Agent:
 
     def set_health(self, healthy: bool, problem: str = "") -> None:  # noqa: FBT001
         """Report whether the application may receive requests, and its problem, if there is one."""
-        line = mask_unprintable(problem[:MAX_REASON])
+        line = mask_unprintable(problem[:MAX_REASON_LENGTH])
         self._set_registration(attrs.evolve(self._registration, healthy=healthy, problem=line))
 
     def set_container(self, address: str, ports: tuple[ContainerPort, ...], sites: tuple[str, ...]) -> None:

@@ -26,7 +26,7 @@ log = logging.getLogger(__name__)
 
 MAX_UNUSED_SIZE: Final = 1 * MIB
 """A file is replaced when it is this much larger than twice the packs in use."""
-MAX_TOTAL: Final = Limits().total_size
+MAX_TOTAL_SIZE: Final = Limits().total_size
 """Maximum bytes of the compressed packs of one process. Those of 10,000 services have about 5 MiB."""
 
 
@@ -109,8 +109,8 @@ class Spool:
         digest = digest_of(compressed)
         pack = self.packs.get(digest) or SpooledPack(digest)
         if pack.lost:
-            if self._size + len(compressed) > MAX_TOTAL:
-                raise ConfigError(f"the packs of the snapshot have more than {MAX_TOTAL} bytes")
+            if self._size + len(compressed) > MAX_TOTAL_SIZE:
+                raise ConfigError(f"the packs of the snapshot have more than {MAX_TOTAL_SIZE} bytes")
             self._size += len(compressed) - pack.size
             self._store(pack, compressed)
             self.packs[digest] = pack

@@ -36,12 +36,12 @@ def read_svids(message: bytes, agent: str = "") -> tuple[Identity, ...]:
             "foreign_pem": _federated_roots(_field_values(message, _FEDERATED_BUNDLES)),
             "lent_by": agent,
         }
-        found = tuple(_read_svid(each, shared) for each in _field_values(message, _SVIDS))
+        svids = tuple(_read_svid(each, shared) for each in _field_values(message, _SVIDS))
     except (LookupError, ValueError, protobuf.InvalidMessage) as error:
         raise IdentityError("the response of the Workload API cannot be read") from error
-    if not found:
+    if not svids:
         raise IdentityError("the response of the Workload API contains no identity")
-    return found
+    return svids
 
 
 def _read_svid(message: bytes, shared: Mapping[str, str]) -> Identity:
@@ -78,20 +78,20 @@ def _federated_roots(entries: list[bytes]) -> str:
 
 def _certificates(data: bytes) -> list[bytes]:
     """Split concatenated certificates."""
-    found, offset = [], 0
+    certificates, offset = [], 0
     for _, content in items(data):
         # A tag, and a length, which needs additional bytes if it is above 127.
         size = len(content)
         end = offset + 2 + size + (0 if size < 0x80 else (size.bit_length() + 7) // 8)
-        found.append(data[offset:end])
+        certificates.append(data[offset:end])
         offset = end
-    if not found:
+    if not certificates:
         raise ValueError("no certificate")
-    return found
+    return certificates
 
 
 def _field_values(message: bytes, number: int) -> list[bytes]:
-    return [value for found, value in _fields(message) if found == number]
+    return [value for field, value in _fields(message) if field == number]
 
 
 def _fields(message: bytes) -> Iterator[tuple[int, bytes]]:

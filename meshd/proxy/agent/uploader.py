@@ -40,8 +40,8 @@ async def upload_recorded_request(channel: Channel, header: bytes, recall: FindR
         return
 
     with trio.move_on_after(TIMEOUT):
-        found = _decode_records(FoundRequest, await recall({"id": request_id, "limit": str(MAX_RECALL_RECORDS)}))
-        _, body = fill_message(found, lambda part: SearchResult(int(number), part))
+        records = _decode_records(FoundRequest, await recall({"id": request_id, "limit": str(MAX_RECALL_RECORDS)}))
+        _, body = fill_message(records, lambda part: SearchResult(int(number), part))
         await channel.request(ControlPlaneRequest(b"POST", "/v1/recollections", body, timeout=TIMEOUT))
 
 
@@ -59,8 +59,8 @@ async def upload_latest_requests(channel: Channel, header: bytes, recall: FindRe
     limits = {"since": f"-{max(query.since, 0.001):.3f}", "limit": str(limit + 1)}
     with trio.move_on_after(TIMEOUT):
         records = await recall({**filters, **limits})
-        found = _decode_records(TappedRequest, [{"worker": 0, **record} for record in records[:limit]])
-        _, body = fill_message(found, lambda part: TapResult(query.number, part, more=len(part) < len(records)))
+        requests = _decode_records(TappedRequest, [{"worker": 0, **record} for record in records[:limit]])
+        _, body = fill_message(requests, lambda part: TapResult(query.number, part, more=len(part) < len(records)))
         await channel.request(ControlPlaneRequest(b"POST", "/v1/sightings", body, timeout=TIMEOUT))
 
 

@@ -69,14 +69,14 @@ class NameTable:
 
     def find(self, name: str) -> tuple[str, ...] | None:
         """The addresses of a name. None when it is not a name of the mesh."""
-        found = self.names.get(name)
-        if found is not None:
-            return found
+        addresses = self.names.get(name)
+        if addresses is not None:
+            return addresses
         labels = name.split(".")
         for index in range(1, len(labels)):
-            found = self.names.get("*." + ".".join(labels[index:]))
-            if found is not None:
-                return found
+            addresses = self.names.get("*." + ".".join(labels[index:]))
+            if addresses is not None:
+                return addresses
         return None
 
     def owner(self, address: str) -> str:
@@ -148,10 +148,10 @@ def _endpoints(
         host = headless.get(group.cluster)
         if host is None:
             continue
-        found = [each for each in group.endpoints if is_ip_literal(each.host)]
-        addresses[host] = tuple(dict.fromkeys(each.host for each in found if not each.unready))
+        endpoints = [each for each in group.endpoints if is_ip_literal(each.host)]
+        addresses[host] = tuple(dict.fromkeys(each.host for each in endpoints if not each.unready))
         named = workloads[host] = {}
-        for each in found:
+        for each in endpoints:
             if each.hostname:
                 named[each.hostname] = tuple(dict.fromkeys((*named.get(each.hostname, ()), each.host)))
     return addresses, workloads
@@ -174,13 +174,13 @@ def with_virtual_listeners(snapshot: Snapshot, table: NameTable) -> Snapshot:
     distinguished by the port only.
     """
     http_ports = {listener.port for listener in snapshot.listeners if _all_http(listener)}
-    known = {(listener.host, listener.port): listener for listener in snapshot.listeners if not listener.bound}
+    by_address = {(listener.host, listener.port): listener for listener in snapshot.listeners if not listener.bound}
     added: list[Listener] = []
     for cluster in snapshot.clusters:
         address = table.virtual.get(cluster.service)
         if address is None or cluster.subset or not cluster.name.startswith(OUTBOUND):
             continue
-        shared = known.get(("", cluster.port))
+        shared = by_address.get(("", cluster.port))
         if cluster.port not in http_ports and shared is not None:
             added.append(_virtual_listener(address, cluster, shared))
     return attrs.evolve(snapshot, listeners=snapshot.listeners + tuple(added)) if added else snapshot
@@ -219,7 +219,7 @@ def _virtual_listener(address: str, cluster: Cluster, shared: Listener) -> Liste
     ``tls`` rules for its host may lead to another service, such as an egress gateway.
     """
     named = chains_for_server_name(shared.chains, cluster.service)
-    kept = tuple(
+    chains = tuple(
         chain
         for chain in shared.chains
         if chain.http is not None or _leads_to(chain, cluster) or (chain in named and _is_tls_rule(chain, cluster))
@@ -228,12 +228,12 @@ def _virtual_listener(address: str, cluster: Cluster, shared: Listener) -> Liste
     for chain in (*shared.chains, shared.default_chain):
         if chain is not None and chain.tcp is not None and _leads_to(chain, cluster) and chain.match == fallback.match:
             fallback = chain
-    has_matches = any(chain.match != fallback.match for chain in kept)
+    has_matches = any(chain.match != fallback.match for chain in chains)
     return Listener(
         name=f"{address}_{cluster.port}",
         port=cluster.port,
         direction=Direction.OUTBOUND,
-        chains=kept if has_matches else (fallback,),
+        chains=chains if has_matches else (fallback,),
         host=address,
         bound=False,
         detection_timeout=shared.detection_timeout,
@@ -280,14 +280,14 @@ def _find(name: str, table: Names, search: tuple[str, ...], ndots: int) -> tuple
     """The addresses of a name; and, when the query had a search domain, the name without it."""
     if not name.isascii() or "\\" in name:
         return None, ""
-    found, alias = table.find(name), ""
+    addresses, alias = table.find(name), ""
     for domain in search:
-        if found is not None:
+        if addresses is not None:
             break
         if name.endswith(f".{domain}"):
             alias = name.removesuffix(f".{domain}")
-            found = table.find(alias) if alias.count(".") < ndots else None
-    return found, alias
+            addresses = table.find(alias) if alias.count(".") < ndots else None
+    return addresses, alias
 
 
 def reply_to(
@@ -357,7 +357,7 @@ def unreachable_port_reason(
     """
     host = host.lower().rstrip(".")
     # Each name of a service is the beginning of its full name. This quick test excludes most clusters.
-    found = [
+    matching = [
         cluster
         for cluster in clusters
         if (external or not cluster.external)
@@ -366,9 +366,9 @@ def unreachable_port_reason(
         and cluster.name.startswith(OUTBOUND)
         and host in names_of(cluster, namespace)
     ]
-    if not found:
+    if not matching:
         return ""
-    ports = sorted({cluster.port for cluster in found})
+    ports = sorted({cluster.port for cluster in matching})
     if port in ports:
         return f"port {port} of {host} does not speak HTTP: use --bind {host}:{port}=:PORT to give the service a port of its own on this machine"
     return _missing_port_reason(host, port, ports)
@@ -412,10 +412,10 @@ def format_ports(ports: Sequence[int]) -> str:
 def similar_services_hint(clusters: Iterable[Cluster], host: str) -> str:
     """A hint with the services whose names start like an unknown name. "" when there are none."""
     start = host.lower()[:SIMILAR_PREFIX]
-    found = dict.fromkeys(
+    names = dict.fromkeys(
         f"{each.service_name}.{each.service_namespace}"
         for each in clusters
         if not each.external and each.service_name.startswith(start) and each.name.startswith(OUTBOUND)
     )
-    named = ", ".join(list(found)[:MAX_SIMILAR_NAMES])
+    named = ", ".join(list(names)[:MAX_SIMILAR_NAMES])
     return f"; services of the mesh like it: {named}" if named else ""

@@ -26,21 +26,21 @@ class ConnectionCapacity:
 
     Args:
         timeout: Seconds that clients wait for a connection to end.
-        ended: Called with the number of idle connections that were ended.
+        on_evicted: Called with the number of idle connections that were ended.
     """
 
-    def __init__(self, timeout: float, ended: Callable[[int], None]) -> None:
+    def __init__(self, timeout: float, on_evicted: Callable[[int], None]) -> None:
         self._timeout = timeout
-        self._on_evicted = ended
+        self._on_evicted = on_evicted
         self._room = trio.Event()
         self._full_since: float | None = None
         self._next_search = 0.0
 
-    async def wait(self, full: Callable[[], object], max_connections: int, drains: Iterable[Drain]) -> bool:
-        """Wait until ``full`` returns a false value. Returns False when this takes too long.
+    async def wait(self, is_full: Callable[[], object], max_connections: int, drains: Iterable[Drain]) -> bool:
+        """Wait until ``is_full`` returns a false value. Returns False when this takes too long.
 
         Args:
-            full: Whether the limit is reached.
+            is_full: Whether the limit is reached.
             max_connections: The limit.
             drains: The drains of the connections of which some may end.
         """
@@ -48,7 +48,7 @@ class ConnectionCapacity:
         if self._full_since is None:
             self._full_since = trio.current_time()
         deadline = self._full_since + self._timeout
-        while full():
+        while is_full():
             now = trio.current_time()
             if now >= self._next_search:
                 ended = self._end_idle(max(1, max_connections // EVICTION_DIVISOR), drains)

@@ -563,11 +563,11 @@ async def _resolve(exchange: ProxyExchange, host: str) -> str:
         return host
     config = exchange.config
     try:
-        known = config.names().find(host.lower().rstrip("."))
+        addresses = config.names().find(host.lower().rstrip("."))
     except ConfigError as error:
         raise UpstreamError("no cluster", ResponseFlag.NO_CLUSTER, cause=config.unreadable_reason(error)) from error
-    if known:
-        return known[0]
+    if addresses:
+        return addresses[0]
     cause = f"{host}: DNS did not answer within {DNS_TIMEOUT:g} s"
     with cancelled_with(exchange, DNS_TIMEOUT):
         try:

@@ -39,9 +39,9 @@ def no_chain_reason(listener: Listener, properties: ConnectionProperties) -> str
     chains = [each for each in listener.chains if each.match.destination_port == port] or [
         each for each in listener.chains if not each.match.destination_port
     ]
-    plain = properties.transport_protocol != TLS
+    plaintext = properties.transport_protocol != TLS
     strict = next((each.strict for each in chains if each.strict), "")
-    if plain and all(each.tls is not None or each.match.transport_protocol == TLS for each in chains):
+    if plaintext and all(each.tls is not None or each.match.transport_protocol == TLS for each in chains):
         if listener.direction is Direction.INBOUND:
             return f"the client sent plain text, but {_strict_mtls_hint(port, strict)}"
         return f"the client sent plain text, but port {port} accepts only TLS: use https://"
@@ -50,7 +50,7 @@ def no_chain_reason(listener: Listener, properties: ConnectionProperties) -> str
             f"the client sent TLS that is not that of the mesh, but port {port} accepts only plain text and mutual TLS of"
             " the mesh: send plain text, or call the service through a sidecar"
         )
-    if plain:
+    if plaintext:
         return f"port {port} has no server for plain text: use https://, or add a server with the protocol HTTP"
     if not any(_accepts_tls(each) for each in chains):
         return f"the client sent TLS, but port {port} accepts only plain text: use http://, or add `tls` to the server"
@@ -73,9 +73,9 @@ def _wrong_name_reason(listener: Listener, chains: list[FilterChain], properties
             f"the client sent TLS {requested}, but no route of port {properties.destination_port} accepts it: add a rule for this"
             " host to a VirtualService of the Gateway"
         )
-    known = ", ".join(names[:MAX_LISTED_NAMES]) + (", ..." if len(names) > MAX_LISTED_NAMES else "")
+    listed = ", ".join(names[:MAX_LISTED_NAMES]) + (", ..." if len(names) > MAX_LISTED_NAMES else "")
     return (
-        f"the client sent TLS {requested}, but the servers of port {properties.destination_port} have only the hosts {known}: use"
+        f"the client sent TLS {requested}, but the servers of port {properties.destination_port} have only the hosts {listed}: use"
         " one of them, or add the host to the Gateway"
     )
 

@@ -46,10 +46,10 @@ def record_request(
 
 def _read_request_line(data: bytes) -> RequestHead:
     """The method and the target from the beginning of an invalid head."""
-    found = _LINE.match(data)
-    if found is None:
+    match = _LINE.match(data)
+    if match is None:
         return RequestHead(_UNKNOWN, _UNKNOWN)
-    method, target, version = found.groups()
+    method, target, version = match.groups()
     hosts = _HOST.findall(data)
     authority = hosts[0] if len(hosts) == 1 else b""
     return RequestHead(method, target[:MAX_TARGET_LENGTH], authority, version=(version or b"HTTP/1.1").decode())
@@ -69,9 +69,9 @@ def record_connection(info: ConnectionInfo, config: CompiledSnapshot, reason: st
 
 def unmatched_connection_info(connection: Connection, listener: str, config: CompiledSnapshot) -> ConnectionInfo:
     """The description of a connection that reached no filter chain."""
-    known = config.listeners.get(listener)
+    compiled = config.listeners.get(listener)
     return ConnectionInfo(
-        direction=known.listener.direction if known is not None else Direction.GATEWAY,
+        direction=compiled.listener.direction if compiled is not None else Direction.GATEWAY,
         peer=connection.peer,
         local=connection.local,
         destination_port=connection.local.port,

@@ -51,10 +51,10 @@ class FirstSpeakers:
 
     def find(self, path: CallPath, now: float) -> Speaker | None:
         """Who will probably send first."""
-        found = self.paths.get(path)
-        if found is None or (found.speaker is not Speaker.SERVER and now > found.time + CLIENT_TTL):
+        speaker = self.paths.get(path)
+        if speaker is None or (speaker.speaker is not Speaker.SERVER and now > speaker.time + CLIENT_TTL):
             return None
-        return found.speaker
+        return speaker.speaker
 
     def note(self, path: CallPath, speaker: Speaker, now: float) -> None:
         """Remember one connection."""

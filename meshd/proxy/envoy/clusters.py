@@ -303,7 +303,7 @@ def _thresholds(cluster: Cluster) -> Json:
 
 
 def _keepalive(cluster: Cluster) -> Json:
-    values = (given or default for given, default in zip(cluster.keepalive, KEEPALIVE, strict=True))
+    values = (value or default for value, default in zip(cluster.keepalive, KEEPALIVE, strict=True))
     return dict(zip(("keepalive_time", "keepalive_interval", "keepalive_probes"), values, strict=True))
 
 

@@ -53,35 +53,35 @@ def value_format(text: str) -> str:
 def log_format(text: str, omit: ReportOmission) -> str:
     """The format of an access log, which also needs the ``formatters`` of the result."""
 
-    def translate(found: re.Match[str]) -> str:
-        similar = _SIMILAR_OPERATORS.get(found[1] or "")
+    def translate(match: re.Match[str]) -> str:
+        similar = _SIMILAR_OPERATORS.get(match[1] or "")
         if similar is not None:
-            omit(f"%{found[1]}% in access logs, for which Envoy uses %{similar}%")
-        return _rename_operator(found)
+            omit(f"%{match[1]}% in access logs, for which Envoy uses %{similar}%")
+        return _rename_operator(match)
 
     return OPERATOR.sub(translate, text)
 
 
 def formatters(*texts: str) -> list[Json]:
     """The extensions that Envoy needs for these formats."""
-    used = {found[1] for text in texts for found in OPERATOR.finditer(text)}
+    used = {match[1] for text in texts for match in OPERATOR.finditer(text)}
     return [each for name, each in _FORMATTERS.items() if name in used]
 
 
-def _rename_operator(found: re.Match[str]) -> str:
-    name, _, length = found.groups()
+def _rename_operator(match: re.Match[str]) -> str:
+    name, _, length = match.groups()
     other = _RENAMED_OPERATORS.get(name or "") or _SIMILAR_OPERATORS.get(name or "")
-    return found[0] if other is None else _operator(other, length)
+    return match[0] if other is None else _operator(other, length)
 
 
-def _without_extension(found: re.Match[str]) -> str:
-    name, argument, length = found.groups()
+def _without_extension(match: re.Match[str]) -> str:
+    name, argument, length = match.groups()
     if name != _WITHOUT_QUERY:
-        return _rename_operator(found)
+        return _rename_operator(match)
     path = _PATHS.get((argument or "").lower())
     if path is None:
         raise ConfigError(
-            f"Envoy does not support {found[0]} for headers: use :path there, or start this proxy without --envoy"
+            f"Envoy does not support {match[0]} for headers: use :path there, or start this proxy without --envoy"
         )
     return _operator(f"PATH(NQ:{path})", length)
 

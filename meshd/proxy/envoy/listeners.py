@@ -80,19 +80,19 @@ def matched_chains(listener: Listener, port: int, clusters: Mapping[str, Cluster
     policy_port = listener.default_destination_port or listener.port
     direct = _chains_for_port(listener.chains, policy_port)
     if not port:
-        found = [MatchedFilterChain(chain, chain.match) for chain in listener.chains]
+        chains = [MatchedFilterChain(chain, chain.match) for chain in listener.chains]
     elif not is_capturing(listener):
-        found = [
+        chains = [
             MatchedFilterChain(chain, attrs.evolve(chain.match, destination_port=0), policy_port) for chain in direct
         ]
     else:
-        found = [*_direct_chains(listener, direct, port, clusters)]
-        found += [
+        chains = [*_direct_chains(listener, direct, port, clusters)]
+        chains += [
             MatchedFilterChain(chain, chain.match) for chain in listener.chains if chain.match.destination_port != port
         ]
-    found = [attrs.evolve(each, match=_with_http10(listener, each)) for each in found]
-    _reject_duplicates(listener, found)
-    return tuple(found)
+    chains = [attrs.evolve(each, match=_with_http10(listener, each)) for each in chains]
+    _reject_duplicates(listener, chains)
+    return tuple(chains)
 
 
 def _chains_for_port(chains: Sequence[FilterChain], port: int) -> tuple[FilterChain, ...]:

@@ -144,8 +144,8 @@ class Translator:
 
     def _with_identities(self, assignment: Json, spec: Cluster, group: EndpointGroup) -> Json:
         def name_of(endpoint: Endpoint) -> str:
-            found = EndpointIdentity(endpoint.peer, spec.uses_mesh_mtls(endpoint))
-            return self._names.setdefault(found, str(len(self._names)))
+            identity = EndpointIdentity(endpoint.peer, spec.uses_mesh_mtls(endpoint))
+            return self._names.setdefault(identity, str(len(self._names)))
 
         return add_endpoint_identities(assignment, group, name_of)
 
@@ -157,7 +157,7 @@ class Translator:
     def _cached(self, key: Key, inputs: tuple[object, ...], make: Callable[[], T]) -> T:
         """The result for the same inputs from the cache, or a new one."""
         before = self._previous.get(key)
-        if before is None or any(one is not other for one, other in zip(before[0], inputs, strict=True)):
+        if before is None or any(old is not other for old, other in zip(before[0], inputs, strict=True)):
             before = (inputs, make())
         self._current[key] = before
         return cast("T", before[1])
@@ -182,15 +182,15 @@ def _routings(
     snapshot: Snapshot, addresses: Mapping[str, tuple[str, int]], context: TranslationContext
 ) -> dict[str, Routing]:
     refuses = context.limits.refuse_misdirected
-    found = (
+    routings = (
         routing(each, chain, chain.http, port=addresses.get(each.name, ("", 0))[1], refuse_misdirected=refuses)
         for each in snapshot.listeners
         for chain in each.every_chain
         if chain.http is not None
     )
     result: dict[str, Routing] = {}
-    for each in found:
+    for each in routings:
         before = result.get(each.name, each)
-        additional = tuple(one for one in each.filters if one not in before.filters)
+        additional = tuple(item for item in each.filters if item not in before.filters)
         result[each.name] = attrs.evolve(before, filters=before.filters + additional) if additional else before
     return result

@@ -69,19 +69,19 @@ def revoked_certificate_filters(peers: AcceptedIdentities) -> list[Json]:
 
 def spiffe_id_matchers(identities: Iterable[str], peers: AcceptedIdentities) -> list[Json]:
     """The peers with these SPIFFE IDs."""
-    found = [{"san_type": "URI", "matcher": {"exact": each}} for each in identities if each not in peers.banned]
-    return found or [MATCH_NO_PEER]
+    matchers = [{"san_type": "URI", "matcher": {"exact": each}} for each in identities if each not in peers.banned]
+    return matchers or [MATCH_NO_PEER]
 
 
 def trust_domain_matchers(trust_domains: Iterable[str], peers: AcceptedIdentities) -> list[Json]:
     """Any workload of these trust domains."""
-    found = []
+    matchers = []
     for domain in dict.fromkeys(trust_domains):
         start = f"{SCHEME}{domain}/"
         excluded = {each.removeprefix(start) for each in peers.banned if each.startswith(start)}
         pattern = re.escape(start) + exclusion_regex({NODE_AGENTS, *excluded})
-        found.append({"san_type": "URI", "matcher": {"safe_regex": {"regex": pattern}}})
-    return found or [MATCH_NO_PEER]
+        matchers.append({"san_type": "URI", "matcher": {"safe_regex": {"regex": pattern}}})
+    return matchers or [MATCH_NO_PEER]
 
 
 def subject_alt_name_matchers(names: Iterable[str]) -> list[Json]:

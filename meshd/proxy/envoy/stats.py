@@ -77,8 +77,8 @@ def add_endpoint_identities(assignment: Json, group: EndpointGroup, name_of: Cal
     for locality in assignment["endpoints"]:
         for each in locality["lb_endpoints"]:
             address = each["endpoint"]["address"]["socket_address"]
-            known = each.setdefault("metadata", {}).setdefault("filter_metadata", {})
-            known[METADATA] = {"who": names[address["address"], address["port_value"]]}
+            metadata = each.setdefault("metadata", {}).setdefault("filter_metadata", {})
+            metadata[METADATA] = {"who": names[address["address"], address["port_value"]]}
     return assignment
 
 

@@ -95,22 +95,22 @@ def roots_of_clients(tls: DownstreamTls) -> str:
 
 def names_of_mesh(snapshot: Snapshot) -> tuple[str, ...]:
     """Every name of the mesh's own trust domain."""
-    found = [domain for each in snapshot.clusters if each.tls is not None for domain in each.tls.trust_domains]
+    domains = [domain for each in snapshot.clusters if each.tls is not None for domain in each.tls.trust_domains]
     chains = (chain for listener in snapshot.listeners for chain in listener.every_chain)
-    found += [domain for chain in chains if chain.tls is not None for domain in chain.tls.trust_domains]
-    return tuple(dict.fromkeys((snapshot.trust_domain, *found)))
+    domains += [domain for chain in chains if chain.tls is not None for domain in chain.tls.trust_domains]
+    return tuple(dict.fromkeys((snapshot.trust_domain, *domains)))
 
 
 def secrets_of(snapshot: Snapshot) -> frozenset[str]:
     """Every secret that Envoy needs for a snapshot."""
-    found = {WORKLOAD, MESH_ROOTS}
+    names = {WORKLOAD, MESH_ROOTS}
     for cluster in snapshot.clusters:
         if cluster.tls is not None:
-            found |= {certificate_of_client(cluster.tls), roots_of_servers(cluster.tls)}
+            names |= {certificate_of_client(cluster.tls), roots_of_servers(cluster.tls)}
     for tls in (chain.tls for listener in snapshot.listeners for chain in listener.every_chain):
         if tls is not None:
-            found |= {tls.certificate, *tls.certificates, roots_of_clients(tls)}
-    return frozenset(found - {""})
+            names |= {tls.certificate, *tls.certificates, roots_of_clients(tls)}
+    return frozenset(names - {""})
 
 
 # The content of secrets.
@@ -171,8 +171,8 @@ def _certificate(name: str, identity: Identity | None, secrets: Mapping[str, Sec
         return {"certificate_chain": _file(chain), "private_key": _file(key), "watched_directory": watched}
     if name == WORKLOAD:
         return None if identity is None else _certificate_with_key(identity.chain_pem, identity.key_pem)
-    found = secrets.get(name)
-    return None if found is None else _certificate_with_key(found.certificate_pem, found.key_pem)
+    secret = secrets.get(name)
+    return None if secret is None else _certificate_with_key(secret.certificate_pem, secret.key_pem)
 
 
 def _certificate_with_key(chain: str, key: str) -> Json:
@@ -245,13 +245,13 @@ def _trusted_roots(roots: str, lists: str) -> Json:
     If a root certificate was renewed with the same key, Envoy uses the first one, even if it has expired.
     """
     try:
-        found = sorted(certificates_of(roots), key=lambda each: -each[1].not_after)
+        certificates = sorted(certificates_of(roots), key=lambda each: -each[1].not_after)
     except ValueError as error:
         raise IdentityError("the root certificates are not readable: expected PEM certificates") from error
-    if not found:
+    if not certificates:
         # Without root certificates, Envoy would accept every certificate.
         raise IdentityError("there are no root certificates")
-    text = "\n".join(each for each, _ in found)
+    text = "\n".join(each for each, _ in certificates)
     return {"trusted_ca": {"inline_string": f"{text}\n{lists}" if lists else text}}
 
 

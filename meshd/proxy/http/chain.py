@@ -46,25 +46,25 @@ def compile_chain(filters: Sequence[NamedFilter], last: Next, following: Sequenc
 
 def _reversed_filters(filters: Sequence[NamedFilter], following: Sequence[NamedFilter]) -> list[NamedFilter]:
     """The filters from the last to the first, each with its ``later``."""
-    found: list[NamedFilter] = []
+    result: list[NamedFilter] = []
     later: tuple[NamedFilter, ...] = ()
     for each in reversed((*filters, *following)):
         # A filter that only changes responses replaces one that has already passed the later filters.
-        found.append(attrs.evolve(each, later=later) if later and each.for_replies is not each.item else each)
+        result.append(attrs.evolve(each, later=later) if later and each.for_replies is not each.item else each)
         if each.for_replies is not None:
             later = (NamedFilter(each.name, each.for_replies), *later)
-    return found[len(following) :]
+    return result[len(following) :]
 
 
 def _with_head_filters(heads: Sequence[NamedFilter], after: Next) -> Next:
     """Run neighbouring head filters before the rest of the chain."""
-    rest = list(heads)
-    while rest and getattr(rest[-1].item, "decides_only", False):
+    pending = list(heads)
+    while pending and getattr(pending[-1].item, "decides_only", False):
         # These filters do not change responses, so this function need not wait for the response.
-        after = _with_request_check(rest.pop(), after)
-    if not rest:
+        after = _with_request_check(pending.pop(), after)
+    if not pending:
         return after
-    filters = tuple((each, cast("HeadFilter", each.item)) for each in rest)
+    filters = tuple((each, cast("HeadFilter", each.item)) for each in pending)
     if len(filters) == 1:
         return _with_head_filter(*filters[0], after)
     backwards = tuple(item for _, item in reversed(filters))
@@ -127,8 +127,8 @@ def _with_waiting_filter(named: NamedFilter, after: Next) -> Next:
     item = cast("Filter", named.item)
 
     async def wait(exchange: Exchange) -> Response:
-        found = await item(exchange, after)
-        return await _refuse(exchange, named, found) if isinstance(found, Reply) else found
+        response = await item(exchange, after)
+        return await _refuse(exchange, named, response) if isinstance(response, Reply) else response
 
     return wait
 

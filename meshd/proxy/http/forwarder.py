@@ -77,9 +77,9 @@ def forward(
     if upstream is None:
         response = _respond_missing_cluster(exchange, target, plan)
     elif isinstance(called, InstanceDestination) and called.instance.is_meant(authority, upstream.cluster):
-        found = called.instance.find_host(config.upstream, upstream)
-        exchange.cluster = found.upstream.cluster.name
-        response = _call_instance(_InstanceAttempts(exchange, found.upstream, plan, found.host))
+        host = called.instance.find_host(config.upstream, upstream)
+        exchange.cluster = host.upstream.cluster.name
+        response = _call_instance(_InstanceAttempts(exchange, host.upstream, plan, host.host))
     elif attempts is None:
         response = run_upstream_attempts(UpstreamAttempts(exchange, upstream, plan))
     else:

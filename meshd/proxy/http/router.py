@@ -365,9 +365,9 @@ class CompiledTable:
         remembered = self._cache
         if authority in remembered:
             return remembered[authority]
-        found = self._find(host_of(authority))
-        _remember(remembered, authority, found)
-        return found
+        host = self._find(host_of(authority))
+        _remember(remembered, authority, host)
+        return host
 
     def _find(self, host: bytes) -> CompiledVirtualHost | None:
         found = self._exact.get(host)
@@ -383,10 +383,10 @@ class CompiledTable:
 
     def select(self, request: RequestHead) -> RouteEntry | Reply:
         """Find the virtual host, then its route."""
-        found = self.find(request.authority)
-        if found is None:
+        host = self.find(request.authority)
+        if host is None:
             return not_found(no_virtual_host_reason(self._table, request.authority))
-        return found.select(request)
+        return host.select(request)
 
 
 class Router:
@@ -471,14 +471,14 @@ class HostFinder:
     def select(self, request: RequestHead) -> RouteEntry | Reply:
         """Find the virtual host, then its route."""
         authority = request.authority
-        known = self._cache.get(authority)
-        if known is not None:
-            return known.select(request)
-        found = self._find(authority)
-        if isinstance(found, Reply):
-            return found
-        _remember(self._cache, authority, found)
-        return found.select(request)
+        cached = self._cache.get(authority)
+        if cached is not None:
+            return cached.select(request)
+        host = self._find(authority)
+        if isinstance(host, Reply):
+            return host
+        _remember(self._cache, authority, host)
+        return host.select(request)
 
 
 _BY_PORT: Final = HttpManager(route_by_port=True)
@@ -515,9 +515,9 @@ def is_shared(listener: Listener, chain: FilterChain) -> bool:
 
 
 def reject_misdirected_requests(
-    select: Selector, listener: Listener, chain: FilterChain, count: Callable[[], None]
+    select: Selector, listener: Listener, chain: FilterChain, on_reject: Callable[[], None]
 ) -> Selector:
-    """A selector that responds with 421 to requests for hosts of other servers, and calls ``count`` for each."""
+    """A selector that responds with 421 to requests for hosts of other servers, and calls ``on_reject`` for each."""
     remembered: dict[bytes, Reply | None] = {}
 
     def find(request: RequestHead) -> RouteEntry | Reply:
@@ -529,7 +529,7 @@ def reject_misdirected_requests(
             _remember(remembered, authority, refusal)
         if refusal is None:
             return select(request)
-        count()
+        on_reject()
         return refusal
 
     return find

@@ -60,7 +60,7 @@ _log = logging.getLogger(__name__)
 _BYTES_PER_READ: Final = 32 * MIB
 
 
-class CalloutStream:
+class SubrequestStream:
     """The part of ``ServerStream`` that a request without a client needs."""
 
     __slots__ = ("_reads", "body", "request")
@@ -240,7 +240,7 @@ def _copy_of(exchange: ProxyExchange, body: Body) -> ProxyExchange:
         before = headers.get(FORWARDED_FOR)
         headers.set(FORWARDED_FOR, b"%b,%b" % (before, local_address) if before else local_address)
     copy = ProxyExchange(
-        exchange.connection, cast("ServerStream", CalloutStream(head, body)), exchange.config, exchange.manager
+        exchange.connection, cast("ServerStream", SubrequestStream(head, body)), exchange.config, exchange.manager
     )
     copy.body = exchange.body
     copy.grpc = exchange.grpc
@@ -266,7 +266,7 @@ _UNAVAILABLE: Final = frozenset({502, 503, 504})
 _GRPC_UNAVAILABLE: Final = b"14"
 
 
-async def send_callout_request(
+async def run_subrequest(
     outages: Outages, config: CompiledSnapshot, connection: ConnectionInfo, subrequest: Subrequest
 ) -> SubrequestResult:
     """Send a request and return the response, or the reason why there is none. Raises only what ends the filter."""
@@ -342,7 +342,7 @@ async def _send_once(
 ) -> SubrequestResult:
     # The protocol of the client is not needed, because this exchange has neither a route nor an idle timer.
     manager = cast("CompiledConnectionManager", None)
-    stream = cast("ServerStream", CalloutStream(subrequest.head.copy(), EMPTY_BODY))
+    stream = cast("ServerStream", SubrequestStream(subrequest.head.copy(), EMPTY_BODY))
     exchange = ProxyExchange(connection, stream, config, manager)
     exchange.body = subrequest.body
     exchange.grpc = subrequest.grpc

@@ -186,16 +186,16 @@ class CertificateCheck:
             await self._examine(self._next)
 
     async def _examine(self, snapshot: Snapshot) -> None:
-        found: set[tuple[str, str]] = set()
+        problems: set[tuple[str, str]] = set()
         for origin, tls in _settings(snapshot):
             # A gateway may have thousands of certificates, so other tasks must run in between.
             await trio.lowlevel.checkpoint()
             problem = self._tls.examine(tls)
-            if problem and (origin, problem) not in found | self._warned:
+            if problem and (origin, problem) not in problems | self._warned:
                 _log.warning("%s: TLS cannot work: %s", origin, problem)
             if problem:
-                found.add((origin, problem))
-        self._warned = frozenset(found)
+                problems.add((origin, problem))
+        self._warned = frozenset(problems)
 
 
 def _settings(snapshot: Snapshot) -> Iterator[tuple[str, DownstreamTls | UpstreamTls]]:

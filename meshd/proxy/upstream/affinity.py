@@ -88,10 +88,10 @@ def key_of(hashed: Iterable[Hashing], exchange: Exchange) -> int | None:
     """
     key = None
     for each in hashed:
-        found = _key(each, exchange)
-        if found is not None:
+        value = _key(each, exchange)
+        if value is not None:
             # Rotated, because two equal hashes would otherwise cancel each other.
-            key = found if key is None else (key << 1 & _MASK_64 | key >> 63) ^ found
+            key = value if key is None else (key << 1 & _MASK_64 | key >> 63) ^ value
     return key
 
 
@@ -141,8 +141,8 @@ def cookie_value(headers: Headers, name: bytes) -> bytes:
     """The first cookie with this name, without quotes; b"" when there is none."""
     for line in headers.get_all(b"cookie"):
         for pair in line.split(b";"):
-            found, equals, value = pair.partition(b"=")
-            if equals and found.lstrip(b" ") == name:
+            key, equals, value = pair.partition(b"=")
+            if equals and key.lstrip(b" ") == name:
                 quoted = len(value) >= 2 and value.startswith(b'"') and value.endswith(b'"')
                 return value[1:-1] if quoted else value
     return b""

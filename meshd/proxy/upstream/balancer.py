@@ -106,9 +106,9 @@ class LeastRequest(Generic[H]):
         count = len(hosts)
         if count == 1:
             return hosts[0]
-        one = hosts[int(self._uniform() * count)]
+        first = hosts[int(self._uniform() * count)]
         two = hosts[int(self._uniform() * count)]
-        return two if two.active < one.active else one
+        return two if two.active < first.active else first
 
 
 class EarliestDeadline(Generic[H]):

@@ -175,17 +175,17 @@ def endpoints_of(snapshot: Snapshot) -> dict[str, tuple[Endpoint, ...]]:
     Raises:
         ConfigError: two clusters have the same name.
     """
-    found: dict[str, tuple[Endpoint, ...]] = {}
+    endpoints: dict[str, tuple[Endpoint, ...]] = {}
     for group in snapshot.endpoints:
-        found[group.cluster] = found.get(group.cluster, ()) + group.endpoints
+        endpoints[group.cluster] = endpoints.get(group.cluster, ()) + group.endpoints
     names = set()
     for cluster in snapshot.clusters:
         if cluster.name in names:
             raise ConfigError("two clusters have the same name", origin=f"cluster {cluster.name}")
         names.add(cluster.name)
-        if cluster.discovery is Discovery.DNS and not found.get(cluster.name):
+        if cluster.discovery is Discovery.DNS and not endpoints.get(cluster.name):
             _log.warning("the DNS cluster has no host names", extra={"cluster": cluster.name})
-    return found
+    return endpoints
 
 
 def _connection_settings(cluster: Cluster) -> tuple[object, ...]:

@@ -94,7 +94,7 @@ class DnsUpstream(Upstream):
             return
         self._names = tuple(endpoints)
         names = {endpoint.host for endpoint in endpoints}
-        self._addresses = {name: found for name, found in self._addresses.items() if name in names}
+        self._addresses = {name: addresses for name, addresses in self._addresses.items() if name in names}
         self._problems = {name: reason for name, reason in self._problems.items() if name in names}
         self._publish()
         self._restart()
@@ -253,21 +253,23 @@ class DnsUpstream(Upstream):
                 # A removed host may still open connections for its waiting requests, so it keeps its old addresses.
                 host.dial = partial(self._next_addresses, known[host.address.host], host.address.port)
             return
-        found: dict[HostKey, Endpoint] = {}
+        endpoints: dict[HostKey, Endpoint] = {}
         other_family: dict[HostKey, tuple[str, ...]] = {}
         for endpoint in self._names:
             addresses = known.get(endpoint.host, ())
             for address in addresses:
                 resolved = attrs.evolve(endpoint, host=address)
                 key = Host.key(resolved)
-                if key in found:
+                if key in endpoints:
                     # Two names have this address, so the host gets the weights of both.
-                    resolved = attrs.evolve(found[key], weight=max(1, found[key].weight) + max(1, resolved.weight))
-                found[key] = resolved
+                    resolved = attrs.evolve(
+                        endpoints[key], weight=max(1, endpoints[key].weight) + max(1, resolved.weight)
+                    )
+                endpoints[key] = resolved
                 other_family[key] = tuple(other for other in addresses if (":" in other) != (":" in address))
         for outdated in self._outdated():
             self.forget_host(outdated)
-        super().set_endpoints(list(found.values()))
+        super().set_endpoints(list(endpoints.values()))
         for key, others in other_family.items():
             host = self.hosts[key]
             host.dial = partial(_dual_stack_addresses, host.address, others) if others else None
@@ -325,8 +327,8 @@ def workload_name(cluster: Cluster, authority: bytes) -> str:
     called = host_of(authority).decode("ascii", "replace").rstrip(".")
     # Each name of a service is the beginning of its full name.
     service = f"{cluster.service.lower()}."
-    name, _, rest = called.partition(".")
-    return name if rest and service.startswith(f"{rest}.") and not service.startswith(f"{called}.") else ""
+    name, _, domain = called.partition(".")
+    return name if domain and service.startswith(f"{domain}.") and not service.startswith(f"{called}.") else ""
 
 
 def unknown_endpoint_reason(cluster: Cluster, name: str) -> str:

@@ -183,8 +183,8 @@ class Members:
         hashing, before = self.cluster.hashing, self._balancer
         assert hashing is not None
         levels = [(level.share, level.groups) for level in levels_of(self._present, self.cluster)]
-        known = before if isinstance(before, ConsistentHashBalancer) else None
-        return ConsistentHashBalancer(levels, hashing, self._uniform, known) if levels else None
+        previous = before if isinstance(before, ConsistentHashBalancer) else None
+        return ConsistentHashBalancer(levels, hashing, self._uniform, previous) if levels else None
 
     def _use_when_ready(self, next_balancer: ConsistentHashBalancer[Host] | None) -> None:
         """Use a balancer as soon as its tables are ready."""

@@ -46,14 +46,14 @@ def read_load_report(headers: Headers) -> Mapping[str, float]:
         value = headers.get(BINARY_HEADER)
         if value is not None:
             return _read_message(value)
-        form, _, rest = (headers.get(HEADER) or b"").partition(b" ")
+        form, _, payload = (headers.get(HEADER) or b"").partition(b" ")
         if form == b"BIN":
-            return _read_message(rest)
+            return _read_message(payload)
         if form == b"JSON":
-            return _read_json(json.loads(rest))
+            return _read_json(json.loads(payload))
         if form == b"TEXT":
             # The first versions of the format have a colon.
-            pairs = (each.replace(b":", b"=", 1).partition(b"=") for each in rest.split(b","))
+            pairs = (each.replace(b":", b"=", 1).partition(b"=") for each in payload.split(b","))
             return _finite_metrics({name.strip().decode(): float(number) for name, _, number in pairs})
     except (ValueError, TypeError, AttributeError, OverflowError, RecursionError, struct.error, InvalidMessage):
         pass
@@ -62,31 +62,31 @@ def read_load_report(headers: Headers) -> Mapping[str, float]:
 
 def _read_json(members: Mapping[str, object]) -> Mapping[str, float]:
     """Names may be in camel case, as in every JSON form of a protocol buffer message."""
-    found: dict[str, float] = {}
+    metrics: dict[str, float] = {}
     for key, value in members.items():
         name = "".join(f"_{letter.lower()}" if letter.isupper() else letter for letter in key)
         if isinstance(value, dict):
-            found |= {f"{name}.{each}": float(number) for each, number in value.items()}
+            metrics |= {f"{name}.{each}": float(number) for each, number in value.items()}
         elif isinstance(value, int | float | str):
-            found[name] = float(value)
-    return _finite_metrics(found)
+            metrics[name] = float(value)
+    return _finite_metrics(metrics)
 
 
 def _read_message(text: bytes) -> Mapping[str, float]:
-    found: dict[str, float] = {}
+    metrics: dict[str, float] = {}
     for number, form, value in read(b64decode(text + b"=" * (-len(text) % 4), validate=True)):
         if form == FIXED64 and number in _NUMBERS and isinstance(value, bytes):
-            (found[_NUMBERS[number]],) = struct.unpack("<d", value)
+            (metrics[_NUMBERS[number]],) = struct.unpack("<d", value)
         elif form == BYTES and number in _MAPS and isinstance(value, bytes):
             entry = fields_of(value)
             name, amount = entry.get(1, b""), entry.get(2, bytes(8))
             if isinstance(name, bytes) and isinstance(amount, bytes):
-                (found[f"{_MAPS[number]}.{name.decode()}"],) = struct.unpack("<d", amount)
-    return _finite_metrics(found)
+                (metrics[f"{_MAPS[number]}.{name.decode()}"],) = struct.unpack("<d", amount)
+    return _finite_metrics(metrics)
 
 
-def _finite_metrics(found: Mapping[str, float]) -> Mapping[str, float]:
-    return found if all(math.isfinite(number) for number in found.values()) else {}
+def _finite_metrics(metrics: Mapping[str, float]) -> Mapping[str, float]:
+    return metrics if all(math.isfinite(number) for number in metrics.values()) else {}
 
 
 def weight_of(report: Mapping[str, float], settings: BackendUtilization) -> int | None:

@@ -188,10 +188,10 @@ def _groups(hosts: Sequence[Host], zones: Zones | None) -> Groups:
         by_locality[host.endpoint.locality].append(host)
     shares: dict[str, int] = {}
     if zones is not None:
-        found = zone_shares(zones, {locality: len(healthy) for locality, healthy in by_locality.items()})
-        if found is None:
+        by_zone = zone_shares(zones, {locality: len(healthy) for locality, healthy in by_locality.items()})
+        if by_zone is None:
             return ((1, usable),)
-        shares.update(found)
+        shares.update(by_zone)
     else:
         present = Counter(host.endpoint.locality for host in hosts)
         for locality, weight in weights.items():
@@ -255,7 +255,7 @@ def slow_start_factor(age: float, warmup: Warmup) -> float:
 
 
 class SlowStart(EarliestDeadline[Host]):
-    """Uses reduced weights until the slow start of every host has ended; then ``then`` creates the final balancer."""
+    """Uses reduced weights until the slow start of every host has ended; then ``make_final`` creates the final balancer."""
 
     def __init__(
         self,
@@ -263,14 +263,14 @@ class SlowStart(EarliestDeadline[Host]):
         warmup: Warmup,
         uniform: Callable[[], float],
         now: Callable[[], float],
-        then: Callable[[], Balancer[Host]],
+        make_final: Callable[[], Balancer[Host]],
         *,
         by_load: bool,
     ) -> None:
         super().__init__(hosts, uniform, by_load=by_load)
         self._warmup = warmup
         self._now = now
-        self._make_final = then
+        self._make_final = make_final
         self._final: Balancer[Host] | None = None
         self._until = max(host.since for host in hosts) + warmup.duration
         self._queue = [(uniform() / self._weight(host, now()), index, host) for index, host in enumerate(self.hosts)]
@@ -342,9 +342,9 @@ class UtilizationBalancer(EarliestDeadline[Host]):
 def _set_weights(hosts: Sequence[Host], now: float) -> bool:
     """Set the weight of each host. Return whether any has changed."""
     reported = [host.load.weight(now) if host.load is not None else None for host in hosts]
-    known = sorted(weight for weight in reported if weight is not None)
+    weights = sorted(weight for weight in reported if weight is not None)
     # The median: the middle weight, or the mean of the two middle ones.
-    median = (known[len(known) // 2] + known[~(len(known) // 2)]) // 2 if known else 1
+    median = (weights[len(weights) // 2] + weights[~(len(weights) // 2)]) // 2 if weights else 1
     changed = False
     for host, found in zip(hosts, reported, strict=True):
         weight = median if found is None else found

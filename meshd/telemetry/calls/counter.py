@@ -119,7 +119,7 @@ class CallCounter:
         """The calls since the last report, which are then forgotten."""
         now, since = self._wall_clock(), self._since
         self._count()
-        found = tuple(
+        recorded = tuple(
             RecordedCalls(kind, sum(calls.buckets.values()), since, now, *_times(calls.buckets), calls.example)
             for kind, calls in self._kinds.items()
             if calls.buckets
@@ -131,7 +131,7 @@ class CallCounter:
         for calls in self._kinds.values():
             # Earlier requests still lead to these objects, so that their kinds need not be computed again.
             calls.buckets.clear()
-        return found
+        return recorded
 
     def _count(self) -> None:
         for calls in self._kinds.values():
@@ -180,23 +180,23 @@ class CallCounter:
         if kind is None:
             self._stores[key] = _IGNORE
             return _IGNORE
-        found = self._kinds.get(kind)
-        if found is None:
+        calls = self._kinds.get(kind)
+        if calls is None:
             if len(self._kinds) >= MAX_PENDING_KINDS:
                 return _IGNORE
             example = exchange.request_id.decode("ascii", "replace")[:MAX_TEXT_LENGTH]
-            found = self._kinds[kind] = _Calls(example if example.isprintable() else "")
-        store = self._stores[key] = found.new.append
+            calls = self._kinds[kind] = _Calls(example if example.isprintable() else "")
+        store = self._stores[key] = calls.new.append
         return store
 
 
 def _times(buckets: Mapping[int, int]) -> tuple[tuple[float, ...], tuple[int, ...]]:
     """The upper bounds and the counts of ``RecordedCalls``."""
-    found: dict[float, int] = {}
+    counts: dict[float, int] = {}
     for bits in sorted(buckets):
         bucket_bound = upper_bound(1 << bits)
-        found[bucket_bound] = found.get(bucket_bound, 0) + buckets[bits]
-    return tuple(found), tuple(found.values())
+        counts[bucket_bound] = counts.get(bucket_bound, 0) + buckets[bits]
+    return tuple(counts), tuple(counts.values())
 
 
 def kind_of(node: Peer, served: Mapping[str, str], exchange: Exchange, names: ComparedNames) -> CallKind | None:
@@ -269,8 +269,8 @@ def _claims(request: object, names: Sequence[str]) -> Pairs:
     from meshd.protocol.snapshot.claims import claims_of
 
     claims: Mapping[str, Any] = claims_of(request) or {}
-    found = ((name, claims.get(name)) for name in names)
-    return tuple((name, _fold_printable(value) if isinstance(value, str) else "") for name, value in found)
+    pairs = ((name, claims.get(name)) for name in names)
+    return tuple((name, _fold_printable(value) if isinstance(value, str) else "") for name, value in pairs)
 
 
 def _fold_printable(value: str) -> str:

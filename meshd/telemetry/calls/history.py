@@ -65,15 +65,15 @@ class _Entry:
 
 def _merge_by_day(hours: array[int], now: int) -> array[int]:
     """The same numbers, with one pair for each day before the last 24 hours. Pairs that are too old are removed."""
-    found = array("Q")
+    merged = array("Q")
     for hour, count in zip(hours[::2], hours[1::2], strict=True):
         if hour * HOUR < now * HOUR - RETENTION:
             continue
-        if found and hour < now - HOURS_PER_DAY and found[-2] // HOURS_PER_DAY == hour // HOURS_PER_DAY:
-            found[-2], found[-1] = hour, found[-1] + count
+        if merged and hour < now - HOURS_PER_DAY and merged[-2] // HOURS_PER_DAY == hour // HOURS_PER_DAY:
+            merged[-2], merged[-1] = hour, merged[-1] + count
         else:
-            found.extend((hour, count))
-    return found
+            merged.extend((hour, count))
+    return merged
 
 
 @attrs.frozen

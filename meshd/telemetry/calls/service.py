@@ -7,10 +7,10 @@ from meshd.protocol.snapshot.names import parse_cluster_name
 
 def called_service(name: str) -> tuple[str, int] | None:
     """The service and port in the name of an outbound cluster, or in its server name."""
-    found = parse_cluster_name(name)
-    if found is None or found.direction != "outbound" or not (found.host and found.port.isdecimal()):
+    parts = parse_cluster_name(name)
+    if parts is None or parts.direction != "outbound" or not (parts.host and parts.port.isdecimal()):
         return None
-    return found.host, int(found.port)
+    return parts.host, int(parts.port)
 
 
 def other_host(host: str, service: str) -> str:

@@ -36,14 +36,14 @@ def require_boolean(value: Any) -> bool:
 
 
 def _type(value: Any) -> type:
-    found = type(value)
-    return str if issubclass(found, str) else found
+    kind = type(value)
+    return str if issubclass(kind, str) else kind
 
 
 def _kind(value: Any) -> type:
     """The type for comparisons; integers and floating-point numbers count as one type."""
-    found = _type(value)
-    return float if found is int else found
+    kind = _type(value)
+    return float if kind is int else kind
 
 
 def find_member(container: Any, key: Any) -> Any:
@@ -64,8 +64,8 @@ def member(container: Any, key: Any) -> Any:
     return value
 
 
-def _equal(one: Any, other: Any) -> bool:
-    return _kind(one) is _kind(other) and bool(one == other)
+def _equal(value: Any, other: Any) -> bool:
+    return _kind(value) is _kind(other) and bool(value == other)
 
 
 def _contains(value: Any, container: Any) -> bool:
@@ -78,10 +78,10 @@ _ORDERED: Final = (float, str, bytes, bool, datetime, timedelta)
 
 
 def _comparison(compare: Callable[[Any, Any], bool]) -> Callable[[Any, Any], bool]:
-    def run(one: Any, other: Any) -> bool:
-        if _kind(one) is not _kind(other) or _kind(one) not in _ORDERED:
+    def run(value: Any, other: Any) -> bool:
+        if _kind(value) is not _kind(other) or _kind(value) not in _ORDERED:
             raise NoValue("values of these types cannot be compared")
-        return compare(one, other)
+        return compare(value, other)
 
     return run
 
@@ -91,25 +91,25 @@ _MIN_INTEGER, _MAX_INTEGER = -(2**63), 2**64 - 1
 
 
 def _arithmetic(calculate: Callable[[Any, Any], Any], *kinds: type) -> Callable[[Any, Any], Any]:
-    def run(one: Any, other: Any) -> Any:
-        if _type(one) is not _type(other) or _type(one) not in kinds:
+    def run(value: Any, other: Any) -> Any:
+        if _type(value) is not _type(other) or _type(value) not in kinds:
             raise NoValue("the operator does not support values of these types")
         try:
-            found = calculate(one, other)
+            result = calculate(value, other)
         except (ArithmeticError, ValueError) as error:
             raise NoValue(str(error)) from error
-        if type(found) is int and not _MIN_INTEGER <= found <= _MAX_INTEGER:
+        if type(result) is int and not _MIN_INTEGER <= result <= _MAX_INTEGER:
             raise NoValue("the number does not fit into 64 bits")
-        return found
+        return result
 
     return run
 
 
-def _divide(one: Any, other: Any) -> Any:
-    if type(one) is float:
-        return one / other
-    found = abs(one) // abs(other)
-    return found if (one < 0) is (other < 0) else -found
+def _divide(value: Any, other: Any) -> Any:
+    if type(value) is float:
+        return value / other
+    quotient = abs(value) // abs(other)
+    return quotient if (value < 0) is (other < 0) else -quotient
 
 
 def negate(value: Any) -> Any:
@@ -153,16 +153,16 @@ def matcher(pattern: str) -> Callable[[Any], bool]:
         CelError: the pattern is not valid RE2.
     """
     try:
-        found = search(pattern)
+        find = search(pattern)
     except ConfigError as error:
         raise CelError(error.message) from error
-    return partial(_matches_text, found)
+    return partial(_matches_text, find)
 
 
-def _matches_text(found: Callable[[bytes], object], text: Any) -> bool:
+def _matches_text(find: Callable[[bytes], object], text: Any) -> bool:
     if not isinstance(text, str):
         raise NoValue("only strings can match a pattern")
-    return bool(found(text.encode("utf-8", "surrogateescape")))
+    return bool(find(text.encode("utf-8", "surrogateescape")))
 
 
 def _size(value: Any) -> int:
@@ -175,10 +175,10 @@ def _to_integer(value: Any) -> int:
     if isinstance(value, bool) or not isinstance(value, int | float | str):
         raise NoValue("the value cannot be converted to an integer")
     try:
-        found = int(value) if not isinstance(value, str) or len(value) <= 24 else _MAX_INTEGER + 1
+        number = int(value) if not isinstance(value, str) or len(value) <= 24 else _MAX_INTEGER + 1
     except (ValueError, OverflowError) as error:
         raise NoValue("the string is not an integer") from error
-    return int(_arithmetic(operator.add, int)(found, 0))
+    return int(_arithmetic(operator.add, int)(number, 0))
 
 
 def _to_double(value: Any) -> float:
@@ -307,8 +307,8 @@ class _Compiler:
         names, first = sorted(self._vocabulary), name.partition(".")[0]
         if near := similar_names(name, names, cutoff=0.8):
             return f"there is no attribute {name}; did you mean {near[0]}?"
-        known = [each for each in names if each.startswith(f"{first}.")]
-        return f"there is no attribute {name}; known attributes are {', '.join(known or sorted({each.partition('.')[0] for each in names}))}"
+        similar = [each for each in names if each.startswith(f"{first}.")]
+        return f"there is no attribute {name}; known attributes are {', '.join(similar or sorted({each.partition('.')[0] for each in names}))}"
 
     def _compile_function(self, node: Node) -> Run:
         if node.kind == "call" and node.value == "has":
@@ -318,10 +318,10 @@ class _Compiler:
             if pattern.kind != "literal" or not isinstance(pattern.value, str):
                 raise CelError("the pattern of matches must be a string in quotes")
             return _compile_call(matcher(pattern.value), (self.run(text),))
-        found = (METHODS if node.kind == "method" else FUNCTIONS).get(node.value)
-        if found is None:
+        entry = (METHODS if node.kind == "method" else FUNCTIONS).get(node.value)
+        if entry is None:
             raise CelError(f"the function {node.value} is not supported")
-        count, function = found
+        count, function = entry
         if len(node.parts) != count:
             is_method = node.kind == "method"
             raise CelError(f"{node.value} takes {count - is_method} arguments, not {len(node.parts) - is_method}")
@@ -351,8 +351,8 @@ def _compile_call(function: Callable[..., Any], parts: tuple[Run, ...]) -> Run:
         (only,) = parts
         return lambda subject: function(only(subject))
     if len(parts) == 2:
-        one, other = parts
-        return lambda subject: function(one(subject), other(subject))
+        first, other = parts
+        return lambda subject: function(first(subject), other(subject))
     return lambda subject: reduce(function, [part(subject) for part in parts])
 
 

@@ -100,10 +100,10 @@ class Node:
 
     @height.default
     def _height(self) -> int:
-        found = 1 + max((part.height for part in self.parts), default=0)
-        if found > MAX_TREE_HEIGHT:
+        height = 1 + max((part.height for part in self.parts), default=0)
+        if height > MAX_TREE_HEIGHT:
             raise CelError(f"the expression has more than {MAX_TREE_HEIGHT} nested operations")
-        return found
+        return height
 
 
 def parse(text: str) -> Node:
@@ -138,10 +138,10 @@ class _Parser:
         self._advance()
 
     def parse_to_end(self) -> Node:
-        found = self._expression()
+        node = self._expression()
         if self._kind != "end":
             raise self._unexpected()
-        return found
+        return node
 
     def _advance(self) -> str:
         token = self._word
@@ -174,24 +174,24 @@ class _Parser:
         self._depth += 1
         if self._depth > MAX_DEPTH:
             raise CelError(f"more than {MAX_DEPTH} levels of nested expressions")
-        found = self._operands()
+        node = self._operands()
         if self._take("?"):
             yes = self._operands()
             self._expect(":")
-            found = Node("?:", None, (found, yes, self._expression()))
+            node = Node("?:", None, (node, yes, self._expression()))
         self._depth -= 1
-        return found
+        return node
 
     def _operands(self, min_precedence: int = 1) -> Node:
         """Parse operands that are joined by operators of the precedence ``min_precedence`` or higher."""
-        found = self._unary()
+        node = self._unary()
         while self._kind in ("mark", "name") and (precedence := _PRECEDENCE.get(self._word, 0)) >= min_precedence:
             operator = self._advance()
-            parts = [found, self._operands(precedence + 1)]
+            parts = [node, self._operands(precedence + 1)]
             while operator in _FLATTENED and self._take(operator):
                 parts.append(self._operands(precedence + 1))
-            found = Node(operator, None, tuple(parts))
-        return found
+            node = Node(operator, None, tuple(parts))
+        return node
 
     def _unary(self) -> Node:
         for operator in "!-":
@@ -199,28 +199,25 @@ class _Parser:
             while self._take(operator):
                 count += 1
             if count:
-                found = Node(operator, None, (self._member(),))
+                node = Node(operator, None, (self._member(),))
                 # An even number of operators is not the same as none: the operand must still have the right type.
-                return found if count % 2 else Node(operator, None, (found,))
+                return node if count % 2 else Node(operator, None, (node,))
         return self._member()
 
     def _member(self) -> Node:
-        found = self._primary()
+        node = self._primary()
         while True:
             if self._take("."):
                 name = self._name()
                 arguments = self._arguments()
-                if arguments is None:
-                    found = Node("field", name, (found,))
-                else:
-                    found = Node("method", name, (found, *arguments))
+                node = Node("field", name, (node,)) if arguments is None else Node("method", name, (node, *arguments))
             elif self._take("["):
-                found = Node("[]", None, (found, self._expression()))
+                node = Node("[]", None, (node, self._expression()))
                 self._expect("]")
             elif self._take("{"):
-                found = Node("message", None, (found, *self._entries("}", self._field)))
+                node = Node("message", None, (node, *self._entries("}", self._field)))
             else:
-                return found
+                return node
 
     def _name(self) -> str:
         if self._kind != "name":
@@ -231,15 +228,15 @@ class _Parser:
         return self._entries(")", lambda: (self._expression(),)) if self._take("(") else None
 
     def _entries(self, closing: str, entry: Callable[[], tuple[Node, ...]]) -> tuple[Node, ...]:
-        found: list[Node] = []
+        nodes: list[Node] = []
         while not self._take(closing):
-            found += entry()
+            nodes += entry()
             if not self._take(","):
                 self._expect(closing)
                 break
             if closing == ")" and self._word == ")":
                 raise self._unexpected()
-        return tuple(found)
+        return tuple(nodes)
 
     def _field(self) -> tuple[Node, ...]:
         name = self._name()
@@ -257,9 +254,9 @@ class _Parser:
         if self._kind == "number":
             return Node("literal", _read_number(self._advance()))
         if self._take("("):
-            found = self._expression()
+            node = self._expression()
             self._expect(")")
-            return found
+            return node
         if self._take("["):
             return Node("list", None, self._entries("]", lambda: (self._expression(),)))
         if self._take("{"):
@@ -290,8 +287,8 @@ def _read_string(token: str) -> str | bytes:
     before, quoted = token[:quote].lower(), token[quote:]
     width = 3 if len(quoted) >= 6 and quoted[:3] in {'"""', "'''"} else 1
     inside = quoted[width:-width]
-    found = inside if "r" in before else _ESCAPE.sub(_unescape, inside)
-    return found.encode("utf-8", "surrogatepass") if "b" in before else found
+    text = inside if "r" in before else _ESCAPE.sub(_unescape, inside)
+    return text.encode("utf-8", "surrogatepass") if "b" in before else text
 
 
 def _unescape(match: re.Match[str]) -> str:
@@ -306,11 +303,11 @@ def _unescape(match: re.Match[str]) -> str:
 
 
 def _read_number(token: str) -> int | float:
-    plain = token.rstrip("uU")
-    hexadecimal = plain[:2].lower() == "0x"
-    if not hexadecimal and not plain.isdecimal():
-        return float(plain)
-    found = int(plain, 16 if hexadecimal else 10) if len(plain) <= _MAX_DIGITS else MAX_INTEGER + 1
-    if found > MAX_INTEGER:
-        raise CelError(f"the number {plain:.40} does not fit into 64 bits")
-    return found
+    digits = token.rstrip("uU")
+    hexadecimal = digits[:2].lower() == "0x"
+    if not hexadecimal and not digits.isdecimal():
+        return float(digits)
+    number = int(digits, 16 if hexadecimal else 10) if len(digits) <= _MAX_DIGITS else MAX_INTEGER + 1
+    if number > MAX_INTEGER:
+        raise CelError(f"the number {digits:.40} does not fit into 64 bits")
+    return number

@@ -178,8 +178,8 @@ def _headers(number: int, headers: Headers | None, names: Iterable[str]) -> byte
     """The existing headers among these, by name in lower case."""
     if headers is None:
         return b""
-    found = ((name.lower(), headers.get(name.lower().encode())) for name in names)
-    return _map(number, ((name, _valid_utf8(value)) for name, value in found if value is not None))
+    pairs = ((name.lower(), headers.get(name.lower().encode())) for name in names)
+    return _map(number, ((name, _valid_utf8(value)) for name, value in pairs if value is not None))
 
 
 def _map(number: int, pairs: Iterable[tuple[str, bytes]]) -> bytes:
@@ -213,8 +213,8 @@ def _address_field(number: int, address: str) -> bytes:
 def _timestamp(seconds: float) -> bytes:
     """A ``Timestamp`` or a ``Duration``."""
     # A float is not precise enough for nanoseconds of a current time.
-    whole_seconds, rest = divmod(max(0, round(seconds * 1e6)), 10**6)
-    return integer_field(1, whole_seconds) + integer_field(2, rest * 1000)
+    whole_seconds, micros = divmod(max(0, round(seconds * 1e6)), 10**6)
+    return integer_field(1, whole_seconds) + integer_field(2, micros * 1000)
 
 
 def _flag(flag: str) -> bytes:

@@ -75,8 +75,8 @@ def divide(row: TrafficRow, hosts: Counter[str]) -> Iterator[tuple[str, TrafficR
     """Divide the calls of a row between hosts. The parts add up to the row."""
     busiest = hosts.most_common(MAX_HOSTS)
     total, before, begin = hosts.total(), 0, 0.0
-    rest = total - sum(count for _, count in busiest)
-    for host, count in (*busiest, *(((row.service, rest),) if rest else ())):
+    others = total - sum(count for _, count in busiest)
+    for host, count in (*busiest, *(((row.service, others),) if others else ())):
         before += count
         # Only whole requests can be divided. The other numbers follow them. A connection may send bytes for days.
         end = int(row.requests * before / total + 0.5) / row.requests if row.requests else before / total

@@ -110,12 +110,12 @@ class ServiceGraphReporter:
                 before = self._reported.get(child, (0,) * len(current))
                 if current != before:
                     key, outcome = _classify(_known_labels(labels, names))
-                    found = sums.setdefault(key, _Sum())
-                    found.add(field, tuple(map(sub, current, before)), outcome)
-                    found.values[child] = current
+                    total = sums.setdefault(key, _Sum())
+                    total.add(field, tuple(map(sub, current, before)), outcome)
+                    total.values[child] = current
                 if number % SERIES_PER_STEP == SERIES_PER_STEP - 1:
                     yield ()
-        yield tuple((found.to_row(key), partial(self._reported.update, found.values)) for key, found in sums.items())
+        yield tuple((total.to_row(key), partial(self._reported.update, total.values)) for key, total in sums.items())
 
 
 def _total(child: Counter | Histogram) -> float:

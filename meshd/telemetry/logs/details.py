@@ -144,8 +144,8 @@ def _long_flags(exchange: Exchange) -> str:
 def _environment(name: str) -> Value:
     if not name:
         raise ConfigError("%ENVIRONMENT% needs the name of a variable, such as %ENVIRONMENT(POD_NAMESPACE)%")
-    found = os.environ.get(name) or "-"
-    return lambda _exchange, _now, _wall: found
+    value = os.environ.get(name) or "-"
+    return lambda _exchange, _now, _wall: value
 
 
 # TLS.

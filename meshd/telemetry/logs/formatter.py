@@ -230,11 +230,11 @@ def _compile_text(form: str, unknown: str = "-") -> Renderer:
 
     def render(exchange: Exchange, now: float, wall: float) -> bytes:
         # Unknown values are None or "". The number 0 is a known value.
-        found = [value if value or value == 0 else unknown for value in find(exchange, now, wall)]
-        line = template % tuple(found)
+        values = [value if value or value == 0 else unknown for value in find(exchange, now, wall)]
+        line = template % tuple(values)
         if clean and line[:-1].isprintable() and line.count('"') == quotes and line.count("\\") == backslashes:
             return line.encode()
-        return (template % tuple([escape(str(value)) for value in found])).encode()
+        return (template % tuple([escape(str(value)) for value in values])).encode()
 
     return render
 
@@ -304,8 +304,8 @@ def _sparse(shape: dict[str, object]) -> Renderer:
     )
 
     def render(exchange: Exchange, now: float, wall: float) -> bytes:
-        found = [(key, member(exchange, now, wall)) for key, member in members]
-        return b"{%b}" % b",".join([b"%b:%b" % pair for pair in found if pair[1] != b"null"])
+        pairs = [(key, member(exchange, now, wall)) for key, member in members]
+        return b"{%b}" % b",".join([b"%b:%b" % pair for pair in pairs if pair[1] != b"null"])
 
     return render
 
@@ -319,11 +319,11 @@ def _compile_parts(parts: list[JsonPart]) -> Renderer:
     find = _finder(tuple(part for part in parts if not isinstance(part, str)))
 
     def render(exchange: Exchange, now: float, wall: float) -> bytes:
-        found = [
+        values = [
             encode_basestring_ascii(value) if value.__class__ is str and value else _json_scalar(value)
             for value in find(exchange, now, wall)
         ]
-        line = template % tuple(found)
+        line = template % tuple(values)
         if _SURROGATE in line:
             line = template % tuple([_json_scalar(value) for value in find(exchange, now, wall)])
         return line.encode()

@@ -55,8 +55,8 @@ _TIME_FIELDS = frozenset("aAbBcdDeFHIjmMnpRSTuUVwWxXyYzZGgCh")
 def _custom_time(form: str) -> Callable[[Exchange, float, float], str]:
     for match in _TIME_FIELD.finditer(form):
         extended, digits, letter = match.groups()
-        known = letter is None or (letter in _TIME_FIELDS and not digits and not extended)
-        if not (known or letter in {"s", "f"} or (extended and digits and letter == "S")):
+        is_known = letter is None or (letter in _TIME_FIELDS and not digits and not extended)
+        if not (is_known or letter in {"s", "f"} or (extended and digits and letter == "S")):
             raise ConfigError(f"%START_TIME({form})% uses {match.group()}, which is not supported")
 
     def value(exchange: Exchange, now: float, wall: float) -> str:
@@ -119,8 +119,8 @@ def compile_format_parts(parts: tuple[str | Value, ...]) -> Callable[[Exchange, 
     """Combine the parts of a format; ``-`` stands for unknown values."""
 
     def join(exchange: Exchange, now: float, wall: float) -> str:
-        found = [part if isinstance(part, str) else part(exchange, now, wall) for part in parts]
-        return "".join([str(piece) if piece or piece == 0 else "-" for piece in found])
+        values = [part if isinstance(part, str) else part(exchange, now, wall) for part in parts]
+        return "".join([str(piece) if piece or piece == 0 else "-" for piece in values])
 
     return join
 
@@ -327,10 +327,10 @@ def _metadata(argument: str) -> Value:
     namespace, *keys = argument.split(":")
 
     def read(exchange: Exchange, _now: float, _wall: float) -> Scalar:
-        found: Any = getattr(exchange, "metadata", {}).get(namespace)
+        value: Any = getattr(exchange, "metadata", {}).get(namespace)
         for key in keys:
-            found = found.get(key) if isinstance(found, Mapping) else None
-        return found if found is None or isinstance(found, str) else json.dumps(found, separators=(",", ":"))
+            value = value.get(key) if isinstance(value, Mapping) else None
+        return value if value is None or isinstance(value, str) else json.dumps(value, separators=(",", ":"))
 
     return read
 

@@ -94,15 +94,15 @@ class _Descriptor:
 
     def _write_at_once(self, data: bytes) -> None:
         """Write until the descriptor would block."""
-        rest, is_file = memoryview(data), stat.S_ISREG(os.fstat(self._descriptor).st_mode)
-        if not is_file and self._write_without_waiting(rest):
+        unsent, is_file = memoryview(data), stat.S_ISREG(os.fstat(self._descriptor).st_mode)
+        if not is_file and self._write_without_waiting(unsent):
             return
         piece = len(data) if is_file else select.PIPE_BUF
         readiness = select.poll()
         readiness.register(self._descriptor, select.POLLOUT)
         while self._sent_bytes < len(data) and readiness.poll(0):
             try:
-                self._sent_bytes += os.write(self._descriptor, rest[self._sent_bytes : self._sent_bytes + piece])
+                self._sent_bytes += os.write(self._descriptor, unsent[self._sent_bytes : self._sent_bytes + piece])
             except BlockingIOError:
                 return
 
@@ -123,10 +123,10 @@ class _Descriptor:
 
     def _write_blocking(self, data: bytes) -> None:
         """Write all data in a thread, and wait as long as necessary."""
-        rest = memoryview(data)
+        view = memoryview(data)
         while self._sent_bytes < len(data):
             try:
-                self._sent_bytes += os.write(self._descriptor, rest[self._sent_bytes :])
+                self._sent_bytes += os.write(self._descriptor, view[self._sent_bytes :])
             except BlockingIOError:
                 readiness = select.poll()
                 readiness.register(self._descriptor, select.POLLOUT)
@@ -264,13 +264,13 @@ class LogWriter:
 
     def close_file(self, path: str) -> None:
         """This file gets no more lines. The existing ones are written."""
-        found = self._files.pop(path, None)
-        if found is None:
+        file = self._files.pop(path, None)
+        if file is None:
             return
         if self._nursery is None:
-            found.close()
+            file.close()
         else:
-            self._nursery.start_soon(found.end)
+            self._nursery.start_soon(file.end)
 
     async def end(self) -> None:
         """Write the buffer and stop.

@@ -51,7 +51,7 @@ REPORTERS: Final = ("source", "destination")
 
 
 def keep_series(
-    kept: FilterStateClaim,
+    claim: FilterStateClaim,
     family: Family[Counter] | Family[Histogram],
     reporter: str,
     names: tuple[str, ...] | None = None,
@@ -59,14 +59,14 @@ def keep_series(
     """Keep the series of a metric for one configuration.
 
     Args:
-        kept: The claim of the configuration.
+        claim: The claim of the configuration.
         family: The metric.
         reporter: The side of the series; "" when their labels do not contain it.
         names: The names of the labels; None for the usual ones.
     """
     # After the end of a proxy, its metrics are reported once more.
     key = ("series", family.name, reporter, names)
-    kept.find(key, lambda: family, partial(_forget, reporter, names), stays=True)
+    claim.find(key, lambda: family, partial(_forget, reporter, names), stays=True)
 
 
 def _forget(reporter: str, names: tuple[str, ...] | None, family: Family[Counter] | Family[Histogram]) -> None:
@@ -398,10 +398,10 @@ class MessageMetrics:
         )  # fmt: skip
         # As in ``RequestMetrics.read``, comparing identical objects is faster than hashing.
         if key != self._last_key or not self._last:
-            found = self._series.get(key)
-            if found is None:
-                found = put_or_reset(self._series, key, self._counters.children(exchange, "grpc"), MAX_CACHED_SERIES)
+            series = self._series.get(key)
+            if series is None:
+                series = put_or_reset(self._series, key, self._counters.children(exchange, "grpc"), MAX_CACHED_SERIES)
             self._last_key = key
             self._last.clear()
-            self._last.append(found)
+            self._last.append(series)
         return self._last[0]

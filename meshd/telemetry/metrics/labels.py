@@ -44,8 +44,8 @@ class Callers:
         """
         if not principal:
             return None
-        if self._packed is not None and (found := self._packed.caller(principal, host)) is not None:
-            return found
+        if self._packed is not None and (caller := self._packed.caller(principal, host)) is not None:
+            return caller
         if self._workloads is None:
             self._workloads = self._by_identity()
         endpoints = self._workloads.get(principal, {})
@@ -53,13 +53,13 @@ class Callers:
         return common_peer(tuple(at_address or dict.fromkeys(peer for _, peer in endpoints)))
 
     def _by_identity(self) -> dict[str, dict[tuple[str, Peer], None]]:
-        found: dict[str, dict[tuple[str, Peer], None]] = {}
+        by_identity: dict[str, dict[tuple[str, Peer], None]] = {}
         for group in self._endpoints:
             for endpoint in group.endpoints:
                 if endpoint.peer.principal:
                     principal = endpoint.peer.principal.removeprefix("spiffe://")
-                    found.setdefault(principal, {})[endpoint.host, endpoint.peer] = None
-        return found
+                    by_identity.setdefault(principal, {})[endpoint.host, endpoint.peer] = None
+        return by_identity
 
 
 # The labels of Istio's metrics that describe the two ends of a request.

@@ -110,8 +110,8 @@ class Side:
 
     def counters(self, exchange: Exchange, labels: tuple[str, ...]) -> tuple[Counter, ...]:
         """All counters for a new TCP connection. For disabled metrics, they are not part of the registry."""
-        found = self.children(labels, self.values(FinishedExchange(exchange, exchange.started, 0.0)))
-        return tuple([Counter() if child is None else child for child in found])
+        children = self.children(labels, self.values(FinishedExchange(exchange, exchange.started, 0.0)))
+        return tuple([Counter() if child is None else child for child in children])
 
     def values(self, ended: FinishedExchange) -> tuple[str, ...]:
         """The values of the expressions for an exchange."""

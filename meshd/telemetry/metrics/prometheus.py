@@ -449,12 +449,12 @@ class Registry:
         Raises:
             ValueError: the name belongs to a metric of meshd.
         """
-        known = self._families.get(name)
-        if known is not None:
-            if known.configured is None:
+        existing = self._families.get(name)
+        if existing is not None:
+            if existing.configured is None:
                 raise ValueError(f"{name} is one of meshd's own metrics: choose another name")
-            if (known.kind, known.label_names, known.configured) == (kind, labels, buckets):
-                return known
+            if (existing.kind, existing.label_names, existing.configured) == (kind, labels, buckets):
+                return existing
             del self._families[name]
         family: Family[Counter] | Family[Gauge] | Family[Histogram]
         if kind == "histogram":
@@ -480,11 +480,11 @@ class Registry:
         self, name: str, text: str, labels: tuple[str, ...], *, kind: str, make: Callable[[], Child]
     ) -> Family[Child]:
         self.catch_up()
-        known = self._families.get(name)
-        if known is not None:
-            if known.kind != kind or known.label_names != labels:
-                raise ValueError(f"{name} is already a {known.kind} with the labels {known.label_names}")
-            return known  # type: ignore[return-value]  # the kind says which
+        existing = self._families.get(name)
+        if existing is not None:
+            if existing.kind != kind or existing.label_names != labels:
+                raise ValueError(f"{name} is already a {existing.kind} with the labels {existing.label_names}")
+            return existing  # type: ignore[return-value]  # the kind says which
         family: Family[Child] = Family(name, text, labels, kind=kind, make=make, limit=self._limit)
         if name != "meshd_metrics_series_overflow_total" and self._limit:
             family._on_overflow = self._overflow.labels(name).inc

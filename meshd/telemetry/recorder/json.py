@@ -121,11 +121,11 @@ def render_records(recorder: Recorder, selection: RecordFilter, *, now: float, w
 
 
 def _records(recorder: Recorder, selection: RecordFilter, offset: float) -> Iterator[dict[str, Any]]:
-    found = size = 0
+    count = size = 0
     format_time = clock()
     for entry in entries(recorder):
         # The records are in the order of their ends.
-        if entry.ended + offset < selection.since or found >= selection.limit or size > MAX_RESPONSE_SIZE:
+        if entry.ended + offset < selection.since or count >= selection.limit or size > MAX_RESPONSE_SIZE:
             return
         if _matches(entry, selection):
             record = _record(entry, offset, format_time(entry.started + offset))
@@ -133,7 +133,7 @@ def _records(recorder: Recorder, selection: RecordFilter, offset: float) -> Iter
                 if selection.id and not entry.reason and is_application_error(entry):
                     # Only `meshd why` needs this search.
                     record["reason"] = mask(application_reason(entry, entries(recorder)))
-                found += 1
+                count += 1
                 size += entry.size
                 yield record
 
@@ -210,14 +210,14 @@ def _record(entry: Entry, offset: float, started: str) -> dict[str, Any]:
 
 def _policies(entry: Entry) -> list[dict[str, Any]]:
     """The policy rules that refused the request, or did not allow it."""
-    found = dict.fromkeys(_POLICY.findall(f"{entry.detail} {entry.reason}"))
-    return [{"document": f"AuthorizationPolicy {space}/{name}", "rule": int(rule)} for space, name, rule in found]
+    policies = dict.fromkeys(_POLICY.findall(f"{entry.detail} {entry.reason}"))
+    return [{"document": f"AuthorizationPolicy {space}/{name}", "rule": int(rule)} for space, name, rule in policies]
 
 
 def _policy(rule: str) -> str:
     """A text such as ``AuthorizationPolicy default/reviews rule 0``, or ""."""
-    found = _POLICY.match(rule)
-    return f"AuthorizationPolicy {found[1]}/{found[2]} rule {found[3]}" if found is not None else ""
+    match = _POLICY.match(rule)
+    return f"AuthorizationPolicy {match[1]}/{match[2]} rule {match[3]}" if match is not None else ""
 
 
 def mask(text: str) -> str:
@@ -244,10 +244,10 @@ def is_secret(name: str) -> bool:
 
 def _headers(block: bytes, secrets: tuple[bytes, ...]) -> list[list[str]]:
     named = {decode_text(name).lower() for name in secrets}
-    found = ((decode_text(name).lower(), value) for name, value in _HEADER_LINE.findall(block))
+    headers = ((decode_text(name).lower(), value) for name, value in _HEADER_LINE.findall(block))
     return [
         [name, MASK if name in named or is_secret(name) else mask(decode_text(value.rstrip(b" \t")))]
-        for name, value in found
+        for name, value in headers
     ]
 
 

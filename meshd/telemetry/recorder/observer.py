@@ -180,9 +180,9 @@ def _entry_fields(size: int, number: int, texts: bytes, ended: float, version: s
 
 
 def _split(texts: bytes) -> list[bytes]:
-    found = texts.split(_DIVIDER)
+    parts = texts.split(_DIVIDER)
     # No codec accepts such a line. If there were one, its name could not be distinguished from a secret value.
-    return found if len(found) == _TEXT_COUNT else [b""] * _TEXT_COUNT
+    return parts if len(parts) == _TEXT_COUNT else [b""] * _TEXT_COUNT
 
 
 def _truncate_texts(texts: bytes) -> bytes:

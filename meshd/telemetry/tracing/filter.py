@@ -11,8 +11,8 @@ from meshd.telemetry.registry import TRACES
 from meshd.telemetry.tracing.tracer import IdGenerator, Tracer
 
 
-def make_tracer(specification: Tracing, kept: FilterStateClaim, draw: Callable[[], float]) -> Tracer:
-    """Create the tracing filter. With the entry in ``kept``, ``make_trace_observer`` finds the tracer."""
+def make_tracer(specification: Tracing, claim: FilterStateClaim, draw: Callable[[], float]) -> Tracer:
+    """Create the tracing filter. With the entry in ``claim``, ``make_trace_observer`` finds the tracer."""
     # A separate source with a start value of 106 random bits, so that tracing does not change other random decisions.
-    ids = kept.find((TRACES, specification), lambda: IdGenerator(random.Random(f"{draw()} {draw()}").getrandbits))
+    ids = claim.find((TRACES, specification), lambda: IdGenerator(random.Random(f"{draw()} {draw()}").getrandbits))
     return Tracer(specification, ids)

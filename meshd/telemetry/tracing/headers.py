@@ -45,10 +45,10 @@ class PropagatedTraceContext(NamedTuple):
 def read_w3c(headers: Headers) -> PropagatedTraceContext | None:
     """Read ``traceparent``."""
     value = headers.get(TRACEPARENT)
-    found = _TRACEPARENT.fullmatch(value) if value else None
-    if found is None:
+    match = _TRACEPARENT.fullmatch(value) if value else None
+    if match is None:
         return None
-    version, trace, span, flags, more = found.groups()
+    version, trace, span, flags, more = match.groups()
     # Only later versions may have additional fields, and the version ff does not exist.
     if version == b"ff" or (more and version == b"00") or not trace.strip(b"0") or not span.strip(b"0"):
         return None
@@ -59,11 +59,11 @@ def read_b3(headers: Headers) -> PropagatedTraceContext | None:
     """Read ``b3``, otherwise ``x-b3-*``."""
     value = headers.get(B3_SINGLE_HEADER)
     if value is not None:
-        found = _B3_SINGLE_VALUE.fullmatch(value)
-        if found is None:
+        match = _B3_SINGLE_VALUE.fullmatch(value)
+        if match is None:
             decision = _DECISION.get(value.lower())
             return None if decision is None else PropagatedTraceContext(b"", b"", decision, b3=True)
-        trace, span, flag = found.groups()
+        trace, span, flag = match.groups()
         return _valid_context(trace, span, sampled=None if flag is None else _DECISION[flag.lower()])
     sampled = _DECISION.get((headers.get(b"x-b3-sampled") or b"").lower())
     if headers.get(b"x-b3-flags") == b"1":

@@ -65,33 +65,33 @@ def _compare_route(expect: Expect, explanation: Explanation) -> Iterator[Mismatc
 
 
 def _compare_destination(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
-    got = [destination(share.cluster) for share in explanation.hops[0].decision.shares] or [
+    actual = [destination(share.cluster) for share in explanation.hops[0].decision.shares] or [
         destination(explanation.hops[0].decision.cluster)
     ]
     host, slash, subset = (expect.destination or "").partition("/")
     expected = f"{resolve(host, 'default')}{slash}{subset}"
-    if expected not in got:
+    if expected not in actual:
         yield Mismatch(
-            "destination", expect.destination or NONE_TEXT, " or ".join(each for each in got if each) or NONE_TEXT
+            "destination", expect.destination or NONE_TEXT, " or ".join(each for each in actual if each) or NONE_TEXT
         )
 
 
 def _compare_policy(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
-    expected, got = expect.policy or "", policy_of(explanation)
-    if expected != (got if "/" in expected or not got else got.partition("/")[2]):
-        yield Mismatch("policy", expected or NONE_TEXT, got or NONE_TEXT)
+    expected, actual = expect.policy or "", policy_of(explanation)
+    if expected != (actual if "/" in expected or not actual else actual.partition("/")[2]):
+        yield Mismatch("policy", expected or NONE_TEXT, actual or NONE_TEXT)
 
 
 def _compare_timeout(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
-    expected, got = expect.timeout or 0.0, explanation.hops[0].decision.timeout
-    if abs(expected - got) >= MILLISECONDS:
-        yield Mismatch("timeout", _format_seconds(expected), _format_seconds(got))
+    expected, actual = expect.timeout or 0.0, explanation.hops[0].decision.timeout
+    if abs(expected - actual) >= MILLISECONDS:
+        yield Mismatch("timeout", _format_seconds(expected), _format_seconds(actual))
 
 
 def _compare_retries(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
-    expected, got = expect.retries, explanation.hops[0].decision.retry
+    expected, actual = expect.retries, explanation.hops[0].decision.retry
     assert expected is not None
-    attempts, on = (got.attempts, got.on) if got is not None else (0, ())
+    attempts, on = (actual.attempts, actual.on) if actual is not None else (0, ())
     if expected.attempts is not None and expected.attempts != attempts:
         yield Mismatch("retries.attempts" if expected.retryOn else "retries", str(expected.attempts), str(attempts))
     if expected.retryOn is not None and set(expected.retryOn) != set(on):
@@ -109,10 +109,10 @@ COMPARISONS: dict[str, Callable[[Expect, Explanation], Iterator[Mismatch]]] = {
 
 def destination(cluster: str) -> str:
     """Host and subset of ``outbound|9080|v2|reviews.default.svc.cluster.local``; the name itself for other clusters."""
-    found = parse_cluster_name(cluster)
-    if found is None:
+    parts = parse_cluster_name(cluster)
+    if parts is None:
         return cluster
-    return f"{found.host}/{found.subset}" if found.subset else found.host
+    return f"{parts.host}/{parts.subset}" if parts.subset else parts.host
 
 
 def _qualify_resource(resource: str) -> str:

@@ -125,11 +125,11 @@ def _structure(value: dict[str, Any], converter: Converter) -> tuple[MeshTest | 
     problems: list[Problem] = []
     if version != API_VERSION:
         problems.append(error(("apiVersion",), f"{KIND} needs {API_VERSION}, found {version!r}"))
-    _, found = converter.structure(value.get("metadata"), Metadata, ("metadata",))
-    problems += found
+    _, new_problems = converter.structure(value.get("metadata"), Metadata, ("metadata",))
+    problems += new_problems
     body = {name: each for name, each in value.items() if name not in ENVELOPE_FIELDS}
-    test, found = converter.structure(expand(body), MeshTest)
-    problems += found
+    test, new_problems = converter.structure(expand(body), MeshTest)
+    problems += new_problems
     errors = tuple(each for each in problems if each.level is Level.ERROR)
     return (None if errors else test), errors
 

@@ -186,8 +186,8 @@ def _junit_case(outcome: Outcome) -> ElementTree.Element:
         return case
     first = outcome.failures[0] if outcome.failures else None
     message = outcome.error or (f"{first.field}: expected {first.expected}, got {first.got}" if first else "")
-    found = ElementTree.SubElement(case, "error" if outcome.error else "failure", message=_xml_safe(message))
-    found.text = _xml_safe("\n".join(failure_details(outcome)))
+    element = ElementTree.SubElement(case, "error" if outcome.error else "failure", message=_xml_safe(message))
+    element.text = _xml_safe("\n".join(failure_details(outcome)))
     return case
 
 

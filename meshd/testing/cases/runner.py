@@ -64,8 +64,8 @@ def _destination_address(snapshot: Snapshot, url: str) -> str:
     parts = urlsplit(url)
     if parts.port is not None:
         return ""
-    known = tables_with_host(snapshot.route_tables, (parts.hostname or "").encode())
-    return f":{known[0].name}" if len(known) == 1 else ""
+    tables = tables_with_host(snapshot.route_tables, (parts.hostname or "").encode())
+    return f":{tables[0].name}" if len(tables) == 1 else ""
 
 
 @attrs.frozen
@@ -220,15 +220,15 @@ class _CaseRunner:
 
     def _add_names(self) -> None:
         for name, addresses in self._test.names.items():
-            found: list[str] = []
+            ips: list[str] = []
             for each in addresses:
                 workload = topology.find_workload(each, self._mesh.services)
                 if workload is None and not is_ip_literal(each):
                     raise InvalidTestCase(
                         f"`names` maps {name} to {each!r}, which is neither an IP address nor a service of this mesh"
                     )
-                found.append(each if workload is None else workload.ip)
-            self._mesh.names[name] = tuple(found)
+                ips.append(each if workload is None else workload.ip)
+            self._mesh.names[name] = tuple(ips)
 
     # Calling.
 
@@ -267,10 +267,10 @@ class _CaseRunner:
 
     def _target(self, case: Case) -> Workload:
         """The destination of a call from outside that does not use a gateway."""
-        found = topology.find_workload(_host(case), self._mesh.services)
-        if found is None:
+        workload = topology.find_workload(_host(case), self._mesh.services)
+        if workload is None:
             raise InvalidTestCase(f"there is no service {_host(case)!r} in this mesh", "call")
-        return found
+        return workload
 
     def _compare_received(self, expect: Expect, before: Mapping[str, int]) -> Iterator[Mismatch]:
         if not expect.received and expect.receivedPath is None:
@@ -285,12 +285,12 @@ class _CaseRunner:
                 "received" if expect.received else "receivedPath", "a request", "none reached an application"
             )
         for received in new:
-            found = list(compare_fields(tuple(expect.received.items()), received.headers, "received"))
+            mismatches = list(compare_fields(tuple(expect.received.items()), received.headers, "received"))
             path = expect.receivedPath or Text()
             if not path.holds(received.path):
-                found.append(Mismatch("receivedPath", str(path), repr(received.path)))
-            if found:
-                yield from found
+                mismatches.append(Mismatch("receivedPath", str(path), repr(received.path)))
+            if mismatches:
+                yield from mismatches
                 return
 
 

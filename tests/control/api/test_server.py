@@ -37,7 +37,7 @@ from meshd.net.timers import Timers
 from meshd.net.token_bucket import Rate
 from meshd.protocol.messages.evaluation import TrafficRequest
 from meshd.protocol.messages.operator import MAX_UPLOAD_SIZE, SentText
-from meshd.protocol.messages.proxy import MAX_BATCH, CertificateRequest, SecretResponse, write
+from meshd.protocol.messages.proxy import MAX_BATCH_PARTS, CertificateRequest, SecretResponse, write
 from meshd.protocol.snapshot.root import SecretRef
 from meshd.proxy.agent.settings import AgentLimits
 from tests.support.builders.pki import make_ca
@@ -623,7 +623,7 @@ def test_the_documentation_has_the_limits_in_force() -> None:
         "waiting polls": f"{api.polls.max_waiting:,}; {api.polls.max_waiting_per_node}",
         "nodes; of one": f"{nodes.max_nodes:,}; {nodes.max_per_identity:,}",
         "body of a request": f"{api.max_body // 1024} KiB, {MAX_UPLOAD_SIZE // 1024**2} MiB, {MAX_CSR_SIZE // 1024} KiB",
-        "batch of parts": f"{MAX_BATCH}",
+        "batch of parts": f"{MAX_BATCH_PARTS}",
     }
     for start, limit in rows.items():
         (row,) = [line for line in text.splitlines() if line.startswith(f"| {start}")]

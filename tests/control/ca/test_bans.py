@@ -179,7 +179,7 @@ def test_only_the_ban_of_expired_certificates_ends():
 def test_too_many_bans_are_an_error_and_a_temporary_file_is_no_ban(tmp_path, monkeypatch):
     bans = Bans(tmp_path, time.time)
     bans.add(Ban(IDENTITY, REVIEWS, 1.0))
-    monkeypatch.setattr("meshd.control.ca.bans.MAX_PEM", 10)
+    monkeypatch.setattr("meshd.control.ca.bans.MAX_PEM_SIZE", 10)
     with pytest.raises(IdentityError, match="more than proxies can receive"):
         bans.text()
     with monkeypatch.context() as removal:

@@ -12,7 +12,7 @@ import trio
 from trio.testing import MockClock
 
 from meshd.control.api.operator.roles import Role
-from meshd.protocol.messages.proxy import MAX_MESSAGE, write
+from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, write
 from meshd.protocol.messages.quota import AllowanceRequest, LeaseRequest, consumer_name
 from meshd.protocol.snapshot.limits import MAX_LEASE_KEYS, LeaseReport
 from tests.support.mesh.control import RunningControl
@@ -92,7 +92,7 @@ def test_the_largest_question_fits_into_a_request() -> None:
     questions = tuple(
         AllowanceRequest(f"RateLimit {'n' * 63}/{'m' * 253} 10 {number}", (ask,)) for number in range(MAX_LEASE_KEYS)
     )
-    assert len(write(LeaseRequest(questions))) <= MAX_MESSAGE
+    assert len(write(LeaseRequest(questions))) <= MAX_MESSAGE_SIZE
 
 
 async def reported(

@@ -14,7 +14,7 @@ from meshd.config.model.discovery.workloads import LAST_CHOICE
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.registry.proxies import NodeFile, NodeLimits, Nodes, ProxySource, TooManyNodes
 from meshd.control.registry.status import (
-    MAX_OVERLAP,
+    MAX_OVERLAP_TIME,
     Node,
     NodeKey,
     absent_agents,
@@ -213,7 +213,7 @@ async def test_two_machines_of_one_hostname_are_no_proxy_that_moves(
 
     assert come("10.0.0.5", "10.0.0.6", "10.0.0.6") == [], "its machine has another address by now"
     assert come("10.0.0.5", "10.0.0.6") == [], "both processes of a hot restart register for a moment"
-    await trio.sleep(MAX_OVERLAP)
+    await trio.sleep(MAX_OVERLAP_TIME)
     (content,) = come("10.0.0.5")
     assert "two proxies have the name n1, at 10.0.0.5 and 10.0.0.6" in content
     assert come("10.0.0.6") == [content]

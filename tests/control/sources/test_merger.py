@@ -138,7 +138,7 @@ async def test_what_changes_nothing_goes_no_further(autojump_clock: MockClock, n
 
 async def test_what_the_process_lives_by_already_is_no_news(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     documents = tuple(entry.document for entry in source_set("a").entries if entry.document is not None)
-    ingest, listener = start_merger(nursery, known=MergeResult(documents))
+    ingest, listener = start_merger(nursery, delivered=MergeResult(documents))
     ingest.accept(source_set("a"))
     await trio.sleep(5)
     assert listener.calls == []

@@ -306,7 +306,7 @@ async def test_lines_come_one_by_one(remote: ServiceNetwork, autojump_clock: Moc
     def hear(line: bytes) -> None:
         heard.append((round(trio.current_time() - began), line))
 
-    await client(remote).follow("/events", hear, lasts=100.0, answered=lambda: hear(b"(answered)"))
+    await client(remote).follow("/events", hear, duration=100.0, on_response=lambda: hear(b"(answered)"))
     assert heard == [(0, b"(answered)"), (20, b"first"), (40, b"second"), (40, b"third"), (80, b"last")]
     assert remote.upstream.requests[0].target == b"/v1/events"
 
@@ -328,7 +328,7 @@ async def test_how_it_may_end(
     remote.upstream.script(behaviour)
     began = trio.current_time()
     with pytest.raises(ServiceError, match=words):
-        await client(remote, limits=Limits(body=1000)).follow("events", lambda _line: None, lasts=100.0)
+        await client(remote, limits=Limits(body=1000)).follow("events", lambda _line: None, duration=100.0)
     assert round(trio.current_time() - began) == after
 
 
@@ -339,7 +339,7 @@ async def test_who_listens_may_end_it(remote: ServiceNetwork) -> None:
         raise ServiceError("the service", f"says {line!r}", status=410)
 
     with pytest.raises(ServiceError, match="says b'a'") as caught:
-        await client(remote).follow("events", enough, lasts=100.0)
+        await client(remote).follow("events", enough, duration=100.0)
     assert caught.value.status == 410
 
 

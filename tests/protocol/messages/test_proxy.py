@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from meshd.errors import ConfigError
 from meshd.protocol.messages import proxy
 from meshd.protocol.messages.proxy import (
-    MAX_BATCH,
+    MAX_BATCH_PARTS,
     BundleResponse,
     CertificateRequest,
     CertificateResponse,
@@ -85,7 +85,7 @@ def test_a_member_of_a_later_release(message: Any) -> None:
         (PollStatus, '{"applied": "' + "g" * 64 + '"}'),
         (PollStatus, '{"applied": "' + "A" * 64 + '"}'),
         (PollStatus, '{"reason": "' + "x" * 513 + '"}'),
-        (PartsRequest, json.dumps({"digests": ["x"] * (MAX_BATCH + 1)})),
+        (PartsRequest, json.dumps({"digests": ["x"] * (MAX_BATCH_PARTS + 1)})),
         (PartsRequest, '{"digests": "x"}'),
     ],
 )

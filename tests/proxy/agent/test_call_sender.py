@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from meshd.protocol.messages.calls import CallKind, CallReport, RecordedCalls
-from meshd.protocol.messages.proxy import MAX_MESSAGE, read
+from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, read
 from meshd.proxy.agent.call_sender import CallKindSender
 from meshd.proxy.agent.client import ControlPlaneRequest, Unreachable
 
@@ -22,7 +22,7 @@ class FakeChannel:
     async def request(self, exchange: ControlPlaneRequest) -> None:
         if not self.responds:
             raise Unreachable("it does not respond")
-        assert len(exchange.body) <= MAX_MESSAGE
+        assert len(exchange.body) <= MAX_MESSAGE_SIZE
         self.calls += read(CallReport, exchange.body).calls
 
 

@@ -31,7 +31,7 @@ from meshd.net.address import Address
 from meshd.net.http.abc import ServerStream
 from meshd.net.memory import MemoryNetwork
 from meshd.net.timers import Timers
-from meshd.protocol.messages.proxy import MAX_REASON, SecretResponse, read, write
+from meshd.protocol.messages.proxy import MAX_REASON_LENGTH, SecretResponse, read, write
 from meshd.protocol.messages.reports import MAX_EJECTED_ENDPOINTS, EjectedHost, Ejections
 from meshd.protocol.snapshot.root import SecretRef
 from meshd.proxy.agent.client import IdentityHolder
@@ -821,7 +821,7 @@ async def test_of_many_those_are_named_that_stay_out_longest(autojump_clock: Moc
         write(Ejections((EjectedHost("c", "h", "w", 1),) * MAX_EJECTED_ENDPOINTS)).replace(
             b"[", b'[{"cluster":"c","host":"h","why":"w","seconds":1},'
         ),
-        b'{"hosts":[{"cluster":"' + b"c" * (MAX_REASON + 1) + b'","host":"h","why":"w","seconds":1}]}',
+        b'{"hosts":[{"cluster":"' + b"c" * (MAX_REASON_LENGTH + 1) + b'","host":"h","why":"w","seconds":1}]}',
     ],
 )
 def test_what_is_out_of_bounds_is_refused(said: bytes) -> None:

@@ -57,7 +57,7 @@ def test_a_damaged_pack_is_missing_until_it_arrives_again(tmp_path: Path) -> Non
 
 
 def test_all_packs_together_have_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(spool, "MAX_TOTAL", 1500)
+    monkeypatch.setattr(spool, "MAX_TOTAL_SIZE", 1500)
     held = Spool(None)
     held.add(zlib.compress(content(0)))
     with pytest.raises(ConfigError, match="more than 1500 bytes"):

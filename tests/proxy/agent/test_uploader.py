@@ -12,7 +12,7 @@ import trio
 from meshd.app.proxy.reports import recorded_requests
 from meshd.control.api.operator.recorder import MAX_OPEN_WATCHES, SEARCH_TIMEOUT, WATCH_TIMEOUT
 from meshd.control.api.operator.roles import Role
-from meshd.protocol.messages.proxy import MAX_MESSAGE, TAP_SUPPORT_HEADER
+from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, TAP_SUPPORT_HEADER
 from meshd.protocol.messages.recorder import MAX_RECALL_RECORDS
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.telemetry.recorder.json import entries
@@ -81,7 +81,7 @@ async def test_an_answer_that_is_too_long_is_cut(
     answer = await ask(control, entry.request_id.decode())
     (found,) = answer.json["proxies"]
     assert 1 <= len(found["requests"]) < 40
-    assert len(answer.body) < MAX_MESSAGE
+    assert len(answer.body) < MAX_MESSAGE_SIZE
 
 
 async def ask_for_latest(control: RunningControl, credential: str = LOCAL_SECRET, **filters: object) -> Answer:
@@ -150,7 +150,7 @@ async def test_many_requests_are_told_as_far_as_one_message_holds_them(
     answer = await ask_for_latest(control)
     assert 10 < len(paths(answer)) < MAX_RECALL_RECORDS
     assert answer.json["more"]
-    assert len(answer.body) < MAX_MESSAGE
+    assert len(answer.body) < MAX_MESSAGE_SIZE
 
 
 @pytest.mark.slow

@@ -130,18 +130,18 @@ class HostWorkloads(NamedTuple):
 
 def host_workloads(context: AnalyzerContext, host: str) -> HostWorkloads:
     """The labels of the workloads of a host, or of all pods if the workloads of the host are unknown."""
-    found: list[Mapping[str, str]] = []
+    label_sets: list[Mapping[str, str]] = []
     certain = False
     for service in context.hosts.services(host):
         running = [backend.labels for backend in context.mesh.backends_at(service) if backend.labels]
-        found += running
+        label_sets += running
         certain = certain or bool(running)
         for workload in context.pods.select(dict(service.selector), service.namespace) if service.selector else ():
             if workload.document is not None and workload.document.kind != "WorkloadEntry":
                 certain = certain or workload.is_pod
-                found.append(_with_node_labels(context, workload))
-    if found:
-        return HostWorkloads(found, certain)
+                label_sets.append(_with_node_labels(context, workload))
+    if label_sets:
+        return HostWorkloads(label_sets, certain)
     services = context.hosts.services(host)
     candidates = [
         _with_node_labels(context, workload)

@@ -131,8 +131,8 @@ def _filter_name(patch: Any) -> tuple[str, str]:
     written = look_up(value, "name")
     if written is not None:
         return str(written), ""
-    found = look_up(patch, "match", "listener", "filterChain", "filter", "name") if value else None
-    return "", str(found or "")
+    name = look_up(patch, "match", "listener", "filterChain", "filter", "name") if value else None
+    return "", str(name or "")
 
 
 def _check_operation(document: Document, patch: Any, path: Path, *, versioned: bool) -> Iterator[Problem]:
@@ -195,7 +195,7 @@ def check_proxy_versions(_context: AnalyzerContext, document: Document) -> Itera
 @analyzer("meshd.TlsPatches", "patches with TLS settings match only TLS", TLS_WITHOUT_TLS)
 def check_tls_patches(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds the patches with TLS settings that match plain text."""
-    servers = (one for each in context.mesh.gateways for one in each.resource.servers)
+    servers = (server for each in context.mesh.gateways for server in each.resource.servers)
     ports = {each.port.number for each in servers if each.port.protocol.upper() not in ("HTTPS", "TLS")}
     for document in context.kind("EnvoyFilter", NETWORKING):
         for path, patch in _config_patches(document):

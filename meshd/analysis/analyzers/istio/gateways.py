@@ -295,14 +295,14 @@ def _conflict_problems(context: AnalyzerContext, document: Document, claims: Cla
         yield CONFLICTING_GATEWAYS.problem(("spec", "servers", index), message, level=level)
 
 
-def _select_same_workload(context: AnalyzerContext, one: Selector, other: Selector) -> bool:
+def _select_same_workload(context: AnalyzerContext, first: Selector, other: Selector) -> bool:
     """Whether two selectors select the same workload.
 
     They do if they are equal, or if one adds labels and some workload has all of them.
     """
-    if one == other:
+    if first == other:
         return True
-    narrower, wider = (one, other) if len(one) > len(other) else (other, one)
+    narrower, wider = (first, other) if len(first) > len(other) else (other, first)
     # Only one label of Istio's default gateway is certain.
     return wider.items() <= narrower.items() and any(
         workload.document is not None or narrower.keys() <= {"istio"} for workload in context.pods.select(narrower)

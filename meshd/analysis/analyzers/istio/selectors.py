@@ -215,13 +215,13 @@ def _documents_by_workload(
 
     A Deployment counts only if none of its pods are known.
     """
-    found: dict[int, tuple[KnownWorkload, list[Document]]] = {}
+    by_workload: dict[int, tuple[KnownWorkload, list[Document]]] = {}
     for document, selector in selections:
         selected = context.pods.select(selector, document.namespace)
         pods = [workload for workload in selected if workload.is_pod]
         for workload in pods or selected:
-            found.setdefault(id(workload), (workload, []))[1].append(document)
-    return found.values()
+            by_workload.setdefault(id(workload), (workload, []))[1].append(document)
+    return by_workload.values()
 
 
 def _conflict_findings(documents: Sequence[Document], workload: KnownWorkload, code: Code) -> Iterator[Finding]:
@@ -233,11 +233,11 @@ def _conflict_findings(documents: Sequence[Document], workload: KnownWorkload, c
 
 def _duplicate_defaults(documents: Iterable[Document], code: Code) -> Iterator[Finding]:
     by_namespace = grouped((document.namespace, document) for document in documents)
-    for namespace, found in sorted(by_namespace.items()):
-        if len(found) > 1:
-            names = ", ".join(sorted(document.name for document in found))
+    for namespace, defaults in sorted(by_namespace.items()):
+        if len(defaults) > 1:
+            names = ", ".join(sorted(document.name for document in defaults))
             message = (
                 f"{names} in namespace {namespace} have no selector, but only one of them can apply to all workloads"
             )
-            for document in found:
+            for document in defaults:
                 yield finding_of(document, code.problem(("metadata", "name"), message))

@@ -127,8 +127,8 @@ def selecting_services(context: AnalyzerContext, workload: KnownWorkload) -> lis
     """The services that select a workload, by name."""
     index = context.by(_by_first_label, Service)
     candidates = (each for pair in workload.labels.items() for each in index.get((workload.namespace, *pair)))
-    found = (each for each in candidates if selects(each.resource.selector.items(), workload.labels))
-    return sorted(found, key=lambda service: service.name)
+    matching = (each for each in candidates if selects(each.resource.selector.items(), workload.labels))
+    return sorted(matching, key=lambda service: service.name)
 
 
 def _check_port_protocols(document: Document, services: list[Document]) -> Iterator[Problem]:
@@ -325,16 +325,16 @@ MESH_NETWORKS_NAME: Final = "meshnetworks"
 @analyzer("multicluster.MeshNetworksAnalyzer", "registries in MeshNetworks are known clusters", UNKNOWN_REGISTRY)
 def check_mesh_networks(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds registries in MeshNetworks that are not known clusters."""
-    known = set(BUILT_IN_REGISTRIES)
+    registries = set(BUILT_IN_REGISTRIES)
     for document in context.all(Secret):
         if document.labels.get(MULTI_CLUSTER_LABEL) == "true":
-            known |= {*document.resource.data, *document.resource.stringData}
+            registries |= {*document.resource.data, *document.resource.stringData}
     for document in context.all(ConfigMap):
         networks = document.resource.meshNetworks
         for name, network in networks.networks.items() if networks is not None else ():
             for index, endpoints in enumerate(network.endpoints):
                 registry = endpoints.fromRegistry
-                if registry is not None and registry not in known:
+                if registry is not None and registry not in registries:
                     path = ("data", "meshNetworks", "networks", name, "endpoints", index, "fromRegistry")
                     message = f'"{registry}" in network {name} is not a known cluster: no Secret gives access to it'
                     finding = finding_of(document, UNKNOWN_REGISTRY.problem(path, message, at_value=True))
@@ -350,19 +350,19 @@ def inconsistent_services(context: AnalyzerContext, document: Document) -> Itera
     if is_local(service_host(document.name, document.namespace), config.serviceSettings):
         return  # Callers always use the service of their own cluster.
     others = {each.cluster: _service_differences(document.resource, each.resource) for each in document.elsewhere}
-    differing = {name: found for name, found in others.items() if found}
+    differing = {name: differences for name, differences in others.items() if differences}
     if differing:
-        reasons = "; ".join(sorted({reason for found in differing.values() for reason in found}))
+        reasons = "; ".join(sorted({reason for differences in differing.values() for reason in differences}))
         message = f"this service differs in {', '.join(sorted(differing))}: {reasons}"
         yield INCONSISTENT_SERVICE.problem(("spec",), message)
 
 
-def _service_differences(one: Service, other: Service) -> tuple[str, ...]:
+def _service_differences(first: Service, other: Service) -> tuple[str, ...]:
     """Node ports and the ports of pods may differ, because each cluster has its own."""
     compared = (
-        ("one is headless", one.clusterIP == HEADLESS, other.clusterIP == HEADLESS),
-        ("the types differ", one.type or "ClusterIP", other.type or "ClusterIP"),
-        ("the ports differ", _ports(one), _ports(other)),
+        ("one is headless", first.clusterIP == HEADLESS, other.clusterIP == HEADLESS),
+        ("the types differ", first.type or "ClusterIP", other.type or "ClusterIP"),
+        ("the ports differ", _ports(first), _ports(other)),
     )
     return tuple(reason for reason, value, other_value in compared if value != other_value)
 

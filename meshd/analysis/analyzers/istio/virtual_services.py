@@ -152,15 +152,17 @@ def _reachability_problems(routes: Sequence[HTTPRoute | TLSRoute | TCPRoute], pa
             yield _unreachable_rule_problem(rule_path, label, "an earlier rule without matches matches every request")
             continue
         duplicates = 0
-        for at, match in enumerate(route.match):
+        for position, match in enumerate(route.match):
             conditions = _conditions(match)
             first_label = first_rule.setdefault(conditions, "")
             if not first_label:
                 first_rule[conditions] = label
                 continue
             duplicates += 1
-            message = f"match {_label(match, at)} of rule {label} has no effect: rule {first_label} has the same match"
-            yield INEFFECTIVE.problem((*rule_path, "match", at), message)
+            message = (
+                f"match {_label(match, position)} of rule {label} has no effect: rule {first_label} has the same match"
+            )
+            yield INEFFECTIVE.problem((*rule_path, "match", position), message)
         if duplicates == len(route.match):
             yield _unreachable_rule_problem(rule_path, label, "earlier rules have all its matches")
 
@@ -205,18 +207,18 @@ def _overlapping_prefixes(routes: Sequence[HTTPRoute]) -> Iterator[Problem]:
     for index, route in enumerate(routes):
         if not route.match:
             return  # Later rules are unreachable, and another finding already reports that.
-        for at, match in enumerate(route.match):
+        for position, match in enumerate(route.match):
             key = _conditions(match)
             if key in conditions:
                 continue
             conditions.add(key)
-            prefix = _prefix_of(match, route, index, at)
+            prefix = _prefix_of(match, route, index, position)
             if prefix is None:
                 continue
             for earlier in _shorter_prefixes(seen, prefix.prefix):
                 if _covers(earlier, prefix):
                     yield INEFFECTIVE.problem(
-                        ("spec", "http", index, "match", at),
+                        ("spec", "http", index, "match", position),
                         f"match {prefix.label} (prefix {prefix.prefix}) is included in the earlier match "
                         f"{earlier.label} (prefix {earlier.prefix})",
                     )
@@ -229,7 +231,7 @@ def _shorter_prefixes(seen: Mapping[str, list[_Prefix]], path: str) -> list[_Pre
     return sorted(found, key=lambda each: (each.rule, each.match))
 
 
-def _prefix_of(match: HTTPMatchRequest, route: HTTPRoute, rule: int, at: int) -> _Prefix | None:
+def _prefix_of(match: HTTPMatchRequest, route: HTTPRoute, rule: int, index: int) -> _Prefix | None:
     if match.uri is None or not match.uri.prefix:
         return None
     others = (
@@ -238,8 +240,8 @@ def _prefix_of(match: HTTPMatchRequest, route: HTTPRoute, rule: int, at: int) ->
         {name: _condition_text(each) for name, each in match.withoutHeaders.items()},
     )
     method = _condition_text(match.method) or "=GET"
-    label = f"{_label(match, at)} of rule {_label(route, rule)}"
-    return _Prefix(rule, at, match.uri.prefix, match.port, method, _condition_text(match.authority), others, label)
+    label = f"{_label(match, index)} of rule {_label(route, rule)}"
+    return _Prefix(rule, index, match.uri.prefix, match.port, method, _condition_text(match.authority), others, label)
 
 
 def _condition_text(match: StringMatch | None) -> str:
@@ -256,7 +258,7 @@ def _covers(earlier: _Prefix, later: _Prefix) -> bool:
         later.port == earlier.port
         and earlier.method.startswith(later.method)
         and earlier.authority.startswith(later.authority)
-        and all(_all_cover(one, other) for one, other in zip(earlier.others, later.others, strict=True))
+        and all(_all_cover(first, other) for first, other in zip(earlier.others, later.others, strict=True))
     )
 
 
@@ -351,9 +353,9 @@ def hosts_without_gateway(context: AnalyzerContext, document: Document) -> Itera
 
 def gateway_key(name: str, namespace: str) -> tuple[str, str]:
     """The namespace and name of a gateway from its name in a VirtualService."""
-    prefix, slash, plain = name.rpartition("/")
+    prefix, slash, short_name = name.rpartition("/")
     if slash:
-        return (namespace if prefix == "." else prefix, plain)
+        return (namespace if prefix == "." else prefix, short_name)
     parts = name.split(".")
     if len(parts) > 2 and parts[2] == "svc":
         return (parts[1], parts[0])
@@ -483,8 +485,8 @@ def _check_each_destination(context: AnalyzerContext, document: Document, check:
 
 
 def _check_host(context: AnalyzerContext, document: Document, target: Destination, path: Path) -> Iterator[Problem]:
-    found = context.istio_hosts.find(target.host, document)
-    if found is None:
+    listed_host = context.istio_hosts.find(target.host, document)
+    if listed_host is None:
         # Istio has another message for mirrors, but the meaning is the same.
         hidden = context.hosts.hidden_reason(resolve(target.host, document.namespace), document.namespace)
         message, missing = f"{hidden}; until then, {_effect_text(path)}", None
@@ -494,14 +496,14 @@ def _check_host(context: AnalyzerContext, document: Document, target: Destinatio
             missing = MissingTarget(MissingKind.HOST, target.host, similar)
         yield NOT_FOUND.problem((*path, "host"), message, at_value=True, missing=missing)
         return
-    if found.ports is None:
+    if listed_host.ports is None:
         return
-    listed = ", ".join(str(number) for number in sorted(found.ports))
+    listed = ", ".join(str(number) for number in sorted(listed_host.ports))
     if target.port is not None:
-        if target.port.number not in found.ports:
+        if target.port.number not in listed_host.ports:
             message = f"{target.host} has no port {target.port.number}, only {listed or 'none'}: {_effect_text(path)}"
             yield NOT_FOUND.problem((*path, "port", "number"), message, at_value=True)
-    elif len(found.ports) > 1 and found.written:
+    elif len(listed_host.ports) > 1 and listed_host.written:
         yield PORT_REQUIRED.problem(
             (*path, "host"), f"{target.host} has several ports ({listed}): set destination.port.number", at_value=True
         )
@@ -523,14 +525,14 @@ def _hosts_with_subset_routes(document: Document) -> Iterable[Hashable]:
 def _bypassed_subsets(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds routes of a gateway to a host whose subsets another VirtualService selects, but only for sidecars."""
     for index, route in enumerate(document.resource.http):
-        for at, each in enumerate(route.route):
+        for position, each in enumerate(route.route):
             if each.destination.subset:
                 continue
             for other in context.by(_hosts_with_subset_routes, VirtualService).get(each.destination.host):
                 if _subsets_select_all(context, other, each.destination.host):
                     continue
                 yield SUBSET_BYPASSED.problem(
-                    ("spec", "http", index, "route", at, "destination", "host"),
+                    ("spec", "http", index, "route", position, "destination", "host"),
                     f"the subsets that VirtualService {other.qualified_name} selects for this host do not "
                     "apply to requests from a gateway: set the subset here",
                     at_value=True,

@@ -122,13 +122,13 @@ def parse_url(text: str) -> Url:
     if text.startswith(":"):
         return Url(error="it has no scheme before the colon")
     scheme = _SCHEME.match(text)
-    rest = (text[scheme.end() :] if scheme is not None else text).partition("?")[0]
-    if not rest.startswith("/"):
-        if scheme is None and ":" in rest.partition("/")[0]:
+    location = (text[scheme.end() :] if scheme is not None else text).partition("?")[0]
+    if not location.startswith("/"):
+        if scheme is None and ":" in location.partition("/")[0]:
             return Url(error="it has no scheme, such as https://")
         return Url()
-    has_authority = rest.startswith("//") and (scheme is not None or not rest.startswith("///"))
-    authority, _, path = rest[2:].partition("/") if has_authority else ("", "", rest)
+    has_authority = location.startswith("//") and (scheme is not None or not location.startswith("///"))
+    authority, _, path = location[2:].partition("/") if has_authority else ("", "", location)
     if _BAD_ESCAPE.search(path):
         return Url(error="its path contains an invalid escape sequence")
     return _parse_authority(authority)
@@ -183,9 +183,9 @@ def check_injectors(context: AnalyzerContext) -> Iterable[Finding]:
     overlaps: dict[int, set[tuple[str, ...]]] = {}
     for namespace in _with_revisions(_NAMESPACE_LABELS, revisions):
         for labels in _with_revisions(_OBJECT_LABELS, revisions):
-            found = [index for index, (_, _, hook) in enumerate(webhooks) if _selects_pod(hook, namespace, labels)]
-            names = sorted({full_names[index] for index in found})
-            for index in found if len(names) > 1 else ():
+            matching = [index for index, (_, _, hook) in enumerate(webhooks) if _selects_pod(hook, namespace, labels)]
+            names = sorted({full_names[index] for index in matching})
+            for index in matching if len(names) > 1 else ():
                 others = tuple(name for name in names if name != full_names[index])
                 overlaps.setdefault(index, set()).add(others)
     for index, (document, path, hook) in enumerate(webhooks):
@@ -214,17 +214,17 @@ def _with_revisions(labels: tuple[dict[str, str], ...], revisions: list[str]) ->
 
 
 def _revisions(document: Document) -> set[str]:
-    found = {document.labels[REVISION]} if REVISION in document.labels else set()
+    revisions = {document.labels[REVISION]} if REVISION in document.labels else set()
     for _, hook in webhooks_of(document):
         for field in ("namespaceSelector", "objectSelector"):
             selector = look_up(hook, field)
             exact = look_up(selector, "matchLabels", REVISION)
             if exact is not None:
-                found.add(str(exact))
+                revisions.add(str(exact))
             for expression in look_up_list(selector, "matchExpressions"):
                 if look_up(expression, "key") == REVISION:
-                    found.update(str(value) for value in look_up(expression, "values") or ())
-    return found
+                    revisions.update(str(value) for value in look_up(expression, "values") or ())
+    return revisions
 
 
 @analyzer(

@@ -90,10 +90,10 @@ def check_waypoint_policies(context: AnalyzerContext) -> Iterable[Finding]:
         protections = each.protections
         for policy in (*protections, *(one for one in each.policies.extensions if one not in protections)):
             if document := documents.get(str(policy)):
-                what = f"this policy for all traffic ({each.cause})"
+                subject = f"this policy for all traffic ({each.cause})"
                 replacement = "a policy with a selector for workloads with sidecars, or for an egress gateway"
                 part = UnsupportedPart(
-                    _target_refs_path(document), what, protects=policy in protections, alternative=replacement
+                    _target_refs_path(document), subject, protects=policy in protections, alternative=replacement
                 )
                 yield finding_of(document, unsupported_problem(document, part))
     external = [mesh.waypoints.services.get((each.host, each.namespace)) for each in mesh.services if each.external]
@@ -156,12 +156,12 @@ def ambient_differences(context: AnalyzerContext) -> Iterable[Finding]:
     workloads = [each for each in context.pods.everything if each.document and relies_on_ambient(each, context)]
     others = (each for each in context.pods.everything if each.document and not relies_on_ambient(each, context))
     has_sidecars = any(in_mesh(each, context) for each in others)
-    found = [*_service_differences(mesh), *_waypoint_caller_differences(mesh, workloads, has_sidecars=has_sidecars)]
+    items = [*_service_differences(mesh), *_waypoint_caller_differences(mesh, workloads, has_sidecars=has_sidecars)]
     for workload in workloads:
-        found += _workload_differences(context, workload)
-    stricter = [one for each in workloads for one in _bypassed_policies(mesh, each)]
-    documents = {str(each.key): each for each in context.documents} if found or stricter else {}
-    for code, differences in ((DIFFERENCE, found), (NO_BYPASS, stricter)):
+        items += _workload_differences(context, workload)
+    stricter = [item for each in workloads for item in _bypassed_policies(mesh, each)]
+    documents = {str(each.key): each for each in context.documents} if items or stricter else {}
+    for code, differences in ((DIFFERENCE, items), (NO_BYPASS, stricter)):
         for name, message in dict.fromkeys(differences):
             if document := documents.get(name):
                 yield finding_of(document, code.problem(("metadata", "name"), message))

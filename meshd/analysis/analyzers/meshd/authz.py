@@ -86,12 +86,12 @@ def ports_of_policy(context: AnalyzerContext, document: Document) -> PolicyPorts
         return None
     selector = selector_labels(policy)
     # Workloads of a namespace with the same labels are checked once.
-    known = {(each.namespace, each.labels): each for each in context.workloads.selected(document.namespace, selector)}
-    if not known:
+    pods = {(each.namespace, each.labels): each for each in context.workloads.selected(document.namespace, selector)}
+    if not pods:
         return PolicyPorts(((document.namespace, tuple(sorted(selector.items()))),))
     return PolicyPorts(
-        tuple(known),
-        tuple((each, served) for each in known.values() for served in context.workloads.ports(each)),
+        tuple(pods),
+        tuple((each, served) for each in pods.values() for served in context.workloads.ports(each)),
     )
 
 
@@ -181,7 +181,7 @@ def _is_opaque(served: ServedPort) -> bool:
 
 def _allowed_tcp_ports(context: AnalyzerContext) -> set[tuple[str, SortedLabels, int]]:
     """The ports without requests to which some ALLOW rule still applies."""
-    found: set[tuple[str, SortedLabels, int]] = set()
+    ports: set[tuple[str, SortedLabels, int]] = set()
     for document in filter(_is_enforced, context.all(AuthorizationPolicy)):
         policy: AuthorizationPolicy = document.resource
         if policy.action is not Action.ALLOW or all(map(_uses_request_attributes, policy.rules)):
@@ -191,8 +191,8 @@ def _allowed_tcp_ports(context: AnalyzerContext) -> set[tuple[str, SortedLabels,
             if _is_opaque(served) and any(
                 not _uses_request_attributes(rule) and _applies_to_port(rule, served.number) for rule in policy.rules
             ):
-                found.add((workload.namespace, workload.labels, served.number))
-    return found
+                ports.add((workload.namespace, workload.labels, served.number))
+    return ports
 
 
 def _uses_request_attributes(rule: Rule) -> bool:

@@ -76,8 +76,8 @@ def _add_dot_segment(path: str) -> str:
 
 
 def _encode_letter(path: str) -> str:
-    found = re.search(r"[A-Za-z0-9]", path)
-    return f"{path[: found.start()]}%{ord(found[0]):02x}{path[found.end() :]}" if found else ""
+    match = re.search(r"[A-Za-z0-9]", path)
+    return f"{path[: match.start()]}%{ord(match[0]):02x}{path[match.end() :]}" if match else ""
 
 
 def _double_slash(path: str) -> str:
@@ -200,12 +200,12 @@ def _bypassed_paths(values: tuple[str, ...], mode: NormalizationType, path: Path
     for index, value in enumerate(values):
         if not value.startswith("/") or "{" in value or value in {"/", "/*"}:
             continue
-        plain = value.removesuffix("*")
+        prefix = value.removesuffix("*")
         samples = [
             written
             for variant in VARIANTS
             if NORMALIZATION_ORDER.index(mode) < NORMALIZATION_ORDER.index(variant.undone_by)
-            and (written := variant.write(plain))
+            and (written := variant.write(prefix))
             if not any(_path_matches(each, written) for each in listed)
         ]
         exact = [] if value.endswith(("*", "/")) else [f"{value}/"]

@@ -167,8 +167,8 @@ class CertificateLookup:
             document = self.context.by_key.get(Key(CORE, "Secret", namespace, short if slash else name))
             if document is not None and isinstance(document.resource, Secret):
                 return document
-        found = () if slash else self.context.by(_by_name, Secret).get(name)
-        return found[0] if len(found) == 1 else None
+        secrets = () if slash else self.context.by(_by_name, Secret).get(name)
+        return secrets[0] if len(secrets) == 1 else None
 
     def of_secret(self, document: Document) -> KeyPair:
         """The certificate of a Secret."""
@@ -197,16 +197,16 @@ class CertificateLookup:
             known=self.issuers_of(served.chain),
             renewed=served.renewed,
         )
-        found = problems_of_certificate(certificate, self.context.now.timestamp())
-        yield from (_certificate_problem(path, served.name, each) for each in found)
+        problems = problems_of_certificate(certificate, self.context.now.timestamp())
+        yield from (_certificate_problem(path, served.name, each) for each in problems)
 
     def ca_problems(self, path: Path, name: str, text: str) -> Iterator[Problem]:
         """The problems of CA certificates."""
         from meshd.certs.tls.served import problems_of_authorities
 
         assert self.context.now is not None
-        found = problems_of_authorities(text, self.context.now.timestamp()) if text else ()
-        yield from (_certificate_problem(path, name, each) for each in found)
+        problems = problems_of_authorities(text, self.context.now.timestamp()) if text else ()
+        yield from (_certificate_problem(path, name, each) for each in problems)
 
 
 def _certificate_problem(path: Path, name: str, problem: CertificateProblem) -> Problem:
@@ -229,7 +229,7 @@ def check_gateway_certificates(context: AnalyzerContext) -> Iterable[Finding]:
     documents = context.all(Gateway)
     routed_hosts = (
         context.derived(_hosts_of_virtual_services)
-        if any(each.tls for one in documents for each in one.resource.servers)
+        if any(each.tls for gateway in documents for each in gateway.resource.servers)
         else {}
     )
     servers = _servers_by_port(documents)
@@ -237,8 +237,8 @@ def check_gateway_certificates(context: AnalyzerContext) -> Iterable[Finding]:
         hosts = routed_hosts.get((document.namespace, document.name), ())
         for index, server in enumerate(document.resource.servers):
             if server.tls is not None and server.tls.mode in TERMINATING_MODES:
-                found = _check_server(lookup, document, index, _served_hosts(server, hosts, servers))
-                yield from findings_of(document, found)
+                problems = _check_server(lookup, document, index, _served_hosts(server, hosts, servers))
+                yield from findings_of(document, problems)
 
 
 @analyzer("meshd.IngressCertificates", "clients accept the certificates of Ingresses", *SERVER_CODES)
@@ -259,22 +259,22 @@ def check_ingress_certificates(context: AnalyzerContext, document: Document) -> 
 
 def _hosts_of_virtual_services(context: AnalyzerContext) -> dict[tuple[str, str], tuple[str, ...]]:
     """The hosts without a wildcard that VirtualServices have at each Gateway."""
-    found: dict[tuple[str, str], list[str]] = {}
+    by_gateway: dict[tuple[str, str], list[str]] = {}
     for document in context.all(VirtualService):
         hosts = [host for host in document.resource.hosts if "*" not in host and "." in host]
         for name in document.resource.gateways:
-            found.setdefault(gateway_key(name, document.namespace), []).extend(hosts)
-    return {key: tuple(hosts) for key, hosts in found.items()}
+            by_gateway.setdefault(gateway_key(name, document.namespace), []).extend(hosts)
+    return {key: tuple(hosts) for key, hosts in by_gateway.items()}
 
 
 def _servers_by_port(documents: Iterable[Document]) -> dict[int, NameIndex[int]]:
     """The servers of all Gateways, by their port and hosts."""
-    found: dict[int, list[tuple[str, int]]] = {}
+    by_port: dict[int, list[tuple[str, int]]] = {}
     for document in documents:
         for server in document.resource.servers:
             hosts = (host.rpartition("/")[2] for host in server.hosts)
-            found.setdefault(server.port.number, []).extend((host, id(server)) for host in hosts)
-    return {port: NameIndex(pairs) for port, pairs in found.items()}
+            by_port.setdefault(server.port.number, []).extend((host, id(server)) for host in hosts)
+    return {port: NameIndex(pairs) for port, pairs in by_port.items()}
 
 
 def _served_hosts(server: Server, hosts: tuple[str, ...], servers: dict[int, NameIndex[int]]) -> tuple[str, ...]:
@@ -298,7 +298,7 @@ def _check_server(
         *(each.namespace for each in lookup.context.pods.select(document.resource.selector)),
         document.namespace,
     )
-    found: list[tuple[Path, KeyPair]] = []
+    key_pairs: list[tuple[Path, KeyPair]] = []
     named = [(place, name) for place, name in credential_names(tls, path) if name]
     for place, name in named:
         secret = lookup.secret(name, *namespaces)
@@ -307,24 +307,24 @@ def _check_server(
         unusable = tuple(unusable_credential(lookup.context, place, secret.namespace, secret.name))
         yield from unusable
         if not unusable:
-            found.append((place, lookup.of_secret(secret)))
+            key_pairs.append((place, lookup.of_secret(secret)))
         if tls.mode in CLIENT_MODES and not tls.caCertCredentialName:
             yield from _check_authorities(lookup, place, name, namespaces)
     if tls.caCertCredentialName and tls.mode in CLIENT_MODES:
         yield from _check_authorities(lookup, (*path, "caCertCredentialName"), tls.caCertCredentialName, namespaces)
     if not named:
-        found += _file_key_pairs(lookup, path, tls)
+        key_pairs += _file_key_pairs(lookup, path, tls)
         if tls.caCertificates and tls.mode in CLIENT_MODES:
             text = lookup.context.read_file(tls.caCertificates)
             yield from lookup.ca_problems((*path, "caCertificates"), f"the file {tls.caCertificates}", text)
-    yield from _server_problems(lookup, found, hosts)
+    yield from _server_problems(lookup, key_pairs, hosts)
 
 
 def _file_key_pairs(lookup: CertificateLookup, path: Path, tls: ServerTLSSettings) -> Iterator[tuple[Path, KeyPair]]:
     entries = [((*path, "serverCertificate"), tls.serverCertificate, tls.privateKey)]
     entries += [
-        ((*path, "tlsCertificates", at, "serverCertificate"), each.serverCertificate, each.privateKey)
-        for at, each in enumerate(tls.tlsCertificates)
+        ((*path, "tlsCertificates", index, "serverCertificate"), each.serverCertificate, each.privateKey)
+        for index, each in enumerate(tls.tlsCertificates)
     ]
     for place, certificate, key in entries:
         key_pair = lookup.of_files(certificate, key)
@@ -333,12 +333,12 @@ def _file_key_pairs(lookup: CertificateLookup, path: Path, tls: ServerTLSSetting
 
 
 def _server_problems(
-    lookup: CertificateLookup, found: list[tuple[Path, KeyPair]], hosts: tuple[str, ...]
+    lookup: CertificateLookup, key_pairs: list[tuple[Path, KeyPair]], hosts: tuple[str, ...]
 ) -> Iterator[Problem]:
     """The problems of all certificates of a server. Each client gets the one for its host."""
-    for at, (place, key_pair) in enumerate(found):
-        others = tuple(each.chain for _, each in found if each is not key_pair)
-        yield from lookup.problems(place, key_pair, () if at else hosts, others)
+    for index, (place, key_pair) in enumerate(key_pairs):
+        others = tuple(each.chain for _, each in key_pairs if each is not key_pair)
+        yield from lookup.problems(place, key_pair, () if index else hosts, others)
 
 
 def _check_authorities(
@@ -363,15 +363,15 @@ def check_listener_certificates(context: AnalyzerContext) -> Iterable[Finding]:
     lookup = CertificateLookup(context)
     for document in (*context.all(KubernetesGateway), *context.all(ListenerSet)):
         for index, listener in enumerate(document.resource.listeners):
-            found: list[tuple[Path, KeyPair]] = []
-            for at, each in enumerate(listener.tls.certificateRefs if listener.tls is not None else ()):
+            key_pairs: list[tuple[Path, KeyPair]] = []
+            for position, each in enumerate(listener.tls.certificateRefs if listener.tls is not None else ()):
                 secret = lookup.secret(f"{each.namespace or document.namespace}/{each.name}")
                 # ``check_certificate_refs`` reports those that cannot be used.
                 if secret is not None and each.kind == "Secret" and not secret_problem(secret.resource, context.now):
-                    place = ("spec", "listeners", index, "tls", "certificateRefs", at)
-                    found.append((place, lookup.of_secret(secret)))
+                    place = ("spec", "listeners", index, "tls", "certificateRefs", position)
+                    key_pairs.append((place, lookup.of_secret(secret)))
             hosts = (listener.hostname,) if listener.hostname else ()
-            yield from findings_of(document, _server_problems(lookup, found, hosts))
+            yield from findings_of(document, _server_problems(lookup, key_pairs, hosts))
 
 
 @analyzer(
@@ -548,9 +548,9 @@ def knows_kind_in(context: AnalyzerContext, kind: str, namespace: str) -> bool:
 
 def _secret_fault(context: AnalyzerContext, namespace: str, name: str) -> str:
     """The problem with a Secret's certificate; "" if there is none, or if this is unknown."""
-    found = context.secrets.get((namespace, name))
-    if found is not None:
-        return secret_problem(found, context.now)
+    secret = context.secrets.get((namespace, name))
+    if secret is not None:
+        return secret_problem(secret, context.now)
     missing = knows_kind_in(context, "Secret", namespace) and not context.has("Secret", "", namespace, name)
     return f"there is no Secret {namespace}/{name}" if missing else ""
 

@@ -98,12 +98,12 @@ def _missing_host(context: AnalyzerContext, provider: str) -> MissingTarget | No
 def missing_clusters(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds filters of EnvoyFilters whose authorizer, key server or rate limit service is not known."""
     envoy_filters = {each.resource: each for each in context.mesh.envoy_filters}
-    effects = (one for each in envoy_filters.values() for patch in each.patches for one in patch.effects)
+    effects = (effect for each in envoy_filters.values() for patch in each.patches for effect in patch.effects)
     added = {each.cluster.name for each in effects if isinstance(each, AddedCluster)}
     for document in context.kind("EnvoyFilter", NETWORKING):
         envoy_filter = envoy_filters.get(str(document.key))
         for each in () if envoy_filter is None else envoy_filter.patches:
-            names = (name for one in each.effects if isinstance(one, Insertion) for name in _clusters_of(one))
+            names = (name for effect in each.effects if isinstance(effect, Insertion) for name in _clusters_of(effect))
             for name in names:
                 if name not in added and (reason := _missing_service(context, name, document.namespace)):
                     message = f"this filter cannot call the cluster {name}, because {reason}"

@@ -107,7 +107,7 @@ class _BoundServer:
 
 def _bound_servers(context: AnalyzerContext, document: Document) -> list[_BoundServer] | None:
     """The servers whose hosts overlap with those of a VirtualService; None if a gateway is unknown."""
-    found: list[_BoundServer] = []
+    servers: list[_BoundServer] = []
     for name in gateway_names(document):
         gateway = context.gateway(*name)
         index = context.derived(_servers_by_host, name)
@@ -121,8 +121,8 @@ def _bound_servers(context: AnalyzerContext, document: Document) -> list[_BoundS
                 by_server[id(server)] = _BoundServer(
                     gateway, server, admitted or (before is not None and before.admitted)
                 )
-        found += by_server.values()
-    return found
+        servers += by_server.values()
+    return servers
 
 
 def _servers_by_host(context: AnalyzerContext, name: tuple[str, str]) -> NameIndex[tuple[Server, str]]:
@@ -148,14 +148,14 @@ def hosts_without_routes(context: AnalyzerContext, document: Document) -> Iterat
     for index, server in enumerate(document.resource.servers):
         if rule_type_of(server) is None or _redirects(server):
             continue
-        for at, host in enumerate(server.hosts):
+        for position, host in enumerate(server.hosts):
             if not _has_routes(bound, name, host):
                 result = "404" if rule_type_of(server) is RuleType.HTTP else "a closed connection"
                 reason = (
                     "that is bound to this gateway has this host" if bound.has(name) else "is bound to this gateway"
                 )
                 yield HOST_WITHOUT_ROUTES.problem(
-                    ("spec", "servers", index, "hosts", at),
+                    ("spec", "servers", index, "hosts", position),
                     f"clients that call {host} on port {server.port.number} get {result}: no VirtualService {reason}; "
                     "create one, or remove the host",
                     at_value=True,
@@ -219,14 +219,14 @@ def check_bindings(context: AnalyzerContext, document: Document) -> Iterator[Pro
 
 def _sidecar_rule_types(context: AnalyzerContext, document: Document) -> set[RuleType | None] | None:
     """The types of rules that sidecars use for the services of its hosts; None if unknown."""
-    found: set[RuleType | None] = set()
+    types: set[RuleType | None] = set()
     for host in document.resource.hosts:
         services = context.hosts.services(hosts.resolve(host, document.namespace))
         protocols = {port.protocol for service in services for port in service.ports}
         if not protocols or Protocol.AUTO in protocols or hosts.is_wildcard(host):
             return None
-        found |= {_rule_type_of_port(protocol) for protocol in protocols}
-    return found
+        types |= {_rule_type_of_port(protocol) for protocol in protocols}
+    return types
 
 
 def _rule_type_of_port(protocol: Protocol) -> RuleType:
@@ -379,16 +379,16 @@ def ambiguous_destination_ports(context: AnalyzerContext, document: Document) ->
     if is_for_sidecars(document.resource):
         return
     for path, target in destinations(document.resource):
-        known = context.istio_hosts.find(target.host, document) if target.port is None else None
-        if known is None or known.written or known.ports is None or len(known.ports) < 2:
+        listed_host = context.istio_hosts.find(target.host, document) if target.port is None else None
+        if listed_host is None or listed_host.written or listed_host.ports is None or len(listed_host.ports) < 2:
             continue
         gateway_ports = {
             bound.server.port.number
             for bound in _bound_servers(context, document) or ()
             if not _redirects(bound.server)
         }
-        if missing := sorted(gateway_ports.difference(known.ports)):
-            listed = ", ".join(map(str, sorted(known.ports)))
+        if missing := sorted(gateway_ports.difference(listed_host.ports)):
+            listed = ", ".join(map(str, sorted(listed_host.ports)))
             message = (
                 f"{target.host} has several ports ({listed}), but not port {missing[0]} of the gateway: set "
                 "destination.port.number"

@@ -47,7 +47,7 @@ def ineffective_mixer_actions(context: AnalyzerContext) -> Iterable[Finding]:
     # Some exist without an effect. Another finding reports those.
     defined = {each.name for kind in (Handler, Instance) for each in context.all(kind)}
     for document in context.all(Rule):
-        found = []
+        problems = []
         for index, action in enumerate(document.resource.actions):
             base = ("spec", "actions", index)
             references: list[tuple[str, str, tuple[HandlerOrInstance, ...], Path]] = [
@@ -60,19 +60,19 @@ def ineffective_mixer_actions(context: AnalyzerContext) -> Iterable[Finding]:
             is_check = any(
                 is_invalid_check(mixer, action.handler, each, document.namespace) for each in action.instances
             )
-            for what, name, known, path in references:
+            for noun, name, parts, path in references:
                 if name.split(".")[1:2] and name.split(".")[1] in REPORTING_KINDS:
                     # This kind only reports requests. Another finding says that it has no effect.
                     continue
-                if find_part(known, name, document.namespace) is not None:
+                if find_part(parts, name, document.namespace) is not None:
                     continue
                 if is_check:
-                    part = UnsupportedPart(path, f'the check with the missing or unsupported {what} "{name}"')
-                    found.append(unsupported_problem(document, part))
+                    part = UnsupportedPart(path, f'the check with the missing or unsupported {noun} "{name}"')
+                    problems.append(unsupported_problem(document, part))
                 elif name.partition(".")[0] not in defined:
-                    text = f'there is no {what} "{name}", so this action does not take place and every request passes'
-                    found.append(MISSING_PART.problem(path, text, at_value=True))
-        yield from findings_of(document, found)
+                    text = f'there is no {noun} "{name}", so this action does not take place and every request passes'
+                    problems.append(MISSING_PART.problem(path, text, at_value=True))
+        yield from findings_of(document, problems)
 
 
 @analyzer("meshd.MixerPrograms", "external adapters of Istio 1.4 have their templates and settings", MISSING_PART)

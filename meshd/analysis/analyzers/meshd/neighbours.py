@@ -79,13 +79,13 @@ def _missing_neighbour_message(patch: Patch) -> str:
 
 def _policy_filters(mesh: Mesh) -> Iterator[tuple[str, Workloads]]:
     """The filters that policies create. A policy with ``targetRefs`` counts for its whole namespace."""
-    found: list[tuple[str, NamedResource[Any]]] = [
+    filters: list[tuple[str, NamedResource[Any]]] = [
         (_JWT, each) for each in mesh.request_authentications if each.resource.jwtRules
     ]
     names = {"ALLOW": (_RBAC,), "DENY": (_RBAC,), "CUSTOM": (_RBAC, _EXT_AUTHZ)}
     enforced = (each for each in mesh.authorization_policies if not each.dry_run)
-    found += ((name, each) for each in enforced for name in names.get(each.resource.action.name, ()))
-    for name, policy in found:
+    filters += ((name, each) for each in enforced for name in names.get(each.resource.action.name, ()))
+    for name, policy in filters:
         selector = policy.resource.selector
         labels = tuple(selector.matchLabels.items()) if selector else ()
         yield name, Workloads("" if policy.namespace == mesh.root_namespace else policy.namespace, labels)

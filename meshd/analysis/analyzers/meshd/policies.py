@@ -103,8 +103,8 @@ def selector_of(document: Document) -> Mapping[str, str] | None:
     resource = document.resource
     if isinstance(resource, UntypedResource):
         foreign = FOREIGN_SELECTOR_FIELDS.get(document.kind)
-        found = resource.get("spec", *foreign) if foreign is not None else None
-        return found if isinstance(found, Mapping) else None if foreign is None else {}
+        value = resource.get("spec", *foreign) if foreign is not None else None
+        return value if isinstance(value, Mapping) else None if foreign is None else {}
     field = SELECTOR_FIELDS.get(type(resource))
     if field is None:
         return None
@@ -191,13 +191,13 @@ def policies_without_workloads(context: AnalyzerContext, document: Document) -> 
 
 
 def _service_selectors(context: AnalyzerContext) -> ServiceSelectors:
-    found: ServiceSelectors = {}
+    selectors: ServiceSelectors = {}
     for document in context.all(Service):
         selector = sorted(document.resource.selector.items())
         if selector:
             names, values = zip(*selector, strict=True)
-            found.setdefault(document.namespace, {}).setdefault(names, set()).add(values)
-    return found
+            selectors.setdefault(document.namespace, {}).setdefault(names, set()).add(values)
+    return selectors
 
 
 def _service_may_select(expected: ServiceSelectors, namespace: str, labels: Mapping[str, str]) -> bool:

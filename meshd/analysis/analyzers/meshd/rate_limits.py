@@ -80,15 +80,15 @@ def _token_fields(policy: RateLimit) -> Iterator[tuple[Path, str, str]]:
     parts += with_paths(descriptors, "spec", "service", "descriptors")
     for path, part in parts:
         if isinstance(part, Limit):
-            found = [((*path, "by", index), by, "all requests share one counter") for index, by in enumerate(part.by)]
+            fields = [((*path, "by", index), by, "all requests share one counter") for index, by in enumerate(part.by)]
         else:
-            found = [
+            fields = [
                 ((*path, "entries", index, "by"), entry.by, "the service gets no request")
                 for index, entry in enumerate(part.entries)
             ]
         keys = ((index, each.key) for index, each in enumerate(part.when) if each.values)
-        found += [((*path, "when", index, "key"), key, "this applies to no request") for index, key in keys]
-        yield from (each for each in found if each[1].startswith(TOKEN_PREFIX))
+        fields += [((*path, "when", index, "key"), key, "this applies to no request") for index, key in keys]
+        yield from (each for each in fields if each[1].startswith(TOKEN_PREFIX))
 
 
 def _verifies_tokens(context: AnalyzerContext, document: Document) -> bool:

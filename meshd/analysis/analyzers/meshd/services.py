@@ -157,12 +157,12 @@ def _overlap_with_entry(document: Document, host: str, index: int, declared: Seq
         )
 
 
-def _differing_settings(one: ServiceEntry, other: ServiceEntry) -> list[str]:
+def _differing_settings(entry: ServiceEntry, other: ServiceEntry) -> list[str]:
     """Settings of which a host has only one.
 
     Ports and addresses are merged; Istio has its own code for different protocols.
     """
-    return [name for name in ("resolution", "location") if getattr(one, name) != getattr(other, name)]
+    return [name for name in ("resolution", "location") if getattr(entry, name) != getattr(other, name)]
 
 
 @analyzer("meshd.SharedAddresses", "no two hosts share an address and a TCP port", SHARED_ADDRESS)
@@ -247,8 +247,8 @@ def _by_tcp_port_without_address(service: Service) -> Iterable[Hashable]:
 
 
 def _services_on_tcp_port(context: AnalyzerContext, number: int) -> dict[tuple[str, str], Service]:
-    found = context.resources.services.by(_by_tcp_port_without_address).get(number)
-    return {(each.namespace, each.name): each for each in sorted(found, key=lambda each: each.host)}
+    services = context.resources.services.by(_by_tcp_port_without_address).get(number)
+    return {(each.namespace, each.name): each for each in sorted(services, key=lambda each: each.host)}
 
 
 SERVER_FIRST_PORTS: Final = {

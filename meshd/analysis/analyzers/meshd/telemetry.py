@@ -74,8 +74,8 @@ def _no_collector_reason(context: AnalyzerContext, name: str) -> str:
     config = context.mesh.config
     provider = provider_named(name, config)
     if provider is None:
-        known = [each.name for each in config.extensionProviders if each.opentelemetry or each.zipkin]
-        others = f", or name {' or '.join(known)}" if known else ""
+        names = [each.name for each in config.extensionProviders if each.opentelemetry or each.zipkin]
+        others = f", or name {' or '.join(names)}" if names else ""
         return f"there is no provider {name}; define it in MeshConfig's extensionProviders{others}"
     collector = provider.opentelemetry or provider.zipkin
     if collector is None:
@@ -125,8 +125,8 @@ def _check_provider_refs(
 
 def _unusable_reason(name: str, provider: ExtensionProvider | None, config: MeshConfig, kinds: Sequence[str]) -> str:
     if provider is None:
-        known = [each.name for each in all_providers(config.extensionProviders) if _has_kind(each, kinds)]
-        return f"there is no provider {name}: define it in MeshConfig's extensionProviders, or use {' or '.join(known)}"
+        names = [each.name for each in all_providers(config.extensionProviders) if _has_kind(each, kinds)]
+        return f"there is no provider {name}: define it in MeshConfig's extensionProviders, or use {' or '.join(names)}"
     if not _has_kind(provider, kinds):
         return f"meshd does not support this provider here: use one with {' or '.join(kinds)}"
     return ""

@@ -132,8 +132,8 @@ def conflicting_peer_authentication(
 
 
 def _has_sidecars(context: AnalyzerContext, service: Service) -> bool:
-    found = context.mesh.backends_at(service)
-    return bool(found) and all(each.mtls for each in found)
+    backends = context.mesh.backends_at(service)
+    return bool(backends) and all(each.mtls for each in backends)
 
 
 def _conflict_problem(
@@ -212,13 +212,13 @@ def check_application_tls(context: AnalyzerContext, document: Document) -> Itera
 
 def _policy_by_service(context: AnalyzerContext) -> dict[tuple[str, str], str]:
     """The name of the first AuthorizationPolicy for each service with TLS, by the namespace and name of the service."""
-    found: dict[tuple[str, str], str] = {}
+    policies: dict[tuple[str, str], str] = {}
     for document in context.all(AuthorizationPolicy):
         scope = ports_of_policy(context, document)
         for _, served in scope.ports if scope is not None else ():
             if served.port.protocol.tls:
-                found.setdefault((served.service.namespace, served.service.name), document.qualified_name)
-    return found
+                policies.setdefault((served.service.namespace, served.service.name), document.qualified_name)
+    return policies
 
 
 @analyzer(

@@ -102,7 +102,7 @@ def _parts_of_config_maps(context: AnalyzerContext) -> Mapping[tuple[str, str], 
 
 def _findings_of_other_kinds(context: AnalyzerContext) -> list[Finding]:
     """These are derived separately, so that a new Ingress does not check them again."""
-    targets, found = Targets(context.kind, context.mesh.config), list[Finding]()
+    targets, findings = Targets(context.kind, context.mesh.config), list[Finding]()
     for document in context.by(_may_be_unsupported).get():
         unsupported = unsupported_parts(document, targets)
         if isinstance(document.resource, ConfigMap):
@@ -113,10 +113,10 @@ def _findings_of_other_kinds(context: AnalyzerContext) -> list[Finding]:
             served = (document.kind, document.namespace, document.name) in targets.served_routes
             unsupported = unsupported_route_filters(document) if served else ()
         unsupported, others = with_envoy(document, unsupported, context, targets)
-        found += findings_of(document, (*(unsupported_problem(document, each) for each in unsupported), *others))
+        findings += findings_of(document, (*(unsupported_problem(document, each) for each in unsupported), *others))
         if isinstance(document.resource, AuthorizationPolicy) and can_refuse(document):
-            found += findings_of(document, _experimental_conditions(document))
-    return found
+            findings += findings_of(document, _experimental_conditions(document))
+    return findings
 
 
 def _may_be_unsupported(document: Document) -> Iterable[Hashable]:
@@ -155,10 +155,10 @@ def unsupported_problem(document: Document, part: UnsupportedPart) -> Problem:
 def _experimental_conditions(document: Document) -> Iterator[Problem]:
     """The compiler already makes the rules with such conditions refuse more."""
     for index, rule in enumerate(document.resource.rules):
-        for at, condition in enumerate(rule.when):
+        for position, condition in enumerate(rule.when):
             if condition.key.startswith("experimental."):
                 yield (ACCEPTED if accepts_unenforced(document) else NOT_ENFORCED).problem(
-                    ("spec", "rules", index, "when", at, "key"),
+                    ("spec", "rules", index, "when", position, "key"),
                     f"meshd cannot evaluate {condition.key}, so this rule refuses every request that it might refuse",
                 )
 

@@ -52,16 +52,16 @@ def client_namespaces(context: AnalyzerContext, document: Document, path: Path) 
     """
     service: VirtualService = document.resource
     gateways = _rule_gateways(service, path)
-    found: dict[str, None] = {}
+    namespaces: dict[str, None] = {}
     if (not gateways or MESH in gateways) and is_visible(service.exportTo, document.namespace, document.namespace):
-        found[document.namespace] = None
+        namespaces[document.namespace] = None
     for namespace, name in gateway_names(document, gateways):
         gateway = context.gateway(namespace, name)
         if gateway is not None and gateway.resource.selector:
             for workload in context.pods.select(gateway.resource.selector):
                 if is_visible(service.exportTo, document.namespace, workload.namespace):
-                    found[workload.namespace] = None
-    return tuple(found)
+                    namespaces[workload.namespace] = None
+    return tuple(namespaces)
 
 
 def _rule_gateways(service: VirtualService, path: Path) -> tuple[str, ...]:
@@ -78,13 +78,13 @@ def invisible_hosts(context: AnalyzerContext, document: Document) -> Iterator[Pr
     """Finds destinations that exist but are not exported to the namespace in which the rule applies."""
     for path, target in destinations(document.resource):
         host = hosts.resolve(target.host, document.namespace)
-        found = context.mesh.by_host.get(host, ())
-        if not found or not all(each.export_to for each in found):
+        services = context.mesh.by_host.get(host, ())
+        if not services or not all(each.export_to for each in services):
             # A host that is exported to all namespaces is visible to every caller.
             continue
         namespaces = client_namespaces(context, document, path)
         excluded = [
-            viewer for viewer in namespaces if not any(is_visible(e.export_to, e.namespace, viewer) for e in found)
+            viewer for viewer in namespaces if not any(is_visible(e.export_to, e.namespace, viewer) for e in services)
         ]
         if excluded:
             reason = context.hosts.hidden_reason(host, excluded[0])

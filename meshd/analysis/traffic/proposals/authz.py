@@ -116,27 +116,27 @@ class _Arrival:
 def propose_policies(
     config: MeshConfiguration,
     calls: Iterable[RecordedCalls],
-    wanted: Callable[[Service], bool] = lambda _service: True,
+    is_wanted: Callable[[Service], bool] = lambda _service: True,
     *,
-    complete: Callable[[str], bool] = lambda _namespace: True,
+    is_complete: Callable[[str], bool] = lambda _namespace: True,
 ) -> PolicyProposal:
     """The policies for recorded calls.
 
     Args:
         config: The configuration. It must have the called services.
         calls: The calls.
-        wanted: Selects the services for which to propose a policy.
-        complete: Selects the namespaces in which all calls to other workloads are refused.
+        is_wanted: Selects the services for which to propose a policy.
+        is_complete: Selects the namespaces in which all calls to other workloads are refused.
     """
     arrivals: list[_Arrival] = []
     left_out: dict[str, list[RecordedCalls]] = {}
     rewrites = _Rewrites(config)
     for each in calls:
-        found = _arrival(config, each, wanted, rewrites)
-        if isinstance(found, _Arrival):
-            arrivals.append(found)
+        outcome = _arrival(config, each, is_wanted, rewrites)
+        if isinstance(outcome, _Arrival):
+            arrivals.append(outcome)
         else:
-            left_out.setdefault(found, []).append(each)
+            left_out.setdefault(outcome, []).append(each)
     unknown = hosts_sharing_workloads(config, frozenset(each.kind.service for each in left_out.get(_REWRITTEN, ())))
     requests = {(each.service.host, each.calls.kind.port) for each in arrivals if each.calls.kind.method}
     groups: dict[tuple[str, Labels], list[_Arrival]] = {}
@@ -152,7 +152,7 @@ def propose_policies(
     policies = [_propose_policy(config, key[1], groups[key], multi_port=key in multi_port) for key in sorted(groups)]
     # A policy without a selector in the root namespace would apply to the whole mesh.
     stay_open = {config.mesh.root_namespace, *(each.namespace for each in config.mesh.services if each.host in unknown)}
-    for namespace in filter(complete, sorted({namespace for namespace, _ in groups} - stay_open)):
+    for namespace in filter(is_complete, sorted({namespace for namespace, _ in groups} - stay_open)):
         policies += _default_deny_policies(config, namespace)
     named = _with_unique_names(config, policies)
     outside = sum(each.count for each in left_out.pop(_OUTSIDE, ()))
@@ -170,7 +170,7 @@ def has_rule(kind: CallKind) -> bool:
 
 
 def _arrival(
-    config: MeshConfiguration, calls: RecordedCalls, wanted: Callable[[Service], bool], rewrites: _Rewrites
+    config: MeshConfiguration, calls: RecordedCalls, is_wanted: Callable[[Service], bool], rewrites: _Rewrites
 ) -> _Arrival | str:
     """The calls at the workloads of their service, or the reason why they get no rule."""
     kind = calls.kind
@@ -179,8 +179,8 @@ def _arrival(
         return _AT_GATEWAY if kind.gateway else _REFUSED
     if service is None or not service.selector:
         return _NO_SERVICE if service is None and ".svc." in kind.service else _OUTSIDE
-    if not wanted(service) or not has_rule(kind):
-        return _NO_PATTERN if wanted(service) else _OTHER_SERVICE
+    if not is_wanted(service) or not has_rule(kind):
+        return _NO_PATTERN if is_wanted(service) else _OTHER_SERVICE
     try:
         path = rewrites.arrived_path(kind)
     except ConfigError:
@@ -304,10 +304,10 @@ def _default_deny_policies(config: MeshConfiguration, namespace: str) -> Iterato
     """The policies for workloads without recorded calls: they refuse all. Gateways accept requests from outside."""
     yield ProposedPolicy(ALLOW_NOTHING, namespace)
     running = [dict(each.labels) for each in config.proxies if each.kind == "gateway" and each.namespace == namespace]
-    known = [each.labels for each in config.pods.select({}, namespace)]
+    pod_labels = [each.labels for each in config.pods.select({}, namespace)]
     selectors = {tuple(each.resource.selector.items()) for each in config.mesh.gateways if each.resource.selector}
     for selector in sorted(selectors):
-        gateways = [labels for labels in (*running, *known) if selects(selector, labels)]
+        gateways = [labels for labels in (*running, *pod_labels) if selects(selector, labels)]
         # A policy that allows everything would cancel the gateway's own policies, such as a list of addresses.
         if gateways and not any(_existing_allow_policies(config, namespace, gateways)):
             yield ProposedPolicy(selector[0][1].lower().replace("_", "-"), namespace, selector, everything=True)
@@ -369,9 +369,9 @@ def _effect_notes(config: MeshConfiguration, policies: Sequence[ProposedPolicy])
     replaced: dict[str, bool] = {}
     wider: dict[str, bool] = {}
     for policy in policies:
-        known = config.pods.select(dict(policy.selector), policy.namespace)
+        pods = config.pods.select(dict(policy.selector), policy.namespace)
         for old in _existing_allow_policies(
-            config, policy.namespace, [dict(policy.selector), *(each.labels for each in known)]
+            config, policy.namespace, [dict(policy.selector), *(each.labels for each in pods)]
         ):
             if old.resource.rules:
                 (replaced if (old.namespace, old.name) in names else wider)[f"{old.namespace}/{old.name}"] = True

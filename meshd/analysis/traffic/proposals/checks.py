@@ -100,13 +100,13 @@ def check_proposal(
             continue
         sides = [narrow_config(side, callers, frozenset(filter(None, hosts))) for side in (before, after)]
         # Calls that differ only in their status have the same outcome.
-        known: dict[CallKind, _Outcomes | None] = {}
+        cache: dict[CallKind, _Outcomes | None] = {}
         for each in group:
             simulation.progress(done := done + 1, len(affected))
             kind = attrs.evolve(each.kind, status=0, refused=False)
-            if kind not in known:
-                known[kind] = None if simulation.expired() else _outcomes(kind, *sides)
-            outcomes = known[kind]
+            if kind not in cache:
+                cache[kind] = None if simulation.expired() else _outcomes(kind, *sides)
+            outcomes = cache[kind]
             if outcomes is None:
                 result.unchecked.append(each)
             elif each.kind.refused:

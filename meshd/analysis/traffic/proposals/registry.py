@@ -126,7 +126,9 @@ def _draft_proposal(
     hosts = hosts_sharing_workloads(config, hosts) - gaps.services
     namespaces = {service.namespace for service in config.mesh.services if complete and is_named(service)}
     namespaces -= gaps.namespaces | {each.namespace for each in config.mesh.services if each.host in gaps.services}
-    proposal = propose_policies(config, calls, lambda service: service.host in hosts, complete=namespaces.__contains__)
+    proposal = propose_policies(
+        config, calls, lambda service: service.host in hosts, is_complete=namespaces.__contains__
+    )
     return Proposal(proposal_yaml(proposal), proposal.outside, proposal.notes)
 
 

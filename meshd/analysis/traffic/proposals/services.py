@@ -40,13 +40,13 @@ def hosts_sharing_workloads(config: MeshConfiguration, hosts: frozenset[str]) ->
         for key in ((service.namespace, service.selector), *config.workloads_of(service)) if service.selector else ():
             users.setdefault(key, set()).add(service.host)
             shared.setdefault(service.host, []).append(key)
-    found, waiting = set(hosts), list(hosts)
+    reached, waiting = set(hosts), list(hosts)
     while waiting:
         for key in shared.get(waiting.pop(), ()):
-            new = users.pop(key, set()) - found
-            found |= new
+            new = users.pop(key, set()) - reached
+            reached |= new
             waiting += new
-    return frozenset(found)
+    return frozenset(reached)
 
 
 def target_ports(config: MeshConfiguration, service: Service, number: int) -> frozenset[int]:

@@ -138,10 +138,10 @@ def quantile(calls: Iterable[RecordedCalls], share: float) -> float:
     for each in calls:
         for bucket_bound, count in zip(each.times, each.counts, strict=True):
             buckets[bucket_bound] = buckets.get(bucket_bound, 0) + count
-    rest = share * sum(buckets.values())
+    rank = share * sum(buckets.values())
     for bucket_bound in sorted(buckets):
-        rest -= buckets[bucket_bound]
-        if rest <= 0:
+        rank -= buckets[bucket_bound]
+        if rank <= 0:
             return bucket_bound
     return max(buckets, default=0.0)
 

@@ -91,5 +91,5 @@ def flow_yaml(value: object) -> str:
         return "[" + ", ".join(map(flow_yaml, value)) + "]"
     if not isinstance(value, str):
         return str(value)
-    plain = _PLAIN.fullmatch(value) and value.lower() not in _RESERVED
-    return value if plain else json.dumps(value, ensure_ascii=not value.isprintable())
+    is_plain = _PLAIN.fullmatch(value) and value.lower() not in _RESERVED
+    return value if is_plain else json.dumps(value, ensure_ascii=not value.isprintable())

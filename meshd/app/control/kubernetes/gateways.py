@@ -79,18 +79,18 @@ class StatusWriterInput:
         mesh = self.mesh()
         if mesh is None:
             return ()
-        found: tuple[Status, ...] = ()
+        statuses: tuple[Status, ...] = ()
         if any(
             each.kind == "GatewayClass" and each.resource.controllerName == OWN_CONTROLLER for each in self._documents
         ):
             proxies = tuple(node.scope for node in self.nodes)
-            known = GatewayDeployments(self.faults is not None, faults=self._faults)
-            found += await self.work(partial(_gateway_statuses, self._documents, mesh, proxies, known))
+            deployments = GatewayDeployments(self.faults is not None, faults=self._faults)
+            statuses += await self.work(partial(_gateway_statuses, self._documents, mesh, proxies, deployments))
         if any(each.kind == "Ingress" for each in self._documents):
-            found += await self.work(
+            statuses += await self.work(
                 partial(ingress_statuses, self._documents, mesh.config, self.namespace, self.revision)
             )
-        return found
+        return statuses
 
     async def changed(self) -> None:
         while (
@@ -106,7 +106,7 @@ class StatusWriterInput:
 
 
 def _gateway_statuses(
-    documents: tuple[Document, ...], mesh: Mesh, proxies: tuple[ProxyAttributes, ...], known: GatewayDeployments
+    documents: tuple[Document, ...], mesh: Mesh, proxies: tuple[ProxyAttributes, ...], base: GatewayDeployments
 ) -> tuple[ResourceStatus, ...]:
     services = [each for each in documents if each.kind == "Service"]
     pods = (from_pod(each) for each in documents if each.kind == "Pod" and GATEWAY_PROXY in each.labels.items())
@@ -117,7 +117,7 @@ def _gateway_statuses(
     )
     running = (*proxies, *in_pods)
     managed, others = proxies_of_single_gateways(documents, running)
-    deployments = attrs.evolve(known, managed=managed, others=others)
+    deployments = attrs.evolve(base, managed=managed, others=others)
     return resource_statuses(documents, mesh, served_gateways(mesh, services, running), deployments)
 
 

@@ -72,7 +72,7 @@ def _may_change_sources(before: SourceSet | None, after: SourceSet) -> bool:
     if before is None or before.uncertain != after.uncertain:
         return True
     old, new = (
-        [each for each in some if _may_name_sources(each)] for some in difference(before.entries, after.entries)
+        [each for each in side if _may_name_sources(each)] for side in difference(before.entries, after.entries)
     )
     # Most resources stay the same when a store is read again.
     return old != new

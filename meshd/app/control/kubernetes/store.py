@@ -66,7 +66,7 @@ def create_store_source(
     return ClusterStore(source, lambda: ApiServer(service, context), history, memory)
 
 
-def create_registry_source(at: RegistryUrl, settings: ControlSettings, deps: ProcessDependencies) -> Source | None:
+def create_registry_source(url: RegistryUrl, settings: ControlSettings, deps: ProcessDependencies) -> Source | None:
     """The services of a cluster, as a source; None when the cluster is the store, which has them already.
 
     Raises:
@@ -74,19 +74,19 @@ def create_registry_source(at: RegistryUrl, settings: ControlSettings, deps: Pro
     """
     from meshd.control.sources.kubernetes.source import KubernetesSource
 
-    service = _service_factory(at.place, f"--registry {at}")
+    service = _service_factory(url.place, f"--registry {url}")
     if is_kubernetes(settings.store):
         store = read_service(str(settings.store).removeprefix(SCHEME), os.environ)
         if store.url == service().url:
             return None
     # The pod names of another cluster contain the name of the cluster, the same on every control plane.
-    first = at.place == own_cluster(settings)
+    first = url.place == own_cluster(settings)
     mark = "" if first else hashlib.sha256(service().url.encode()).hexdigest()[:6]
-    cluster = "" if first else _cluster_name(at, settings) or mark
+    cluster = "" if first else _cluster_name(url, settings) or mark
     return KubernetesSource(
         service,
         client_context(deps),
-        name=str(at),
+        name=str(url),
         watched=REGISTRY_KINDS,
         rank=REGISTRY_RANK,
         mark=mark,
@@ -94,14 +94,14 @@ def create_registry_source(at: RegistryUrl, settings: ControlSettings, deps: Pro
     )
 
 
-def _cluster_name(at: RegistryUrl, settings: ControlSettings) -> str:
+def _cluster_name(url: RegistryUrl, settings: ControlSettings) -> str:
     """The name of the cluster in a registry's kubeconfig, "" when another one has the same name."""
     names = {}
     for place in _cluster_places(settings):
         # An unreadable kubeconfig is reported later.
         with suppress(ConfigError):
             names[place] = find_access(place, os.environ).name
-    cluster_name = names.pop(at.place, "")
+    cluster_name = names.pop(url.place, "")
     return "" if cluster_name in {own_cluster_name(settings), *names.values()} else cluster_name
 
 
@@ -175,20 +175,20 @@ def find_access(named: str, environ: Mapping[str, str], account: Path = SERVICE_
     Raises:
         ConfigError: neither exists, or it is not valid.
     """
-    given = named or environ.get("KUBECONFIG", "")
+    paths = named or environ.get("KUBECONFIG", "")
     usual = Path(environ.get("HOME", "/")) / ".kube" / "config"
-    if not given and not usual.exists() and environ.get("KUBERNETES_SERVICE_HOST"):
+    if not paths and not usual.exists() and environ.get("KUBERNETES_SERVICE_HOST"):
         host, port = environ["KUBERNETES_SERVICE_HOST"], environ.get("KUBERNETES_SERVICE_PORT", "443")
         return KubeAccess(
             f"https://{f'[{host}]' if ':' in host else host}:{port}", account / "ca.crt", token=account / "token"
         )
-    if not named and os.pathsep in given:
+    if not named and os.pathsep in paths:
         raise ConfigError("KUBECONFIG has several files: give the one to use, as in kubernetes:///etc/kubeconfig")
-    path = Path(given) if given else usual
+    path = Path(paths) if paths else usual
     try:
         return read_kubeconfig(path.read_text("utf-8", "replace"), path.absolute().parent)
     except OSError as error:
-        hint = "" if given else "; give a kubeconfig, as in kubernetes:///etc/kubeconfig"
+        hint = "" if paths else "; give a kubeconfig, as in kubernetes:///etc/kubeconfig"
         raise ConfigError(f"{path} cannot be read: {error.strerror}{hint}") from error
     except ConfigError as error:
         raise ConfigError(f"{path}: {error}") from error

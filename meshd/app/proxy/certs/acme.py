@@ -93,10 +93,10 @@ class AcmeSecrets(Mapping[str, SecretMaterial]):
     def __getitem__(self, name: str) -> SecretMaterial:
         if not name.startswith(ACME_CERTIFICATE):
             return self.others[name]
-        found = self.certificates.secret(name)
-        if found is None:
+        secret = self.certificates.secret(name)
+        if secret is None:
             raise KeyError(name)
-        return found
+        return secret
 
     def __iter__(self) -> Iterator[str]:
         yield from self.others

@@ -54,21 +54,21 @@ class FileSecrets(Mapping[str, SecretMaterial]):
             return self.others[name]
         # Each handshake calls this, and ``Path`` would need more time than the system calls.
         paths = name.partition(":")[2].split("~")
-        known = self._cache.get(name)
+        cached = self._cache.get(name)
         try:
             stamp = tuple(map(_stamp, paths))
-            if known is not None and known.stamp == stamp:
-                return known.material
+            if cached is not None and cached.stamp == stamp:
+                return cached.material
             material = _material(name, [read_pem(Path(path)) for path in paths])
         except OSError as error:
-            if known is None:
+            if cached is None:
                 raise KeyError(name) from error
             self._warn_once(name, paths, f"{error.filename}: {describe_os_error(error)}")
-            return known.material
-        problem = self.check(material) if known is not None else ""
-        if known is not None and problem and not self.check(known.material):
+            return cached.material
+        problem = self.check(material) if cached is not None else ""
+        if cached is not None and problem and not self.check(cached.material):
             self._warn_once(name, paths, problem)
-            material = known.material
+            material = cached.material
         elif name in self._waiting:
             self._waiting.discard(name)
             logger.info("the new certificate files are in use", extra={"files": ",".join(paths)})
@@ -93,8 +93,8 @@ class FileSecrets(Mapping[str, SecretMaterial]):
 
 
 def _stamp(path: str) -> tuple[int, int, int]:
-    found = os.stat(path)  # noqa: PTH116 - see ``__getitem__``
-    return found.st_mtime_ns, found.st_size, found.st_ino
+    status = os.stat(path)  # noqa: PTH116 - see ``__getitem__``
+    return status.st_mtime_ns, status.st_size, status.st_ino
 
 
 def certificate_problem(contexts: TlsContexts, material: SecretMaterial) -> str:

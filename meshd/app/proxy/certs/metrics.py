@@ -51,8 +51,8 @@ def first_expiry(chain: str) -> float:
     A root does not count, because clients use their own copy.
     """
     try:
-        found = [fields for _, fields in certificates_of(chain)]
+        certificates = [fields for _, fields in certificates_of(chain)]
     except (IdentityError, ValueError):
         return 0.0
-    below_root = [each for each in found if each.subject != each.issuer] or found
+    below_root = [each for each in certificates if each.subject != each.issuer] or certificates
     return min((each.not_after for each in below_root), default=0.0)

@@ -43,8 +43,8 @@ class FileCertificateReport:
         """The headers for a request to the control plane; empty if the snapshot names no such files."""
         now = trio.current_time()
         if snapshot is not self._snapshot or now >= self._until:
-            found = file_certificates(snapshot, self._tls)
-            self._headers = ((CERTIFICATES_HEADER, write(found)),) if found.rows else ()
+            certificates = file_certificates(snapshot, self._tls)
+            self._headers = ((CERTIFICATES_HEADER, write(certificates)),) if certificates.rows else ()
             self._snapshot, self._until = snapshot, now + REFRESH_INTERVAL
         return self._headers
 

@@ -66,8 +66,8 @@ def without_identity(snapshot: Snapshot) -> Snapshot:
 
 
 def _drop_identity_chains(listener: Listener) -> Listener:
-    kept = tuple(chain for chain in listener.chains if not _needs_identity(chain))
-    return attrs.evolve(listener, chains=kept) if len(kept) < len(listener.chains) else listener
+    chains = tuple(chain for chain in listener.chains if not _needs_identity(chain))
+    return attrs.evolve(listener, chains=chains) if len(chains) < len(listener.chains) else listener
 
 
 def _needs_identity(chain: FilterChain) -> bool:
@@ -83,10 +83,10 @@ class MeshSecrets(Mapping[str, SecretMaterial]):
 
     def __getitem__(self, name: str) -> SecretMaterial:
         mesh = self.mesh
-        found = None if mesh is None else find_secret(mesh.secrets, self.scope, name, mesh.gateway_secrets)
-        if found is None:
+        secret = None if mesh is None else find_secret(mesh.secrets, self.scope, name, mesh.gateway_secrets)
+        if secret is None:
             raise KeyError(name)
-        return SecretMaterial(found.name, found.version, found.certificate, found.key, found.ca, found.crl)
+        return SecretMaterial(secret.name, secret.version, secret.certificate, secret.key, secret.ca, secret.crl)
 
     def __iter__(self) -> Iterator[str]:
         if self.mesh is not None:
@@ -108,8 +108,8 @@ class PublishedStore:
         return self.store.name
 
     def read(self) -> SourceSet:
-        found = self.store.read()
-        return attrs.evolve(found, entries=(*self.entries, *found.entries))
+        sources = self.store.read()
+        return attrs.evolve(sources, entries=(*self.entries, *sources.entries))
 
 
 @attrs.define(eq=False)
@@ -138,7 +138,7 @@ class StaticFeed:
     _flow: MeshDataflow = attrs.field(factory=MeshDataflow, init=False)
     _version: str = attrs.field(default="", init=False)
     _running: MergeResult = attrs.field(factory=MergeResult, init=False)
-    _analysis: tuple[Finding, ...] = attrs.field(default=(), init=False)
+    _cross_findings: tuple[Finding, ...] = attrs.field(default=(), init=False)
     _missed: tuple[str, ...] = attrs.field(default=(), init=False)
     _files: FileSource | None = attrs.field(default=None, init=False)
     _merger: SourceMerger | None = attrs.field(default=None, init=False)
@@ -183,10 +183,10 @@ class StaticFeed:
     def _page(self, _query: Query) -> Page:
         """The findings in the format of `meshd analyze`."""
         unread = self._supervisor.findings if self._supervisor is not None else ()
-        found = [each.to_json() for each in (*self._all_findings, *unread) if each.level is not Level.INFO]
+        rows = [each.to_json() for each in (*self._all_findings, *unread) if each.level is not Level.INFO]
         errors = [("", self._apply_error), *((resource, problem) for (resource, _), problem in self._problems.items())]
-        found += [{"code": "", "level": "Error", "origin": origin, "message": text} for origin, text in errors if text]
-        return Page(json.dumps(found).encode(), content_type="application/json")
+        rows += [{"code": "", "level": "Error", "origin": origin, "message": text} for origin, text in errors if text]
+        return Page(json.dumps(rows).encode(), content_type="application/json")
 
     def begin(self) -> None:
         """Read and apply the files. The proxy does not start with an invalid configuration.
@@ -194,8 +194,8 @@ class StaticFeed:
         Raises:
             StartError: a resource is not valid (exit code 65), or the result cannot run.
         """
-        found = self._store(lambda: math.inf).read()
-        self._initial = {found.name: apply_source_set({}, found)}
+        sources = self._store(lambda: math.inf).read()
+        self._initial = {sources.name: apply_source_set({}, sources)}
         merged = combine_sources(self._initial.values())
         documents, findings = merged.documents, merged.findings
         errors = [finding for finding in findings if finding.level is Level.ERROR]
@@ -208,7 +208,7 @@ class StaticFeed:
 
     async def run(self) -> None:
         """Watch the files. An invalid change is logged and has no effect."""
-        merger = self._merger = SourceMerger(self._on_change, known=self._running, settled=self._initial)
+        merger = self._merger = SourceMerger(self._on_change, delivered=self._running, settled=self._initial)
         self._files = FileSource(self._store(self.wall_clock), lambda: make_watcher(self.paths))
         # Only this proxy reads the files, so the pauses between attempts need no random part.
         supervisor = Supervisor((self._files,), merger.accept, wall_clock=self.wall_clock, rng=Random(0))
@@ -252,8 +252,10 @@ class StaticFeed:
 
     def _update(self, merged: MergeResult, change: Change) -> None:
         if change:
-            self._analysis = analyze(documents_for_envoy(merged.documents) if self.scope.envoy else merged.documents)
-        self._all_findings, self._apply_error = (*merged.findings, *self._analysis), ""
+            self._cross_findings = analyze(
+                documents_for_envoy(merged.documents) if self.scope.envoy else merged.documents
+            )
+        self._all_findings, self._apply_error = (*merged.findings, *self._cross_findings), ""
         self._source_findings = merged.findings
         self._findings.update(self._all_findings)
         if change is not Change.CONTENT:

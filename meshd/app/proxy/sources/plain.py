@@ -54,8 +54,8 @@ def plain_snapshot(
         if protocol in OPAQUE:
             # Without detection, a server that sends first does not wait for its client.
             inbound = attrs.evolve(inbound, chains=tuple(each for each in inbound.chains if each.http is None))
-        rest = FilterChain(f"{INBOUND}-passthrough", tcp=TcpProxy(((PASSTHROUGH_INBOUND, 1),)))
-        inbound = attrs.evolve(inbound, default_chain=rest)
+        fallback = FilterChain(f"{INBOUND}-passthrough", tcp=TcpProxy(((PASSTHROUGH_INBOUND, 1),)))
+        inbound = attrs.evolve(inbound, default_chain=fallback)
         listeners.append(inbound if local is None else _listener_at(inbound, local))
     return Snapshot(
         version=VERSION,

@@ -77,7 +77,7 @@ def unchecked_services(mesh: Mesh) -> tuple[UncheckedService, ...]:
     """The services whose callers must carry out policies."""
     if mesh.waypoints is None:
         return ()
-    found = []
+    services = []
     for service, rules in rules_by_service(mesh):
         binding = mesh.waypoints.services.get((service.host, service.namespace))
         policies = None if binding is None else WaypointPolicies.of(mesh, binding)
@@ -97,8 +97,8 @@ def unchecked_services(mesh: Mesh) -> tuple[UncheckedService, ...]:
             routes = tuple(str(each) for each in rules if responds_or_mirrors(each))
             unchecked = attrs.evolve(unchecked, routes=routes, only_responds=not lacks_sidecar)
         if lacks_sidecar or unchecked.routes:
-            found.append(unchecked)
-    return tuple(found)
+            services.append(unchecked)
+    return tuple(services)
 
 
 def responds_or_mirrors(rule: NamedResource[VirtualService]) -> bool:
@@ -135,7 +135,7 @@ def caller_checks(view: ProxyView) -> tuple[CallerCheck, ...]:
     """The checks of one proxy. Proxies with equal results share their outbound side."""
     scope = view.scope
     caller = KnownCaller(scope.identity.removeprefix("spiffe://"), scope.address)
-    found = []
+    checks = []
     for each in view.flow.call(unchecked_services, view.mesh):
         if each.only_responds and scope.envoy:
             continue
@@ -155,10 +155,10 @@ def caller_checks(view: ProxyView) -> tuple[CallerCheck, ...]:
                 # Envoy would reject the whole configuration.
                 http = f"a caller with --envoy cannot check conditions on HTTP, and {each.cause}"
             if http or tcp:
-                found.append(
+                checks.append(
                     CallerCheck(each.service.host, port.number, each.lacks_sidecars, each.routes, http, tcp or "")
                 )
-    return (*found, *(() if scope.envoy else _host_checks(view)))
+    return (*checks, *(() if scope.envoy else _host_checks(view)))
 
 
 def _host_checks(view: ProxyView) -> Iterator[CallerCheck]:
@@ -214,20 +214,20 @@ def with_checks(snapshot: Snapshot, checks: tuple[CallerCheck, ...]) -> Snapshot
     def checked_route(route: Route, host: VirtualHost) -> Route:
         clusters = route.action.clusters if isinstance(route.action, Forward) else ()
         named = by_service.get((host.service, host.name.rpartition(":")[2]), ())
-        found = dict.fromkeys(each.http for each in (*named, *of_clusters(one.cluster for one in clusters)))
-        if reason := next((each for each in found if isinstance(each, str)), ""):
+        needed = dict.fromkeys(each.http for each in (*named, *of_clusters(target.cluster for target in clusters)))
+        if reason := next((each for each in needed if isinstance(each, str)), ""):
             return Route(
                 route.name, route.match, DirectResponse(REFUSAL_STATUS, REFUSAL_BODY, reason), origin=route.origin
             )
-        filters = tuple(each for each in found if isinstance(each, Authorization))
+        filters = tuple(each for each in needed if isinstance(each, Authorization))
         return attrs.evolve(route, filters=(*filters, *route.filters)) if filters else route
 
     def checked_chain(listener: Listener, chain: FilterChain) -> FilterChain:
         if chain.tcp is None:
             return chain
         named = by_rule.get((chain.tcp.origin.resource, chain.match.destination_port or listener.port), ())
-        found = (*named, *of_clusters(name for name, _ in chain.tcp.clusters))
-        if reason := next((each.tcp for each in found if each.tcp), ""):
+        needed = (*named, *of_clusters(name for name, _ in chain.tcp.clusters))
+        if reason := next((each.tcp for each in needed if each.tcp), ""):
             # ``--bind`` copies only the destination of a chain, so a filter would not be enough.
             return attrs.evolve(chain, tcp=TcpProxy.to("", reason))
         return chain

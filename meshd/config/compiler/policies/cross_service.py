@@ -38,7 +38,7 @@ def rules_by_service(mesh: Mesh) -> Iterator[tuple[Service, tuple[Rule, ...]]]:
             rules.setdefault("*" if "*" in host else resolve(host, rule.namespace), []).append(rule)
     for service in mesh.services:
         wildcard = (
-            each for each in rules.get("*", ()) if any(covers(one, service.host) for one in each.resource.hosts)
+            each for each in rules.get("*", ()) if any(covers(name, service.host) for name in each.resource.hosts)
         )
         yield service, (*rules.get(service.host, ()), *wildcard)
 
@@ -46,8 +46,8 @@ def rules_by_service(mesh: Mesh) -> Iterator[tuple[Service, tuple[Rule, ...]]]:
 def header_changes(rule: Rule) -> list[HeaderOperations]:
     """The changes of request headers in all routes of a rule."""
     routes = rule.resource.http
-    found = (*(each.headers for each in routes), *(one.headers for each in routes for one in each.route))
-    return [each.request for each in found if each is not None and each.request is not None]
+    edits = (*(each.headers for each in routes), *(target.headers for each in routes for target in each.route))
+    return [each.request for each in edits if each is not None and each.request is not None]
 
 
 def edits_checked_parts(mesh: Mesh, rule: Rule, binding: Binding) -> bool:
@@ -78,7 +78,7 @@ def cross_service_routes(mesh: Mesh) -> Mapping[tuple[str, str], tuple[CrossServ
     All resources must be in one namespace. Otherwise each namespace could decide who may call a workload.
     """
     assert mesh.waypoints is not None
-    found: dict[tuple[str, str], dict[CrossServiceRoute, None]] = {}
+    routes: dict[tuple[str, str], dict[CrossServiceRoute, None]] = {}
     for service, rules in rules_by_service(mesh):
         binding = mesh.waypoints.services.get((service.host, service.namespace))
         if binding is None or binding.waypoint is None or not binding.waypoint.account or not service.ports:
@@ -86,8 +86,8 @@ def cross_service_routes(mesh: Mesh) -> Mapping[tuple[str, str], tuple[CrossServ
         for rule in rules:
             if rule.namespace == service.namespace and not edits_checked_parts(mesh, rule, binding):
                 for each in _cross_routes_of(mesh, service, rule):
-                    found.setdefault((each.backend.host, service.namespace), {})[each] = None
-    return {key: tuple(listed) for key, listed in found.items()}
+                    routes.setdefault((each.backend.host, service.namespace), {})[each] = None
+    return {key: tuple(listed) for key, listed in routes.items()}
 
 
 def _cross_routes_of(mesh: Mesh, service: Service, rule: Rule) -> Iterator[CrossServiceRoute]:

@@ -120,8 +120,8 @@ def adapter_cluster_name(adapter: RemoteHandler) -> str:
 def compile_adapter_clusters(view: ProxyView) -> ExtraClusters:
     """A cluster for each external adapter in the rules of a workload."""
     adapters = {adapter_cluster_name(each): each for each in _remote_adapters(view)}
-    found = [_adapter_cluster(view, each) for each in adapters.values()]
-    return ExtraClusters(tuple(cluster for cluster, _ in found), tuple(group for _, group in found))
+    clusters = [_adapter_cluster(view, each) for each in adapters.values()]
+    return ExtraClusters(tuple(cluster for cluster, _ in clusters), tuple(group for _, group in clusters))
 
 
 def adapter_ports(view: ProxyView) -> tuple[int, ...]:
@@ -169,8 +169,8 @@ def _adapter_cluster(view: ProxyView, adapter: RemoteHandler) -> tuple[Cluster, 
 def _find_service(view: ProxyView, host: str, namespace: str) -> Service | None:
     """The service of the mesh with this name in the namespace of the handler."""
     for name in (host, f"{host}.{namespace}.svc.{DOMAIN}", f"{host}.svc.{DOMAIN}", f"{host}.{DOMAIN}"):
-        if found := view.mesh.by_host.get(name):
-            return min(found, key=lambda each: (each.namespace != namespace, each.namespace))
+        if services := view.mesh.by_host.get(name):
+            return min(services, key=lambda each: (each.namespace != namespace, each.namespace))
     return None
 
 
@@ -215,8 +215,8 @@ def compile_mixer(view: ProxyView) -> MixerRules | None:
     if not rules:
         return None
     service = services[0].host if services else ""
-    found = MixerRules(tuple(rules), scope.labels, scope.namespace, scope.name, scope.identity, service)
-    return attrs.evolve(found, fail_open=view.config.policyCheckFailOpen, adapter_ports=adapter_ports(view))
+    mixer_rules = MixerRules(tuple(rules), scope.labels, scope.namespace, scope.name, scope.identity, service)
+    return attrs.evolve(mixer_rules, fail_open=view.config.policyCheckFailOpen, adapter_ports=adapter_ports(view))
 
 
 def _services(view: ProxyView) -> Iterator[Service]:
@@ -304,15 +304,15 @@ def _limits(settings: api.MemQuota | api.RedisQuota, instance: HandlerOrInstance
 
 def _charges(mixer: Mixer, services: tuple[Service, ...]) -> dict[str, tuple[MixerCharge, ...]]:
     """The amounts that requests for these services use, by the name of the quota."""
-    found: dict[str, tuple[MixerCharge, ...]] = {}
+    charges: dict[str, tuple[MixerCharge, ...]] = {}
     for binding in mixer.bindings:
         pairs = product(binding.resource.services, services)
         if not any(_binds_service(bound, binding.namespace, service) for bound, service in pairs):
             continue
         for spec in mixer.specs_of(binding):
             for name, charge in _spec_charges(spec.resource):
-                found[name] = (*found.get(name, ()), charge)
-    return found
+                charges[name] = (*charges.get(name, ()), charge)
+    return charges
 
 
 def _spec_charges(spec: api.QuotaSpec) -> Iterator[tuple[str, MixerCharge]]:

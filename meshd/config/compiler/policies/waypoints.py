@@ -129,18 +129,18 @@ def policies_by_port(view: ProxyView) -> dict[int, tuple[WaypointPolicies, ...]]
     mesh, scope, waypoints = view.mesh, view.scope, view.mesh.waypoints
     assert waypoints is not None
     ports = [(each.service, each.port.number, each.number) for each in view.targets]
-    known = {(service.host, port) for service, port, _ in ports}
+    host_ports = {(service.host, port) for service, port, _ in ports}
     # The number of a named target port is unknown until the pod is an endpoint.
     ports += [
         (service, port.number, 0)
         for service in view.flow.call(_selecting_services, mesh, scope)
         for port in service.ports
-        if (service.host, port.number) not in known and not scope.app_ports
+        if (service.host, port.number) not in host_ports and not scope.app_ports
     ]
-    found: dict[int, list[WaypointPolicies]] = {0: []}
+    by_port: dict[int, list[WaypointPolicies]] = {0: []}
     calls = _requests_by_port(view)
     for service, port, target_port in ports:
-        listed = found.setdefault(target_port, [])
+        listed = by_port.setdefault(target_port, [])
         binding = waypoints.services.get((service.host, service.namespace))
         if binding is not None and (policies := WaypointPolicies.of(mesh, binding, 0 if port == target_port else port)):
             policies = attrs.evolve(policies, host=service.host)
@@ -149,7 +149,7 @@ def policies_by_port(view: ProxyView) -> dict[int, tuple[WaypointPolicies, ...]]
             # A port that may not belong to the service does not trust its waypoint.
             listed.append(policies if target_port else attrs.evolve(policies, binding=Binding(service.namespace, None)))
     of_workload = WaypointPolicies.of(mesh, waypoints.binding(scope.namespace, dict(scope.labels), "workload"))
-    for listed in found.values() if of_workload else ():
+    for listed in by_port.values() if of_workload else ():
         listed.append(of_workload)
     for (target_port, host), (call, service_port) in calls.items():
         if not call.only_routed:
@@ -157,8 +157,8 @@ def policies_by_port(view: ProxyView) -> dict[int, tuple[WaypointPolicies, ...]]
         policies = WaypointPolicies.of(mesh, waypoints.services[host, scope.namespace], service_port)
         # Callers refuse these requests if they have policies that need more than authorization rules.
         rules = tuple(each for each in policies.authorization if each.resource.action is not api.Action.CUSTOM)
-        found[target_port].append(WaypointPolicies(policies.binding, rules, (), (), call))
-    return {target_port: tuple(listed) for target_port, listed in found.items()}
+        by_port[target_port].append(WaypointPolicies(policies.binding, rules, (), (), call))
+    return {target_port: tuple(listed) for target_port, listed in by_port.items()}
 
 
 def _requests_by_port(view: ProxyView) -> dict[tuple[int, str], tuple[ServiceRequests, int]]:
@@ -180,13 +180,13 @@ def _requests_by_port(view: ProxyView) -> dict[tuple[int, str], tuple[ServiceReq
             services.setdefault((target.number, service.host), (service, number))
             backends.setdefault((target.number, service.host), []).append(backend.host)
     numbers = Counter(number for number, _ in services)
-    found = {}
+    by_port = {}
     for key, (service, port) in services.items():
         if numbers[key[0]] > 1 and view.mesh.waypoints.has_waypoint(service.host, service.namespace):
             server_names = _server_names(backends[key])
             call = ServiceRequests(authorities(service), server_names, service.host not in backends[key])
-            found[key] = (call, port)
-    return found
+            by_port[key] = (call, port)
+    return by_port
 
 
 def _server_names(hosts: Iterable[str]) -> tuple[StringMatch, ...]:
@@ -212,7 +212,7 @@ def authorizations(
 ) -> tuple[Authorization, ...]:
     """The filters of one port: those of the waypoints, then ``workload_authz``, that of the workload."""
     domain, domains = view.scope.trust_domain, view.trust_domains
-    found = []
+    filters = []
     if tcp:
         attached = tuple(each for each in attached if each.call is None or not each.call.only_routed)
     for policies in attached:
@@ -222,10 +222,10 @@ def authorizations(
         if compiled.allow is not None and workload_authz is not None and not policies.binding.for_ingress:
             compiled = attrs.evolve(compiled, allow=(*compiled.allow, *_gateway_rules(view, workload_authz)))
         if policies.host or policies.call:
-            found.append(compiled if tcp else _limit_to_service(compiled, policies, attached))
+            filters.append(compiled if tcp else _limit_to_service(compiled, policies, attached))
         else:
             same = (each for each in attached if each.binding.waypoint == policies.binding.waypoint)
-            found.append(_exempt_services(compiled, tuple(same), tcp=tcp))
+            filters.append(_exempt_services(compiled, tuple(same), tcp=tcp))
     routed = {each.call: each.binding.waypoint for each in attached if each.call is not None and each.call.only_routed}
     direct = dict.fromkeys(each.binding.waypoint for each in attached if each.call not in routed)
     unchanged = workload_authz
@@ -233,15 +233,15 @@ def authorizations(
         if workload_authz is not None and waypoint is not None and waypoint.account:
             workload_authz = _filter_behind_waypoint(workload_authz, waypoint_caller(waypoint, domain))
     if unchanged is not None and workload_authz != unchanged:
-        found += filter(None, (_for_direct_calls(view, unchanged, attached, tcp=tcp),))
+        filters += filter(None, (_for_direct_calls(view, unchanged, attached, tcp=tcp),))
     behind = {call: each for call, each in routed.items() if each is not None and each not in direct}
     if workload_authz is not None and behind:
-        found += (
+        filters += (
             _restrict_to_requests(_filter_behind_waypoint(workload_authz, waypoint_caller(each, domain)), call)
             for call, each in behind.items()
         )
         workload_authz = _exempt_requests(workload_authz, tuple(behind))
-    return tuple(each for each in (*dict.fromkeys(found), workload_authz) if each is not None)
+    return tuple(each for each in (*dict.fromkeys(filters), workload_authz) if each is not None)
 
 
 def waypoint_caller(waypoint: Waypoint, trust_domain: str) -> KnownCaller:
@@ -291,10 +291,10 @@ def _for_server_names(
 ) -> Authorization:
     """A filter for some calls with mutual TLS, except the requests of routes. Other filters check all the rest."""
     checked = (names, Condition("source.principal", _ANY_IDENTITY))
-    found = _narrow_filter(
+    narrowed = _narrow_filter(
         authorization, (checked,), tuple((Condition(each.key, each.not_values, each.values),) for each in checked)
     )
-    return found if tcp else _exempt_requests(found, tuple(each.call for each in attached if each.call))
+    return narrowed if tcp else _exempt_requests(narrowed, tuple(each.call for each in attached if each.call))
 
 
 def _restrict_to_requests(authorization: Authorization, call: ServiceRequests) -> Authorization:

@@ -43,12 +43,12 @@ def has_unknown_fields(rule: Rule) -> bool:
 
 def denied_connections(rule: Rule) -> Rule | None:
     """The rest of a DENY rule. None if it never matches: ztunnel skips empty alternatives and conditions."""
-    known = _known_parts(rule)
-    sources = tuple(each for each in known.from_ if each.source not in (None, Source()))
-    operations = tuple(each for each in known.to if each.operation not in (None, Operation()))
-    if known.when != rule.when or (rule.from_ and not sources) or (rule.to and not operations):
+    parts = _known_parts(rule)
+    sources = tuple(each for each in parts.from_ if each.source not in (None, Source()))
+    operations = tuple(each for each in parts.to if each.operation not in (None, Operation()))
+    if parts.when != rule.when or (rule.from_ and not sources) or (rule.to and not operations):
         return None
-    return attrs.evolve(known, from_=sources, to=operations)
+    return attrs.evolve(parts, from_=sources, to=operations)
 
 
 def as_in_ztunnel(policy: NamedResource[AuthorizationPolicy], *, tcp: bool) -> NamedResource[AuthorizationPolicy]:

@@ -107,14 +107,14 @@ def _for_all_domains(host: VirtualHost) -> VirtualHost:
 
 def _ports(listeners: list[_EgressHosts]) -> dict[int, _EgressHosts]:
     """For each HTTP port, the egress listener that defines its services: one for this port, or the one for all ports."""
-    found: dict[int, _EgressHosts] = {}
+    by_port: dict[int, _EgressHosts] = {}
     claimed: dict[int, _EgressHosts] = {}
     for egress_hosts in listeners:
         port = egress_hosts.egress.port
         if port is not None and not egress_hosts.egress.proxy:
             claimed.setdefault(port.number, egress_hosts)
             if port.protocol.may_be_http and egress_hosts.egress.services:
-                found.setdefault(port.number, egress_hosts)
+                by_port.setdefault(port.number, egress_hosts)
     # Listeners without a port have priority over those that accept requests for any service.
     for egress_hosts in sorted(listeners, key=lambda each: each.egress.proxy):
         if egress_hosts.egress.port is None or egress_hosts.egress.proxy:
@@ -123,8 +123,8 @@ def _ports(listeners: list[_EgressHosts]) -> dict[int, _EgressHosts]:
                     if port.protocol.may_be_http:
                         # A TCP listener with an address of its own leaves the port's other requests to this one, but
                         # still defines which services they may use (Istio).
-                        found.setdefault(port.number, claimed.get(port.number, egress_hosts))
-    return found
+                        by_port.setdefault(port.number, claimed.get(port.number, egress_hosts))
+    return by_port
 
 
 @attrs.define
@@ -152,11 +152,11 @@ class _EgressHosts:
 
     @cached_property
     def _by_port(self) -> dict[int, dict[str, Service]]:
-        found: dict[int, dict[str, Service]] = {}
+        by_port: dict[int, dict[str, Service]] = {}
         for service in self.egress.services:
             for port in service.ports:
-                found.setdefault(port.number, {})[service.host.lower()] = service
-        return found
+                by_port.setdefault(port.number, {})[service.host.lower()] = service
+        return by_port
 
     @cached_property
     def _positions(self) -> NameIndex[int]:

@@ -129,8 +129,8 @@ def _host_rewrite(operations: ApiOperations | None) -> str:
     if operations is None:
         return ""
     for written in (operations.set, operations.add):
-        found = {name.lower(): value for name, value in sorted(written.items()) if name.lower() in HOST_NAMES}
-        host = found.get(":authority") or found.get("host", "")
+        values = {name.lower(): value for name, value in sorted(written.items()) if name.lower() in HOST_NAMES}
+        host = values.get(":authority") or values.get("host", "")
         if host:
             return host
     return ""
@@ -289,16 +289,16 @@ class BoundVirtualService:
 
     def missing(self, routed: Iterable[RouteDestination | HTTPRouteDestination]) -> tuple[tuple[str, str], ...]:
         """The clusters of those destinations that do not exist although their hosts do, each with the reason."""
-        known = {each.host: each for each in self.destinations.known}
-        found: dict[str, str] = {}
+        services = {each.host: each for each in self.destinations.known}
+        reasons: dict[str, str] = {}
         for each in (one.destination for one in routed):
             reason = INVALID_REFERENCES.get(each.host, "")
-            service = known.get(self.host(each)) if known else None
+            service = services.get(self.host(each)) if services else None
             if service is not None:
                 reason = missing_reason(service, each, self._port(each))
             if reason:
-                found[self.cluster(each)] = reason
-        return tuple(found.items())
+                reasons[self.cluster(each)] = reason
+        return tuple(reasons.items())
 
 
 def source_labels(rule: NamedResource[VirtualService]) -> tuple[str, ...]:
@@ -317,7 +317,7 @@ def compile_routes(
     VirtualService (Istio).
     """
     bound = BoundVirtualService(rule, context, destinations)
-    found: list[Route] = []
+    routes: list[Route] = []
     for index, http in enumerate(rule.resource.http):
         resource, number = rule.http_origins[index] if rule.http_origins else (str(rule), index)
         for match_index, match in enumerate(http.match or (None,)):
@@ -334,13 +334,13 @@ def compile_routes(
             if rule.http_additions:
                 route = _with_additions(route, rule.http_additions[index])
             prefix = match.statPrefix if match is not None else ""
-            found.append(attrs.evolve(route, origin=Origin(resource, number, origin_match), stat_prefix=prefix))
+            routes.append(attrs.evolve(route, origin=Origin(resource, number, origin_match), stat_prefix=prefix))
             if catches_all(route.match):
-                return tuple(found)
+                return tuple(routes)
         if not http.match:
             # A rule without a match would match everything, even if it has no valid action (Istio).
             break
-    return tuple(found)
+    return tuple(routes)
 
 
 def _with_additions(route: Route, additions: RuleAdditions) -> Route:
@@ -428,13 +428,13 @@ def _clusters(http: HTTPRoute, bound: BoundVirtualService) -> tuple[WeightedClus
     weighted = [each for each in routed if each.weight > 0]
     # Existing sessions stay with their destination even if its weight is 0 (Gateway API).
     chosen = routed if http.session is not None else tuple(weighted) or routed
-    found = []
+    clusters = []
     for each in chosen:
         edits = compile_header_edits(each.headers)
         cluster = bound.cluster(each.destination)
         weight = each.weight if weighted else 1
-        found.append(WeightedCluster(cluster, weight, edits.request, edits.response, edits.host))
-    return tuple(found)
+        clusters.append(WeightedCluster(cluster, weight, edits.request, edits.response, edits.host))
+    return tuple(clusters)
 
 
 def _mirrors(http: HTTPRoute, bound: BoundVirtualService) -> tuple[Mirror, ...]:

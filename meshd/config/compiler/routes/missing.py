@@ -59,31 +59,31 @@ def known_service(
     return KnownService(host, numbers, names)
 
 
-def missing_reason(known: KnownService, destination: Destination, port: int) -> str:
+def missing_reason(service: KnownService, destination: Destination, port: int) -> str:
     """Why a destination does not exist, and how to correct it; "" if it exists.
 
     Args:
-        known: Its service.
+        service: Its service.
         destination: The destination in the VirtualService.
         port: The port that applies. If the destination names none, it is that of the listener.
     """
-    if port not in known.ports:
-        only = "the service has " + (f"only {_format_choices('port', known.ports)}" if known.ports else "no ports")
+    if port not in service.ports:
+        only = "the service has " + (f"only {_format_choices('port', service.ports)}" if service.ports else "no ports")
         if _port_number(destination):
-            return (
-                f"{known.host} exists, but the route names port {port}, and {only}: correct the port of the destination"
-            )
-        example = f"add `port: {{number: {known.ports[0]}}}` to the destination" if known.ports else "add a port to it"
+            return f"{service.host} exists, but the route names port {port}, and {only}: correct the port of the destination"
+        example = (
+            f"add `port: {{number: {service.ports[0]}}}` to the destination" if service.ports else "add a port to it"
+        )
         return (
-            f"{known.host} exists, but the route names no port, so port {port} of the listener applies, and {only}:"
+            f"{service.host} exists, but the route names no port, so port {port} of the listener applies, and {only}:"
             f" {example}"
         )
     subset = destination.subset
-    if not subset or subset in known.subsets:
+    if not subset or subset in service.subsets:
         return ""
-    only = f", only {_format_choices('subset', known.subsets)}" if known.subsets else ""
+    only = f", only {_format_choices('subset', service.subsets)}" if service.subsets else ""
     return (
-        f"{known.host} exists, but no DestinationRule defines its subset {subset}{only}:"
+        f"{service.host} exists, but no DestinationRule defines its subset {subset}{only}:"
         " define the subset, or correct the destination"
     )
 
@@ -92,10 +92,10 @@ def _port_number(destination: Destination) -> int:
     return destination.port.number or 0 if destination.port else 0
 
 
-def _format_choices(what: str, items: Sequence[object]) -> str:
-    shown = [str(each) for each in items[:MAX_LISTED_ITEMS]]
+def _format_choices(noun: str, items: Sequence[object]) -> str:
+    texts = [str(each) for each in items[:MAX_LISTED_ITEMS]]
     if len(items) > MAX_LISTED_ITEMS:
-        return f"the {what}s {', '.join(shown)}, ..."
-    if len(shown) == 1:
-        return f"the {what} {shown[0]}"
-    return f"the {what}s {', '.join(shown[:-1])} and {shown[-1]}"
+        return f"the {noun}s {', '.join(texts)}, ..."
+    if len(texts) == 1:
+        return f"the {noun} {texts[0]}"
+    return f"the {noun}s {', '.join(texts[:-1])} and {texts[-1]}"

@@ -61,21 +61,21 @@ def tls_chains(
         ranges: Its CIDRs; () if it has addresses or none.
         sni_hosts: Its server names, if the address alone does not identify it, else ().
     """
-    found: dict[FilterChainMatch, FilterChain] = {}
+    chains: dict[FilterChainMatch, FilterChain] = {}
     for bound in rules:
         for match, proxy in tls_routes(bound):
             chain_match = connection_match(match.sniHosts, match.destinationSubnets or ranges)
-            found.setdefault(chain_match, FilterChain(f"{cluster}-tls-{len(found)}", chain_match, tcp=proxy))
-    if not found:
+            chains.setdefault(chain_match, FilterChain(f"{cluster}-tls-{len(chains)}", chain_match, tcp=proxy))
+    if not chains:
         return (FilterChain(cluster, connection_match(sni_hosts, ranges), tcp=TcpProxy.to(cluster)),)
-    return tuple(found.values())
+    return tuple(chains.values())
 
 
 def tcp_chains(
     rules: tuple[BoundVirtualService, ...], cluster: str, ranges: tuple[str, ...]
 ) -> tuple[FilterChain, ...]:
     """Bytes that a sidecar forwards: by the tcp rules up to the first one for any address, else to the service."""
-    found: dict[FilterChainMatch, FilterChain] = {}
+    chains: dict[FilterChainMatch, FilterChain] = {}
     any_address = connection_match((), ranges)
     for bound in rules:
         for index, tcp in enumerate(bound.rule.resource.tcp):
@@ -85,12 +85,12 @@ def tcp_chains(
             has_subnets = all(match.destinationSubnets for match in matches)
             subnets = [each for match in matches for each in match.destinationSubnets] if has_subnets else []
             chain_match = connection_match((), tuple(subnets)) if subnets else any_address
-            name = f"{cluster}-tcp-{len(found)}" if subnets else cluster
-            found.setdefault(chain_match, FilterChain(name, chain_match, tcp=_proxy(bound, tcp.route, "tcp", index)))
+            name = f"{cluster}-tcp-{len(chains)}" if subnets else cluster
+            chains.setdefault(chain_match, FilterChain(name, chain_match, tcp=_proxy(bound, tcp.route, "tcp", index)))
             if chain_match == any_address:
-                return tuple(found.values())
-    found.setdefault(any_address, FilterChain(cluster, any_address, tcp=TcpProxy.to(cluster)))
-    return tuple(found.values())
+                return tuple(chains.values())
+    chains.setdefault(any_address, FilterChain(cluster, any_address, tcp=TcpProxy.to(cluster)))
+    return tuple(chains.values())
 
 
 def connection_match(server_names: tuple[str, ...], ranges: tuple[str, ...]) -> FilterChainMatch:

@@ -80,7 +80,7 @@ def resolve_collectors(view: ProxyView, logs: BothAccessLogs | None) -> tuple[Bo
     """Resolve the access log services, and add their clusters."""
     if logs is None:
         return None, ExtraClusters((), ())
-    found: dict[str, ServiceCluster] = {}
+    clusters: dict[str, ServiceCluster] = {}
 
     def with_cluster(target: LogTarget) -> LogTarget:
         target = attrs.evolve(target, layout=layout_for(target.layout, view.scope.reads))
@@ -89,7 +89,7 @@ def resolve_collectors(view: ProxyView, logs: BothAccessLogs | None) -> tuple[Bo
             return target
         service = log_service_of(provider_named(original.provider, view.config) or ExtensionProvider())
         assert service is not None
-        cluster = found[original.provider] = find_collector_cluster(view, service.service, service.port, http2=True)
+        cluster = clusters[original.provider] = find_collector_cluster(view, service.service, service.port, http2=True)
         collector = attrs.evolve(
             original,
             labels=tuple((name, layout_for(form, view.scope.reads)) for name, form in original.labels),
@@ -102,8 +102,8 @@ def resolve_collectors(view: ProxyView, logs: BothAccessLogs | None) -> tuple[Bo
 
     resolved = BothAccessLogs(tuple(map(with_cluster, logs.client)), tuple(map(with_cluster, logs.server)))
     return resolved, ExtraClusters(
-        tuple(one for each in found.values() for one in each.clusters),
-        tuple(one for each in found.values() for one in each.endpoints),
+        tuple(item for each in clusters.values() for item in each.clusters),
+        tuple(item for each in clusters.values() for item in each.endpoints),
     )
 
 
@@ -138,12 +138,12 @@ def compile_access_logs(telemetries: Iterable[NamedResource[Telemetry]], config:
     levels = [each.resource.accessLogging for each in telemetries if each.resource.accessLogging]
     by_file = (LogTarget(_log_path(config.accessLogFile)),) if config.accessLogFile else ()
     if not levels and not config.defaultProviders.accessLogging:
-        found = BothAccessLogs(by_file or (LogTarget(),), by_file or (LogTarget(),))
+        logs = BothAccessLogs(by_file or (LogTarget(),), by_file or (LogTarget(),))
     else:
-        found = BothAccessLogs(
+        logs = BothAccessLogs(
             *(_loggers(levels, config, side, by_file) for side in (WorkloadMode.CLIENT, WorkloadMode.SERVER))
         )
-    return None if found == BothAccessLogs((LogTarget(),), (LogTarget(),)) else found
+    return None if logs == BothAccessLogs((LogTarget(),), (LogTarget(),)) else logs
 
 
 def _log_path(path: str) -> str:
@@ -206,15 +206,15 @@ def merge_logs(
             for provider in entry.providers
         }
         active = {provider.name for entry in entries for provider in entry.providers} or active
-    found: dict[str, str | None] = {}
+    logs: dict[str, str | None] = {}
     provider_names = default
     for entry in (entry for level in levels for entry in level):
         provider_names = tuple(provider.name for provider in entry.providers) or provider_names
         if _applies_to_side(entry, side):
-            found |= {
+            logs |= {
                 name: None if entry.disabled else conditions.get(name, "") for name in provider_names if name in active
             }
-    return found
+    return logs
 
 
 def _applies_to_side(entry: AccessLogging, side: WorkloadMode) -> bool:

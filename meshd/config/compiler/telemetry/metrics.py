@@ -96,7 +96,7 @@ def compile_measures(telemetries: Iterable[NamedResource[Telemetry]], config: Me
         provider = provider_named(name, config)
         if provider is not None and provider.prometheus is not None:
             matching = [override for named, override in overrides if name in named]
-            found = BothMeasures(_measures(matching, WorkloadMode.CLIENT), _measures(matching, WorkloadMode.SERVER))
-            return None if found == BothMeasures() else found
+            measures = BothMeasures(_measures(matching, WorkloadMode.CLIENT), _measures(matching, WorkloadMode.SERVER))
+            return None if measures == BothMeasures() else measures
     disabled = Measures(disabled=True)
     return BothMeasures(disabled, disabled)

@@ -91,8 +91,8 @@ def add_tracing_to_snapshot(
     return attrs.evolve(
         snapshot,
         listeners=tuple(map(traced, snapshot.listeners)),
-        clusters=by_name((*snapshot.clusters, *(one for each in used for one in each.clusters))),
-        endpoints=by_cluster((*snapshot.endpoints, *(one for each in used for one in each.endpoints))),
+        clusters=by_name((*snapshot.clusters, *(item for each in used for item in each.clusters))),
+        endpoints=by_cluster((*snapshot.endpoints, *(item for each in used for item in each.endpoints))),
     )
 
 
@@ -112,13 +112,13 @@ def tracing_by_side(view: ProxyView) -> tuple[SideTracing | None, SideTracing | 
 def merge_tracing(entries: Iterable[TelemetryTracing], *, client: bool) -> TelemetryTracing:
     """The settings for one side: each field has the value of the last entry that sets it."""
     other = WorkloadMode.SERVER if client else WorkloadMode.CLIENT
-    found = TelemetryTracing()
+    merged = TelemetryTracing()
     for each in entries:
         if each.match is None or each.match.mode is not other:
             values = attrs.asdict(each, recurse=False)
-            given = {name: value for name, value in values.items() if value or value in (False, 0.0)}
-            found = attrs.evolve(found, **given)
-    return found
+            present = {name: value for name, value in values.items() if value or value in (False, 0.0)}
+            merged = attrs.evolve(merged, **present)
+    return merged
 
 
 def _side_from_provider(view: ProxyView, entries: Iterable[TelemetryTracing], *, client: bool) -> SideTracing | None:
@@ -216,5 +216,5 @@ def _tag(name: str, tag: CustomTag | ProxyTag, metadata: Mapping[str, str], snap
 def _conventional_name(view: ProxyView) -> str:
     """The name of the service, by OpenTelemetry's conventions for Kubernetes."""
     labels = dict(view.scope.labels)
-    found = labels.get("app.kubernetes.io/instance") or labels.get("app.kubernetes.io/name")
-    return found or view.scope.name or "unknown_service"
+    name = labels.get("app.kubernetes.io/instance") or labels.get("app.kubernetes.io/name")
+    return name or view.scope.name or "unknown_service"

@@ -35,14 +35,14 @@ def overlay(base: Any, other: Any) -> Any:
 
 def written_settings(document: Document) -> dict[str, Any]:
     """The settings of an IstioOperator as plain data, by the key of the ConfigMap."""
-    found = {
+    settings = {
         name: reduce(overlay, (thaw(document.resource.get(*prefix)) for prefix in prefixes))
         for name, prefixes in SETTINGS_PATHS.items()
     }
-    if isinstance(networks := found["meshNetworks"], dict) and networks:
+    if isinstance(networks := settings["meshNetworks"], dict) and networks:
         # The Helm value has only the content of the field ``networks``.
-        found["meshNetworks"] = {"networks": networks}
-    return {name: value for name, value in found.items() if value not in (None, {})}
+        settings["meshNetworks"] = {"networks": networks}
+    return {name: value for name, value in settings.items() if value not in (None, {})}
 
 
 def read_settings(document: Document) -> tuple[ConfigMap, list[Problem]]:
@@ -58,12 +58,12 @@ def read_settings(document: Document) -> tuple[ConfigMap, list[Problem]]:
 
 def written_path(document: Document, path: Path) -> Path:
     """The path in an IstioOperator for a path in the ConfigMap."""
-    prefixes, rest = SETTINGS_PATHS[str(path[1])], path[2 if path[1] == "mesh" else 3 :]
-    for length in range(len(rest), -1, -1):
+    prefixes, suffix = SETTINGS_PATHS[str(path[1])], path[2 if path[1] == "mesh" else 3 :]
+    for length in range(len(suffix), -1, -1):
         for prefix in reversed(prefixes):
-            if document.has((*prefix, *rest[:length])):
-                return (*prefix, *rest)
-    return (*prefixes[-1], *rest)
+            if document.has((*prefix, *suffix[:length])):
+                return (*prefix, *suffix)
+    return (*prefixes[-1], *suffix)
 
 
 def is_for_mesh(document: Document) -> bool:

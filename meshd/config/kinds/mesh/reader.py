@@ -102,10 +102,10 @@ class SettingsReader:
         return ConfigMap(Map({name: text}), **{name: read.value}), marks, list(read.problems)
 
     def _read(self, name: str, text: str) -> _Settings:
-        known = self._known.get((name, text))
-        if known is None:
-            known = self._known[name, text] = self._parse(name, text)
-        return known
+        cached = self._known.get((name, text))
+        if cached is None:
+            cached = self._known[name, text] = self._parse(name, text)
+        return cached
 
     def _parse(self, name: str, text: str) -> _Settings:
         path: Path = ("data", name)

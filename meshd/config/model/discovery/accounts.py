@@ -98,7 +98,7 @@ class AccountRestrictions:
         return admitted, restriction
 
     def _allowed_accounts(
-        self, service: Service, document: Document, found: Iterable[Workload]
+        self, service: Service, document: Document, workloads: Iterable[Workload]
     ) -> Iterator[tuple[str, str]]:
         resource = f"{document.kind} {document.namespace}/{document.name}"
         for account in _declared_accounts(document):
@@ -106,7 +106,7 @@ class AccountRestrictions:
         for group in self._groups.get((service.namespace, *service.selector[0]), ()):
             if selects(service.selector, group.labels):
                 yield f"{service.namespace}/{group.account}", f"WorkloadGroup {service.namespace}/{group.name}"
-        for each in found:
+        for each in workloads:
             if each.service_account and not each.registered:
                 source = (
                     f"Pod {each.namespace}/{each.pod}" if each.pod else f"WorkloadEntry {each.namespace}/{each.name}"
@@ -141,7 +141,7 @@ class RestrictedServiceIndex:
 
     def updated(self, old: Collection[RestrictedService], new: Collection[RestrictedService]) -> RestrictedServiceIndex:
         """The same with other restrictions in place of the old ones."""
-        removed, added = ([((each.namespace, *each.selector[0]), each) for each in some] for some in (old, new))
+        removed, added = ([((each.namespace, *each.selector[0]), each) for each in side] for side in (old, new))
         return RestrictedServiceIndex(update_groups(self._by_label, removed, added)) if old or new else self
 
     def refusal(self, namespace: str, account: str, labels: Mapping[str, str]) -> str:

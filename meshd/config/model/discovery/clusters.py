@@ -62,12 +62,12 @@ def is_local(host: str, settings: Iterable[ServiceSettings]) -> bool:
     defaults = [
         (each, True) for each in CLUSTER_LOCAL_HOSTS if not any(covers(each, pattern) for pattern in global_patterns)
     ]
-    found = [
+    matches = [
         (not is_wildcard(pattern), len(pattern), local)
         for pattern, local in (*defaults, *patterns)
         if covers(pattern, host)
     ]
-    return max(found, default=(False, 0, False))[2]
+    return max(matches, default=(False, 0, False))[2]
 
 
 def view_of_cluster(
@@ -156,9 +156,9 @@ def remote_clusters(documents: Iterable[Document], home: str) -> tuple[RemoteClu
     cluster (``home``). If two Secrets name the same cluster, the older one counts.
     """
     secrets = [each for each in documents if is_remote_cluster_secret(each.kind, each.namespace, each.labels)]
-    found: dict[str, RemoteCluster] = {}
+    clusters: dict[str, RemoteCluster] = {}
     for secret in sorted(secrets, key=lambda each: each.age_key):
         for name in sorted({*secret.resource.data, *secret.resource.stringData}):
-            if name != home and name not in found:
-                found[name] = RemoteCluster(name, str(secret.key), value_of(secret.resource, name))
-    return tuple(found[name] for name in sorted(found))
+            if name != home and name not in clusters:
+                clusters[name] = RemoteCluster(name, str(secret.key), value_of(secret.resource, name))
+    return tuple(clusters[name] for name in sorted(clusters))

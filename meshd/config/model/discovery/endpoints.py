@@ -105,7 +105,7 @@ def _networks(kinds: Mapping[str, Sequence[Document]], home: str) -> Networks:
         kinds.get("Service", ()),
         namespaces=kinds.get("Namespace", ()),
         home=home,
-        known=next((each.resource.data for each in maps if each.name == ADDRESSES_CONFIG_MAP), _NO_ANNOTATIONS),
+        resolved=next((each.resource.data for each in maps if each.name == ADDRESSES_CONFIG_MAP), _NO_ANNOTATIONS),
         gateways=kinds.get("Gateway", ()),
         nodes=kinds["Node"],
     )
@@ -239,17 +239,17 @@ class _Steps:
         backends = last.backends.updated({key: each.backends for key, each in after.items()})
         changed = (key for key in after if after[key].health_problem != before[key].health_problem)
         problems = last.health_problems.updated({key: after[key].health_problem for key in changed})
-        old, new = ([one for each in some.values() for one in each.restrictions] for some in (before, after))
-        found = attrs.evolve(
+        old, new = ([item for each in side.values() for item in each.restrictions] for side in (before, after))
+        updated = attrs.evolve(
             last, backends=backends, health_problems=problems, restrictions=last.restrictions.updated(old, new)
         )
         if all(each.services is before[key].services for key, each in after.items()):
-            self._registry = attrs.evolve(found, serving=last.serving.moved(backends))
+            self._registry = attrs.evolve(updated, serving=last.serving.moved(backends))
         else:
-            removed, added = ([one for each in some.values() for one in each.services] for some in (before, after))
+            removed, added = ([item for each in side.values() for item in each.services] for side in (before, after))
             services, by_host = _replace_services(last, removed, added)
             serving = last.serving.moved(backends, services)
-            self._registry = attrs.evolve(found, services=services, serving=serving, by_host=by_host)
+            self._registry = attrs.evolve(updated, services=services, serving=serving, by_host=by_host)
         return self._registry
 
     def _add_node(self, key: Key) -> None:
@@ -291,9 +291,9 @@ class _Steps:
 
     def _merge_sidecars(self, key: tuple[str, str, str]) -> None:
         """Add each workload once: a pod and the registration of its sidecar are one workload."""
-        found = sorted(self._at_address.get(key), key=_RANK)
-        sidecars = [each for each in found if not each[1].pod]
-        for rank, pod in (each for each in found if each[1].pod):
+        ordered = sorted(self._at_address.get(key), key=_RANK)
+        sidecars = [each for each in ordered if not each[1].pod]
+        for rank, pod in (each for each in ordered if each[1].pod):
             pod_sidecars = [sidecar for _, sidecar in sidecars if runs_in(sidecar, pod)]
             sidecars = [each for each in sidecars if not runs_in(each[1], pod)]
             for number, workload in enumerate([with_sidecar(pod, each) for each in pod_sidecars] or [pod]):
@@ -364,7 +364,7 @@ def _replace_services(
     for each in sorted(added, key=_SERVICE_ORDER):
         insort(services, each, key=_SERVICE_ORDER)
     by_host = dict(last.by_host)
-    affected = [one for host in {each.host for each in (*removed, *added)} for one in by_host.pop(host, ())]
+    affected = [service for host in {each.host for each in (*removed, *added)} for service in by_host.pop(host, ())]
     by_host |= index_by_host(sorted((*difference(removed, affected)[1], *added), key=_SERVICE_ORDER))
     return tuple(services), by_host
 
@@ -390,5 +390,5 @@ def _kubernetes_backends(
 
 def index_by_host(services: Iterable[Service]) -> dict[str, tuple[Service, ...]]:
     """Services by host, the one that counts first."""
-    found = grouped((service.host, service) for service in services)
-    return {host: tuple(sorted(each, key=precedence)) for host, each in found.items()}
+    by_host = grouped((service.host, service) for service in services)
+    return {host: tuple(sorted(each, key=precedence)) for host, each in by_host.items()}

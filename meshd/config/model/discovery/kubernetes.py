@@ -108,10 +108,10 @@ class WorkloadInventory:
     @classmethod
     def of(cls, documents: Iterable[Document]) -> WorkloadInventory:
         """Collect the workloads of all documents."""
-        found = [known for document in documents if (known := known_workload(document)) is not None]
-        if not any(selects((("istio", "ingressgateway"),), each.labels) for each in found):
-            found.append(DEFAULT_GATEWAY)
-        return cls(tuple(found))
+        workloads = [workload for document in documents if (workload := known_workload(document)) is not None]
+        if not any(selects((("istio", "ingressgateway"),), each.labels) for each in workloads):
+            workloads.append(DEFAULT_GATEWAY)
+        return cls(tuple(workloads))
 
     @cached_property
     def pods(self) -> tuple[KnownWorkload, ...]:
@@ -136,7 +136,7 @@ class WorkloadInventory:
     def by_namespace(self) -> dict[str, tuple[KnownWorkload, ...]]:
         """All of them by namespace."""
         return {
-            name: tuple(found) for name, found in grouped((each.namespace, each) for each in self.everything).items()
+            name: tuple(group) for name, group in grouped((each.namespace, each) for each in self.everything).items()
         }
 
     @cached_property
@@ -275,13 +275,13 @@ def _named_ports(spec: Any) -> Map[str, int]:
     """The TCP ports that the containers name. If two have the same name, the first one counts (Kubernetes)."""
     init_containers = look_up(spec, "initContainers") or ()
     sidecars = (each for each in init_containers if look_up(each, "restartPolicy") == "Always")
-    found: dict[str, int] = {}
+    ports: dict[str, int] = {}
     for container in (*(look_up(spec, "containers") or ()), *sidecars):
         for port in look_up(container, "ports") or ():
             name, number = look_up(port, "name"), look_up(port, "containerPort")
             if isinstance(name, str) and isinstance(number, int) and look_up(port, "protocol") in {None, "TCP"}:
-                found.setdefault(name, number)
-    return Map(found)
+                ports.setdefault(name, number)
+    return Map(ports)
 
 
 @attrs.frozen(eq=False)
@@ -366,7 +366,7 @@ def with_target_ports(service: Service, document: Document) -> Document:
     """
 
     def completed(part: Any) -> Any:
-        if any(one.name == each.name for one in part.ports for each in service.ports):
+        if any(port.name == each.name for port in part.ports for each in service.ports):
             return part
         if part.ports and service.only_port and not (service.ports[0].name and part.ports[0].name):
             return attrs.evolve(part, ports=(attrs.evolve(part.ports[0], name=service.ports[0].name),))
@@ -432,7 +432,7 @@ def _single_ip_family(service: Service, rows: list[_EndpointRow]) -> Iterator[_E
 
 
 def _backends_of_rows(service: Service, rows: list[_EndpointRow]) -> Backends:
-    found = []
+    by_port = []
     for port in service.ports:
         backends = [
             _backend(service, row, row_port.port)
@@ -442,8 +442,8 @@ def _backends_of_rows(service: Service, rows: list[_EndpointRow]) -> Backends:
             if row_port.port
             and (row_port.name == port.name or (len(row.ports) == 1 and not row_port.name and service.only_port))
         ]
-        found.append((port.number, sort_backends(backends)))
-    return tuple(found)
+        by_port.append((port.number, sort_backends(backends)))
+    return tuple(by_port)
 
 
 def _backend(service: Service, row: _EndpointRow, port: int) -> Backend:

@@ -76,9 +76,9 @@ def format_locality(region: str, zone: str, subzone: str) -> str:
     return f"{region}/{zone}/{subzone}".rstrip("/")
 
 
-def merge_locality_labels(labels: Mapping[str, str], known: Mapping[str, str]) -> Mapping[str, str]:
-    """The labels of a workload; those that only describe the locality are added to ``known``."""
-    return {**known, **labels} if labels.keys() <= _LOCALITY_LABELS else labels
+def merge_locality_labels(labels: Mapping[str, str], defaults: Mapping[str, str]) -> Mapping[str, str]:
+    """The labels of a workload; those that only describe the locality are added to ``defaults``."""
+    return {**defaults, **labels} if labels.keys() <= _LOCALITY_LABELS else labels
 
 
 def matches_locality(locality: Locality, rule: str) -> bool:
@@ -91,5 +91,5 @@ def matches_locality(locality: Locality, rule: str) -> bool:
 
 def with_locality(labels: Mapping[str, str], locality: Locality, node: str = "") -> Mapping[str, str]:
     """The labels of a workload, with its locality if that is known."""
-    known = zip((REGION, ZONE, SUBZONE, NODE), (*locality, node), strict=True)
-    return {**labels, **{name: value for name, value in known if value}}
+    pairs = zip((REGION, ZONE, SUBZONE, NODE), (*locality, node), strict=True)
+    return {**labels, **{name: value for name, value in pairs if value}}

@@ -61,32 +61,32 @@ class ProxyServiceIndex:
 
         Services of other namespaces do not count. Otherwise every namespace could take over the ports of a workload.
         """
-        known = self._targets.get(scope)
-        if known is None:
+        cached = self._targets.get(scope)
+        if cached is None:
             candidates = self.candidates(scope.namespace, scope.labels, scope.address)
-            found = tuple(
+            targets = tuple(
                 Target(service, port, number)
                 for service in candidates
                 for port in service.ports
                 for number in sorted(self._workload_ports(scope, service, port))
             )
             checked = frozenset((each.host, each.namespace) for each in candidates)
-            known = put_or_reset(self._targets, scope, (checked, found), MAX_CACHED_PROXIES)
-        return known[1]
+            cached = put_or_reset(self._targets, scope, (checked, targets), MAX_CACHED_PROXIES)
+        return cached[1]
 
     def _workload_ports(self, scope: ProxyAttributes, service: Service, port: Port) -> set[int]:
         """The workload's ports that serve a service's port, by its selector and by its endpoints."""
-        found = set()
+        ports = set()
         if service.selector and selects(service.selector, dict(scope.labels)):
             served = app_port(service, port, {}, scope.app_ports)
             if served is not None and (not scope.app_ports or served in scope.app_ports):
-                found.add(served)
+                ports.add(served)
         if scope.address:
             for backend in dict(self._backends[service.host, service.namespace]).get(port.number, ()):
                 is_served = not scope.app_ports or backend.app_port in scope.app_ports
                 if backend.host == scope.address and is_served:
-                    found.add(backend.app_port)
-        return found
+                    ports.add(backend.app_port)
+        return ports
 
     def candidates(self, namespace: str, labels: Iterable[tuple[str, str]], address: str) -> list[Service]:
         """The services of a namespace that select a workload with these labels, or have an endpoint at its address.
@@ -94,19 +94,19 @@ class ProxyServiceIndex:
         Each appears once, the oldest first, then by host. Some may need other labels that the workload does not have.
         """
         index = self._index()
-        found = {service for pair in labels for service in index.by_label.get((namespace, *pair), ())}
-        found.update(index.by_address.get((namespace, address), ()) if address else ())
-        return sorted(found, key=lambda each: (each.age_key[0], each.host, each.age_key, each.export_to))
+        services = {service for pair in labels for service in index.by_label.get((namespace, *pair), ())}
+        services.update(index.by_address.get((namespace, address), ()) if address else ())
+        return sorted(services, key=lambda each: (each.age_key[0], each.host, each.age_key, each.export_to))
 
     def locality_and_node(self, namespace: str, address: str) -> tuple[str, str]:
         """The locality and the node of the workload with an address, as far as documents contain them."""
-        found = ("", "")
+        result = ("", "")
         for service in self.candidates(namespace, (), address):
             for _, listed in self._backends[service.host, namespace]:
                 for each in (each for each in listed if each.host == address):
                     location = (each.locality if split_locality(each.locality).region else "", each.node)
-                    found = location if any(location) else found
-        return found
+                    result = location if any(location) else result
+        return result
 
     def moved(
         self, backends: Mapping[tuple[str, str], Backends], services: tuple[Service, ...] | None = None
@@ -116,7 +116,7 @@ class ProxyServiceIndex:
         if self._cached_index is None:
             return after
         gone, appeared = (
-            [one for one in some if not one.alias] for some in difference(self._services, after._services)
+            [service for service in side if not service.alias] for side in difference(self._services, after._services)
         )
         keys = {*changed_keys(self._backends, backends), *((each.host, each.namespace) for each in (*gone, *appeared))}
         by_key = update_groups(self._cached_index.by_key, _index_by_key(gone), _index_by_key(appeared))
@@ -128,9 +128,9 @@ class ProxyServiceIndex:
         after._cached_index = _Index(by_key, by_label, update_groups(self._cached_index.by_address, removed, added))
         addresses, labels = {key for key, _ in added}, {key for key, _ in labelled}
         after._targets = {
-            scope: known
-            for scope, known in self._targets.items()
-            if known[0].isdisjoint(keys)
+            scope: cached
+            for scope, cached in self._targets.items()
+            if cached[0].isdisjoint(keys)
             and (scope.namespace, scope.address) not in addresses
             and not (labels and any((scope.namespace, *pair) in labels for pair in scope.labels))
         }

@@ -88,10 +88,10 @@ def _parse_block(block: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
 
 def _network_of_address(blocks: tuple[tuple[str, str], ...], address: str) -> str:
     try:
-        found = ipaddress.ip_address(address)
+        parsed = ipaddress.ip_address(address)
     except ValueError:
         return ""
-    return next((name for block, name in blocks if found in _parse_block(block)), "")
+    return next((name for block, name in blocks if parsed in _parse_block(block)), "")
 
 
 def networks_of(
@@ -100,7 +100,7 @@ def networks_of(
     *,
     namespaces: Iterable[Document] = (),
     home: str = "",
-    known: Mapping[str, str] = Map(),
+    resolved: Mapping[str, str] = Map(),
     gateways: Iterable[Document] = (),
     nodes: Iterable[Document] = (),
 ) -> Networks:
@@ -111,7 +111,7 @@ def networks_of(
         services: The Services of all clusters.
         namespaces: The namespaces of all clusters.
         home: The name of the control plane's cluster.
-        known: The resolved names of gateways, each with its addresses, separated by spaces; unresolved names are
+        resolved: The resolved names of gateways, each with its addresses, separated by spaces; unresolved names are
             omitted.
         gateways: Gateways of the Gateway API.
         nodes: The nodes of all clusters.
@@ -128,8 +128,8 @@ def networks_of(
         clusters |= {cluster: name for cluster in sorted(listed) if cluster not in clusters}
         for gateway in network.gateways:
             if gateway.address:
-                found = ((address, gateway.port) for address in _addresses(gateway.address, known))
-                entries.setdefault((name, ""), set()).update(found)
+                pairs = ((address, gateway.port) for address in _addresses(gateway.address, resolved))
+                entries.setdefault((name, ""), set()).update(pairs)
             elif gateway.registryServiceName:
                 # If the control plane's cluster has no configured name, any registry name can mean it.
                 owners = listed if home else listed and listed | {""}
@@ -139,13 +139,13 @@ def networks_of(
     clusters |= dict(_networks_from_namespaces(namespaces))
     for service in _documents_of_clusters(services):
         for network_name, port in _networks_of_service(service, by_service):
-            found = ((address, port) for each in external_addresses(service) for address in _addresses(each, known))
-            entries.setdefault((network_name, service.cluster), set()).update(found)
+            pairs = ((address, port) for each in external_addresses(service) for address in _addresses(each, resolved))
+            entries.setdefault((network_name, service.cluster), set()).update(pairs)
             entries[network_name, service.cluster].update(_node_port_addresses(service, port, nodes))
     for gateway in gateways:
         for host, port in _listener_addresses(gateway):
-            found = ((address, port) for address in _addresses(host, known))
-            entries.setdefault((gateway.labels[NETWORK], gateway.cluster), set()).update(found)
+            pairs = ((address, port) for address in _addresses(host, resolved))
+            entries.setdefault((gateway.labels[NETWORK], gateway.cluster), set()).update(pairs)
     return Networks(
         _gateways_by_network(entries),
         tuple(sorted(blocks, key=lambda each: (-_parse_block(each[0]).prefixlen, each))),
@@ -171,12 +171,12 @@ def _documents_of_clusters(documents: Iterable[Document]) -> Iterator[Document]:
 
 def _networks_from_namespaces(namespaces: Iterable[Document]) -> Iterator[tuple[str, str]]:
     """The networks of clusters from the labels of their system namespaces; Istio's namespace has priority over meshd's."""
-    found = [
+    labelled = [
         each
         for each in _documents_of_clusters(namespaces)
         if each.name in SYSTEM_NAMESPACES and each.labels.get(NETWORK)
     ]
-    for each in sorted(found, key=lambda each: SYSTEM_NAMESPACES.index(each.name), reverse=True):
+    for each in sorted(labelled, key=lambda each: SYSTEM_NAMESPACES.index(each.name), reverse=True):
         yield each.cluster, each.labels[NETWORK]
 
 
@@ -184,9 +184,9 @@ def _gateways_by_network(
     entries: Mapping[tuple[str, str], set[NetworkGateway]],
 ) -> tuple[tuple[str, tuple[NetworkGateway, ...]], ...]:
     by_network: dict[str, set[NetworkGateway]] = {}
-    for (network, _), found in entries.items():
-        by_network.setdefault(network, set()).update(found)
-    return tuple((network, tuple(sorted(found))) for network, found in sorted(by_network.items()) if found)
+    for (network, _), gateways in entries.items():
+        by_network.setdefault(network, set()).update(gateways)
+    return tuple((network, tuple(sorted(gateways))) for network, gateways in sorted(by_network.items()) if gateways)
 
 
 def _gateways_by_cluster(
@@ -261,21 +261,21 @@ def _listener_addresses(gateway: Document) -> Iterator[tuple[str, int]]:
             yield from ((each.value, listener.port) for each in gateway.resource.addresses if each.value)
 
 
-def _addresses(address: str, known: Mapping[str, str]) -> Iterable[str]:
-    return (address,) if is_ip(address) else known.get(address, "").split()
+def _addresses(address: str, resolved: Mapping[str, str]) -> Iterable[str]:
+    return (address,) if is_ip(address) else resolved.get(address, "").split()
 
 
 def names_of_gateways(documents: Iterable[Document]) -> frozenset[str]:
     """The host names of gateways between networks, which the control plane resolves."""
-    found: set[str] = set()
+    names: set[str] = set()
     for document in documents:
         if document.kind == "Service" and NETWORK in document.labels:
-            found.update(external_addresses(document))
+            names.update(external_addresses(document))
         elif document.kind == "Gateway" and document.key.group == GATEWAY_API:
-            found.update(value for value, _ in _listener_addresses(document))
+            names.update(value for value, _ in _listener_addresses(document))
         elif document.kind == "ConfigMap" and (value := getattr(document.resource, "meshNetworks", None)) is not None:
-            found.update(gateway.address or "" for each in value.networks.values() for gateway in each.gateways)
-    return frozenset(each for each in found if each and not is_ip(each))
+            names.update(gateway.address or "" for each in value.networks.values() for gateway in each.gateways)
+    return frozenset(each for each in names if each and not is_ip(each))
 
 
 def _is_block(text: str) -> bool:

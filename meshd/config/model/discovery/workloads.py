@@ -170,17 +170,17 @@ def app_port(service: Service, port: Port, named: Mapping[str, int], app_ports: 
         workload with one port serves a service with one port, whatever the
         number. None: this workload does not serve it.
     """
-    found = named.get(port.name) if port.name else None
-    if found is None:
-        found = port.target if isinstance(port.target, int) else named.get(port.target, port.number)
-    if not app_ports or found in app_ports:
-        return found
+    number = named.get(port.name) if port.name else None
+    if number is None:
+        number = port.target if isinstance(port.target, int) else named.get(port.target, port.number)
+    if not app_ports or number in app_ports:
+        return number
     return app_ports[0] if len(app_ports) == 1 and len(service.ports) == 1 else None
 
 
 def backends_of_workloads(service: Service, workloads: Iterable[Workload]) -> Backends:
     """The addresses of each port of a service on these workloads."""
-    found: list[tuple[int, tuple[Backend, ...]]] = []
+    by_port: list[tuple[int, tuple[Backend, ...]]] = []
     reachable = (each for each in workloads if each.address and not each.address.startswith("unix:"))
     listed = [each for each in reachable if service.headless or not each.health_problem]
     for port in service.ports:
@@ -190,8 +190,8 @@ def backends_of_workloads(service: Service, workloads: Iterable[Workload]) -> Ba
             served = app_port(service, port, workload.ports, app_ports)
             if served is not None:
                 backends.append(_backend(workload, workload.inbound_port or served, served))
-        found.append((port.number, sort_backends(backends)))
-    return tuple(found)
+        by_port.append((port.number, sort_backends(backends)))
+    return tuple(by_port)
 
 
 def _backend(workload: Workload, port: int, served: int) -> Backend:
@@ -217,12 +217,12 @@ def _backend(workload: Workload, port: int, served: int) -> Backend:
 
 def sort_backends(backends: Iterable[Backend]) -> tuple[Backend, ...]:
     """The backends sorted, one for each address of a cluster."""
-    found: dict[tuple[str, int, str], Backend] = {}
+    unique: dict[tuple[str, int, str], Backend] = {}
     for backend in sorted(
         backends, key=lambda each: (each.host, each.port, each.cluster, each.unready, each.namespace, each.name)
     ):
-        found.setdefault((backend.host, backend.port, backend.cluster), backend)
-    return tuple(found.values())
+        unique.setdefault((backend.host, backend.port, backend.cluster), backend)
+    return tuple(unique.values())
 
 
 def backends_of_names(service: Service, hosts: Iterable[str]) -> Backends:

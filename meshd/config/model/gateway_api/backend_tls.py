@@ -65,7 +65,7 @@ def resolve_policy_targets(
         policies: BackendTLSPolicies, in any order.
         others: Services and ServiceEntries by kind.
     """
-    known = {(kind, each.namespace, each.name): each for kind in _KINDS.values() for each in others.get(kind, ())}
+    by_key = {(kind, each.namespace, each.name): each for kind in _KINDS.values() for each in others.get(kind, ())}
     taken: dict[tuple[str, LocalPolicyTargetReferenceWithSectionName], Document] = {}
     for document in sorted(policies, key=lambda each: (each.age_key[0], each.name, each.namespace)):
         if document.annotations.get(IGNORE_ANNOTATION, "").lower() == "true":
@@ -73,7 +73,7 @@ def resolve_policy_targets(
         for index, target in enumerate(document.resource.targetRefs):
             oldest = taken.setdefault((document.namespace, target), document)
             if oldest is document:
-                yield _resolve_target(document, index, target, known)
+                yield _resolve_target(document, index, target, by_key)
             else:
                 fault = f"the older {oldest.kind} {oldest.namespace}/{oldest.name} has the same target"
                 yield ResolvedPolicyTarget(document, index, fault=fault, reason="Conflicted")
@@ -90,7 +90,7 @@ def _resolve_target(
     policy: Document,
     index: int,
     target: LocalPolicyTargetReferenceWithSectionName,
-    known: Mapping[tuple[str, str, str], Document],
+    by_key: Mapping[tuple[str, str, str], Document],
 ) -> ResolvedPolicyTarget:
     kind = _KINDS.get((target.group, target.kind))
     if kind is None:
@@ -98,20 +98,20 @@ def _resolve_target(
             f"a policy cannot be attached to a {target.kind} of {target.group or 'v1'}: use a Service or a ServiceEntry"
         )
         return ResolvedPolicyTarget(policy, index, fault=fault, reason="Invalid")
-    found = known.get((kind, policy.namespace, target.name))
-    if found is None:
+    document = by_key.get((kind, policy.namespace, target.name))
+    if document is None:
         fault = f"there is no {kind} {policy.namespace}/{target.name}"
         return ResolvedPolicyTarget(policy, index, fault=fault, is_missing=True)
-    hosts = found.resource.hosts if kind == "ServiceEntry" else (service_host(found.name, found.namespace),)
+    hosts = document.resource.hosts if kind == "ServiceEntry" else (service_host(document.name, document.namespace),)
     if not target.sectionName:
         return ResolvedPolicyTarget(policy, index, hosts)
-    ports: Any = found.resource.ports
+    ports: Any = document.resource.ports
     numbers = [
         getattr(each, "number", 0) or getattr(each, "port", 0) for each in ports if each.name == target.sectionName
     ]
     if not numbers:
         return ResolvedPolicyTarget(
-            policy, index, fault=f'{kind} {found.namespace}/{found.name} has no port "{target.sectionName}"'
+            policy, index, fault=f'{kind} {document.namespace}/{document.name} has no port "{target.sectionName}"'
         )
     return ResolvedPolicyTarget(policy, index, hosts, numbers[0])
 

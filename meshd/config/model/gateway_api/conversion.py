@@ -124,8 +124,8 @@ def parents_of(
 
 def _oldest_first(kinds: Mapping[str, Sequence[Document]], *names: str) -> tuple[Document, ...]:
     """Documents of several kinds, the oldest first, then by namespace and name (Gateway API)."""
-    found = (document for name in names for document in kinds.get(name, ()))
-    return tuple(sorted(found, key=lambda each: (each.age_key[0], each.namespace, each.name)))
+    documents = (document for name in names for document in kinds.get(name, ()))
+    return tuple(sorted(documents, key=lambda each: (each.age_key[0], each.namespace, each.name)))
 
 
 def _secrets(listeners: Iterable[GatewayListener], root: str) -> frozenset[tuple[str, str]]:
@@ -133,12 +133,12 @@ def _secrets(listeners: Iterable[GatewayListener], root: str) -> frozenset[tuple
 
     These are the Secrets of the Gateway's own namespace and of the root namespace.
     """
-    found: set[tuple[str, str]] = set()
+    secrets: set[tuple[str, str]] = set()
     for listener in listeners:
         names = [listener.certificate]
         if listener.tls is not None:
             names += [listener.tls.credentialName, *listener.tls.credentialNames]
             names += single_secrets(listener.tls.caCertCredentialName)
         for namespace in (listener.gateway.namespace, root):
-            found.update((namespace, name) for name in names if name.startswith(CREDENTIAL))
-    return frozenset(found)
+            secrets.update((namespace, name) for name in names if name.startswith(CREDENTIAL))
+    return frozenset(secrets)

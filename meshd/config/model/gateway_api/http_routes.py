@@ -76,24 +76,24 @@ class RouteFilterSettings:
 
 def merge_route_filters(filters: Iterable[HTTPRouteFilter], backends: Backends, referrer: Key) -> RouteFilterSettings:
     """The settings from the filters of a rule."""
-    found = RouteFilterSettings()
+    settings = RouteFilterSettings()
     for each in filters:
         # Validation ensures that a filter has the field of its type.
         request, response = _operations(each.requestHeaderModifier), _operations(each.responseHeaderModifier)
         if request or response:
-            before = found.headers or Headers()
-            found.headers = Headers(request or before.request, response or before.response)
+            before = settings.headers or Headers()
+            settings.headers = Headers(request or before.request, response or before.response)
         elif each.requestRedirect is not None:
-            found.redirect = _redirect(each.requestRedirect)
+            settings.redirect = _redirect(each.requestRedirect)
         elif each.urlRewrite is not None:
-            found.rewrite = _rewrite(each.urlRewrite)
+            settings.rewrite = _rewrite(each.urlRewrite)
         elif each.cors is not None:
-            found.cors = _cors(each.cors)
+            settings.cors = _cors(each.cors)
         elif each.requestMirror is None:
-            found.is_supported = False
+            settings.is_supported = False
         elif mirror := backends.mirror(each.requestMirror, referrer):
-            found.mirrors += (mirror,)
-    return found
+            settings.mirrors += (mirror,)
+    return settings
 
 
 def _operations(edits: HTTPHeaderFilter | None) -> HeaderOperations | None:
@@ -104,10 +104,10 @@ def _operations(edits: HTTPHeaderFilter | None) -> HeaderOperations | None:
 
 def _first_of_each_name(headers: Iterable[HTTPHeader]) -> Map[str, str]:
     """If several entries have the same name, whatever the case, the first one counts."""
-    found: dict[str, str] = {}
+    values: dict[str, str] = {}
     for header in headers:
-        found.setdefault(header.name.lower(), header.value)
-    return Map(found)
+        values.setdefault(header.name.lower(), header.value)
+    return Map(values)
 
 
 def _redirect(settings: HTTPRequestRedirectFilter) -> HTTPRedirect:
@@ -212,7 +212,7 @@ def _filter(each: GRPCRouteFilter) -> HTTPRouteFilter:
 
 
 def _backend(backend: GRPCBackendRef) -> HTTPBackendRef:
-    filters = tuple(_filter(one) for one in backend.filters)
+    filters = tuple(_filter(item) for item in backend.filters)
     return HTTPBackendRef(
         backend.name, backend.group, backend.kind, backend.namespace, backend.port, backend.weight, filters
     )
@@ -273,11 +273,11 @@ def http_rules(document: Document, backends: Backends) -> tuple[Rule, ...]:
 def unsupported_route_filters(document: Document) -> Iterator[UnsupportedPart]:
     """The filters of an HTTPRoute or a GRPCRoute that meshd does not support."""
     for index, rule in enumerate(document.resource.rules):
-        for each in (*rule.filters, *(one for backend in rule.backendRefs for one in backend.filters)):
+        for each in (*rule.filters, *(item for backend in rule.backendRefs for item in backend.filters)):
             if each.type.value in UNSUPPORTED_FILTERS:
-                what = f"the filter {each.type.value}"
+                feature = f"the filter {each.type.value}"
                 yield UnsupportedPart(
-                    ("spec", "rules", index), what, alternative="an AuthorizationPolicy or an external authorizer"
+                    ("spec", "rules", index), feature, alternative="an AuthorizationPolicy or an external authorizer"
                 )
 
 
@@ -291,17 +291,17 @@ def _without_unsupported(rule: HTTPRouteRule) -> HTTPRouteRule:
 
 def rules_of(route: HTTPRoute, referrer: Key, backends: Backends) -> tuple[Rule, ...]:
     """All matches of all rules, in the order of the document."""
-    found: list[Rule] = []
+    rules: list[Rule] = []
     for index, rule in enumerate(route.rules):
         http = _route(rule, index, referrer, backends)
         for match_index, match in enumerate(rule.matches or (HTTPRouteMatch(),)):
             # Without a path, a match of an HTTPRoute means the prefix /; a match of a GRPCRoute has no condition on the
             # path.
             matches = (_match(match, None if referrer.kind == "GRPCRoute" else DEFAULT_PATH),)
-            found.append(
+            rules.append(
                 Rule(attrs.evolve(http, match=matches), (str(referrer), index), match_index if rule.matches else -1)
             )
-    return tuple(found)
+    return tuple(rules)
 
 
 def sort_by_precedence(rules: Iterable[Rule]) -> tuple[Rule, ...]:
@@ -352,12 +352,12 @@ def _value_matches(
     matches: Iterable[HTTPHeaderMatch | HTTPQueryParamMatch], *, lower: bool = False
 ) -> Map[str, StringMatch]:
     """If several conditions have the same name, the first one counts."""
-    found: dict[str, StringMatch] = {}
+    by_name: dict[str, StringMatch] = {}
     for each in matches:
         exact = each.type is MatchType.EXACT
         name = each.name.lower() if lower else each.name
-        found.setdefault(name, StringMatch(exact=each.value) if exact else StringMatch(regex=each.value))
-    return Map(found)
+        by_name.setdefault(name, StringMatch(exact=each.value) if exact else StringMatch(regex=each.value))
+    return Map(by_name)
 
 
 def _route(rule: HTTPRouteRule, index: int, referrer: Key, backends: Backends) -> IstioHTTPRoute:
@@ -399,7 +399,7 @@ def _destinations(
     for each in references:
         if not each.weight and not with_zero_weights:
             continue
-        filters = tuple(one for one in each.filters if len(references) > 1 or one.type in HEADER_FILTERS)
+        filters = tuple(item for item in each.filters if len(references) > 1 or item.type in HEADER_FILTERS)
         settings = merge_route_filters(filters, backends, referrer)
         only_headers = settings == RouteFilterSettings(settings.headers)
         destination = backends.destination(each, referrer) if only_headers else Destination(NOT_SUPPORTED)

@@ -106,26 +106,26 @@ def _inherited_metadata(values: Mapping[str, str]) -> Labels:
 
 def service_ports(listeners: Iterable[Listener]) -> tuple[ServicePort, ...]:
     """The ports of the Service: each port of a listener once, with a unique name."""
-    found: dict[int, ServicePort] = {}
+    ports: dict[int, ServicePort] = {}
     taken = {STATUS_PORT_NAME}
     for each in listeners:
-        if each.port in found or each.port == STATUS_PORT or each.protocol not in ROUTE_KINDS_BY_PROTOCOL:
+        if each.port in ports or each.port == STATUS_PORT or each.protocol not in ROUTE_KINDS_BY_PROTOCOL:
             continue
         name = each.name.replace(".", "-")[:MAX_PORT_NAME_LENGTH].rstrip("-")
         if name in taken:
             suffix = f"-{each.port}"
             name = name[: MAX_PORT_NAME_LENGTH - len(suffix)] + suffix
         taken.add(name)
-        found[each.port] = ServicePort(each.port, name, appProtocol=each.protocol.lower())
-    return tuple(found.values())
+        ports[each.port] = ServicePort(each.port, name, appProtocol=each.protocol.lower())
+    return tuple(ports.values())
 
 
 def services(documents: Iterable[Document]) -> Iterator[Document]:
     """The Services of the proxies of Gateways, except those that documents declare."""
-    found = tuple(documents)
-    classes = {each.name: each.resource for each in found if isinstance(each.resource, GatewayClass)}
-    written = {(each.namespace, each.name) for each in found if each.kind == "Service"}
-    for document in found:
+    all_documents = tuple(documents)
+    classes = {each.name: each.resource for each in all_documents if isinstance(each.resource, GatewayClass)}
+    written = {(each.namespace, each.name) for each in all_documents if each.kind == "Service"}
+    for document in all_documents:
         if not isinstance(document.resource, Gateway) or not is_deployed(document):
             continue
         name = infrastructure_name(document)

@@ -101,8 +101,8 @@ class GatewayListener:
     @property
     def listener(self) -> Listener:
         """The listener as its author wrote it."""
-        found: Listener = self.owner.resource.listeners[self.index]
-        return found
+        listener: Listener = self.owner.resource.listeners[self.index]
+        return listener
 
     @property
     def name(self) -> str:
@@ -186,19 +186,19 @@ def attachable_listeners(
         grants: The ReferenceGrants.
     """
     controllers = {each.name: each.resource for each in classes}
-    found: list[GatewayListener] = []
+    listeners: list[GatewayListener] = []
     for document in gateways:
         if serves_gateway_class(document.resource, controllers):
-            found += _gateway_listeners(
+            listeners += _gateway_listeners(
                 document, merge_listener_sets(document, sets, namespaces).accepted, namespaces, grants
             )
-    return tuple(found)
+    return tuple(listeners)
 
 
 def serves_gateway_class(gateway: KubernetesGateway, classes: Mapping[str, GatewayClass]) -> bool:
     """Whether the gateways of this mesh serve the class of a Gateway. They also serve classes that no document declares."""
-    known = classes.get(gateway.gatewayClassName)
-    has_controller = known is None or known.controllerName in {CONTROLLER, OWN_CONTROLLER}
+    gateway_class = classes.get(gateway.gatewayClassName)
+    has_controller = gateway_class is None or gateway_class.controllerName in {CONTROLLER, OWN_CONTROLLER}
     return has_controller and gateway.gatewayClassName not in UNSERVED_CLASSES
 
 
@@ -261,19 +261,19 @@ def merge_listener_sets(
     return MergedListeners(tuple(accepted), conflicts)
 
 
-def listeners_conflict(one: Listener, other: Listener) -> bool:
+def listeners_conflict(first: Listener, other: Listener) -> bool:
     """Whether two listeners exclude each other. Listeners of one port need compatible protocols and different hosts."""
-    if one.port != other.port:
+    if first.port != other.port:
         return False
-    protocols = {one.protocol, other.protocol}
+    protocols = {first.protocol, other.protocol}
     if protocols <= PROTOCOLS_WITH_HOST:
-        return (one.hostname or "*") == (other.hostname or "*")
+        return (first.hostname or "*") == (other.hostname or "*")
     return protocols <= PROTOCOLS_WITH_HOST | PROTOCOLS_WITHOUT_HOST or len(protocols) == 1
 
 
-def _can_share_port(one: Listener, other: Listener) -> bool:
+def _can_share_port(first: Listener, other: Listener) -> bool:
     """Whether listeners can share a port: those of the same protocol, and all with TLS."""
-    return one.protocol == other.protocol or {one.protocol, other.protocol} == {"HTTPS", "TLS"}
+    return first.protocol == other.protocol or {first.protocol, other.protocol} == {"HTTPS", "TLS"}
 
 
 def _gateway_listeners(
@@ -315,9 +315,9 @@ def _allowed_namespaces(
 
 def matches_label_selector(selector: LabelSelector, labels: Labels, name: str) -> bool:
     """Whether the labels of a namespace match the selector."""
-    known = {NAMESPACE_NAME: name, **labels}
-    return all(known.get(key) == value for key, value in selector.matchLabels.items()) and all(
-        _matches_requirement(each, known) for each in selector.matchExpressions
+    all_labels = {NAMESPACE_NAME: name, **labels}
+    return all(all_labels.get(key) == value for key, value in selector.matchLabels.items()) and all(
+        _matches_requirement(each, all_labels) for each in selector.matchExpressions
     )
 
 

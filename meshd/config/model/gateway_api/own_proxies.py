@@ -125,13 +125,13 @@ class Proxies:
             service = self._services.get((gateway.namespace, infrastructure_name(gateway)))
             addresses = () if service is None else _addresses(gateway, service)
             return ProxiesStatus(running, addresses, self._own_programmed(gateway, service, addresses), decisions)
-        found = self._serving.get((gateway.namespace, gateway.name))
+        status = self._serving.get((gateway.namespace, gateway.name))
         if unknown := [each for each in gateway_service_hosts(gateway) if each not in self._mesh.by_host]:
             message = f"there is no Service for its address {unknown[0]}"
             unusable = Condition("Programmed", "AddressNotUsable", message, holds=False)
-            return ProxiesStatus(found is not None, found or (), unusable, decisions)
-        if found is not None:
-            return ProxiesStatus(True, found, Condition("Programmed", "Programmed", SERVED_MESSAGE), decisions)  # noqa: FBT003
+            return ProxiesStatus(status is not None, status or (), unusable, decisions)
+        if status is not None:
+            return ProxiesStatus(True, status, Condition("Programmed", "Programmed", SERVED_MESSAGE), decisions)  # noqa: FBT003
         message = (
             "no gateway of the mesh is running for it: start one with"
             f" --label {GATEWAY_NAME}={gateway.name} in the namespace {gateway.namespace}"

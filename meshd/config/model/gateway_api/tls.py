@@ -81,21 +81,23 @@ def tls_of(listener: Listener, owner: Document, gateway: Document, grants: Grant
     terminate_mode = tls.options.get(TERMINATE_MODE, "")
     mode = MODES.get(terminate_mode, ServerTLSmode.SIMPLE)
     suites = tuple(each.strip() for each in tls.options.get(CIPHER_SUITES, "").split(",") if each.strip())
-    found = ServerTLSSettings(mode=mode, cipherSuites=suites)
+    settings = ServerTLSSettings(mode=mode, cipherSuites=suites)
     if mode is ServerTLSmode.ISTIO_MUTUAL:
-        return found
+        return settings
     permitted = filter(None, (secret_name(each, owner, grants) for each in tls.certificateRefs))
     names = (OWN_CERTIFICATE,) if terminate_mode in ISTIO_MODES else tuple(permitted)
     if not names:
         return None
-    found = (
-        attrs.evolve(found, credentialName=names[0]) if len(names) == 1 else attrs.evolve(found, credentialNames=names)
+    settings = (
+        attrs.evolve(settings, credentialName=names[0])
+        if len(names) == 1
+        else attrs.evolve(settings, credentialNames=names)
     )
     validation = frontend_of(gateway.resource.tls, listener.port)
     if validation is None:
-        return found
+        return settings
     authorities = client_ca_reference(validation, gateway, grants)
-    return None if authorities is None else _with_client_validation(found, validation, authorities)
+    return None if authorities is None else _with_client_validation(settings, validation, authorities)
 
 
 def _with_client_validation(
@@ -129,13 +131,13 @@ def secret_name(reference: SecretObjectReference, owner: Document, grants: Grant
 
 def client_ca_reference(validation: FrontendTLSValidation, gateway: Document, grants: Grants) -> str | None:
     """The reference to the CA certificates for clients; None if the Gateway may not refer to any of them."""
-    found = []
+    names = []
     for each in validation.caCertificateRefs:
         name = ca_secret_name(each, gateway.namespace)
         target = Key("", each.kind, each.namespace or gateway.namespace, each.name)
         if name is not None and grants.permit(gateway.key, target):
-            found.append(name)
-    return ",".join(found) or None
+            names.append(name)
+    return ",".join(names) or None
 
 
 def ca_secret_name(reference: ObjectReference, namespace: str) -> str | None:

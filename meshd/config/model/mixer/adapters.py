@@ -97,8 +97,8 @@ def plan_encoding(template: Template, params: Any, name: str, path: Path) -> tup
 
 def outputs(template: Template) -> tuple[MixerOutput, ...]:
     """The outputs that rules may use: fields whose types the expression language has."""
-    found = template.messages.get(f".{template.package}.{OUTPUT}")
-    return tuple(_outputs(template, found)) if found is not None else ()
+    message = template.messages.get(f".{template.package}.{OUTPUT}")
+    return tuple(_outputs(template, message)) if message is not None else ()
 
 
 def _outputs(template: Template, message: Message) -> Iterator[MixerOutput]:
@@ -234,13 +234,13 @@ class _Planner:
 
     def _enum(self, field: Field, number: int, value: Any, path: Path) -> None:
         names = self._template.enums.get(field.type, ())
-        known: dict[str | int, int] = {**dict(names), **{each: each for _, each in names}}
+        numbers: dict[str | int, int] = {**dict(names), **{each: each for _, each in names}}
         constant = _quoted_constant(value) if isinstance(value, str) else value
         if constant is None:
             step = MixerPart("enum", number, names=names)
             self._expression(step, value, (ValueType.STRING, ValueType.INT64), path)
-        elif isinstance(constant, str | int | float) and constant in known:
-            self.constant(write("enum", number, known[constant]))  # type: ignore[index]
+        elif isinstance(constant, str | int | float) and constant in numbers:
+            self.constant(write("enum", number, numbers[constant]))  # type: ignore[index]
         else:
             self._report(path, f"expected one of {', '.join(name for name, _ in names)}, found {describe(value)}")
 
@@ -269,18 +269,18 @@ class _Planner:
 
     def _expression(self, step: MixerPart, text: str, wanted: tuple[ValueType, ...], path: Path) -> None:
         try:
-            found = compile_expression(text, VOCABULARY)
+            expression = compile_expression(text, VOCABULARY)
         except ConfigError as cause:
             self._report(path, f"{cause.path}: {cause.message}")
             return
-        if found.type not in wanted:
-            self._report(path, f"the expression has the type {found.type} and must be {' or '.join(wanted)}")
+        if expression.type not in wanted:
+            self._report(path, f"the expression has the type {expression.type} and must be {' or '.join(wanted)}")
         elif len(self.values) >= MAX_INSTANCE_VALUES:
             self._report(path, f"an instance has at most {MAX_INSTANCE_VALUES} values")
         else:
             key = str(len(self.values))
             self.values.append((key, text))
-            kind = found.type.value if step.kind == "Value" else ""
+            kind = expression.type.value if step.kind == "Value" else ""
             self.parts.append(attrs.evolve(step, text=key, type=kind))
 
 
@@ -343,7 +343,7 @@ class RemoteAdapterIndex:
             return None, (_missing_problem("adapter", reference),)
         info = self._adapters[adapter]
         named = [(name, _find(self._templates, name, "template", adapter[0])) for name in info.templates]
-        missing = next((name for name, found in named if found is None), None)
+        missing = next((name for name, template in named if template is None), None)
         if missing is not None:
             reason = f'its adapter "{reference}" needs the template "{missing}", which is missing or invalid'
             return None, (error(("spec", "adapter"), f"{reason}: apply the document that mixgen creates for it"),)
@@ -351,7 +351,7 @@ class RemoteAdapterIndex:
             config = "" if info.sessionBased else encode_settings(info.config, thaw(document.resource.params))
         except ConfigError as cause:
             return None, (error(_PARAMS, cause.message),)
-        templates = tuple(found for _, found in named if found is not None)
+        templates = tuple(template for _, template in named if template is not None)
         return RemoteHandler(document.resource.connection, document.namespace, config, templates), ()
 
     def instance(self, document: ResourceLike) -> tuple[RemoteInstance | None, tuple[Problem, ...]]:
@@ -390,14 +390,14 @@ def _templates(documents: Iterable[ResourceLike]) -> Iterator[tuple[Name, Templa
             continue
 
 
-def _find(known: Mapping[Name, Any], reference: str, kind: str, namespace: str) -> Name | None:
+def _find(by_name: Mapping[Name, Any], reference: str, kind: str, namespace: str) -> Name | None:
     """The object that a reference ``name``, ``name.namespace`` or ``name.kind.namespace`` means."""
     name, _, rest = reference.partition(".")
     owner = rest.removeprefix(f"{kind}.") if rest != kind else ""
-    found = (owner or namespace, name)
-    return found if found in known else None
+    key = (owner or namespace, name)
+    return key if key in by_name else None
 
 
-def _missing_problem(what: str, reference: str) -> Problem:
-    reason = f'there is no valid {what} "{reference}": apply the document of kind {what} that mixgen creates'
-    return error(("spec", what), reason)
+def _missing_problem(noun: str, reference: str) -> Problem:
+    reason = f'there is no valid {noun} "{reference}": apply the document of kind {noun} that mixgen creates'
+    return error(("spec", noun), reason)

@@ -243,5 +243,5 @@ def _shorten_error(message: str) -> str:
     unknown = _UNKNOWN_FIELD_ERROR.search(message)
     if unknown is None:
         return " ".join(message.split())
-    known = ", ".join(re.findall(r"'(\w+)'", unknown[3])) or "none"
-    return f'the adapter has no setting "{unknown[2]}" in {unknown[1]}, whose fields are: {known}'
+    names = ", ".join(re.findall(r"'(\w+)'", unknown[3])) or "none"
+    return f'the adapter has no setting "{unknown[2]}" in {unknown[1]}, whose fields are: {names}'

@@ -79,6 +79,6 @@ def metric_errors(metric: PrometheusMetric) -> Iterator[tuple[str, str]]:
     if len(set(map(sanitize_name, metric.labelNames))) < len(metric.labelNames):
         yield "labelNames", "two labels have the same name"
     bounds = buckets_of(metric)
-    rising = all(one < other for one, other in pairwise(bounds))
+    rising = all(bound < other for bound, other in pairwise(bounds))
     if metric.kind is MetricKind.DISTRIBUTION and not (bounds and rising and len(bounds) <= MAX_BUCKETS):
         yield "buckets", f"the bounds must increase, and there must be at most {MAX_BUCKETS}"

@@ -149,8 +149,8 @@ class Mixer:
 
     def rules_in(self, *namespaces: str) -> list[NamedResource[Rule]]:
         """The rules of these namespaces, in the order in which proxies apply them."""
-        found = (each for each in self.rules if each.namespace in namespaces)
-        return sorted(found, key=lambda each: (each.namespace, each.name))
+        rules = (each for each in self.rules if each.namespace in namespaces)
+        return sorted(rules, key=lambda each: (each.namespace, each.name))
 
     def specs_of(self, binding: NamedResource[QuotaSpecBinding]) -> Iterator[NamedResource[QuotaSpec]]:
         """The QuotaSpecs that a binding names."""
@@ -168,37 +168,37 @@ class Mixer:
 
 
 def _parts(
-    kinds: Mapping[str, Iterable[NamedResource[Any]]], general: str, known: Iterable[str]
+    kinds: Mapping[str, Iterable[NamedResource[Any]]], general: str, supported: Iterable[str]
 ) -> Iterator[HandlerOrInstance]:
     for each in kinds.get(general, ()):
         settings, kind, _ = read_params(each.resource)
         if settings is not None:
             yield HandlerOrInstance(each.name, each.namespace, kind, settings, f"{each.name}.{each.namespace}")
-    for kind in known:
+    for kind in supported:
         for each in kinds.get(kind, ()):
             yield HandlerOrInstance(each.name, each.namespace, kind, each.resource, full_name(each, kind))
 
 
 def find_part(parts: Iterable[HandlerOrInstance], reference: str, namespace: str) -> HandlerOrInstance | None:
     """The part that a rule names as ``name``, ``name.kind``, ``name.namespace`` or ``name.kind.namespace``."""
-    name, _, rest = reference.partition(".")
+    name, _, suffix = reference.partition(".")
     for part in parts:
         suffixes = {"", part.kind, f"{part.kind}.{part.namespace}", part.namespace}
-        names_namespace = rest.endswith(part.namespace) and bool(rest)
-        if part.name == name and rest in suffixes and (names_namespace or part.namespace == namespace):
+        names_namespace = suffix.endswith(part.namespace) and bool(suffix)
+        if part.name == name and suffix in suffixes and (names_namespace or part.namespace == namespace):
             return part
     return None
 
 
-def unsupported_problem(path: Path, what: str, name: str, known: Iterable[str]) -> Problem:
+def unsupported_problem(path: Path, noun: str, name: str, names: Iterable[str]) -> Problem:
     """The finding for an adapter or template that meshd does not support."""
     if name in REPORTING_KINDS:
-        reason = f"meshd does not support Mixer's {what} {name}: it has no effect; proxies have Istio's metrics and access logs"
+        reason = f"meshd does not support Mixer's {noun} {name}: it has no effect; proxies have Istio's metrics and access logs"
         return warning(path, reason, code=FIELD_NOT_SUPPORTED)
     if name in ENFORCING_KINDS:
-        reason = f"meshd does not support Mixer's {what} {name} yet; without it, meshd would allow more than this document allows"
+        reason = f"meshd does not support Mixer's {noun} {name} yet; without it, meshd would allow more than this document allows"
         return error(path, reason, code=FIELD_NOT_SUPPORTED)
-    return error(path, f"there is no {what} {name!r}: meshd has {', '.join(known)}")
+    return error(path, f"there is no {noun} {name!r}: meshd has {', '.join(names)}")
 
 
 def accepts_instance(handler: HandlerOrInstance, instance: HandlerOrInstance) -> bool:
@@ -229,13 +229,13 @@ HEADER_OPERATION_FIELDS: Final = ("requestHeaderOperations", "responseHeaderOper
 
 def vocabulary_for(mixer: Mixer, rule: ResourceLike) -> Mapping[str, ValueType]:
     """The known attributes, including the outputs of the rule's adapters."""
-    found = dict(VOCABULARY)
+    vocabulary = dict(VOCABULARY)
     resource: Rule = rule.resource
     for action in resource.actions:
         for _, instance in mixer.instances_of(action, rule.namespace) if action.name else ():
             outputs = instance.settings.outputs if isinstance(instance.settings, RemoteInstance) else ()
-            found |= {f"{action.name}.output.{each.name}": ValueType(each.type) for each in outputs}
-    return found
+            vocabulary |= {f"{action.name}.output.{each.name}": ValueType(each.type) for each in outputs}
+    return vocabulary
 
 
 def header_values(rule: Rule) -> Iterator[tuple[Path, str]]:
@@ -250,10 +250,10 @@ def invalid_header_values(mixer: Mixer, rule: ResourceLike) -> Iterator[tuple[Pa
     """Header values that use unknown outputs, each with the reason."""
     if not any(".output." in text for _, text in header_values(rule.resource)):
         return
-    known = vocabulary_for(mixer, rule)
+    vocabulary = vocabulary_for(mixer, rule)
     for path, text in header_values(rule.resource):
         try:
-            compile_expression(text, known)
+            compile_expression(text, vocabulary)
         except ConfigError as error:
             yield path, error.message
 

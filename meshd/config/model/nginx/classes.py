@@ -51,12 +51,12 @@ class ControllerMaps:
         if controller.configMap:
             return [self.by_name[controller.configMap]] if controller.configMap in self.by_name else []
         trusted = self._trusted_namespaces(controller)
-        found = [each for each in self._of_class(controller, self._settings) if each.namespace in trusted]
-        if len(found) > 1:
+        services = [each for each in self._of_class(controller, self._settings) if each.namespace in trusted]
+        if len(services) > 1:
             # Names such as nginx-internal-controller contain the class.
             word = f"-{controller.className.removeprefix('nginx-').removesuffix('-nginx')}-"
-            found = [each for each in found if word in f"-{each.name}-"] or found
-        return found
+            services = [each for each in services if word in f"-{each.name}-"] or services
+        return services
 
     def tcp_services(self, controller: IngressNginxController) -> Document | None:
         """The ConfigMap with the TCP ports. A gateway must not publish those of another, perhaps internal, controller."""
@@ -69,7 +69,7 @@ class ControllerMaps:
 
     def _port_maps(self, protocol: str) -> Iterator[Document]:
         for each in self.by_name.values():
-            if (found := PORT_MAP_NAME.fullmatch(each.name)) and found[1] == protocol and each.resource.data:
+            if (match := PORT_MAP_NAME.fullmatch(each.name)) and match[1] == protocol and each.resource.data:
                 has_usual_name = "nginx" in each.name or each.name.endswith("-services")
                 if has_usual_name or belongs_to_controller(each.name, each.labels):
                     yield each
@@ -112,11 +112,11 @@ class ControllerMaps:
         ]
 
     def _trusted_namespaces(self, controller: IngressNginxController) -> set[str]:
-        found = {self._root, *self._nginx.controllerNamespaces, *self._nginx.gatewayNamespaces}
+        trusted = {self._root, *self._nginx.controllerNamespaces, *self._nginx.gatewayNamespaces}
         document = self._classes.get(controller.className)
         if document is not None and _RELEASE_NAMESPACE in document.annotations:
-            found.add(document.annotations[_RELEASE_NAMESPACE])
-        return found
+            trusted.add(document.annotations[_RELEASE_NAMESPACE])
+        return trusted
 
     def exposure(
         self, controller: IngressNginxController, services: Iterable[Document], gateway: Mapping[str, str]
@@ -142,19 +142,19 @@ class ControllerMaps:
             trusted = self._trusted_namespaces(controller)
             for each in () if controller.configMap else self._of_class(controller, self._settings):
                 if each.resource.data and each.namespace not in trusted:
-                    what = (
+                    feature = (
                         "this ConfigMap of ingress-nginx, because ingressNginx.controllerNamespaces lacks its namespace"
                     )
-                    yield each, UnsupportedPart(("data",), what, protects=False)
+                    yield each, UnsupportedPart(("data",), feature, protects=False)
         served = [self.tcp_services(each) for each in self._nginx.controllers()]
         for each in self._port_maps("tcp"):
             if each not in served:
-                what = "these TCP ports without knowing their controller"
+                feature = "these TCP ports without knowing their controller"
                 replacement = f"ingressNginx.tcpServices: {each.namespace}/{each.name}"
-                yield each, UnsupportedPart(("data",), what, protects=False, alternative=replacement)
+                yield each, UnsupportedPart(("data",), feature, protects=False, alternative=replacement)
         for each in self._port_maps("udp"):
-            what, replacement = "the UDP ports of ingress-nginx (udp-services)", "a Service of the type LoadBalancer"
-            yield each, UnsupportedPart(("data",), what, protects=False, alternative=replacement)
+            feature, replacement = "the UDP ports of ingress-nginx (udp-services)", "a Service of the type LoadBalancer"
+            yield each, UnsupportedPart(("data",), feature, protects=False, alternative=replacement)
 
 
 def _is_internal(service: Document) -> bool:

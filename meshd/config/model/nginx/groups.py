@@ -79,8 +79,8 @@ class NginxConverter:
 def _has_certificate(document: Document) -> tuple[str, bool]:
     """An item of ``Secrets``."""
     secret = document.resource
-    found = any(key in secret.data or key in secret.stringData for key in ("tls.crt", "cert"))
-    return document.qualified_name, found
+    has_key = any(key in secret.data or key in secret.stringData for key in ("tls.crt", "cert"))
+    return document.qualified_name, has_key
 
 
 def _selector(spec: IngressNginxController, config: MeshConfig) -> Map[str, str]:
@@ -160,12 +160,12 @@ class _ClassSteps:
         self._maps.follow(maps)
         self._dataflow.run()
         results = sorted(self._results.get(None), key=attrgetter("name"))
-        found = [each.conversion for each in results]
+        conversions = [each.conversion for each in results]
         first = min(filter(attrgetter("age_key"), results), key=attrgetter("age_key"), default=None)
         if first is not None and first.oldest is not None:
             has_tls = any(map(attrgetter("has_tls"), results))
-            found.append(self._group_of((first.oldest,)).convert_unknown_hosts(has_tls=has_tls))
-        return found
+            conversions.append(self._group_of((first.oldest,)).convert_unknown_hosts(has_tls=has_tls))
+        return conversions
 
     def _read_ingress(self, document: Document) -> None:
         inputs, controller = self.inputs, self.context.controller
@@ -184,16 +184,16 @@ class _ClassSteps:
 
     def _members(self, name: str, first_name: str = "") -> list[Document]:
         """The Ingresses of a name's group, the oldest first; none if the group has a name before ``first_name``."""
-        pending, names, found = [name], {name}, set[_Ingress]()
+        pending, names, members = [name], {name}, set[_Ingress]()
         while pending:
             for each in self._by_name.get(pending.pop()):
                 if each.names[0] < first_name:
                     return []
-                if each not in found:
-                    found.add(each)
-                    pending += [one for one in each.names if one not in names]
+                if each not in members:
+                    members.add(each)
+                    pending += [other for other in each.names if other not in names]
                     names.update(each.names)
-        return sorted((each.document for each in found), key=attrgetter("age_key"))
+        return sorted((each.document for each in members), key=attrgetter("age_key"))
 
     def _group_of(self, documents: Iterable[Document]) -> HostGroup:
         return HostGroup(documents, self.context, self._groups.one)

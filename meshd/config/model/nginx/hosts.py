@@ -133,8 +133,8 @@ def _add_canary(host: Host | None, canary: Location | None) -> None:
     annotations, key = canary.settings.annotations, canary.key
     main = None if host is None else host.locations.get(key)
     if host is None or main is None or main.canary is not None:
-        what = "a canary without a main Ingress of its own for this path"
-        annotations.add(UnsupportedPart(canary.field_path, what, protects=False))
+        feature = "a canary without a main Ingress of its own for this path"
+        annotations.add(UnsupportedPart(canary.field_path, feature, protects=False))
         return
     host.locations[key] = attrs.evolve(main, canary=canary)
 
@@ -160,10 +160,10 @@ def ordered_matches(host: Host, of_snippets: Iterable[SnippetLocation]) -> list[
     prefixes = [each for each in (snippet_matches if is_regex else matches) if each.uri.prefix is not None]
     prefixes.sort(key=lambda each: -len(each.uri.prefix or ""))
     early = [each for each in prefixes if isinstance(each.location, SnippetLocation) and each.location.modifier == "^~"]
-    late = [each for each in prefixes if all(each is not one for one in early)]
+    late = [each for each in prefixes if all(each is not other for other in early)]
     exact = [each for each in matches if each.uri.exact is not None]
-    plain = [each.uri for each in (*exact, *prefixes)]
-    if (owner := host.snippet_owner) and len(set(plain)) < len(plain):
+    uris = [each.uri for each in (*exact, *prefixes)]
+    if (owner := host.snippet_owner) and len(set(uris)) < len(uris):
         owner.annotations.report_unsupported(
             "server-snippet", "(nginx refuses a second location for the same path)", RefusalScope.HOSTS
         )
@@ -199,24 +199,26 @@ def _snippet_condition(location: SnippetLocation) -> StringMatch:
 
 def _ingress_matches(host: Host) -> list[Match]:
     """The conditions of the Ingresses' paths, in nginx's order."""
-    found: dict[tuple[str, bool], Location] = {key: each for key, each in host.locations.items() if key[1]}
+    locations: dict[tuple[str, bool], Location] = {key: each for key, each in host.locations.items() if key[1]}
     for (path, exact), location in host.locations.items():
         if not exact and location.kind == "Prefix" and path != "/" and not location.is_regex:
-            found.setdefault((path.removesuffix("/") + "/", False), location)
-            found.setdefault((path, True), location)
+            locations.setdefault((path.removesuffix("/") + "/", False), location)
+            locations.setdefault((path, True), location)
         elif not exact:
-            found.setdefault((path, False), location)
+            locations.setdefault((path, False), location)
     if any(each.is_regex for each in host.locations.values()):
-        by_text = sorted(found.items(), key=lambda each: (len(each[0][0].encode()), each[0][0]), reverse=True)
+        by_text = sorted(locations.items(), key=lambda each: (len(each[0][0].encode()), each[0][0]), reverse=True)
         matches = ((_regex(path, location), location) for (path, _), location in by_text)
         return [Match(match, location) for match, location in matches if match is not None]
-    paths = {path for path, _ in found}
-    slashes = {path[:-1]: each for (path, _), each in found.items() if path.endswith("/") and path[:-1] not in paths}
-    prefixes = sorted((path for path, exact in found if not exact), key=len, reverse=True)
+    paths = {path for path, _ in locations}
+    slashes = {
+        path[:-1]: each for (path, _), each in locations.items() if path.endswith("/") and path[:-1] not in paths
+    }
+    prefixes = sorted((path for path, exact in locations if not exact), key=len, reverse=True)
     return [
-        *(Match(StringMatch(exact=path), each) for (path, exact), each in found.items() if exact),
+        *(Match(StringMatch(exact=path), each) for (path, exact), each in locations.items() if exact),
         *(Match(StringMatch(exact=path), each, adds_slash=True) for path, each in slashes.items() if path),
-        *(Match(StringMatch(prefix=path), found[path, False]) for path in prefixes),
+        *(Match(StringMatch(prefix=path), locations[path, False]) for path in prefixes),
     ]
 
 
@@ -228,9 +230,9 @@ def _regex(path: str, location: Location) -> StringMatch | None:
     if is_pattern(path) and is_pattern(pattern):
         return StringMatch(regex=pattern)
     annotations = location.settings.annotations
-    what = "a path that is not a supported regular expression"
+    feature = "a path that is not a supported regular expression"
     annotations.add(
-        UnsupportedPart((*location.field_path, "path"), what, alternative="a valid expression of PCRE"),
+        UnsupportedPart((*location.field_path, "path"), feature, alternative="a valid expression of PCRE"),
         RefusalScope.PATHS,
     )
     # Otherwise a shorter path, perhaps without protection, would get the requests.

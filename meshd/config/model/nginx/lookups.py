@@ -33,14 +33,14 @@ def read_lookups(snippet: str, variables: Iterable[str]) -> Lookups:
     except ConfigError:
         return {}
     definitions = {defined_variable(each): each for each in directives if each.name in DEFINITIONS}
-    found: dict[str, Lookup | None] = {name: None for name in definitions if not is_builtin(name)}
-    names = set(variables) - set(found)
+    lookups: dict[str, Lookup | None] = {name: None for name in definitions if not is_builtin(name)}
+    names = set(variables) - set(lookups)
     for _ in range(MAX_LOOKUP_DEPTH):
-        for name in found.keys() - names:
+        for name in lookups.keys() - names:
             with suppress(ConfigError):
-                found[name] = _lookup(definitions[name], names)
-        names.update(name for name, each in found.items() if each)
-    return found
+                lookups[name] = _lookup(definitions[name], names)
+        names.update(name for name, each in lookups.items() if each)
+    return lookups
 
 
 def defined_variable(directive: Directive) -> str:

@@ -70,15 +70,15 @@ class Conversion:
         """The sum of the results for different Ingresses."""
         additions = [each.additions for each in parts]
         of_maps = grouped(
-            (key, part) for each in additions for key, found in each.controller_unsupported.items() for part in found
+            (key, part) for each in additions for key, values in each.controller_unsupported.items() for part in values
         )
         return Conversion(
-            tuple([one for each in parts for one in each.virtual_services]),
-            tuple([one for each in parts for one in each.gateways]),
+            tuple([item for each in parts for item in each.virtual_services]),
+            tuple([item for each in parts for item in each.gateways]),
             frozenset[tuple[str, str]]().union(*[each.secrets for each in parts]),
             NginxIngresses(
                 {name: backend for each in additions for name, backend in each.backends.items()},
-                {key: found for each in additions for key, found in each.unsupported.items()},
-                {key: tuple(dict.fromkeys(found)) for key, found in of_maps.items()},
+                {key: values for each in additions for key, values in each.unsupported.items()},
+                {key: tuple(dict.fromkeys(values)) for key, values in of_maps.items()},
             ),
         )

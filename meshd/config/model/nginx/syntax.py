@@ -56,12 +56,12 @@ def parse_directives(text: str) -> tuple[Directive, ...]:
     words: list[str] = []
     position, count = _skip_space(text, 0), 0
     while position < len(text):
-        found = _TOKEN.match(text, position)
-        if found is None or (found[1] and bool(words) == (found[1] == "}")) or (found[1] == "}" and len(blocks) == 1):
+        match = _TOKEN.match(text, position)
+        if match is None or (match[1] and bool(words) == (match[1] == "}")) or (match[1] == "}" and len(blocks) == 1):
             raise ConfigError(f"line {text.count(chr(10), 0, position) + 1} has a syntax error")
-        position, mark = found.end(), found[1]
+        position, mark = match.end(), match[1]
         if not mark:
-            word = found[found.lastindex or 0]
+            word = match[match.lastindex or 0]
             words.append(_ESCAPE.sub(lambda each: _ESCAPED.get(each[1], each[1]), word))
         elif mark == "}":
             head, block = blocks.pop()
@@ -84,16 +84,16 @@ def parse_directives(text: str) -> tuple[Directive, ...]:
 
 
 def _skip_space(text: str, position: int) -> int:
-    found = _SPACE.match(text, position)
-    return position if found is None else found.end()
+    match = _SPACE.match(text, position)
+    return position if match is None else match.end()
 
 
 def _end_of_lua(text: str, position: int) -> int:
     depth = 1
-    for found in _BRACE.finditer(text, position):
-        depth += 1 if found[0] == "{" else -1
+    for match in _BRACE.finditer(text, position):
+        depth += 1 if match[0] == "{" else -1
         if not depth:
-            return found.end()
+            return match.end()
     raise ConfigError("a } is missing at the end")
 
 
@@ -108,7 +108,7 @@ def to_re2(pattern: str) -> str:
     """In PCRE, ``$`` also matches before a line break at the end. Otherwise ``%0A`` would bypass a rule."""
     if needs_pcre(pattern):
         return pattern
-    return _END_ANCHOR.sub(lambda found: r"(?:\n?$)" if found[0] == "$" else found[0], pattern)
+    return _END_ANCHOR.sub(lambda match: r"(?:\n?$)" if match[0] == "$" else match[0], pattern)
 
 
 def is_pattern(pattern: str) -> bool:

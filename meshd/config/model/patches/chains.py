@@ -35,10 +35,10 @@ def _read(value: Message) -> Iterator[Effect]:
         parameters.choice(f"tls_{each}_protocol_version", _VERSIONS, "TLS_AUTO") for each in ("minimum", "maximum")
     )
     # Brackets join suites with the same preference.
-    suites = tuple(one for each in parameters.texts("cipher_suites") for one in each.strip("[]").split("|"))
+    suites = tuple(word for each in parameters.texts("cipher_suites") for word in each.strip("[]").split("|"))
     curves = parameters.texts("ecdh_curves")
-    for name, given, known in (("cipher_suites", suites, CIPHER_SUITES), ("ecdh_curves", curves, ECDH_CURVES)):
-        if not set(given) <= set(known):
+    for name, values, supported in (("cipher_suites", suites, CIPHER_SUITES), ("ecdh_curves", curves, ECDH_CURVES)):
+        if not set(values) <= set(supported):
             parameters.refuse(name, "with this value")
     yield Change(FilterChain, _with_tls, (*versions, suites, curves))
 

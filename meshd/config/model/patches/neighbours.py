@@ -30,16 +30,16 @@ def could_refuse(patch: Patch) -> bool:
     )
 
 
-def may_overlap(some: Iterable[Workloads], others: Iterable[Workloads]) -> bool:
+def may_overlap(selections: Iterable[Workloads], others: Iterable[Workloads]) -> bool:
     """Whether one proxy could belong to both."""
     return any(
         all(
             not first or not second or first == second
-            for first, second in ((one.namespace, other.namespace), (one.gateway, other.gateway))
+            for first, second in ((selection.namespace, other.namespace), (selection.gateway, other.gateway))
         )
-        and all(dict(other.labels).get(name, value) == value for name, value in one.labels)
+        and all(dict(other.labels).get(name, value) == value for name, value in selection.labels)
         for other in others
-        for one in some
+        for selection in selections
     )
 
 

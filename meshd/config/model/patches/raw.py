@@ -61,8 +61,8 @@ def raw_resources(documents: Iterable[Document], targets: Targets) -> tuple[RawR
         priority, *rest = rank(document, root)
         return (1, priority, *rest) if document.kind == "EnvoyFilter" else (0, -priority, *rest)
 
-    found = (raw_resource(each, targets) for each in sorted(documents, key=order))
-    return tuple(each for each in found if each is not None)
+    resources = (raw_resource(each, targets) for each in sorted(documents, key=order))
+    return tuple(each for each in resources if each is not None)
 
 
 def raw_resource(document: Document, targets: Targets) -> RawResource | None:
@@ -103,8 +103,8 @@ def _filter_patches(document: Document, targets: Targets) -> Iterator[EnvoyPatch
     for patch in patches_of(document):
         if only_statistics(patch):
             continue
-        known = patch.operation in _OPERATIONS.get(patch.apply_to, ())
-        if patch.is_for_waypoint or not known or look_up(patch.match, "proxy", "metadata"):
+        supported = patch.operation in _OPERATIONS.get(patch.apply_to, ())
+        if patch.is_for_waypoint or not supported or look_up(patch.match, "proxy", "metadata"):
             raise Untranslatable(patch.path, "this patch")
         # Another resource may enable a disabled filter for its routes.
         is_disabled_check = field(patch.value, "disabled") is True and could_refuse(patch)

@@ -225,29 +225,31 @@ def _header_match(header: Message) -> HeaderMatch:
     name, strings = header.text("name").lower(), header.message("string_match")
     if not name or name.startswith(":") or name == "host":
         header.refuse("name", "with this value")
-    found = StringMatch(MatchKind.PRESENT)
+    match = StringMatch(MatchKind.PRESENT)
     header.only("present_match", True)  # noqa: FBT003 - a value of the field
     for form, kind in _STRINGS.items():
         if strings.has(form):
-            found = StringMatch(kind, strings.text(form), strings.flag("ignore_case"))
+            match = StringMatch(kind, strings.text(form), strings.flag("ignore_case"))
         elif header.has(f"{form}_match"):
-            found = StringMatch(kind, header.text(f"{form}_match"))
+            match = StringMatch(kind, header.text(f"{form}_match"))
     if strings.has("safe_regex"):
-        found = StringMatch(MatchKind.REGEX, _pattern(strings.message("safe_regex")))
-    return HeaderMatch(name, found)
+        match = StringMatch(MatchKind.REGEX, _pattern(strings.message("safe_regex")))
+    return HeaderMatch(name, match)
 
 
 def _with_route(host: VirtualHost, route: Route, operation: str, neighbour: Any) -> VirtualHost:
     """Source: ``patchHTTPRoutes`` in Istio's ``rc_patch.go``."""
     name, action = look_up_text(neighbour, "name"), ACTIONS.get(look_up_text(neighbour, "action"), object)
-    matched = (at for at, each in enumerate(host.routes) if name in ("", each.name) and isinstance(each.action, action))
+    matched = (
+        index for index, each in enumerate(host.routes) if name in ("", each.name) and isinstance(each.action, action)
+    )
     if operation == "ADD" or neighbour is None:
-        at = len(host.routes) if operation in ("ADD", "INSERT_AFTER") else 0
-    elif (found := next(matched, None)) is None:
+        index = len(host.routes) if operation in ("ADD", "INSERT_AFTER") else 0
+    elif (first := next(matched, None)) is None:
         return host
     else:
-        at = {"INSERT_FIRST": 0, "INSERT_BEFORE": found}.get(operation, found + 1)
-    return attrs.evolve(host, routes=(*host.routes[:at], route, *host.routes[at:]))
+        index = {"INSERT_FIRST": 0, "INSERT_BEFORE": first}.get(operation, first + 1)
+    return attrs.evolve(host, routes=(*host.routes[:index], route, *host.routes[index:]))
 
 
 _HEADERS: Final = "headers to add, also with `ADD_IF_ABSENT` and `OVERWRITE_IF_EXISTS`, and to remove"

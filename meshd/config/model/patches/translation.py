@@ -136,13 +136,13 @@ def translate(document: Document) -> Translation:
 
 
 def _missing_metadata(patches: Iterable[TranslatedPatch]) -> Iterator[Untranslatable]:
-    insertions = ((each.patch, one) for each in patches for one in each.effects if isinstance(one, Insertion))
+    insertions = ((each.patch, effect) for each in patches for effect in each.effects if isinstance(effect, Insertion))
     filters = [(patch, each.translator, each.settings) for patch, each in insertions if each.translator is not None]
     stored = {path for _, translator, settings in filters for path in translator.stores(settings)}
     for patch, translator, settings in filters:
         for path in set(translator.needs(settings)) - stored:
-            what = f"the metadata {printable(':'.join(path))}, which no filter of this resource stores"
-            yield Untranslatable((*patch.path, "patch", "value"), what)
+            feature = f"the metadata {printable(':'.join(path))}, which no filter of this resource stores"
+            yield Untranslatable((*patch.path, "patch", "value"), feature)
 
 
 def _failed_translation(document: Document, failures: Iterable[Untranslatable]) -> Translation:

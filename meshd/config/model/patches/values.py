@@ -96,10 +96,10 @@ class Message:
             self.refuse(name, ", which must be a text")
         return default if value is None else value
 
-    def matching(self, name: str, pattern: re.Pattern[str], what: str) -> str:
-        """A string of a certain form. ``what`` completes "which must be"."""
+    def matching(self, name: str, pattern: re.Pattern[str], expected: str) -> str:
+        """A string of a certain form. ``expected`` completes "which must be"."""
         if not pattern.fullmatch(value := self.text(name)):
-            self.refuse(name, f", which must be {what}")
+            self.refuse(name, f", which must be {expected}")
         return value
 
     def required(self, name: str) -> str:
@@ -179,7 +179,7 @@ class Message:
 
     def messages(self, name: str) -> tuple[Message, ...]:
         """A list of messages."""
-        return tuple(self._child(each, self._key(name), at) for at, each in enumerate(self._list(name)))
+        return tuple(self._child(each, self._key(name), index) for index, each in enumerate(self._list(name)))
 
     def mapping(self, name: str) -> dict[str, Message]:
         """A map from texts to messages."""

@@ -98,13 +98,13 @@ def merge_matches(
     """The combined matches; None if one of the delegate's matches is outside of all matches of the root route."""
     if not root or not delegate_matches:
         return delegate_matches or root
-    found: list[HTTPMatchRequest] = []
+    merged: list[HTTPMatchRequest] = []
     for match in delegate_matches:
         matching = [_merged_match(outer, match) for outer in root if not contradicts(outer, match)]
         if not matching:
             return None
-        found += matching
-    return tuple(found)
+        merged += matching
+    return tuple(merged)
 
 
 def _merged_match(root: HTTPMatchRequest, leaf: HTTPMatchRequest) -> HTTPMatchRequest:

@@ -85,12 +85,12 @@ class IngressClasses:
 
 def controllers(classes: Iterable[Document]) -> IngressClasses:
     """Read the IngressClasses, the oldest first."""
-    found, default = {}, ""
+    by_class, default = {}, ""
     for each in classes:
-        found[each.name] = str(each.resource.get("spec", "controller"))
+        by_class[each.name] = str(each.resource.get("spec", "controller"))
         if each.annotations.get(DEFAULT_CLASS) == "true":
             default = each.name
-    return IngressClasses(found, default)
+    return IngressClasses(by_class, default)
 
 
 def nginx_controller(document: Document, classes: IngressClasses, config: MeshConfig) -> IngressNginxController | None:
@@ -103,14 +103,14 @@ def nginx_controller(document: Document, classes: IngressClasses, config: MeshCo
     name = document.resource.get("spec", "ingressClassName") or document.annotations.get(CLASS)
     # Kubernetes has already given the default class to the Ingresses that it stores.
     name = name or ("" if document.creation_timestamp else classes.default)
-    found = (
+    controllers = (
         each
         for each in config.ingressNginx.controllers()
         if (name == each.className if name else each.watchIngressWithoutClass)
         and each.watchNamespace in ("", document.namespace)
         and not (each.disableCatchAll and document.resource.get("spec", "defaultBackend") is not None)
     )
-    return next(found, None)
+    return next(controllers, None)
 
 
 def serves_ingress(document: Document, classes: IngressClasses, config: MeshConfig) -> bool:
@@ -179,7 +179,7 @@ def _read_ingress(document: Document, classes: IngressClasses, config: MeshConfi
 
 
 def _rules_by_host(patterns: frozenset[str], ingress: _Ingress, *services: Service) -> list[_HostRules]:
-    document, found = ingress.document, []
+    document, host_rules = ingress.document, []
     ports = {(each.host, port.name): port.number for each in services for port in each.ports}
     scope, refusal = refusal_of(document)
     for index, rule in enumerate(look_up_list(document.resource.get("spec", "rules"))):
@@ -190,8 +190,8 @@ def _rules_by_host(patterns: frozenset[str], ingress: _Ingress, *services: Servi
                 rules += _refusals(refused, rule, scope, patterns=_host(rule) in patterns)
             if scope in (RefusalScope.NOTHING, RefusalScope.PLAINTEXT):
                 rules += _rules(document, index, rule, ports)
-            found.append(_HostRules(document, _host(rule), tuple(rules)))
-    return found
+            host_rules.append(_HostRules(document, _host(rule), tuple(rules)))
+    return host_rules
 
 
 def _merge_rules(export_to: tuple[str, ...], *entries: _HostRules) -> NamedResource[VirtualService] | None:

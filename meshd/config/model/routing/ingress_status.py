@@ -71,15 +71,15 @@ def ingress_statuses(
         class_config = attrs.evolve(config, ingressSelector=selector, ingressService=config.ingressService and selector)
         return _addresses(kinds, class_config if selector else config, (namespace, NAMESPACE))
 
-    found = []
+    statuses = []
     for each in kinds.get("Ingress", ()):
         controller = nginx_controller(each, classes, config)
         if serves_ingress(each, classes, config) and each.labels.get("istio.io/rev", revision) == revision:
             addresses = of_gateway(controller.gatewaySelector if controller else "")
             # An empty status would delete DNS records, although the gateway's pods may only be restarting.
             if addresses is not None and not (has_nginx and controller):
-                found.append(IngressStatus(each, tuple(sorted(addresses))))
-    return tuple(found)
+                statuses.append(IngressStatus(each, tuple(sorted(addresses))))
+    return tuple(statuses)
 
 
 def _addresses(kinds: Mapping[str, list[Document]], config: MeshConfig, trusted: tuple[str, ...]) -> set[str] | None:
@@ -97,12 +97,12 @@ def _addresses(kinds: Mapping[str, list[Document]], config: MeshConfig, trusted:
     services = kinds.get("Service", [])
     # Every team can create a Service with any address. So the Services of other namespaces come last.
     of_operators = [each for each in services if each.namespace in trusted]
-    found = (
+    candidates = (
         [each for each in of_operators if each.name == config.ingressService]
         or [each for each in of_operators if selects(selector, each.resource.selector) or selects_gateway(each)]
         or [each for each in services if selects_gateway(each)]
     )
-    return {address for each in found for address in _service_addresses(each)} if found else None
+    return {address for each in candidates for address in _service_addresses(each)} if candidates else None
 
 
 def _service_addresses(service: Document) -> tuple[str, ...]:

@@ -33,10 +33,10 @@ def path_problem(value: str, mode: str, *, prefix: bool = False, ignore_case: bo
     """
     if "#" in value:
         return 'clients do not send the "#" and the text after it'
-    found = _NEEDS_ENCODING.search(value)
-    if found:
+    match = _NEEDS_ENCODING.search(value)
+    if match:
         correct = _normalize_path(quote(value, safe=VISIBLE_ASCII), mode)
-        return f'clients encode {_describe_character(found[0])} in a path; write "{correct}"'
+        return f'clients encode {_describe_character(match[0])} in a path; write "{correct}"'
     # A path that begins with the text may continue with any character.
     suffix = "x" if prefix else ""
     correct = _normalize_path(value + suffix, mode)
@@ -58,11 +58,11 @@ def _normalize_path(path: str, mode: str) -> str:
 
 def query_problem(value: str, *, name: bool = False) -> str:
     """Why no value (or name) of a query parameter is equal to a text; "" if one can. Proxies do not decode the query."""
-    found = _NEEDS_ENCODING.search(value) or re.search("[#&=]" if name else "[#&]", value)
-    if found is None:
+    match = _NEEDS_ENCODING.search(value) or re.search("[#&=]" if name else "[#&]", value)
+    if match is None:
         return ""
     correct = quote(value, safe="".join(each for each in VISIBLE_ASCII if each not in "#&="))
-    return f'clients encode {_describe_character(found[0])} in a query, and proxies compare it without decoding; write "{correct}"'
+    return f'clients encode {_describe_character(match[0])} in a query, and proxies compare it without decoding; write "{correct}"'
 
 
 def host_problem(value: str) -> str:

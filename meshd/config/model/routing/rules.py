@@ -75,14 +75,14 @@ class DestinationRules:
         the one whose policy counts, and then the BackendTLSPolicies of the service (``gateway_api``).
         """
         index = self._by_namespace.get(viewer)
-        found = index.first(service.host) if index is not None else ()
+        rules = index.first(service.host) if index is not None else ()
         for namespace in dict.fromkeys((service.namespace, self._root)):
-            if found:
+            if rules:
                 break
             index = self._exported.get(namespace)
             listed = index.first(service.host) if index is not None else ()
-            found = tuple(rule for rule in listed if is_visible(rule.export_to, rule.namespace, viewer))
-        merged = _effective_rules(found, viewer, dict(labels)) if found else ()
+            rules = tuple(rule for rule in listed if is_visible(rule.export_to, rule.namespace, viewer))
+        merged = _effective_rules(rules, viewer, dict(labels)) if rules else ()
         policies = self._backend_tls.get((service.namespace, service.host))
         return merged if policies is None else (*merged, *policies)
 
@@ -95,7 +95,7 @@ def _is_private(rule: NamedResource[DestinationRule]) -> bool:
 
 
 def _effective_rules(
-    found: tuple[NamedResource[DestinationRule], ...], viewer: str, labels: dict[str, str]
+    rules: tuple[NamedResource[DestinationRule], ...], viewer: str, labels: dict[str, str]
 ) -> tuple[NamedResource[DestinationRule], ...]:
     """The rule that counts for a client, and the rules of equal visibility that are merged with it.
 
@@ -103,7 +103,7 @@ def _effective_rules(
     of different visibility are not merged, and the younger group replaces the older one.)
     """
     chosen: NamedResource[DestinationRule] | None = None
-    for rule in found:
+    for rule in rules:
         selector = rule.resource.workloadSelector
         if selector is None:
             same = chosen is not None and _export_set(chosen) == _export_set(rule)
@@ -113,7 +113,7 @@ def _effective_rules(
             break
     if chosen is None:
         return ()
-    return (chosen, *(rule for rule in found if rule is not chosen and _merges_with(rule, chosen)))
+    return (chosen, *(rule for rule in rules if rule is not chosen and _merges_with(rule, chosen)))
 
 
 def _merges_with(rule: NamedResource[DestinationRule], chosen: NamedResource[DestinationRule]) -> bool:
@@ -150,12 +150,12 @@ def virtual_services(
     last, routes of the Gateway API in the same namespace come first. Within each group, the oldest comes first
     (Istio).
     """
-    found = [
+    visible = [
         VisibleVirtualService(rule, full_hosts(rule, for_gateway=gateway != MESH))
         for rule in (mesh.virtual_services if among is None else among)
         if gateway in gateways_of(rule) and is_visible(rule.export_to, rule.namespace, viewer)
     ]
-    return tuple(sorted(found, key=lambda bound: _visibility_rank(bound.rule, viewer)))
+    return tuple(sorted(visible, key=lambda bound: _visibility_rank(bound.rule, viewer)))
 
 
 def _visibility_rank(rule: NamedResource[VirtualService], viewer: str) -> int:
@@ -178,11 +178,11 @@ def full_hosts(rule: NamedResource[VirtualService], *, for_gateway: bool) -> tup
 def destinations_by_host(rule: NamedResource[VirtualService]) -> tuple[tuple[str, tuple[Destination, ...]], ...]:
     """All destinations of a VirtualService, by their full host names, sorted."""
     spec = rule.resource
-    found = [each.destination for route in spec.http for each in route.route]
-    found += [route.mirror for route in spec.http if route.mirror is not None]
-    found += [each.destination for route in spec.http for each in route.mirrors]
-    found += [each.destination for routes in (spec.tls, spec.tcp) for route in routes for each in route.route]
-    routed = grouped((resolve(each.host, rule.namespace), each) for each in dict.fromkeys(found))
+    destinations = [each.destination for route in spec.http for each in route.route]
+    destinations += [route.mirror for route in spec.http if route.mirror is not None]
+    destinations += [each.destination for route in spec.http for each in route.mirrors]
+    destinations += [each.destination for routes in (spec.tls, spec.tcp) for route in routes for each in route.route]
+    routed = grouped((resolve(each.host, rule.namespace), each) for each in dict.fromkeys(destinations))
     return tuple((host, tuple(routed[host])) for host in sorted(routed))
 
 
@@ -194,5 +194,5 @@ def destination_hosts(rule: NamedResource[VirtualService]) -> tuple[str, ...]:
 def routed_hosts(rule: NamedResource[VirtualService]) -> set[str]:
     """The same without the hosts of mirrors."""
     spec = rule.resource
-    routes = (each for some in (spec.http, spec.tls, spec.tcp) for one in some for each in one.route)
+    routes = (each for some in (spec.http, spec.tls, spec.tcp) for route in some for each in route.route)
     return {resolve(each.destination.host, rule.namespace) for each in routes}

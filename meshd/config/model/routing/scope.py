@@ -78,10 +78,10 @@ def sidecar_of(mesh: Mesh, namespace: str, labels: tuple[tuple[str, str], ...]) 
     This is the oldest one that selects the workload, else that of its namespace, else that of the root namespace.
     """
     in_namespace = [each for each in mesh.sidecars if each.namespace == namespace]
-    known = dict(labels)
+    by_name = dict(labels)
     for each in in_namespace:
         selector = _selector(each)
-        if selector and selects(selector, known):
+        if selector and selects(selector, by_name):
             return each
     root = [each for each in mesh.sidecars if each.namespace == mesh.root_namespace]
     return next((each for each in (*in_namespace, *root) if not _selector(each)), None)
@@ -144,12 +144,12 @@ def policy_of(config: MeshConfig, sidecar: NamedResource[Sidecar] | None) -> Out
     return OutboundPolicy(egress_proxy=proxy)
 
 
-def _merge_ports(known: Service | None, other: Service) -> Service:
+def _merge_ports(first: Service | None, other: Service) -> Service:
     """One service from two listeners that import different ports of it."""
-    if known is None or known.namespace != other.namespace:
-        return known or other
-    more = tuple(port for port in other.ports if known.port(port.number) is None)
-    return attrs.evolve(known, ports=known.ports + more) if more else known
+    if first is None or first.namespace != other.namespace:
+        return first or other
+    more = tuple(port for port in other.ports if first.port(port.number) is None)
+    return attrs.evolve(first, ports=first.ports + more) if more else first
 
 
 def _egress(
@@ -191,12 +191,12 @@ def _with_port(services: Iterable[Service], number: int) -> Iterator[Service]:
 
 def _one_of_each_host(services: Iterable[Service], namespace: str) -> list[Service]:
     """One service for each host: that of the namespace itself, else a Kubernetes Service, else the oldest."""
-    found: dict[str, Service] = {}
+    by_host: dict[str, Service] = {}
     for service in services:
-        other = found.get(service.host)
+        other = by_host.get(service.host)
         if other is None or _rank(service, namespace) < _rank(other, namespace):
-            found[service.host] = service
-    return sorted(found.values(), key=_priority)
+            by_host[service.host] = service
+    return sorted(by_host.values(), key=_priority)
 
 
 def _priority(service: Service) -> tuple[bool, tuple[str, str, str], str]:
@@ -232,9 +232,9 @@ class Imports:
             owner, slash, host = entry.partition("/")
             if not slash:
                 continue
-            found = excluded if owner.startswith("~") else listed
+            target = excluded if owner.startswith("~") else listed
             owner = owner.removeprefix("~") or "*"
-            found.setdefault(namespace if owner == "." else owner, []).append(host)
+            target.setdefault(namespace if owner == "." else owner, []).append(host)
         return cls(
             {key: tuple(each) for key, each in listed.items()}, {key: tuple(each) for key, each in excluded.items()}
         )

@@ -64,15 +64,15 @@ def find_node(name: str, owners: Iterable[CertificateOwner], banned: Iterable[st
         ConfigError: several nodes have this name.
     """
     owners, banned = tuple(owners), tuple(banned)
-    found = {each.node for each in owners if each.has_full_name(name)} | ({name} & {*banned})
-    found = found or {each.node for each in owners if each.is_named(name)}
-    found = found or {each for each in banned if name.startswith(f"{each}.") or name.endswith(f"/{each}")}
-    if len(found) > 1:
-        more = ", ..." if len(found) > MAX_LISTED_PROXIES else ""
+    nodes = {each.node for each in owners if each.has_full_name(name)} | ({name} & {*banned})
+    nodes = nodes or {each.node for each in owners if each.is_named(name)}
+    nodes = nodes or {each for each in banned if name.startswith(f"{each}.") or name.endswith(f"/{each}")}
+    if len(nodes) > 1:
+        more = ", ..." if len(nodes) > MAX_LISTED_PROXIES else ""
         raise ConfigError(
-            f"{name!r} matches several proxies: {', '.join(sorted(found)[:MAX_LISTED_PROXIES])}{more}. Give a complete name"
+            f"{name!r} matches several proxies: {', '.join(sorted(nodes)[:MAX_LISTED_PROXIES])}{more}. Give a complete name"
         )
-    return next(iter(found), name)
+    return next(iter(nodes), name)
 
 
 def is_known(ban: Ban, owners: Iterable[CertificateOwner]) -> bool:
@@ -93,8 +93,8 @@ def similar_targets(ban: Ban, owners: Iterable[CertificateOwner]) -> tuple[str, 
     return (*(f"--node {each}" for each in workloads), *_suggest_names(short, set(accounts.values())))
 
 
-def _suggest_names(name: str, known: set[str]) -> list[str]:
+def _suggest_names(name: str, names: set[str]) -> list[str]:
     # The name of a node begins with its workload, followed by the machine.
-    by_start = {start[:MAX_COMPARED_LENGTH]: each for each in sorted(known) for start in (each, each.partition(".")[0])}
-    found = similar_names(name, by_start, limit=MAX_SUGGESTIONS)
-    return list(dict.fromkeys(by_start[each] for each in found))
+    by_start = {start[:MAX_COMPARED_LENGTH]: each for each in sorted(names) for start in (each, each.partition(".")[0])}
+    similar = similar_names(name, by_start, limit=MAX_SUGGESTIONS)
+    return list(dict.fromkeys(by_start[each] for each in similar))

@@ -70,9 +70,9 @@ class BanEditor:
         Raises:
             ConfigError: the name cannot be banned, or the ban cannot be stored.
         """
-        found = Ban(*self._parse_target(target, node), self.wall_clock(), sanitize_reason(reason))
-        self._store.add(found)
-        return found
+        ban = Ban(*self._parse_target(target, node), self.wall_clock(), sanitize_reason(reason))
+        self._store.add(ban)
+        return ban
 
     def certificates(self, ban: Ban) -> tuple[IssuedCertificate, ...]:
         """Return the valid certificates that the ban affects.

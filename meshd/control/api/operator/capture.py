@@ -37,13 +37,13 @@ def find_unready_pods(documents: Sequence[Document]) -> set[UnreadyPod]:
     pods = [each for each in documents if each.kind == "Pod"]
     # A pod that is being deleted has no conditions.
     unready = [pod for pod in pods if _readiness(pod) not in ("True", None)]
-    found = {_unready_pod(pod) for pod in unready if _is_of_daemon_set(pod)}
+    result = {_unready_pod(pod) for pod in unready if _is_of_daemon_set(pod)}
     if waiting := {_node_of(pod) for pod in unready if _needs_daemon_set(pod)}:
         served = {_node_of(pod) for pod in pods if _is_of_daemon_set(pod)}
-        found |= {UnreadyPod(node, "the node has no such pod", RESTART_PERIOD) for node in waiting - served}
+        result |= {UnreadyPod(node, "the node has no such pod", RESTART_PERIOD) for node in waiting - served}
     # Kubernetes marks all pods of a lost node as not ready, and starts none there.
-    working = {_node_of(pod) for pod in pods if _readiness(pod) == "True"} if found else set()
-    return {pod for pod in found if pod.node in working}
+    working = {_node_of(pod) for pod in pods if _readiness(pod) == "True"} if result else set()
+    return {pod for pod in result if pod.node in working}
 
 
 def _unready_pod(pod: Document) -> UnreadyPod:

@@ -87,14 +87,14 @@ class _StaticFile(NamedTuple):
 @cache
 def _load_files() -> dict[str, _StaticFile]:
     """Return every file of the console by its path."""
-    found = {}
+    files = {}
     for file in resources.files("meshd.control").joinpath("console").iterdir():
         kind = CONTENT_TYPES.get(file.name.rpartition(".")[2])
         if kind is not None:
             content = file.read_bytes()
             path = "/" if file.name == INDEX_PAGE else PREFIX + file.name
-            found[path] = _StaticFile(kind, f'"{hashlib.sha256(content).hexdigest()[:16]}"'.encode(), content)
-    return found
+            files[path] = _StaticFile(kind, f'"{hashlib.sha256(content).hexdigest()[:16]}"'.encode(), content)
+    return files
 
 
 def static_response(path: str, headers: Headers) -> Response | None:
@@ -244,11 +244,11 @@ class OperatorApi:
         return refusal_response(ONLY_GET)
 
     async def _handle_get(self, stream: ServerStream) -> Response:
-        plain = (b"content-type", b"text/plain; charset=utf-8")
+        content_type = (b"content-type", b"text/plain; charset=utf-8")
         match path_of(stream):
             case "/ready":
                 reason = self._ready()
-                return Response(503 if reason else 200, (reason or "ready").encode() + b"\n", (plain,))
+                return Response(503 if reason else 200, (reason or "ready").encode() + b"\n", (content_type,))
             case "/metrics":
                 await self._context.health.update_metrics()
                 slices = []

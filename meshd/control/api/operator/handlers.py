@@ -80,28 +80,28 @@ async def show_configuration(context: ApiContext, request: Request) -> Response:
         raise Refusal(
             400, "no_configuration", f"the control plane cannot make a configuration for {wanted}: {error}"
         ) from error
-    plain = cached_codec(Snapshot).write(snapshot if published.packed is None else published.packed.unpack(snapshot))
-    return uncached_response(write(ConfigurationResponse(json.dumps(plain))))
+    dump = cached_codec(Snapshot).write(snapshot if published.packed is None else published.packed.unpack(snapshot))
+    return uncached_response(write(ConfigurationResponse(json.dumps(dump))))
 
 
 def find_proxy(context: ApiContext, wanted: str) -> Node:
     """Return the proxy of the mesh that an operator means. Raises Refusal if there is none, or several."""
-    known = {node.full_name: node for node in context.nodes.local_and_remote}
+    nodes = {node.full_name: node for node in context.nodes.local_and_remote}
     # Machine names can be long. A prefix is sufficient if it matches only one proxy.
     starts = (f"{wanted}.", wanted) if wanted else ()
-    matches = next(filter(None, ([name for name in known if name.startswith(start)] for start in starts)), [])
+    matches = next(filter(None, ([name for name in nodes if name.startswith(start)] for start in starts)), [])
     matches = (
-        [wanted] if wanted in known else matches or [name for name, node in known.items() if node.is_named(wanted)]
+        [wanted] if wanted in nodes else matches or [name for name, node in nodes.items() if node.is_named(wanted)]
     )
     if len(matches) == 1:
-        return known[matches[0]]
+        return nodes[matches[0]]
     if matches:
         raise Refusal(
             400,
             "several_proxies",
             f"{wanted!r} matches several proxies: {', '.join(sorted(matches)[:MAX_LISTED_PROXIES])}. Use a longer name",
         )
-    hint = suggestion(wanted, known) or "; `meshd proxy-status` lists all proxies"
+    hint = suggestion(wanted, nodes) or "; `meshd proxy-status` lists all proxies"
     raise Refusal(400, "no_proxy", f"there is no proxy {wanted[:200]!r}{hint}")
 
 
@@ -117,8 +117,8 @@ class OperatorApiHandlers:
         self.changes = _change_api(context, version_of)
         explain = partial(handle_explain_request, context)
 
-        def for_viewers(what: str, answer: Handler) -> Handler:
-            return self._restrict(Role.VIEWER, what, lambda request, _: answer(request))
+        def for_viewers(action: str, handler: Handler) -> Handler:
+            return self._restrict(Role.VIEWER, action, lambda request, _: handler(request))
 
         self.handlers: Routes = {
             (b"GET", "/v1/operator"): self._restrict(Role.VIEWER, "see their role", self._operator),
@@ -142,10 +142,10 @@ class OperatorApiHandlers:
             **(self.changes.handlers(self._restrict) if self.changes is not None else {}),
         }
 
-    def _restrict(self, role: Role, what: str, answer: OperatorHandler) -> Handler:
+    def _restrict(self, role: Role, action: str, handler: OperatorHandler) -> Handler:
 
         async def handle(request: Request) -> Response:
-            return await answer(request, self._context.access.require(request.caller, role, what))
+            return await handler(request, self._context.access.require(request.caller, role, action))
 
         return handle
 
@@ -206,17 +206,17 @@ class OperatorApiHandlers:
                 yield ClusterNode(each.node, each.namespace, each.service_account, cluster)
 
     async def _registrations(self, _: Request, __: Operator) -> Response:
-        found = (
+        workloads = (
             RegisteredWorkload(each.namespace, each.service_account, each.node, each.registration, each.home)
             for each in self._context.nodes.workloads
         )
-        return Response(200, write(RegistrationsResponse(self._context.store, tuple(found))))
+        return Response(200, write(RegistrationsResponse(self._context.store, tuple(workloads))))
 
     async def _forget(self, request: Request, operator: Operator) -> Response:
         message = read(ForgetRequest, request.body)
         gone, silent = self._context.gone(), self._context.nodes.silent
         lost = (each.name for each in self._context.peers.lost)
-        known = (*lost, *gone, *(f"{each.node.name}.{each.node.namespace}" for each in silent.rows))[:MAX_LISTED_NAMES]
+        names = (*lost, *gone, *(f"{each.node.name}.{each.node.namespace}" for each in silent.rows))[:MAX_LISTED_NAMES]
         self._context.record(
             "service_forgotten", by=operator.name, service=message.service, namespace=message.namespace
         )
@@ -231,7 +231,7 @@ class OperatorApiHandlers:
             wait = f"try again in {self._context.nodes.limits.ttl:.0f} seconds"
             raise Refusal(400, "not_gone", f"{message.service} is not connected, but it may be restarting; {wait}")
         if not host and not proxies:
-            choices = f"the removable ones are: {', '.join(known)}" if known else "there is none to remove now"
+            choices = f"the removable ones are: {', '.join(names)}" if names else "there is none to remove now"
             raise Refusal(400, "not_gone", f"{message.service} is not a stopped service or proxy; {choices}")
         return Response(200, write(ForgetResponse(host, proxies[:MAX_LISTED_NAMES])))
 

@@ -76,12 +76,12 @@ def _merge_certificates(rows: Iterable[CertificateStatus]) -> tuple[CertificateS
 
 def merge_health(local_response: HealthResponse, peers: Mapping[str, HealthResponse]) -> HealthResponse:
     """Add the problems that only other control planes see. The lines about requests are the same everywhere."""
-    known = {(line.text, line.details) for line in local_response.lines}
+    seen = {(line.text, line.details) for line in local_response.lines}
     added: list[Line] = []
     for name, response in peers.items():
         for line in response.lines:
-            if line.state != OK and line.part in (CONTROL, PROXIES) and (line.text, line.details) not in known:
-                known.add((line.text, line.details))
+            if line.state != OK and line.part in (CONTROL, PROXIES) and (line.text, line.details) not in seen:
+                seen.add((line.text, line.details))
                 added.append(attrs.evolve(line, text=f"{line.text} (at {name})"))
     failing = {line.check for line in added}
     lines = (*(line for line in local_response.lines if line.state != OK or line.check not in failing), *added)
@@ -119,8 +119,8 @@ def merge_recalls(responses: Sequence[RecallResponse]) -> RecallResponse:
 def merge_taps(responses: Sequence[TapResponse], limit: int) -> TapResponse:
     """Return the newest requests."""
     proxies = tuple({(proxy.namespace, proxy.name): proxy for each in responses for proxy in each.proxies}.values())
-    found = [(seen, number) for number, proxy in enumerate(proxies) for seen in proxy.requests]
-    newest = sorted(found, key=lambda each: each[0].ended, reverse=True)[:limit]
+    requests = [(seen, number) for number, proxy in enumerate(proxies) for seen in proxy.requests]
+    newest = sorted(requests, key=lambda each: each[0].ended, reverse=True)[:limit]
     return TapResponse(
         tuple(
             attrs.evolve(proxies[number], requests=tuple(seen for seen, owner in newest if owner == number))
@@ -129,7 +129,7 @@ def merge_taps(responses: Sequence[TapResponse], limit: int) -> TapResponse:
         sum(each.queried for each in responses),
         sum(each.silent for each in responses),
         sum(each.older for each in responses),
-        len(found) > limit or any(each.more for each in responses),
+        len(requests) > limit or any(each.more for each in responses),
     )
 
 

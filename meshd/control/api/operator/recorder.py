@@ -71,7 +71,7 @@ class _OpenQueries(Generic[R]):
     _count: int = attrs.field(default=0, init=False)
 
     async def send(
-        self, waiting: set[NodeKey], header: Callable[[int], Header], take: Callable[[Node, R], None]
+        self, waiting: set[NodeKey], header: Callable[[int], Header], on_result: Callable[[Node, R], None]
     ) -> None:
         """Wait until all proxies have responded or the time is over. Those that respond are removed from ``waiting``."""
         if not waiting:
@@ -82,7 +82,7 @@ class _OpenQueries(Generic[R]):
         def receive(node: Node, result: R) -> None:
             if node.key in waiting:
                 waiting.remove(node.key)
-                take(node, result)
+                on_result(node, result)
             if not waiting:
                 done.set()
 
@@ -129,17 +129,17 @@ class RecordedRequestSearch:
         self._context.record("request_recalled", by=operator.name, request=message.id)
         waiting = {node.key for node in self._context.nodes}
         queried = len(waiting)
-        found: list[ProxySearchResult] = []
+        results: list[ProxySearchResult] = []
 
-        def take(node: Node, result: SearchResult) -> None:
-            if result.requests and len(found) < MAX_RESPONSE_PROXIES:
+        def on_result(node: Node, result: SearchResult) -> None:
+            if result.requests and len(results) < MAX_RESPONSE_PROXIES:
                 name = (node.key.name, node.workload.namespace, node.workload.registration.kind)
-                found.append(ProxySearchResult(*name, result.requests[:MAX_RECALL_RECORDS]))
+                results.append(ProxySearchResult(*name, result.requests[:MAX_RECALL_RECORDS]))
 
         await self._queries.send(
-            waiting, lambda number: (RECALL_HEADER, f"{number} {message.id}".encode("ascii")), take
+            waiting, lambda number: (RECALL_HEADER, f"{number} {message.id}".encode("ascii")), on_result
         )
-        return uncached_response(write(RecallResponse(tuple(found), queried, len(waiting))))
+        return uncached_response(write(RecallResponse(tuple(results), queried, len(waiting))))
 
 
 @attrs.define(eq=False)
@@ -218,12 +218,12 @@ class RecordedRequestWatch:
             if not any(node.is_named(name) for node in nodes):
                 workloads = sorted({f"{node.workload.namespace}/{node.workload.name}" for node in nodes})
                 more = ", ..." if len(workloads) > MAX_LISTED_WORKLOADS else ""
-                known = (
+                hint = (
                     f"there are: {', '.join(workloads[:MAX_LISTED_WORKLOADS])}{more}"
                     if workloads
                     else "no proxy is registered"
                 )
-                raise Refusal(400, "no_proxy", f"there is no proxy with the name {name[:80]!r}; {known}")
+                raise Refusal(400, "no_proxy", f"there is no proxy with the name {name[:80]!r}; {hint}")
         return [node for node in self._context.nodes if not names or any(node.is_named(name) for name in names)]
 
     def _audit(self, caller: str, message: TapRequest) -> None:

@@ -32,7 +32,7 @@ from meshd.protocol.messages.proxy import (
     BUNDLE_HEADER,
     FORMAT_HEADER,
     GENERATION_HEADER,
-    MAX_BATCH,
+    MAX_BATCH_PARTS,
     STATUS_HEADER,
     TAP_SUPPORT_HEADER,
     PartsRequest,
@@ -212,7 +212,7 @@ class ProxyApi:
         # The first release does not report its trust bundle, but it fetches the bundle of the last response before it
         # polls again.
         node.trusts = (request.headers.get(BUNDLE_HEADER) or node.sent_bundle.encode()).decode("ascii", "replace")
-        known = known_versions(request.headers)
+        versions = known_versions(request.headers)
         wait = (
             0.0
             if self._draining or self.broadcasts.pending(node.key)
@@ -224,8 +224,8 @@ class ProxyApi:
                 await self._wait_change(node, frozenset(), self._limits.start_wait)
             published = self._current(node.scope)
             node.compare_version(published.version, trio.current_time())
-            if published.version in known and wait > 0:
-                published = await self._wait_change(node, known, wait) or published
+            if published.version in versions and wait > 0:
+                published = await self._wait_change(node, versions, wait) or published
                 node.compare_version(published.version, trio.current_time())
         except trio.Cancelled:
             # During a hot restart, another process of the same proxy may be polling.
@@ -242,27 +242,27 @@ class ProxyApi:
             NO_STORE,
             *self.broadcasts.take(node.key),
         )
-        if published.version in known:
+        if published.version in versions:
             return Response(304, headers=headers)
-        return self._config_response(request, node.scope, published, known, headers)
+        return self._config_response(request, node.scope, published, versions, headers)
 
     def _config_response(
         self,
         request: Request,
         scope: ProxyAttributes,
         published: PublishedConfig,
-        known: frozenset[str],
+        versions: frozenset[str],
         headers: tuple[Header, ...],
     ) -> Response:
         """The response with a manifest. It also has the new parts and packs, if the proxy accepts so many bytes."""
         accepted = request.headers.get(NEWS_HEADER) or b""
         max_size = min(int(accepted), MAX_INLINE_SIZE) if accepted.isdigit() and len(accepted) < 10 else 0
-        parts = self._publisher.new_parts(scope, published, known, max_size) if max_size else ()
+        parts = self._publisher.new_parts(scope, published, versions, max_size) if max_size else ()
         if not parts:
             return Response(200, published.manifest, (JSON, *headers))
         headers = ((NEWS_HEADER, str(len(parts)).encode()), *headers)
         body = b"\n".join((published.manifest, *parts))
-        packs = join_packs(self._publisher.new_packs(scope, published, known, max_size - len(body)))
+        packs = join_packs(self._publisher.new_packs(scope, published, versions, max_size - len(body)))
         if not packs:
             return Response(200, body, (LINES_CONTENT_TYPE, *headers))
         return Response(200, body + packs, (BYTES_CONTENT_TYPE, (PACKS_HEADER, str(len(packs)).encode()), *headers))
@@ -277,7 +277,7 @@ class ProxyApi:
     async def parts(self, request: Request) -> Response:
         """``POST /v1/parts``: several parts, each on its own line, in the order of the request."""
         node = self.node_of(request)
-        digests = read(PartsRequest, request.body).digests[:MAX_BATCH]
+        digests = read(PartsRequest, request.body).digests[:MAX_BATCH_PARTS]
         lines = map(_require_part, digests, self._publisher.parts(node.scope, digests))
         # The last line also needs a line end.
         return Response(200, b"\n".join((*lines, b"")), (LINES_CONTENT_TYPE, NO_STORE))
@@ -286,25 +286,25 @@ class ProxyApi:
         """``POST /v1/packs``: several packs, each after its length, in the order of the request."""
         node = self.node_of(request)
         digests = dict.fromkeys(read(PartsRequest, request.body).digests)
-        found = [_require_part(digest, self._publisher.pack(node.scope, digest)) for digest in digests]
-        return Response(200, join_packs(found), (BYTES_CONTENT_TYPE, NO_STORE))
+        packs = [_require_part(digest, self._publisher.pack(node.scope, digest)) for digest in digests]
+        return Response(200, join_packs(packs), (BYTES_CONTENT_TYPE, NO_STORE))
 
     async def secret(self, request: Request) -> Response:
         """``GET /v1/secrets/{name}``: only a secret that the proxy's configuration names."""
         node = self.node_of(request)
         name = unquote(request.path.removeprefix("/v1/secrets/"))
         version = self._current(node.scope).secrets.get(name)
-        found = self._secrets(node.scope, name) if version is not None else None
-        if found is None:
+        secret = self._secrets(node.scope, name) if version is not None else None
+        if secret is None:
             raise Refusal(404, "no_secret", f"the configuration of {node.key.name} names no secret {name[:80]!r}")
-        return uncached_response(write(found))
+        return uncached_response(write(secret))
 
     def version_of(self, node: Node) -> str:
         """Return the version that a proxy should run now, "" if there is none, or none that it can run."""
         published = self._publisher.usable(node.scope)
         return published.version if published and not self._publisher.deviation(node.scope).held_back else ""
 
-    async def _wait_change(self, node: Node, known: frozenset[str], wait: float) -> PublishedConfig | None:
+    async def _wait_change(self, node: Node, versions: frozenset[str], wait: float) -> PublishedConfig | None:
         if self.waiting >= self._limits.max_waiting:
             raise Refusal(429, "too_many_polls", "too many polls are waiting", retry_after=5 * SECONDS)
         if self._waiting.get(node.key, 0) >= self._limits.max_waiting_per_node:
@@ -328,7 +328,7 @@ class ProxyApi:
         self._waiting[node.key] = self._waiting.get(node.key, 0) + 1
         self.waiting += 1
         try:
-            return await self._publisher.wait(scope_of, known, wait)
+            return await self._publisher.wait(scope_of, versions, wait)
         finally:
             self.waiting -= 1
             self._waiting[node.key] -= 1
@@ -404,8 +404,8 @@ def known_versions(headers: Headers) -> frozenset[str]:
 
 def preferred_wait(headers: Headers) -> float:
     """Return the seconds of ``Prefer: wait=N`` (RFC 7240 section 4.3); 0 if it is missing."""
-    found = _WAIT.search(headers.get(b"prefer") or b"")
-    return float(found[1]) if found else 0.0
+    match = _WAIT.search(headers.get(b"prefer") or b"")
+    return float(match[1]) if match else 0.0
 
 
 def _require_part(digest: str, part: bytes | None) -> bytes:

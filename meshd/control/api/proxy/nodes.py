@@ -61,7 +61,7 @@ MAX_WAIT = REPORT_INTERVAL
 """Only the next request shows that an agent does not hang."""
 START_WAIT = 5 * SECONDS
 """How long a request waits while the control plane has not read its store yet."""
-MAX_WAITING = 4
+MAX_WAITING_REQUESTS = 4
 """Waiting requests of one machine. Its agent has one; more come from broken connections."""
 
 
@@ -228,25 +228,27 @@ class NodeAgentApi:
     async def entries(self, request: Request) -> Response:
         """``GET /v1/node/entries``: immediately, or when they change."""
         node = self.machine_of(request)
-        known = known_versions(request.headers)
+        versions = known_versions(request.headers)
         caller, now = request.caller, self._wall_clock()
         since = self._agents[node].since if self._is_connected(node) else now
         polls_all = request.headers.get(FORMAT_HEADER) is not None
-        self._agents[node] = KnownNodeAgent(now, caller.certificate_expiry, caller.peer.host, known, since, polls_all)
+        self._agents[node] = KnownNodeAgent(
+            now, caller.certificate_expiry, caller.peer.host, versions, since, polls_all
+        )
         encoded = self._current(node)
         # The roots may have changed since the last response.
         bundle = (request.headers.get(BUNDLE_HEADER) or self._bundle_version.encode()).decode("latin-1")
         if encoded is None:
             # The control plane has just started. A short delay is better than an error and a retry.
             encoded = await self._wait_change(node, frozenset(), bundle, START_WAIT)
-        elif encoded.version in known and (wait := preferred_wait(request.headers)):
-            encoded = await self._wait_change(node, known, bundle, min(wait, MAX_WAIT))
+        elif encoded.version in versions and (wait := preferred_wait(request.headers)):
+            encoded = await self._wait_change(node, versions, bundle, min(wait, MAX_WAIT))
         if encoded is None:
             raise Refusal(503, "not_ready", "the control plane has not read its store yet", retry_after=SECONDS)
         headers = ((b"etag", f'"{encoded.version}"'.encode()), (BUNDLE_HEADER, self._bundle_version.encode()), NO_STORE)
         return (
             Response(304, headers=headers)
-            if encoded.version in known
+            if encoded.version in versions
             else Response(200, encoded.body, (JSON, *headers))
         )
 
@@ -296,9 +298,9 @@ class NodeAgentApi:
         return self._authority.version_for(FORMAT)
 
     async def _wait_change(
-        self, node: str, known: frozenset[str], bundle: str, wait: float
+        self, node: str, versions: frozenset[str], bundle: str, wait: float
     ) -> EncodedWorkloadEntries | None:
-        if self._waiting[node] >= MAX_WAITING:
+        if self._waiting[node] >= MAX_WAITING_REQUESTS:
             raise Refusal(
                 429, "too_many_polls", f"the agent of {node} already has several waiting requests", retry_after=SECONDS
             )
@@ -306,7 +308,7 @@ class NodeAgentApi:
         try:
             with trio.move_on_after(wait):
                 while (encoded := self._current(node)) is None or (
-                    encoded.version in known and self._bundle_version == bundle
+                    encoded.version in versions and self._bundle_version == bundle
                 ):
                     if self._draining:
                         break
@@ -380,6 +382,6 @@ class NodeAgentApi:
         return WorkloadCertificate(message.entry, issued.chain_pem)
 
 
-def _check_rate(buckets: Buckets, node: str, what: str) -> None:
+def _check_rate(buckets: Buckets, node: str, subject: str) -> None:
     if wait := buckets.take(node, trio.current_time()):
-        raise Refusal(429, "too_many_requests", f"too many requests for {what}", retry_after=wait)
+        raise Refusal(429, "too_many_requests", f"too many requests for {subject}", retry_after=wait)

@@ -77,8 +77,8 @@ class Controllers:
     def _of_class(self, name: str) -> Owner:
         if name in UNSERVED_CLASSES:
             return Owner.OTHER
-        known = self.documents.get(Key(GATEWAY_API, "GatewayClass", "", name))
-        controller = DEFAULT_CLASSES.get(name) if known is None else known.resource.controllerName
+        document = self.documents.get(Key(GATEWAY_API, "GatewayClass", "", name))
+        controller = DEFAULT_CLASSES.get(name) if document is None else document.resource.controllerName
         return Owner.SHARED if controller is None else self._of_controller(controller)
 
     def _of_parent(self, parent: Any, namespace: str) -> Owner:
@@ -95,18 +95,18 @@ class Controllers:
 
     def _of_gateway(self, key: Key) -> Owner:
         """The owner of a Gateway or a ListenerSet. It may have been applied only a moment ago."""
-        known = self.documents.get(key)
-        if known is None or self._is_other_revision(known.labels):
+        previous = self.documents.get(key)
+        if previous is None or self._is_other_revision(previous.labels):
             return Owner.SHARED
         if key.kind == "Gateway":
-            return self._of_class(known.resource.gatewayClassName)
-        parent = known.resource.parentRef
+            return self._of_class(previous.resource.gatewayClassName)
+        parent = previous.resource.parentRef
         return self._of_gateway(Key(parent.group, "Gateway", parent.namespace or key.namespace, parent.name))
 
     def _of_namespace(self, name: str) -> Owner:
         """The owner of a route within a mesh. Other meshes also attach routes to Services."""
-        known = self.documents.get(Key(CORE, "Namespace", "", name))
-        labels: Mapping[str, str] = Map() if known is None else known.labels
+        document = self.documents.get(Key(CORE, "Namespace", "", name))
+        labels: Mapping[str, str] = Map() if document is None else document.labels
         is_injected = labels.get("istio-injection") == "enabled" or labels.get(REVISION) == self.revision
         return self._of_istio if is_injected else Owner.SHARED
 

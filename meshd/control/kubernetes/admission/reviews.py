@@ -53,12 +53,12 @@ def read(body: bytes) -> AdmissionRequest:
     uid = object_at(review, "request", "uid")
     if not isinstance(uid, str) or not uid:
         raise ConfigError("the field request.uid is missing")
-    found, old = object_at(review, "request", "object"), object_at(review, "request", "oldObject")
+    new, old = object_at(review, "request", "object"), object_at(review, "request", "oldObject")
     return AdmissionRequest(
         uid,
         str(object_at(review, "request", "operation") or ""),
         str(object_at(review, "request", "namespace") or ""),
-        found if isinstance(found, dict) else {},
+        new if isinstance(new, dict) else {},
         old if isinstance(old, dict) else {},
     )
 

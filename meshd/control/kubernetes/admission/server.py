@@ -81,17 +81,17 @@ class Webhooks:
         return admit_pod(request, sidecar)
 
 
-def _parse_path_values(rest: str = "") -> Mapping[str, str]:
+def _parse_path_values(path: str = "") -> Mapping[str, str]:
     """Return the values in the rest of a path, by the words before them.
 
     Raises:
         Refusal: the path is invalid.
     """
-    words = iter(rest.split("/") if rest else ())
-    found = {}
+    words = iter(path.split("/") if path else ())
+    values = {}
     for word in words:
         value = next(words, "")
         if word not in {*PATH_LABELS, CAPTURE} or not is_name(value):
             raise Refusal(404, "not_found", "expected /inject, or /inject/cluster/NAME/net/NETWORK")
-        found[word] = value
-    return found
+        values[word] = value
+    return values

@@ -127,7 +127,7 @@ class GatewayDeployer:
         else:
             self._failures = 0
             self._planned = plan
-            needed = {each.key for one in plan.gateways for each in one.objects}
+            needed = {each.key for gateway in plan.gateways for each in gateway.objects}
             self._written = {key: digest for key, digest in self._written.items() if key in needed}
             self._problems.set(refused)
 
@@ -160,7 +160,7 @@ class GatewayDeployer:
 
     async def _existing(self) -> tuple[dict[ObjectKey, ExistingObject], dict[ObjectKind, DeploymentFault]]:
         """The objects that control planes have created, and the kinds that we have no right to list."""
-        found: dict[ObjectKey, ExistingObject] = {}
+        objects: dict[ObjectKey, ExistingObject] = {}
         refused = {}
         for kind in OBJECT_KINDS:
             try:
@@ -173,8 +173,8 @@ class GatewayDeployer:
             for value in listed.get("items") or ():
                 # The server leaves these fields out in lists.
                 each = ExistingObject(kind, {**value, "apiVersion": kind.api_version, "kind": kind.kind})
-                found[each.key] = each
-        return found, refused
+                objects[each.key] = each
+        return objects, refused
 
     async def _owners(self) -> dict[GatewayName, tuple[str, int]]:
         """The UID and the generation of all Gateways."""
@@ -256,10 +256,10 @@ class GatewayDeployer:
 
     def _log_faults(self, faults: Mapping[GatewayName, DeploymentFault]) -> None:
         """Log each new fault once, also if it affects many Gateways."""
-        known = {each.message for each in self.faults.values()}
+        logged = {each.message for each in self.faults.values()}
         new: dict[str, str] = {}
         for (namespace, name), fault in faults.items():
-            if fault.message not in known:
+            if fault.message not in logged:
                 new.setdefault(fault.message, f"{namespace}/{name}")
         for message, gateway in new.items():
             log.warning(

@@ -142,17 +142,17 @@ def gateway_objects(
 
 
 def _parse_patches(data: Mapping[str, str]) -> Iterator[tuple[ObjectKind, Mapping[str, Any]]]:
-    known = {each.parameter: each for each in OBJECT_KINDS}
+    kinds = {each.parameter: each for each in OBJECT_KINDS}
     for name, text in data.items():
-        if name not in known:
-            raise ConfigError(f"the ConfigMap has the unknown key {name}: use {', '.join(known)}", path=name)
+        if name not in kinds:
+            raise ConfigError(f"the ConfigMap has the unknown key {name}: use {', '.join(kinds)}", path=name)
         try:
             patch = yaml.safe_load(text)
         except yaml.YAMLError as error:
             raise ConfigError(f"the value of {name} is not YAML: {' '.join(str(error).split())}", path=name) from error
         if patch is not None and not isinstance(patch, dict):
             raise ConfigError(f"the value of {name} is not a YAML object", path=name)
-        yield known[name], patch or {}
+        yield kinds[name], patch or {}
 
 
 def _patched_object(

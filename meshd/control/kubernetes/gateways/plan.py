@@ -124,13 +124,13 @@ def _parameters(
     ):
         if reference is None:
             continue
-        found = maps.get((namespace, reference.name))
-        if (reference.group, reference.kind) != ("", "ConfigMap") or found is None:
+        config_map = maps.get((namespace, reference.name))
+        if (reference.group, reference.kind) != ("", "ConfigMap") or config_map is None:
             raise ConfigError(
                 f"the parametersRef must name an existing ConfigMap with parameters, not the {reference.kind} "
                 f"{namespace}/{reference.name}"
             )
-        yield found
+        yield config_map
 
 
 @attrs.frozen
@@ -159,7 +159,7 @@ def unneeded_objects(plan: DeploymentPlan, existing: Iterable[ExistingObject]) -
     Kubernetes deletes the objects of a deleted Gateway.
     """
     invalid = {each.name for each in plan.gateways if each.fault is not None}
-    needed = {each.key for one in plan.gateways for each in one.objects}
+    needed = {each.key for gateway in plan.gateways for each in gateway.objects}
     for each in existing:
         if each.key not in needed and each.gateway in plan.served - invalid:
             yield each

@@ -27,14 +27,14 @@ def is_ambient_pod(pod: Mapping[str, Any], namespace_labels: Mapping[str, str]) 
 def without_sidecar_settings(pod: Mapping[str, Any]) -> dict[str, Any]:
     """Return the pod without the annotations that would let traffic bypass its sidecar."""
     metadata = object_at(pod, "metadata")
-    kept = {
+    remaining = {
         name: value
         for name, value in object_at(metadata, "annotations").items()
         if not name.startswith(_IGNORED_PREFIXES)
     }
     # ztunnel keeps the addresses of callers. This annotation has priority over the mode in proxy.istio.io/config.
-    mode = "REDIRECT" if kept.get(INTERCEPTION) == "REDIRECT" else "TPROXY"
-    return {**pod, "metadata": {**metadata, "annotations": kept | {INTERCEPTION: mode}}}
+    mode = "REDIRECT" if remaining.get(INTERCEPTION) == "REDIRECT" else "TPROXY"
+    return {**pod, "metadata": {**metadata, "annotations": remaining | {INTERCEPTION: mode}}}
 
 
 def dns_settings(pod: Mapping[str, Any]) -> dict[str, str]:

@@ -171,7 +171,7 @@ def _proxy_config(annotations: Annotations) -> dict[str, Any]:
     if not isinstance(config, dict):
         raise annotation_error(CONFIG, "expected the fields of a ProxyConfig, as in `terminationDrainDuration: 30s`")
     # Protocol buffers also accept field names with underscores.
-    return {re.sub(r"_(.)", lambda found: found[1].upper(), str(name)): value for name, value in config.items()}
+    return {re.sub(r"_(.)", lambda match: match[1].upper(), str(name)): value for name, value in config.items()}
 
 
 def _proxy_metadata(config: Mapping[str, Any]) -> dict[str, str]:

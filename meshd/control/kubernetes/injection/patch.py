@@ -43,18 +43,18 @@ def apply_strategic_patch(value: Mapping[str, Any], patch: Mapping[str, Any], pa
         {} if directive == "replace" else {name: old for name, old in value.items() if kept is None or name in kept}
     )
     for name, new in patch.items():
-        at = f"{path}.{name}" if path else str(name)
+        place = f"{path}.{name}" if path else str(name)
         if name in {DIRECTIVE, RETAIN_KEYS}:
             continue
         if str(name).startswith("$"):
-            raise ConfigError(f"the directive {name} is not supported", path=at)
+            raise ConfigError(f"the directive {name} is not supported", path=place)
         if new is None:
             merged.pop(name, None)
         elif isinstance(new, Mapping):
             old = merged.get(name)
-            merged[name] = apply_strategic_patch(old if isinstance(old, Mapping) else {}, new, at)
+            merged[name] = apply_strategic_patch(old if isinstance(old, Mapping) else {}, new, place)
         elif isinstance(new, list) and name in MERGE_KEYS:
-            merged[name] = _merged_list(merged.get(name) or (), new, MERGE_KEYS[name], at)
+            merged[name] = _merged_list(merged.get(name) or (), new, MERGE_KEYS[name], place)
         else:
             merged[name] = new
     return merged
@@ -67,18 +67,18 @@ def _merged_list(existing: Sequence[Any], patches: Sequence[Any], keys: tuple[st
         return [dict(each) for each in patches if set(each) != {DIRECTIVE}]
     merged = list(existing)
     for index, new in enumerate(patches):
-        at = f"{path}[{index}]"
+        item_path = f"{path}[{index}]"
         key = next((each for each in keys if each in new), None)
         if key is None:
-            raise ConfigError(f"the element needs the field {' or '.join(keys)}", path=at)
+            raise ConfigError(f"the element needs the field {' or '.join(keys)}", path=item_path)
         place = next((place for place, old in enumerate(merged) if old.get(key) == new[key]), None)
-        if _directive(new, at) == "delete":
+        if _directive(new, item_path) == "delete":
             if place is not None:
                 del merged[place]
         elif place is None:
-            merged.append(apply_strategic_patch({}, new, at))
+            merged.append(apply_strategic_patch({}, new, item_path))
         else:
-            merged[place] = apply_strategic_patch(merged[place], new, at)
+            merged[place] = apply_strategic_patch(merged[place], new, item_path)
     return merged
 
 

@@ -45,11 +45,11 @@ def parse_quantity(value: object) -> Decimal:
     Raises:
         ConfigError: it is not a quantity.
     """
-    found = _QUANTITY.fullmatch(str(value))
-    if found is None:
+    match = _QUANTITY.fullmatch(str(value))
+    if match is None:
         raise ConfigError(f"{value!r} is not a quantity such as 100m or 128Mi")
-    unit = found[2] or ""
-    return Decimal(found[1]) * _FACTORS[unit] if unit in _FACTORS else Decimal(found[0])
+    unit = match[2] or ""
+    return Decimal(match[1]) * _FACTORS[unit] if unit in _FACTORS else Decimal(match[0])
 
 
 def parse_resources(text: str) -> Resources:

@@ -30,10 +30,10 @@ AGENT_PORT: Final = 15020
 
 def object_at(value: Mapping[str, Any], *path: str) -> Any:
     """Return the value at a path in JSON; an empty object if it does not exist."""
-    found: Any = value
+    inner: Any = value
     for step in path:
-        found = found.get(step) if isinstance(found, Mapping) else None
-    return {} if found is None else found
+        inner = inner.get(step) if isinstance(inner, Mapping) else None
+    return {} if inner is None else inner
 
 
 def all_containers(spec: Mapping[str, Any]) -> list[Any]:

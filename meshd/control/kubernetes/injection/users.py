@@ -17,7 +17,7 @@ import attrs
 USER: Final = 1337
 USER_RANGE: Final = "openshift.io/sa.scc.uid-range"
 GROUP_RANGES: Final = "openshift.io/sa.scc.supplemental-groups"
-MAX_ID: Final = 2**31 - 1
+MAX_USER_ID: Final = 2**31 - 1
 """The highest ID that Kubernetes accepts."""
 MAX_MAPPED_ID: Final = 65535
 """The highest ID in a pod with ``hostUsers: false``."""
@@ -58,9 +58,9 @@ class ProxyUser:
 
 def _parse_range(text: str) -> range:
     """Read ``FIRST/SIZE`` or ``FIRST-LAST``. The range is empty if the text is invalid."""
-    found = _RANGE.fullmatch(text)
-    if found is None:
+    match = _RANGE.fullmatch(text)
+    if match is None:
         return range(0)
-    first, second = int(found[1]), int(found[3])
-    last = first + second - 1 if found[2] == "/" else second
-    return range(first, last + 1) if 0 < last <= MAX_ID else range(0)
+    first, second = int(match[1]), int(match[3])
+    last = first + second - 1 if match[2] == "/" else second
+    return range(first, last + 1) if 0 < last <= MAX_USER_ID else range(0)

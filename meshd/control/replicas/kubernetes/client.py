@@ -175,7 +175,7 @@ class SecretClient:
         resource = self._resource(f"metadata.name={self.name}")
         heads, version, _ = await self.server.page(resource, "")
         if (heads[0]["metadata"].get("resourceVersion") if heads else None) == self._metadata.get("resourceVersion"):
-            await self.server.watch(resource, version, self._on_event, seconds=WATCH_SECONDS, answered=lambda: None)
+            await self.server.watch(resource, version, self._on_event, seconds=WATCH_SECONDS, on_response=lambda: None)
 
     def _on_event(self, kind: str, secret: dict[str, Any]) -> None:
         if kind != "BOOKMARK" and secret["metadata"].get("resourceVersion") != self._metadata.get("resourceVersion"):

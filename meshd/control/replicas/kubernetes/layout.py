@@ -25,7 +25,7 @@ FORMAT: Final = 1
 INDEX: Final = "index.json"
 """The field of a Secret that describes its other fields."""
 _NOT_IN_FIELD: Final = re.compile(r"[^-.A-Za-z0-9]")
-MAX_FIELD_NAME: Final = 200
+MAX_FIELD_NAME_LENGTH: Final = 200
 """Kubernetes accepts 253 characters."""
 
 
@@ -148,10 +148,10 @@ class Content:
         values: dict[str, bytes] = {}
         keys: dict[str, tuple[str, int, str]] = {}
         for key, entry in self.entries.items():
-            field = _NOT_IN_FIELD.sub("_", key)[:MAX_FIELD_NAME]
+            field = _NOT_IN_FIELD.sub("_", key)[:MAX_FIELD_NAME_LENGTH]
             if field in values or field == INDEX:
                 # No key becomes a name with this length.
-                field = f"{field:_<{MAX_FIELD_NAME}}{len(values)}"
+                field = f"{field:_<{MAX_FIELD_NAME_LENGTH}}{len(values)}"
             values[field], keys[key] = entry.value, (field, entry.revision, entry.lease)
         index = {"format": FORMAT, "revision": self.revision, "parts": self.parts, "write": self.write_id, "keys": keys}
         values[INDEX] = json.dumps(index, separators=(",", ":")).encode()

@@ -151,8 +151,8 @@ class Objects:
     _problems: dict[Family, Finding] = attrs.field(factory=dict, init=False)
 
     def read(self) -> SourceSet:
-        found = self._objects | self._frozen
-        changed = {place: found.get(place[0], {}).get(place[1]) for place in self._changed}
+        objects = self._objects | self._frozen
+        changed = {place: objects.get(place[0], {}).get(place[1]) for place in self._changed}
         self._changed = {place for place in self._changed if place[0] in self._frozen}
         self._published = self._published.updated(changed)
         listed = all(each in self.resources and each not in self._problems for each in LISTED_TYPES)
@@ -183,9 +183,9 @@ class Objects:
         metadata = value["metadata"]
         location = self._address(resource, metadata)
         version = f"{metadata.get('uid')} {metadata.get('resourceVersion')}"
-        known = self._objects.get(resource.family, {}).get(location)
-        if known is not None and known.version == version:
-            return location, known
+        cached = self._objects.get(resource.family, {}).get(location)
+        if cached is not None and cached.version == version:
+            return location, cached
         if not is_relevant_object(resource.kind, value):
             return location, ObjectVersion(version)
         author = author_of(metadata) if self._last_good is not None else ""
@@ -198,12 +198,12 @@ class Objects:
         # The server leaves these fields out in lists.
         whole = read | {"apiVersion": resource.api_version, "kind": resource.kind}
         text = json.dumps(whole, ensure_ascii=False)
-        if known is not None and known.text == text:
-            return location, attrs.evolve(known, version=version)
+        if cached is not None and cached.text == text:
+            return location, attrs.evolve(cached, version=version)
         entries = self._read_entries(resource.group, text, location)
-        kept = text if self._cluster or resource.kind in TRIMMERS else ""
+        kept_text = text if self._cluster or resource.kind in TRIMMERS else ""
         written = text_of(whole) if self._last_good is not None and is_of_mesh(resource.group) else b""
-        return location, ObjectVersion(version, entries, kept, digest_of(written or None), author, written)
+        return location, ObjectVersion(version, entries, kept_text, digest_of(written or None), author, written)
 
     def freeze(self) -> None:
         """Keep the present version of mesh resources for readers, despite further changes."""
@@ -215,8 +215,8 @@ class Objects:
 
     def authors(self, addresses: Iterable[str]) -> str:
         """Return the programs that last changed these objects."""
-        found = {each.author for address in addresses if (each := self._version_at(address)) is not None}
-        return ", ".join(sorted(found - {""}))
+        authors = {each.author for address in addresses if (each := self._version_at(address)) is not None}
+        return ", ".join(sorted(authors - {""}))
 
     def count(self, family: Family) -> int:
         """Return the number of objects of a kind."""
@@ -292,8 +292,8 @@ class Objects:
     def forget(self, family: Family) -> None:
         """Remove a type that the server no longer has in any version."""
         self._changed.update((family, location) for location in self._objects.get(family, ()))
-        for known in (self._objects, self._problems, self.resources):
-            known.pop(family, None)
+        for table in (self._objects, self._problems, self.resources):
+            table.pop(family, None)
 
     def set_problem(self, resource: Resource, problem: str) -> bool:
         """Set why a type cannot be read; "" if it can. Its known objects stay.

@@ -136,8 +136,8 @@ class ApiServer:
         response = await self._current_client().request(method, path, headers=headers, body=body)
         if warn is not None:
             for each in response.headers.get_all(b"warning"):
-                if found := _WARNING.match(each.decode("utf-8", "replace")):
-                    warn(re.sub(r"\\(.)", r"\1", found[1]))
+                if match := _WARNING.match(each.decode("utf-8", "replace")):
+                    warn(re.sub(r"\\(.)", r"\1", match[1]))
         return self._read(response.body)
 
     async def wait_ready(self) -> None:
@@ -200,7 +200,7 @@ class ApiServer:
         """Raise ``ServiceError`` if the server cannot report changes."""
         client, started = self._current_client(), trio.current_time()
         try:
-            await run_probe(partial(client.follow, READY, lambda _line: None, lasts=MAX_SILENCE))
+            await run_probe(partial(client.follow, READY, lambda _line: None, duration=MAX_SILENCE))
         except ProbeTimeout as timeout:
             raise client.report_silence(timeout, started) from timeout
         except ServiceError as error:
@@ -236,14 +236,14 @@ class ApiServer:
         self,
         resource: Resource,
         version: str,
-        take: Callable[[str, dict[str, Any]], None],
+        on_event: Callable[[str, dict[str, Any]], None],
         *,
         seconds: int,
-        answered: Callable[[], None],
+        on_response: Callable[[], None],
     ) -> None:
         """Pass on every event since a version, for this number of seconds or until a probe fails.
 
-        ``answered``: called when the server accepts the request.
+        ``on_response``: called when the server accepts the request.
 
         Raises:
             ServiceError: the response is incomplete, or an event is an error. Its status is that of the error.
@@ -256,7 +256,7 @@ class ApiServer:
                 raise self._watch_error(value)
             if not isinstance(kind, str) or not _is_object(value):
                 raise self.invalid_response("an event without an object")
-            take(kind, value)
+            on_event(kind, value)
 
         accepted = False
 
@@ -264,14 +264,17 @@ class ApiServer:
             nonlocal accepted
             accepted = True
             self._watches += 1
-            answered()
+            on_response()
 
         scope = trio.CancelScope()
         self._watch_scopes.add(scope)
         try:
             with scope:
                 await self._current_client().follow(
-                    resource.watch_path(version, seconds), read, lasts=seconds + WATCH_GRACE_PERIOD, answered=accept
+                    resource.watch_path(version, seconds),
+                    read,
+                    duration=seconds + WATCH_GRACE_PERIOD,
+                    on_response=accept,
                 )
         finally:
             self._watch_scopes.discard(scope)
@@ -289,10 +292,10 @@ class ApiServer:
             retry_after=float(after) if isinstance(after, int) else 0.0,
         )
 
-    def invalid_response(self, what: str) -> ServiceError:
+    def invalid_response(self, content: str) -> ServiceError:
         """Return the error for a response that does not come from an API server."""
         return ServiceError(
-            self.name, f"sends {what}", hint="check that the URL is the address of a Kubernetes API server"
+            self.name, f"sends {content}", hint="check that the URL is the address of a Kubernetes API server"
         )
 
     def _read(self, text: bytes) -> dict[str, Any]:
@@ -453,7 +456,7 @@ class ResourceWatcher:
             self._version,
             self._apply_event,
             seconds=self.rng.randint(MIN_WATCH_DURATION, MAX_WATCH_DURATION),
-            answered=self._clear_problem,
+            on_response=self._clear_problem,
         )
 
     def _apply_event(self, event: str, value: dict[str, Any]) -> None:

@@ -53,7 +53,7 @@ def _user_fields(value: Any) -> dict[str, Any]:
 def _trim_pod(value: Mapping[str, Any]) -> dict[str, Any]:
     metadata, spec, status = (value.get(part) or {} for part in ("metadata", "spec", "status"))
     annotations = metadata.get("annotations") or {}
-    kept = {name: text for name, text in annotations.items() if any(part in name for part in ANNOTATIONS)}
+    relevant = {name: text for name, text in annotations.items() if any(part in name for part in ANNOTATIONS)}
     listed = {
         part: [_trim_container(each) for each in spec.get(part) or ()]
         for part in ("containers", "initContainers")
@@ -67,7 +67,7 @@ def _trim_pod(value: Mapping[str, Any]) -> dict[str, Any]:
         if _select_fields(each, ("type",)) == {"type": "Ready"}
     ]
     return {
-        "metadata": _select_fields(metadata, METADATA) | ({"annotations": kept} if kept else {}),
+        "metadata": _select_fields(metadata, METADATA) | ({"annotations": relevant} if relevant else {}),
         "spec": _select_fields(spec, ("serviceAccountName", "nodeName", "hostNetwork", "hostname"))
         | _user_fields(spec)
         | listed,

@@ -183,12 +183,12 @@ def versions_to_discover(groups: GroupList, watched: Collection[Kind] = WATCHED_
 
 
 def select_watchable_resources(
-    found: Iterable[tuple[str, str, ApiResourceList]], watched: Collection[Kind] = WATCHED_KINDS
+    lists: Iterable[tuple[str, str, ApiResourceList]], watched: Collection[Kind] = WATCHED_KINDS
 ) -> tuple[Resource, ...]:
     """Return each kind once, in the best version that can be listed and watched."""
     served = {
         (group, version, each.kind): each.name
-        for group, version, listed in found
+        for group, version, listed in lists
         for each in listed.resources
         # A subresource has the same kind as its resource.
         if "/" not in each.name and set(each.verbs) >= _REQUIRED_VERBS

@@ -121,11 +121,11 @@ class ClusterObjectCache:
         # This happens only once, because published objects stay in force.
         self._responded = True
         objects.recall(stored.objects)
-        found = objects.read()
+        sources = objects.read()
         then = datetime.fromtimestamp(stored.at, UTC).strftime("%Y-%m-%d %H:%M:%SZ")
         message = f"the API server has not responded since the control plane started: its objects from {then} are used"
-        finding = Finding(CANNOT_BE_READ, Level.WARNING, message, origin=Origin(found.name))
-        publish(attrs.evolve(found, findings=(finding, *found.findings)))
+        finding = Finding(CANNOT_BE_READ, Level.WARNING, message, origin=Origin(sources.name))
+        publish(attrs.evolve(sources, findings=(finding, *sources.findings)))
 
     def _write(self, stored: _SavedObjects) -> None:
         files.ensure_directory(self.file.parent)
@@ -194,9 +194,9 @@ class KubernetesSource:
             await self._follow(publish)
             return
 
-        def take(found: SourceSet) -> None:
+        def take(sources: SourceSet) -> None:
             memory.mark_responded()
-            publish(found)
+            publish(sources)
 
         # An error of the server ends all tasks, and the next run starts them again.
         async with trio.open_nursery() as memory_nursery:

@@ -134,7 +134,7 @@ class BypassSearch:
         stopped = set()
         if written:
             registry = build_service_registry(MeshConfig(), "", *declared, *written, *sidecars)
-            stopped = self._learn(key, [each for _, some in registry.backends[host, namespace] for each in some])
+            stopped = self._learn(key, [each for _, group in registry.backends[host, namespace] for each in group])
         closed = (each for each in self._known.get(key, ()) if self._addresses.get((namespace, each.address)))
         self._on_found(host, [_closing_entry(each) for each in closed], stopped)
 
@@ -162,7 +162,7 @@ def _selected_entries(
     index: Index[tuple[str, str, str], _LabelledEntry], declared: Iterable[Document]
 ) -> list[Document]:
     """Return the entries that the declarations of a service select."""
-    found = []
+    selected = []
     for document in declared:
         spec = document.resource
         if isinstance(spec, ServiceEntry):
@@ -170,8 +170,8 @@ def _selected_entries(
         else:
             selector = spec.selector
         candidates = index.smallest([(document.namespace, *pair) for pair in selector.items()])
-        found += [entry for labels, entry in candidates if selects(selector.items(), labels)]
-    return found
+        selected += [entry for labels, entry in candidates if selects(selector.items(), labels)]
+    return selected
 
 
 def _closing_entry(endpoint: WrittenEndpoint) -> Document:

@@ -168,8 +168,8 @@ class _Steps:
         self._result = self._result.updated(changes)
         return self._result.values()
 
-    def _add_other(self, at: _Position) -> None:
-        document = self._documents.get(at)
+    def _add_other(self, position: _Position) -> None:
+        document = self._documents.get(position)
         if document is None or document.origin == ORIGIN:
             return
         self._bypass.add(document)
@@ -185,17 +185,17 @@ class _Steps:
                 pod = Pod(document.cluster, document.namespace, document.name, str(address))
                 self._plain_pods.put(pod, service_account_of(document.resource.get("spec")))
 
-    def _add_generated(self, at: _Position) -> None:
-        document = self._documents.get(at)
+    def _add_generated(self, position: _Position) -> None:
+        document = self._documents.get(position)
         if document is None or document.origin != ORIGIN:
             return
         if any(self._hosts.get(host) for host in hosts_of(document)):
-            self._replaced.put(at, None)
+            self._replaced.put(position, None)
             return
         if _is_sidecar(document):
             if (group := self._groups.one((document.namespace, document.annotations.get(GROUP, "")))) is not None:
                 document = entry_in_group(document, group.resource)
-                self._replaced.put(at, document)
+                self._replaced.put(position, document)
             for port in (INBOUND_PORT, APP_PORT):
                 self._by_port.put((port, *_host_and_port(document, self._local_addresses, port)), document)
             ports = SidecarPorts(int(document.annotations[INBOUND_PORT]), int(document.annotations[APP_PORT]))
@@ -206,16 +206,16 @@ class _Steps:
 
     def _sidecar_of(self, instance: Document) -> Document | None:
         place = _host_and_port(instance, self._local_addresses, APP_PORT)
-        found = self._by_port.get((APP_PORT, *place)) or self._by_port.get((INBOUND_PORT, *place))
+        sidecar = self._by_port.get((APP_PORT, *place)) or self._by_port.get((INBOUND_PORT, *place))
         # The application may have got a new sidecar after a crash.
-        return max(found, key=lambda each: (LAST_CHOICE not in each.annotations, SORT_KEY(each.key)), default=None)
+        return max(sidecar, key=lambda each: (LAST_CHOICE not in each.annotations, SORT_KEY(each.key)), default=None)
 
     def _join_instances(self, host: str) -> None:
-        found = [(each, self._sidecar_of(each)) for each in self._instances.get(host)]
-        without = {each.name for each, sidecar in found if sidecar is None}
-        self._history.learn(host, {each.name for each, _ in found} - without, without)
+        pairs = [(each, self._sidecar_of(each)) for each in self._instances.get(host)]
+        without = {each.name for each, sidecar in pairs if sidecar is None}
+        self._history.learn(host, {each.name for each, _ in pairs} - without, without)
         closed = []
-        for instance, sidecar in found:
+        for instance, sidecar in pairs:
             if sidecar is not None:
                 self._replaced.put(SORT_KEY(instance.key), _attach_sidecar(instance, sidecar))
             elif (
@@ -262,7 +262,7 @@ class _Steps:
         self._replaced.put((*SORT_KEY(document.key), repr((document.labels, document.annotations))), document)
 
     def _report(self, host: str) -> None:
-        if addresses := {address for some in self._without_sidecar.get(host) for address in some}:
+        if addresses := {address for group in self._without_sidecar.get(host) for address in group}:
             self._history.closed[host] = addresses
         else:
             self._history.closed.pop(host, None)

@@ -146,7 +146,7 @@ class RegisteredEntries:
         """Return the entries for all registered and silent proxies, which are given with the longest silent first."""
         before, self._workloads = self._workloads, _reachable_workloads(tuple(workloads))
         removed, added = (
-            [(_service_key(each), each) for each in some if each.serves] for some in difference(before, self._workloads)
+            [(_service_key(each), each) for each in side if each.serves] for side in difference(before, self._workloads)
         )
         self._services = update_groups(self._services, removed, added)
         return self._entries.of(self._services)

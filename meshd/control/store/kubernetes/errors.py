@@ -58,8 +58,8 @@ def conflicting_fields(error: ServiceError) -> tuple[OwnedField, ...]:
 
 def missing_right(error: ServiceError) -> Right | None:
     """Return the missing right, if it is the reason for the error."""
-    found = _RIGHT.search(str(_parse_status(error).get("message"))) if error.status == FORBIDDEN else None
-    return Right(*found.groups()) if found else None
+    match = _RIGHT.search(str(_parse_status(error).get("message"))) if error.status == FORBIDDEN else None
+    return Right(*match.groups()) if match else None
 
 
 def is_object_error(error: ServiceError) -> bool:

@@ -114,9 +114,9 @@ def _user_fields(entry: Mapping[str, Any], *, whole: bool) -> Tree:
     return body
 
 
-def differing_fields(found: tuple[OwnedField, ...], one: Any, other: Any) -> tuple[OwnedField, ...]:
+def differing_fields(fields: tuple[OwnedField, ...], value: Any, other: Any) -> tuple[OwnedField, ...]:
     """Return the fields that are different in two forms of an object, or missing in them."""
-    values = ((each, _value_at(one, each.path), _value_at(other, each.path)) for each in found)
+    values = ((each, _value_at(value, each.path), _value_at(other, each.path)) for each in fields)
     return tuple(each for each, before, after in values if before != after or before is None)
 
 

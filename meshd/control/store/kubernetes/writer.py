@@ -117,17 +117,17 @@ class ObjectClient:
 
     async def fetch_collection(self) -> list[Value]:
         """Return all objects of its kind and namespace."""
-        found, after = await self._list({"limit": str(PAGE_SIZE)})
+        items, after = await self._list({"limit": str(PAGE_SIZE)})
         while after:
             more, after = await self._list({"limit": str(PAGE_SIZE), "continue": after})
-            found += more
-        return found
+            items += more
+        return items
 
     async def _list(self, query: dict[str, str]) -> tuple[list[Value], str]:
-        found = await self.server.exchange("GET", f"{self.collection}?{urlencode(query)}")
+        response = await self.server.exchange("GET", f"{self.collection}?{urlencode(query)}")
         # The server leaves these fields out in lists.
         kind = {"apiVersion": self.resource.api_version, "kind": self.key.kind}
-        return [kind | each for each in found.get("items") or ()], str(found["metadata"].get("continue") or "")
+        return [kind | each for each in response.get("items") or ()], str(response["metadata"].get("continue") or "")
 
     async def apply(
         self, value: Value, *, force: bool, dry: bool = False, warn: Callable[[str], None] | None = None
@@ -257,20 +257,20 @@ class ClusterStore:
         with closing(self.connect()) as server:
             clients = [self._client(server, key) for key in dict.fromkeys(keys) if is_of_mesh(key.group)]
             try:
-                found = await _gather_responses(list(self._fetches(clients)))
+                responses = await _gather_responses(list(self._fetches(clients)))
             except ServiceError as error:
                 raise _write_error(error) from error
-        self._existing = {_address(value): value for values in found for value in values}
+        self._existing = {_address(value): value for values in responses for value in values}
         texts = {address: text_of(value) for address, value in self._existing.items()}
         return StoreView(StoreContent(), address_of, str, texts.get, _foreign_kind_problem)
 
     def _fetches(self, clients: list[ObjectClient]) -> Iterator[Callable[[], Awaitable[list[Value]]]]:
         """Many objects of one kind are read faster with a list."""
-        for some in grouped((client.collection, client) for client in clients).values():
-            if len(some) * LIST_BREAK_EVEN > max(PAGE_SIZE, self.source.objects.count(some[0].resource.family)):
-                yield some[0].fetch_collection
+        for group in grouped((client.collection, client) for client in clients).values():
+            if len(group) * LIST_BREAK_EVEN > max(PAGE_SIZE, self.source.objects.count(group[0].resource.family)):
+                yield group[0].fetch_collection
             else:
-                yield from (client.fetch for client in some)
+                yield from (client.fetch for client in group)
 
     async def validate(self, plan: Plan, options: ApplyOptions) -> DryRunResult:
         with closing(self.connect()) as server:
@@ -356,7 +356,7 @@ class ClusterStore:
             for each in differing_fields(conflicts, existing, applied)
         ]
         changed += [(each, "has written this field, and your resource does not contain it") for each in left]
-        found = [
+        findings = [
             finding_at_field(written, OWNED_BY_OTHER, each.path, f"{each.owner} {what}")
             for each, what in changed
             if not (options.force or options.whole or is_manual_edit(each.owner))
@@ -364,7 +364,7 @@ class ClusterStore:
         return DryRunStepResult(
             _with_result(step, _to_written_resource(applied, step)),
             write,
-            found=(*found, *warning_findings(written, warnings)),
+            found=(*findings, *warning_findings(written, warnings)),
         )
 
     async def _write(self, writes: list[tuple[Key, PlannedObjectWrite]]) -> None:
@@ -435,9 +435,9 @@ def _write_error(error: ServiceError, written: WrittenResource | None = None) ->
     return NotWritable(f"{where}meshd has no right to {right}: {GRANT_HINT}; {KUBECTL_HINT}")
 
 
-def _partial_write_error(problem: MeshdError, digests: Mapping[str, str]) -> NotWritable:
+def _partial_write_error(error: MeshdError, digests: Mapping[str, str]) -> NotWritable:
     named = first_names((str(key_at(address)) for address in digests), MAX_LISTED_REASONS)
-    return NotWritable(f"{problem}; the control plane had already written {named}, and `meshd rollback` reverts that")
+    return NotWritable(f"{error}; the control plane had already written {named}, and `meshd rollback` reverts that")
 
 
 async def _gather_responses(requests: list[Callable[[], Awaitable[T]]]) -> list[T]:

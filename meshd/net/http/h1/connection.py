@@ -40,12 +40,12 @@ class ConnectionDeadlines:
     Args:
         timers: Runs the checks.
         shortest: Seconds of the shortest possible wait.
-        expired: Called once when a deadline has passed.
+        on_expiry: Called once when a deadline has passed.
     """
 
     __slots__ = ("_on_expiry", "_shortest_wait", "_timer", "_timers", "now", "read_deadline", "write_deadline")
 
-    def __init__(self, timers: Timers, shortest: float, expired: Callable[[], None]) -> None:
+    def __init__(self, timers: Timers, shortest: float, on_expiry: Callable[[], None]) -> None:
         # Both deadlines are times of trio's clock, and infinite without a wait.
         self.now = trio.lowlevel.current_clock().current_time
         """The method of trio's clock, which saves several calls."""
@@ -53,7 +53,7 @@ class ConnectionDeadlines:
         self.write_deadline = math.inf
         self._timers = timers
         self._shortest_wait = shortest
-        self._on_expiry: Callable[[], None] | None = expired
+        self._on_expiry: Callable[[], None] | None = on_expiry
         self._timer: Timer | None = timers.after(shortest, self._check)
 
     def _check(self) -> None:
@@ -222,11 +222,11 @@ class H1Body:
     __slots__ = ("_before_first_wait", "_decoder", "_pieces", "_transport", "ended", "received", "trailers")
 
     def __init__(
-        self, transport: H1Transport, decoder: Decoder, before: Callable[[], Awaitable[None]] | None = None
+        self, transport: H1Transport, decoder: Decoder, before_wait: Callable[[], Awaitable[None]] | None = None
     ) -> None:
         self._transport = transport
         self._decoder = decoder
-        self._before_first_wait = before
+        self._before_first_wait = before_wait
         self._pieces = 0
         self.ended = decoder.ended
         self.received = 0
@@ -288,17 +288,17 @@ class LengthBody:
     Args:
         transport: The connection.
         length: The length in bytes, at least one.
-        before: Called once before the first wait for data.
+        before_wait: Called once before the first wait for data.
     """
 
     __slots__ = ("_before_first_wait", "_pieces", "_transport", "ended", "received", "remaining")
     trailers: Headers | None = None
 
     def __init__(
-        self, transport: H1Transport, length: int, before: Callable[[], Awaitable[None]] | None = None
+        self, transport: H1Transport, length: int, before_wait: Callable[[], Awaitable[None]] | None = None
     ) -> None:
         self._transport = transport
-        self._before_first_wait = before
+        self._before_first_wait = before_wait
         self._pieces = 0
         self.ended = False
         self.received = 0
@@ -377,19 +377,19 @@ class PieceForwarder:
     Args:
         body: No other code may read it.
         sink: The stream that sends the body. It must have sent all earlier data.
-        touch: Called for each forwarded piece.
-        wakes_tasks: See ``receive_while``; it concerns ``sink`` and ``touch``.
+        on_activity: Called for each forwarded piece.
+        wakes_tasks: See ``receive_while``; it concerns ``sink`` and ``on_activity``.
     """
 
-    __slots__ = ("_body", "_piece", "_sink", "_touch", "_transport", "_wakes_tasks")
+    __slots__ = ("_body", "_on_activity", "_piece", "_sink", "_transport", "_wakes_tasks")
 
     def __init__(
-        self, body: H1Body | LengthBody, sink: PieceSink, touch: Callable[[], None], *, wakes_tasks: bool
+        self, body: H1Body | LengthBody, sink: PieceSink, on_activity: Callable[[], None], *, wakes_tasks: bool
     ) -> None:
         self._body = body
         self._transport = body._transport
         self._sink = sink
-        self._touch = touch
+        self._on_activity = on_activity
         self._wakes_tasks = wakes_tasks
         self._piece = b""
 
@@ -416,5 +416,5 @@ class PieceForwarder:
             return False
         self._transport.set_reading(waits=True)
         if piece:
-            self._touch()
+            self._on_activity()
         return True

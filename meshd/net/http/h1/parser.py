@@ -129,9 +129,9 @@ _STATUSES: Final[dict[bytes, _Status]] = {}
 _AUTHORITIES: Final[dict[bytes, bytes]] = {}
 
 
-def _add_to_cache(cache: dict[bytes, Cached], text: bytes, known: Cached) -> None:
+def _add_to_cache(cache: dict[bytes, Cached], text: bytes, value: Cached) -> None:
     if len(text) <= MAX_CACHED_NAME_LENGTH:
-        put_or_reset(cache, text, known, MAX_CACHED_NAMES)
+        put_or_reset(cache, text, value, MAX_CACHED_NAMES)
 
 
 def _name_of(line: bytes) -> _Name:
@@ -500,12 +500,12 @@ def _requested_upgrade(fields: dict[bytes, list[bytes]], options: set[bytes], *,
 
 def _forwarded_headers(items: list[tuple[bytes, bytes]], removed: set[bytes]) -> Headers:
     """The headers that concern neither framing nor this connection; ``te`` only with the value ``trailers``."""
-    kept: list[bytes] = []
+    lines: list[bytes] = []
     for name, value in items:
         lower = name.lower()
         if lower == b"te":
             if b"trailers" in list_members(value):
-                kept.append(b"te: trailers\r\n")
+                lines.append(b"te: trailers\r\n")
         elif lower not in _NEVER_FORWARDED and lower not in removed:
-            kept.append(b"%b: %b\r\n" % (name, value))
-    return Headers(b"".join(kept))
+            lines.append(b"%b: %b\r\n" % (name, value))
+    return Headers(b"".join(lines))

@@ -271,7 +271,7 @@ class H1ServerStream:
 
 
 _CR: Final = 0x0D
-_MAX_METHOD_AND_VERSION: Final = 64
+_MAX_METHOD_AND_VERSION_SIZE: Final = 64
 DISCARD_IDLE_TIMEOUT: Final = 5.0
 DISCARD_TIMEOUT: float = 30.0
 """Seconds in which a client may still send an unneeded body: without any data, and in total (nginx ``lingering_timeout``
@@ -460,7 +460,7 @@ class H1ServerConnection:
         """Refuse a target that is too long before the rest of its head has arrived."""
         if (
             len(data) > self._limits.max_uri
-            and data.find(b"\r\n", 0, self._limits.max_uri + _MAX_METHOD_AND_VERSION) < 0
+            and data.find(b"\r\n", 0, self._limits.max_uri + _MAX_METHOD_AND_VERSION_SIZE) < 0
         ):
             raise _uri_too_long()
 
@@ -471,7 +471,7 @@ class H1ServerConnection:
 
     def _read_unusual(self, raw: bytes) -> parser.ParsedRequest:
         limits = self._limits
-        if len(raw.partition(b"\r\n")[0]) > limits.max_uri + _MAX_METHOD_AND_VERSION:
+        if len(raw.partition(b"\r\n")[0]) > limits.max_uri + _MAX_METHOD_AND_VERSION_SIZE:
             raise _uri_too_long()
         if raw.count(b"\n") > limits.max_headers + 2:
             raise head_too_large()

@@ -51,11 +51,11 @@ CODES: Final = (
 )  # fmt: skip
 """The names of error codes for messages (RFC 9113 section 7)."""
 
-MAX_FRAME: Final = 16 * 1024
+MAX_PAYLOAD_SIZE: Final = 16 * 1024
 """The frame size that every peer accepts (RFC 9113 section 6.5.2). meshd never offers more."""
 OUR_PING: Final = b"meshd\0\0\0"
 MAX_STREAM_ID: Final = 0x7FFF_FFFF
-MAX_WINDOW: Final = 0x7FFF_FFFF
+MAX_WINDOW_SIZE: Final = 0x7FFF_FFFF
 
 
 def error_code_name(code: int) -> str:
@@ -89,12 +89,12 @@ def frame(kind: int, flags: int, stream_id: int, payload: bytes = b"") -> bytes:
 def head_frames(stream_id: int, block: bytes, *, end: bool) -> bytes:
     """A header block in as many frames as necessary."""
     flags = END_STREAM if end else 0
-    if len(block) <= MAX_FRAME:
+    if len(block) <= MAX_PAYLOAD_SIZE:
         return frame(HEADERS, flags | END_HEADERS, stream_id, block)
-    frames = [frame(HEADERS, flags, stream_id, block[:MAX_FRAME])]
-    for offset in range(MAX_FRAME, len(block), MAX_FRAME):
-        last = END_HEADERS if offset + MAX_FRAME >= len(block) else 0
-        frames.append(frame(CONTINUATION, last, stream_id, block[offset : offset + MAX_FRAME]))
+    frames = [frame(HEADERS, flags, stream_id, block[:MAX_PAYLOAD_SIZE])]
+    for offset in range(MAX_PAYLOAD_SIZE, len(block), MAX_PAYLOAD_SIZE):
+        last = END_HEADERS if offset + MAX_PAYLOAD_SIZE >= len(block) else 0
+        frames.append(frame(CONTINUATION, last, stream_id, block[offset : offset + MAX_PAYLOAD_SIZE]))
     return b"".join(frames)
 
 
@@ -169,10 +169,10 @@ def read_settings(payload: bytes, *, of_client: bool) -> dict[int, int]:
     for setting, value in _SETTING.iter_unpack(payload):
         settings[setting] = value
         if setting == INITIAL_WINDOW_SIZE:
-            if value > MAX_WINDOW:
+            if value > MAX_WINDOW_SIZE:
                 raise H2Error("the initial window in SETTINGS is too large", code=FLOW_CONTROL_ERROR)
         elif setting == MAX_FRAME_SIZE:
-            if not MAX_FRAME <= value <= _FRAME_SIZE_LIMIT:
+            if not MAX_PAYLOAD_SIZE <= value <= _FRAME_SIZE_LIMIT:
                 raise H2Error("the frame size in SETTINGS is not allowed")
         elif (setting in (ENABLE_PUSH, ENABLE_CONNECT_PROTOCOL) and value > 1) or (
             setting == ENABLE_PUSH and value and not of_client

@@ -454,7 +454,7 @@ def _is_grpc(headers: Headers) -> bool:
 
 def _header_list(lines: list[bytes], names: list[bytes], headers: Headers, secrets: tuple[bytes, ...]) -> Headers:
     """Pseudo-headers and then the headers, with secrets marked for the encoder (``net/http/h2/hpack.py``)."""
-    rest = headers.lines
+    regular = headers.lines
     if secrets:
-        rest = [b"%b:%b%b" % (name, b"\t" if name in secrets else b" ", value) for name, value in headers.items()]
-    return Headers(lines=lines + rest, names=names + headers.names)
+        regular = [b"%b:%b%b" % (name, b"\t" if name in secrets else b" ", value) for name, value in headers.items()]
+    return Headers(lines=lines + regular, names=names + headers.names)

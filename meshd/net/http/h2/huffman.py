@@ -135,13 +135,13 @@ def _automaton() -> _State:
     states: dict[tuple[int, int], _State] = {start: {} for start in starts}
     for (length, bits), state in states.items():
         for digit in range(16):
-            at, letter = (length, bits), b""
+            prefix, letter = (length, bits), b""
             for shift in (3, 2, 1, 0):
-                at = (at[0] + 1, at[1] << 1 | digit >> shift & 1)
-                if at in words:
-                    letter, at = words[at], (0, 0)
-            if at in states:
-                state[f"{digit:x}"] = states[at], letter
+                prefix = (prefix[0] + 1, prefix[1] << 1 | digit >> shift & 1)
+                if prefix in words:
+                    letter, prefix = words[prefix], (0, 0)
+            if prefix in states:
+                state[f"{digit:x}"] = states[prefix], letter
         if length <= _MAX_PADDING_BITS and bits == (1 << length) - 1:
             state[_END] = state, b""
     return states[0, 0]

@@ -23,9 +23,9 @@ from meshd.net.http.h2.frames import (
     GOAWAY,
     HEADER_SIZE,
     HEADERS,
-    MAX_FRAME,
+    MAX_PAYLOAD_SIZE,
     MAX_STREAM_ID,
-    MAX_WINDOW,
+    MAX_WINDOW_SIZE,
     OUR_PING,
     PING,
     PREFACE,
@@ -128,7 +128,7 @@ class H2Reader:
                 if kind != SETTINGS or flags & ACK:
                     raise H2Error("the received data is not HTTP/2")
                 self._has_settings = True
-            if end - start > MAX_FRAME:
+            if end - start > MAX_PAYLOAD_SIZE:
                 raise H2Error("a frame is too large", code=FRAME_SIZE_ERROR)
             if end > len(data):
                 break
@@ -271,7 +271,7 @@ class H2Reader:
         _check_size(payload, 4)
         state = self._state
         state.count_idle()
-        increment = int.from_bytes(payload, "big") & MAX_WINDOW
+        increment = int.from_bytes(payload, "big") & MAX_WINDOW_SIZE
         if not increment:
             raise H2Error("a WINDOW_UPDATE frame has the increment 0")
         if not stream_id:

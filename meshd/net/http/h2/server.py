@@ -550,12 +550,12 @@ class H2ServerConnection(Side):
             self.go_away()
 
     def blocked(self) -> list[BlockedExchange]:
-        found = []
+        exchanges = []
         for stream in self.engine.streams.values():
             assert isinstance(stream, H2ServerStream)
             if stream.write_deadline < math.inf or (isinstance(stream.body, H2Body) and stream.body.has_unread_data):
-                found.append(BlockedExchange(stream, stream.bytes_sent + stream.bytes_received, stream.disconnect))
-        return found
+                exchanges.append(BlockedExchange(stream, stream.bytes_sent + stream.bytes_received, stream.disconnect))
+        return exchanges
 
     def idle_until(self) -> float | None:
         return None if self._running_streams or self._is_lingering else self.engine.deadline

@@ -20,9 +20,9 @@ from typing import Final, NamedTuple
 from meshd.net.http.h2.frames import (
     ENHANCE_YOUR_CALM,
     FLOW_CONTROL_ERROR,
-    MAX_FRAME,
+    MAX_PAYLOAD_SIZE,
     MAX_STREAM_ID,
-    MAX_WINDOW,
+    MAX_WINDOW_SIZE,
     STREAM_CLOSED,
     WINDOW_UPDATE,
     H2Error,
@@ -107,7 +107,7 @@ class H2State:
         self.peak_window = DEFAULT_WINDOW
         """The highest value of ``window`` so far. The peer does not announce the size of this window."""
         self.stream_window = DEFAULT_WINDOW
-        self.max_frame = MAX_FRAME
+        self.max_frame = MAX_PAYLOAD_SIZE
         self.peer_max_streams = MAX_STREAM_ID
         self.peer_extended_connect = False
         self.peer_independent_streams = False
@@ -240,7 +240,7 @@ class H2State:
 
 def check_window(window: int) -> None:
     """Raises H2Error when a window is too large (RFC 9113 section 6.9.1)."""
-    if window > MAX_WINDOW:
+    if window > MAX_WINDOW_SIZE:
         raise H2Error("a window is too large", code=FLOW_CONTROL_ERROR)
 
 

@@ -65,10 +65,10 @@ def _compile_pattern(pattern: str) -> Callable[[bytes], object]:
         raise EvaluationError(error.message) from error
 
 
-def _plus(one: Any, other: Any) -> Any:
-    found = one + other
+def _plus(value: Any, other: Any) -> Any:
+    total = value + other
     # Integers of 64 bits overflow as in Go.
-    return (found + _INT64_RANGE // 2) % _INT64_RANGE - _INT64_RANGE // 2 if type(found) is int else found
+    return (total + _INT64_RANGE // 2) % _INT64_RANGE - _INT64_RANGE // 2 if type(total) is int else total
 
 
 _ANY_TWO = (None, None)
@@ -161,30 +161,30 @@ class _Compiler:
         if isinstance(node, Constant):
             return node.type
         if isinstance(node, Attribute):
-            found = self._vocabulary.get(node.name)
-            if found is None:
+            kind = self._vocabulary.get(node.name)
+            if kind is None:
                 raise ExpressionError(f"there is no attribute {node.name}", node.offset)
-            return found
+            return kind
         function = _function(node)
         common = None
         if node.target is not None:
             self._expect(node.target, function.target, f"{node.name} is a method of")
         for expected, argument in zip(function.arguments, node.arguments, strict=True):
-            found = self._expect(argument, expected or common, f"{node.name} needs")
-            common = common or (found if expected is None else None)
+            kind = self._expect(argument, expected or common, f"{node.name} needs")
+            common = common or (kind if expected is None else None)
         if common is not None and common not in function.supported_types:
             raise ExpressionError(f"{node.name} does not support values of type {common}", node.offset)
         returned = function.returns or common
         assert returned is not None
         return returned
 
-    def _expect(self, node: Node, expected: ValueType | None, what: str) -> ValueType:
-        found = self.type_of(node)
-        if expected not in (None, found):
+    def _expect(self, node: Node, expected: ValueType | None, subject: str) -> ValueType:
+        actual = self.type_of(node)
+        if expected not in (None, actual):
             raise ExpressionError(
-                f"{what} {expected}, but this value has the type {found}{_hint(node, found)}", node.offset
+                f"{subject} {expected}, but this value has the type {actual}{_hint(node, actual)}", node.offset
             )
-        return found
+        return actual
 
     def compile_required(self, node: Node) -> Run:
         """A function that returns the value, or raises EvaluationError."""
@@ -216,7 +216,7 @@ class _Compiler:
         run = _function(node).run
         same = EQUALITY_FUNCTIONS.get(self.type_of(node.arguments[0])) if node.name in {"==", "!="} else None
         if same is not None:
-            run = same if node.name == "==" else lambda one, other: not same(one, other)
+            run = same if node.name == "==" else lambda first, other: not same(first, other)
         assert run is not None
         arguments = [
             self.compile_required(each) for each in (*((node.target,) if node.target else ()), *node.arguments)
@@ -225,8 +225,8 @@ class _Compiler:
             (only,) = arguments
             return lambda attributes: run(only(attributes))
         if len(arguments) == 2:
-            one, other = arguments
-            return lambda attributes: run(one(attributes), other(attributes))
+            first, other = arguments
+            return lambda attributes: run(first(attributes), other(attributes))
         return lambda attributes: run(*[each(attributes) for each in arguments])
 
     def compile_optional(self, node: Node) -> Run:
@@ -259,8 +259,8 @@ def _function(node: Call) -> Function:
     return function
 
 
-def _hint(node: Node, found: ValueType) -> str:
-    if isinstance(node, Constant) and found is ValueType.DURATION:
+def _hint(node: Node, actual: ValueType) -> str:
+    if isinstance(node, Constant) and actual is ValueType.DURATION:
         return "; a string that has the form of a duration is a duration"
     return ""
 
@@ -285,10 +285,10 @@ def _coalesce(left: Run, right: Run) -> Run:
 
 def _member(members: Run, key: Run) -> Run:
     def run(attributes: Attributes) -> Any:
-        found = members(attributes)
-        if found is MISSING:
+        mapping = members(attributes)
+        if mapping is MISSING:
             return MISSING
         name = key(attributes)
-        return MISSING if name is MISSING else found.get(name, MISSING)
+        return MISSING if name is MISSING else mapping.get(name, MISSING)
 
     return run

@@ -96,25 +96,25 @@ def parse(text: str) -> Node:
             MAX_EXPRESSION_LENGTH,
         )
     reader = _Reader(_tokens(text))
-    found = reader.expression(0)
-    rest = reader.take()
-    if rest.kind != "end":
-        hint = "; use == to compare values" if rest.text == "=" else ""
-        raise ExpressionError(f"unexpected {rest.text!r}{hint}", rest.offset)
-    return found
+    node = reader.expression(0)
+    token = reader.take()
+    if token.kind != "end":
+        hint = "; use == to compare values" if token.text == "=" else ""
+        raise ExpressionError(f"unexpected {token.text!r}{hint}", token.offset)
+    return node
 
 
 def _tokens(text: str) -> list[Token]:
-    found, offset = [], 0
+    tokens, offset = [], 0
     while offset < len(text):
         match = _TOKEN.match(text, offset)
         if match is None:
             problem = "the string has no closing quote" if text[offset] in "\"'`" else f"unexpected {text[offset]!r}"
             raise ExpressionError(problem, offset)
         if match.lastgroup != "space":
-            found.append(Token(str(match.lastgroup), match[0], offset))
+            tokens.append(Token(str(match.lastgroup), match[0], offset))
         offset = match.end()
-    return [*found, Token("end", "the end", len(text))]
+    return [*tokens, Token("end", "the end", len(text))]
 
 
 class _Reader:
@@ -166,9 +166,9 @@ class _Reader:
         if token.kind in {"int", "float", "string"}:
             return self._postfix(_constant(token), grouped=True)
         if token.kind == "mark" and token.text == "(":
-            found = self.expression(0)
+            node = self.expression(0)
             self._expect(")")
-            return self._postfix(found, grouped=True)
+            return self._postfix(node, grouped=True)
         if token.text in {"!", "-"}:
             hint = "write == false instead" if token.text == "!" else "negative literals are not supported"
             raise ExpressionError(f"{token.text!r} before a value is not supported; {hint}", token.offset)
@@ -187,24 +187,24 @@ class _Reader:
             return Attribute(".".join(names), first.offset)
         return Constant(ValueType.BOOL, first.text.lower() == "true", first.offset)
 
-    def _postfix(self, found: Node, *, grouped: bool) -> Node:
+    def _postfix(self, node: Node, *, grouped: bool) -> Node:
         """Parse ``["key"]`` and ``.method(...)`` after an operand."""
-        grouped = grouped or isinstance(found, Call)
+        grouped = grouped or isinstance(node, Call)
         while True:
             offset = self._tokens[self._next].offset
             if self._is_next("["):
                 self.take()
                 key = self.expression(0)
                 self._expect("]")
-                found, grouped = Call("[]", (found, key), offset), False
+                node, grouped = Call("[]", (node, key), offset), False
             elif self._is_next("."):
                 if not grouped:
                     raise ExpressionError("put the value before the method into parentheses", offset)
                 self.take()
                 name = self._member()
-                found = Call(name.text, self._arguments(), name.offset, found)
+                node = Call(name.text, self._arguments(), name.offset, node)
             else:
-                return found
+                return node
 
     def _member(self) -> Token:
         token = self.take()
@@ -214,13 +214,13 @@ class _Reader:
 
     def _arguments(self) -> tuple[Node, ...]:
         self._expect("(")
-        found: list[Node] = []
+        arguments: list[Node] = []
         while not self._is_next(")"):
-            found.append(self.expression(0))
+            arguments.append(self.expression(0))
             if not self._is_next(")"):
                 self._expect(",")
         self.take()
-        return tuple(found)
+        return tuple(arguments)
 
 
 def _constant(token: Token) -> Constant:
@@ -245,9 +245,9 @@ def _unquote(token: Token) -> str:
     # Go has the same escape sequences as Python, except \N{...}. Python keeps unknown ones unchanged.
     has_valid_escapes = not _OTHER_ESCAPE.search(token.text.replace("\\\\", ""))
     try:
-        found = ast.literal_eval(token.text) if has_valid_escapes else None
+        text = ast.literal_eval(token.text) if has_valid_escapes else None
     except (ValueError, SyntaxError):
-        found = None
-    if not isinstance(found, str):
+        text = None
+    if not isinstance(text, str):
         raise ExpressionError("the string contains an unknown escape sequence", token.offset)
-    return found
+    return text

@@ -154,11 +154,11 @@ def _write_part(part: MixerPart, value: Any) -> bytes:
     if part.kind == "Value":
         return write_value(part.number, ValueType(part.type), value)
     if part.kind == "enum":
-        known = dict(part.names)
-        found = known.get(value) if isinstance(value, str) else value
-        if found not in known.values():
-            raise EvaluationError(f"{value!r:.80} is not one of {', '.join(known)}")
-        value = found
+        numbers = dict(part.names)
+        number = numbers.get(value) if isinstance(value, str) else value
+        if number not in numbers.values():
+            raise EvaluationError(f"{value!r:.80} is not one of {', '.join(numbers)}")
+        value = number
     return write(part.kind, part.number, value)
 
 
@@ -171,8 +171,8 @@ def read_map(entries: Iterable[bytes]) -> dict[str, str]:
     Raises:
         InvalidMessage: an entry is invalid.
     """
-    found = (fields_of(entry) for entry in entries)
-    return {_read_text(bytes_field(each, 1)): _read_text(bytes_field(each, 2)) for each in found}
+    messages = (fields_of(entry) for entry in entries)
+    return {_read_text(bytes_field(each, 1)): _read_text(bytes_field(each, 2)) for each in messages}
 
 
 def _read_text(data: bytes) -> str:

@@ -59,10 +59,10 @@ def read_ip(text: str) -> Ip:
     """
     try:
         # Go does not accept zones here.
-        found = ipaddress.ip_address(text if "%" not in text else "")
+        address = ipaddress.ip_address(text if "%" not in text else "")
     except ValueError:
         raise EvaluationError(f"{text!r} is not an IP address") from None
-    return getattr(found, "ipv4_mapped", None) or found
+    return getattr(address, "ipv4_mapped", None) or address
 
 
 def read_timestamp(text: str) -> datetime.datetime:
@@ -190,13 +190,13 @@ def _read_label(label: str, whole: str) -> str:
         raise EvaluationError(f"{whole!r:.80} is not a DNS name: {error}") from error
 
 
-def same_host(one: str, other: str) -> bool:
+def same_host(host: str, other: str) -> bool:
     """Tell whether two names mean the same host. Case and a dot at the end make no difference.
 
     Raises:
         EvaluationError: one of the texts is not a host name.
     """
-    return _normalize_host(one) == _normalize_host(other)
+    return _normalize_host(host) == _normalize_host(other)
 
 
 def _normalize_host(name: str) -> str:
@@ -221,13 +221,13 @@ def read_email(text: str) -> str:
     return text
 
 
-def same_email(one: str, other: str) -> bool:
+def same_email(email: str, other: str) -> bool:
     """Tell whether two addresses mean the same mailbox.
 
     Raises:
         EvaluationError: one of the texts is not an e-mail address.
     """
-    (user, host), (other_user, other_host) = _mailbox(one), _mailbox(other)
+    (user, host), (other_user, other_host) = _mailbox(email), _mailbox(other)
     return same_host(host, other_host) and user == other_user
 
 
@@ -240,12 +240,12 @@ def _mailbox(text: str) -> tuple[str, str]:
     if stripped.startswith("<") and stripped.endswith(">"):
         stripped = stripped[1:-1]
     try:
-        found = Address(addr_spec=stripped)
+        address = Address(addr_spec=stripped)
     except (MessageError, ValueError, IndexError) as error:
         raise EvaluationError(f"{text!r:.80} is not an e-mail address") from error
-    if not found.username or not found.domain:
+    if not address.username or not address.domain:
         raise EvaluationError(f"{text!r:.80} is not an e-mail address")
-    return found.username, found.domain
+    return address.username, address.domain
 
 
 def read_uri(text: str) -> str:
@@ -258,13 +258,13 @@ def read_uri(text: str) -> str:
     return text
 
 
-def same_uri(one: str, other: str) -> bool:
+def same_uri(uri: str, other: str) -> bool:
     """Tell whether two URIs are the same. For HTTP and HTTPS, the hosts are compared as host names.
 
     Raises:
         EvaluationError: one of the texts is not a URI.
     """
-    first, second = _split_uri(one), _split_uri(other)
+    first, second = _split_uri(uri), _split_uri(other)
     if first.scheme != second.scheme:
         return False
     if first.scheme in {"http", "https"}:
@@ -290,10 +290,10 @@ def _split_uri(text: str) -> SplitResult:
         reason = "two hexadecimal digits must follow each %"
     if not reason:
         try:
-            found = urlsplit(text)
+            parts = urlsplit(text)
             # ``urllib`` checks the port only when it is read.
-            if (found.port or 0) >= 0 and _HOST.fullmatch(found.netloc):
-                return found
+            if (parts.port or 0) >= 0 and _HOST.fullmatch(parts.netloc):
+                return parts
             reason = "its host is invalid"
         except ValueError as error:
             reason = str(error).lower()
@@ -322,8 +322,8 @@ def duration_text(seconds: float) -> str:
 
 
 def _decimal(amount: int, unit: int) -> str:
-    whole, rest = divmod(amount, unit)
-    return f"{whole}.{rest:0{len(str(unit)) - 1}d}".rstrip("0").rstrip(".") if rest else str(whole)
+    whole, fraction = divmod(amount, unit)
+    return f"{whole}.{fraction:0{len(str(unit)) - 1}d}".rstrip("0").rstrip(".") if fraction else str(whole)
 
 
 def as_text(kind: ValueType, value: Any) -> str:

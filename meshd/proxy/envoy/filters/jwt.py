@@ -66,10 +66,10 @@ def _group_locations(rules: Sequence[TokenRule]) -> list[tuple[tuple[int, ...], 
     rules_by_location: dict[LocationKey, list[int]] = {}
     for index, location in used_token_locations(rules):
         rules_by_location.setdefault(location, []).append(index)
-    found: dict[tuple[int, ...], list[LocationKey]] = {}
+    groups: dict[tuple[int, ...], list[LocationKey]] = {}
     for location in sorted(rules_by_location):
-        found.setdefault(tuple(rules_by_location[location]), []).append(location)
-    return [*found.items()][::-1]
+        groups.setdefault(tuple(rules_by_location[location]), []).append(location)
+    return [*groups.items()][::-1]
 
 
 def _requirement(providers: Sequence[str], rules: Sequence[TokenRule]) -> Json:
@@ -111,8 +111,8 @@ def _inline_jwks(text: str) -> str:
 
     Envoy rejects a whole listener, not only the tokens, if a set has no valid key.
     """
-    found = json.loads(text)
-    return json.dumps({"keys": [*found.get("keys", ()), UNUSABLE_KEY]}, separators=(",", ":"))
+    value = json.loads(text)
+    return json.dumps({"keys": [*value.get("keys", ()), UNUSABLE_KEY]}, separators=(",", ":"))
 
 
 def _remote_jwks(rule: TokenRule) -> Json:

@@ -192,11 +192,11 @@ def _address_principal(key: str, match: StringMatch) -> Json:
 
 def _remote_ip(block: str) -> Json:
     """The client's address from trusted proxies. Some write IPv4 addresses as IPv6 (``::ffff:10.0.0.1``)."""
-    found = cidr(block)
-    if ":" in found["address_prefix"]:
-        return {"remote_ip": found}
-    mapped = {"address_prefix": f"::ffff:{found['address_prefix']}", "prefix_len": 96 + found["prefix_len"]}
-    return PRINCIPALS.any_of([{"remote_ip": found}, {"remote_ip": mapped}])
+    prefix = cidr(block)
+    if ":" in prefix["address_prefix"]:
+        return {"remote_ip": prefix}
+    mapped = {"address_prefix": f"::ffff:{prefix['address_prefix']}", "prefix_len": 96 + prefix["prefix_len"]}
+    return PRINCIPALS.any_of([{"remote_ip": prefix}, {"remote_ip": mapped}])
 
 
 def cidr(block: str) -> Json:

@@ -56,10 +56,10 @@ def _objects(value: Any) -> Iterator[Json]:
 
 
 def _remote_code(value: Json) -> list[tuple[Json, WasmModule]]:
-    found = (get(each, "vm_config", "code") for each in _objects(value))
+    codes = (get(each, "vm_config", "code") for each in _objects(value))
     return [
         (code, WasmModule(url, str(get(code, "remote", "sha256") or "")))
-        for code in found
+        for code in codes
         if isinstance(url := get(code, "remote", "http_uri", "uri"), str)
     ]
 

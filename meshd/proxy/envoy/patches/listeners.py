@@ -113,10 +113,10 @@ def _patch_chain(chain: Json, patches: list[EnvoyPatch], attempt: PatchAttempt) 
 
 def _settings(entry: Json) -> Json:
     """The settings of a filter, which the caller may change."""
-    found = unpack_typed(get(entry, "typed_config"))
-    if found and not anchors.is_placeholder(entry) and current_name(entry.get("name")) == MANAGER:
-        entry[key_of(entry, "typed_config")] = found
-    return found
+    settings = unpack_typed(get(entry, "typed_config"))
+    if settings and not anchors.is_placeholder(entry) and current_name(entry.get("name")) == MANAGER:
+        entry[key_of(entry, "typed_config")] = settings
+    return settings
 
 
 def _network_anchor(patch: EnvoyPatch) -> str:

@@ -59,8 +59,8 @@ def key_of(message: Json, name: str) -> str:
     """The spelling of a field in a message. Envoy accepts ``typed_config`` and ``typedConfig``."""
     if name in message:
         return name
-    plain = _normalize_name(name)
-    return next((key for key in message if _normalize_name(key) == plain), name)
+    normalized = _normalize_name(name)
+    return next((key for key in message if _normalize_name(key) == normalized), name)
 
 
 def get(message: Any, *path: str) -> Any:
@@ -72,8 +72,8 @@ def get(message: Any, *path: str) -> Any:
 
 def messages(message: Json, name: str) -> list[Json]:
     """A list of messages that the caller may change. Other values stay in it, so that Envoy reports them."""
-    found = message.setdefault(key_of(message, name), [])
-    return found if isinstance(found, list) and all(isinstance(each, dict) for each in found) else []
+    items = message.setdefault(key_of(message, name), [])
+    return items if isinstance(items, list) and all(isinstance(each, dict) for each in items) else []
 
 
 def has_destination(action: Any) -> bool:
@@ -86,17 +86,17 @@ def merge(target: Json, patch: Json, *, replace_lists: bool = False) -> None:
     for name, value in patch.items():
         if value is None:
             continue
-        plain = _normalize_name(name)
+        normalized = _normalize_name(name)
         for group in _ALTERNATIVES:
-            if plain in group:
-                for other in [key for key in target if _normalize_name(key) in group - {plain}]:
+            if normalized in group:
+                for other in [key for key in target if _normalize_name(key) in group - {normalized}]:
                     del target[other]
         key = key_of(target, name)
         before = target.get(key)
         if isinstance(value, list) and isinstance(before, list):
             target[key] = value if replace_lists and value else [*before, *value]
         elif isinstance(value, dict) and isinstance(before, dict) and TYPE not in value:
-            if plain in _MAPS:
+            if normalized in _MAPS:
                 before.update(value)
             else:
                 merge(before, value, replace_lists=replace_lists)

@@ -74,14 +74,14 @@ def apply_patches(
 
 
 def _content(resource: Resource) -> list[Json]:
-    found: list[Json] = json.loads(resource.body)["resources"]
-    return found
+    resources: list[Json] = json.loads(resource.body)["resources"]
+    return resources
 
 
 def _apply(resources: Resources, snapshot: Snapshot, attempt: PatchAttempt, omit: ReportOmission) -> Resources:
     clusters = {each.name: each for each in snapshot.clusters}
     tables: dict[str, tuple[TablePlace, bool]] = {}
-    kept: list[Json] = []
+    result: list[Json] = []
     # In Envoy, the listener for captured IPv6 is a second address of that for IPv4.
     translated = tuple(each for each in snapshot.listeners if each.name != VIRTUAL_OUTBOUND_IPV6)
     for spec, listener in zip(translated, _content(resources.others[LISTENERS]), strict=True):
@@ -94,16 +94,16 @@ def _apply(resources: Resources, snapshot: Snapshot, attempt: PatchAttempt, omit
             chains.append((chain, chain_place(place, chain_spec, policy_port)))
             tables |= {name: _table_place(spec, chain_spec, place.ports) for name in _table_names(chain)}
         if listeners.patch_listener(listener, place, chains, attempt):
-            kept.append(listener)
+            result.append(listener)
     gateway = any(each.direction is Direction.GATEWAY for each in snapshot.listeners) or any(
         Direction.GATEWAY in each.directions and Direction.OUTBOUND not in each.directions for each in attempt.patches
     )
     outbound = Direction.GATEWAY if gateway else Direction.OUTBOUND
-    kept += attempt.added("LISTENER", outbound)
+    result += attempt.added("LISTENER", outbound)
     others = {key: each for key, each in resources.others.items() if key[0] != "routes"}
-    others[LISTENERS] = discovery_response("listeners", (encode_resource("listeners", each) for each in kept))
+    others[LISTENERS] = discovery_response("listeners", (encode_resource("listeners", each) for each in result))
     # Envoy never requests the routes of a removed filter chain, so it would never confirm them.
-    used = {name for listener in kept for chain in _chains(listener) for name in _table_names(chain)}
+    used = {name for listener in result for chain in _chains(listener) for name in _table_names(chain)}
     for name, (table_place, explicit) in tables.items():
         if name in used:
             (table,) = _content(resources.others["routes", name])

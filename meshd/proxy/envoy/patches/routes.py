@@ -45,15 +45,15 @@ def patch_table(table: Json, place: TablePlace, attempt: PatchAttempt, *, explic
     if place.direction is Direction.GATEWAY:
         hosts[:] = [part for each in hosts for part in _split_host(each, place, (*active, *closing))]
     places = [_host_place(each) if explicit else place for each in hosts]
-    kept = []
+    patched = []
     for host, host_place in zip(hosts, places, strict=True):
         if host.get("name") in _GENERATED_HOSTS:
-            kept.append(host)
+            patched.append(host)
         elif _patch_host(host, host_place, [each for each in active if host_place.matches(each.routes)], attempt):
             _close_host(
                 host, host_place, [each for each in closing if host_place.matches(each.routes) and not _adds_host(each)]
             )
-            kept.append(host)
+            patched.append(host)
     for patch in (*active, *closing):
         if _adds_host(patch) and any(each.matches(patch.routes) for each in (place, *places)):
             new = value_of(patch)
@@ -61,9 +61,9 @@ def patch_table(table: Json, place: TablePlace, attempt: PatchAttempt, *, explic
                 domains = {each.rpartition(":")[0] or each for each in domains_of(new)} | set(domains_of(new))
                 new = {"name": refusal_name(patch), "domains": sorted(domains), "routes": [_refusal_route(patch)]}
             if explicit or patch in closing:
-                kept = [*without_domains(kept, domains_of(new))]
-            kept += [new] if domains_of(new) or patch not in closing else []
-    hosts[:] = kept
+                patched = [*without_domains(patched, domains_of(new))]
+            patched += [new] if domains_of(new) or patch not in closing else []
+    hosts[:] = patched
 
 
 def _adds_host(patch: EnvoyPatch) -> bool:
@@ -118,11 +118,11 @@ def _patch_host(host: Json, place: TablePlace, patches: list[EnvoyPatch], attemp
     routes = messages(host, "routes")
     # In Istio, the redirect to HTTPS is a setting of the virtual host, and comes before all routes.
     redirects = [each for each in routes if "redirect" in each and _PLAINTEXT in (get(each, "match", "headers") or ())]
-    rest = [each for each in routes if each not in redirects]
+    others = [each for each in routes if each not in redirects]
     selected = [each for each in patches if each.apply_to == "HTTP_ROUTE" and _is_host(each.routes, host, place)]
     for patch in sorted(selected, key=lambda each: each.operation in INSERTIONS):
-        _patch_routes(rest, patch, attempt)
-    routes[:] = redirects + rest
+        _patch_routes(others, patch, attempt)
+    routes[:] = redirects + others
     return True
 
 

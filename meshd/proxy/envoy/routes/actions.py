@@ -152,8 +152,8 @@ def safe_retry_policy(policy: RetryPolicy) -> RetryPolicy:
     """A policy that retries the same responses, and only requests that no server has seen."""
     codes = set(policy.status_codes) if _BY_STATUS in policy.on else set()
     codes.update(code for word in policy.on for code in _RESET_CONDITIONS.get(word, ()))
-    kept = [word for word in policy.on if word not in _RESET_CONDITIONS]
-    on = (*kept, *_UNSENT_CONDITIONS, *((_BY_STATUS,) if codes else ()))
+    conditions = [word for word in policy.on if word not in _RESET_CONDITIONS]
+    on = (*conditions, *_UNSENT_CONDITIONS, *((_BY_STATUS,) if codes else ()))
     return attrs.evolve(policy, on=tuple(dict.fromkeys(on)), status_codes=tuple(sorted(codes)))
 
 

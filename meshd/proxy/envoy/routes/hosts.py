@@ -187,8 +187,8 @@ def path_match(path: StringMatch | None) -> Json:
 def _path_regex(path: StringMatch) -> str:
     if path.kind is MatchKind.SUFFIX:
         return f"{'(?i)' if path.ignore_case else ''}.*{re.escape(path.value)}"
-    found: str = string_matcher(path)["safe_regex"]["regex"]
-    return found
+    regex: str = string_matcher(path)["safe_regex"]["regex"]
+    return regex
 
 
 def _query_matcher(parameter: QueryMatch) -> Json:

@@ -69,32 +69,32 @@ _SERVICE_INFIX: Final = ".svc."
 
 def tunnels(listeners: Iterable[Listener], namespace: str = "") -> Tunnels:
     """The destinations of CONNECT requests, for a client in a namespace."""
-    found: dict[str, TcpProxy | None] = {}
+    proxies: dict[str, TcpProxy | None] = {}
     for listener in listeners:
         if listener.direction is not Direction.OUTBOUND:
             continue
         if listener.name == VIRTUAL_OUTBOUND:
-            found[WILDCARD] = _tunnel_target(listener, ConnectionProperties(transport_protocol="tls"))
+            proxies[WILDCARD] = _tunnel_target(listener, ConnectionProperties(transport_protocol="tls"))
             continue
         ip = "" if is_any_address(listener.host) else listener.host
         properties = ConnectionProperties(listener.port, transport_protocol="tls", destination_ip=ip)
         tcp = _tunnel_target(listener, properties)
         if ip:
             address = f"[{ip}]" if ":" in ip else ip
-            found |= {f"{name}:{listener.port}": tcp for name in (address, *_services(listener, namespace))}
+            proxies |= {f"{name}:{listener.port}": tcp for name in (address, *_services(listener, namespace))}
             continue
-        found[f"*:{listener.port}"] = tcp
+        proxies[f"*:{listener.port}"] = tcp
         for chain in listener.chains:
             for name in chain.match.server_names:
-                found[f"{name}:{listener.port}"] = _tunnel_target(
+                proxies[f"{name}:{listener.port}"] = _tunnel_target(
                     listener, attrs.evolve(properties, server_name=name.replace("*", "x"))
                 )
-    return found
+    return proxies
 
 
 def _tunnel_target(listener: Listener, properties: ConnectionProperties) -> TcpProxy | None:
-    plain = attrs.evolve(properties, transport_protocol="raw_buffer", application_protocols=("http/1.1",))
-    plaintext_chain, chain = select_chain(listener, plain), select_chain(listener, properties)
+    plaintext = attrs.evolve(properties, transport_protocol="raw_buffer", application_protocols=("http/1.1",))
+    plaintext_chain, chain = select_chain(listener, plaintext), select_chain(listener, properties)
     if (
         chain is None
         or chain.tls is not None
@@ -220,15 +220,15 @@ def explicit_proxy(
     return configuration(NAME, _virtual_hosts(hosts, targets, RouteContext(omit, hashing)))
 
 
-def _host_finder(found: Mapping[str, Found]) -> Callable[[str], Found | None]:
+def _host_finder(by_domain: Mapping[str, Found]) -> Callable[[str], Found | None]:
     """The virtual host that Envoy would use for a domain: an exact one, else the one of the longest wildcard."""
-    lengths = sorted({len(domain) - 1 for domain in found if domain.startswith("*")}, reverse=True)
+    lengths = sorted({len(domain) - 1 for domain in by_domain if domain.startswith("*")}, reverse=True)
 
     def find(domain: str) -> Found | None:
-        if domain in found:
-            return found[domain]
+        if domain in by_domain:
+            return by_domain[domain]
         wider = (f"*{domain[len(domain) - length :]}" for length in lengths if length < len(domain))
-        return next((found[each] for each in wider if each in found), None)
+        return next((by_domain[each] for each in wider if each in by_domain), None)
 
     return find
 
@@ -250,18 +250,18 @@ def _virtual_hosts(hosts: Mapping[str, VirtualHost], targets: Tunnels, context: 
     for domain, host in hosts.items():
         tunnel = tunnel_to(domain) if ":" in domain or domain == WILDCARD else None
         domains.setdefault((host, tunnel), []).append(domain)
-    found: dict[str, Json] = {}
+    by_name: dict[str, Json] = {}
     for (host, tunnel), each in domains.items():
         name = host.name
-        while name in found:
+        while name in by_name:
             # It belongs to another port and differs.
             name += "'"
         port = next((int(end) for domain in each if (end := domain.rpartition(":")[2]).isdigit()), 0)
         result: Json = virtual_host(host, each, attrs.evolve(context, port=port)) | {"name": name}
         if tunnel is not None:
             result["routes"].insert(0, connect_route(tunnel))
-        found[name] = result
-    return list(found.values())
+        by_name[name] = result
+    return list(by_name.values())
 
 
 def _authority_routes(default: _Table, other_ports: _Table) -> Iterator[Route]:
@@ -296,14 +296,14 @@ def route_configuration(
     """
     context = _route_context(table, omit, hashing)
     taken: set[str] = set()
-    found = []
+    hosts = []
     for host in table.virtual_hosts:
         # The first virtual host with a domain keeps it. Envoy rejects duplicates.
         domains = [each for each in dict.fromkeys(map(str.lower, host.domains)) if each not in taken]
         taken.update(domains)
         if domains:
-            found.append(virtual_host(host, domains, context))
-    return configuration(table.name, found) | {"ignore_port_in_host_matching": True}
+            hosts.append(virtual_host(host, domains, context))
+    return configuration(table.name, hosts) | {"ignore_port_in_host_matching": True}
 
 
 def single_virtual_host_configuration(
@@ -327,8 +327,8 @@ def _route_context(table: RouteTable, omit: ReportOmission, hashing: Mapping[str
 
 def port_of(table: RouteTable) -> int:
     """The port in a table's name; 0 if there is none."""
-    found = _PORT.search(table.name)
-    return int(found[1]) if found else 0
+    match = _PORT.search(table.name)
+    return int(match[1]) if match else 0
 
 
 # The route configuration of a filter chain, and its creation from the snapshot's tables.

@@ -217,10 +217,10 @@ class Detector:
         # again.
         return self._interval_end(floor, self._now() + 1.001 * self.settings.interval)
 
-    def _interval_end(self, rounded: Callable[[float], int], time: float) -> float:
+    def _interval_end(self, to_integer: Callable[[float], int], time: float) -> float:
         """The end of the interval at a time. Intervals are counted from the creation of the cluster."""
         interval = self.settings.interval
-        return self._started + rounded((time - self._started) / interval) * interval
+        return self._started + to_integer((time - self._started) / interval) * interval
 
 
 def _error_threshold(errors: ConsecutiveErrors, settings: OutlierDetection) -> int:

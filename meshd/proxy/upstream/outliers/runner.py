@@ -49,9 +49,9 @@ class Outliers:
     def watch(self, hosts: Sequence[Host]) -> None:
         present = set(hosts)
         self._forget([record for record, host in self._hosts.items() if host not in present])
-        known = set(self._hosts.values())
+        watched = set(self._hosts.values())
         for host in hosts:
-            if host not in known:
+            if host not in watched:
                 record = self._detector.add(host.outcomes, self._on_errors)
                 self._hosts[record] = host
                 host.outcomes = record

@@ -80,7 +80,7 @@ async def story(server: ApiServer, change: Change) -> dict[str, Any]:
             version,
             lambda kind, value: events.append({"type": kind, "object": value}),
             seconds=60,
-            answered=lambda: None,
+            on_response=lambda: None,
         )
     return found
 

@@ -70,7 +70,7 @@ def _has_or_is_delegate(document: Document) -> Iterable[Hashable]:
 def check_delegates(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds delegates that do not exist or are not usable, and delegates that no VirtualService uses."""
     documents = context.by(_has_or_is_delegate, VirtualService).get()
-    known: dict[Name, Document] = {(document.namespace, document.name): document for document in documents}
+    by_name: dict[Name, Document] = {(document.namespace, document.name): document for document in documents}
     references: dict[Name, list[tuple[Document, HTTPRoute]]] = {}
     for document in documents:
         problems: list[Problem] = []
@@ -78,7 +78,7 @@ def check_delegates(context: AnalyzerContext) -> Iterable[Finding]:
             if route.delegate is not None:
                 name = (route.delegate.namespace or document.namespace, route.delegate.name)
                 references.setdefault(name, []).append((document, route))
-                problems += _check_reference(context, known, document, name, ("spec", "http", index, "delegate"))
+                problems += _check_reference(context, by_name, document, name, ("spec", "http", index, "delegate"))
         yield from findings_of(document, problems)
     for document in documents:
         roots = references.get((document.namespace, document.name), [])
@@ -87,7 +87,7 @@ def check_delegates(context: AnalyzerContext) -> Iterable[Finding]:
 
 
 def _check_reference(
-    context: AnalyzerContext, known: dict[Name, Document], document: Document, name: Name, path: Path
+    context: AnalyzerContext, by_name: dict[Name, Document], document: Document, name: Name, path: Path
 ) -> Iterator[Problem]:
     text = "/".join(name)
     found = context.by_key.get(Key(NETWORKING, "VirtualService", *name))
@@ -100,7 +100,7 @@ def _check_reference(
             )
         return
     target: VirtualService = found.resource
-    if cycle := _find_cycle(known, name, (document.namespace, document.name)):
+    if cycle := _find_cycle(by_name, name, (document.namespace, document.name)):
         yield UNUSABLE.problem(
             path,
             f"the delegates form a cycle ({' to '.join('/'.join(each) for each in cycle)}), so none of "
@@ -126,7 +126,7 @@ def _check_reference(
         )
 
 
-def _find_cycle(known: dict[Name, Document], start: Name, root: Name) -> tuple[Name, ...]:
+def _find_cycle(by_name: dict[Name, Document], start: Name, root: Name) -> tuple[Name, ...]:
     """The path from a VirtualService through its delegates back to itself; () if there is none."""
     pending: list[tuple[Name, ...]] = [(root, start)]
     seen = {start}
@@ -134,7 +134,7 @@ def _find_cycle(known: dict[Name, Document], start: Name, root: Name) -> tuple[N
         chain = pending.pop()
         if chain[-1] == root:
             return chain
-        document = known.get(chain[-1])
+        document = by_name.get(chain[-1])
         for route in document.resource.http if document is not None else ():
             if route.delegate is not None:
                 following = (route.delegate.namespace or chain[-1][0], route.delegate.name)

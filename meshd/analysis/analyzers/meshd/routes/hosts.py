@@ -59,44 +59,44 @@ def misspelt_hosts(context: AnalyzerContext, document: Document) -> Iterator[Pro
 
 
 def _candidates(context: AnalyzerContext) -> list[str]:
-    known = context.mesh.by_host
-    return list(known) if len(known) <= MAX_SUGGESTION_CANDIDATES else []
+    by_host = context.mesh.by_host
+    return list(by_host) if len(by_host) <= MAX_SUGGESTION_CANDIDATES else []
 
 
-def _intended_host(host: str, known: Iterable[str]) -> str:
+def _intended_host(host: str, hosts: Iterable[str]) -> str:
     """The known host that differs from this one only by typing mistakes; "" if there is none."""
-    candidates = similar_names(host, known, limit=5, cutoff=MIN_SIMILARITY)
+    candidates = similar_names(host, hosts, limit=5, cutoff=MIN_SIMILARITY)
     return next((each for each in candidates if is_misspelt(host, each)), "")
 
 
-def is_misspelt(host: str, known: str) -> bool:
+def is_misspelt(host: str, known_host: str) -> bool:
     """Whether a host differs from a known one by one or two typing mistakes in one of its parts.
 
     Names that differ in their digits, such as ``db-1`` and ``db-2``, are different on purpose.
     """
-    parts, others = host.split("."), known.split(".")
-    different = [(one, other) for one, other in zip(parts, others, strict=False) if one != other]
+    parts, others = host.split("."), known_host.split(".")
+    different = [(part, other) for part, other in zip(parts, others, strict=False) if part != other]
     if len(parts) != len(others) or len(different) != 1:
         return False
-    one, other = different[0]
-    if min(len(one), len(other)) < MIN_NAME_LENGTH or _without_digits(one) == _without_digits(other):
+    part, other = different[0]
+    if min(len(part), len(other)) < MIN_NAME_LENGTH or _without_digits(part) == _without_digits(other):
         return False
-    return edit_distance(one, other) <= (1 if len(other) <= MAX_SHORT_NAME_LENGTH else 2)
+    return edit_distance(part, other) <= (1 if len(other) <= MAX_SHORT_NAME_LENGTH else 2)
 
 
 def _without_digits(text: str) -> str:
     return "".join(each for each in text if not each.isdigit())
 
 
-def edit_distance(one: str, other: str) -> int:
+def edit_distance(text: str, other: str) -> int:
     """The number of letters that are wrong, missing, too many or exchanged with the next one."""
     previous_row: list[int] = []
     row = list(range(len(other) + 1))
-    for i, letter in enumerate(one, 1):
+    for i, letter in enumerate(text, 1):
         next_row = [i]
         for j, other_letter in enumerate(other, 1):
             cost = min(row[j] + 1, next_row[-1] + 1, row[j - 1] + (letter != other_letter))
-            if i > 1 and j > 1 and (letter, one[i - 2]) == (other[j - 2], other_letter):
+            if i > 1 and j > 1 and (letter, text[i - 2]) == (other[j - 2], other_letter):
                 cost = min(cost, previous_row[j - 2] + 1)
             next_row.append(cost)
         previous_row, row = row, next_row

@@ -61,10 +61,10 @@ def _check_request_match(match: HTTPMatchRequest, mode: str, path: Path) -> Iter
     """Values that no request has."""
     if match.uri is not None:
         yield from _check_path(match.uri, mode, (*path, "uri"), ignore_case=match.ignoreUriCase)
-    for name, known in (("method", METHODS), ("scheme", SCHEMES)):
+    for name, values in (("method", METHODS), ("scheme", SCHEMES)):
         value: StringMatch | None = getattr(match, name)
         if value is not None:
-            yield from _check_known_value(value, known, (*path, name))
+            yield from _check_known_value(value, values, (*path, name))
     for name, header in match.headers.items():
         yield from _check_header(header, (*path, "headers", name))
         excluded = _find_header_match(match.withoutHeaders, name)
@@ -108,28 +108,28 @@ def _impossible_character(pattern: str) -> str:
     """A character that each matching text has, but no path; "" if there is none in the literal beginning."""
     if has_alternatives(pattern) or "(?" in pattern:
         return ""
-    found = _CANNOT_BE_IN_PATH.search(split_regex(pattern).literal)
-    return found[0] if found else ""
+    match = _CANNOT_BE_IN_PATH.search(split_regex(pattern).literal)
+    return match[0] if match else ""
 
 
-def _check_known_value(match: StringMatch, known: tuple[str, ...], path: Path) -> Iterator[Problem]:
+def _check_known_value(match: StringMatch, values: tuple[str, ...], path: Path) -> Iterator[Problem]:
     """Methods are in capital letters, and schemes in small letters. Clients may use other methods, too."""
     form, text = next(
         ((form, text) for form in ("exact", "prefix", "regex") if (text := getattr(match, form))), ("", "")
     )
     if match.exact == "":
         yield _never_matches_problem(
-            (*path, "exact"), "", f"every request has a {path[-1]}; write one, such as {known[0]}"
+            (*path, "exact"), "", f"every request has a {path[-1]}; write one, such as {values[0]}"
         )
-    if not text or any(_value_matches(form, text, each) for each in known):
+    if not text or any(_value_matches(form, text, each) for each in values):
         return
-    intended = [each for each in known if _value_matches(form, text.lower(), each.lower())]
+    intended = [each for each in values if _value_matches(form, text.lower(), each.lower())]
     if intended and not (form == "regex" and "\\" in text):
         yield _never_matches_problem(
             (*path, form), text, f"upper and lower case matter; write {' or '.join(intended[:2])}"
         )
     elif path[-1] == "scheme":
-        yield _never_matches_problem((*path, form), text, f"the scheme is {' or '.join(known)}")
+        yield _never_matches_problem((*path, form), text, f"the scheme is {' or '.join(values)}")
 
 
 def _value_matches(form: str, text: str, value: str) -> bool:
@@ -170,9 +170,9 @@ class _Entrypoints:
         ports: set[int] = set()
         certain = bool(service.hosts)
         for name in names:
-            found = _ports_of_services(context, document) if name == MESH else _ports_of_gateway(context, name)
-            certain = certain and bool(found)
-            ports |= found
+            numbers = _ports_of_services(context, document) if name == MESH else _ports_of_gateway(context, name)
+            certain = certain and bool(numbers)
+            ports |= numbers
         return cls(frozenset(ports) if certain else None, names if service.hosts else frozenset(), document.namespace)
 
     def problems(self, port: int, gateways: tuple[str, ...], path: Path) -> Iterator[Problem]:
@@ -197,13 +197,13 @@ def _ports_of_gateway(context: AnalyzerContext, name: str) -> set[int]:
 
 def _ports_of_services(context: AnalyzerContext, document: Document) -> set[int]:
     """The ports of the VirtualService's own hosts; none if one of them is unknown."""
-    found: set[int] = set()
+    ports: set[int] = set()
     for host in document.resource.hosts:
         services = context.mesh.by_host.get(resolve(host, document.namespace), ())
         if not services:
             return set()
-        found |= {port.number for service in services for port in service.ports}
-    return found.union(context.by(_egress_ports, Sidecar).all_keys())
+        ports |= {port.number for service in services for port in service.ports}
+    return ports.union(context.by(_egress_ports, Sidecar).all_keys())
 
 
 def _egress_ports(document: Document) -> Iterable[Hashable]:

@@ -76,10 +76,10 @@ def has_alternatives(text: str) -> bool:
 
 def has_bare_dot(text: str) -> bool:
     """Whether a ``.`` between two letters or digits matches any character, as in ``example.com``."""
-    plain = [*_chars_outside_classes(text), ""]
+    chars = [*_chars_outside_classes(text), ""]
     return any(
         character == "." and before.isalnum() and after.isalnum()
-        for before, character, after in zip(plain, plain[1:], plain[2:], strict=False)
+        for before, character, after in zip(chars, chars[1:], chars[2:], strict=False)
     )
 
 
@@ -88,20 +88,20 @@ def _chars_outside_classes(text: str) -> list[str]:
 
     An escaped character or a class is one empty item.
     """
-    found: list[str] = []
+    chars: list[str] = []
     position = 0
     while position < len(text):
         character = text[position]
         if character == "\\":
-            found.append("")
+            chars.append("")
             position += 2
         elif character == "[":
-            found.append("")
+            chars.append("")
             position = _class_end(text, position)
         else:
-            found.append(character)
+            chars.append(character)
             position += 1
-    return found
+    return chars
 
 
 def _class_end(text: str, start: int) -> int:

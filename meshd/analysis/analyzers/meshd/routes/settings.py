@@ -209,8 +209,8 @@ def _check_host_header(context: AnalyzerContext, document: Document, route: HTTP
         target = hosts.resolve(destination.destination.host, document.namespace)
         if hosts.is_wildcard(target) or any(hosts.covers(host, target) for host in service.hosts):
             continue
-        found = context.mesh.by_host.get(target, ())
-        if found and all(each.external and not each.registry and each.source is Source.DNS for each in found):
+        services = context.mesh.by_host.get(target, ())
+        if services and all(each.external and not each.registry and each.source is Source.DNS for each in services):
             yield HOST_KEPT.problem(
                 (*path, "route", index, "destination", "host"),
                 f"{target} gets requests with the Host header of the caller "
@@ -324,14 +324,14 @@ def _check_mirrors(route: HTTPRoute, path: Path) -> Iterator[Problem]:
             f"{percents[0]} has no effect without mirror"
             + ("; in mirrors, each entry has its own percentage" if route.mirrors else ""),
         )
-    found: list[tuple[Path, Destination, float | None]] = []
+    mirrors: list[tuple[Path, Destination, float | None]] = []
     if route.mirror is not None:
         percent = route.mirrorPercentage.value if route.mirrorPercentage is not None else route.mirrorPercent
-        found.append(((*path, "mirror"), route.mirror, percent))
+        mirrors.append(((*path, "mirror"), route.mirror, percent))
     for index, policy in enumerate(route.mirrors):
         share = policy.percentage.value if policy.percentage is not None else None
-        found.append(((*path, "mirrors", index), policy.destination, share))
-    for item_path, target, percent in found:
+        mirrors.append(((*path, "mirrors", index), policy.destination, share))
+    for item_path, target, percent in mirrors:
         if percent == 0:
             yield MIRROR_WITHOUT_EFFECT.problem(
                 item_path,

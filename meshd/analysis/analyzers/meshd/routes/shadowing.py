@@ -116,8 +116,8 @@ def path_matcher(match: StringMatch | None, *, ignore_case: bool = False) -> Tex
 
 def header_matcher(match: StringMatch | None) -> TextMatcher:
     """A comparison of a header, a parameter or another text."""
-    found = _text_matcher(match)
-    return TextMatcher(MatcherKind.PRESENT) if found.kind is MatcherKind.PREFIX and not found.value else found
+    matcher = _text_matcher(match)
+    return TextMatcher(MatcherKind.PRESENT) if matcher.kind is MatcherKind.PREFIX and not matcher.value else matcher
 
 
 def _text_matcher(match: StringMatch | None, *, ignore_case: bool = False) -> TextMatcher:
@@ -208,7 +208,7 @@ def _excludes(wider: TextMatcher, text: TextMatcher) -> bool:
 
 def _list_covers(values: Sequence[str], others: Sequence[str], covers: Callable[[str, str], bool]) -> bool:
     """Compares lists of names or subnets. An empty list includes everything."""
-    return not values or (bool(others) and all(any(covers(one, other) for one in values) for other in others))
+    return not values or (bool(others) and all(any(covers(value, other) for value in values) for other in others))
 
 
 def _has_subnet(outer: str, inner: str) -> bool:
@@ -314,20 +314,20 @@ def _index_keys(covered: CoveredMatch) -> list[object]:
 
     Each of them is a possible key of the index.
     """
-    found: list[object] = []
+    keys: list[object] = []
     if covered.path.kind is not MatcherKind.ANY:
         literal = covered.path.literal
         exact = covered.path.kind is MatcherKind.EXACT
-        found.append(("path", literal.lower()) if exact else ("begins", literal.lower()))
+        keys.append(("path", literal.lower()) if exact else ("begins", literal.lower()))
     for kind, texts in (("header", covered.headers), ("query", covered.query)):
         for name, text in texts.items():
-            found.append((kind, name, text.literal) if text.kind is MatcherKind.EXACT else (kind, name))
+            keys.append((kind, name, text.literal) if text.kind is MatcherKind.EXACT else (kind, name))
     if covered.method.kind is MatcherKind.EXACT:
-        found.append(("method", covered.method.value))
+        keys.append(("method", covered.method.value))
     if covered.port:
-        found.append(("port", covered.port))
-    found += [("name", name) for name in covered.server_names[:1] if len(covered.server_names) == 1 and name[0] != "*"]
-    return found or [()]
+        keys.append(("port", covered.port))
+    keys += [("name", name) for name in covered.server_names[:1] if len(covered.server_names) == 1 and name[0] != "*"]
+    return keys or [()]
 
 
 def _lookup_keys(covered: CoveredMatch) -> Iterator[object]:
@@ -367,11 +367,13 @@ def shadowed_rules(_context: AnalyzerContext, document: Document) -> Iterator[Pr
     )
     if not any(len(routes) > 1 or any(len(route.match) > 1 for route in routes) for _, routes in lists):
         return
-    found = [problem for kind, routes in lists for problem in _check_rule_list(document, routes, ("spec", kind))]
-    if found:
+    problems = [problem for kind, routes in lists for problem in _check_rule_list(document, routes, ("spec", kind))]
+    if problems:
         # Istio's codes are computed last, because mostly there is nothing to report.
         reported = {problem.path for problem in check_reachability(document)}
-        yield from (problem for problem in found if problem.path not in reported and problem.path[:3] not in reported)
+        yield from (
+            problem for problem in problems if problem.path not in reported and problem.path[:3] not in reported
+        )
 
 
 def _check_rule_list(document: Document, routes: Sequence[Route], path: Path) -> Iterator[Problem]:
@@ -386,8 +388,8 @@ def _check_rule_list(document: Document, routes: Sequence[Route], path: Path) ->
             yield from _shadowed_match_problems(rule_path, routes, matches, covers)
         if isinstance(route, HTTPRoute) and route.delegate is not None:
             continue  # It includes only the requests of its delegate, and that may be none.
-        for at, covered in enumerate(matches):
-            earlier.add(covered, MatchPosition(index, at if route.match else -1))
+        for number, covered in enumerate(matches):
+            earlier.add(covered, MatchPosition(index, number if route.match else -1))
 
 
 def covered_matches_of_route(route: Route, document: Document) -> list[CoveredMatch]:
@@ -426,21 +428,21 @@ def _shadowed_match_problems(
     route_index = EarlierMatchIndex()
     if len(matches) == 1 and covers[0] is None:
         return
-    for at, (covered, position) in enumerate(zip(matches, covers, strict=True)):
-        match_path = (*path, "match", at)
-        found = position or route_index.covering(covered)
-        route_index.add(covered, MatchPosition(int(path[-1]), at))
-        if found is None:
+    for number, (covered, position) in enumerate(zip(matches, covers, strict=True)):
+        match_path = (*path, "match", number)
+        covering = position or route_index.covering(covered)
+        route_index.add(covered, MatchPosition(int(path[-1]), number))
+        if covering is None:
             continue
-        if found.rule == path[-1]:
-            reason = f"match {found.match} of the same rule includes all its requests; remove one of the two"
+        if covering.rule == path[-1]:
+            reason = f"match {covering.match} of the same rule includes all its requests; remove one of the two"
         else:
-            hint = _word_boundary_hint(route, routes, [found], at)
+            hint = _word_boundary_hint(route, routes, [covering], number)
             reason = (
-                f"the earlier rule {found.rule}{_name_suffix(routes[found.rule])} matches all its requests{hint}; put "
+                f"the earlier rule {covering.rule}{_name_suffix(routes[covering.rule])} matches all its requests{hint}; put "
                 "this rule before that one, or remove the match"
             )
-        yield SHADOWED_MATCH.problem(match_path, f"match {at} of rule {path[-1]} is never used: {reason}")
+        yield SHADOWED_MATCH.problem(match_path, f"match {number} of rule {path[-1]} is never used: {reason}")
 
 
 def _name_suffix(route: Route) -> str:
@@ -459,9 +461,9 @@ def _word_boundary_hint(
             continue
         uri = other.match[position.match].uri
         prefix = uri.prefix if uri is not None else None
-        for at, match in enumerate(route.match):
+        for index, match in enumerate(route.match):
             path = (match.uri.exact or match.uri.prefix) if match.uri is not None else None
-            wanted = only is None or at == only
+            wanted = only is None or index == only
             if wanted and prefix and path and path.startswith(prefix) and not _ends_at_boundary(prefix, path):
                 return f' (the prefix "{prefix}" also matches "{path}", because a prefix need not end at a slash)'
     return ""

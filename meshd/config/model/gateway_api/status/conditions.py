@@ -107,13 +107,13 @@ class ResourceStatus:
         if self.listener_sets or "attachedListenerSets" in before:
             status["attachedListenerSets"] = self.listener_sets
         if self.listeners is not None:
-            known = {each.get("name"): each.get("conditions") or () for each in before.get("listeners") or ()}
+            previous = {each.get("name"): each.get("conditions") or () for each in before.get("listeners") or ()}
             status["listeners"] = [
                 {
                     "name": each.name,
                     "supportedKinds": [{"group": GROUP, "kind": kind} for kind in each.kinds],
                     "attachedRoutes": each.routes,
-                    "conditions": self._conditions(each.conditions, known.get(each.name, ()), now),
+                    "conditions": self._conditions(each.conditions, previous.get(each.name, ()), now),
                 }
                 for each in self.listeners
             ]
@@ -128,31 +128,31 @@ class ResourceStatus:
     ) -> list[dict[str, Any]]:
         """The entries of all controllers. ``name``: the field with the reference."""
         others = [dict(each) for each in before if each.get("controllerName") != OWN_CONTROLLER]
-        known = [each for each in before if each.get("controllerName") == OWN_CONTROLLER]
-        found = []
+        own_entries = [each for each in before if each.get("controllerName") == OWN_CONTROLLER]
+        entries = []
         for parent, conditions in wanted:
             reference = _reference(parent)
-            previous = next((each.get("conditions") or () for each in known if each.get(name) == reference), ())
-            found.append(
+            previous = next((each.get("conditions") or () for each in own_entries if each.get(name) == reference), ())
+            entries.append(
                 {
                     name: reference,
                     "controllerName": OWN_CONTROLLER,
                     "conditions": self._conditions(conditions, previous, now),
                 }
             )
-        return others + found
+        return others + entries
 
     def _conditions(
         self, wanted: Iterable[Condition], before: Iterable[Mapping[str, Any]], now: str
     ) -> list[dict[str, Any]]:
-        known = {each.get("type"): each for each in before}
-        found = []
+        by_type = {each.get("type"): each for each in before}
+        rows = []
         for condition in wanted:
-            previous = known.pop(condition.type, {})
+            previous = by_type.pop(condition.type, {})
             value = "True" if condition.holds else "False"
             # The time changes only with the status of the condition, not with its reason.
             since = previous.get("lastTransitionTime", now) if previous.get("status") == value else now
-            found.append(
+            rows.append(
                 {
                     "type": condition.type,
                     "status": value,
@@ -162,7 +162,7 @@ class ResourceStatus:
                     "lastTransitionTime": since,
                 }
             )
-        return [*found, *(dict(each) for name, each in known.items() if name != INSECURE_MODE)]
+        return [*rows, *(dict(each) for name, each in by_type.items() if name != INSECURE_MODE)]
 
 
 def _reference(parent: ParentReference) -> dict[str, Any]:

@@ -214,18 +214,18 @@ class References:
             if each.type in UNSUPPORTED_FILTERS:
                 yield Fault(BAD_FILTER, f"meshd has no filter {each.type}", fatal=True)
             elif each.requestMirror is not None:
-                found = self._of_reference(each.requestMirror.backendRef, referrer, enforced)
-                if found is not None and referrer.kind == "GRPCRoute":
-                    found = attrs.evolve(found, fatal=True)
-                mirror_fault = found or mirror_fault
+                fault = self._of_reference(each.requestMirror.backendRef, referrer, enforced)
+                if fault is not None and referrer.kind == "GRPCRoute":
+                    fault = attrs.evolve(fault, fatal=True)
+                mirror_fault = fault or mirror_fault
         yield mirror_fault
         for each in rule.backendRefs:
             if each.weight:
                 yield self._of_reference(each, referrer, enforced)
-                for one in getattr(each, "filters", ()):
-                    if one.type not in HEADER_FILTERS:
+                for item in getattr(each, "filters", ()):
+                    if item.type not in HEADER_FILTERS:
                         yield Fault(
-                            BAD_FILTER, f"a filter {one.type} is not possible for a single destination", fatal=True
+                            BAD_FILTER, f"a filter {item.type} is not possible for a single destination", fatal=True
                         )
 
     def _of_reference(self, reference: BackendObjectReference, referrer: Key, enforced: bool) -> Fault | None:  # noqa: FBT001
@@ -248,13 +248,13 @@ class References:
 
 
 def _last_fault(faults: Iterable[Fault | None]) -> Fault | None:
-    found: Fault | None = None
+    last: Fault | None = None
     for fault in faults:
         if fault is not None:
-            found = fault
+            last = fault
             if fault.fatal:
                 break
-    return found
+    return last
 
 
 # The status of objects of the Gateway API: whether they are served or attached, and the reason.

@@ -15,7 +15,7 @@ from meshd.config.model.patches.filters.fields import FILTERS
 from meshd.config.model.patches.values import Message
 from meshd.protocol.snapshot.filters import Compression, ResponseCompression
 
-MIN_LENGTH: Final = 30
+MIN_BODY_SIZE: Final = 30
 CONTENT_TYPES: Final = (
     *(f"text/{each}" for each in ("html", "plain", "css", "xml", "ecmascript", "jscript")),
     *(f"text/{prefix}{each}" for each in ("javascript", "js") for prefix in ("", "x-")),
@@ -66,7 +66,7 @@ def _read(config: Message) -> _Settings:
     types = tuple(each.strip().lower() for each in common.texts("content_type"))
     compression = ResponseCompression(
         "",
-        Compression((_LIBRARIES[library.type],), types or CONTENT_TYPES, common.integer(length, MIN_LENGTH)),
+        Compression((_LIBRARIES[library.type],), types or CONTENT_TYPES, common.integer(length, MIN_BODY_SIZE)),
         hide_accept_encoding=config.flag("remove_accept_encoding_header"),
         skip_tagged=config.flag("disable_on_etag_header"),
     )

@@ -35,10 +35,10 @@ _STATUSES: Final = {
 
 def string_match(message: Message) -> StringMatch:
     """A ``StringMatcher``."""
-    found = _text_match(message, "", ignore_case=message.flag("ignore_case"))
-    if found is None:
+    match = _text_match(message, "", ignore_case=message.flag("ignore_case"))
+    if match is None:
         message.refuse_unread("exact", "in a matcher without a supported comparison")
-    return found
+    return match
 
 
 def _text_match(message: Message, suffix: str, *, ignore_case: bool = False) -> StringMatch | None:

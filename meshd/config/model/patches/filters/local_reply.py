@@ -60,12 +60,12 @@ def _conditions(message: Message) -> tuple[ReplyCondition, ...]:
         return tuple(one for each in message.message("or_filter").messages("filters") for one in _conditions(each))
     if not message.has("and_filter"):
         message.refuse_unread("filter")
-    found: tuple[ReplyCondition, ...] = (ReplyCondition(),)
+    conditions: tuple[ReplyCondition, ...] = (ReplyCondition(),)
     for part in map(_conditions, message.message("and_filter").messages("filters")):
-        if len(found) * len(part) > MAX_CONDITIONS:
+        if len(conditions) * len(part) > MAX_CONDITIONS:
             message.refuse("and_filter", f"with more than {MAX_CONDITIONS} combinations")
-        found = tuple(_combine_conditions(first, second) for first in found for second in part)
-    return found
+        conditions = tuple(_combine_conditions(first, second) for first in conditions for second in part)
+    return conditions
 
 
 def _status_conditions(comparison: Message) -> tuple[ReplyCondition, ...]:

@@ -99,8 +99,8 @@ def _filter_actions(config: Message) -> Actions:
 
 
 def _read_host(value: Message) -> Iterator[RouteValue]:
-    if found := tuple(_rate_limits(value)):
-        yield from (RouteValue(name, found) for name in (LOCAL_NAME, GLOBAL_NAME))
+    if limits := tuple(_rate_limits(value)):
+        yield from (RouteValue(name, limits) for name in (LOCAL_NAME, GLOBAL_NAME))
 
 
 def _read_route(value: Message) -> Iterator[RouteValue]:
@@ -117,10 +117,10 @@ def _actions_at(site: Site, stage: int, host_option: str) -> Actions:
     for each in site.route_values:
         assert isinstance(each.value, tuple)
         levels[each.level] += each.value
-    found = levels["HTTP_ROUTE"]
-    if host_option == "INCLUDE" or (host_option == "OVERRIDE" and not found):
-        found += levels["VIRTUAL_HOST"]
-    return tuple(actions for entry_stage, actions in found if entry_stage == stage)
+    merged = levels["HTTP_ROUTE"]
+    if host_option == "INCLUDE" or (host_option == "OVERRIDE" and not merged):
+        merged += levels["VIRTUAL_HOST"]
+    return tuple(actions for entry_stage, actions in merged if entry_stage == stage)
 
 
 def _host_option(config: Message) -> str:

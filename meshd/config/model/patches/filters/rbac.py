@@ -71,8 +71,8 @@ def _comparison(message: Message, *, of_client: bool) -> RbacCondition:
     if message.has("url_path"):
         path = string_match(message.message("url_path").message("path"))
         return RbacCondition(attribute=RbacAttribute.PATH, text=path)
-    if of_client and (found := _principal_condition(message)) is not None:
-        return found
+    if of_client and (condition := _principal_condition(message)) is not None:
+        return condition
     if not of_client and message.has("requested_server_name"):
         name = string_match(message.message("requested_server_name"))
         return RbacCondition(attribute=RbacAttribute.SERVER_NAME, text=name)
