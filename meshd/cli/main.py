@@ -170,7 +170,7 @@ def prepare_output() -> None:
 
 
 def is_pipe_closed() -> bool:
-    """Whether the reader of our output has closed the pipe. A broken connection of ours gives the same error."""
+    """Whether the reader of our output has closed the pipe. A failed connection of ours gives the same error."""
     poll = select.poll()
     for stream in (sys.stdout, sys.stderr):
         poll.register(stream.fileno(), 0)

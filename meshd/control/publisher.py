@@ -185,7 +185,7 @@ class Publisher(Generic[M, S]):
     def new_parts(
         self, scope: S, published: PublishedConfig, versions: Collection[str], max_size: int
     ) -> tuple[bytes, ...]:
-        """Return the parts that are new compared with one of the ``versions`` versions.
+        """Return the parts that are new compared with one of ``versions``.
 
         The result is () if they have more bytes than ``max_size``.
         """

@@ -15,5 +15,5 @@ def probe_all() -> dict[str, str]:
 def _problem(name: str) -> str:
     try:
         return str(import_module(f"meshd.internals.{name}").INTERNAL.problem)
-    except Exception as error:  # noqa: BLE001 - users need `meshd version` most when a library is broken
+    except Exception as error:  # noqa: BLE001 - users need `meshd version` most when a library fails
         return f"its import raised {error!r}"

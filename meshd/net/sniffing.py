@@ -30,7 +30,7 @@ MAX_RECORD_SIZE: Final = 16 * KIB + 256
 MAX_FRAGMENTS: Final = 16
 """Maximum number of records in a ClientHello. Each check costs time for every record, and a client could put a single
 byte into each."""
-MAX_LINE: Final = 8 * KIB
+MAX_LINE_SIZE: Final = 8 * KIB
 """Length after which an incomplete request line is treated as HTTP/1. The limit of the HTTP codec then refuses it."""
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
@@ -139,7 +139,7 @@ def _classify_http(data: bytes) -> SniffResult | None:
         return HTTP10 if line[0].endswith(_HTTP10_ENDINGS) else HTTP11
     if _PARTIAL_REQUEST_LINE.fullmatch(data) is None:
         return OPAQUE
-    if len(data) < MAX_LINE:
+    if len(data) < MAX_LINE_SIZE:
         return None
     return HTTP11 if _LONG_REQUEST_LINE.match(data) else OPAQUE
 

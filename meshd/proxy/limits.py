@@ -194,7 +194,7 @@ class ConnectionLimits:
         on_refused: Callable[[str, str], None],
         on_evicted: Callable[[int], None],
     ) -> None:
-        """``on_refused`` counts a refused connection with its listener and the reason, ``on_evicted`` the ended idle ones."""
+        """``on_refused`` counts a refused connection by listener and reason, ``on_evicted`` the ended idle ones."""
         self._limits = limits
         self._others = others
         self._count_refusal = on_refused

@@ -45,7 +45,7 @@ EXCHANGE_SIZE = 256 * KIB
 
 
 class PausedExchanges:
-    """Ends paused exchanges when the memory is nearly used up. ``list_blocked`` returns those that wait for a receiver."""
+    """Ends paused exchanges when memory is nearly used up. ``list_blocked`` returns those that wait for a receiver."""
 
     def __init__(self, list_blocked: Callable[[], list[BlockedExchange]]) -> None:
         self._list_blocked = list_blocked

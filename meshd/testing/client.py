@@ -135,7 +135,7 @@ class Client:
 
         Raises:
             DeadlineExceeded: it took longer than ``call.timeout``.
-            MeshdError: the connection was refused or broken, as the application sees it.
+            MeshdError: the connection failed or was refused, as the application sees it.
         """
         with trio.move_on_after(call.timeout):
             return await self._send(call, to, records)

@@ -364,7 +364,7 @@ class Mesh:
         Raises:
             KeyError: there is no such caller.
             DeadlineExceeded: there was no response within ``timeout``.
-            MeshdError: the connection to the proxy was refused or broken.
+            MeshdError: the connection to the proxy failed or was refused.
             ValueError: the request is not valid.
         """
         line = Call.of(request, url, protocol=protocol).line

@@ -116,7 +116,7 @@ class Workload:
 
         Raises:
             DeadlineExceeded: there was no response within ``timeout``.
-            MeshdError: the connection to the sidecar was refused or broken.
+            MeshdError: the connection to the sidecar failed or was refused.
             ValueError: the request is not valid.
         """
         call = Call.of(request, url, headers=headers, body=as_bytes(body), timeout=timeout, protocol=protocol)
@@ -242,7 +242,7 @@ class Outsider:
 
         Raises:
             DeadlineExceeded: there was no response within ``timeout``.
-            MeshdError: the connection was refused or broken.
+            MeshdError: the connection failed or was refused.
             ValueError: the request is not valid.
         """
         more = {"headers": headers, "body": as_bytes(body), "timeout": timeout, "protocol": protocol}

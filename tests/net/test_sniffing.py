@@ -15,7 +15,7 @@ from meshd.net.sniffing import (
     HTTP11,
     MAX_FRAGMENTS,
     MAX_HELLO_SIZE,
-    MAX_LINE,
+    MAX_LINE_SIZE,
     OPAQUE,
     PREFACE,
     ClientHello,
@@ -200,10 +200,10 @@ def test_the_preface_of_http_2():
 
 
 def test_an_overlong_request_line_is_left_to_the_codec():
-    assert look(b"GET /" + b"x" * (MAX_LINE - 6)) is None
-    assert look(b"GET /" + b"x" * MAX_LINE) == HTTP11
-    assert look(b"X" * MAX_LINE) == OPAQUE
-    assert look(b"GET x" + b"x" * MAX_LINE) == OPAQUE
+    assert look(b"GET /" + b"x" * (MAX_LINE_SIZE - 6)) is None
+    assert look(b"GET /" + b"x" * MAX_LINE_SIZE) == HTTP11
+    assert look(b"X" * MAX_LINE_SIZE) == OPAQUE
+    assert look(b"GET x" + b"x" * MAX_LINE_SIZE) == OPAQUE
 
 
 def test_only_what_is_looked_for_is_found():

@@ -67,7 +67,7 @@ def _is_encrypted(value: Any) -> bool:
 
 
 def _is_foreign_document(value: Any) -> bool:
-    """A resource that only lacks its apiVersion or its kind is a mistake, so it does not count."""
+    """A resource that only lacks its apiVersion or its kind is invalid, so it does not count."""
     if isinstance(value, list):
         return all(not isinstance(each, dict) or _is_foreign_document(each) for each in value)
     if not isinstance(value, dict):

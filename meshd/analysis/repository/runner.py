@@ -1,4 +1,4 @@
-"""Finds the mistakes in configuration files."""
+"""Finds the problems in configuration files."""
 
 from __future__ import annotations
 
@@ -159,7 +159,7 @@ def analyse(request: Request, now: datetime | None = None, registered: tuple[Doc
 
 
 def _unserved_ingresses(context: AnalyzerContext) -> Iterator[Finding]:
-    """The Ingresses of other controllers. They are no mistake, so only the verdict shows them."""
+    """The Ingresses of other controllers. They are valid, so only the verdict shows them."""
     classes = controllers(context.kind("IngressClass", INGRESS))
     for document in context.kind("Ingress", INGRESS):
         if not serves_ingress(document, classes, context.mesh.config):

@@ -74,6 +74,6 @@ def _compare_traffic(
     calls: Sequence[RecordedCalls], request: TrafficRequest, config: MeshConfiguration, simulation: Simulation
 ) -> TrafficResponse:
     new = [each for file in request.files for each in valid_documents(file.text, file.name, request.namespace)]
-    comparison = compare(*config_pair(config, new, simulation.builder), calls, simulation.expired)
+    comparison = compare(*config_pair(config, new, simulation.builder), calls, simulation.is_expired)
     text, data = "\n".join(comparison_text(comparison)), json.dumps(comparison_to_json(comparison))
     return TrafficResponse(text, data, comparison.failing, left_out=comparison.left_out)

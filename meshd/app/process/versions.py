@@ -1,4 +1,4 @@
-"""The versions that a report of a bug needs. This module imports none of the libraries, because one may be broken."""
+"""The versions that a report of a bug needs. This module imports none of the libraries, because that may fail."""
 
 from __future__ import annotations
 

@@ -61,7 +61,7 @@ def check_request(csr_pem: str, spiffe_id: str) -> CheckedRequest:
     """Reject an invalid request, or one for another identity.
 
     Requested DNS names and addresses are ignored. A request for a CA certificate or another SPIFFE ID is rejected,
-    because its sender is faulty or hostile.
+    because its sender has a bug or is hostile.
 
     Raises:
         IdentityError: the reason, in one line.

@@ -215,7 +215,7 @@ def _condense_findings(findings: Sequence[Finding]) -> tuple[list[Finding], dict
 
 
 def wrap_text(indent: str, text: str, style: Style) -> Iterator[str]:
-    """Text with an indent, wrapped at the width. Words are never broken."""
+    """Text with an indent, wrapped at the width. Words are never split."""
     if style.width < len(indent) + 20:
         yield indent + text
         return

@@ -305,11 +305,11 @@ class DirectoryStore:
 
     def _read_file(self, path: str, status: os.stat_result) -> _File:
         stamp = _stamp_of(status)
-        known: _File | None = self._files.get(path)
-        known = None if known is None or known.uncertain else known
+        last: _File | None = self._files.get(path)
+        last = None if last is None or last.uncertain else last
         is_old = self._wall_clock() - status.st_mtime > MTIME_RESOLUTION
-        if known is not None and known.stamp == stamp and is_old:
-            return known
+        if last is not None and last.stamp == stamp and is_old:
+            return last
         limit = self._loader.limits.max_bytes
         if status.st_size > limit or (status.st_size > LARGE_FILE_SIZE and not self._is_configuration(path)):
             return _File(stamp, b"", ParsedText(), (self._too_large(path, status.st_size),), uncertain=True)
@@ -321,11 +321,11 @@ class DirectoryStore:
         if not text and not is_old:
             # A program may have just started to write the file: the previous content counts until the file has content
             # again, or stays empty.
-            return _File(stamp, b"", uncertain=True) if known is None else attrs.evolve(known, is_emptied=True)
-        if known is not None and known.content.text == text:
-            return known if known.stamp == stamp and not known.is_emptied else _File(stamp, known.digest, known.content)
+            return _File(stamp, b"", uncertain=True) if last is None else attrs.evolve(last, is_emptied=True)
+        if last is not None and last.content.text == text:
+            return last if last.stamp == stamp and not last.is_emptied else _File(stamp, last.digest, last.content)
         adjust = (lambda entry: entry) if path in self._named else downgrade_foreign_file_findings
-        content = parse_edited(ParsedText() if known is None else known.content, text, self._loader, path, adjust)
+        content = parse_edited(ParsedText() if last is None else last.content, text, self._loader, path, adjust)
         return _File(stamp, hashlib.sha256(text).digest(), content)
 
     def _too_large(self, path: str, size: int) -> Finding:

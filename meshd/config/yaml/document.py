@@ -102,7 +102,7 @@ class Document:
     """The status that Istio or Kubernetes reported, as plain frozen data; kept only for kinds whose status meshd reads."""
     marks: Positions | None = attrs.field(default=None, repr=False, eq=False)
     stands_in: bool = False
-    """Whether the document is a substitute for a broken one. It applies until the operator corrects the original."""
+    """Whether the document is a substitute for an invalid one. It applies until the original is corrected."""
     generation: int = 0
     """How often the content changed, as an API server counts it; 0 if the source does not count."""
     cluster: str = ""

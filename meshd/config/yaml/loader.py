@@ -87,7 +87,7 @@ def body_of(kind: Kind, value: dict[str, Any]) -> tuple[Any, Path]:
 
 
 def key_of(kind: Kind, value: dict[str, Any], default_namespace: str) -> Key | None:
-    """The identity of an object, even if the rest of it is broken."""
+    """The identity of an object, even if the rest of it is invalid."""
     metadata = value.get("metadata")
     if not isinstance(metadata, dict):
         return None

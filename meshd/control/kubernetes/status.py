@@ -51,14 +51,14 @@ class StatusWriter:
         server: The cluster.
         election: Decides which control plane writes.
         evaluate: Returns the present status of the objects; () if none belong to the mesh.
-        changed: Waits until the status may have changed.
+        wait_change: Waits until the status may have changed.
         wall_clock: Seconds since 1970.
     """
 
     server: ApiServer
     election: Election
     evaluate: Callable[[], Awaitable[tuple[Status, ...]]]
-    changed: Callable[[], Awaitable[None]]
+    wait_change: Callable[[], Awaitable[None]]
     wall_clock: Callable[[], float]
     _forbidden_kinds: frozenset[str] = attrs.field(default=frozenset(), init=False)
     _shortened: dict[str, tuple[str, dict[str, Any]]] = attrs.field(factory=dict, init=False)
@@ -78,7 +78,7 @@ class StatusWriter:
 
     async def _wait(self) -> None:
         with trio.move_on_after(RESYNC_INTERVAL):
-            await self.changed()
+            await self.wait_change()
         await trio.sleep(MIN_CHECK_INTERVAL)
 
     async def _write(self, updates: Iterable[Status]) -> None:

@@ -86,7 +86,7 @@ def next_receiver(
 ) -> Callable[[], Awaitable[bytes]]:
     """The function that receives the next piece for ``sink``, after one of this size was sent.
 
-    After a small piece, more small ones are likely. The function then forwards those itself, and calls ``on_activity`` for each.
+    After a small piece, more small ones are likely. The function forwards them, and calls ``on_activity`` for each.
     """
     if size >= MAX_HELD_SIZE or body.ended or not isinstance(body, (H1Body, LengthBody)):
         return body.receive

@@ -9,7 +9,7 @@ protocol may be repeated.
 A poll asks for heartbeats. If a connection has had one, and the next is late, the control plane hangs, and the poll
 fails before its timeout.
 
-Redirects and compressed responses are rejected. They are not part of the protocol, and a faulty server could use them
+Redirects and compressed responses are rejected. They are not part of the protocol, and a server could use them
 to redirect the agent or exhaust its memory.
 """
 

@@ -1,7 +1,7 @@
 """The agent inside a proxy: keeps its certificate, configuration and registration current with the control plane.
 
 The agent gets the certificate and the configuration of the proxy and renews them. It registers the proxy, reports the
-present version, and stores the last valid data on disk. An unavailable, slow or faulty control plane never affects
+present version, and stores the last valid data on disk. An unavailable, slow or failing control plane never affects
 traffic: each loop catches the expected errors, logs them, waits and tries again.
 
 ::

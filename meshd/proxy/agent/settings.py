@@ -30,7 +30,7 @@ class AgentLimits:
     poll_wait: float = 30 * SECONDS
     """The requested waiting time of a poll (``Prefer: wait=30``)."""
     poll_interval: float = 1 * SECONDS
-    """The shortest time between two polls with immediate responses and no news. It limits the load that a faulty
+    """The shortest time between two polls with immediate responses and no news. It limits the load that a bug in the
     control plane can cause."""
     news_interval: float = 0.05 * SECONDS
     """The shortest time between any two polls."""

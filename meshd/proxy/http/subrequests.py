@@ -1,4 +1,4 @@
-"""Requests that the proxy itself sends: copies for mirrors, and callouts of filters to services of the mesh.
+"""Requests that the proxy itself sends: copies for mirrors, and subrequests of filters to services of the mesh.
 
 *Mirrors.* A copy is an exchange of its own, without a client. The load balancing, limits and TLS of its cluster apply
 as usual. It has one attempt, its response is read and discarded, and it appears neither in the access log nor in the
@@ -11,7 +11,7 @@ dropped and counted.
 Source: Envoy's ``request_mirror_policies`` as Istio configures them: the Host header does not change
 (``disable_shadow_host_suffix_append``).
 
-*Callouts.* The request of a filter is an exchange of its own without a client, and is treated like a copy.
+*Subrequests.* The request of a filter is an exchange of its own without a client, and is treated like a copy.
 
 The filter waits for the response. When the client disconnects, the filter is cancelled, and so is the request here.
 """

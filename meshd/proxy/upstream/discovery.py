@@ -246,17 +246,17 @@ class DnsUpstream(Upstream):
         return [host for host in self._present if not host.fallbacks <= current]
 
     def _publish(self) -> None:
-        known = self._addresses
+        ips = self._addresses
         if self.cluster.logical_dns:
-            super().set_endpoints([endpoint for endpoint in self._names if known.get(endpoint.host)])
+            super().set_endpoints([endpoint for endpoint in self._names if ips.get(endpoint.host)])
             for host in self._present:
                 # A removed host may still open connections for its waiting requests, so it keeps its old addresses.
-                host.dial = partial(self._next_addresses, known[host.address.host], host.address.port)
+                host.dial = partial(self._next_addresses, ips[host.address.host], host.address.port)
             return
         endpoints: dict[HostKey, Endpoint] = {}
         other_family: dict[HostKey, tuple[str, ...]] = {}
         for endpoint in self._names:
-            addresses = known.get(endpoint.host, ())
+            addresses = ips.get(endpoint.host, ())
             for address in addresses:
                 resolved = attrs.evolve(endpoint, host=address)
                 key = Host.key(resolved)

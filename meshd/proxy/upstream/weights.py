@@ -255,7 +255,7 @@ def slow_start_factor(age: float, warmup: Warmup) -> float:
 
 
 class SlowStart(EarliestDeadline[Host]):
-    """Uses reduced weights until the slow start of every host has ended; then ``make_final`` creates the final balancer."""
+    """Uses reduced weights until the slow start of every host has ended; then ``make_final`` creates the balancer."""
 
     def __init__(
         self,

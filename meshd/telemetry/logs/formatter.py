@@ -1,7 +1,7 @@
 """Formats one access log line for each request: Istio's default text, JSON, or a configured format. Pure, except for the writer.
 
 A format is compiled to a renderer when a snapshot is prepared. The text renderer first renders a line and then checks
-it: if it is printable and has the same number of quotes and backslashes as its format, no client can have broken it.
+it: if it is printable and has the same number of quotes and backslashes as its format, no client can have forged it.
 Otherwise it is rendered again with all values escaped.
 
 ``IstioLine`` is a fast renderer for Istio's default format. It renders successful requests without unusual values;

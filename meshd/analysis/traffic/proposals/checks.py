@@ -27,7 +27,7 @@ from meshd.protocol.messages.calls import CallKind, RecordedCalls
 class Simulation:
     """The limits and helpers of a long simulation."""
 
-    expired: Callable[[], bool] = lambda: False
+    is_expired: Callable[[], bool] = lambda: False
     """Whether the time is over."""
     progress: Progress = lambda _done, _total: None
     builder: MeshBuilder | None = None
@@ -95,7 +95,7 @@ def check_proposal(
     callers = Callers.of(config)
     result, done = CheckResult(), 0
     for hosts, group in group_by_host(affected):
-        if simulation.expired():
+        if simulation.is_expired():
             result.unchecked += group
             continue
         sides = [narrow_config(side, callers, frozenset(filter(None, hosts))) for side in (before, after)]
@@ -105,7 +105,7 @@ def check_proposal(
             simulation.progress(done := done + 1, len(affected))
             kind = attrs.evolve(each.kind, status=0, refused=False)
             if kind not in cache:
-                cache[kind] = None if simulation.expired() else _outcomes(kind, *sides)
+                cache[kind] = None if simulation.is_expired() else _outcomes(kind, *sides)
             outcomes = cache[kind]
             if outcomes is None:
                 result.unchecked.append(each)

@@ -80,7 +80,7 @@ class PollLimits:
     max_waiting: int = 20_000
     """Source: 24 to 29 KiB for each waiting connection, measured: half a gigabyte."""
     max_waiting_per_node: int = 4
-    """A proxy sends one poll at a time. More polls come from broken connections."""
+    """A proxy sends one poll at a time. More polls come from failed connections."""
 
 
 Header = tuple[bytes, bytes]

@@ -62,7 +62,7 @@ MAX_WAIT = REPORT_INTERVAL
 START_WAIT = 5 * SECONDS
 """How long a request waits while the control plane has not read its store yet."""
 MAX_WAITING_REQUESTS = 4
-"""Waiting requests of one machine. Its agent has one; more come from broken connections."""
+"""Waiting requests of one machine. Its agent has one; more come from failed connections."""
 
 
 @attrs.frozen

@@ -81,14 +81,14 @@ class GatewayDeployer:
         server: The cluster.
         election: Decides which control plane writes. Another task runs it.
         plan: Returns the present plan.
-        changed: Waits until the plan may have changed.
+        wait_change: Waits until the plan may have changed.
         rng: For the pauses.
     """
 
     server: ApiServer
     election: Election
     plan: Callable[[], Awaitable[DeploymentPlan]]
-    changed: Callable[[], Awaitable[None]]
+    wait_change: Callable[[], Awaitable[None]]
     rng: Random
     faults: dict[GatewayName, DeploymentFault] = attrs.field(factory=dict, init=False)
     """The Gateways whose objects cannot be created. Each change replaces the dictionary."""
@@ -112,7 +112,7 @@ class GatewayDeployer:
                 # Another control plane may write now, so compare everything after the next election.
                 self._written, self._next_resync = {}, 0.0
             with trio.move_on_after(max(self._next_resync - trio.current_time(), MIN_RECONCILE_INTERVAL)):
-                await self.changed()
+                await self.wait_change()
             await trio.sleep(MIN_RECONCILE_INTERVAL)
 
     async def _try_reconcile(self, plan: DeploymentPlan) -> None:

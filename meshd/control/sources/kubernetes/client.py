@@ -360,12 +360,12 @@ class TooManyObjectsError(ServiceError):
 
 @attrs.define(eq=False)
 class ResourceWatcher:
-    """Keeps ``objects`` equal to the server's objects. ``changed`` is called after every change."""
+    """Keeps ``objects`` equal to the server's objects. ``on_change`` is called after every change."""
 
     resource: Resource
     server: ApiServer
     objects: Objects
-    changed: Callable[[], None]
+    on_change: Callable[[], None]
     rng: Random
     _version: str = attrs.field(default="", init=False)
     _verb: str = attrs.field(default="list", init=False)
@@ -431,7 +431,7 @@ class ResourceWatcher:
         self._version = version
         self.objects.replace(self.resource, objects)
         self.known.set()
-        self.changed()
+        self.on_change()
 
     async def _list_pages(self) -> tuple[str, dict[str, ObjectVersion]]:
         """Return the version of a complete list, and its objects."""
@@ -467,12 +467,12 @@ class ResourceWatcher:
         self._version = str(value["metadata"].get("resourceVersion", ""))
         self._failures = 0
         if event != "BOOKMARK":
-            self.changed()
+            self.on_change()
 
     def _clear_problem(self) -> None:
         self._silent_since = self._refused_since = None
         if self.objects.set_problem(self.resource, ""):
-            self.changed()
+            self.on_change()
 
     async def _handle_error(self, error: ServiceError) -> None:
         if isinstance(error, TooManyObjectsError) or (error.status == FORBIDDEN and not self._may_be_starting()):
@@ -517,7 +517,7 @@ class ResourceWatcher:
         if not self.server.serves or (self._never_listed and self.resource.is_needed):
             raise error
         if self.objects.set_problem(self.resource, f"{error}. The last known {self.resource} stay in force"):
-            self.changed()
+            self.on_change()
         self.known.set()
 
     @property
@@ -538,7 +538,7 @@ class ResourceWatcher:
                 f"{problem}. They contain access policies, and without them the mesh would allow callers that they deny"
             )
         if self.objects.set_problem(self.resource, problem):
-            self.changed()
+            self.on_change()
         self.known.set()
         self._version = ""
         await trio.sleep(FORBIDDEN_RETRY_INTERVAL)

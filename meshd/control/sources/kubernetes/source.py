@@ -270,7 +270,7 @@ class _Watchers:
     server: ApiServer
     watched: tuple[Kind, ...]
     objects: Objects
-    changed: Callable[[], None]
+    on_change: Callable[[], None]
     rng: Random
     nursery: trio.Nursery
     _followed: dict[Family, ResourceWatcher] = attrs.field(factory=dict, init=False)
@@ -282,7 +282,7 @@ class _Watchers:
         for family, resource in served.items():
             if family not in self._followed:
                 watcher = self._followed[family] = ResourceWatcher(
-                    resource, self.server, self.objects, self.changed, self.rng
+                    resource, self.server, self.objects, self.on_change, self.rng
                 )
                 self.nursery.start_soon(self._follow, watcher)
         now = trio.current_time()
@@ -295,7 +295,7 @@ class _Watchers:
             await self.server.wait_ready()
         for family in gone:
             self.objects.forget(family)
-            self.changed()
+            self.on_change()
 
     async def keep_discovering(self) -> None:
         """Check regularly."""

@@ -1,7 +1,7 @@
 """Hosts of VirtualServices that do not exist, but are similar to a host that does. Pure.
 
 A VirtualService for sidecars may have a host without a Service, for example an invented one. So only a small difference
-from a known host is a mistake.
+from a known host is reported.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ MAX_SUGGESTION_CANDIDATES: Final = 2000
 MIN_SIMILARITY: Final = 0.7
 """The minimum similarity of candidates, before their differences are counted."""
 MAX_SHORT_NAME_LENGTH: Final = 6
-"""Letters. Names with more letters may have two mistakes, others only one."""
+"""Letters. Names with more letters may have two typos, others only one."""
 MIN_NAME_LENGTH: Final = 4
 """Letters. Shorter names are too often similar by chance."""
 
@@ -64,13 +64,13 @@ def _candidates(context: AnalyzerContext) -> list[str]:
 
 
 def _intended_host(host: str, hosts: Iterable[str]) -> str:
-    """The known host that differs from this one only by typing mistakes; "" if there is none."""
+    """The known host that differs from this one only by typos; "" if there is none."""
     candidates = similar_names(host, hosts, limit=5, cutoff=MIN_SIMILARITY)
     return next((each for each in candidates if is_misspelt(host, each)), "")
 
 
 def is_misspelt(host: str, known_host: str) -> bool:
-    """Whether a host differs from a known one by one or two typing mistakes in one of its parts.
+    """Whether a host differs from a known one by one or two typos in one of its parts.
 
     Names that differ in their digits, such as ``db-1`` and ``db-2``, are different on purpose.
     """
